@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::cli::EnrolArgs;
 use crate::failure::Failure;
+use crate::fleet::mesh_key;
 use crate::output::Output;
 use crate::text;
 
@@ -150,7 +151,8 @@ fn secrets(args: &EnrolArgs) -> Result<Secrets, Failure> {
             let mut next = file.clone().into_os_string();
             next.push(OsStr::new(".next"));
             let next = Path::new(&next);
-            (mesh_key(file).map_err(usage)?, next.exists().then(|| mesh_key(next)).transpose().map_err(usage)?)
+            let read = |file| mesh_key::read(file).context("--mesh-key-file").map_err(usage);
+            (read(file)?, next.exists().then(|| read(next)).transpose()?)
         }
         (None, Ok(text)) => (MeshKey::from_typed(&text).context(MESH_KEY_VARIABLE).map_err(usage)?, None),
         (None, Err(_)) => {
@@ -160,9 +162,4 @@ fn secrets(args: &EnrolArgs) -> Result<Secrets, Failure> {
         }
     };
     Ok(Secrets { nonce, key, next })
-}
-
-fn mesh_key(file: &Path) -> anyhow::Result<MeshKey> {
-    let read = text::read(file).map_err(anyhow::Error::new).and_then(|text| Ok(MeshKey::from_typed(&text)?));
-    read.with_context(|| format!("--mesh-key-file {}", file.display()))
 }

@@ -10,7 +10,7 @@ use super::derpmap::settings::MapSettings;
 use super::fleet_status::{self, FleetStatus};
 use super::{drain, rollout};
 use crate::ca;
-use crate::cli::{GoArgs, LocalCommand};
+use crate::cli::{Global, GoArgs, LocalCommand};
 use crate::connect::Settings;
 use crate::failure::Failure;
 use crate::fleet::health::{self, Init};
@@ -26,11 +26,15 @@ use crate::text;
 /// How often `local status --wait` looks.
 const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Runs `causeway local ...`.
+/// Runs `causeway local ...` without any of the options that all commands take.
 ///
 /// # Errors
 /// See [`Failure`].
-pub async fn run(command: LocalCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+pub async fn run(command: LocalCommand, output: &mut Output<'_>) -> Result<(), Failure> {
+    run_with(command, &Settings::resolve(&Global::default(), &|_| None)?, output).await
+}
+
+pub(super) async fn run_with(command: LocalCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     match command {
         LocalCommand::Start { state, config, leash, birth, wait } => {
             let spec = read_config(&config)?;

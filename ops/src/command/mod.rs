@@ -48,7 +48,7 @@ pub async fn run(cli: Cli, out: &mut dyn Write) -> Result<(), Failure> {
     match cli.command {
         Command::Dev(args) => dev::run(args, output).await,
         Command::Demo(args) => demo::run(&args, output).await,
-        Command::Local(command) => local::run(command, &settings, output).await,
+        Command::Local(command) => local::run_with(command, &settings, output).await,
         Command::Machine(command) => machine::run(command, &settings, output).await,
         Command::Cluster(command) => cluster::run(command, &settings, output).await,
         Command::Node(AnyNodeCommand::Enrol(args)) => enrol::run(&args, output).await,
