@@ -115,7 +115,7 @@ impl Outbox {
         self.lock().closed.clone()
     }
 
-    /// Waits for bytes and swaps them with `batch`, which must be empty; `false` once closed and, if by us, drained.
+    /// Waits for bytes and swaps them with `batch`, which must be empty; `false` once closed and, if in good order, drained.
     ///
     /// # Cancel safety
     /// Nothing is taken unless it returns.
@@ -126,8 +126,8 @@ impl Outbox {
                 let mut state = self.lock();
                 match state.closed.as_deref() {
                     None => {}
-                    // Our own close lets out what was accepted before it.
-                    Some(ConnectionError::ClosedByUs) if !state.buffer.is_empty() => {}
+                    // What was accepted before goes out: a node that lets its clients go reads on until they close too.
+                    Some(ConnectionError::ClosedByUs | ConnectionError::ClosedByServer) if !state.buffer.is_empty() => {}
                     Some(_) => return false,
                 }
                 if !state.buffer.is_empty() {
@@ -182,15 +182,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_accepted_before_our_own_close_is_still_handed_out() {
-        let outbox = Outbox::default();
-        assert_eq!(outbox.push_packet(&[1], &[2], None), Ok(()));
-        outbox.close(over());
-        let mut batch = BytesMut::new();
-        assert!(outbox.take(&mut batch).await);
-        assert_eq!(&batch[..], [1, 2]);
-        batch.clear();
-        assert!(!outbox.take(&mut batch).await);
+    async fn what_was_accepted_before_either_side_closed_is_still_handed_out() {
+        for reason in [ConnectionError::ClosedByUs, ConnectionError::ClosedByServer] {
+            let outbox = Outbox::default();
+            assert_eq!(outbox.push_packet(&[1], &[2], None), Ok(()));
+            outbox.close(Arc::new(reason));
+            let mut batch = BytesMut::new();
+            assert!(outbox.take(&mut batch).await);
+            assert_eq!(&batch[..], [1, 2]);
+            batch.clear();
+            assert!(!outbox.take(&mut batch).await);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -100,6 +100,10 @@ impl Departed {
         self.clients.lock().by_key.get_mut(key).map(|client| client.has_left = true).is_some()
     }
 
+    pub(super) fn contains(&self, key: &NodePublic) -> bool {
+        self.has_some.load(Ordering::Relaxed) && self.clients.lock().by_key.contains_key(key)
+    }
+
     /// Keeps a packet for a client that is on its way.
     ///
     /// # Errors

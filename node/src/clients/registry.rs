@@ -140,15 +140,16 @@ impl Registry {
     ) -> Result<Registration, RegisterError> {
         let mut shard = self.shard(&facts.key).lock();
         let newest_elsewhere = self.newest_elsewhere(&facts.key);
+        let connection = Arc::new(self.connection(facts, cancel, now));
         let state = match shard.entry(facts.key) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(self.first_state(&facts)?),
+            Entry::Vacant(entry) => entry.insert(self.first_state(&connection)?),
         };
         if state.rank.is_some() && state.rank < newest_elsewhere {
             // The key is claimed already, so there is room.
             state.rank = self.parts.owner_log.claim(facts.key.into(), state.home, self.wall_us()).ok();
         }
-        let connection = Arc::new(self.connection(facts, cancel, now));
+        connection.known_us.store(self.parts.view.clock().highest_us(), Ordering::Relaxed);
         connection.proof.set_contested(newest_elsewhere.is_some());
         let evicted = state.connections.add(Arc::clone(&connection), self.limits.load().connections_per_key);
         self.activate(state);
@@ -189,11 +190,6 @@ impl Registry {
     /// Calls `use_it` with the active connection of `key`, or without one. Takes no lock.
     pub fn look_up<R>(&self, key: &NodePublic, use_it: impl FnOnce(Option<&Arc<ClientConnection>>) -> R) -> R {
         use_it(self.active.pin().get(key))
-    }
-
-    /// Whether `key` has a connection here once a registration that is under way has ended: its claim is told before [`Self::look_up`] finds it.
-    pub fn is_registered(&self, key: &NodePublic) -> bool {
-        self.shard(key).lock().contains_key(key)
     }
 
     /// Notes that a frame came on this connection: it becomes the active one of its key.
@@ -398,19 +394,26 @@ impl Registry {
             has_newer: AtomicBool::new(false),
             is_active: AtomicBool::new(false),
             preferred: AtomicBool::new(false),
-            known_us: AtomicU64::new(self.parts.view.clock().highest_us()),
+            known_us: AtomicU64::new(0),
             is_questioned: AtomicBool::new(false),
             closed_because: OnceLock::new(),
             traffic: Traffic::default(),
         }
     }
 
-    fn first_state(&self, facts: &ClientFacts) -> Result<KeyState, RegisterError> {
+    fn first_state(&self, connection: &Arc<ClientConnection>) -> Result<KeyState, RegisterError> {
+        let facts = &connection.facts;
         let rank = if facts.is_derper {
             None
         } else {
-            let rank = self.parts.owner_log.claim(facts.key.into(), false, self.wall_us());
-            let rank = rank.map_err(|_| RegisterError::OwnerLogFull)?;
+            // Before the claim, which brings packets from other nodes at once.
+            self.active.pin().insert(facts.key, Arc::clone(connection));
+            let Ok(rank) = self.parts.owner_log.claim(facts.key.into(), false, self.wall_us()) else {
+                self.active.pin().remove(&facts.key);
+                // One may have begun to watch just now.
+                self.watchers.gone(facts.key);
+                return Err(RegisterError::OwnerLogFull);
+            };
             self.behind_derpers.connected(&facts.key);
             Some(rank)
         };

@@ -150,12 +150,6 @@ impl Router {
                 verdict.map(|routed| routed.packet)
             }
             Action::ToDerper => self.parts.derpers.forward(packet),
-            // Its claim was faster than its connection: the next attempt finds that.
-            Action::Drop { reason: DropReason::Stale, .. }
-                if connection.is_none() && self.parts.registry.is_registered(&packet.dst) =>
-            {
-                Verdict::LinkDown(packet)
-            }
             Action::Drop { reason, tell_origin } => {
                 let packet = match self.keep(reason, arrival, packet) {
                     Ok(()) => return Verdict::Queued,
@@ -253,7 +247,8 @@ impl Tables for Seen<'_> {
     }
 
     fn seen_at(&self, key: &NodePublic) -> Option<NodeId> {
-        self.parts.view.seen_at(key, now())
+        // Only a guess: packets of a client also come from nodes that kept them for somebody else. To wait here for its claim is sure.
+        self.parts.view.seen_at(key, now()).filter(|_| !self.parts.registry.has_let_go(key))
     }
 
     fn derper_holds(&self, key: &NodePublic) -> bool {

@@ -4,6 +4,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use causeway_client::{Trust, load_map};
 use causeway_proto::key::NodePublic;
 use causeway_rpc::v1::{DrainStage, GetDrainRequest};
 use causeway_tests_integration::client::TestClient;
@@ -13,6 +14,8 @@ use causeway_tests_integration::metrics::http_get;
 use causeway_tests_integration::numbered::Pairs;
 use futures::future::try_join;
 use tokio_util::sync::CancellationToken;
+
+use crate::traffic::Traffic;
 
 /// Clients of the node that is drained, each with a peer at another one.
 const PAIRS: usize = 8;
@@ -95,4 +98,25 @@ async fn a_node_is_drained_serves_again_and_another_leaves_while_clients_talk() 
     cluster.wait_healthy("a-1", DEADLINE).await?;
     drop(back);
     cluster.finish(&["a-1", "a-2"], &Expected::default().line("evicted")).await
+}
+
+/// Packets follow each other so closely that some are under way at each step of a move, from the client and to it.
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_that_are_sent_back_and_forth_lose_nothing_that_they_send_or_are_sent() -> anyhow::Result<()> {
+    const NODES: [&str; 4] = ["a-1", "a-2", "b-1", "b-2"];
+    let cluster = Cluster::start(2, 2, &[]).await?;
+    let trust = Trust::ca_file(&cluster.ready().ca_file)?;
+    let map = load_map(&cluster.ready().derpmap_url, Some(&trust)).await?;
+    let traffic = Traffic::roaming(&map, &map.regions.keys().copied().collect::<Vec<_>>(), &trust)?;
+    traffic.wait_held(&cluster, &NODES).await?;
+    traffic.talk(Duration::from_millis(4));
+    for node in ["a-1", "a-2"].repeat(2) {
+        cluster.causeway_json(node, &["node", "drain", node, "--without-lease"]).await?;
+        cluster.causeway_json(node, &["node", "undrain", node]).await?;
+        wait_for("it to take clients", DEADLINE, async || Ok(TestClient::connect(&cluster, node).await.ok())).await?;
+    }
+    if let Err(lost) = traffic.finish(&[]).await {
+        return Err(lost.context(dropped(&cluster).await?));
+    }
+    cluster.finish(&NODES, &Expected::default()).await
 }

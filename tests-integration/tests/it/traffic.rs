@@ -5,15 +5,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use causeway_client::{Client, ClientBuilder, ClientEvent, ClientHandle, Endpoint, Event};
+use causeway_client::{Client, ClientBuilder, ClientEvent, ClientHandle, Endpoint, Event, Trust};
+use causeway_proto::derpmap::DerpMap;
+use causeway_proto::id::RegionId;
 use causeway_proto::key::{NodePrivate, NodePublic};
 use causeway_tests_integration::cluster::{Cluster, wait_for};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// How often each client sends to each other one.
-const PACE: Duration = Duration::from_millis(50);
+/// How often each client sends to each other one, unless a test needs more.
+pub(crate) const PACE: Duration = Duration::from_millis(50);
 /// A packet may be under way through a node for so long when that node ends.
 const UNDER_WAY: Duration = Duration::from_millis(500);
 /// A packet that has not arrived by then never will.
@@ -64,12 +66,26 @@ impl Traffic {
         };
         let traffic = Self::connect(nodes.iter().map(at).collect::<Result<_, _>>()?)?;
         traffic.wait_held(cluster, nodes).await?;
-        traffic.talk();
+        traffic.talk(PACE);
         Ok(traffic)
     }
 
+    /// A client for each node of these regions, who prefers that node and takes the next one when it is let go. They do not talk yet.
+    pub(crate) fn roaming(map: &DerpMap, regions: &[RegionId], trust: &Trust) -> anyhow::Result<Self> {
+        let mut ends = Vec::new();
+        for id in regions {
+            for (first, node) in map.regions[id].nodes.iter().enumerate() {
+                let mut map = map.clone();
+                map.regions.get_mut(id).context("a region")?.nodes.rotate_left(first);
+                let builder = ClientBuilder::new(NodePrivate::generate()).region(Arc::new(map), *id).trust(trust.clone());
+                ends.push((node.name.clone(), builder));
+            }
+        }
+        Self::connect(ends)
+    }
+
     /// Clients that go where they are told, each by a name for its place, and do not talk yet.
-    pub(crate) fn connect(ends: Vec<(String, ClientBuilder)>) -> anyhow::Result<Self> {
+    fn connect(ends: Vec<(String, ClientBuilder)>) -> anyhow::Result<Self> {
         let (tasks, sending, connected) = (TaskTracker::new(), CancellationToken::new(), CancellationToken::new());
         let (mut peers, mut clients) = (Vec::new(), Vec::new());
         for (node, builder) in ends {
@@ -86,12 +102,16 @@ impl Traffic {
     }
 
     /// Everybody sends to everybody from now on. All nodes should know them by then.
-    pub(crate) fn talk(&self) {
+    pub(crate) fn talk(&self, pace: Duration) {
         for place in 0..self.peers.len() {
-            let sending = send(place, Arc::clone(&self.peers), Arc::clone(&self.ledger));
+            let sending = send(place, pace, Arc::clone(&self.peers), Arc::clone(&self.ledger));
             let stop = self.sending.clone();
             self.tasks.spawn(async move { stop.run_until_cancelled(sending).await });
         }
+    }
+
+    pub(crate) fn clients(&self) -> usize {
+        self.peers.len()
     }
 
     /// The key of the client at `node`.
@@ -203,8 +223,8 @@ fn read(bytes: &[u8], to: usize) -> Option<(usize, usize)> {
     (packet(from, to, number) == bytes).then_some((from, number))
 }
 
-async fn send(from: usize, peers: Arc<Vec<Peer>>, ledger: Arc<Mutex<Ledger>>) {
-    let mut ticks = tokio::time::interval(PACE);
+async fn send(from: usize, pace: Duration, peers: Arc<Vec<Peer>>, ledger: Arc<Mutex<Ledger>>) {
+    let mut ticks = tokio::time::interval(pace);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;

@@ -25,6 +25,11 @@ impl Registry {
         self.departed.add(connection.facts.key, self.limits.load().lanes, &self.parts.pump, now());
     }
 
+    /// Whether this node has let the client go, and still answers for its packets.
+    pub(crate) fn has_let_go(&self, key: &NodePublic) -> bool {
+        self.departed.contains(key)
+    }
+
     /// Keeps a packet that nobody has a way for, if its client is on its way.
     ///
     /// # Errors

@@ -4,13 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use causeway_client::{ClientBuilder, Trust};
+use causeway_client::Trust;
 use causeway_proto::id::RegionId;
-use causeway_proto::key::NodePrivate;
 use causeway_tests_integration::cluster::{Turn, wait_for};
 use causeway_tests_integration::programs::Programs;
 use causeway_tests_integration::ssh::Site;
@@ -22,7 +20,7 @@ use super::Workspace;
 use super::root::Root;
 use super::ssh::{Fleet, new_mesh_key, region, release};
 use crate::rollout::other_build;
-use crate::traffic::Traffic;
+use crate::traffic::{PACE, Traffic};
 
 /// On a busy machine anything may take this long.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -83,24 +81,12 @@ async fn apply_after_interruptions(fleet: &mut dyn Target, commands: &[&str]) ->
 
 /// Clients of both nodes of the first two regions, who all talk to each other.
 async fn start_traffic(fleet: &mut dyn Target) -> anyhow::Result<Traffic> {
-    let map = fleet.root().derp_map()?;
-    let mut ends = Vec::new();
-    for id in [901, 902].map(RegionId) {
-        for first in 0..map.regions[&id].nodes.len() {
-            // Each prefers another node, and takes the next one where that lets it go.
-            let mut map = map.clone();
-            map.regions.get_mut(&id).context("a region")?.nodes.rotate_left(first);
-            let builder = ClientBuilder::new(NodePrivate::generate()).region(Arc::new(map), id).trust(fleet.trust()?);
-            ends.push((format!("region {id}, node {first}"), builder));
-        }
-    }
-    let count = ends.len();
-    let traffic = Traffic::connect(ends)?;
+    let traffic = Traffic::roaming(&fleet.root().derp_map()?, &[901, 902].map(RegionId), &fleet.trust()?)?;
     for node in fleet.installed()? {
-        let knows = async || Ok((fleet.ask(&node, "presence count")?["keys"] == count).then_some(()));
+        let knows = async || Ok((fleet.ask(&node, "presence count")?["keys"] == traffic.clients()).then_some(()));
         wait_for("all nodes to know all clients", DEADLINE, knows).await?;
     }
-    traffic.talk();
+    traffic.talk(PACE);
     Ok(traffic)
 }
 
