@@ -2,9 +2,11 @@
 
 use std::path::Path;
 
+use causeway_tests_integration::cluster::Cluster;
+
 use super::flow::{Pair, run_all};
 use super::process::cpu_seconds;
-use super::relay::{Derper, Door, fleet};
+use super::relay::{Derper, Door, fleet, released_fleet};
 use super::statistics::median;
 
 const PAIRS: usize = 8;
@@ -23,6 +25,16 @@ struct Setting {
 impl Setting {
     fn new(name: &'static str, from: Door, to: Door, pids: Vec<u32>) -> Self {
         Self { name, from, to, pids, cpu_per_gb: Vec::new(), packets_per_second: Vec::new() }
+    }
+
+    /// Through one node of a fleet, and through two.
+    fn both(cluster: &Cluster, one_node: &'static str, one_hop: &'static str) -> anyhow::Result<[Self; 2]> {
+        let (a, b) = (cluster.node("a-1"), cluster.node("b-1"));
+        let (door_a, door_b) = (Door::of(cluster, a)?, Door::of(cluster, b)?);
+        Ok([
+            Self::new(one_node, door_a.clone(), door_a.clone(), vec![a.pid]),
+            Self::new(one_hop, door_a, door_b, vec![a.pid, b.pid]),
+        ])
     }
 
     fn cpu(&self) -> anyhow::Result<f64> {
@@ -45,12 +57,11 @@ impl Setting {
 
 pub(crate) async fn run(derper: Option<&Path>, rounds: usize) -> anyhow::Result<()> {
     let cluster = fleet(2, 1).await?;
-    let (a, b) = (cluster.node("a-1"), cluster.node("b-1"));
-    let (door_a, door_b) = (Door::of(&cluster, a)?, Door::of(&cluster, b)?);
-    let mut settings = vec![
-        Setting::new("one node", door_a.clone(), door_a.clone(), vec![a.pid]),
-        Setting::new("one hop (two nodes together)", door_a, door_b, vec![a.pid, b.pid]),
-    ];
+    let released = released_fleet(&cluster).await?;
+    let mut settings = Vec::from(Setting::both(&cluster, "one node", "one hop (two nodes together)")?);
+    if let Some(released) = &released {
+        settings.extend(Setting::both(released, "released, one node", "released, one hop")?);
+    }
     let stock = match derper {
         Some(program) => Some(Derper::start(program).await?),
         None => None,

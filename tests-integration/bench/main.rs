@@ -1,9 +1,9 @@
 //! What `make bench` runs: measures whole processes and prints medians. Nothing here is a test, and nothing is judged.
 //!
-//! `bench [forward] [flood] [latency] [presence] [memory] [joined] [tunnel] [storm] [upkeep] [quicpipe] [distance] [--derper FILE] [--haproxy FILE] [--rounds N] [--case NAME] [--clients N]`;
+//! `bench [forward] [flood] [latency] [presence] [memory] [joined] [tunnel] [storm] [upkeep] [quicpipe] [distance] [--derper FILE] [--haproxy FILE] [--rounds N] [--case NAME] [--relay NAME]... [--clients N]`;
 //! without names, everything but `distance`, which needs root and Go. With `--derper` or `--haproxy`, the program stands beside ours in the same run, in turns A-B-B-A.
 //! `--case` chooses one line of `distance`, `storm`, `upkeep` or `quicpipe`, `--clients` how many come in a storm, are on a node that is drained, or
-//! are registered.
+//! are registered, `--relay` which ones `distance` measures.
 
 #![expect(clippy::print_stdout, reason = "printing figures is its purpose")]
 
@@ -35,6 +35,7 @@ struct Plan {
     haproxy: Option<PathBuf>,
     rounds: usize,
     case: Option<String>,
+    relays: Vec<String>,
     clients: Option<usize>,
 }
 
@@ -43,13 +44,15 @@ const NAMES: [&str; 11] =
 
 impl Plan {
     fn read(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Self> {
-        let mut plan = Self { names: Vec::new(), derper: None, haproxy: None, rounds: 3, case: None, clients: None };
+        let mut plan =
+            Self { names: Vec::new(), derper: None, haproxy: None, rounds: 3, case: None, relays: Vec::new(), clients: None };
         while let Some(argument) = arguments.next() {
             match argument.as_str() {
                 "--derper" => plan.derper = Some(arguments.next().context("--derper wants a file")?.into()),
                 "--haproxy" => plan.haproxy = Some(arguments.next().context("--haproxy wants a file")?.into()),
                 "--rounds" => plan.rounds = arguments.next().context("--rounds wants a number")?.parse().context("--rounds")?,
                 "--case" => plan.case = Some(arguments.next().context("--case wants the name of a line")?),
+                "--relay" => plan.relays.push(arguments.next().context("--relay wants a name")?),
                 "--clients" => {
                     let clients = arguments.next().context("--clients wants a number")?;
                     plan.clients = Some(clients.parse().context("--clients")?);
@@ -57,7 +60,7 @@ impl Plan {
                 name if NAMES.contains(&name) => plan.names.push(name.to_owned()),
                 other => {
                     bail!(
-                        "unknown argument `{other}`: one of {NAMES:?}, --derper FILE, --haproxy FILE, --rounds N, --case NAME, --clients N"
+                        "unknown argument `{other}`: one of {NAMES:?}, --derper FILE, --haproxy FILE, --rounds N, --case NAME, --relay NAME, --clients N"
                     )
                 }
             }
@@ -86,9 +89,9 @@ async fn main() -> anyhow::Result<()> {
             "forward" => forward::run(plan.derper.as_deref(), plan.rounds).await?,
             "flood" => flood::run(plan.derper.as_deref(), plan.rounds).await?,
             // It runs each host by itself, and blocks.
-            "distance" => {
-                tokio::task::block_in_place(|| distance::run(plan.derper.as_deref(), plan.rounds, plan.case.as_deref()))?
-            }
+            "distance" => tokio::task::block_in_place(|| {
+                distance::run(plan.derper.as_deref(), plan.rounds, plan.case.as_deref(), &plan.relays)
+            })?,
             "latency" => latency::run(plan.derper.as_deref(), plan.rounds).await?,
             "presence" => presence::run().await?,
             "tunnel" => tunnel::run(plan.rounds).await?,

@@ -1,6 +1,6 @@
 //! What the kernel says of a process: CPU time and resident memory.
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use rustix::io::Errno;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::{CpuSet, sched_setaffinity};
@@ -17,11 +17,20 @@ pub(crate) fn cpu_seconds(pid: u32) -> anyhow::Result<f64> {
 
 /// CPU seconds in which the machine was not idle.
 pub(crate) fn machine_cpu_seconds() -> anyhow::Result<f64> {
+    let [user, nice, system, _idle, _iowait, irq, softirq, _stolen] = machine_seconds()?;
+    Ok(user + nice + system + irq + softirq)
+}
+
+/// CPU seconds in which a virtual machine had work and its host did something else.
+pub(crate) fn stolen_seconds() -> anyhow::Result<f64> {
+    machine_seconds().map(|[.., stolen]| stolen)
+}
+
+fn machine_seconds() -> anyhow::Result<[f64; 8]> {
     let stat = std::fs::read_to_string("/proc/stat")?;
     let ticks: Result<Vec<u64>, _> =
         stat.lines().next().context("/proc/stat")?.split_ascii_whitespace().skip(1).map(str::parse).collect();
-    let [user, nice, system, _idle, _iowait, irq, softirq, ..] = ticks?[..] else { bail!("/proc/stat") };
-    Ok((user + nice + system + irq + softirq) as f64 / rustix::param::clock_ticks_per_second() as f64)
+    Ok(ticks?.first_chunk().context("/proc/stat")?.map(|ticks| ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
 }
 
 /// Keeps all threads of a process to the first core, or lets them run everywhere again.

@@ -9,6 +9,7 @@ use causeway_ops::fleet::ready::FleetNode;
 use causeway_proto::key::NodePrivate;
 use causeway_tests_integration::cluster::Cluster;
 use causeway_tests_integration::derper;
+use causeway_tests_integration::programs::Programs;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -28,6 +29,14 @@ pub(crate) async fn fleet(regions: u32, nodes_per_region: u32) -> anyhow::Result
 /// The same with other options as well.
 pub(crate) async fn fleet_with(regions: u32, nodes_per_region: u32, sets: &[&str]) -> anyhow::Result<Cluster> {
     Cluster::start(regions, nodes_per_region, &[&UNLIMITED, sets].concat()).await
+}
+
+/// Two regions of one node each, of the earlier release if one is named.
+pub(crate) async fn released_fleet(beside: &Cluster) -> anyhow::Result<Option<Cluster>> {
+    let Some(programs) = Programs::released() else { return Ok(None) };
+    let mut arguments = ["--regions=2", "--nodes-per-region=1", "--bind=127.0.0.1"].map(str::to_owned).to_vec();
+    arguments.extend(UNLIMITED.map(|limit| format!("--set={limit}")));
+    beside.start_beside(programs, &arguments).await.map(Some)
 }
 
 /// Where clients log in, and whom they trust there.

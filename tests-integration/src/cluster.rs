@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
@@ -29,8 +30,8 @@ const POLL: Duration = Duration::from_millis(20);
 const TAIL_LINES: usize = 30;
 
 /// The right to load the machine: fleets share its cores, so they run one at a time, or their time bounds would measure each other.
-#[derive(Debug)]
-pub struct Turn(#[expect(dead_code, reason = "held until the fleet has ended")] SemaphorePermit<'static>);
+#[derive(Clone, Debug)]
+pub struct Turn(#[expect(dead_code, reason = "held until the fleet has ended")] Arc<SemaphorePermit<'static>>);
 
 impl Turn {
     /// Waits for the turn.
@@ -39,7 +40,7 @@ impl Turn {
     /// Never: the semaphore is not closed.
     pub async fn take() -> anyhow::Result<Self> {
         static MACHINE: Semaphore = Semaphore::const_new(1);
-        Ok(Self(MACHINE.acquire().await?))
+        Ok(Self(Arc::new(MACHINE.acquire().await?)))
     }
 }
 
@@ -67,7 +68,7 @@ pub struct Cluster {
     secrets: Vec<String>,
     // These last, in this order: the directory is removed after the processes have ended, then the next fleet may start.
     dir: TempDir,
-    _turn: Turn,
+    turn: Turn,
 }
 
 impl Cluster {
@@ -108,6 +109,14 @@ impl Cluster {
         Self::run(turn, Programs::get()?, stand_in, arguments).await
     }
 
+    /// Starts a second fleet, to be compared with this one.
+    ///
+    /// # Errors
+    /// See [`Self::start`].
+    pub async fn start_beside(&self, programs: Programs, arguments: &[String]) -> anyhow::Result<Self> {
+        Self::run(self.turn.clone(), programs, None, arguments).await
+    }
+
     async fn run(turn: Turn, programs: Programs, stand_in: Option<&Path>, arguments: &[String]) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("cw").tempdir()?;
         let ready_file = dir.path().join("ready.json");
@@ -137,7 +146,7 @@ impl Cluster {
         match ready {
             Ok(ready) => {
                 let stand_in = stand_in.map(Path::to_owned);
-                Ok(Self { programs, ready, dev, stand_in, secrets: Vec::new(), dir, _turn: turn })
+                Ok(Self { programs, ready, dev, stand_in, secrets: Vec::new(), dir, turn })
             }
             Err(error) => {
                 end(&mut dev);

@@ -1,9 +1,12 @@
 //! What carries a client's connection: TLS, a plain socket, a WebSocket or a tunnel. It is one type, because
 //! code that is generic over all of them takes minutes to compile, and it knows its socket.
 
+mod distant;
+
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use causeway_client::turbo;
 #[cfg(test)]
@@ -13,6 +16,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
 use super::websocket::WebSocketStream;
+use crate::pump::distance::NEAR;
+use distant::Distant;
 
 /// The byte stream of a client.
 #[derive(Debug)]
@@ -67,6 +72,11 @@ impl Transport {
             #[cfg(test)]
             Self::Memory(io) => shared(io),
         }
+    }
+
+    /// The same for a client that is so far away.
+    pub(crate) fn into_halves_at(self, round_trip: Duration) -> (Reading, Writing) {
+        if round_trip < NEAR { self.into_halves() } else { shared(Distant::new(self)) }
     }
 
     fn stream(&mut self) -> Pin<&mut dyn Stream> {

@@ -37,7 +37,9 @@ pub(super) async fn dial(
 }
 
 fn tune(socket: &TcpStream) -> io::Result<()> {
-    distance::fit(socket);
+    if distance::fit(socket) >= distance::NEAR {
+        distance::bear_losses(socket);
+    }
     socket.set_nodelay(true)?;
     let socket = SockRef::from(socket);
     socket.set_tcp_notsent_lowat(NOTSENT_LOWAT)?;

@@ -9,7 +9,7 @@ use socket2::{Domain, SockRef, Socket, Type};
 use tokio::net::TcpStream;
 
 /// Nearer ends need nothing: what they are sent is acknowledged before a queue has formed.
-pub(super) const NEAR: Duration = Duration::from_millis(4);
+pub(crate) const NEAR: Duration = Duration::from_millis(4);
 
 /// Keeps its speed when single packets are lost, where others halve theirs.
 const CONGESTION: &str = "bbr";
@@ -22,7 +22,7 @@ sockopt_impl!(TcpInfo, GetOnly, libc::IPPROTO_TCP, libc::TCP_INFO, libc::tcp_inf
 /// Whether the kernel lets this process choose [`CONGESTION`].
 static HAS_CONGESTION: LazyLock<bool> = LazyLock::new(|| match chooses_congestion() {
     Ok(()) => {
-        tracing::info!(congestion_control = CONGESTION, "for connections to distant clients and nodes");
+        tracing::info!(congestion_control = CONGESTION, "for distant nodes, and for distant clients whose line loses packets");
         true
     }
     Err(error) => {
@@ -45,14 +45,22 @@ pub(crate) fn fit(socket: &TcpStream) -> Duration {
     let info = nix::sys::socket::getsockopt(socket, TcpInfo);
     let round_trip = info.map_or(Duration::ZERO, |info| Duration::from_micros(info.tcpi_rtt.into()));
     if round_trip >= NEAR {
-        let socket = SockRef::from(socket);
-        // Either is only better.
-        let _unchanged = socket.set_tcp_notsent_lowat(NOTSENT_LOWAT);
-        if *HAS_CONGESTION {
-            let _unchanged = socket.set_tcp_congestion(CONGESTION.as_bytes());
-        }
+        // It is only better.
+        let _unchanged = SockRef::from(socket).set_tcp_notsent_lowat(NOTSENT_LOWAT);
     }
     round_trip
+}
+
+/// Whether the kernel had to send something a second time.
+pub(crate) fn has_lost(socket: &TcpStream) -> bool {
+    nix::sys::socket::getsockopt(socket, TcpInfo).is_ok_and(|info| info.tcpi_total_retrans > 0)
+}
+
+/// From now on single losses do not slow the connection, where the kernel allows it.
+pub(crate) fn bear_losses(socket: &TcpStream) {
+    if *HAS_CONGESTION {
+        let _unchanged = SockRef::from(socket).set_tcp_congestion(CONGESTION.as_bytes());
+    }
 }
 
 #[cfg(test)]
@@ -67,9 +75,9 @@ mod tests {
     async fn a_near_end_is_known_as_such_and_left_alone() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let before = SockRef::from(&socket).tcp_congestion().unwrap();
         let round_trip = fit(&socket);
         assert!(!round_trip.is_zero() && round_trip < NEAR, "{round_trip:?}");
-        assert_eq!(SockRef::from(&socket).tcp_congestion().unwrap(), before);
+        assert_eq!(SockRef::from(&socket).tcp_notsent_lowat().unwrap(), 0);
+        assert!(!has_lost(&socket));
     }
 }

@@ -171,9 +171,7 @@ impl<C, P: Parcel> Lanes<C, P> {
             used += slots(waiting.packet.payload().len());
             taken += batch.add(waiting);
         }
-        if used > 0.0 {
-            self.pacer.sent(used, now);
-        }
+        self.pacer.sent(used);
         self.paces = used >= allowed && !self.data.is_empty();
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A transfer inside a tunnel sends whatever its acknowledgements allow. If they come back in a clump, so do its packets, and a clump overflows
 //! the 32 places that a stock client has before its connection. So packets for distant clients leave one by one: the way looks like a line of
-//! a certain speed, which gets faster while packets wait for it.
+//! a speed a little above that of its traffic.
 //!
 //! All of this costs nothing where no packets wait, and a look at the clock in each millisecond where they do.
 
@@ -10,31 +10,26 @@ use std::time::{Duration, Instant};
 
 use super::distance::NEAR;
 
-/// Slots that are used within a round trip at the least, so that a flow that begins gets as far before it notices the line. With twice as many it
-/// meets some queue on its way that overflows.
-const FLIGHT: f64 = 600.0;
+/// Slots in a second at the least, about 50 Mbit/s. A transfer that begins sends twice that, which a slow client still takes, and stops doubling
+/// without a loss when it has filled the line (HyStart, RFC 9406).
+const RATE_MIN: f64 = 5_000.0;
 
-/// That many in a second at the most: what a slow client's connection takes while a flow doubles.
-const RATE_MIN: f64 = 12_000.0;
+/// Slots in a round trip at the least: the nearer a client is, the sooner its transfers get over a loss.
+const FLIGHT_MIN: f64 = 100.0;
 
-/// Slots that may be used at once after a silence. An acknowledgement makes a flow that begins send four packets.
-const BURST_MIN: f64 = 5.0;
+/// The line is so much faster than what comes for it. With more, a window stays a clump, and a shorter hitch of the client fills its 32 places.
+const HEADROOM: f64 = 1.1;
 
-/// Between two looks of a writer at what waits, in seconds. Unused slots gather for no longer.
-const LOOKS: f64 = 0.001;
+/// What comes is averaged over two round trips of a transfer, which has two clients on its way; but within these bounds, in seconds.
+const MEMORY_ROUND_TRIPS: f64 = 4.0;
+const MEMORY_MIN: f64 = 0.1;
+const MEMORY_MAX: f64 = 0.4;
 
-/// How long packets wait when the rate is right, in seconds.
-const WAITING: f64 = 0.010;
+/// Slots gather for no longer than between two punctual looks of a writer, in seconds: who makes up for lost time makes a clump.
+const LOOKS: f64 = 0.001_25;
 
-/// The rate follows what waits within about this time, in seconds, and forgets it within the other. A flow that begins shall notice the line before the
-/// line gives way: it stops doubling when its packets begin to wait.
-const RISES: f64 = 0.200;
-const FALLS: f64 = 0.300;
-
-/// Linux takes acknowledgements in an unbroken row for a full line: a row as long as half a round trip ends the doubling (HyStart), at a quarter of
-/// what this one carries. A break of more than 2 ms ends the row.
-const ROW_MAX: Duration = Duration::from_millis(20);
-const BREAK: Duration = Duration::from_millis(3);
+/// But a writer that is always late must keep up: it may take this share of what waits.
+const SHARE_WHEN_LATE: f64 = 0.125;
 
 /// An acknowledgement in a tunnel is smaller than this.
 const SMALL_LEN: usize = 300;
@@ -47,45 +42,37 @@ pub(super) const fn slots(len: usize) -> f64 {
 /// The pace of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Pacer {
-    /// Slots per second.
-    rate: f64,
+    /// Slots that have come in a second, lately.
+    coming: f64,
+    /// Slots that wait and are counted in `coming`.
+    counted: f64,
     /// Slots that may be used now.
     free: f64,
     /// The last look.
     at: Option<Instant>,
-    /// When the row of packets began that is under way, and when its last ones left.
-    row: Option<(Instant, Instant)>,
 }
 
 impl Pacer {
     /// How many slots may be used now, by packets of which `waiting` slots wait.
     pub(super) fn allows(&mut self, waiting: f64, round_trip: Duration, now: Instant) -> f64 {
         if round_trip < NEAR {
+            self.at = None;
             return f64::INFINITY;
         }
+        let round_trip = round_trip.as_secs_f64();
         let elapsed = self.at.replace(now).map_or(f64::INFINITY, |at| now.saturating_duration_since(at).as_secs_f64());
-        let wanted = waiting / WAITING;
-        let rate = if wanted > self.rate {
-            // Before the last look nothing waited.
-            self.rate + (wanted - self.rate) * (elapsed.min(LOOKS) / RISES)
-        } else {
-            (self.rate * (-elapsed / FALLS).exp()).max(wanted)
-        };
-        self.rate = rate.max((FLIGHT / round_trip.as_secs_f64()).min(RATE_MIN));
-        self.free = (self.free + self.rate * elapsed).min((self.rate * LOOKS).max(BURST_MIN));
-        let row_max = ROW_MAX.min(round_trip * 2 / 5);
-        match self.row {
-            Some((_, last)) if now.saturating_duration_since(last) >= BREAK => self.row = None,
-            Some((began, _)) if now.saturating_duration_since(began) > row_max => return 0.0,
-            _ => {}
-        }
+        let memory = (round_trip * MEMORY_ROUND_TRIPS).clamp(MEMORY_MIN, MEMORY_MAX);
+        let left_over = std::mem::replace(&mut self.counted, waiting).clamp(0.0, waiting);
+        self.coming = self.coming * (-elapsed / memory).exp() + (waiting - left_over) / memory;
+        let rate = (self.coming * HEADROOM + waiting / memory).max(RATE_MIN).max(FLIGHT_MIN / round_trip);
+        self.free = (self.free + rate * elapsed).min((rate * LOOKS).max(left_over * SHARE_WHEN_LATE));
         self.free
     }
 
     /// Packets of so many slots leave.
-    pub(super) fn sent(&mut self, slots: f64, now: Instant) {
+    pub(super) fn sent(&mut self, slots: f64) {
         self.free -= slots;
-        self.row = Some((self.row.map_or(now, |(began, _)| began), now));
+        self.counted -= slots;
     }
 }
 
@@ -93,75 +80,71 @@ impl Pacer {
 mod tests {
     use super::*;
 
-    /// When packets leave that all came at once, in milliseconds.
-    fn leaves(packets: usize, len: usize, round_trip: Duration) -> Vec<u64> {
-        let (mut pacer, start, mut left) = (Pacer::default(), Instant::now(), Vec::new());
-        for ms in 0.. {
-            let now = start + Duration::from_millis(ms);
-            let waiting = (packets - left.len()) as f64 * slots(len);
-            let (allowed, mut used) = (pacer.allows(waiting, round_trip, now), 0.0);
-            while used < allowed && left.len() < packets {
-                used += slots(len);
-                left.push(ms);
-            }
-            if used > 0.0 {
-                pacer.sent(used, now);
-            }
-            if left.len() == packets {
-                break;
-            }
-        }
-        left
+    const FULL: usize = 1_300;
+
+    /// One look of a writer.
+    #[derive(Debug)]
+    struct Look {
+        left: usize,
+        waiting: usize,
     }
 
-    fn most_at_once(left: &[u64]) -> usize {
-        left.chunk_by(|one, next| one == next).map(<[u64]>::len).max().unwrap_or(0)
+    /// Three seconds in which `comes` says how many packets come in each millisecond, and the writer looks `every` few.
+    fn looks(comes: impl Fn(u64) -> usize, len: usize, round_trip_ms: u64, every: u64) -> Vec<Look> {
+        let (mut pacer, start, mut waiting, mut looks) = (Pacer::default(), Instant::now(), 0, Vec::new());
+        for ms in 0..3_000 {
+            waiting += comes(ms);
+            if ms % every == 0 {
+                let now = start + Duration::from_millis(ms);
+                let allowed = pacer.allows(waiting as f64 * slots(len), Duration::from_millis(round_trip_ms), now);
+                let left = (0..waiting).take_while(|before| (*before as f64) * slots(len) < allowed).count();
+                pacer.sent(left as f64 * slots(len));
+                waiting -= left;
+                looks.push(Look { left, waiting });
+            }
+        }
+        looks
+    }
+
+    fn clump(packets: usize, len: usize, round_trip_ms: u64) -> Vec<Look> {
+        looks(|ms| if ms == 0 { packets } else { 0 }, len, round_trip_ms, 1)
     }
 
     #[test]
-    fn near_clients_get_at_once_what_waits_and_distant_ones_over_time() {
-        assert_eq!(leaves(1_000, 1_300, Duration::ZERO), [0; 1_000]);
-        assert_eq!(leaves(1_000, 1_300, Duration::from_millis(3)), [0; 1_000]);
-        let far = leaves(400, 1_300, Duration::from_millis(50));
-        assert!((20..60).contains(&far[399]), "{far:?}");
-        let farther = leaves(400, 1_300, Duration::from_millis(200));
-        assert!(farther[399] > far[399], "{farther:?}");
-        assert_eq!(leaves(5, 1_300, Duration::from_millis(50)), [0; 5], "a few are no clump");
+    fn near_clients_get_a_clump_at_once_and_distant_ones_over_more_time_the_farther_they_are() {
+        let takes = |packets, round_trip_ms| clump(packets, FULL, round_trip_ms).iter().filter(|look| look.waiting > 0).count();
+        let ms = [0, 3, 4, 10, 50, 200].map(|round_trip_ms| takes(100, round_trip_ms));
+        assert_eq!(ms, [0, 0, 3, 9, 19, 19]);
+        assert_eq!(takes(5, 50), 0, "a few are no clump");
     }
 
     #[test]
     fn acknowledgements_leave_few_at_a_time() {
-        let left = leaves(100, 100, Duration::from_millis(50));
-        assert!(most_at_once(&left) <= 7, "{left:?}");
+        assert!(clump(100, 100, 50).iter().all(|look| look.left <= 4));
     }
 
     #[test]
-    fn a_long_row_has_breaks() {
-        for (round_trip, row) in [(100, 20), (20, 8)] {
-            let left = leaves(600, 1_300, Duration::from_millis(round_trip));
-            let mut began = 0;
-            for pair in left.windows(2) {
-                if pair[1] - pair[0] >= 3 {
-                    began = pair[1];
-                }
-                assert!(pair[1] - began <= row, "{left:?}");
-            }
-            assert!(began > 0);
+    fn a_window_that_comes_as_a_clump_in_each_round_trip_leaves_over_most_of_it() {
+        let looks = looks(|ms| if ms % 100 == 0 { 800 } else { 0 }, FULL, 50, 1);
+        let last = &looks[2_900..];
+        assert!(last.iter().all(|look| look.left <= 20) && last[60].left > 0 && last[99].waiting == 0, "{last:?}");
+    }
+
+    #[test]
+    fn no_queue_stands_at_any_speed_and_none_of_more_than_twenty_milliseconds_if_the_writer_is_always_late() {
+        for (each_ms, round_trip_ms) in [(4, 50), (20, 50), (100, 5), (100, 200)] {
+            let waiting = |every| looks(|_| each_ms, FULL, round_trip_ms, every).last().map(|look| look.waiting);
+            assert_eq!(waiting(1), Some(0), "{each_ms} at {round_trip_ms} ms");
+            assert!(waiting(2) <= Some(20 * each_ms), "{each_ms} at {round_trip_ms} ms: {:?}", waiting(2));
         }
     }
 
     #[test]
-    fn what_always_waits_makes_the_line_faster_until_packets_wait_for_ten_milliseconds() {
-        let (mut pacer, start, mut waiting) = (Pacer::default(), Instant::now(), 0.0);
-        for ms in 0..3_000 {
-            let now = start + Duration::from_millis(ms);
-            waiting += 20.0;
-            let goes = pacer.allows(waiting, Duration::from_millis(50), now).min(waiting).max(0.0);
-            if goes > 0.0 {
-                pacer.sent(goes, now);
-                waiting -= goes;
-            }
-        }
-        assert!((100.0..500.0).contains(&waiting), "{waiting} slots wait, 20 come in each millisecond");
+    fn a_client_that_was_near_owes_nothing_for_what_it_got_then() {
+        let (mut pacer, now) = (Pacer::default(), Instant::now());
+        pacer.allows(1.0, NEAR, now);
+        pacer.allows(1e6, Duration::ZERO, now);
+        pacer.sent(1e6);
+        assert!(pacer.allows(1.0, NEAR, now) >= 1.0);
     }
 }

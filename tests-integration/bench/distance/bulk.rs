@@ -18,7 +18,7 @@ const PORT: u16 = 5_001;
 const SKIPPED: Duration = Duration::from_secs(3);
 const MEASURED: Duration = Duration::from_secs(12);
 const PING_PERIOD: Duration = Duration::from_millis(50);
-const IDLE_PINGS: usize = 20;
+const IDLE_PINGS: usize = 5;
 /// A ping that takes longer is lost.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// The way may take a moment to open.

@@ -1,13 +1,17 @@
 //! Distance: one TCP transfer between two hosts that reach each other over a relay only, as inside a VPN, with a long way between each host and
-//! its relay. The relays are a node of ours, two of ours with a link between, and a stock derper; and the way to them is measured by itself.
+//! its relay. The relays are a node of ours, two of ours with a link between, one of an earlier release and a stock derper; and the way to them
+//! is measured by itself.
 //!
-//! Every host is a network namespace, and the way to it a wire with delay, bandwidth and losses (`wire.c`). The hosts run the stock DERP client
+//! Every host is a network namespace, and the way to it a wire with delay, bandwidth and losses. The hosts run the stock DERP client
 //! behind the queues it has there (`interop/derp-go/carrier`).
 
 mod bulk;
 mod site;
 
 use std::path::Path;
+
+use anyhow::ensure;
+use causeway_tests_integration::programs::Programs;
 
 use super::statistics::median;
 pub(crate) use bulk::run as bulk;
@@ -30,9 +34,10 @@ struct Case {
 
 const PLAIN: Case = Case { name: "", round_trip_ms: [50; 2], loss_ppm: 0, mbit: 0, flows: 1, congestion: ["cubic"; 2] };
 
-const CASES: [Case; 12] = [
+const CASES: [Case; 13] = [
     Case { name: "0 ms", round_trip_ms: [0; 2], ..PLAIN },
     Case { name: "2 ms", round_trip_ms: [2; 2], ..PLAIN },
+    Case { name: "5 ms", round_trip_ms: [5; 2], ..PLAIN },
     Case { name: "20 ms", round_trip_ms: [20; 2], ..PLAIN },
     Case { name: "50 ms", ..PLAIN },
     Case { name: "100 ms", round_trip_ms: [100; 2], ..PLAIN },
@@ -45,13 +50,18 @@ const CASES: [Case; 12] = [
     Case { name: "50 ms, 0.1 % loss, BBR", loss_ppm: 1_000, congestion: ["bbr"; 2], ..PLAIN },
 ];
 
-/// Measures the cases whose name holds `only`, or all.
-pub(crate) fn run(derper: Option<&Path>, rounds: usize, only: Option<&str>) -> anyhow::Result<()> {
-    let site = Site::new()?;
+/// Measures the case called `only`, or all; with the `chosen` relays, or all.
+pub(crate) fn run(derper: Option<&Path>, rounds: usize, only: Option<&str>, chosen: &[String]) -> anyhow::Result<()> {
     let mut relays = vec![Relay::Line, Relay::Node, Relay::Link];
+    relays.extend(Programs::released().map(Relay::Released));
     relays.extend(derper.map(Relay::Derper));
+    let (cases, names) = (CASES.map(|case| case.name), relays.iter().map(Relay::name).collect::<Vec<_>>());
+    ensure!(only.is_none_or(|only| cases.contains(&only)), "--case wants one of {cases:?}");
+    ensure!(chosen.iter().all(|name| names.contains(&name.as_str())), "--relay wants one of {names:?}");
+    relays.retain(|relay| chosen.is_empty() || chosen.iter().any(|name| name == relay.name()));
+    let site = Site::new()?;
     println!("\ndistance: one transfer over a relay, round trips between each host and the relay, medians of {rounds}");
-    println!("  {:24} {:>12} {:>10} {:>26}", "", "", "Mbit/s", "ping idle, under load (ms)");
+    println!("  {:33} {:>7} {:>10} {:>11} {:>11}   Mbit/s of each run", "", "Mbit/s", "ping (ms)", "under load", "stolen (s)");
     for case in CASES.iter().filter(|case| only.is_none_or(|only| case.name == only)) {
         let mut measured: Vec<Vec<Figures>> = relays.iter().map(|_| Vec::new()).collect();
         for round in 0..rounds {
@@ -67,12 +77,14 @@ pub(crate) fn run(derper: Option<&Path>, rounds: usize, only: Option<&str>) -> a
         for (relay, figures) in relays.iter().zip(&measured) {
             let middle = |field: fn(&Figures) -> f64| median(&mut figures.iter().map(field).collect::<Vec<_>>());
             println!(
-                "  {:24} {:>12} {:>10.1} {:>13.0} {:>12.0}",
+                "  {:24} {:>8} {:>7.1} {:>10.0} {:>11.0} {:>11.1}   {:.1?}",
                 case.name,
                 relay.name(),
                 middle(|figures| figures.mbit),
                 middle(|figures| figures.idle_ms),
                 middle(|figures| figures.loaded_ms),
+                middle(|figures| figures.stolen_s),
+                figures.iter().map(|figures| figures.mbit).collect::<Vec<_>>(),
             );
         }
     }

@@ -12,6 +12,7 @@ mod derper_http;
 mod derper_replaced;
 mod derpmap;
 mod dev;
+mod distance;
 mod dns;
 mod doors;
 mod drain;

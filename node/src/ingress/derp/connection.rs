@@ -71,8 +71,8 @@ pub(super) fn start(
     permit: Permit,
 ) {
     let is_tunnelled = matches!(io, Transport::Tunnel(_));
-    let (reading, writing) = io.into_halves();
     let connection = Arc::clone(registration.connection());
+    let (reading, writing) = io.into_halves_at(connection.facts().round_trip);
     let encode = DerpEncode {
         server: Arc::clone(server),
         connection: Arc::clone(&connection),

@@ -1,0 +1,66 @@
+//! Small programs that are driven by lines.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+
+use anyhow::{Context as _, bail, ensure};
+
+/// A program that says line by line how far it is, and ends with its input.
+#[derive(Debug)]
+pub struct Talking {
+    child: Child,
+    input: ChildStdin,
+    output: BufReader<ChildStdout>,
+    said: String,
+}
+
+impl Talking {
+    /// Starts it and waits for a line that begins so.
+    ///
+    /// # Errors
+    /// It does not start, or as [`Self::line`].
+    pub fn start(mut command: Command, first: &str) -> anyhow::Result<Self> {
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().with_context(|| format!("run {command:?}"))?;
+        let (input, output) = (child.stdin.take().context("piped")?, child.stdout.take().context("piped")?);
+        let mut talking = Self { child, input, output: BufReader::new(output), said: String::new() };
+        talking.line(first)?;
+        Ok(talking)
+    }
+
+    /// Its last line.
+    #[must_use]
+    pub fn said(&self) -> &str {
+        &self.said
+    }
+
+    /// Gives it a line.
+    ///
+    /// # Errors
+    /// It has ended.
+    pub fn tell(&mut self, line: &str) -> anyhow::Result<()> {
+        Ok(writeln!(self.input, "{line}")?)
+    }
+
+    /// Waits for its next line.
+    ///
+    /// # Errors
+    /// It ends, or its line begins otherwise.
+    pub fn line(&mut self, begins: &str) -> anyhow::Result<&str> {
+        self.said.clear();
+        if self.output.read_line(&mut self.said)? == 0 {
+            bail!("a program on the way ended: {}", self.child.wait()?);
+        }
+        self.said.truncate(self.said.trim_end().len());
+        ensure!(self.said.starts_with(begins), "`{}` in place of `{begins}`", self.said);
+        Ok(&self.said)
+    }
+}
+
+impl Drop for Talking {
+    fn drop(&mut self) {
+        // It may have ended by itself: nothing to do then.
+        self.child.kill().ok();
+        self.child.wait().ok();
+    }
+}

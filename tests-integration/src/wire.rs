@@ -1,0 +1,51 @@
+//! Hosts that are far from the hub of their network: between them lies a wire with delay, bandwidth and losses (`wire.c`).
+
+use std::process::Command;
+
+use anyhow::{Context as _, ensure};
+
+use crate::netns::{Host, Network, UPLINK};
+use crate::talking::Talking;
+
+/// What a wire holds of a flow that is faster than its bandwidth.
+const BUFFER_BYTES: u32 = 1 << 20;
+
+/// What a wire is like, both ways.
+#[derive(Clone, Copy, Debug)]
+pub struct Wire {
+    /// There and back.
+    pub round_trip_ms: u32,
+    /// Frames of a million that are lost.
+    pub loss_ppm: u32,
+    /// Bandwidth; 0: no limit.
+    pub mbit: u32,
+}
+
+impl Wire {
+    /// A new host at the end of such a wire, which is there until the second value is dropped. Connections over it begin with the congestion control
+    /// `at_hub` and `at_host`.
+    ///
+    /// # Errors
+    /// A C compiler or the right to make networks is missing.
+    pub fn lay(self, network: &mut Network, at_hub: &str, at_host: &str) -> anyhow::Result<(Host, Talking)> {
+        let dir = tempfile::tempdir()?;
+        let (source, program) = (dir.path().join("wire.c"), dir.path().join("wire"));
+        std::fs::write(&source, include_str!("wire.c"))?;
+        let compiled = Command::new("cc").args(["-O2", "-o"]).args([&program, &source]).status().context("run cc")?;
+        ensure!(compiled.success(), "the wire does not compile");
+        let mut laid = None;
+        let host = network.client_by(|hub, cable, host| {
+            let mut wire = Command::new(program);
+            wire.args([&hub.namespace(), cable, &host.namespace(), UPLINK]);
+            wire.args([self.round_trip_ms * 500, self.mbit, BUFFER_BYTES, self.loss_ppm].map(|number| number.to_string()));
+            laid = Some((Talking::start(wire, "up")?, cable.to_owned()));
+            Ok(())
+        })?;
+        let (wire, cable) = laid.context("laid")?;
+        // By route, because the default of a namespace can only be what the machine allows everybody.
+        let number = cable.trim_start_matches(char::is_alphabetic);
+        network.hub().ip(&format!("route replace 10.90.{number}.0/24 dev {cable} congctl {at_hub}"))?;
+        host.ip(&format!("route replace 10.90.0.0/24 dev {UPLINK} congctl {at_host}"))?;
+        Ok((host, wire))
+    }
+}
