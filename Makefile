@@ -126,6 +126,17 @@ package: ## Builds the Debian package and the static archive in target/package; 
 	rm -rf $(TARGET_DIR)/package
 	ops/package/build $(TARGET_DIR)/$(PACKAGE_TARGET)/release $(TARGET_DIR)/package
 
+.PHONY: reproducible
+reproducible: ## Builds the packages twice, in two clones, and compares them
+	ops/package/tests/reproducible
+
+ENGINE ?= $(shell command -v podman || command -v buildah || command -v docker)
+
+.PHONY: image
+image: package ## Builds the container image `causeway` with podman, buildah or docker (BASE=image)
+	@[ -n "$(ENGINE)" ] || { echo "make image needs podman, buildah or docker" >&2; exit 2; }
+	$(ENGINE) build -f ops/package/Containerfile $(if $(BASE),--build-arg BASE=$(BASE)) -t causeway $(TARGET_DIR)/package
+
 .PHONY: package-test
 package-test: ## Packs the programs that `make test` has built, and looks at what comes out
 	@[ -x $(TARGET_DIR)/debug/causewayd ] || $(CARGO) $(BINARIES)

@@ -1,7 +1,3 @@
-locals {
-  status = try(jsondecode(file(module.operate.status_file)), {})
-}
-
 output "derp_map_json" {
   description = "The DERP map: what clients know the nodes by."
   value       = module.operate.served.derp_map_json
@@ -19,7 +15,7 @@ output "headscale_yaml" {
 
 output "nodes" {
   description = "The release that each node runs, by the node's name."
-  value       = try(local.status.nodes, {})
+  value       = module.operate.releases
 }
 
 output "listeners" {

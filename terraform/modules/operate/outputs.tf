@@ -15,3 +15,8 @@ output "served" {
     headscale_yaml   = try(local.status.headscale_yaml, null)
   }
 }
+
+output "releases" {
+  description = "The release that each machine runs, by its node's name, from that file."
+  value       = try(local.status.nodes, {})
+}
