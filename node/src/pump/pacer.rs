@@ -10,14 +10,21 @@ use std::time::{Duration, Instant};
 
 use super::distance::NEAR;
 
-/// Slots in a second at the least, about 50 Mbit/s. A transfer that begins sends twice that, which a slow client still takes, and stops doubling
-/// without a loss when it has filled the line (HyStart, RFC 9406).
-const RATE_MIN: f64 = 5_000.0;
+/// A clump is spread over half a round trip, but no more than so many seconds: a ping may wait as long, there and back.
+const SPREAD_MAX: f64 = 0.010;
 
-/// Slots in a round trip at the least: the nearer a client is, the sooner its transfers get over a loss.
-const FLIGHT_MIN: f64 = 100.0;
+/// It leaves with at least so many slots in a second, and with at most about 50 Mbit/s. A transfer that begins sends twice that, which a slow client
+/// still takes, and stops doubling without a loss when it has filled the line (HyStart, RFC 9406).
+const CLUMP_RATE_MIN: f64 = 1_000.0;
+const CLUMP_RATE_MAX: f64 = 5_000.0;
 
-/// The line is so much faster than what comes for it. With more, a window stays a clump, and a shorter hitch of the client fills its 32 places.
+/// A clump is forgotten when it has left, or within about so many seconds.
+const CLUMP_MEMORY: f64 = 0.050;
+
+/// So few slots are no clump.
+const AT_ONCE: f64 = 5.0;
+
+/// Traffic that lasts makes the line so much faster than itself. With more, a window stays a clump, and a shorter hitch of the client fills its 32 places.
 const HEADROOM: f64 = 1.1;
 
 /// What comes is averaged over two round trips of a transfer, which has two clients on its way; but within these bounds, in seconds.
@@ -46,6 +53,8 @@ pub(super) struct Pacer {
     coming: f64,
     /// Slots that wait and are counted in `coming`.
     counted: f64,
+    /// The most slots that have waited, lately.
+    clump: f64,
     /// Slots that may be used now.
     free: f64,
     /// The last look.
@@ -64,8 +73,10 @@ impl Pacer {
         let memory = (round_trip * MEMORY_ROUND_TRIPS).clamp(MEMORY_MIN, MEMORY_MAX);
         let left_over = std::mem::replace(&mut self.counted, waiting).clamp(0.0, waiting);
         self.coming = self.coming * (-elapsed / memory).exp() + (waiting - left_over) / memory;
-        let rate = (self.coming * HEADROOM + waiting / memory).max(RATE_MIN).max(FLIGHT_MIN / round_trip);
-        self.free = (self.free + rate * elapsed).min((rate * LOOKS).max(left_over * SHARE_WHEN_LATE));
+        self.clump = if left_over > 0.0 { waiting.max(self.clump * (-elapsed / CLUMP_MEMORY).exp()) } else { waiting };
+        let for_clump = (self.clump / SPREAD_MAX.min(round_trip / 2.0)).clamp(CLUMP_RATE_MIN, CLUMP_RATE_MAX);
+        let rate = for_clump.max(self.coming * HEADROOM + waiting / memory);
+        self.free = (self.free + rate * elapsed).min(AT_ONCE.max(rate * LOOKS).max(left_over * SHARE_WHEN_LATE));
         self.free
     }
 
@@ -113,8 +124,9 @@ mod tests {
     #[test]
     fn near_clients_get_a_clump_at_once_and_distant_ones_over_more_time_the_farther_they_are() {
         let takes = |packets, round_trip_ms| clump(packets, FULL, round_trip_ms).iter().filter(|look| look.waiting > 0).count();
-        let ms = [0, 3, 4, 10, 50, 200].map(|round_trip_ms| takes(100, round_trip_ms));
-        assert_eq!(ms, [0, 0, 3, 9, 19, 19]);
+        let ms = [0, 3, 4, 10, 50, 200].map(|round_trip_ms| takes(20, round_trip_ms));
+        assert_eq!(ms, [0, 0, 3, 4, 8, 8]);
+        assert_eq!(takes(200, 50), 39, "five in a millisecond");
         assert_eq!(takes(5, 50), 0, "a few are no clump");
     }
 
