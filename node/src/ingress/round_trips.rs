@@ -16,6 +16,7 @@ use tokio::time::{MissedTickBehavior, interval_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::clients::Registry;
+use crate::pump::tcp_info::TcpInfo;
 
 /// As stock servers do.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -77,23 +78,23 @@ pub async fn keep_reading(
     }
 }
 
-/// Round trip times by cookie. Blocks.
-fn read_all(listeners: &[SocketAddr]) -> io::Result<HashMap<u64, Duration>> {
+/// Connections by cookie. Blocks.
+fn read_all(listeners: &[SocketAddr]) -> io::Result<HashMap<u64, TcpInfo>> {
     let mut all = HashMap::new();
     for listener in listeners {
-        sock_diag::read(listener, |cookie, round_trip| {
-            all.insert(cookie, round_trip);
+        sock_diag::read(listener, |cookie, info| {
+            all.insert(cookie, info);
         })?;
     }
     Ok(all)
 }
 
-fn count(registry: &Registry, read: &HashMap<u64, Duration>, metrics: &RoundTripMetrics) {
+fn count(registry: &Registry, read: &HashMap<u64, TcpInfo>, metrics: &RoundTripMetrics) {
     for connection in registry.connections() {
         match connection.facts().socket.and_then(|socket| read.get(&socket)) {
-            Some(round_trip) => {
-                connection.outbox().set_round_trip(*round_trip);
-                metrics.seconds.observe(round_trip.as_secs_f64());
+            Some(info) => {
+                connection.outbox().set_round_trip(info.distance);
+                metrics.seconds.observe(info.round_trip.as_secs_f64());
             }
             None => {
                 metrics.unread.inc();
@@ -140,7 +141,7 @@ mod tests {
             };
             assert_eq!(read.len(), 2, "{read:?}");
             for (client, here) in [&one, &two] {
-                let round_trip = read[&cookie_of(here).unwrap()];
+                let round_trip = read[&cookie_of(here).unwrap()].round_trip;
                 assert!(round_trip > Duration::ZERO && round_trip < Duration::from_secs(1), "{round_trip:?}");
                 assert!(!read.contains_key(&cookie_of(client).unwrap()), "the other end has another port");
             }

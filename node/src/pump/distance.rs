@@ -1,12 +1,13 @@
-//! What the kernel knows of the way to the other end of a connection, and what it is to do about a long one.
+//! What the kernel is to do about a long way to the other end of a connection.
 
 use std::io;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use nix::{getsockopt_impl, sockopt_impl};
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::net::TcpStream;
+
+use super::tcp_info::TcpInfo;
 
 /// Nearer ends need nothing: what they are sent is acknowledged before a queue has formed.
 pub(crate) const NEAR: Duration = Duration::from_millis(4);
@@ -16,8 +17,6 @@ const CONGESTION: &str = "bbr";
 
 /// Unsent bytes that the kernel holds: what waits longer waits with us, where order and dropping are ours.
 const NOTSENT_LOWAT: u32 = 64 * 1024;
-
-sockopt_impl!(TcpInfo, GetOnly, libc::IPPROTO_TCP, libc::TCP_INFO, libc::tcp_info);
 
 /// Whether the kernel lets this process choose [`CONGESTION`].
 static HAS_CONGESTION: LazyLock<bool> = LazyLock::new(|| match chooses_congestion() {
@@ -42,18 +41,12 @@ pub(crate) fn announce() {
 
 /// Makes a connection fit for the way that it has, and says how long that takes, there and back; zero if the kernel does not say.
 pub(crate) fn fit(socket: &TcpStream) -> Duration {
-    let info = nix::sys::socket::getsockopt(socket, TcpInfo);
-    let round_trip = info.map_or(Duration::ZERO, |info| Duration::from_micros(info.tcpi_rtt.into()));
+    let round_trip = TcpInfo::of(socket).map_or(Duration::ZERO, |info| info.distance);
     if round_trip >= NEAR {
         // It is only better.
         let _unchanged = SockRef::from(socket).set_tcp_notsent_lowat(NOTSENT_LOWAT);
     }
     round_trip
-}
-
-/// Whether the kernel had to send something a second time.
-pub(crate) fn has_lost(socket: &TcpStream) -> bool {
-    nix::sys::socket::getsockopt(socket, TcpInfo).is_ok_and(|info| info.tcpi_total_retrans > 0)
 }
 
 /// From now on single losses do not slow the connection, where the kernel allows it.
@@ -78,6 +71,5 @@ mod tests {
         let round_trip = fit(&socket);
         assert!(!round_trip.is_zero() && round_trip < NEAR, "{round_trip:?}");
         assert_eq!(SockRef::from(&socket).tcp_notsent_lowat().unwrap(), 0);
-        assert!(!has_lost(&socket));
     }
 }

@@ -8,6 +8,7 @@ pub(crate) mod distance;
 pub mod lanes;
 mod pacer;
 pub mod reader;
+pub(crate) mod tcp_info;
 pub(crate) mod wake;
 pub mod writer;
 

@@ -8,6 +8,8 @@ use std::time::Duration;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with};
 
+use crate::pump::tcp_info::TcpInfo;
+
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
 const IPPROTO_TCP: u8 = 6;
@@ -29,8 +31,6 @@ const REQUEST_LEN: usize = HEADER_LEN + 56;
 const DIAG_LEN: usize = 72;
 const COOKIE_AT: usize = 44;
 const ATTRIBUTE_HEADER_LEN: usize = 4;
-/// Where `struct tcp_info` holds the smoothed round trip time, in microseconds.
-const RTT_AT: usize = 68;
 
 /// The kernel fills at most 32 KiB at a time.
 const BUFFER_LEN: usize = 64 * 1024;
@@ -38,8 +38,8 @@ const BUFFER_LEN: usize = 64 * 1024;
 /// It answers while it is read from; this only keeps a fault from holding the thread.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Calls `found` with the cookie and the round trip time of every established connection of `listener`'s port and family. Blocks.
-pub(super) fn read(listener: &SocketAddr, mut found: impl FnMut(u64, Duration)) -> io::Result<()> {
+/// Calls `found` with the cookie and the state of every established connection of `listener`'s port and family. Blocks.
+pub(super) fn read(listener: &SocketAddr, mut found: impl FnMut(u64, TcpInfo)) -> io::Result<()> {
     let socket = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, SocketFlags::CLOEXEC, Some(netlink::SOCK_DIAG))?;
     set_socket_timeout(&socket, Timeout::Recv, Some(ANSWER_DEADLINE))?;
     send(&socket, &request(listener), SendFlags::empty())?;
@@ -76,7 +76,7 @@ fn request(listener: &SocketAddr) -> [u8; REQUEST_LEN] {
 }
 
 /// Reads the messages of one datagram. True if the last one was among them.
-fn take(mut datagram: &[u8], found: &mut impl FnMut(u64, Duration)) -> io::Result<bool> {
+fn take(mut datagram: &[u8], found: &mut impl FnMut(u64, TcpInfo)) -> io::Result<bool> {
     while !datagram.is_empty() {
         let len = u32_at(datagram, 0).ok_or_else(malformed)? as usize;
         let kind = u16_at(datagram, 4).ok_or_else(malformed)?;
@@ -88,8 +88,8 @@ fn take(mut datagram: &[u8], found: &mut impl FnMut(u64, Duration)) -> io::Resul
                 return Err(io::Error::from_raw_os_error(errno.saturating_neg()));
             }
             SOCK_DIAG_BY_FAMILY => {
-                if let Some((cookie, round_trip)) = connection(body) {
-                    found(cookie, round_trip);
+                if let Some((cookie, info)) = connection(body) {
+                    found(cookie, info);
                 }
             }
             _ => {}
@@ -99,15 +99,15 @@ fn take(mut datagram: &[u8], found: &mut impl FnMut(u64, Duration)) -> io::Resul
     Ok(false)
 }
 
-/// Cookie and round trip time of a connection.
-fn connection(body: &[u8]) -> Option<(u64, Duration)> {
+/// Cookie and state of a connection.
+fn connection(body: &[u8]) -> Option<(u64, TcpInfo)> {
     let cookie = u64::from(u32_at(body, COOKIE_AT)?) | u64::from(u32_at(body, COOKIE_AT + 4)?) << 32;
     let mut attributes = body.get(DIAG_LEN..)?;
     while !attributes.is_empty() {
         let len = usize::from(u16_at(attributes, 0)?);
         let value = attributes.get(ATTRIBUTE_HEADER_LEN..len)?;
         if u16_at(attributes, 2)? == INET_DIAG_INFO {
-            return Some((cookie, Duration::from_micros(u32_at(value, RTT_AT)?.into())));
+            return Some((cookie, TcpInfo::read(value)?));
         }
         attributes = attributes.get(aligned(len)..).unwrap_or_default();
     }
@@ -153,13 +153,15 @@ mod tests {
         body[COOKIE_AT + 4..COOKIE_AT + 8].copy_from_slice(&high.to_ne_bytes());
         // Another attribute first, of a length that must be rounded up.
         body.extend([&5_u16.to_ne_bytes()[..], &8_u16.to_ne_bytes(), &[1, 0, 0, 0]].concat());
-        body.extend([&76_u16.to_ne_bytes()[..], &INET_DIAG_INFO.to_ne_bytes(), &[0; RTT_AT], &rtt_us.to_ne_bytes()].concat());
+        body.extend(
+            [&156_u16.to_ne_bytes()[..], &INET_DIAG_INFO.to_ne_bytes(), &[0; 68], &rtt_us.to_ne_bytes(), &[0; 80]].concat(),
+        );
         message(SOCK_DIAG_BY_FAMILY, &body)
     }
 
     fn all(datagram: &[u8]) -> io::Result<(Vec<(u64, Duration)>, bool)> {
         let mut all = Vec::new();
-        let last = take(datagram, &mut |cookie, round_trip| all.push((cookie, round_trip)))?;
+        let last = take(datagram, &mut |cookie, info| all.push((cookie, info.round_trip)))?;
         Ok((all, last))
     }
 

@@ -10,6 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::Transport;
 use crate::pump::distance;
+use crate::pump::tcp_info::TcpInfo;
 
 /// Writes between two questions to the kernel.
 const LOOK_EVERY: u8 = 32;
@@ -27,7 +28,7 @@ impl Distant {
 
     fn note_write(&mut self) {
         self.look_in = match (self.look_in, self.io.socket()) {
-            (Some(0), Some(socket)) if distance::has_lost(socket) => {
+            (Some(0), Some(socket)) if TcpInfo::of(socket).is_some_and(|info| info.has_lost) => {
                 distance::bear_losses(socket);
                 None
             }

@@ -27,6 +27,7 @@ import (
 	"tailscale.com/net/netmon"
 	"tailscale.com/tailcfg"
 	"tailscale.com/types/key"
+	"tailscale.com/types/logger"
 )
 
 const (
@@ -118,7 +119,7 @@ func newClient(private key.NodePrivate) (*derphttp.Client, error) {
 	}
 	node := &tailcfg.DERPNode{Name: "1", RegionID: 1, HostName: *name, IPv4: host, IPv6: "none", DERPPort: port}
 	region := &tailcfg.DERPRegion{RegionID: 1, RegionCode: "one", Nodes: []*tailcfg.DERPNode{node}}
-	client := derphttp.NewRegionClient(private, log.Printf, netmon.NewStatic(), func() *tailcfg.DERPRegion { return region })
+	client := derphttp.NewRegionClient(private, logger.Discard, netmon.NewStatic(), func() *tailcfg.DERPRegion { return region })
 	client.TLSConfig = &tls.Config{RootCAs: roots}
 	client.SetCanAckPings(true)
 	return client, nil

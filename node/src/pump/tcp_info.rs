@@ -1,0 +1,56 @@
+//! What the kernel knows of a TCP connection: the beginning of its `struct tcp_info`.
+
+use std::mem::offset_of;
+use std::time::Duration;
+
+use libc::tcp_info;
+use nix::{getsockopt_impl, sockopt_impl};
+use tokio::net::TcpStream;
+
+/// No more is asked for than is needed, and than Linux 4.6 has: the structure grows with each kernel, and `nix` panics at a shorter answer.
+const LEN: usize = offset_of!(tcp_info, tcpi_min_rtt) + size_of::<u32>();
+const _: () = assert!(LEN <= 160);
+
+type Beginning = [u8; LEN];
+sockopt_impl!(Ask, GetOnly, libc::IPPROTO_TCP, libc::TCP_INFO, Beginning);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TcpInfo {
+    /// Smoothed: queues and late acknowledgements count.
+    pub(crate) round_trip: Duration,
+    /// The shortest round trip of the last minutes.
+    pub(crate) distance: Duration,
+    /// Something had to be sent a second time.
+    pub(crate) has_lost: bool,
+}
+
+impl TcpInfo {
+    pub(crate) fn of(socket: &TcpStream) -> Option<Self> {
+        Self::read(&nix::sys::socket::getsockopt(socket, Ask).ok()?)
+    }
+
+    pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
+        let field = |at: usize| Some(u32::from_ne_bytes(*bytes.get(at..)?.first_chunk()?));
+        let time = |at| field(at).map(|micros| Duration::from_micros(micros.into()));
+        let round_trip = time(offset_of!(tcp_info, tcpi_rtt))?;
+        // Until one is measured, the smoothed one is zero and the shortest endless.
+        let distance = time(offset_of!(tcp_info, tcpi_min_rtt))?.min(round_trip);
+        Some(Self { round_trip, distance, has_lost: field(offset_of!(tcp_info, tcpi_total_retrans))? > 0 })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_near_end_that_answers_late_is_near_and_so_is_one_that_was_never_measured() {
+        for (smoothed, shortest, distance) in [(40_000_u32, 300_u32, 300), (0, u32::MAX, 0)] {
+            let mut bytes = [0; LEN];
+            bytes[68..72].copy_from_slice(&smoothed.to_ne_bytes());
+            bytes[148..].copy_from_slice(&shortest.to_ne_bytes());
+            assert_eq!(TcpInfo::read(&bytes).map(|info| info.distance), Some(Duration::from_micros(distance)));
+            assert!(TcpInfo::read(&bytes[1..]).is_none());
+        }
+    }
+}
