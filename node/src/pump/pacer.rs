@@ -29,7 +29,7 @@ const HEADROOM: f64 = 1.1;
 
 /// What comes is averaged over two round trips of a transfer, which has two clients on its way; but within these bounds, in seconds.
 const MEMORY_ROUND_TRIPS: f64 = 4.0;
-const MEMORY_MIN: f64 = 0.1;
+const MEMORY_MIN: f64 = 0.04;
 const MEMORY_MAX: f64 = 0.4;
 
 /// Slots gather for no longer than between two punctual looks of a writer, in seconds: who makes up for lost time makes a clump.
