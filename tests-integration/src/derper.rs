@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::io::{BufRead as _, BufReader};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -13,6 +13,7 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 
 use crate::cluster::wait_for;
+use crate::ports;
 
 /// The name in its certificate.
 pub const DERPER_NAME: &str = "derper.causeway.test";
@@ -58,8 +59,7 @@ impl Derper {
         let write = |suffix, contents: &str| std::fs::write(dir.path().join(format!("{DERPER_NAME}.{suffix}")), contents);
         write("crt", &certified.cert.pem())?;
         write("key", &certified.signing_key.serialize_pem())?;
-        // Derper takes no port 0; another process may take this one in between: then the start fails.
-        let addr = TcpListener::bind((address, 0))?.local_addr()?;
+        let addr = ports::spare(address)?;
         Ok(Self { program, dir, addr, process: None })
     }
 

@@ -4,7 +4,7 @@ mod differences;
 mod requests;
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use causeway_tests_integration::cluster::{Turn, wait_for};
 use causeway_tests_integration::derper::{DERPER_NAME, Derper};
 use causeway_tests_integration::go::tailscale_program;
 use causeway_tests_integration::lone::LoneNode;
+use causeway_tests_integration::ports;
 use futures::{StreamExt as _, TryStreamExt as _};
 use http_body_util::{BodyExt as _, Empty};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -211,7 +212,7 @@ fn compare(door: Door, request: &str, [stock, ours]: [Answer; 2]) -> anyhow::Res
 }
 
 fn free_port() -> anyhow::Result<u16> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
+    Ok(ports::spare(Ipv4Addr::LOCALHOST)?.port())
 }
 
 /// A node with a derper's flags, on ports of its own.

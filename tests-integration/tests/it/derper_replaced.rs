@@ -2,7 +2,7 @@
 //! Needs Go, to build derper.
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -18,6 +18,7 @@ use causeway_tests_integration::files::write_private;
 use causeway_tests_integration::go::tailscale_program;
 use causeway_tests_integration::lone::LoneNode;
 use causeway_tests_integration::metrics::{Scrape, http_status};
+use causeway_tests_integration::ports;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::{TcpStream, UdpSocket};
@@ -138,8 +139,8 @@ async fn interop_a_derper_is_replaced_in_place_and_its_clients_stay() -> anyhow:
     let Some(go_client) = derp_go(dir.path())? else { return Ok(()) };
     let mut derper = Derper::new(program)?;
     // As a unit file has them; the key file is derper's own, made at its first start.
-    let plain = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-    let stun = std::net::UdpSocket::bind("127.0.0.1:0")?.local_addr()?;
+    let plain = ports::spare(Ipv4Addr::LOCALHOST)?;
+    let stun = ports::spare(Ipv4Addr::LOCALHOST)?;
     let at = |name: &str| dir.path().join(name);
     write_private(&at("mesh.psk"), &MeshKey::generate().expose_hex())?;
     std::fs::write(at("rate.json"), "{\"PerClientRateLimitBytesPerSec\": 50000000, \"PerClientRateBurstBytes\": 1000000}")?;

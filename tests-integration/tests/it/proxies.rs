@@ -1,6 +1,6 @@
 //! Nginx and HAProxy in front of a node, with the very configurations of `docs/operations/behind-a-proxy.md`.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -11,6 +11,7 @@ use causeway_proto::key::{MeshKey, NodePrivate, NodePublic};
 use causeway_tests_integration::cluster::{Cluster, wait_for};
 use causeway_tests_integration::files::write_private;
 use causeway_tests_integration::logs::Expected;
+use causeway_tests_integration::ports;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -106,7 +107,7 @@ impl Drop for Proxy {
 async fn start(program: Program, mode: &str, cluster: &Cluster) -> anyhow::Result<Proxy> {
     for attempt in 0..START_ATTEMPTS {
         // Neither program takes port 0.
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let address = ports::spare(Ipv4Addr::LOCALHOST)?;
         let dir = cluster.dir().join(format!("{}-{mode}-{attempt}", program.name()));
         std::fs::create_dir(&dir)?;
         let config = dir.join("proxy.conf");
