@@ -122,7 +122,8 @@ package_flags = --remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)=/cargo --
 .PHONY: package
 package: ## Builds the Debian package and the static archive in target/package; needs musl-gcc (musl-tools) and Debian's tools
 	rustup target add $(PACKAGE_TARGET)
-	RUSTFLAGS="$(package_flags)" $(CARGO) build --locked --release --target $(PACKAGE_TARGET) -p causeway-node -p causeway-ops --bins
+	# mimalloc writes down when it was compiled.
+	SOURCE_DATE_EPOCH=0 RUSTFLAGS="$(package_flags)" $(CARGO) build --locked --release --target $(PACKAGE_TARGET) -p causeway-node -p causeway-ops --bins
 	rm -rf $(TARGET_DIR)/package
 	ops/package/build $(TARGET_DIR)/$(PACKAGE_TARGET)/release $(TARGET_DIR)/package
 
