@@ -68,8 +68,10 @@ mod tests {
     async fn a_near_end_is_known_as_such_and_left_alone() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let before = SockRef::from(&socket).tcp_congestion().unwrap();
         let round_trip = fit(&socket);
         assert!(!round_trip.is_zero() && round_trip < NEAR, "{round_trip:?}");
+        assert_eq!(SockRef::from(&socket).tcp_congestion().unwrap(), before);
         assert_eq!(SockRef::from(&socket).tcp_notsent_lowat().unwrap(), 0);
     }
 }

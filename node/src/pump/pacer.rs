@@ -126,6 +126,7 @@ mod tests {
         let takes = |packets, round_trip_ms| clump(packets, FULL, round_trip_ms).iter().filter(|look| look.waiting > 0).count();
         let ms = [0, 3, 4, 10, 50, 200].map(|round_trip_ms| takes(20, round_trip_ms));
         assert_eq!(ms, [0, 0, 3, 4, 8, 8]);
+        assert_eq!([takes(1_000, 0), takes(1_000, 3)], [0, 0]);
         assert_eq!(takes(200, 50), 39, "five in a millisecond");
         assert_eq!(takes(5, 50), 0, "a few are no clump");
     }
