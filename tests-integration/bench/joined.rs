@@ -1,12 +1,13 @@
 //! What two joined TCP connections cost a node: CPU per gigabyte beside HAProxy in TCP mode, and the memory of targets that wait for callers.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
 use causeway_client::tx3::{Address, Event, Identity, Inbound, Peer};
+use causeway_tests_integration::ports;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
@@ -35,7 +36,7 @@ impl Haproxy {
     fn start(program: &Path, to: SocketAddr, options: &str) -> anyhow::Result<Self> {
         let dir = tempfile::tempdir()?;
         // It tells nobody which port it was given: another process may take this one in between, and then the start fails.
-        let listen = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let listen = ports::spare(Ipv4Addr::LOCALHOST)?;
         let file = dir.path().join("haproxy.cfg");
         let text = format!(
             "defaults\n  mode tcp\n  timeout connect 5s\n  timeout client 1h\n  timeout server 1h\n{options}\nlisten proxy\n  bind {listen}\n  server target {to}\n"

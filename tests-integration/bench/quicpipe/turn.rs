@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use causeway_client::quicpipe::socket::{Batch, Port};
+use causeway_tests_integration::ports;
 use tokio::time::timeout;
 
 use super::traffic::{Pair, Way, send};
@@ -41,7 +42,7 @@ impl Turnserver {
     pub(super) fn start() -> anyhow::Result<Option<Self>> {
         let dir = tempfile::tempdir()?;
         // It tells nobody which port it was given: another process may take this one in between, and then nobody answers.
-        let at = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+        let at = ports::spare(Ipv4Addr::LOCALHOST)?;
         let file = dir.path().join("turnserver.conf");
         let (ip, port, files) = (at.ip(), at.port(), dir.path().display());
         let text = format!(

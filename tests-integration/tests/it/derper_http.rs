@@ -211,10 +211,6 @@ fn compare(door: Door, request: &str, [stock, ours]: [Answer; 2]) -> anyhow::Res
     Ok(seen)
 }
 
-fn free_port() -> anyhow::Result<u16> {
-    Ok(ports::spare(Ipv4Addr::LOCALHOST)?.port())
-}
-
 /// A node with a derper's flags, on ports of its own.
 async fn start_node(flags: &[String], more: &[&str], dir: &Path) -> anyhow::Result<LoneNode> {
     std::fs::create_dir(dir)?;
@@ -233,7 +229,7 @@ async fn interop_every_endpoint_answers_as_a_stock_derper_does() -> anyhow::Resu
     let _turn = Turn::take().await?;
     let dir = tempfile::tempdir()?;
     let (mut tls, mut plain) = (Derper::new(program.clone())?, Derper::new(program)?);
-    let redirect_port = free_port()?;
+    let redirect_port = ports::spare(Ipv4Addr::LOCALHOST)?.port();
     let mut tls_flags = tls.flags();
     tls_flags.extend(["-stun=false".to_owned(), format!("-http-port={redirect_port}")]);
     tls.start_with(&tls_flags).await?;
