@@ -108,7 +108,7 @@ impl ConnectionGate {
             return Err(Refusal::Rate);
         }
         counts.waiting += 1;
-        let place = Place { due, id: counts.new_id() };
+        let place = Place { demoted: false, due, id: counts.new_id() };
         drop(counts);
         Ok(Waiting { gate: Arc::clone(self), address, place })
     }
@@ -136,7 +136,8 @@ impl ConnectionGate {
         if total >= limits.total {
             return Err(Refusal::Total);
         }
-        if asks == Asks::InTurn && counts.beginning(now) >= limits.beginning() {
+        let reserved = if counts.is_busy(address, &limits) { limits.reserved() } else { 0 };
+        if asks == Asks::InTurn && counts.beginning(now) + reserved >= limits.beginning() {
             return Err(Refusal::Rate);
         }
         let newcomer_weight = sources[0].map_or(0, |(source, _)| counts.unauthenticated_of(source));
@@ -186,6 +187,15 @@ impl Waiting {
     /// Lets those behind it ask, until it is [called](Self::called) again.
     pub fn step_aside(&self) {
         self.gate.counts.lock().queue.leave(self.place);
+    }
+
+    /// Moves behind the other sources if its own has many logins in progress: they may be stalled, and must not block the queue.
+    pub fn demote_if_busy(&mut self) {
+        let mut counts = self.gate.counts.lock();
+        if !self.place.demoted && counts.is_busy(self.address, &self.gate.limits.load()) {
+            counts.queue.leave(self.place);
+            self.place.demoted = true;
+        }
     }
 
     /// Asks for a place inside.

@@ -15,6 +15,8 @@ const SPACING: Duration = Duration::from_millis(1);
 /// Where somebody stands: who came first is served first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
+    /// Its source has many logins in progress, so it queues behind the connections of all sources that have few.
+    pub(super) demoted: bool,
     pub(super) due: Instant,
     /// Tells apart who came at the same moment.
     pub(super) id: u64,
@@ -76,7 +78,7 @@ mod tests {
     #[test]
     fn the_first_are_called_and_the_next_when_one_of_them_leaves() {
         let (mut queue, now) = (Queue::default(), Instant::now());
-        let place = |id| Place { due: now, id };
+        let place = |id| Place { demoted: false, due: now, id };
         let waiting: Vec<_> = (0..6).map(|id| queue.join(place(id))).collect();
         let called = || waiting.iter().map(|one| is_called(one)).collect::<Vec<_>>();
         assert_eq!(called(), [true, true, true, true, false, false]);

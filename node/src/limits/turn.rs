@@ -39,7 +39,7 @@ impl Turn {
     /// # Errors
     /// The refusal that did not pass in time.
     pub async fn taken(self) -> Result<Permit, Refusal> {
-        let Self(waiting) = self;
+        let Self(mut waiting) = self;
         let by = Instant::now() + WAIT_MAX;
         loop {
             timeout_at(by, waiting.called()).await.map_err(|_| Refusal::Rate)?;
@@ -48,6 +48,7 @@ impl Turn {
             match waiting.admit(Instant::now().into_std()) {
                 Err(refusal) if refusal.passes() && Instant::now() < by => {
                     let pause = if refusal == Refusal::Rate {
+                        waiting.demote_if_busy();
                         MOMENT
                     } else {
                         waiting.step_aside();
@@ -124,6 +125,31 @@ mod tests {
         let (behind, elsewhere) = tokio::join!(behind, elsewhere);
         assert!(behind.iter().all(|login| matches!(login, Err(Refusal::SourceUnauthenticated | Refusal::Rate))));
         assert!(elsewhere.expect("let in") < Duration::from_secs(1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_source_whose_logins_stall_does_not_block_the_queue() {
+        let defaults = ConnectionLimits::new(&Limits::default(), 2);
+        for (limits, stalled) in [(ConnectionLimits { unauthenticated: 8, ..defaults }, 20), (defaults, 2_000)] {
+            for arrival in [0, 30, 1_500, 2_500].map(Duration::from_millis) {
+                let gate = ConnectionGate::new(limits);
+                let stalling = join_all((0..stalled).map(|_| async {
+                    let _permit = Turn::of(&gate, OFFICE).expect("queued").taken().await;
+                    sleep(Duration::from_secs(5)).await;
+                }));
+                let other = async {
+                    sleep(arrival).await;
+                    let arrived = Instant::now();
+                    Turn::of(&gate, ELSEWHERE)?.taken().await.map(|_| arrived.elapsed())
+                };
+                let waited = tokio::select! {
+                    biased;
+                    _ = stalling => panic!("the other source is still waiting"),
+                    waited = other => waited,
+                };
+                assert!(waited.is_ok_and(|waited| waited <= MOMENT), "{stalled} stalled, arrival at {arrival:?}: {waited:?}");
+            }
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -47,6 +47,11 @@ impl ConnectionLimits {
         if self.unauthenticated < 4 { 1 } else { self.unauthenticated / 4 }
     }
 
+    /// How many of the [`Self::beginning`] slots are reserved for sources with fewer logins in progress than this.
+    pub(super) const fn reserved(&self) -> usize {
+        self.beginning().div_ceil(16)
+    }
+
     /// Whether only the last places are left, which are kept for sources that have few.
     pub(super) const fn is_almost_full(&self, total: usize) -> bool {
         8 * total >= 7 * self.total
