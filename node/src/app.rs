@@ -248,6 +248,8 @@ async fn start(
     health.add(Cause::Fleet, move || status.not_ready_because());
     aside::add_certificate(&health, &certificate);
     health.add_warning(move || reach.warnings.clone());
+    let lists = Arc::clone(&admission);
+    health.add_warning(move || lists.warnings());
     let exporter = Exporter::new(metrics_registry(&metrics, &control, &packets, &admission, &config_metrics));
     let pages = DebugPages::new(DebugParts {
         exporter: exporter.clone(),

@@ -61,7 +61,7 @@ pub enum ListError {
         source: NotText,
     },
     /// An allow list lost all it held, and says nothing in its place.
-    #[error("{}: the file is empty: if nobody is to be let in any more, say so in a comment, such as `# nobody`", path.display())]
+    #[error("{}: the file is empty: restore its keys, or write a comment such as `# nobody` to confirm an empty allow list", path.display())]
     Emptied {
         /// The file.
         path: PathBuf,
@@ -97,8 +97,8 @@ pub struct KeyList {
     path: PathBuf,
     keys: ArcSwap<HashSet<NodePublic>>,
     seen: Mutex<FileStamp>,
-    /// What was wrong when it was loaded, until somebody has said so.
-    unsaid: Mutex<Option<ListError>>,
+    /// What was wrong with the file when it was last read, and the effect.
+    warning: Mutex<Option<String>>,
 }
 
 impl fmt::Debug for KeyList {
@@ -124,12 +124,16 @@ impl KeyList {
     pub fn load_as(path: &Path, kind: ListKind) -> Result<Self, ListError> {
         // Before the content: a file that changes meanwhile is read again.
         let seen = Mutex::new(FileStamp::of(path));
-        let Content { keys, bad, .. } = read(path)?;
-        let unsaid = match bad.map(|bad| bad.error(path)) {
+        let Content { keys, bad, says_anything } = read(path)?;
+        let warning = match bad.map(|bad| bad.error(path)) {
             Some(error) if kind == ListKind::Deny || keys.is_empty() => return Err(error),
-            error => Mutex::new(error),
+            Some(error) => Some(format!("{error}; the other lines apply")),
+            None if kind == ListKind::Allow && !says_anything => {
+                Some(format!("{}; no client can log in", ListError::Emptied { path: path.to_owned() }))
+            }
+            None => None,
         };
-        Ok(Self { path: path.to_owned(), keys: ArcSwap::from_pointee(keys), seen, unsaid })
+        Ok(Self { path: path.to_owned(), keys: ArcSwap::from_pointee(keys), seen, warning: Mutex::new(warning) })
     }
 
     /// Whether the key is in the list.
@@ -164,9 +168,9 @@ impl KeyList {
         }
     }
 
-    /// What was wrong when the list was loaded; told once.
-    pub(crate) fn take_unsaid(&self) -> Option<ListError> {
-        self.unsaid.lock().take()
+    /// What was wrong with the file when it was last read, and the effect.
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.warning.lock().clone()
     }
 
     /// Whether the file has changed since the last call.
@@ -178,12 +182,19 @@ impl KeyList {
     /// Reads the file again; returns whether that changed who is listed, and what is wrong with it: what could be read counts, and whoever
     /// the rest may stand for stays as he was. Blocks.
     pub(super) fn reload(&self, kind: ListKind) -> (bool, Result<(), ListError>) {
+        let (has_changed, result) = self.apply_file(kind);
+        *self.warning.lock() = result.as_ref().err().map(|error| format!("{error}; keys that remain listed: {}", self.len()));
+        (has_changed, result)
+    }
+
+    fn apply_file(&self, kind: ListKind) -> (bool, Result<(), ListError>) {
         let Content { mut keys, bad, says_anything } = match read(&self.path) {
             Ok(content) => content,
             Err(error) => return (false, Err(error)),
         };
         let before = self.keys.load_full();
-        if kind == ListKind::Allow && !says_anything && !before.is_empty() {
+        // Removing the only key leaves an empty file. Losing several keys at once is more likely a failed script.
+        if kind == ListKind::Allow && !says_anything && before.len() > 1 {
             return (false, Err(ListError::Emptied { path: self.path.clone() }));
         }
         if let Some(bad) = &bad {

@@ -118,6 +118,11 @@ impl Policy {
         rules.sources.iter().filter_map(list).collect()
     }
 
+    /// One warning for each list file that is not applied as written.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.lists().iter().filter_map(|(_, list)| list.warning()).map(|warning| format!("admission list {warning}")).collect()
+    }
+
     /// A decision may differ from now on.
     pub(super) fn changed(&self) {
         self.generation.send_modify(|generation| *generation += 1);

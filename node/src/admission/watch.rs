@@ -32,9 +32,6 @@ pub async fn lists(policy: Arc<Policy>, cancel: CancellationToken) {
             _ = ticks.tick() => {}
         }
         for (kind, list) in policy.lists() {
-            if let Some(error) = list.take_unsaid() {
-                tracing::warn!(%error, "the list counts without what cannot be read of it");
-            }
             let was_restless = restless.iter().position(|path| path == list.path());
             match (list.has_changed(), was_restless) {
                 (true, None) => restless.push(list.path().to_owned()),
@@ -56,11 +53,9 @@ async fn read_again(policy: &Policy, kind: ListKind, list: &Arc<KeyList>) -> Opt
     // It may be long.
     let (has_changed, read) = tokio::task::spawn_blocking(move || reading.reload(kind)).await.ok()?;
     policy.metrics().reloaded(read.is_ok());
-    match read {
-        Ok(()) => tracing::info!(file = %list.path().display(), keys = list.len(), "took up the changed list"),
-        Err(error) => {
-            tracing::warn!(%error, has_changed, "the changed list cannot be used as it is; whoever the rest may stand for stays listed")
-        }
+    // A failure is logged and reported as a warning of the node's health.
+    if read.is_ok() {
+        tracing::info!(file = %list.path().display(), keys = list.len(), "took up the changed list");
     }
     if has_changed {
         policy.changed();

@@ -113,7 +113,7 @@ impl Findings {
         for source in &config.admission.sources {
             if let AdmissionSource::AllowFile(list) = source {
                 let nobody = || list.is_empty().then(|| format!("{}: lists nobody, so nobody may log in", list.path().display()));
-                let fault = list.take_unsaid().map(|fault| fault.to_string()).or_else(nobody);
+                let fault = nobody().or_else(|| list.warning());
                 self.doubts.extend(fault.map(|fault| Problem::new("admission.allow_file", fault)));
             }
         }

@@ -126,9 +126,9 @@ fn a_start_takes_an_allow_list_without_its_bad_line_but_lets_nobody_in_that_a_de
     fs::write(&path, lines(&[one]) + "nodekey:12\n" + &lines(&[two])).unwrap();
     let list = KeyList::load_as(&path, ListKind::Allow).unwrap();
     assert!(list.contains(&one) && list.contains(&two));
-    let unsaid = list.take_unsaid().unwrap().to_string();
-    assert!(unsaid.contains("keys, line 2: wanted") && list.take_unsaid().is_none(), "{unsaid}");
-    assert!(list.fault().is_some_and(|fault| fault.to_string() == unsaid));
+    let warning = list.warning().unwrap();
+    assert!(warning.contains("keys, line 2: wanted"), "{warning}");
+    assert!(list.fault().is_some_and(|fault| warning.starts_with(&fault.to_string())));
     assert!(KeyList::load_as(&path, ListKind::Deny).is_err());
     // Another file altogether.
     fs::write(&path, "<html>\nnot found\n</html>").unwrap();
@@ -137,20 +137,22 @@ fn a_start_takes_an_allow_list_without_its_bad_line_but_lets_nobody_in_that_a_de
 }
 
 #[test]
-fn an_allow_list_that_lost_its_content_locks_nobody_out_and_a_comment_does() {
+fn an_emptied_allow_list_applies_only_if_it_had_one_key_or_has_a_comment() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("keys");
-    let [key] = keys();
-    for (kind, text, counts) in [
-        (ListKind::Allow, "", false),
-        (ListKind::Allow, "\n", false),
-        (ListKind::Allow, "# nobody", true),
-        (ListKind::Deny, "", true),
+    for (kind, listed, text, counts) in [
+        (ListKind::Allow, 1, "", true),
+        (ListKind::Allow, 1, "\u{feff}\r\n", true),
+        (ListKind::Allow, 2, "", false),
+        (ListKind::Allow, 2, "\n", false),
+        (ListKind::Allow, 2, "# nobody", true),
+        (ListKind::Deny, 2, "", true),
     ] {
-        fs::write(&path, lines(&[key])).unwrap();
+        fs::write(&path, lines(&keys::<2>()[..listed])).unwrap();
         let list = KeyList::load(&path).unwrap();
         fs::write(&path, text).unwrap();
         let (has_changed, result) = list.reload(kind);
         assert_eq!((has_changed, result.is_ok(), list.is_empty()), (counts, counts, counts), "{kind:?} {text:?}");
+        assert_eq!(list.warning().is_none(), counts, "{kind:?} {text:?}");
     }
 }
