@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use causeway_rpc::order::signed_bytes;
-use causeway_rpc::v1;
+use causeway_rpc::{eviction, v1};
 use causeway_rpc::v1::operator_client::OperatorClient;
 use causeway_rpc::v1::order::Wish;
 use prost::Message;
@@ -81,13 +81,13 @@ impl Operator {
         Self { identity: Some(Arc::new(identity)), ..self }
     }
 
-    /// As the API has it, signed.
+    /// As the API has it, signed. A running node is refused unless `even_if_alive` is set.
     ///
     /// # Errors
     /// What the node says.
     pub async fn evict_node(&mut self, request: v1::EvictNodeRequest) -> Answer<v1::EvictNodeResponse> {
         let signed = self.sign(Wish::EvictNode(request.clone())).await?;
-        self.client.evict_node(v1::EvictNodeRequest { signed, ..request }).await
+        self.client.evict_node(eviction::guarded(v1::EvictNodeRequest { signed, ..request })).await
     }
 
     /// As the API has it, signed unless it is a dry run.

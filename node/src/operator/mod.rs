@@ -216,7 +216,8 @@ impl Operator for OperatorService {
 
     async fn evict_node(&self, request: Request<v1::EvictNodeRequest>) -> Result<Response<v1::EvictNodeResponse>, Status> {
         let caller = asked_by(&self.parts, &request, request.get_ref().signed.as_ref());
-        let v1::EvictNodeRequest { node, even_if_alive, lose_quorum, signed } = request.into_inner();
+        let even_if_alive = causeway_rpc::eviction::allows_running(&request);
+        let v1::EvictNodeRequest { node, lose_quorum, signed, .. } = request.into_inner();
         let accepted = EvictionCost { alive: even_if_alive, lose_quorum };
         let done = self.parts.admin.signed(signed).evict_accepting(&node, accepted).await;
         let details = format!("node={node:?} even_if_alive={even_if_alive} lose_quorum={lose_quorum}");

@@ -132,7 +132,7 @@ pub enum NodeCommand {
     Evict {
         /// Name or id.
         node: String,
-        /// Also a node that is alive: its clients are thrown out.
+        /// Do not ask for confirmation on a terminal if the node is running. Its clients are disconnected.
         #[arg(long)]
         even_if_alive: bool,
         /// Also if no majority of the voters is left: nothing of the fleet can be changed any more.

@@ -1,11 +1,14 @@
 //! `causeway node` and `causeway region`.
 
 use std::collections::BTreeMap;
+use std::io::{self, IsTerminal};
 
+use anyhow::Context;
 use causeway_rpc::v1;
 use serde::Serialize;
+use tokio::io::{AsyncBufReadExt, BufReader};
 
-use super::{Names, drain, node_id_text};
+use super::{Names, drain, node_id_text, note};
 use crate::cli::{DrainArgs, LeaveArgs, NodeCommand, RegionCommand};
 use crate::connect::Settings;
 use crate::failure::Failure;
@@ -322,7 +325,14 @@ pub async fn run(command: NodeCommand, settings: &Settings, output: &mut Output<
             drain::print(&record.name, operator.undrain_node(asked).await?.get_ref(), output)
         }
         NodeCommand::Evict { node, even_if_alive, lose_quorum } => {
-            let record = names.find(&node)?.node.clone().unwrap_or_default();
+            let summary = names.find(&node)?;
+            let record = summary.node.clone().unwrap_or_default();
+            let must_ask = !even_if_alive && io::stdin().is_terminal() && io::stderr().is_terminal();
+            if must_ask && summary.heard {
+                confirm_eviction(&record.name).await?;
+            }
+            // An operator who saw no question is refused if another member still reaches the node.
+            let even_if_alive = !must_ask || summary.heard;
             // As it was typed, for the leader knows best whom that means.
             let asked = v1::EvictNodeRequest { node, even_if_alive, lose_quorum, signed: None };
             let evicted =
@@ -337,6 +347,19 @@ pub async fn run(command: NodeCommand, settings: &Settings, output: &mut Output<
             Ok(output.one(&view, || view.text())?)
         }
     }
+}
+
+/// Asks on the terminal whether to evict a running node. Any answer but yes fails.
+async fn confirm_eviction(name: &str) -> anyhow::Result<()> {
+    note(&format!("{name} is running. Eviction disconnects its clients, and it can rejoin only with an empty data directory."));
+    note(&format!("Evict {name}? [y/N]"));
+    let mut answer = String::new();
+    BufReader::new(tokio::io::stdin()).read_line(&mut answer).await.context("failed to read the answer")?;
+    anyhow::ensure!(
+        matches!(&*answer.trim().to_lowercase(), "y" | "yes"),
+        "{name} was not evicted; `causeway node leave {name}` drains it first"
+    );
+    Ok(())
 }
 
 #[derive(Serialize)]

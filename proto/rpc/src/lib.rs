@@ -1,6 +1,8 @@
 //! The gRPC schema of Causeway and its generated types; its own package so that `causeway-proto` stays free of an async runtime.
 
 pub mod convert;
+#[doc(hidden)]
+pub mod eviction;
 mod listeners;
 pub mod naming;
 pub mod order;
