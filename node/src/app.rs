@@ -6,6 +6,7 @@ pub mod config;
 mod doors;
 mod drain;
 mod enrol;
+pub(crate) mod host;
 mod limits;
 mod listeners;
 mod packets;
@@ -46,11 +47,9 @@ use crate::ingress::surroundings::Surroundings;
 use crate::ingress::tls::{Expected, ServerCertificate};
 use crate::lifecycle::clock::wall_clock;
 use crate::lifecycle::health::{Cause, Health};
-use crate::lifecycle::leash;
-use crate::lifecycle::ready_file::{self, Ready, ReadyFile};
+use crate::lifecycle::ready_file::{self, Ready};
 use crate::lifecycle::runtimes::Runtimes;
-use crate::lifecycle::service_manager;
-use crate::lifecycle::shutdown::{SHUTDOWN_DEADLINE, Signals, Wanted};
+use crate::lifecycle::shutdown::{SHUTDOWN_DEADLINE, Wanted};
 use crate::lifecycle::tasks::Tasks;
 use crate::operator::{ConfigurationService, MaintenanceService, OperatorParts, OperatorService, ReloadHandle, Tx3Service};
 use crate::router::explain::RoutingService;
@@ -63,6 +62,7 @@ use aside::StepAside;
 use config::{Config, Source};
 use doors::OpenDoors;
 use drain::Drainer;
+use host::{Host, Process, Serving};
 use listeners::{Listeners, Takers};
 use packets::PacketPath;
 use reach::Reach;
@@ -98,55 +98,52 @@ async fn supervise(config: Config, source: Source, options: &Options, runtimes: 
     let log_filter = logs::init(&config.log.filter, config.log.format, traces.as_ref())?;
     process::count_panics();
     tracing::info!(version = crate::VERSION, node = %config.node.name, config = %options.effective, "starting");
-    crate::pump::distance::announce();
 
-    let tasks = Tasks::default();
-    let ended = live(config, (source, log_filter), options, runtimes, &tasks).await;
-    if let Err(left) = tasks.end(SHUTDOWN_DEADLINE).await {
-        tracing::warn!(%left, "shutdown was cut short");
-    }
+    let ended = run_in(Process::new(options)?, config, (source, Some(log_filter)), runtimes).await;
     if let Some(Err(error)) = traces.map(|traces| traces.flush()) {
         tracing::warn!(%error, "the last traces were not exported");
     }
     ended
 }
 
-/// From the first listener to the signal that ends it all.
-async fn live(
+/// Runs a node until `host` stops it, and joins its tasks.
+pub(crate) async fn run_in(
+    host: impl Host,
     config: Config,
-    (source, log_filter): (Source, LogFilter),
-    options: &Options,
+    reloadable: (Source, Option<LogFilter>),
+    runtimes: &Runtimes,
+) -> anyhow::Result<()> {
+    crate::pump::distance::announce();
+    let tasks = Tasks::default();
+    let ended = live(host, config, reloadable, runtimes, &tasks).await;
+    if let Err(left) = tasks.end(SHUTDOWN_DEADLINE).await {
+        tracing::warn!(%left, "shutdown was cut short");
+    }
+    ended
+}
+
+/// From the first listener to the signal that ends it all.
+async fn live<H: Host>(
+    mut host: H,
+    config: Config,
+    (source, log_filter): (Source, Option<LogFilter>),
     runtimes: &Runtimes,
     tasks: &Tasks,
 ) -> anyhow::Result<()> {
-    let mut signals = Signals::catch().context("cannot catch signals")?;
-    let leash = options.leash.as_deref().map(leash::watch).transpose()?;
-    if let Some(path) = &options.ready_file {
-        ReadyFile::clear(path)?;
-    }
     let metrics = IngressMetrics::default();
-    let leash_released = async {
-        match &leash {
-            Some(released) => released.cancelled().await,
-            None => std::future::pending().await,
-        }
-    };
-    let mut leash_released = std::pin::pin!(leash_released);
     let (config, mesh_port) = tokio::select! {
         biased;
-        completed = enrol::with_mesh_key(config, &source, &metrics, runtimes, tasks) => completed?,
-        signal = signals.end() => {
+        completed = enrol::with_mesh_key(config, &source, &metrics, runtimes, tasks, H::awaiting_enrolment) => completed?,
+        signal = host.stop_requested() => {
             tracing::info!(signal, "ending without a mesh key");
             return Ok(());
         }
-        () = &mut leash_released => return Ok(()),
     };
     let listeners = Listeners::bind(&config, mesh_port)?;
     let (reload, mut reloads) = ReloadHandle::new();
     let mut node = start(&config, listeners, metrics, reload, runtimes, tasks).await?;
-    let ready_file = options.ready_file.as_ref().map(|path| ReadyFile::write(path, &node.ready)).transpose()?;
-    tracing::info!(ready = ?node.ready, "serving");
-    service_manager::ready();
+    host.serving(&node.serving)?;
+    tracing::info!(ready = ?node.serving.ready, "serving");
     let mut reloader = Reloader {
         source,
         doors: Arc::clone(&node.doors),
@@ -160,7 +157,7 @@ async fn live(
     let mut drainer = std::pin::pin!(node.drainer.run());
     loop {
         tokio::select! {
-            wanted = signals.next() => match wanted {
+            wanted = host.next_request() => match wanted {
                 Wanted::Reload => drop(reloader.reload()),
                 Wanted::End(signal) => {
                     tracing::info!(signal, "shutting down");
@@ -170,20 +167,14 @@ async fn live(
             // An operator who does not wait for the answer finds it in the log.
             Some(asked) = reloads.recv() => drop(asked.send(reloader.reload())),
             () = node.listing.changed() => {
-                node.ready.listeners = node.listing.now();
-                if let Some(file) = &ready_file {
-                    file.replace(&node.ready)?;
-                }
-            }
-            () = &mut leash_released => {
-                tracing::info!("shutting down: nobody holds the leash any more");
-                break;
+                node.serving.ready.listeners = node.listing.now();
+                host.listeners_changed(&node.serving.ready)?;
             }
             () = &mut drainer => {}
             fatal = fatal(&mut node.control) => return Err(fatal.into()),
         }
     }
-    service_manager::stopping();
+    host.stopping();
     // Nobody shall wait for a leader while clients find their way.
     tokio::join!(node.control.admin.hand_over_leadership(), node.doors.drain(Duration::ZERO));
     Ok(())
@@ -210,7 +201,7 @@ struct Node {
     drainer: Drainer,
     config_metrics: ConfigMetrics,
     listing: Listing,
-    ready: Ready,
+    serving: Serving,
 }
 
 async fn start(
@@ -379,7 +370,9 @@ async fn start(
     // An ACME directory asks at the doors: they must be open.
     tasks.spawn_on(runtime, certificate.keep(tasks.clone(), metrics, wall_clock));
     let ready = ready(config, &control, listing.now(), &derp_public_key);
-    Ok(Node { control, admission, doors, drainer, config_metrics, listing, ready })
+    let Surroundings { view, router, accounting, .. } = surroundings;
+    let serving = Serving { ready, view, router, derpers: packets.derpers, accounting };
+    Ok(Node { control, admission, doors, drainer, config_metrics, listing, serving })
 }
 
 /// Serves operators on their socket, and returns what serves them on their port.

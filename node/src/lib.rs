@@ -1,4 +1,6 @@
 //! A Causeway node as a library; `causewayd` is a thin binary on it.
+//!
+//! To run a node inside your own program, start at [`embed`].
 
 #![expect(unreachable_pub, reason = "modules are private: what is `pub` in them is for the rest of the crate")]
 
@@ -7,6 +9,7 @@ pub mod app;
 mod clients;
 pub mod config;
 mod derp_mesh;
+pub mod embed;
 mod forward;
 mod http_client;
 mod ingress;

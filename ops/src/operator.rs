@@ -7,9 +7,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use causeway_rpc::order::signed_bytes;
-use causeway_rpc::{eviction, v1};
 use causeway_rpc::v1::operator_client::OperatorClient;
 use causeway_rpc::v1::order::Wish;
+use causeway_rpc::{eviction, v1};
 use prost::Message;
 use rustls::SignatureScheme;
 use rustls::crypto::aws_lc_rs;

@@ -4,6 +4,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use anyhow::{Context as _, bail, ensure};
+use rustix::process::{Pid, Signal, kill_process};
 
 /// A program that says line by line how far it is, and ends with its input.
 #[derive(Debug)]
@@ -32,6 +33,17 @@ impl Talking {
     #[must_use]
     pub fn said(&self) -> &str {
         &self.said
+    }
+
+    /// Sends SIGINT and waits for it to exit.
+    ///
+    /// # Errors
+    /// It does not exit with code 0.
+    pub fn interrupt(mut self) -> anyhow::Result<()> {
+        kill_process(Pid::from_child(&self.child), Signal::INT)?;
+        let status = self.child.wait()?;
+        ensure!(status.success(), "after SIGINT: {status}");
+        Ok(())
     }
 
     /// Gives it a line.

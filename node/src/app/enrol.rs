@@ -10,7 +10,6 @@ use crate::ingress::enrolment::waiting::Waiting;
 use crate::ingress::listener::Listener;
 use crate::ingress::metrics::IngressMetrics;
 use crate::lifecycle::runtimes::Runtimes;
-use crate::lifecycle::service_manager;
 use crate::lifecycle::tasks::Tasks;
 
 /// The configuration of a node that has a mesh key, and its mesh port if that was open meanwhile.
@@ -23,6 +22,7 @@ pub(super) async fn with_mesh_key(
     metrics: &IngressMetrics,
     runtimes: &Runtimes,
     tasks: &Tasks,
+    on_wait: fn(),
 ) -> anyhow::Result<(Config, Option<Listener>)> {
     let Some(enrolment) = config.enrolment.clone() else { return Ok((config, None)) };
     let Some(nonce) = enrolment.nonce else {
@@ -39,7 +39,7 @@ pub(super) async fn with_mesh_key(
         "waiting for the mesh key: `causeway node enrol {name}` hands it over"
     );
     let waiting = Waiting::new(name, nonce, newcomer, metrics.clone())?;
-    service_manager::waiting("waits for the mesh key");
+    on_wait();
     waiting.until_enrolled(port.another()?, runtimes.control(), tasks).await;
     forget(&enrolment.nonce_file);
     let config = Config::validate(&source.path, &source.file)?;

@@ -28,7 +28,7 @@ pub(super) struct PacketPath {
     pub(super) pump: PumpShared,
     pub(super) registry: Arc<Registry>,
     mesh: Arc<Mesh>,
-    derpers: Arc<Derpers>,
+    pub(super) derpers: Arc<Derpers>,
     pub(super) router: Arc<Router>,
     acceptor: LinkAcceptor,
     pub(super) streams: Arc<Streams>,

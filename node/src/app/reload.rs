@@ -18,7 +18,8 @@ pub(super) struct Reloader {
     pub(super) source: Source,
     pub(super) doors: Arc<OpenDoors>,
     pub(super) admission: Arc<Policy>,
-    pub(super) log_filter: LogFilter,
+    /// `None` in an embedded node, whose program owns the subscriber.
+    pub(super) log_filter: Option<LogFilter>,
     pub(super) admin: Admin,
     pub(super) mesh_keys: MeshKeys,
     pub(super) metrics: ConfigMetrics,
@@ -62,7 +63,7 @@ impl Reloader {
             self.admission.set(&config.admission);
             warn_if_open(&self.admission);
         }
-        if let Err(error) = self.log_filter.set(&config.log.filter) {
+        if let Some(Err(error)) = self.log_filter.as_ref().map(|filter| filter.set(&config.log.filter)) {
             tracing::warn!(%error, "the changed log filter cannot be used; the one in force stays");
         }
     }

@@ -24,6 +24,7 @@ use crate::pump::lanes::PumpShared;
 use config::Derper;
 pub use link::DerperLink;
 pub use table::Derpers;
+pub(crate) use table::ExternalLink;
 
 /// What the links need of the node around them.
 #[derive(Clone)]

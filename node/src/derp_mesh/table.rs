@@ -1,7 +1,7 @@
 //! Which stock derpers hold which keys, and which of them gets a key's packets.
 //!
 //! Of several derpers that hold a key the first that said so gets all its packets; when it loses the key, the one after it does
-//! (`derp.md` section 8). Readers take no lock.
+//! (`derp.md` section 8). Readers take no lock. A forwarder of a program that embeds the node is treated like a link to a derper.
 
 use std::sync::Arc;
 
@@ -15,8 +15,20 @@ use super::metrics::DerpMeshMetrics;
 use crate::clients::Registry;
 use crate::forward::{PacketForwarder, Verdict};
 
+/// A route to clients outside the fleet.
+pub(crate) trait ExternalLink: PacketForwarder<ClientPacket> + std::fmt::Debug {
+    /// Whether it accepts packets now.
+    fn is_up(&self) -> bool;
+}
+
+impl ExternalLink for DerperLink {
+    fn is_up(&self) -> bool {
+        Self::is_up(self)
+    }
+}
+
 /// The links on which a key was announced, the first one first. Never empty in the table.
-type Links = Vec<Arc<DerperLink>>;
+type Links = Vec<Arc<dyn ExternalLink>>;
 
 /// This node claims as many keys of stock derpers' clients as it may.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -54,7 +66,7 @@ impl Derpers {
         self.link_to(key).is_some()
     }
 
-    fn link_to(&self, key: &NodePublic) -> Option<Arc<DerperLink>> {
+    fn link_to(&self, key: &NodePublic) -> Option<Arc<dyn ExternalLink>> {
         self.by_key.pin().get(key)?.iter().find(|link| link.is_up()).cloned()
     }
 
@@ -63,6 +75,11 @@ impl Derpers {
     /// # Errors
     /// [`KeysFull`]; nothing is left behind.
     pub fn present(&self, key: NodePublic, link: &Arc<DerperLink>) -> Result<(), KeysFull> {
+        self.add(key, &(Arc::clone(link) as _), self.keys_max)
+    }
+
+    /// Adds a route to `key`, unless the table would then hold more than `keys_max` keys.
+    pub(crate) fn add(&self, key: NodePublic, link: &Arc<dyn ExternalLink>, keys_max: usize) -> Result<(), KeysFull> {
         let mut keys = self.keys.lock();
         let by_key = self.by_key.pin();
         let mut links = by_key.get(&key).cloned().unwrap_or_default();
@@ -70,7 +87,7 @@ impl Derpers {
             return Ok(());
         }
         if links.is_empty() {
-            if *keys >= self.keys_max {
+            if *keys >= keys_max {
                 return Err(KeysFull);
             }
             // Claimed last, so that whoever reads the claim finds the link.
@@ -94,6 +111,11 @@ impl Derpers {
 
     /// The derper of `link` does not hold `key` any more.
     pub fn gone(&self, key: &NodePublic, link: &Arc<DerperLink>) {
+        self.remove(key, &(Arc::clone(link) as _));
+    }
+
+    /// Removes a route to `key`, and with the last one this node's claim.
+    pub(crate) fn remove(&self, key: &NodePublic, link: &Arc<dyn ExternalLink>) {
         let mut keys = self.keys.lock();
         let by_key = self.by_key.pin();
         let Some(known) = by_key.get(key) else { return };

@@ -35,18 +35,6 @@ impl Signals {
         Ok(Self { terminate: terminate?, interrupt: interrupt?, hangup: hangup? })
     }
 
-    /// Waits for one that ends the process; returns its name.
-    ///
-    /// # Cancel safety
-    /// Safe: no signal is lost.
-    pub async fn end(&mut self) -> &'static str {
-        loop {
-            if let Wanted::End(signal) = self.next().await {
-                return signal;
-            }
-        }
-    }
-
     /// Waits for one.
     ///
     /// # Cancel safety

@@ -70,7 +70,7 @@ fn a_door_of_one_folder_and_one_line_reaches_a_client_on_another_node() {
     runtimes.block_on(async {
         let (first, door) = node(dir.path(), "a-1", &[], &runtimes, &tasks).await;
         let (_second, other_door) =
-            node(dir.path(), "a-2", std::slice::from_ref(&first.ready.listeners.mesh), &runtimes, &tasks).await;
+            node(dir.path(), "a-2", std::slice::from_ref(&first.serving.ready.listeners.mesh), &runtimes, &tasks).await;
         let request = InitClusterRequest { expected_nodes: 2, wait_ms: 30_000, ..InitClusterRequest::default() };
         first.control.admin.init_cluster(request).await.expect("a fleet of two");
 

@@ -90,7 +90,10 @@ impl Counts {
 
     /// Whether `address` has too many logins in progress to use a reserved slot.
     pub(super) fn is_busy(&self, address: IpAddr, limits: &ConnectionLimits) -> bool {
-        sources_of(address).into_iter().flatten().any(|(source, factor)| self.unauthenticated_of(source) >= limits.reserved() * factor)
+        sources_of(address)
+            .into_iter()
+            .flatten()
+            .any(|(source, factor)| self.unauthenticated_of(source) >= limits.reserved() * factor)
     }
 
     /// Cancels the oldest waiting connection of the source with most of them, if that is more than the newcomer's has.

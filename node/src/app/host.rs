@@ -1,0 +1,98 @@
+//! The interface between a node and the program that runs it, and its implementation for `causewayd`.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::Context;
+use causeway_control::presence::PresenceView;
+use tokio_util::sync::CancellationToken;
+
+use super::Options;
+use crate::derp_mesh::Derpers;
+use crate::forward::Accounting;
+use crate::lifecycle::ready_file::{Ready, ReadyFile};
+use crate::lifecycle::shutdown::{Signals, Wanted};
+use crate::lifecycle::{leash, service_manager};
+use crate::router::Router;
+
+/// The parts of a started node that its host may use.
+#[derive(Clone)]
+pub(crate) struct Serving {
+    pub(crate) ready: Ready,
+    pub(crate) view: Arc<PresenceView>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) derpers: Arc<Derpers>,
+    pub(crate) accounting: Arc<Accounting>,
+}
+
+/// Controls a node and observes its lifecycle.
+pub(crate) trait Host {
+    /// Waits for a request to reload or stop. Cancel safe.
+    async fn next_request(&mut self) -> Wanted;
+
+    /// Waits for a request to stop, and returns its cause. Cancel safe.
+    async fn stop_requested(&mut self) -> &'static str {
+        loop {
+            if let Wanted::End(cause) = self.next_request().await {
+                return cause;
+            }
+        }
+    }
+
+    /// The node cannot start until an operator enrols it.
+    fn awaiting_enrolment() {}
+
+    /// The node accepts clients. An error stops it.
+    fn serving(&mut self, node: &Serving) -> anyhow::Result<()>;
+
+    /// A published address changed. An error stops the node.
+    fn listeners_changed(&self, ready: &Ready) -> anyhow::Result<()>;
+
+    /// Graceful shutdown has begun.
+    fn stopping(&self) {}
+}
+
+/// A process dedicated to one node: signals, `--leash`, `--ready-file` and systemd.
+pub(super) struct Process {
+    signals: Signals,
+    /// Never cancelled without `--leash`.
+    leash_released: CancellationToken,
+    ready_path: Option<PathBuf>,
+    ready_file: Option<ReadyFile>,
+}
+
+impl Process {
+    pub(super) fn new(options: &Options) -> anyhow::Result<Self> {
+        let signals = Signals::catch().context("cannot catch signals")?;
+        let leash_released = options.leash.as_deref().map(leash::watch).transpose()?.unwrap_or_default();
+        if let Some(path) = &options.ready_file {
+            ReadyFile::clear(path)?;
+        }
+        Ok(Self { signals, leash_released, ready_path: options.ready_file.clone(), ready_file: None })
+    }
+}
+
+impl Host for Process {
+    async fn next_request(&mut self) -> Wanted {
+        let signal = self.leash_released.run_until_cancelled(self.signals.next()).await;
+        signal.unwrap_or(Wanted::End("nobody holds the leash any more"))
+    }
+
+    fn awaiting_enrolment() {
+        service_manager::waiting("waits for the mesh key");
+    }
+
+    fn serving(&mut self, node: &Serving) -> anyhow::Result<()> {
+        self.ready_file = self.ready_path.as_ref().map(|path| ReadyFile::write(path, &node.ready)).transpose()?;
+        service_manager::ready();
+        Ok(())
+    }
+
+    fn listeners_changed(&self, ready: &Ready) -> anyhow::Result<()> {
+        Ok(self.ready_file.as_ref().map_or(Ok(()), |file| file.replace(ready))?)
+    }
+
+    fn stopping(&self) {
+        service_manager::stopping();
+    }
+}
