@@ -4,32 +4,48 @@
 //! packets, and nothing the node serves to clients waits for Raft.
 
 #![expect(unreachable_pub, reason = "modules are private: what is `pub` in them is for the rest of the crate")]
+// Hidden modules are public only because release 96b31bc exported them. The test build still reports what dependencies deprecate.
+#![cfg_attr(not(test), allow(deprecated, reason = "the crate uses its own hidden modules"))]
 
-mod admin;
-mod config;
-mod data_dir;
+#[doc(hidden)]
+pub mod admin;
+#[doc(hidden)]
+pub mod config;
+#[doc(hidden)]
+#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use the items at the crate root"))]
+pub mod data_dir;
 mod derpmap;
 pub mod discovery;
 mod durable;
-mod epoch;
-mod error;
+#[doc(hidden)]
+#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use the items at the crate root"))]
+pub mod epoch;
+#[doc(hidden)]
+pub mod error;
 mod fleet;
 mod followers;
 pub mod identity;
 mod level;
 pub mod mesh_server;
-mod metrics;
+#[doc(hidden)]
+pub mod metrics;
 mod newcomer;
-mod peers;
+#[doc(hidden)]
+pub mod peers;
 pub mod presence;
-mod raft;
+#[doc(hidden)]
+#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use the items at the crate root"))]
+pub mod raft;
 mod refusals;
 mod start;
-mod status;
+#[doc(hidden)]
+pub mod status;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod usability;
-mod watch;
+#[doc(hidden)]
+#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use the items at the crate root"))]
+pub mod watch;
 
 use std::sync::Arc;
 

@@ -12,8 +12,8 @@ mod listeners;
 mod packets;
 pub mod preflight;
 mod reach;
-mod record;
-mod reload;
+pub(crate) mod record;
+pub(crate) mod reload;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

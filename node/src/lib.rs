@@ -3,23 +3,47 @@
 //! To run a node inside your own program, start at [`embed`].
 
 #![expect(unreachable_pub, reason = "modules are private: what is `pub` in them is for the rest of the crate")]
+// Hidden modules are public only because release 96b31bc exported them. The test build still reports what dependencies deprecate.
+#![cfg_attr(not(test), allow(deprecated, reason = "the crate uses its own hidden modules"))]
 
-mod admission;
+#[doc(hidden)]
+#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
+pub mod admission;
 pub mod app;
-mod clients;
+#[doc(hidden)]
+#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
+pub mod clients;
+mod compat;
 pub mod config;
-mod derp_mesh;
+#[doc(hidden)]
+#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
+pub mod derp_mesh;
 pub mod embed;
-mod forward;
+#[doc(hidden)]
+pub mod forward;
 mod http_client;
-mod ingress;
-mod lifecycle;
-mod limits;
-mod mesh;
-mod operator;
-mod pump;
-mod router;
-mod telemetry;
+#[doc(hidden)]
+#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
+pub mod ingress;
+#[doc(hidden)]
+pub mod lifecycle;
+#[doc(hidden)]
+#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
+pub mod limits;
+#[doc(hidden)]
+#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
+pub mod mesh;
+#[doc(hidden)]
+#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
+pub mod operator;
+#[doc(hidden)]
+#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
+pub mod pump;
+#[doc(hidden)]
+#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
+pub mod router;
+#[doc(hidden)]
+pub mod telemetry;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 

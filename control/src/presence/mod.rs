@@ -4,19 +4,28 @@
 //! [`Table`] is what Raft applied, [`PresenceView`] the longest prefix known by either way, and the one answer to "who holds K?".
 //! Everything here is pure: no sockets, no clock, no iteration order of a hash map that could be seen.
 
-pub(crate) mod clock;
-pub(crate) mod clone_alarm;
-pub(crate) mod command;
-pub(crate) mod fence;
-pub(crate) mod gone;
+#[doc(hidden)]
+pub mod clock;
+#[doc(hidden)]
+pub mod clone_alarm;
+#[doc(hidden)]
+pub mod command;
+#[doc(hidden)]
+pub mod fence;
+#[doc(hidden)]
+pub mod gone;
 mod limits;
 mod log_identity;
-pub(crate) mod owner_log;
-pub(crate) mod prefer;
+#[doc(hidden)]
+pub mod owner_log;
+#[doc(hidden)]
+pub mod prefer;
 mod spaces;
-pub(crate) mod table;
+#[doc(hidden)]
+pub mod table;
 mod unpack;
-pub(crate) mod view;
+#[doc(hidden)]
+pub mod view;
 
 pub use clock::{HybridClock, PeerClocks};
 pub use clone_alarm::{CloneAlarm, CloneAlarmChange};

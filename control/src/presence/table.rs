@@ -17,7 +17,7 @@ use super::limits::{OWNERS_MAX, check_claims_max};
 use super::spaces::PerSpace;
 
 pub use outcome::{Applied, Outcome, Refusal, TableEvent};
-pub use snapshot::{BLOCK_SIZE_MAX, TableSnapshot};
+pub use snapshot::{BLOCK_SIZE_MAX, BlockError, TableSnapshot};
 
 /// Shards by the first 12 bits of the key: about 12 KB each at 10^6 claims, 120 KB at 10^7.
 const SHARD_BITS: u32 = 12;

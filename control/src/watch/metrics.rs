@@ -101,7 +101,6 @@ impl WatchMetrics {
     }
 
     /// How often something was refused for this reason.
-    #[cfg(test)]
     #[must_use]
     pub fn refused(&self, reason: RefusedReason) -> u64 {
         self.refused.get_or_create(&Refused { reason }).get()

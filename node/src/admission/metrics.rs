@@ -111,28 +111,24 @@ impl AdmissionMetrics {
     }
 
     /// How many logins were refused for `denial`.
-    #[cfg(test)]
     #[must_use]
     pub fn refused_for(&self, denial: Denial) -> u64 {
         self.refused.get_or_create(&Reason { reason: denial.label() }).get()
     }
 
     /// How many changed lists could be used, or could not.
-    #[cfg(test)]
     #[must_use]
     pub fn reloads_that_were(&self, good: bool) -> u64 {
         self.reloads.get_or_create(&Outcome { outcome: reload(good) }).get()
     }
 
     /// How many connected clients were decided on again.
-    #[cfg(test)]
     #[must_use]
     pub fn rechecks(&self) -> u64 {
         self.rechecked.get()
     }
 
     /// How many decisions of a source came about so.
-    #[cfg(test)]
     #[must_use]
     pub fn questions_to(&self, source: &'static str, came: Came) -> u64 {
         self.questions.get_or_create(&Asked { source, outcome: came.label() }).get()

@@ -4,7 +4,7 @@
 //! behind [`cache`]; [`watch`] looks at changed files and at the clients that are connected.
 
 pub mod cache;
-pub mod config;
+pub(crate) mod config;
 pub mod list;
 pub mod metrics;
 pub mod policy;
@@ -126,11 +126,9 @@ pub trait Admission: Send + Sync {
 }
 
 /// Lets in whoever proves a key.
-#[cfg(test)]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Open;
 
-#[cfg(test)]
 impl Admission for Open {
     fn decide(&self, _: Applicant) -> BoxFuture<'_, Decision> {
         Box::pin(std::future::ready(Decision::Allow))

@@ -1,6 +1,6 @@
 //! What this node says of itself to its peers and, through the DERP map, to clients; and the control plane's part of the configuration.
 
-pub(super) mod config;
+pub(crate) mod config;
 
 use std::sync::Arc;
 use std::time::Duration;

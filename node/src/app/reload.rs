@@ -1,6 +1,6 @@
 //! Takes up a changed configuration while the node runs.
 
-pub(super) mod metrics;
+pub(crate) mod metrics;
 
 use std::sync::Arc;
 

@@ -37,7 +37,6 @@ pub struct ClientFacts {
 
 impl ClientFacts {
     /// A client like most: it answers pings, and nothing else is said of it.
-    #[cfg(any(test, feature = "testing"))]
     #[must_use]
     pub const fn ordinary(key: NodePublic, remote: SocketAddr) -> Self {
         let (socket, round_trip) = (None, Duration::ZERO);

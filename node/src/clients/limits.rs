@@ -2,6 +2,7 @@
 
 use super::pace::Rates;
 use crate::limits::bucket::Rate;
+pub use crate::limits::config::CONNECTIONS_PER_KEY;
 use crate::limits::config::Limits;
 use crate::pump::lanes::LaneLimits;
 

@@ -57,14 +57,12 @@ impl ClientMetrics {
     }
 
     /// How often a client that sends too fast was not read from.
-    #[cfg(test)]
     #[must_use]
     pub fn rate_pauses(&self) -> u64 {
         self.rate_pauses.get()
     }
 
     /// Clone alarms raised so far.
-    #[cfg(test)]
     #[must_use]
     pub fn clone_alarms_raised(&self) -> u64 {
         self.clone_alarms_raised.get()

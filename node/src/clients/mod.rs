@@ -18,6 +18,7 @@ mod watchers;
 
 pub use connection::{ClientConnection, ClientFacts, CloseReason, Delivery};
 pub use departed::NotKept;
-pub use limits::ClientLimits;
+pub use limits::{CONNECTIONS_PER_KEY, ClientLimits};
+pub use pace::Rates;
 pub use registry::{RegisterError, Registration, Registry, RegistryParts};
-pub use watchers::{Announce, TooManyWatchers};
+pub use watchers::{Announce, ELSEWHERE_MAX, TooManyWatchers, WATCHERS_MAX};

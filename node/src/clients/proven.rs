@@ -72,7 +72,6 @@ impl Proof {
     }
 
     /// A byte arrived.
-    #[cfg(any(test, feature = "testing"))]
     pub fn heard(&self, now: Instant) {
         self.heard_and_settled(now);
     }

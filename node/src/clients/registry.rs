@@ -182,7 +182,6 @@ impl Registry {
     }
 
     /// Calls `use_it` with the active connection of `key`, if the key is connected here. Takes no lock.
-    #[cfg(any(test, feature = "testing"))]
     pub fn with_active<R>(&self, key: &NodePublic, use_it: impl FnOnce(&Arc<ClientConnection>) -> R) -> Option<R> {
         self.look_up(key, |connection| connection.map(use_it))
     }

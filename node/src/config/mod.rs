@@ -21,3 +21,6 @@ pub use section::{Declaration, Declared, Field, Section};
 pub(crate) use section::{plain, section};
 pub(crate) use text::without_credentials;
 pub use text::{load, parse};
+
+#[doc(hidden)]
+pub use crate::compat::config::*;

@@ -61,7 +61,6 @@ impl DerpMeshMetrics {
     }
 
     /// How many links ended for `reason`.
-    #[cfg(test)]
     #[must_use]
     pub fn ended_for(&self, reason: &'static str) -> u64 {
         self.ended.get_or_create(&Reason { reason }).get()

@@ -4,7 +4,7 @@
 //! there, this node sends ForwardPacket on it. What it learns is claimed in presence, as worth less than any client of a node. The other
 //! direction, derpers that dial this node, is a front door like any other (`ingress/derp`).
 
-pub mod config;
+pub(crate) mod config;
 mod connection;
 mod link;
 pub mod metrics;
@@ -23,8 +23,8 @@ use crate::pump::PacketSpawner;
 use crate::pump::lanes::PumpShared;
 use config::Derper;
 pub use link::DerperLink;
-pub use table::Derpers;
 pub(crate) use table::ExternalLink;
+pub use table::{Derpers, KeysFull};
 
 /// What the links need of the node around them.
 #[derive(Clone)]

@@ -165,7 +165,6 @@ pub struct Books {
 
 impl Books {
     /// What is accepted but neither delivered, dropped nor queued: 0 at rest.
-    #[cfg(any(test, feature = "testing"))]
     #[must_use]
     pub fn imbalance(&self) -> i128 {
         let sum = |counts: &[u64]| counts.iter().map(|count| i128::from(*count)).sum::<i128>();
@@ -174,7 +173,6 @@ impl Books {
     }
 
     /// Packets dropped for `reason`.
-    #[cfg(test)]
     #[must_use]
     pub const fn dropped_for(&self, reason: DropReason) -> u64 {
         self.dropped[reason as usize].packets()

@@ -3,12 +3,14 @@
 //! Implementors: a local client's queue, a mesh link, and [`chain::ForwarderChain`]. A link takes
 //! packets with a route, a client's queue takes them without.
 
+#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod accounting;
 pub mod chain;
 pub mod drop_reason;
+#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod links;
 
-pub use accounting::{Accounting, Neighbour};
+pub use accounting::{Accounting, Books, Neighbour};
 pub use drop_reason::DropReason;
 
 /// Takes packets towards somewhere. Only enqueues: never waits, never blocks.

@@ -18,6 +18,9 @@ use crate::lifecycle::runtimes::adopt;
 use crate::lifecycle::tasks::Tasks;
 use crate::mesh::protocols::{ProtocolError, Protocols};
 
+// As named in release 96b31bc.
+pub use {MeshPort as MeshDoor, MeshPortParts as MeshDoorParts};
+
 /// Handshakes at the same time. Peers are few; strangers must not crowd them out.
 const HANDSHAKES_MAX: usize = 256;
 

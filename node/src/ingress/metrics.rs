@@ -9,6 +9,9 @@ use prometheus_client::registry::Registry;
 use super::refusal::RefusalReason;
 use super::round_trips::RoundTripMetrics;
 
+// As named in release 96b31bc.
+pub use Counted as ActiveTls;
+
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct Door {
     door: &'static str,

@@ -1,33 +1,35 @@
 //! The front doors.
 
-pub mod config;
+pub(crate) mod config;
 pub mod debug;
 pub mod derp;
-pub mod doors;
-pub mod enrolment;
-pub mod fleet;
-pub mod front;
-pub mod gate;
+pub(crate) mod doors;
+pub(crate) mod enrolment;
+pub(crate) mod fleet;
+pub(crate) mod front;
+pub(crate) mod gate;
 pub mod http;
 pub mod listener;
-pub mod listing;
+pub(crate) mod listing;
 pub mod mesh;
 pub mod metrics;
 pub mod operator;
 #[cfg(test)]
 pub mod pigeon;
 mod proxy;
-pub mod quicpipe;
-pub mod refusal;
+pub(crate) mod quicpipe;
+pub(crate) mod refusal;
 pub mod round_trips;
-pub mod scrape;
+pub(crate) mod scrape;
 pub mod server_key;
 pub(crate) mod socket;
 pub mod stun;
-pub mod surroundings;
+pub(crate) mod surroundings;
 pub mod tls;
-pub mod transport;
-pub mod turbo;
-pub mod tx3;
+pub(crate) mod transport;
+pub(crate) mod turbo;
+pub(crate) mod tx3;
 mod unencrypted;
 pub mod websocket;
+
+pub use crate::compat::door;

@@ -42,6 +42,9 @@ use crate::limits::bucket::{Rate, TokenBucket};
 use crate::limits::connections::Refusal;
 use crate::telemetry::grpc::TraceLayer;
 
+// As named in release 96b31bc.
+pub use OperatorServer as OperatorDoor;
+
 /// Connections of operators, and requests at the same time on each.
 const CONNECTIONS_MAX: usize = 32;
 const STREAMS_MAX: u32 = 16;

@@ -5,9 +5,9 @@
 //! `renewal` says so, `challenges` is what the doors answer that directory with. `leaf` is what a certificate says of itself, `expected`
 //! what clients want of it, [`standing`] what follows; `expiry` warns in time.
 
-mod acme;
+pub(crate) mod acme;
 pub mod challenges;
-pub mod config;
+pub(crate) mod config;
 mod expected;
 mod expiry;
 mod files;
@@ -15,7 +15,7 @@ mod leaf;
 mod mint;
 mod renewal;
 mod self_signed;
-pub mod standing;
+pub(crate) mod standing;
 
 use std::io;
 use std::path::PathBuf;

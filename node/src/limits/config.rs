@@ -8,6 +8,12 @@ use crate::config::{Check, Section, section};
 /// 32 packets of the greatest size, because a prober keeps 30 under way and takes any loss for a failure (`stock-clients.md` section 4).
 pub const CLIENT_QUEUE_BYTES: usize = 33 * PACKET_LEN_MAX;
 
+/// Default of `limits.queue_bytes_total`.
+pub const MEMORY_BUDGET_BYTES: usize = 256 << 20;
+
+/// Default of `limits.connections_per_key`.
+pub const CONNECTIONS_PER_KEY: usize = 16;
+
 /// The largest packet must fit.
 const PACKET_ROOM: u64 = 128 * 1024;
 
@@ -38,7 +44,7 @@ section! {
         /// TLS handshakes at the same time, per core.
         tls_handshakes_per_core: usize = 256, range: 1..=10_000, live: true;
         /// Memory of everything that waits for clients and links together.
-        queue_bytes_total: usize = 256 << 20, range: MIB..=1024 * GIB;
+        queue_bytes_total: usize = MEMORY_BUDGET_BYTES, range: MIB..=1024 * GIB;
         /// Bytes that may wait for one client: by default 32 packets of 64 KiB, which stock probers
         /// keep under way. It shrinks to 64 KiB while more than 75 % of queue_bytes_total is in
         /// use, and to 16 KiB above 90 %.
@@ -47,7 +53,7 @@ section! {
         /// Connections of one key at this node. One more ends the one that has been inactive
         /// longest. A stock client that reaches one region only has one for each home region of its
         /// peers (cross-listed DERP map), so: at least as many as the fleet has regions.
-        connections_per_key: usize = 16, range: 1..=1_024, live: true;
+        connections_per_key: usize = CONNECTIONS_PER_KEY, range: 1..=1_024, live: true;
         /// Ingress of one key, over all its connections at this node. 0: no limit, otherwise at
         /// least 65536. Whoever sends faster is not read from for a while; nothing is dropped.
         key_rate_bits_per_second: u64 = 0, range: 0..=1_000_000_000_000, live: true;

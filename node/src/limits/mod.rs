@@ -2,8 +2,8 @@
 
 pub mod bucket;
 pub(crate) mod buckets;
-pub mod config;
+pub(crate) mod config;
 pub mod connections;
-pub mod places;
+pub(crate) mod places;
 mod queue;
-pub mod turn;
+pub(crate) mod turn;

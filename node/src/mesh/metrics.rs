@@ -91,7 +91,6 @@ impl MeshMetrics {
     }
 
     /// How many links ended for `reason`.
-    #[cfg(test)]
     #[must_use]
     pub fn ended_for(&self, reason: &'static str) -> u64 {
         self.ended.get_or_create(&Reason { reason }).get()

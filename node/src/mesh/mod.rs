@@ -5,13 +5,13 @@
 //!
 //! Beside them, doors open byte streams of protocols of their own ([`streams`]).
 
-pub mod config;
+pub(crate) mod config;
 mod connection;
 mod dial;
 mod link;
 pub mod metrics;
-pub mod protocols;
-pub mod streams;
+pub(crate) mod protocols;
+pub(crate) mod streams;
 mod supervisor;
 
 use std::collections::HashMap;

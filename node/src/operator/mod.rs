@@ -1,7 +1,7 @@
 //! The `Operator` service: what operators ask of this node, answered from the control plane, the router and the clients here.
 
 mod audit;
-pub mod config;
+pub(crate) mod config;
 mod drain;
 mod presence;
 mod reload;

@@ -119,7 +119,11 @@ fn imports_of_the_node(files: &[String]) -> BTreeMap<String, BTreeSet<String>> {
         let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
         let named =
             code.split("crate::").skip(1).filter_map(|rest| rest.split(|c: char| !(c.is_alphanumeric() || c == '_')).next());
-        imports.entry(module.to_owned()).or_default().extend(named.filter(|name| *name != module).map(str::to_owned));
+        // `compat` holds only aliases for other crates.
+        imports
+            .entry(module.to_owned())
+            .or_default()
+            .extend(named.filter(|name| ![module, "compat"].contains(name)).map(str::to_owned));
     }
     imports
 }

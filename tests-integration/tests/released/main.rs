@@ -3,9 +3,10 @@
 //! `library.rs` and `examples/` are as somebody wrote them then. A change of ours that they do not compile with, or fail with, breaks the
 //! programs of others: mend the libraries, not these files.
 
-#![allow(clippy::print_stdout, reason = "a skipped test says so")]
-
+#[expect(deprecated, dead_code, reason = "the `main.rs` of that release only has to compile")]
+mod causewayd;
 mod library;
+mod paths;
 
 use std::process::Stdio;
 use std::time::Duration;

@@ -12,13 +12,13 @@ struct Outcome {
 
 /// Counters of the configuration. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ConfigMetrics {
+pub struct ConfigMetrics {
     reloads: Family<Outcome, Counter>,
 }
 
 impl ConfigMetrics {
     /// Declares everything under `causeway_config_`.
-    pub(crate) fn register(&self, registry: &mut Registry) {
+    pub fn register(&self, registry: &mut Registry) {
         registry.register("causeway_config_reloads", "Times the configuration was to be read again", self.reloads.clone());
     }
 

@@ -13,7 +13,6 @@ use crate::forward::PacketTaker;
 
 impl Registry {
     /// Another node claims `key`, and did so before: every connection of it here that was silent for long must prove that it lives.
-    #[cfg(any(test, feature = "testing"))]
     pub fn challenge(&self, key: &NodePublic, now: Instant) {
         self.claimed_elsewhere(key, Rank::default(), now);
     }

@@ -1,7 +1,7 @@
 //! DERP: login and the life of a client connection on the packet pump (`docs/protocols/derp.md`).
 
 mod accept;
-pub mod config;
+pub(crate) mod config;
 mod connection;
 mod door;
 mod metrics;

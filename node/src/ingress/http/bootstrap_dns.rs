@@ -1,6 +1,6 @@
 //! Addresses of a few names for clients whose DNS does not work (`http.md` section 3), resolved beforehand and kept.
 
-pub mod config;
+pub(crate) mod config;
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Display;

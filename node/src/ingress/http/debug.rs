@@ -57,7 +57,7 @@ impl DebugDesk {
 
     /// Answers a request whose path begins with `/debug/`.
     #[must_use]
-    pub(super) fn page(&self, port: Port, head: &RequestHead, path: &str, visitor: &Visitor, host_name: &str) -> Reply {
+    pub fn page(&self, port: Port, head: &RequestHead, path: &str, visitor: &Visitor, host_name: &str) -> Reply {
         const NAME: &str = "debug";
         let respond = |response| Reply::Respond(NAME, response);
         // Metrics stand open wherever ours do.

@@ -4,7 +4,7 @@
 //! heads and writes responses as HTTP/1.1, [`http2`] for clients that speak nothing else.
 
 pub mod bootstrap_dns;
-pub mod config;
+pub(crate) mod config;
 pub mod connection;
 pub mod debug;
 pub mod derp_map;
@@ -33,6 +33,9 @@ use config::Home;
 pub use connection::{Ended, serve};
 pub use debug::DebugDesk;
 pub use derp_map::DerpMapDocument;
+
+// As named in release 96b31bc.
+pub use Port as Door;
 
 /// Which listener a request came in by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,8 @@ use super::response::{HTML, Response, reason_phrase};
 use crate::ingress::debug::traffic::TrafficPage;
 
 /// What becomes of a request.
-pub(super) enum Reply {
+#[expect(missing_debug_implementations, reason = "holds a future")]
+pub enum Reply {
     /// Answer, and perhaps another request. The name is the metric label.
     Respond(&'static str, Response),
     /// The same with an answer that takes its time.

@@ -1,6 +1,6 @@
 //! STUN on UDP: tells clients their address as the internet sees it (`threat-model.md` section 4.7).
 
-pub mod config;
+pub(crate) mod config;
 mod metrics;
 mod sources;
 

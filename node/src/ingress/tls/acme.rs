@@ -5,7 +5,7 @@
 //! CACHE_DIR/DIRECTORY/certificate.pem   key and chain in use; mode 0600
 //! ```
 
-pub(super) mod config;
+pub(crate) mod config;
 mod error;
 mod https;
 mod nonce;
