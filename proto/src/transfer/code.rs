@@ -224,18 +224,21 @@ mod tests {
         assert_eq!(Code::new(Vec::new()), None);
     }
 
-    proptest! {
-        #[test]
-        fn a_code_with_another_letter_is_noticed(at in 0_usize..40, letter in "[a-z2-7.]") {
-            let text = Code::new(vec!["relay.example.com".parse().expect("a relay")]).expect("a code").expose_text();
-            let mut other = text.clone();
-            other.replace_range(at..=at, &letter);
-            // One in 65,536 passes: one run in thousands may see it.
-            prop_assume!(other != text && !Code::parse(&other).is_ok_and(|code| code.expose_text() == other));
-            prop_assert!(Code::parse(&other).is_err());
-            prop_assert_eq!(Code::parse(&text[..at]).is_err(), true);
+    #[test]
+    fn a_code_with_another_letter_is_noticed() {
+        // A fixed secret, because one wrong code in 65,536 passes the check.
+        let code = Code { secret: Secret(*b"0123456789abcdef"), relays: vec!["relay.example.com".parse().expect("a relay")] };
+        let text = code.expose_text();
+        for at in 0..40 {
+            for letter in ('a'..='z').chain('2'..='7').chain(['.']) {
+                let other = format!("{}{letter}{}", &text[..at], &text[at + 1..]);
+                assert_eq!(Code::parse(&other).is_ok(), other == text, "{other}");
+            }
+            assert!(Code::parse(&text[..at]).is_err());
         }
+    }
 
+    proptest! {
         #[test]
         fn any_text_is_a_code_or_an_error(text: String) {
             prop_assert!(Code::parse(&text).is_err());
