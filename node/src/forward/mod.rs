@@ -10,11 +10,13 @@ pub mod drop_reason;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod links;
 
+use causeway_proto::packet::Packet;
+
 pub use accounting::{Accounting, Books, Neighbour};
 pub use drop_reason::DropReason;
 
 /// Takes packets towards somewhere. Only enqueues: never waits, never blocks.
-pub trait PacketForwarder<P>: Send + Sync {
+pub trait PacketForwarder<P = Packet>: Send + Sync {
     /// Enqueues the packet or refuses it at once. A packet that was `Queued` is never offered to anybody else.
     fn forward(&self, packet: P) -> Verdict<P>;
 }
@@ -34,14 +36,14 @@ pub trait PacketTaker<P>: Send + Sync {
 /// What became of an offered packet.
 #[derive(Debug, PartialEq, Eq)]
 #[must_use]
-pub enum Verdict<P> {
+pub enum Verdict<P = Packet> {
     /// Enqueued: from here on it is delivered, or dropped and counted, by whoever took it.
     Queued,
     /// Not reachable this way; the packet comes back for the next alternative.
     NotHere(P),
     /// The way exists but is down; the packet comes back for the next alternative.
     LinkDown(P),
-    /// Gone, already counted under this reason.
+    /// Gone, already counted under this reason. For a forwarder of an embedding program, the node does the counting.
     Dropped(DropReason),
 }
 

@@ -133,3 +133,7 @@ exist! {
     causeway_control::watch => ChannelSource Follower RefusedReason WATCH_HEARTBEAT_INTERVAL WATCH_MESSAGE_SIZE_MAX
         WATCH_OPS_BYTES_MAX WATCH_SILENCE_MAX WatchMetrics WatchService micros;
 }
+
+/// `PacketForwarder` and `Verdict` had no type parameter.
+const _: fn(&dyn causeway_node::forward::PacketForwarder, causeway_proto::packet::Packet) -> causeway_node::forward::Verdict =
+    |forwarder, packet| forwarder.forward(packet);
