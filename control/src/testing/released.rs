@@ -1,17 +1,26 @@
-//! The data directory that the programs of release 0.1.0 wrote: `control/tests/released`.
+//! The data directories that released programs wrote: `control/tests/released`.
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// What stands beside the directory: its mesh key, and what `causeway` said of the fleet.
+/// The releases whose data is kept, oldest first.
+pub const RELEASES: [&str; 2] = ["0.1.0", "0.1.0+1405f52"];
+
+/// What a release wrote: `data/`, its mesh key, and what `causeway` reported about the fleet.
 #[must_use]
-pub fn file(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/0.1.0").join(name)
+pub fn dir(release: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(release)
 }
 
-/// Copies the directory to `to`.
+/// A file of the first release.
+#[must_use]
+pub fn file(name: &str) -> PathBuf {
+    dir(RELEASES[0]).join(name)
+}
+
+/// Copies the data directory of the first release to `to`.
 ///
 /// # Errors
 /// Any I/O error.
@@ -19,8 +28,11 @@ pub fn copy_data_dir(to: &Path) -> io::Result<()> {
     copy(&file("data"), to)
 }
 
-/// Secrets are for their owner only, which version control does not keep.
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
+/// Copies a directory. Secrets are for their owner only, which version control does not keep.
+///
+/// # Errors
+/// Any I/O error.
+pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
     if from.is_file() {
         fs::copy(from, to)?;
         return fs::set_permissions(to, fs::Permissions::from_mode(0o600));

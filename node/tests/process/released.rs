@@ -1,21 +1,28 @@
 //! What releases stored is taken up by the program of today: `control/tests/released`.
 
 use std::fs;
+use std::path::Path;
 
 use causeway_control::testing::released;
 
 use crate::harness::{Home, write_secret};
 
 #[tokio::test]
-async fn a_node_goes_on_with_the_identity_and_the_server_key_that_release_0_1_0_stored() {
+async fn a_node_goes_on_with_the_identity_and_the_server_key_that_each_release_stored() {
+    for release in released::RELEASES {
+        start_on(&released::dir(release)).await;
+    }
+}
+
+async fn start_on(release: &Path) {
     let home = Home::new();
-    released::copy_data_dir(&home.path("data")).unwrap();
-    write_secret(&home.path("mesh.key"), &fs::read_to_string(released::file("mesh.key")).unwrap());
+    released::copy(&release.join("data"), &home.path("data")).unwrap();
+    write_secret(&home.path("mesh.key"), &fs::read_to_string(release.join("mesh.key")).unwrap());
     let server_key = format!("[derp]\nserver_key_file = '{}'\n", home.path("data/derp-server.key").display());
     let config = fs::read_to_string(&home.config).unwrap().replace("[derp]\n", &server_key);
     fs::write(&home.config, config).unwrap();
 
-    let nodes: serde_json::Value = serde_json::from_slice(&fs::read(released::file("nodes.json")).unwrap()).unwrap();
+    let nodes: serde_json::Value = serde_json::from_slice(&fs::read(release.join("nodes.json")).unwrap()).unwrap();
     let said = nodes.as_array().unwrap().iter().find(|node| node["name"] == "a-1").unwrap();
     let node = home.start(&[]).await;
     assert_eq!(said["node_id"], node.ready.node_id);

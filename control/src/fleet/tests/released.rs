@@ -1,13 +1,15 @@
 //! Data directories that the programs of releases wrote (`control/tests/released/make`): opened whole, whatever has changed since.
 
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
 use serde_json::Value;
 
 use super::*;
 use crate::testing::released;
 
 /// What `causeway` said of the fleet at the end.
-fn said(file: &str) -> Vec<Value> {
-    serde_json::from_slice(&fs::read(released::file(file)).unwrap()).unwrap()
+fn said(release: &str, file: &str) -> Vec<Value> {
+    serde_json::from_slice(&fs::read(released::dir(release).join(file)).unwrap()).unwrap()
 }
 
 fn id_of(node: &Value) -> NodeId {
@@ -16,10 +18,28 @@ fn id_of(node: &Value) -> NodeId {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_data_directory_of_release_0_1_0_opens_whole() {
-    let mut fleet = TestFleet::new();
-    fleet.mesh_key = fs::read_to_string(released::file("mesh.key")).unwrap().trim().parse().unwrap();
-    released::copy_data_dir(&fleet.data_dir("a-1")).unwrap();
-    let nodes = said("nodes.json");
+    open(&mut TestFleet::new(), "0.1.0", 1).await.kill();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_data_directory_of_release_1405f52_opens_whole() {
+    let (mut fleet, release) = (TestFleet::new(), "0.1.0+1405f52");
+    let node = open(&mut fleet, release, 6).await;
+    let unsealed: Vec<String> = node.handles.tx3_identities.known().unwrap().into_iter().map(|secret| secret.name).collect();
+    assert_eq!(unsealed, said(release, "tx3-certificates.json"));
+    let status = node.cluster();
+    assert_eq!(status.joining(), v1::JoinPolicy::Closed);
+    let backup = released::dir(release).join("backup.toml");
+    assert_eq!(status.operator_ca_der, CertificateDer::from_pem_file(backup).unwrap().as_ref());
+    assert_eq!(status.leases.iter().map(|lease| &lease.why).collect::<Vec<_>>(), ["new disk"]);
+    node.kill();
+}
+
+/// Starts a node on the data of `release`, and checks what the data of every release holds.
+async fn open(fleet: &mut TestFleet, release: &str, level: u32) -> TestNode {
+    fleet.mesh_key = fs::read_to_string(released::dir(release).join("mesh.key")).unwrap().trim().parse().unwrap();
+    released::copy(&released::dir(release).join("data"), &fleet.data_dir("a-1")).unwrap();
+    let nodes = said(release, "nodes.json");
     let own = nodes.iter().find(|node| node["name"] == "a-1").unwrap();
 
     let node = fleet.start("a-1", 901).await;
@@ -44,9 +64,9 @@ async fn a_data_directory_of_release_0_1_0_opens_whole() {
             (v1::DerpMapMode::CrossListed, 2, 2222)
         );
         assert_eq!(settings.regions.iter().map(|region| (region.id, region.score)).collect::<Vec<_>>(), [(902, Some(0.5))]);
-        assert_eq!(state.fleet.level(), 1);
+        assert_eq!(state.fleet.level(), level);
 
-        let entries = said("presence.json");
+        let entries = said(release, "presence.json");
         assert_eq!(entries.len(), 3);
         for entry in entries {
             let key: causeway_proto::key::NodePublic = entry["key"].as_str().unwrap().parse().unwrap();
@@ -59,5 +79,5 @@ async fn a_data_directory_of_release_0_1_0_opens_whole() {
     });
     // Clients are served the map of before until there is a newer one.
     assert!(node.handles.derp_map.borrow().is_some());
-    node.kill();
+    node
 }
