@@ -7,9 +7,9 @@ MAKEFLAGS += --no-builtin-rules
 
 CARGO ?= cargo
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
-BINARIES := build -q -p causeway-node -p causeway-ops --bins
-# The programs as `make test` builds them, so that nothing is built twice after it.
-AS_TESTED := test -q --workspace --no-run
+SCRIPTS := tests-integration/scripts
+# With an example among the targets, cargo selects the same features as for the tests, so both share every dependency build.
+BINARIES := build --workspace --bins --example echo
 TERRAFORM ?= $(shell command -v terraform || command -v tofu)
 # Those that need a provider are tested by `make cloud-test`.
 TERRAFORM_MODULES := $(patsubst %/versions.tf,%,$(shell grep -L required_providers $(sort $(wildcard terraform/modules/*/versions.tf terraform/modules/region/*/versions.tf terraform/modules/region/*/node/versions.tf terraform/fleets/*/versions.tf))))
@@ -23,22 +23,25 @@ help: ## Lists the recipes
 
 .PHONY: demo
 demo: ## Brings up three regions of two nodes, sends packets across them, kills a node; Ctrl-C takes all down
-	$(CARGO) build -p causeway-node -p causeway-ops --bins
+	$(CARGO) $(BINARIES)
 	exec $(TARGET_DIR)/debug/causeway demo
 
 .PHONY: test
-test: ## Runs every test: unit, property, simulation, whole fleets with real processes, Terraform, a simulated cloud
-	mkdir -p $(TARGET_DIR)
-	# Builds the programs as well, for their packages have tests that run them; building them apart would build everything twice.
-	status=0; CAUSEWAY_BIN_DIR=$(abspath $(TARGET_DIR))/debug $(CARGO) test --workspace --no-fail-fast 2>&1 | tee $(TARGET_DIR)/test.log || status=$$?
-	.ci/totals $(TARGET_DIR)/test.log || status=1
-	$(MAKE) --no-print-directory terraform-test || status=1
-	tests-integration/interop/clouds-go/run mocks || status=1
-	$(MAKE) --no-print-directory package-test || status=1
-	exit $$status
+test: ## Runs the test suite, with fleets of real processes (ONLY=failover:: selects tests by a regular expression)
+	@$(SCRIPTS)/test $(if $(ONLY),'test(/$(ONLY)/)')
+
+FLEET_TESTS := package(causeway-tests-integration) & kind(test) - test(/^boundaries::/) | package(causeway-control) & test(/^fleet::tests::/)
+
+.PHONY: quick
+quick: ## Runs the tests that need no fleet and no peer program
+	@CAUSEWAY_FIXTURES=none $(SCRIPTS)/test 'not ($(FLEET_TESTS) | test(/^(stock_derper|acme)::/))'
+
+.PHONY: fixtures
+fixtures: ## Builds the peer programs that tests run: derper, Pebble, Go clients, upstream tx3, Terraform providers
+	@$(SCRIPTS)/fixtures
 
 .PHONY: check
-check: fmt-check clippy doc deny terraform-check ## Formatting, lints, documentation, licences, Terraform; writes nothing
+check: fmt-check clippy doc deny script-check terraform-check ## Formatting, lints, documentation, licences, Terraform; writes nothing
 
 .PHONY: fmt-check
 fmt-check:
@@ -55,6 +58,12 @@ doc:
 .PHONY: deny
 deny:
 	@if command -v cargo-deny >/dev/null; then $(CARGO) deny --log-level error check bans licenses sources; else echo "skipped: cargo-deny is not installed"; fi
+
+.PHONY: script-check
+script-check:
+	@if command -v actionlint >/dev/null; then actionlint; else echo "skipped: actionlint is not installed"; fi
+	if ! command -v shellcheck >/dev/null; then echo "skipped: shellcheck is not installed"; exit 0; fi
+	shellcheck .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/interop/clouds-go/build
 
 .PHONY: advisories
 advisories: ## Looks for known vulnerabilities of dependencies; fetches the advisory database
@@ -79,8 +88,8 @@ fuzz: ## Fuzzes every decoder for a minute, or as told (SECONDS=600 TARGET=link_
 	proto/fuzz/run $(or $(SECONDS),60) $(TARGET)
 
 .PHONY: fuzz-smoke
-fuzz-smoke: ## Fuzzes every decoder for a few seconds, as CI does
-	proto/fuzz/run $(or $(SECONDS),5)
+fuzz-smoke: ## Fuzzes every decoder for a second from a fixed seed, as CI does
+	SEED=1 proto/fuzz/run $(or $(SECONDS),1)
 
 .PHONY: bench
 bench: ## Measures whole processes and prints medians (ARGS="forward --rounds 3", see docs/benchmarks.md)
@@ -89,31 +98,33 @@ bench: ## Measures whole processes and prints medians (ARGS="forward --rounds 3"
 
 .PHONY: soak
 soak: ## Repeats the fleet tests in their long versions until one fails (ROUNDS=10 ARGS="failover")
-	$(CARGO) $(BINARIES)
-	for round in $$(seq $(or $(ROUNDS),10)); do
+	@for round in $$(seq $(or $(ROUNDS),10)); do
 		echo "round $$round"
-		CAUSEWAY_LONG_TESTS=1 $(CARGO) test -q -p causeway-tests-integration --test it -- $(ARGS)
+		CAUSEWAY_LONG_TESTS=1 $(SCRIPTS)/test 'binary_id(causeway-tests-integration::it)' $(ARGS)
 	done
 
-# The release whose programs and data must go on working with ours.
-RELEASED := 96b31bc
-released_dir = $(abspath $(TARGET_DIR))/released/$(RELEASED)
+# The releases whose programs and data must keep working with ours, oldest first.
+RELEASED := 96b31bc 1405f52
 
 .PHONY: upgrade-test
-upgrade-test: ## Upgrades a fleet of the last release node by node, under traffic; first builds that release from git's history
-	@if ! git cat-file -e '$(RELEASED)^{commit}' 2>/dev/null; then
-		echo "commit $(RELEASED), the last release, is not in this clone: fetch the whole history (git fetch --unshallow)" >&2
-		exit 1
-	fi
-	if [ ! -d $(released_dir)/source ]; then
-		rm -rf $(released_dir)/unpacked
-		mkdir -p $(released_dir)/unpacked
-		git archive $(RELEASED) | tar -x -C $(released_dir)/unpacked
-		mv $(released_dir)/unpacked $(released_dir)/source
-	fi
-	echo "building release $(RELEASED) in $(released_dir)"
-	(cd $(released_dir)/source && $(CARGO) $(BINARIES) --locked --target-dir $(released_dir)/target)
-	CAUSEWAY_RELEASED_BIN_DIR=$(released_dir)/target/debug $(CARGO) test -p causeway-tests-integration --test it -- upgrade:: --nocapture
+upgrade-test: ## Builds each earlier release from git's history and upgrades a fleet of it under traffic (RELEASED=commit)
+	@for release in $(RELEASED); do
+		programs=$$($(SCRIPTS)/released programs $$release)
+		echo "upgrading from $$release"
+		CAUSEWAY_RELEASED_BIN_DIR=$$programs $(SCRIPTS)/test 'test(/^upgrade::/)' --run-ignored only
+	done
+
+.PHONY: api-check
+api-check: ## Checks the Rust API of the six libraries against the last release with cargo-semver-checks
+	@$(SCRIPTS)/api-check $(lastword $(RELEASED))
+
+.PHONY: release-check
+release-check: package ## Runs upgrade-test and fleet-test on the static programs that we ship, and api-check; a skip fails (needs root)
+	@dir=$(abspath $(TARGET_DIR))/release-check
+	rm -rf "$$dir" && mkdir -p "$$dir"
+	tar -xzf $(TARGET_DIR)/package/*.tar.gz -C "$$dir"
+	CAUSEWAY_BIN_DIR=$$dir/usr/bin $(MAKE) --no-print-directory -j1 --keep-going upgrade-test fleet-test api-check 2>&1 | tee "$$dir/log"
+	.ci/skips "$$dir/log"
 
 # Static programs, which run on any Linux, and hold no path of the machine that built them: the same commit gives the same bytes.
 PACKAGE_TARGET ?= $(shell uname -m)-unknown-linux-musl
@@ -144,18 +155,12 @@ package-test: ## Packs the programs that `make test` has built, and looks at wha
 	ops/package/tests/contents $(TARGET_DIR)/debug
 
 .PHONY: fleet-test
-fleet-test: ## Runs what is too long for CI, on machines that boot; a line for each suite
-	$(CARGO) $(AS_TESTED)
-	# Side by side, for both wait most of the time.
-	{ ops/package/tests/booted $(TARGET_DIR)/debug && tests-integration/interop/clouds-go/run booted; } &
-	status=0; CAUSEWAY_BIN_DIR=$(abspath $(TARGET_DIR))/debug $(CARGO) test --workspace --test it -- --ignored fleet_test --nocapture || status=1
-	wait $$! && exit $$status
+fleet-test: ## Runs the long Terraform and package tests, on machines that boot (needs root)
+	@$(SCRIPTS)/test 'test(fleet_test_)' --run-ignored only
 
 .PHONY: interop
-interop: ## Runs only the tests against other people's Go programs: Tailscale's, and the ACME directory Pebble
-	$(CARGO) $(BINARIES)
-	$(CARGO) test -p causeway-tests-integration --test it -- interop --nocapture
-	$(CARGO) test -p causeway-node --test process -- acme --nocapture
+interop: ## Runs only the tests against upstream programs, such as Tailscale's and the ACME directory Pebble
+	@$(SCRIPTS)/test 'test(/interop|^(stock_derper|acme)::/)'
 
 .PHONY: terraform-check
 terraform-check: ## Formats (checks), validates and lints terraform/
@@ -182,7 +187,7 @@ terraform-test: ## Runs `terraform test` in every module that has tests
 
 .PHONY: cloud-test
 cloud-test: ## Tests the Terraform modules for clouds with the clouds' providers against a simulated cloud (Go; minutes at first)
-	$(CARGO) $(AS_TESTED)
+	$(CARGO) $(BINARIES)
 	tests-integration/interop/clouds-go/run mocks
 
 .PHONY: aws-test

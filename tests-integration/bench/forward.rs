@@ -57,7 +57,7 @@ impl Setting {
 
 pub(crate) async fn run(derper: Option<&Path>, rounds: usize) -> anyhow::Result<()> {
     let cluster = fleet(2, 1).await?;
-    let released = released_fleet(&cluster).await?;
+    let released = released_fleet().await?;
     let mut settings = Vec::from(Setting::both(&cluster, "one node", "one hop (two nodes together)")?);
     if let Some(released) = &released {
         settings.extend(Setting::both(released, "released, one node", "released, one hop")?);

@@ -32,11 +32,11 @@ pub(crate) async fn fleet_with(regions: u32, nodes_per_region: u32, sets: &[&str
 }
 
 /// Two regions of one node each, of the earlier release if one is named.
-pub(crate) async fn released_fleet(beside: &Cluster) -> anyhow::Result<Option<Cluster>> {
+pub(crate) async fn released_fleet() -> anyhow::Result<Option<Cluster>> {
     let Some(programs) = Programs::released() else { return Ok(None) };
     let mut arguments = ["--regions=2", "--nodes-per-region=1", "--bind=127.0.0.1"].map(str::to_owned).to_vec();
     arguments.extend(UNLIMITED.map(|limit| format!("--set={limit}")));
-    beside.start_beside(programs, &arguments).await.map(Some)
+    Cluster::start_by(programs, None, &arguments).await.map(Some)
 }
 
 /// Where clients log in, and whom they trust there.

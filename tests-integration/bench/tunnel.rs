@@ -5,9 +5,9 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use causeway_test_support::fixture;
 use causeway_tests_integration::cluster::Cluster;
 use causeway_tests_integration::cutting_proxy::CuttingProxy;
-use causeway_tests_integration::go;
 use causeway_tests_integration::programs::Programs;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -110,7 +110,7 @@ pub(crate) async fn run(rounds: usize) -> anyhow::Result<()> {
         |name, server, address, client| Setting { name, server, address, client, cpu_per_gb: Vec::new(), megabits: Vec::new() };
     let mut settings = vec![setting("causewayd and causeway", node.pid, door, &ours as &dyn Fn(SocketAddr) -> Command)];
 
-    let program = go::turbo_go(dir.path())?;
+    let program = fixture("turbo-go");
     let theirs = |address: SocketAddr| {
         let mut client = Command::new(program.as_deref().unwrap_or(dir.path()));
         client.args(["client", &address.to_string()]);

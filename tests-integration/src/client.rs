@@ -14,12 +14,10 @@ use causeway_proto::key::{NodePrivate, NodePublic};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, DEADLINE};
 
 /// Stock probers let so much time pass between the answer to a login and the first packet. The packet must arrive.
 pub const SETTLE: Duration = Duration::from_millis(100);
-/// A packet that has not arrived by then never will.
-const PACKET_DEADLINE: Duration = Duration::from_secs(5);
 
 /// One connection of one key to one node.
 #[derive(Debug)]
@@ -132,7 +130,7 @@ impl TestClient {
     /// # Errors
     /// None comes, or the connection closes.
     pub async fn packet(&mut self) -> anyhow::Result<(NodePublic, Bytes)> {
-        self.packet_within(PACKET_DEADLINE).await?.with_context(|| format!("no packet came at {}", self.node))
+        self.packet_within(DEADLINE).await?.with_context(|| format!("no packet came at {}", self.node))
     }
 
     /// The next packet, or `None` if none comes in time.
@@ -227,12 +225,24 @@ fn note(
     }
 }
 
-/// Sends from every client to every other, [`SETTLE`] after the last login, and checks that each packet arrives once and nothing else does.
+/// Waits until every client's node has a route to every other client, then runs [`exchange_now`].
+///
+/// # Errors
+/// A route or a packet is missing, or a packet is duplicated or misdelivered.
+pub async fn exchange_all(cluster: &Cluster, clients: &mut [TestClient], round: &str) -> anyhow::Result<()> {
+    for from in clients.iter() {
+        for to in clients.iter() {
+            cluster.wait_route(&from.node, to.key()).await.context(round.to_owned())?;
+        }
+    }
+    exchange_now(clients, round).await
+}
+
+/// Sends from every client to every other, and checks that each packet arrives once and nothing else does.
 ///
 /// # Errors
 /// A packet is missing, doubled or foreign.
-pub async fn exchange_all(clients: &mut [TestClient], round: &str) -> anyhow::Result<()> {
-    tokio::time::sleep(SETTLE).await;
+pub async fn exchange_now(clients: &mut [TestClient], round: &str) -> anyhow::Result<()> {
     let names: BTreeMap<_, _> = clients.iter().map(|client| (client.key(), client.node.clone())).collect();
     for from in clients.iter() {
         for to in clients.iter().filter(|to| to.key() != from.key()) {
@@ -242,7 +252,7 @@ pub async fn exchange_all(clients: &mut [TestClient], round: &str) -> anyhow::Re
     for to in clients.iter_mut() {
         let mut missing: BTreeMap<_, _> = names.iter().filter(|(key, _)| **key != to.key()).collect();
         while !missing.is_empty() {
-            let Some((src, payload)) = to.packet_within(PACKET_DEADLINE).await? else {
+            let Some((src, payload)) = to.packet_within(DEADLINE).await? else {
                 bail!("{round}: nothing came at {} from {:?}", to.node, missing.values());
             };
             let Some(from) = missing.remove(&src) else {

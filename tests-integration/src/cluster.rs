@@ -3,7 +3,6 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
@@ -11,38 +10,26 @@ use causeway_ops::fleet::node::CAUSEWAYD_VARIABLE;
 use causeway_ops::fleet::ready::{self, FleetNode, FleetReady, NodeReady};
 use causeway_proto::key::NodePublic;
 use causeway_rpc::v1::operator_client::OperatorClient;
-use causeway_rpc::v1::{CountPresenceRequest, GetClusterStatusRequest, GetPresenceRequest, PresenceEntry};
+use causeway_rpc::v1::{CountPresenceRequest, GetClusterStatusRequest, GetNodeStatusRequest, GetPresenceRequest, PresenceEntry};
 use tempfile::TempDir;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::logs::{self, Expected};
 use crate::metrics::{Accounting, Scrape, http_get};
 use crate::programs::Programs;
 
+/// How long a functional test waits for a condition. It only ends a test that hangs, and asserts nothing about speed.
+pub const DEADLINE: Duration = Duration::from_secs(60);
 /// A fleet on a busy machine may take this long to become healthy.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 /// `causeway dev` may take this long to stop its nodes.
 const STOP_DEADLINE: Duration = Duration::from_secs(20);
 /// How often a condition is looked at again.
 const POLL: Duration = Duration::from_millis(20);
+/// The longest pause between two polls.
+const POLL_MAX: Duration = Duration::from_millis(200);
 /// How many lines of output an error shows.
 const TAIL_LINES: usize = 30;
-
-/// The right to load the machine: fleets share its cores, so they run one at a time, or their time bounds would measure each other.
-#[derive(Clone, Debug)]
-pub struct Turn(#[expect(dead_code, reason = "held until the fleet has ended")] Arc<SemaphorePermit<'static>>);
-
-impl Turn {
-    /// Waits for the turn.
-    ///
-    /// # Errors
-    /// Never: the semaphore is not closed.
-    pub async fn take() -> anyhow::Result<Self> {
-        static MACHINE: Semaphore = Semaphore::const_new(1);
-        Ok(Self(Arc::new(MACHINE.acquire().await?)))
-    }
-}
 
 /// The same fleet at a loopback address of its own, if it has none: a node that was stopped finds its ports free again, whatever else the machine
 /// does meanwhile.
@@ -66,9 +53,8 @@ pub struct Cluster {
     stand_in: Option<PathBuf>,
     /// What no output may hold, beside the keys in the fleet's own files.
     secrets: Vec<String>,
-    // These last, in this order: the directory is removed after the processes have ended, then the next fleet may start.
+    // Last, so that the directory is removed after the processes have exited.
     dir: TempDir,
-    turn: Turn,
 }
 
 impl Cluster {
@@ -92,32 +78,19 @@ impl Cluster {
         Self::start_as(None, arguments).await
     }
 
-    /// As [`Self::start_as`], by programs of another release, which then serve [`Self::causeway`] too.
-    ///
-    /// # Errors
-    /// See [`Self::start`].
-    pub async fn start_by(programs: Programs, stand_in: Option<&Path>, arguments: &[String]) -> anyhow::Result<Self> {
-        Self::run(Turn::take().await?, programs, stand_in, arguments).await
-    }
-
     /// As [`Self::start_with`], but every node is started by the program `stand_in`, which must become `causewayd` by `exec`.
     ///
     /// # Errors
     /// See [`Self::start`].
     pub async fn start_as(stand_in: Option<&Path>, arguments: &[String]) -> anyhow::Result<Self> {
-        let turn = Turn::take().await?;
-        Self::run(turn, Programs::get()?, stand_in, arguments).await
+        Self::start_by(Programs::get()?, stand_in, arguments).await
     }
 
-    /// Starts a second fleet, to be compared with this one.
+    /// As [`Self::start_as`], by programs of another release, which then serve [`Self::causeway`] too.
     ///
     /// # Errors
     /// See [`Self::start`].
-    pub async fn start_beside(&self, programs: Programs, arguments: &[String]) -> anyhow::Result<Self> {
-        Self::run(self.turn.clone(), programs, None, arguments).await
-    }
-
-    async fn run(turn: Turn, programs: Programs, stand_in: Option<&Path>, arguments: &[String]) -> anyhow::Result<Self> {
+    pub async fn start_by(programs: Programs, stand_in: Option<&Path>, arguments: &[String]) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("cw").tempdir()?;
         let ready_file = dir.path().join("ready.json");
         let output = std::fs::File::create(dir.path().join("dev.log"))?;
@@ -146,7 +119,7 @@ impl Cluster {
         match ready {
             Ok(ready) => {
                 let stand_in = stand_in.map(Path::to_owned);
-                Ok(Self { programs, ready, dev, stand_in, secrets: Vec::new(), dir, turn })
+                Ok(Self { programs, ready, dev, stand_in, secrets: Vec::new(), dir })
             }
             Err(error) => {
                 end(&mut dev);
@@ -342,12 +315,38 @@ impl Cluster {
         Ok(())
     }
 
+    /// Waits until `node` holds `key` itself, or knows its claim and has a link to the node that does.
+    ///
+    /// # Errors
+    /// The deadline passed.
+    pub async fn wait_route(&self, node: &str, key: NodePublic) -> anyhow::Result<()> {
+        wait_for(&format!("a route from {node} to {key}"), DEADLINE, async || {
+            let claims = self.presence(node, key).await?.unwrap_or_default().claims;
+            let peers = self.operator(node).await?.get_node_status(GetNodeStatusRequest {}).await?.into_inner().peers;
+            let reaches = |holder: &str| holder == node || peers.iter().any(|peer| peer.name == holder && peer.link_up);
+            Ok(claims.iter().any(|claim| claim.valid && claim.preferred && reaches(&claim.node_name)).then_some(()))
+        })
+        .await
+    }
+
+    /// Waits until `node` lists exactly `members`, in the order of their names.
+    ///
+    /// # Errors
+    /// The deadline passed.
+    pub async fn wait_members(&self, node: &str, members: &[&str]) -> anyhow::Result<()> {
+        wait_for(&format!("{node} to list {members:?}"), DEADLINE, async || {
+            let status = self.operator(node).await?.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner();
+            Ok(status.nodes.iter().filter_map(|summary| Some(&summary.node.as_ref()?.name)).eq(members).then_some(()))
+        })
+        .await
+    }
+
     /// Waits until every node knows the same claims: then whoever has logged in is reached from everywhere.
     ///
     /// # Errors
     /// They do not agree in time.
     pub async fn wait_agreed(&self) -> anyhow::Result<()> {
-        wait_for("all nodes to know the same claims", Duration::from_secs(10), async || {
+        wait_for("all nodes to know the same claims", DEADLINE, async || {
             let mut counts = Vec::new();
             for node in self.nodes() {
                 counts.push(self.operator(&node.name).await?.count_presence(CountPresenceRequest::default()).await?.into_inner());
@@ -377,12 +376,12 @@ impl Cluster {
     /// Waits until the packets of `nodes` are all accounted for.
     ///
     /// # Errors
-    /// They are not, after ten seconds of rest.
+    /// They are not, within the deadline.
     pub async fn wait_balanced(&self, nodes: &[&str]) -> anyhow::Result<Vec<Accounting>> {
         let mut balanced = Vec::new();
         for node in nodes {
             let mut last = None;
-            let waited = wait_for("packets to be accounted for", Duration::from_secs(10), async || {
+            let waited = wait_for("packets to be accounted for", DEADLINE, async || {
                 let accounting = self.metrics(node).await?.accounting();
                 last = Some(accounting);
                 Ok((accounting.balances() && accounting.queued == 0.0).then_some(accounting))
@@ -479,13 +478,14 @@ pub async fn wait_for<T>(
     deadline: Duration,
     mut condition: impl AsyncFnMut() -> anyhow::Result<Option<T>>,
 ) -> anyhow::Result<T> {
-    let mut ticks = tokio::time::interval(POLL);
+    // A poll can cost a process or a connection, so long waits back off. Short deadlines are time bounds, and keep their resolution.
+    let (start, pause_max) = (Instant::now(), (deadline / 150).clamp(POLL, POLL_MAX));
     let wait = async {
         loop {
-            ticks.tick().await;
             if let Some(value) = condition().await? {
                 return Ok(value);
             }
+            tokio::time::sleep((start.elapsed() / 4).clamp(POLL, pause_max)).await;
         }
     };
     match tokio::time::timeout(deadline, wait).await {

@@ -13,6 +13,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use causeway_test_support::skip;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 /// What runs on a host takes no longer.
@@ -23,11 +24,10 @@ pub const UPLINK: &str = "uplink";
 
 /// Whether this process may make networks; prints a line that says so if not.
 #[must_use]
-#[expect(clippy::print_stdout, reason = "a skipped test says so")]
 pub fn is_available() -> bool {
     let made = Network::new(1).and_then(|mut network| network.client());
     if let Err(error) = &made {
-        println!("skipped: no network namespaces (they need root, iproute2 and util-linux): {error:#}");
+        skip(format!("no network namespaces (they need root, iproute2 and util-linux): {error:#}"));
     }
     made.is_ok()
 }

@@ -1,22 +1,40 @@
-//! Ports for programs that cannot be told to choose one.
+//! Ports and networks for programs that cannot be told to choose one.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{self, UnixDatagram};
 
 use anyhow::Context as _;
 
 /// Below those that Linux hands out: one of these would be somebody else's now and then before the program has started.
 const PORTS: Range<u16> = 24_000..32_000;
 
-/// A port of `address` that is free for TCP and UDP, and another one at each call.
+/// Second octets above those that `causeway demo` chooses from.
+const NETWORKS: Range<u16> = 192..255;
+
+/// A port of `address` that is free for TCP and UDP, and that no other call in any running test returns.
 ///
 /// # Errors
 /// There is none.
 pub fn spare(address: Ipv4Addr) -> anyhow::Result<SocketAddr> {
-    static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(rand::random()));
-    let next = |_| SocketAddr::from((address, PORTS.start + NEXT.fetch_add(1, Ordering::Relaxed) % (PORTS.end - PORTS.start)));
-    let is_free = |at: &SocketAddr| TcpListener::bind(at).is_ok() && UdpSocket::bind(at).is_ok();
-    PORTS.map(next).find(is_free).with_context(|| format!("no port of {address} is free"))
+    let is_free = |at: &SocketAddr| reserve("port", at.port()) && TcpListener::bind(at).is_ok() && UdpSocket::bind(at).is_ok();
+    let ports = (rand::random_range(PORTS)..PORTS.end).chain(PORTS);
+    ports.map(|port| SocketAddr::from((address, port))).find(is_free).with_context(|| format!("no port of {address} is free"))
+}
+
+/// A /16 of loopback addresses that no other call in any running test returns.
+///
+/// # Errors
+/// There is none.
+pub fn spare_network() -> anyhow::Result<String> {
+    let mut numbers = (rand::random_range(NETWORKS)..NETWORKS.end).chain(NETWORKS);
+    let number = numbers.find(|number| reserve("network", *number)).context("no loopback network is free")?;
+    Ok(format!("127.{number}.0.0/16"))
+}
+
+/// Takes a lock that the kernel releases when this process exits. False if it is held.
+fn reserve(kind: &str, number: u16) -> bool {
+    let name = net::SocketAddr::from_abstract_name(format!("causeway-test-{kind}-{number}"));
+    name.and_then(|name| UnixDatagram::bind_addr(&name)).map(std::mem::forget).is_ok()
 }

@@ -35,6 +35,12 @@ impl Programs {
         std::env::var_os(RELEASED_DIR_VARIABLE).map(|dir| Self { dir: dir.into() })
     }
 
+    /// The directory of both programs.
+    #[must_use]
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
     /// The operator's command line.
     #[must_use]
     pub fn causeway(&self) -> PathBuf {
@@ -52,38 +58,41 @@ fn build() -> anyhow::Result<PathBuf> {
     if let Some(dir) = std::env::var_os(BIN_DIR_VARIABLE) {
         return Ok(PathBuf::from(dir));
     }
-    cargo_build(&["-p", "causeway-node", "-p", "causeway-ops", "--bins"], repository())
+    // With an example, cargo selects the features that the tests were built with.
+    cargo_build(&["--bins", "--example", "echo"])
 }
 
-/// An example of this package, built unless `cargo test` has built all.
+/// An example of the workspace, built unless `cargo test` has built all.
 ///
 /// # Errors
 /// The build failed.
 pub fn example(name: &str) -> anyhow::Result<PathBuf> {
     let built = profile_dir()?.join("examples").join(name);
     if std::env::var_os(BIN_DIR_VARIABLE).is_none() || !built.exists() {
-        cargo_build(&["-p", "causeway-tests-integration", "--example", name], repository())?;
+        cargo_build(&["--example", name])?;
     }
     Ok(built)
 }
 
 /// Builds with the cargo, the profile and the target folder of this test, and names the folder of the programs.
-///
-/// # Errors
-/// The build failed.
-pub fn cargo_build(arguments: &[&str], package: &Path) -> anyhow::Result<PathBuf> {
+fn cargo_build(arguments: &[&str]) -> anyhow::Result<PathBuf> {
     let profile_dir = profile_dir()?;
     let target_dir = profile_dir.parent().context("a profile's folder lies in the target folder")?;
     // `cargo test` names itself; another cargo than that one would build everything anew.
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| env!("CARGO").into());
     let mut command = Command::new(&cargo);
-    command.args(["build", "--quiet"]).args(arguments).arg("--target-dir").arg(target_dir).current_dir(package);
+    command
+        .args(["build", "--quiet", "--workspace"])
+        .args(arguments)
+        .arg("--target-dir")
+        .arg(target_dir)
+        .current_dir(repository());
     if profile_dir.ends_with("release") {
         command.arg("--release");
     }
     let output = command.output().with_context(|| format!("run {}", cargo.display()))?;
     if !output.status.success() {
-        bail!("{arguments:?} does not build in {}:\n{}", package.display(), String::from_utf8_lossy(&output.stderr));
+        bail!("{arguments:?} does not build:\n{}", String::from_utf8_lossy(&output.stderr));
     }
     Ok(profile_dir)
 }

@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use causeway_test_support::skip;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -34,11 +35,10 @@ cat >/dev/null
 
 /// Whether this system has an SSH server to run; prints a line that says so if not.
 #[must_use]
-#[expect(clippy::print_stdout, reason = "a skipped test says so")]
 pub fn is_available() -> bool {
     let there = Path::new(SSHD).exists();
     if !there {
-        println!("skipped: there is no {SSHD} (Debian's package openssh-server)");
+        skip(format!("there is no {SSHD} (Debian's package openssh-server)"));
     }
     there && crate::netns::is_available()
 }

@@ -95,7 +95,7 @@ impl TestFleet {
         clock: crate::WallClock,
     ) -> Result<TestNode, StartError> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let addr = addr.unwrap_or_else(|| ([127, 0, 0, 1], 0).into());
+        let addr = addr.unwrap_or_else(|| (causeway_test_support::own_loopback(), 0).into());
         let listener = runtime.spawn(listen(addr)).await.unwrap();
         let addr = listener.local_addr().unwrap();
         let config = config(addr);

@@ -105,7 +105,7 @@ fn count(registry: &Registry, read: &HashMap<u64, TcpInfo>, metrics: &RoundTripM
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "tests; a skipped one says so")]
+    #![allow(clippy::unwrap_used, reason = "tests")]
 
     use std::net::Ipv6Addr;
 
@@ -137,7 +137,9 @@ mod tests {
             let read = match read_all(&[bound]) {
                 Ok(read) => read,
                 // Sandboxes forbid netlink; a kernel may lack the module.
-                Err(error) => return eprintln!("skipped: the kernel does not tell the round trips of sockets: {error}"),
+                Err(error) => {
+                    return causeway_test_support::skip(format!("the kernel does not tell the round trips of sockets: {error}"));
+                }
             };
             assert_eq!(read.len(), 2, "{read:?}");
             for (client, here) in [&one, &two] {

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use causeway_client::Trust;
+use causeway_test_support::skip;
 use rcgen::{CertificateParams, DnType, KeyPair, date_time_ymd};
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -127,7 +128,7 @@ async fn clients_that_know_the_node_by_another_name_than_its_map_are_served_for_
 #[tokio::test]
 async fn a_self_signed_certificate_made_before_the_clock_was_set_is_good_afterwards() {
     let Some(library) = FAKETIME.into_iter().find(|path| Path::new(path).exists()) else {
-        eprintln!("skipped: libfaketime is not installed");
+        skip("libfaketime is not installed");
         return;
     };
     let home = Home::new();

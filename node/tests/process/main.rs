@@ -1,5 +1,5 @@
 //! Real `causewayd` processes: how they start, refuse to start, serve and end.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "tests; a skipped one says so")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
 mod acme;
 mod aside;

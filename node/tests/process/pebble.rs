@@ -4,12 +4,13 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, OnceLock};
+use std::process::{Child, Command};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use causeway_client::Trust;
 use causeway_control::testing::DnsServer;
+use causeway_test_support::fixture;
 use http::Request;
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
@@ -26,8 +27,6 @@ use tokio_rustls::TlsConnector;
 use tokio_util::task::TaskTracker;
 
 use crate::harness::DEADLINE;
-
-const PEBBLE: &str = "github.com/letsencrypt/pebble/v2/cmd/pebble@v2.10.1";
 
 /// The domain that resolves to this machine.
 pub(crate) const DOMAIN: &str = "relay.test";
@@ -58,29 +57,6 @@ impl Port {
     }
 }
 
-/// Builds the program, once per target directory; `None`, with a message, where that is not possible.
-fn program() -> Option<PathBuf> {
-    static BUILT: OnceLock<Option<PathBuf>> = OnceLock::new();
-    BUILT.get_or_init(build).clone()
-}
-
-fn build() -> Option<PathBuf> {
-    if Command::new("go").arg("version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_err() {
-        eprintln!("skipped: Go is not installed, so there is no ACME directory to test against");
-        return None;
-    }
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("pebble");
-    let program = dir.join("pebble");
-    if !program.exists() {
-        let built = Command::new("go").args(["install", PEBBLE]).env("GOBIN", &dir).output().expect("go runs");
-        if !built.status.success() {
-            eprintln!("skipped: {PEBBLE} does not build here: {}", String::from_utf8_lossy(&built.stderr));
-            return None;
-        }
-    }
-    Some(program)
-}
-
 /// A running directory, and the ports that it asks a node on. It is ended on drop.
 pub(crate) struct Pebble {
     process: Child,
@@ -95,7 +71,7 @@ pub(crate) struct Pebble {
 impl Pebble {
     /// `None`, with a message, where the program cannot be had.
     pub(crate) async fn start(external_account_required: bool) -> Option<Self> {
-        let program = program()?;
+        let program = fixture("pebble")?;
         let dns = DnsServer::start((Ipv4Addr::LOCALHOST, 0).into()).await.unwrap();
         dns.set_addresses(&format!("{DOMAIN}."), 0, &[Ipv4Addr::LOCALHOST.into()]).await;
         let [directory, management, http, tls] = std::array::from_fn(|_| Port::reserve());

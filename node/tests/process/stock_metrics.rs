@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use causeway_client::Event;
+use causeway_test_support::skip;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -89,7 +90,7 @@ async fn stock_names_show_what_clients_did() {
     };
     let round_trips = timeout(DEADLINE, round_trips).await.expect("round trips are counted");
     if node.log().contains("round trip times of clients cannot be read") {
-        eprintln!("skipped: this machine's kernel does not tell the round trips of sockets");
+        skip("this machine's kernel does not tell the round trips of sockets");
     } else {
         assert_eq!(round_trips["derp_tcp_rtt{le=\"error\"}"], 0.0, "{round_trips:?}");
     }

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use causeway_proto::key::{NodePrivate, NodePublic};
+use causeway_test_support::skip;
 
 use node::{KEY, UNANSWERED};
 use program::{Served, at, causeway, stderr, stdout};
@@ -225,11 +226,12 @@ async fn what_a_command_leaves_out_or_risks_is_said_beside_its_result() {
 }
 
 #[tokio::test]
-#[expect(clippy::print_stdout, reason = "tells that it was skipped")]
 async fn a_socket_without_permission_is_no_silent_node() {
     let (served, socket) = Served::on_socket();
-    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_causeway"));
-    command.arg("--socket").arg(&socket).args(["node", "ls"]).env("HOME", "/nonexistent").stdin(Stdio::null()).current_dir("/");
+    // Run through a descriptor, because another user may have no access to the directories above the program.
+    let program = std::fs::File::open(env!("CARGO_BIN_EXE_causeway")).expect("the program");
+    let mut command = tokio::process::Command::new("/proc/self/fd/0");
+    command.arg("--socket").arg(&socket).args(["node", "ls"]).env("HOME", "/nonexistent").stdin(program).current_dir("/");
     std::fs::set_permissions(served.dir.path(), std::fs::Permissions::from_mode(0o000)).expect("closed");
     // Permissions do not stop root.
     if std::fs::metadata("/proc/self").expect("there").uid() == 0 {
@@ -240,7 +242,7 @@ async fn a_socket_without_permission_is_no_silent_node() {
             assert_eq!(denied.status.code(), Some(4));
             assert!(stderr(&denied).contains("you may not use the operator socket"), "{}", stderr(&denied));
         }
-        Err(error) => println!("skipped: another user cannot run the program here: {error}"),
+        Err(error) => skip(format!("another user cannot run the program here: {error}")),
     }
     std::fs::set_permissions(served.dir.path(), std::fs::Permissions::from_mode(0o700)).expect("opened");
 }

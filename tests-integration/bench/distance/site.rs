@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use causeway_test_support::fixture;
 use causeway_tests_integration::cluster::Cluster;
 use causeway_tests_integration::derper::{DERPER_NAME, Derper};
-use causeway_tests_integration::go::interop_program;
 use causeway_tests_integration::netns::{Host, Network, address};
 use causeway_tests_integration::programs::Programs;
 use causeway_tests_integration::talking::Talking;
@@ -69,7 +69,7 @@ struct Door {
 impl Site {
     pub(super) fn new() -> anyhow::Result<Self> {
         let dir = tempfile::tempdir()?;
-        let carrier = interop_program("carrier", &["./carrier"], dir.path())?.context("needs Go")?;
+        let carrier = fixture("carrier").context("needs Go")?;
         Ok(Self { carrier, bench: std::env::current_exe()?, _dir: dir })
     }
 

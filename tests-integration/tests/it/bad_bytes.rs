@@ -7,7 +7,7 @@ use bytes::Bytes;
 use causeway_proto::key::NodePrivate;
 use causeway_proto::stun::message::binding_request;
 use causeway_tests_integration::client::{TestClient, exchange_all};
-use causeway_tests_integration::cluster::{Cluster, wait_for};
+use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
 use causeway_tests_integration::files::write_private;
 use causeway_tests_integration::logs::Expected;
 use causeway_tests_integration::metrics::{Scrape, http_status};
@@ -114,10 +114,10 @@ async fn nonsense_on_every_port_harms_nobody_and_is_counted() -> anyhow::Result<
 
     // Everybody who was there is served on, and so is who comes now.
     clients.push(TestClient::connect(&cluster, "a-1").await?);
-    exchange_all(&mut clients, "after nonsense").await?;
+    exchange_all(&cluster, &mut clients, "after nonsense").await?;
     ensure!(http_status(&format!("http://{}/generate_204", node.listeners.plain_http)).await?.0 == 204);
     ensure!(cluster.causeway_json("a-1", &["cluster", "status"]).await?["healthy"] == true);
-    wait_for("a STUN answer", Duration::from_secs(10), async || {
+    wait_for("a STUN answer", DEADLINE, async || {
         stun.send(&binding_request(&[7; 12])).await?;
         let mut answer = [0; 1500];
         let len = tokio::time::timeout(Duration::from_millis(200), stun.recv(&mut answer)).await;

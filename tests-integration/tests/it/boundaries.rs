@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
+use causeway_test_support::skip;
 use causeway_tests_integration::programs::repository;
 use serde_json::Value;
 
 /// For each of our packages, those it may import (development dependencies included).
-const ARROWS: [(&str, &[&str]); 7] = [
+const ARROWS: [(&str, &[&str]); 8] = [
+    ("causeway-test-support", &[]),
     ("causeway-proto", &[]),
     ("causeway-rpc", &["causeway-proto"]),
     ("causeway-client", &["causeway-proto"]),
@@ -17,15 +19,25 @@ const ARROWS: [(&str, &[&str]); 7] = [
     ("causeway-ops", &["causeway-proto", "causeway-rpc", "causeway-client"]),
     (
         "causeway-tests-integration",
-        &["causeway-proto", "causeway-rpc", "causeway-client", "causeway-control", "causeway-node", "causeway-ops"],
+        &[
+            "causeway-proto",
+            "causeway-rpc",
+            "causeway-client",
+            "causeway-control",
+            "causeway-node",
+            "causeway-ops",
+            "causeway-test-support",
+        ],
     ),
 ];
 
 /// What may stand at the root of the repository.
-const TOP_LEVEL: [&str; 21] = [
+const TOP_LEVEL: [&str; 23] = [
     ".ci",
     ".gitignore",
+    "CHANGELOG.md",
     "CONTRIBUTING.md",
+    "SECURITY.md",
     "Cargo.lock",
     "Cargo.toml",
     "LICENSE",
@@ -76,7 +88,9 @@ fn packages_import_only_along_the_arrows() {
     for package in items(&metadata, "packages").filter(|package| members.contains(text(package, "id"))) {
         let name = text(package, "name");
         let may = allowed.get(name).unwrap_or_else(|| panic!("{name} is not among the packages of the architecture"));
-        for dependency in items(package, "dependencies").map(|dependency| text(dependency, "name")) {
+        let is_test_support = |dependency: &&Value| dependency["name"] == "causeway-test-support" && dependency["kind"] == "dev";
+        let dependencies = items(package, "dependencies").filter(|dependency| !is_test_support(dependency));
+        for dependency in dependencies.map(|dependency| text(dependency, "name")) {
             let ours = dependency.starts_with("causeway-");
             // Its tests may name a package itself, for what it offers to tests only.
             assert!(!ours || dependency == name || may.contains(&dependency), "{name} must not import {dependency}");
@@ -145,11 +159,11 @@ fn the_modules_of_the_node_import_in_no_circle() {
 /// The files of the repository; `None`, with a line that says so, where git does not tell them.
 fn files() -> Option<Vec<String>> {
     let Ok(output) = Command::new("git").args(["ls-files"]).current_dir(repository()).output() else {
-        println!("skipped: git is not installed");
+        skip("git is not installed");
         return None;
     };
     if !output.status.success() {
-        println!("skipped: this is no git checkout");
+        skip("this is no git checkout");
         return None;
     }
     let files = String::from_utf8(output.stdout).expect("file names are UTF-8");
@@ -221,7 +235,9 @@ fn anchor_of(heading: &str) -> String {
 #[test]
 fn markdown_links_of_the_repository_lead_somewhere() {
     let root = repository();
-    let mut documents = vec![root.join("README.md"), root.join("CONTRIBUTING.md"), root.join("terraform/README.md")];
+    let mut documents = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "terraform/README.md"]
+        .map(|page| root.join(page))
+        .to_vec();
     for folder in ["docs", "docs/protocols", "docs/operations", "docs/decisions"] {
         let Ok(entries) = std::fs::read_dir(root.join(folder)) else { continue };
         documents

@@ -3,12 +3,11 @@
 use std::process::{Command, Stdio};
 
 use anyhow::ensure;
-use causeway_tests_integration::cluster::Turn;
+use causeway_test_support::skip;
 use causeway_tests_integration::programs::{Programs, repository};
 
 async fn tour(by: &str) -> anyhow::Result<()> {
     let programs = Programs::get()?;
-    let _turn = Turn::take().await?;
     // Where the demo works, so that what it leaves is seen.
     let temporary = tempfile::Builder::new().prefix("cwdemo").tempdir()?;
     let output = Command::new(programs.causeway())
@@ -35,7 +34,7 @@ async fn the_demo_shows_everything_and_leaves_nothing() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_demo_by_terraform_shows_the_same() -> anyhow::Result<()> {
     if ["terraform", "tofu"].into_iter().all(|program| Command::new(program).arg("version").output().is_err()) {
-        println!("skipped: neither terraform nor tofu is installed");
+        skip("neither terraform nor tofu is installed");
         return Ok(());
     }
     tour("terraform").await

@@ -12,9 +12,9 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use causeway_client::Trust;
-use causeway_tests_integration::cluster::{Turn, wait_for};
+use causeway_test_support::fixture;
+use causeway_tests_integration::cluster::wait_for;
 use causeway_tests_integration::derper::{DERPER_NAME, Derper};
-use causeway_tests_integration::go::tailscale_program;
 use causeway_tests_integration::lone::LoneNode;
 use causeway_tests_integration::ports;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -225,8 +225,7 @@ async fn start_node(flags: &[String], more: &[&str], dir: &Path) -> anyhow::Resu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn interop_every_endpoint_answers_as_a_stock_derper_does() -> anyhow::Result<()> {
-    let Some(program) = tailscale_program("derper", Path::new(env!("CARGO_TARGET_TMPDIR")))? else { return Ok(()) };
-    let _turn = Turn::take().await?;
+    let Some(program) = fixture("derper") else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     let (mut tls, mut plain) = (Derper::new(program.clone())?, Derper::new(program)?);
     let redirect_port = ports::spare(Ipv4Addr::LOCALHOST)?.port();

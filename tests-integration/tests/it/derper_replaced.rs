@@ -12,10 +12,10 @@ use causeway_client::{Client, ClientBuilder, ClientEvent, ConnectionInfo, Event}
 use causeway_ops::derper::flags::{FLAGS, Kind};
 use causeway_proto::key::{MeshKey, NodePrivate, NodePublic};
 use causeway_proto::stun::message::{binding_request, parse_binding_response};
-use causeway_tests_integration::cluster::{Turn, wait_for};
+use causeway_test_support::fixture;
+use causeway_tests_integration::cluster::wait_for;
 use causeway_tests_integration::derper::{DERPER_NAME, Derper};
 use causeway_tests_integration::files::write_private;
-use causeway_tests_integration::go::tailscale_program;
 use causeway_tests_integration::lone::LoneNode;
 use causeway_tests_integration::metrics::{Scrape, http_status};
 use causeway_tests_integration::ports;
@@ -26,8 +26,6 @@ use tokio::process::{Child, ChildStdout};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-
-use crate::interop::derp_go;
 
 const PAGE: &str = include_str!("../../../docs/operations/metrics.md");
 
@@ -133,10 +131,9 @@ async fn checks(stun: SocketAddr, plain: SocketAddr) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn interop_a_derper_is_replaced_in_place_and_its_clients_stay() -> anyhow::Result<()> {
-    let Some(program) = tailscale_program("derper", Path::new(env!("CARGO_TARGET_TMPDIR")))? else { return Ok(()) };
-    let _turn = Turn::take().await?;
+    let Some(program) = fixture("derper") else { return Ok(()) };
     let dir = tempfile::tempdir()?;
-    let Some(go_client) = derp_go(dir.path())? else { return Ok(()) };
+    let Some(go_client) = fixture("derp-go") else { return Ok(()) };
     let mut derper = Derper::new(program)?;
     // As a unit file has them; the key file is derper's own, made at its first start.
     let plain = ports::spare(Ipv4Addr::LOCALHOST)?;
@@ -179,7 +176,7 @@ async fn interop_a_derper_is_replaced_in_place_and_its_clients_stay() -> anyhow:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn interop_every_flag_of_a_stock_derper_is_known_with_its_default() -> anyhow::Result<()> {
-    let Some(program) = tailscale_program("derper", Path::new(env!("CARGO_TARGET_TMPDIR")))? else { return Ok(()) };
+    let Some(program) = fixture("derper") else { return Ok(()) };
     let output = Command::new(program).arg("-help").output()?;
     let help = String::from_utf8(output.stderr)?;
     let mut told = Vec::new();
@@ -244,8 +241,7 @@ async fn debug_page(of: SocketAddr, name: &str) -> anyhow::Result<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn interop_every_metric_of_a_stock_derper_is_served_or_refused_with_a_reason() -> anyhow::Result<()> {
-    let Some(program) = tailscale_program("derper", Path::new(env!("CARGO_TARGET_TMPDIR")))? else { return Ok(()) };
-    let _turn = Turn::take().await?;
+    let Some(program) = fixture("derper") else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     let mut derper = Derper::new(program)?;
     let rate = dir.path().join("rate.json");

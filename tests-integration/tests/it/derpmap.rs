@@ -11,7 +11,7 @@ use causeway_proto::derpmap::{DerpMap, Node};
 use causeway_proto::id::RegionId;
 use causeway_proto::key::NodePrivate;
 use causeway_rpc::v1::GetClusterStatusRequest;
-use causeway_tests_integration::client::{TestClient, exchange_all};
+use causeway_tests_integration::client::{TestClient, exchange_all, exchange_now};
 use causeway_tests_integration::cluster::{Cluster, wait_for};
 use causeway_tests_integration::logs::Expected;
 use tokio::net::{TcpListener, TcpStream};
@@ -154,7 +154,7 @@ async fn a_client_that_stays_with_a_substitute_is_reached() -> anyhow::Result<()
     assert_eq!((fresh.node(), stayed.node(), further.node()), ("a-1", "a-2", "b-1"));
     assert_eq!(map_of(&cluster, "a-1").await?, *map);
     let mut clients = [fresh, stayed, further];
-    exchange_all(&mut clients, "first, second and third of the region").await?;
+    exchange_all(&cluster, &mut clients, "first, second and third of the region").await?;
     drop(clients);
     cluster.finish(&FOUR, &Expected::default()).await
 }
@@ -176,7 +176,8 @@ async fn behind_a_balancer_clients_land_anywhere_and_are_reached() -> anyhow::Re
         clients.push(TestClient::connect_region(&cluster, &map, A, NodePrivate::generate()).await?);
     }
     clients.push(TestClient::connect_region(&cluster, &map, B, NodePrivate::generate()).await?);
-    exchange_all(&mut clients, "balanced").await?;
+    cluster.wait_agreed().await?;
+    exchange_now(&mut clients, "balanced").await?;
     for (node, clients) in [("a-1", 2), ("a-2", 2), ("b-1", 1), ("b-2", 0)] {
         let held = cluster.causeway_json(node, &["presence", "ls", "--node", node]).await?;
         assert_eq!(held.as_array().map(Vec::len), Some(clients), "{node}");

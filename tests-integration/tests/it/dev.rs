@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use causeway_tests_integration::cluster::{Turn, wait_for};
+use causeway_tests_integration::cluster::wait_for;
 use causeway_tests_integration::programs::Programs;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -19,13 +19,11 @@ struct Dev {
     process: Child,
     base: TempDir,
     ready: Value,
-    _turn: Turn,
 }
 
 impl Dev {
     async fn start(arguments: &[&str]) -> anyhow::Result<Self> {
         let programs = Programs::get()?;
-        let turn = Turn::take().await?;
         let base = tempfile::Builder::new().prefix("cwdev").tempdir()?;
         let file = base.path().join("ready.json");
         let log = std::fs::File::create(base.path().join("said"))?;
@@ -35,6 +33,7 @@ impl Dev {
             .arg("--dir")
             .arg(base.path().join("fleet"))
             .args(arguments)
+            .arg(format!("--bind={}", causeway_test_support::own_loopback()))
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
@@ -49,7 +48,7 @@ impl Dev {
             return Err(error.context(std::fs::read_to_string(&said)?));
         }
         let ready = read(&file)?;
-        Ok(Self { programs, process, base, ready, _turn: turn })
+        Ok(Self { programs, process, base, ready })
     }
 
     fn dir(&self) -> std::path::PathBuf {

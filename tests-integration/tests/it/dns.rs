@@ -5,13 +5,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 use anyhow::{Context as _, ensure};
 use causeway_control::testing::DnsServer;
 use causeway_proto::key::MeshKey;
-use causeway_tests_integration::cluster::Turn;
 use causeway_tests_integration::files::write_private;
 use causeway_tests_integration::lone::LoneNode;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_find_each_other_by_the_records_of_a_service_and_by_nothing_else() -> anyhow::Result<()> {
-    let _turn = Turn::take().await?;
     let dir = tempfile::tempdir()?;
     let key_file = dir.path().join("mesh.key");
     write_private(&key_file, &MeshKey::generate().expose_hex())?;

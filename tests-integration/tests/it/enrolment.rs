@@ -9,7 +9,7 @@ use causeway_client::enrolment::{Channel, server_config};
 use causeway_ops::fleet::ready::NodeReady;
 use causeway_proto::enrolment::{Message, Nonce};
 use causeway_proto::key::MeshKey;
-use causeway_tests_integration::cluster::{Turn, wait_for};
+use causeway_tests_integration::cluster::wait_for;
 use causeway_tests_integration::files::write_private;
 use causeway_tests_integration::metrics::Scrape;
 use causeway_tests_integration::programs::Programs;
@@ -113,7 +113,6 @@ fn digits(nonce: &Nonce) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn machines_without_a_secret_are_enrolled_and_form_a_fleet() -> anyhow::Result<()> {
-    let _turn = Turn::take().await?;
     let (dir, key) = (tempfile::tempdir()?, MeshKey::generate());
     let mut machines = [Machine::new(&dir, "a-1", 901)?, Machine::new(&dir, "b-1", 902)?, Machine::new(&dir, "c-1", 903)?];
     machines.iter_mut().try_for_each(Machine::start)?;
@@ -167,7 +166,6 @@ async fn listen_in(listener: TcpListener, address: String) -> anyhow::Result<Vec
 
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_does_not_know_the_nonce_enrols_nobody_and_learns_nothing() -> anyhow::Result<()> {
-    let _turn = Turn::take().await?;
     let (dir, key) = (tempfile::tempdir()?, MeshKey::generate());
     let mut machine = Machine::new(&dir, "a-1", 901)?;
     machine.start()?;
@@ -197,7 +195,6 @@ async fn whoever_does_not_know_the_nonce_enrols_nobody_and_learns_nothing() -> a
 
 #[tokio::test(flavor = "multi_thread")]
 async fn either_side_may_be_killed_at_any_moment_and_the_command_repeated() -> anyhow::Result<()> {
-    let _turn = Turn::take().await?;
     let (dir, key) = (tempfile::tempdir()?, MeshKey::generate());
     for (name, kills_the_machine) in [("a-1", true), ("a-2", false), ("a-3", true), ("a-4", false), ("a-5", true)] {
         let mut machine = Machine::new(&dir, name, 901)?;

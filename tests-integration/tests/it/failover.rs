@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use causeway_client::{Trust, load_map};
 use causeway_rpc::v1::{GetClusterStatusRequest, GetNodeStatusRequest, GetRaftStatusRequest};
-use causeway_tests_integration::client::{TestClient, exchange_all};
-use causeway_tests_integration::cluster::{Cluster, wait_for};
+use causeway_tests_integration::client::{SETTLE, TestClient, exchange_all, exchange_now};
+use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
 use causeway_tests_integration::logs::Expected;
 use causeway_tests_integration::metrics::http_status;
 
@@ -51,7 +51,7 @@ async fn a_killed_node_takes_only_its_own_clients_with_it() -> anyhow::Result<()
     let (key, private) = (victim.key(), victim.private());
     let from = TestClient::connect(&cluster, "a-2").await?;
     let mut to = TestClient::connect(&cluster, "c-2").await?;
-    cluster.wait_held(&survivors, key, killed, Duration::from_secs(5)).await?;
+    cluster.wait_held(&survivors, key, killed, DEADLINE).await?;
     let epoch_before = epoch(&cluster, killed).await?;
 
     // A stream of packets between survivors, from before the kill until after the fence: none may be missing.
@@ -94,7 +94,7 @@ async fn a_killed_node_takes_only_its_own_clients_with_it() -> anyhow::Result<()
 
     // Its client, reconnecting elsewhere, is reachable at once.
     let mut moved = TestClient::connect_as(&cluster, "b-1", private).await?;
-    cluster.wait_held(&survivors, key, "b-1", Duration::from_secs(5)).await?;
+    cluster.wait_held(&survivors, key, "b-1", DEADLINE).await?;
     from.send(key, b"found you").await?;
     moved.expect(from.key(), b"found you").await?;
 
@@ -103,7 +103,7 @@ async fn a_killed_node_takes_only_its_own_clients_with_it() -> anyhow::Result<()
     cluster.wait_healthy("a-1", HEALED).await?;
     let epoch_after = epoch(&cluster, killed).await?;
     ensure!(epoch_after > epoch_before, "epoch {epoch_after} after {epoch_before}");
-    cluster.wait_held(&["a-1", "c-2", killed], key, "b-1", Duration::from_secs(5)).await?;
+    cluster.wait_held(&["a-1", "c-2", killed], key, "b-1", DEADLINE).await?;
     let entry = cluster.presence("a-1", key).await?.context("present")?;
     ensure!(!entry.claims.iter().any(|claim| claim.node_name == killed), "a stale claim came back: {entry:?}");
     drop((victim, from, to, moved));
@@ -118,7 +118,9 @@ async fn a_killed_leader_is_replaced_and_presence_flows_meanwhile() -> anyhow::R
     cluster.kill(&old).await?;
     let killed_at = Instant::now();
     let mut clients = connect_all(&cluster, &alive).await?;
-    exchange_all(&mut clients, "without a leader").await?;
+    // Waiting for the routes could outlast the election.
+    tokio::time::sleep(SETTLE).await;
+    exchange_now(&mut clients, "without a leader").await?;
     for node in &alive {
         wait_for(&format!("{node} to have a new leader"), NEW_LEADER.saturating_sub(killed_at.elapsed()), async || {
             Ok(leader(&cluster, node).await?.filter(|new| *new != old))
@@ -127,7 +129,7 @@ async fn a_killed_leader_is_replaced_and_presence_flows_meanwhile() -> anyhow::R
     }
     cluster.start_node(&old).await?;
     cluster.wait_healthy(alive[0], HEALED).await?;
-    exchange_all(&mut clients, "with a new leader").await?;
+    exchange_all(&cluster, &mut clients, "with a new leader").await?;
     drop(clients);
     cluster.finish(&["a-1", "a-2", "b-1", "b-2", "c-1", "c-2"], &lost_peers()).await
 }
@@ -144,18 +146,18 @@ async fn without_a_quorum_packets_flow_and_clients_are_admitted() -> anyhow::Res
     ensure!(voters.len() == 3, "voters: {voters:?}");
     let alive: Vec<&str> = all.into_iter().filter(|node| !voters[..2].iter().any(|dead| dead == node)).collect();
     let mut before = connect_all(&cluster, &alive).await?;
-    exchange_all(&mut before, "with a quorum").await?;
+    exchange_all(&cluster, &mut before, "with a quorum").await?;
 
     cluster.kill(&voters[0]).await?;
     cluster.kill(&voters[1]).await?;
-    exchange_all(&mut before, "right after the quorum was lost").await?;
-    wait_for("the loss to be reported", Duration::from_secs(10), async || {
+    exchange_now(&mut before, "right after the quorum was lost").await?;
+    wait_for("the loss to be reported", DEADLINE, async || {
         let status = cluster.operator(alive[0]).await?.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner();
         Ok((!status.quorum && !status.healthy && !status.problems.is_empty()).then_some(()))
     })
     .await?;
     let readyz = cluster.node(alive[0]).listeners.metrics.replace("/metrics", "/readyz");
-    let (code, why) = wait_for("readyz to say so", Duration::from_secs(10), async || {
+    let (code, why) = wait_for("readyz to say so", DEADLINE, async || {
         let answer = http_status(&readyz).await?;
         Ok((answer.0 != 200).then_some(answer))
     })
@@ -174,14 +176,14 @@ async fn without_a_quorum_packets_flow_and_clients_are_admitted() -> anyhow::Res
     let mut after = connect_all(&cluster, &alive).await?;
     for (index, client) in after.iter().enumerate() {
         let others: Vec<&str> = alive.iter().enumerate().filter(|(other, _)| *other != index).map(|(_, node)| *node).collect();
-        cluster.wait_held(&others, client.key(), client.node(), Duration::from_secs(5)).await?;
+        cluster.wait_held(&others, client.key(), client.node(), DEADLINE).await?;
     }
-    exchange_all(&mut after, "new clients without a quorum").await?;
+    exchange_all(&cluster, &mut after, "new clients without a quorum").await?;
 
     cluster.start_node(&voters[0]).await?;
     cluster.start_node(&voters[1]).await?;
     cluster.wait_healthy(alive[0], HEALED).await?;
-    exchange_all(&mut after, "healed").await?;
+    exchange_all(&cluster, &mut after, "healed").await?;
     drop(after);
     cluster.finish(&all, &lost_peers()).await
 }
@@ -192,7 +194,7 @@ async fn an_operator_recovers_a_fleet_that_has_lost_most_voters_for_good() -> an
     let cluster = Cluster::start(3, 2, &[]).await?;
     let from = TestClient::connect(&cluster, "a-2").await?;
     let mut to = TestClient::connect(&cluster, "b-2").await?;
-    cluster.wait_held(&["a-2"], to.key(), "b-2", Duration::from_secs(5)).await?;
+    cluster.wait_held(&["a-2"], to.key(), "b-2", DEADLINE).await?;
     let early = cluster.causeway("c-2", &["raft", "recover"]).await?;
     ensure!(String::from_utf8_lossy(&early.stderr).contains("nothing to recover"), "{early:?}");
 

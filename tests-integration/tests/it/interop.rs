@@ -6,20 +6,15 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, ensure};
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::key::MeshKey;
+use causeway_test_support::fixture;
 use causeway_tests_integration::cluster::Cluster;
 use causeway_tests_integration::files::write_private;
-use causeway_tests_integration::go;
 use causeway_tests_integration::logs::Expected;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdout};
 
 /// Set by `make soak`: what takes minutes by itself runs as well.
 pub(crate) const LONG_VARIABLE: &str = "CAUSEWAY_LONG_TESTS";
-
-/// Builds the scenario runner; `None` where Go is missing.
-pub(crate) fn derp_go(into: &Path) -> anyhow::Result<Option<PathBuf>> {
-    go::interop_program("derp-go", &["."], into)
-}
 
 /// One of two stock clients that run in processes of their own and are told of each other. It is killed on drop.
 pub(crate) struct StockClient {
@@ -70,7 +65,7 @@ impl StockClient {
 #[tokio::test(flavor = "multi_thread")]
 async fn interop_stock_go_clients_and_mesh_peers_pass_every_scenario() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
-    let Some(program) = derp_go(dir.path())? else { return Ok(()) };
+    let Some(program) = fixture("derp-go") else { return Ok(()) };
     let mesh_key_file = dir.path().join("derp-mesh.key");
     write_private(&mesh_key_file, &MeshKey::generate().expose_hex())?;
     let mesh_key = mesh_key_file.to_str().context("path")?;
@@ -91,7 +86,7 @@ async fn interop_stock_go_clients_and_mesh_peers_pass_every_scenario() -> anyhow
     let passed = said.lines().filter(|line| line.starts_with("ok ")).count();
     ensure!(passed >= 32, "only {passed} scenarios ran:\n{said}");
     // Scenarios that try a wrong mesh key or misuse frames are worth a warning.
-    cluster.finish(&["a-1", "a-2", "b-1", "b-2"], &Expected::default().line("mesh").line("client")).await
+    cluster.finish(&["a-1", "a-2", "b-1", "b-2"], &Expected::default()).await
 }
 
 /// Writes the map of a fleet as the stock prober needs it; names the file.
@@ -111,7 +106,7 @@ async fn prober_map(cluster: &Cluster) -> anyhow::Result<PathBuf> {
 // scenario `queuing-delay` above measures the same.
 #[tokio::test(flavor = "multi_thread")]
 async fn interop_the_stock_prober_finds_nothing_wrong_with_two_nodes_of_a_region() -> anyhow::Result<()> {
-    let Some(derpprobe) = go::tailscale_program("derpprobe", Path::new(env!("CARGO_TARGET_TMPDIR")))? else { return Ok(()) };
+    let Some(derpprobe) = fixture("derpprobe") else { return Ok(()) };
     // It calls the nodes by the name that they have in common.
     let arguments = ["--regions", "1", "--nodes-per-region", "2", "--bind", "127.0.0.1"];
     let cluster = Cluster::start_with(&arguments.map(str::to_owned)).await?;

@@ -5,7 +5,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use causeway_tests_integration::cluster::{Turn, wait_for};
+use causeway_tests_integration::cluster::wait_for;
 use causeway_tests_integration::programs::Programs;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -15,13 +15,12 @@ const WAIT: Duration = Duration::from_secs(60);
 struct Local {
     programs: Programs,
     base: TempDir,
-    _turn: Turn,
 }
 
 impl Local {
-    async fn new() -> anyhow::Result<Self> {
+    fn new() -> anyhow::Result<Self> {
         let base = tempfile::Builder::new().prefix("cwlocal").tempdir()?;
-        Ok(Self { programs: Programs::get()?, base, _turn: Turn::take().await? })
+        Ok(Self { programs: Programs::get()?, base })
     }
 
     fn dir(&self) -> PathBuf {
@@ -58,7 +57,7 @@ impl Drop for Local {
 }
 
 fn config(name: &str, region: u64) -> Value {
-    json!({ "name": name, "region": { "id": region, "code": format!("r{region}") }, "bind": "127.0.0.1" })
+    json!({ "name": name, "region": { "id": region, "code": format!("r{region}") }, "bind": causeway_test_support::own_loopback() })
 }
 
 fn said(output: &Output) -> String {
@@ -73,7 +72,7 @@ fn kill(pid: &Value) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_start_form_a_fleet_come_back_after_a_crash_and_leave_without_a_trace() -> anyhow::Result<()> {
-    let local = Local::new().await?;
+    let local = Local::new()?;
     let first = local.start("r1-1", 901)?;
     local.start("r2-1", 902)?;
     ensure!(first["running"] == true && first["supervised"] == true, "{first}");
@@ -123,7 +122,7 @@ async fn nodes_start_form_a_fleet_come_back_after_a_crash_and_leave_without_a_tr
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_node_is_refused_with_the_end_of_its_log_and_nothing_runs() -> anyhow::Result<()> {
-    let local = Local::new().await?;
+    let local = Local::new()?;
     let mut wrong = config("r1-1", 901);
     wrong["set"] = json!(["limits.nonsense=1"]);
     let refused = local.command("start", &["--config", &wrong.to_string()]).output()?;
@@ -142,7 +141,7 @@ async fn a_wrong_node_is_refused_with_the_end_of_its_log_and_nothing_runs() -> a
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_on_a_leash_ends_with_its_holder() -> anyhow::Result<()> {
-    let local = Local::new().await?;
+    let local = Local::new()?;
     let leash = local.base.path().join("leash");
     let held = std::fs::File::create(&leash)?;
     rustix::fs::flock(&held, rustix::fs::FlockOperation::LockExclusive)?;

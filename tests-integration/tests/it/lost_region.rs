@@ -11,6 +11,7 @@ use causeway_client::{Client, ClientBuilder, ClientEvent, ClientHandle, Event, S
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::id::RegionId;
 use causeway_proto::key::{NodePrivate, NodePublic};
+use causeway_test_support::fixture;
 use causeway_tests_integration::client::SETTLE;
 use causeway_tests_integration::cluster::{Cluster, wait_for};
 use causeway_tests_integration::logs::Expected;
@@ -21,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::derpmap::{apply, map_of, wait_fenced, wait_shown};
-use crate::interop::{StockClient, derp_go};
+use crate::interop::StockClient;
 
 const A: RegionId = RegionId(901);
 const B: RegionId = RegionId(902);
@@ -298,7 +299,7 @@ impl Stayer {
 #[tokio::test(flavor = "multi_thread")]
 async fn interop_stock_clients_of_a_lost_region_lose_nothing_but_what_was_in_flight() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
-    let Some(program) = derp_go(dir.path())? else { return Ok(()) };
+    let Some(program) = fixture("derp-go") else { return Ok(()) };
     let cluster = Cluster::start(3, 1, &[]).await?;
     apply(&cluster, "mode = 'cross-listed'").await?;
     let map_file = dir.path().join("map.json");

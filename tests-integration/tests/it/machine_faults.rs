@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use causeway_test_support::skip;
 use causeway_tests_integration::client::{TestClient, exchange_all};
 use causeway_tests_integration::cluster::{Cluster, wait_for};
 use causeway_tests_integration::files::write_program;
@@ -27,7 +28,7 @@ const NOTICED: Duration = Duration::from_secs(20);
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_clock_is_hours_off_says_so_and_ends() -> anyhow::Result<()> {
     let Some(library) = FAKETIME.into_iter().find(|path| Path::new(path).exists()) else {
-        println!("skipped: libfaketime is not installed");
+        skip("libfaketime is not installed");
         return Ok(());
     };
     let cluster = Cluster::start(3, 1, &[]).await?;
@@ -45,7 +46,7 @@ async fn a_node_whose_clock_is_hours_off_says_so_and_ends() -> anyhow::Result<()
             ensure!(listed == 3 && status["healthy"] == true, "{name} takes note of a node with a wrong clock: {status}");
         }
     }
-    exchange_all(&mut clients, "after a stranger with a wrong clock").await?;
+    exchange_all(&cluster, &mut clients, "after a stranger with a wrong clock").await?;
     let raft = cluster.causeway_json("a-1", &["raft", "status"]).await?;
     ensure!(raft["members"].as_array().is_some_and(|members| members.len() == 3), "it was never taken in: {raft}");
     drop(clients);
@@ -87,7 +88,7 @@ fn fill(file: &mut File) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_a_full_disk_relays_on_without_raft_and_says_so() -> anyhow::Result<()> {
     if !may_mount() {
-        println!("skipped: no right to mount");
+        skip("no right to mount");
         return Ok(());
     }
     let scripts = tempfile::tempdir()?;
@@ -97,7 +98,7 @@ async fn a_node_with_a_full_disk_relays_on_without_raft_and_says_so() -> anyhow:
     for node in ["a-1", "b-1", "c-1"] {
         clients.push(TestClient::connect(&cluster, node).await?);
     }
-    exchange_all(&mut clients, "with room on the disk").await?;
+    exchange_all(&cluster, &mut clients, "with room on the disk").await?;
 
     let (pid, _) = cluster.node_process("c-1")?;
     let data = cluster.node("c-1").data_dir.strip_prefix("/")?.to_owned();
@@ -118,7 +119,7 @@ async fn a_node_with_a_full_disk_relays_on_without_raft_and_says_so() -> anyhow:
 
     // It relays on, and takes new clients.
     clients.push(TestClient::connect(&cluster, "c-1").await?);
-    exchange_all(&mut clients, "with a full disk").await?;
+    exchange_all(&cluster, &mut clients, "with a full disk").await?;
 
     // A start on the full disk fails, and names the directory; nobody else is touched.
     drop(clients.pop());

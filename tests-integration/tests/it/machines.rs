@@ -63,5 +63,5 @@ async fn every_voter_is_replaced_and_then_most_are_lost_at_once_while_clients_ta
     }
     traffic.wait_held(&cluster, &TALKERS).await?;
     traffic.finish(&[Restart { node: "c-1".to_owned(), from, until: Instant::now() }]).await?;
-    cluster.finish(&TALKERS, &Expected::default().line("evict").line("goes on without the voters")).await
+    cluster.finish(&TALKERS, &Expected::default().line("evicted from the fleet").line("goes on without the voters")).await
 }

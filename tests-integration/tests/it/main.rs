@@ -1,6 +1,6 @@
 //! Tests of the whole: fleets of real processes, the repository's own rules.
 
-#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests; a skipped one says so")]
+#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
 
 mod bad_bytes;
 mod boundaries;
@@ -16,6 +16,7 @@ mod distance;
 mod dns;
 mod doors;
 mod drain;
+mod embed;
 mod enrolment;
 mod failover;
 mod first_program;
@@ -31,8 +32,10 @@ mod operator;
 mod presence;
 mod proxies;
 mod quicpipe;
+mod report;
 mod rollout;
 mod rotation;
+mod scripts;
 mod self_signed;
 mod signed;
 mod silent_regions;

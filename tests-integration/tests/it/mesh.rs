@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use causeway_tests_integration::client::{TestClient, exchange_all, exchange_in_order};
-use causeway_tests_integration::cluster::{Cluster, wait_for};
+use causeway_tests_integration::client::{SETTLE, TestClient, exchange_in_order, exchange_now};
+use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
 use causeway_tests_integration::logs::Expected;
 use causeway_tests_integration::proxy::MeshProxies;
 use tokio_util::sync::CancellationToken;
@@ -19,7 +19,8 @@ async fn every_node_reaches_every_node_right_after_login() -> anyhow::Result<()>
         for node in NODES {
             clients.push(TestClient::connect(&cluster, node).await?);
         }
-        exchange_all(&mut clients, &format!("round {round}")).await?;
+        tokio::time::sleep(SETTLE).await;
+        exchange_now(&mut clients, &format!("round {round}")).await?;
         for client in clients {
             client.close().await;
         }
@@ -33,7 +34,7 @@ async fn every_node_reaches_every_node_right_after_login() -> anyhow::Result<()>
 
 /// Sends until a packet arrives, then takes in what is still under way.
 async fn find_way_round(from: &TestClient, to: &mut TestClient) -> anyhow::Result<()> {
-    wait_for("a packet to find its way round the cut link", Duration::from_secs(10), async || {
+    wait_for("a packet to find its way round the cut link", DEADLINE, async || {
         from.send(to.key(), b"round").await?;
         Ok(to.packet_within(Duration::from_millis(200)).await?.map(drop))
     })
@@ -74,7 +75,7 @@ async fn traffic_of_a_cut_link_passes_a_third_node_in_order() -> anyhow::Result<
     }
 
     proxies.mend().await;
-    cluster.wait_healthy("a-1", Duration::from_secs(20)).await?;
+    cluster.wait_healthy("a-1", DEADLINE).await?;
     alice.send(bob.key(), b"direct again").await?;
     bob.expect(alice.key(), b"direct again").await?;
     drop((alice, bob));

@@ -1,13 +1,13 @@
 //! The operator's command line on a fleet: what it prints, and how it ends.
 
 use std::process::Output;
-use std::time::Duration;
 
 use causeway_client::{Trust, load_map};
+use causeway_control::testing::released;
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::key::NodePrivate;
 use causeway_tests_integration::client::TestClient;
-use causeway_tests_integration::cluster::Cluster;
+use causeway_tests_integration::cluster::{Cluster, DEADLINE};
 use causeway_tests_integration::logs::Expected;
 
 fn list(value: &serde_json::Value) -> &Vec<serde_json::Value> {
@@ -27,8 +27,8 @@ async fn the_command_line_tells_the_truth_about_a_fleet() -> anyhow::Result<()> 
     let alice = TestClient::connect(&cluster, "a-1").await?;
     alice.sender().note_preferred(true)?;
     let bob = TestClient::connect(&cluster, "c-2").await?;
-    cluster.wait_held(&nodes, alice.key(), "a-1", Duration::from_secs(5)).await?;
-    cluster.wait_held(&nodes, bob.key(), "c-2", Duration::from_secs(5)).await?;
+    cluster.wait_held(&nodes, alice.key(), "a-1", DEADLINE).await?;
+    cluster.wait_held(&nodes, bob.key(), "c-2", DEADLINE).await?;
 
     let status = cluster.causeway_json("b-1", &["cluster", "status"]).await?;
     assert_eq!((&status["healthy"], &status["quorum"]), (&true.into(), &true.into()), "{status}");
@@ -102,7 +102,7 @@ async fn exit_codes_say_what_kind_of_failure_it_was() -> anyhow::Result<()> {
     cluster.stop("a-1").await?;
     failed_with(&cluster.causeway("a-1", &["cluster", "status"]).await?, 4, "operator.sock");
     cluster.start_node("a-1").await?;
-    cluster.wait_healthy("a-1", Duration::from_secs(20)).await?;
+    cluster.wait_healthy("a-1", DEADLINE).await?;
     cluster.finish(&["a-1"], &Expected::default()).await
 }
 
@@ -165,4 +165,18 @@ async fn settings_of_a_fleet_are_kept_in_a_file_and_given_to_another() -> anyhow
     std::fs::write(&backup, text.replace("closed", "ajar"))?;
     failed_with(&new.causeway("a-1", &["cluster", "restore", &backup]).await?, 2, "ajar");
     new.finish(&["a-1"], &Expected::default()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_of_release_1405f52_is_restored_whole() -> anyhow::Result<()> {
+    let cluster = Cluster::start(2, 1, &[]).await?;
+    let files = [released::dir("0.1.0+1405f52").join("backup.toml"), cluster.dir().join("backup.toml")];
+    for (action, file) in ["restore", "backup"].into_iter().zip(&files) {
+        cluster.causeway_json("a-1", &["cluster", action, file.to_str().expect("a path")]).await?;
+    }
+    let [written, restored] = files.map(|file| std::fs::read_to_string(file).unwrap().parse::<toml::Table>().unwrap());
+    for key in ["join", "operator_ca", "derp_map"] {
+        assert_eq!(restored[key], written[key], "{key}");
+    }
+    cluster.finish(&["a-1", "b-1"], &Expected::default()).await
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use causeway_rpc::v1::{GetNodeStatusRequest, WatchPresenceRequest};
 use causeway_tests_integration::client::{TestClient, exchange_in_order};
-use causeway_tests_integration::cluster::{Cluster, wait_for};
+use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
 use causeway_tests_integration::logs::Expected;
 
 /// How long one key stays connected in two regions: a clone alarm, the slowest thing that could go wrong, takes 30 s.
@@ -34,8 +34,8 @@ async fn one_key_in_two_regions_is_served_locally_in_both_without_churn() -> any
     let near_home = TestClient::connect(&cluster, "a-1").await?;
     let near_side = TestClient::connect(&cluster, "b-1").await?;
     let key = home.key();
-    cluster.wait_held(&["a-1"], key, "a-1", Duration::from_secs(5)).await?;
-    cluster.wait_held(&["b-1"], key, "b-1", Duration::from_secs(5)).await?;
+    cluster.wait_held(&["a-1"], key, "a-1", DEADLINE).await?;
+    cluster.wait_held(&["b-1"], key, "b-1", DEADLINE).await?;
     cluster.wait_agreed().await?;
 
     let watch =
@@ -88,7 +88,7 @@ async fn a_key_that_moves_gets_every_packet_once() -> anyhow::Result<()> {
     before.expect(sender.key(), b"0").await?;
 
     let mut after = TestClient::connect_as(&cluster, "b-1", before.private()).await?;
-    cluster.wait_held(&["c-1"], key, "b-1", Duration::from_secs(5)).await?;
+    cluster.wait_held(&["c-1"], key, "b-1", DEADLINE).await?;
     // As soon as the sender's node knows, packets go to the new place, each once.
     exchange_in_order(&mut sender, &mut after, 100).await?;
     assert_eq!(after.packet_within(Duration::from_millis(300)).await?, None, "nothing is doubled");
@@ -111,7 +111,7 @@ async fn a_client_that_left_without_a_word_is_reached_where_it_is_now() -> anyho
     let key = left.key();
     left.ping().await?;
     let mut now = TestClient::connect_as(&cluster, "b-1", left.private()).await?;
-    wait_for("a-1 to know both claims", Duration::from_secs(5), async || {
+    wait_for("a-1 to know both claims", DEADLINE, async || {
         let claims = cluster.presence("a-1", key).await?.map_or(0, |entry| entry.claims.len());
         Ok((claims == 2).then_some(()))
     })
@@ -134,7 +134,7 @@ async fn a_client_that_left_without_a_word_is_reached_where_it_is_now() -> anyho
 
     // The node where it is freezes. Its claim counts on for 3 s, but the client is at home there no more.
     now.sender().note_preferred(true)?;
-    cluster.wait_held(&["c-1"], key, "b-1", Duration::from_secs(5)).await?;
+    cluster.wait_held(&["c-1"], key, "b-1", DEADLINE).await?;
     let frozen = process(&cluster, "b-1")?;
     rustix::process::kill_process(frozen, rustix::process::Signal::STOP)?;
     let back = TestClient::connect_as(&cluster, "a-1", left.private()).await?;
@@ -146,7 +146,7 @@ async fn a_client_that_left_without_a_word_is_reached_where_it_is_now() -> anyho
     .await;
     rustix::process::kill_process(frozen, rustix::process::Signal::CONT)?;
     ensure!(found?, "a-1 was preferred only when the claims of b-1 counted no more");
-    cluster.wait_healthy("a-1", Duration::from_secs(30)).await?;
+    cluster.wait_healthy("a-1", DEADLINE).await?;
     drop((sender, left, now, back));
     cluster.finish(&nodes, &Expected::default()).await
 }

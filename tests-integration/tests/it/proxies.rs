@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use causeway_client::{ClientBuilder, Connection, Endpoint, Event};
 use causeway_proto::key::{MeshKey, NodePrivate, NodePublic};
+use causeway_test_support::skip;
 use causeway_tests_integration::cluster::{Cluster, wait_for};
 use causeway_tests_integration::files::write_private;
 use causeway_tests_integration::logs::Expected;
@@ -66,7 +67,7 @@ impl Program {
         let needed = if self == Self::Nginx && mode == "tcp" { "/usr/lib/nginx/modules/ngx_stream_module.so" } else { "/" };
         let found = Command::new(self.name()).arg("-v").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok();
         if !found || !Path::new(needed).exists() {
-            println!("skipped: {} is not installed (packages nginx, libnginx-mod-stream, haproxy)", self.name());
+            skip(format!("{} is not installed (packages nginx, libnginx-mod-stream, haproxy)", self.name()));
         }
         found && Path::new(needed).exists()
     }
@@ -240,7 +241,7 @@ async fn stands_in_front(program: Program, mode: &str) -> anyhow::Result<()> {
         exchange(&mut a, &mut late).await?;
     }
     drop((a, b, watcher, proxy));
-    cluster.finish(&["a-1"], &Expected::default().line("mesh")).await
+    cluster.finish(&["a-1"], &Expected::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

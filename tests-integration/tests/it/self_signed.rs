@@ -1,14 +1,13 @@
 //! A server without a DNS name: stock clients take its self-signed certificate by the pin in the DERP map, and no other.
 
 use anyhow::{Context as _, ensure};
+use causeway_test_support::fixture;
 use causeway_tests_integration::lone::LoneNode;
-
-use crate::interop::derp_go;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn interop_a_stock_client_takes_the_pinned_certificate_and_refuses_another() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
-    let Some(program) = derp_go(dir.path())? else { return Ok(()) };
+    let Some(program) = fixture("derp-go") else { return Ok(()) };
     let text = format!(
         "name = 'a-1'\ndata_dir = '{}/data'\nstandalone = true\n[region]\nid = 901\ncode = 'a'\n[advertise]\nhost_name = '127.0.0.1'\n\
          ipv4 = '127.0.0.1'\n[tls]\nself_signed = true\n[derp]\nlisten = '127.0.0.1:0'\n[stun]\nlisten = ''\n\

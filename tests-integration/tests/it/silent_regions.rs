@@ -9,6 +9,7 @@ use anyhow::{Context as _, ensure};
 use causeway_client::{Client, ClientBuilder, ClientEvent, Trust};
 use causeway_proto::id::RegionId;
 use causeway_proto::key::NodePrivate;
+use causeway_test_support::fixture;
 use causeway_tests_integration::cluster::Cluster;
 use causeway_tests_integration::logs::Expected;
 use causeway_tests_integration::netns::{self, Host, Network, address};
@@ -18,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::derpmap::{apply, wait_shown};
-use crate::interop::{LONG_VARIABLE, StockClient, derp_go};
+use crate::interop::StockClient;
 
 const A: &str = "901";
 const B: &str = "902";
@@ -46,11 +47,6 @@ impl Site {
         let mut network = Network::new(4)?;
         let (alice, bob) = (network.client()?, network.client()?);
         Ok(Some(Self { network, alice, bob, dir: tempfile::tempdir()? }))
-    }
-
-    /// Builds the stock client; `None`, with a line that says so, where Go is missing.
-    fn stock_client(&self) -> anyhow::Result<Option<PathBuf>> {
-        derp_go(self.dir.path())
     }
 
     /// Runs `test` with a fleet on the hub: a-1 has its first address, b-2 its fourth.
@@ -111,7 +107,7 @@ fn name_of<'a>(cluster: &'a Cluster, server: &str) -> &'a str {
 #[test]
 fn interop_stock_clients_that_each_reach_one_region_only_talk_by_a_cross_listed_map() -> anyhow::Result<()> {
     let Some(site) = Site::new()? else { return Ok(()) };
-    let Some(stock) = site.stock_client()? else { return Ok(()) };
+    let Some(stock) = fixture("derp-go") else { return Ok(()) };
     for number in [3, 4] {
         site.alice.silence(address(number))?;
         site.bob.silence(address(number - 2))?;
@@ -144,7 +140,7 @@ fn interop_stock_clients_that_each_reach_one_region_only_talk_by_a_cross_listed_
 #[test]
 fn interop_a_stock_client_that_stays_with_a_fallback_node_is_reached() -> anyhow::Result<()> {
     let Some(site) = Site::new()? else { return Ok(()) };
-    let Some(stock) = site.stock_client()? else { return Ok(()) };
+    let Some(stock) = fixture("derp-go") else { return Ok(()) };
     site.alice.silence(address(1))?;
     site.run(async |cluster| {
         let map = site.map(cluster, "901: a-1 a-2 | 902: b-1 b-2").await?;
@@ -179,10 +175,6 @@ async fn login(client: &mut Client) -> anyhow::Result<RegionId> {
 
 #[test]
 fn a_home_that_falls_silent_is_left_after_the_next_netcheck() -> anyhow::Result<()> {
-    if std::env::var_os(LONG_VARIABLE).is_none() {
-        println!("skipped: takes half a minute; {LONG_VARIABLE}=1 runs it");
-        return Ok(());
-    }
     let Some(site) = Site::new()? else { return Ok(()) };
     site.run(async |cluster| {
         let map = wait_shown(cluster, &FOUR, "901: a-1 a-2 | 902: b-1 b-2").await?;

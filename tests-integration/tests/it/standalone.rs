@@ -7,7 +7,8 @@ use anyhow::{Context as _, ensure};
 use causeway_client::{Connection, Event};
 use causeway_ops::ca::Authority;
 use causeway_proto::key::{MeshKey, NodePrivate, NodePublic};
-use causeway_tests_integration::cluster::{Turn, wait_for};
+use causeway_test_support::fixture;
+use causeway_tests_integration::cluster::wait_for;
 use causeway_tests_integration::files::write_private;
 use causeway_tests_integration::lone::LoneNode;
 use causeway_tests_integration::metrics::{Scrape, http_get};
@@ -48,7 +49,6 @@ async fn packet(connection: &mut Connection) -> anyhow::Result<(NodePublic, Vec<
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_documented_file_runs_one_node_that_every_command_understands() -> anyhow::Result<()> {
-    let _turn = Turn::take().await?;
     let dir = tempfile::tempdir()?;
     make_certificate(dir.path())?;
     let node = LoneNode::start(&repository().join("docs/operations/standalone.toml"), &here(dir.path()), dir.path()).await?;
@@ -92,9 +92,8 @@ async fn the_documented_file_runs_one_node_that_every_command_understands() -> a
 
 #[tokio::test(flavor = "multi_thread")]
 async fn interop_stock_go_clients_and_mesh_peers_take_one_node_alone() -> anyhow::Result<()> {
-    let _turn = Turn::take().await?;
     let dir = tempfile::tempdir()?;
-    let Some(program) = crate::interop::derp_go(dir.path())? else { return Ok(()) };
+    let Some(program) = fixture("derp-go") else { return Ok(()) };
     make_certificate(dir.path())?;
     let mesh_key = dir.path().join("mesh.psk");
     write_private(&mesh_key, &MeshKey::generate().expose_hex())?;
@@ -122,7 +121,6 @@ async fn interop_stock_go_clients_and_mesh_peers_take_one_node_alone() -> anyhow
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_starts_from_what_was_imported_of_a_derper_and_keeps_its_key() -> anyhow::Result<()> {
-    let _turn = Turn::take().await?;
     let dir = tempfile::tempdir()?;
     make_certificate(dir.path())?;
     let key = NodePrivate::generate();
@@ -168,7 +166,6 @@ async fn a_node_starts_from_what_was_imported_of_a_derper_and_keeps_its_key() ->
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standalone_node_grows_into_a_fleet_with_its_keys_and_its_clients() -> anyhow::Result<()> {
-    let _turn = Turn::take().await?;
     let dir = tempfile::tempdir()?;
     make_certificate(dir.path())?;
     let (first_dir, second_dir) = (dir.path().join("first"), dir.path().join("second"));

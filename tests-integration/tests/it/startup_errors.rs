@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use causeway_proto::key::MeshKey;
 use causeway_tests_integration::client::{TestClient, exchange_all};
-use causeway_tests_integration::cluster::{Cluster, wait_for};
+use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
 use causeway_tests_integration::files::{copy_files, files_below, write_private};
 use causeway_tests_integration::logs::Expected;
 use tokio::process::Command;
@@ -85,7 +85,7 @@ async fn strangers_and_doubles_are_refused_and_the_fleet_goes_on() -> anyhow::Re
     let waits_dir = field("data_dir", &cluster.dir().join("waits"));
     let mut waits = another(&cluster, "b-1", &["name=\"d-1\"".to_owned(), field("mesh_key_file", &key_file), waits_dir, seed])?;
     let socket = cluster.dir().join("another/operator.sock");
-    wait_for("why it is not ready", Duration::from_secs(20), async || {
+    wait_for("why it is not ready", DEADLINE, async || {
         let get = Command::new(cluster.programs().causeway()).arg("--socket").arg(&socket).args(["node", "get"]).output().await?;
         let said = String::from_utf8_lossy(&get.stdout).into_owned();
         Ok((said.contains("not ready") && said.contains("mesh_key_file: wrong mesh key")).then_some(()))
@@ -93,12 +93,12 @@ async fn strangers_and_doubles_are_refused_and_the_fleet_goes_on() -> anyhow::Re
     .await?;
     waits.kill().await?;
 
-    cluster.wait_healthy("a-1", Duration::from_secs(20)).await?;
+    cluster.wait_healthy("a-1", DEADLINE).await?;
     let mut clients = Vec::new();
     for node in nodes {
         clients.push(TestClient::connect(&cluster, node).await?);
     }
-    exchange_all(&mut clients, "after all that").await?;
+    exchange_all(&cluster, &mut clients, "after all that").await?;
     drop(clients);
     let expected = Expected::default().line("refused a node on the mesh port");
     cluster.finish(&nodes, &expected).await
@@ -111,7 +111,7 @@ async fn of_a_node_and_its_copy_only_one_runs_on() -> anyhow::Result<()> {
     let copy = cluster.dir().join("copy");
     copy_files(&cluster.node("c-1").data_dir, &copy, |_| true)?;
     cluster.start_node("c-1").await?;
-    cluster.wait_healthy("a-1", Duration::from_secs(20)).await?;
+    cluster.wait_healthy("a-1", DEADLINE).await?;
 
     // The copy begins with an epoch that the fleet has seen. Whoever learns of a higher one than its own under its own name ends.
     let mut double = another(&cluster, "c-1", &[field("data_dir", &copy)])?;
@@ -144,7 +144,7 @@ async fn of_a_node_and_its_copy_only_one_runs_on() -> anyhow::Result<()> {
         }
     }
     let mut clients = vec![TestClient::connect(&cluster, "a-1").await?, TestClient::connect(&cluster, "b-1").await?];
-    exchange_all(&mut clients, "the others").await?;
+    exchange_all(&cluster, &mut clients, "the others").await?;
     drop(clients);
     let expected = Expected::default()
         .line("this node must stop reason=another process runs as this node")
@@ -157,7 +157,7 @@ async fn of_a_node_and_its_copy_only_one_runs_on() -> anyhow::Result<()> {
 async fn a_damaged_log_is_named_and_never_believed() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, 1, &[]).await?;
     let client = TestClient::connect(&cluster, "a-1").await?;
-    cluster.wait_held(&["a-1", "b-1", "c-1"], client.key(), "a-1", Duration::from_secs(5)).await?;
+    cluster.wait_held(&["a-1", "b-1", "c-1"], client.key(), "a-1", DEADLINE).await?;
     cluster.stop("c-1").await?;
     let logs = files_below(&cluster.node("c-1").data_dir.join("raft"))?;
     let log = logs
@@ -184,7 +184,7 @@ async fn a_damaged_log_is_named_and_never_believed() -> anyhow::Result<()> {
         }
     }
     let mut clients = vec![client, TestClient::connect(&cluster, "b-1").await?];
-    exchange_all(&mut clients, "the others").await?;
+    exchange_all(&cluster, &mut clients, "the others").await?;
     drop(clients);
     // The log's library names the place before the node names the file.
     let expected = Expected::default().line("ERROR chunked_wal::chunk: ");

@@ -17,8 +17,8 @@ use causeway_ops::fleet::process::Identity;
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::id::RegionId;
 use causeway_proto::key::NodePrivate;
-use causeway_tests_integration::client::SETTLE;
-use causeway_tests_integration::cluster::{Turn, wait_for};
+use causeway_tests_integration::cluster::{DEADLINE, wait_for};
+use causeway_tests_integration::ports;
 use causeway_tests_integration::programs::Programs;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -32,16 +32,15 @@ use self::root::Root;
 struct Workspace {
     root: Root,
     programs: Programs,
-    _turn: Turn,
 }
 
 impl Workspace {
     /// `None` where neither Terraform nor OpenTofu is installed.
-    async fn new() -> anyhow::Result<Option<Self>> {
+    fn new() -> anyhow::Result<Option<Self>> {
         let Some(root) = Root::new("local")? else { return Ok(None) };
-        let mut workspace = Self { root, programs: Programs::get()?, _turn: Turn::take().await? };
+        let mut workspace = Self { root, programs: Programs::get()? };
         // A demo on the same machine must not share addresses.
-        let network = format!("127.{}.0.0/16", 100 + std::process::id() % 100);
+        let network = ports::spare_network()?;
         let state_dir = workspace.state_dir().display().to_string();
         workspace.root.variables.extend([("TF_VAR_network".to_owned(), network), ("TF_VAR_state_dir".to_owned(), state_dir)]);
         Ok(Some(workspace))
@@ -141,16 +140,15 @@ pub(crate) async fn packet_across(map: &DerpMap, trust: &Trust, from: RegionId, 
     let receiver = connect(&receiver_key, to).await?;
     let (sender, _sender_events) = sender.split();
     let (_sender, mut receiver) = receiver.split();
-    tokio::time::sleep(SETTLE).await;
-    sender.send(&receiver_key.public(), b"across").await?;
-    let wait = async {
-        loop {
-            if let Event::Packet { src, payload } = receiver.recv().await? {
-                return anyhow::Ok((src, payload));
-            }
+    // The sender's node may not know the receiver's claim yet, and the map gives no access to ask it.
+    let (src, payload) = wait_for("a packet", DEADLINE, async || {
+        sender.send(&receiver_key.public(), b"across").await?;
+        match tokio::time::timeout(Duration::from_millis(200), receiver.recv()).await.ok().transpose()? {
+            Some(Event::Packet { src, payload }) => Ok(Some((src, payload))),
+            _ => Ok(None),
         }
-    };
-    let (src, payload) = tokio::time::timeout(Duration::from_secs(5), wait).await.context("no packet came")??;
+    })
+    .await?;
     ensure!(src == sender_key.public() && payload[..] == b"across"[..], "wrong packet");
     cancel.cancel();
     Ok(())
@@ -158,7 +156,7 @@ pub(crate) async fn packet_across(map: &DerpMap, trust: &Trust, from: RegionId, 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_local_fleet_is_applied_unchanged_by_a_second_plan_and_destroyed_without_a_trace() -> anyhow::Result<()> {
-    let Some(workspace) = Workspace::new().await? else { return Ok(()) };
+    let Some(workspace) = Workspace::new()? else { return Ok(()) };
     let mut printed = workspace.apply(&[])?;
     let pids = workspace.running()?;
     ensure!(pids.len() == 6, "six nodes run: {pids:?}");
@@ -223,7 +221,7 @@ async fn a_local_fleet_is_applied_unchanged_by_a_second_plan_and_destroyed_witho
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_apply_that_was_killed_is_repaired_by_the_next_and_a_region_more_or_less_touches_no_other() -> anyhow::Result<()> {
-    let Some(workspace) = Workspace::new().await? else { return Ok(()) };
+    let Some(workspace) = Workspace::new()? else { return Ok(()) };
     let titled = |code: &str, id: u32, voters: u32, title: &str| {
         format!("{code}={{derp_region_id={id},title=\"{title}\",nodes=1,voters={voters}}}")
     };
@@ -240,7 +238,7 @@ async fn an_apply_that_was_killed_is_repaired_by_the_next_and_a_region_more_or_l
         .stderr(Stdio::null())
         .spawn()?;
     let first = workspace.state_dir().join("fra-1/node.json");
-    wait_for("the first node to start", Duration::from_secs(30), async || Ok(first.exists().then_some(()))).await?;
+    wait_for("the first node to start", DEADLINE, async || Ok(first.exists().then_some(()))).await?;
     apply.kill()?;
     apply.wait()?;
 
@@ -259,7 +257,7 @@ async fn an_apply_that_was_killed_is_repaired_by_the_next_and_a_region_more_or_l
     assert_eq!(workspace.running()?, stayed.into(), "nor by a region less, and a title that changed");
     let status = workspace.ask("fra-1", "cluster status")?;
     ensure!(status["healthy"] == true && status["voters"] == serde_json::json!(["fra-1"]), "{status}");
-    wait_for("the new title in the map", Duration::from_secs(10), async || {
+    wait_for("the new title in the map", DEADLINE, async || {
         let map = workspace.ask("fra-1", "derpmap")?;
         Ok((map["Regions"]["901"]["RegionName"] == "Frankfurt").then_some(()))
     })
@@ -270,7 +268,7 @@ async fn an_apply_that_was_killed_is_repaired_by_the_next_and_a_region_more_or_l
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_map_is_made_as_the_variable_says() -> anyhow::Result<()> {
-    let Some(workspace) = Workspace::new().await? else { return Ok(()) };
+    let Some(workspace) = Workspace::new()? else { return Ok(()) };
     let regions =
         "regions={fra={derp_region_id=901,title=\"fra\",nodes=1,voters=1},nyc={derp_region_id=902,title=\"nyc\",nodes=1}}";
     let with = |settings: &str| [String::from("-var"), regions.to_owned(), String::from("-var"), format!("derp_map={settings}")];
@@ -283,7 +281,7 @@ async fn the_map_is_made_as_the_variable_says() -> anyhow::Result<()> {
     ensure!(text("derp_map_json").is_err(), "only the fleet knows the map");
     let (url, trust) = (text("derpmap_url")?.to_owned(), Trust::ca_file(text("ca_file")?)?);
     let wait_names = async |wanted: &[&str]| {
-        wait_for("the map", Duration::from_secs(10), async || {
+        wait_for("the map", DEADLINE, async || {
             let map = load_map(&url, Some(&trust)).await?;
             let names: Vec<String> = map.regions[&RegionId(901)].nodes.iter().map(|node| node.name.clone()).collect();
             Ok((names == wanted).then_some(map))

@@ -10,12 +10,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use causeway_ops::fleet::leash;
-use causeway_tests_integration::cluster::{Turn, wait_for};
+use causeway_test_support::fixture;
+use causeway_tests_integration::cluster::wait_for;
 use causeway_tests_integration::files::write_program;
 use causeway_tests_integration::netns::{self, Host, Network};
 use causeway_tests_integration::programs::{Programs, repository};
-
-use crate::interop::derp_go;
 
 const SERVERS: [&str; 3] = ["fra", "nyc", "sin"];
 
@@ -180,9 +179,8 @@ async fn the_page_leads_from_three_fresh_servers_to_a_fleet_that_stock_clients_u
     if !netns::is_available() {
         return Ok(());
     }
-    let _turn = Turn::take().await?;
     let site = Site::new()?;
-    let stock = derp_go(site.dir.path())?;
+    let stock = fixture("derp-go");
     let holder = leash::hold(&site.dir.path().join("leash"))?;
     let mut otherwise = Vec::new();
     let prompts = [&SERVERS[..], &["all"]].concat();

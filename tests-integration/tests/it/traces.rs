@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use causeway_tests_integration::client::TestClient;
-use causeway_tests_integration::cluster::{Cluster, wait_for};
+use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
 use causeway_tests_integration::logs::Expected;
 use causeway_tests_integration::proxy::MeshProxies;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};
@@ -133,7 +133,7 @@ async fn the_node_that_passes_a_packet_on_is_in_its_trace() -> anyhow::Result<()
     let mut bob = TestClient::connect(&cluster, "b-1").await?;
     proxies.cut("a-1", "b-1").await;
     // Until both ends know, packets on the cut link may be lost.
-    wait_for("a packet to find its way round the cut link", Duration::from_secs(10), async || {
+    wait_for("a packet to find its way round the cut link", DEADLINE, async || {
         alice.send(bob.key(), b"round").await?;
         Ok(bob.packet_within(Duration::from_millis(200)).await?.map(drop))
     })
@@ -152,7 +152,7 @@ async fn the_node_that_passes_a_packet_on_is_in_its_trace() -> anyhow::Result<()
     });
     all.await.expect("origin, transit and target in one trace");
     proxies.mend().await;
-    cluster.wait_healthy("a-1", Duration::from_secs(20)).await?;
+    cluster.wait_healthy("a-1", DEADLINE).await?;
     drop((alice, bob));
     cluster.finish(&["a-1", "b-1", "c-1"], &Expected::default()).await?;
     exports.server.abort();

@@ -9,7 +9,7 @@ use causeway_client::{Client, ClientBuilder, ClientEvent, ClientHandle, Endpoint
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::id::RegionId;
 use causeway_proto::key::{NodePrivate, NodePublic};
-use causeway_tests_integration::cluster::{Cluster, wait_for};
+use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -124,7 +124,7 @@ impl Traffic {
         for peer in self.peers.iter() {
             let connected = tokio::time::timeout(Duration::from_secs(30), peer.handle.connected());
             connected.await.with_context(|| format!("no connection to {}", peer.node))?.context("the client is closed")?;
-            cluster.wait_held(observers, peer.key, &peer.node, Duration::from_secs(15)).await?;
+            cluster.wait_held(observers, peer.key, &peer.node, DEADLINE).await?;
         }
         Ok(())
     }

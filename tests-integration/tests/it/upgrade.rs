@@ -177,19 +177,12 @@ fn version(release: &Programs) -> anyhow::Result<String> {
     Ok(String::from_utf8(output.stdout)?.trim().strip_prefix("causewayd ").context("a version")?.to_owned())
 }
 
-/// The programs of the earlier release, or a line that says why there are none.
-fn released() -> Option<Programs> {
-    let programs = Programs::released();
-    if programs.is_none() {
-        println!(
-            "skipped: {RELEASED_DIR_VARIABLE} names no folder with programs of an earlier release; `make upgrade-test` builds them"
-        );
-    }
-    programs
+fn released() -> anyhow::Result<Programs> {
+    Programs::released().with_context(|| format!("{RELEASED_DIR_VARIABLE} is not set: run `make upgrade-test`"))
 }
 
 async fn upgrade(order: Order) -> anyhow::Result<()> {
-    let Some(old) = released() else { return Ok(()) };
+    let old = released()?;
     let mut fleet = Fleet::start(old.clone()).await?;
     let new = fleet.new.clone();
     let mut left = NODES.to_vec();
@@ -217,17 +210,34 @@ async fn upgrade(order: Order) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "builds earlier releases: make upgrade-test"]
 async fn a_fleet_is_upgraded_node_by_node_whoever_leads_first() -> anyhow::Result<()> {
     upgrade(Order::LeaderFirst).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "builds earlier releases: make upgrade-test"]
 async fn a_fleet_is_upgraded_node_by_node_whoever_leads_last() -> anyhow::Result<()> {
     upgrade(Order::LeaderLast).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "builds earlier releases: make upgrade-test"]
 async fn a_fleet_is_upgraded_by_one_command() -> anyhow::Result<()> {
-    let Some(old) = released() else { return Ok(()) };
+    let old = released()?;
     rollout::roll_out(old, &Programs::get()?.causewayd()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "builds earlier releases: make upgrade-test"]
+async fn either_cli_evicts_a_running_node_of_the_other_release() -> anyhow::Result<()> {
+    let (old, new) = (released()?, Programs::get()?);
+    for (nodes, cli) in [(&old, &new), (&new, &old)] {
+        let cluster = Cluster::start_by(nodes.clone(), None, &["--regions=1", "--nodes-per-region=2"].map(str::to_owned)).await?;
+        let output = cluster.causeway_of(cli, "a-1", &["node", "evict", "a-2"]).await?;
+        ensure!(output.status.success(), "{}: {output:?}", version(cli)?);
+        cluster.wait_members("a-1", &["a-1"]).await?;
+        cluster.finish(&["a-1"], &Expected::default().line("evicted from the fleet")).await?;
+    }
+    Ok(())
 }

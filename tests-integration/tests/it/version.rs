@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
+use causeway_test_support::skip;
 use causeway_tests_integration::files::copy_files;
 use causeway_tests_integration::programs::{Programs, repository};
 
@@ -70,7 +71,7 @@ fn run(command: &mut Command) -> anyhow::Result<String> {
 #[test]
 fn the_version_tells_the_commit_of_checkouts_and_archives_with_and_without_git() -> anyhow::Result<()> {
     if Command::new("git").arg("--version").output().is_err() {
-        println!("skipped: git is not installed");
+        skip("git is not installed");
         return Ok(());
     }
     let sources = Sources::new()?;

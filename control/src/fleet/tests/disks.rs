@@ -105,21 +105,20 @@ const NO_ROOM: &str = "CAUSEWAY_TEST_NO_ROOM";
 
 #[test]
 fn a_node_that_cannot_write_leaves_raft_says_why_and_goes_on() {
-    let test = "fleet::tests::disks::with_no_room_on_disk";
+    if std::env::var_os(NO_ROOM).is_some() {
+        return with_no_room_on_disk();
+    }
+    let test = "fleet::tests::disks::a_node_that_cannot_write_leaves_raft_says_why_and_goes_on";
     // Ignored signals stay ignored in the child, so that a write beyond the limit fails instead of killing it.
-    let script = format!("trap '' XFSZ; ulimit -f 128; exec \"$0\" --exact {test} --include-ignored");
+    let script = format!("trap '' XFSZ; ulimit -f 128; exec \"$0\" --exact {test}");
     let exe = std::env::current_exe().unwrap();
     let output = std::process::Command::new("sh").arg("-c").arg(script).arg(exe).env(NO_ROOM, "1").output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && text.contains("1 passed"), "{text}{}", String::from_utf8_lossy(&output.stderr));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-#[ignore = "run by the test above, under a limit"]
+#[tokio::main(worker_threads = 1)]
 async fn with_no_room_on_disk() {
-    if std::env::var_os(NO_ROOM).is_none() {
-        return;
-    }
     let fleet = TestFleet::new();
     let standalone = |addr| Config { standalone: true, ..fleet.config("a1", 1, addr) };
     let nodes = [fleet.try_start(standalone, None).await.unwrap()];

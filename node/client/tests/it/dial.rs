@@ -8,6 +8,7 @@ use causeway_client::{ClientBuilder, ConfigError, ConnectError, Endpoint, NODE_D
 use causeway_proto::derpmap::NodeAddress;
 use causeway_proto::id::RegionId;
 use causeway_proto::key::NodePrivate;
+use causeway_test_support::skip;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -83,14 +84,11 @@ async fn a_family_that_does_not_connect_leaves_it_to_the_other() {
 #[tokio::test]
 async fn of_two_families_that_answer_ipv6_is_taken() {
     let Ok(v6) = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await else {
-        eprintln!("skipped: this host has no IPv6");
+        skip("this host has no IPv6");
         return;
     };
     let port = v6.local_addr().expect("bound").port();
-    let Ok(v4) = TcpListener::bind(("127.0.0.1", port)).await else {
-        eprintln!("skipped: port {port} is taken on IPv4");
-        return;
-    };
+    let v4 = TcpListener::bind((causeway_test_support::own_loopback(), port)).await.expect("a free port");
     let f = Fixture::new(Options::default()).await;
     let mut endpoint = Endpoint::at(v4.local_addr().expect("bound"), "relay.test").plain();
     endpoint.ipv6 = NodeAddress::Fixed(Ipv6Addr::LOCALHOST);
@@ -129,7 +127,7 @@ impl Silent {
 async fn a_silent_ipv6_address_costs_its_head_start_and_no_more() {
     let mut f = Fixture::new(Options::default()).await;
     let Some(_silent) = Silent::at((Ipv6Addr::LOCALHOST, f.server.addr.port()).into()).await else {
-        eprintln!("skipped: this host has no IPv6, or the port is taken there");
+        skip("this host has no IPv6, or the port is taken there");
         return;
     };
     let mut endpoint = f.server.endpoint();

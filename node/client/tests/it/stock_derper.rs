@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use causeway_proto::derpmap::Node;
 use causeway_proto::id::RegionId;
 use causeway_proto::key::{MeshKey, NodePrivate, NodePublic};
 use causeway_proto::packet::{DISCO_LEN_MIN, DISCO_MAGIC};
+use causeway_test_support::fixture;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -20,29 +21,8 @@ use tokio_util::task::TaskTracker;
 use crate::server::{Ca, HOST_NAME, map_of};
 use crate::trust::pem;
 
-/// The newest that Go 1.26 builds; the same as in `tests-integration/interop/derp-go/go.mod`.
-const DERPER: &str = "tailscale.com/cmd/derper@v1.102.5";
-
 /// A port may be taken between looking for one and the server's start.
 const START_ATTEMPTS: usize = 3;
-
-/// Builds the server, once per target directory; `None`, with a message, where that is not possible.
-fn derper() -> Option<PathBuf> {
-    if Command::new("go").arg("version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_err() {
-        eprintln!("skipped: Go is not installed, so there is no stock derper to test against");
-        return None;
-    }
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("derper");
-    let program = dir.join("derper");
-    if !program.exists() {
-        let built = Command::new("go").args(["install", DERPER]).env("GOBIN", &dir).output().expect("go runs");
-        if !built.status.success() {
-            eprintln!("skipped: {DERPER} does not build here: {}", String::from_utf8_lossy(&built.stderr));
-            return None;
-        }
-    }
-    Some(program)
-}
 
 /// A running derper; ended on drop.
 struct Derper {
@@ -130,7 +110,7 @@ struct Fixture {
 impl Fixture {
     fn new() -> Option<Self> {
         let mesh_key = MeshKey::generate();
-        let derper = Derper::start(&derper()?, &mesh_key);
+        let derper = Derper::start(&fixture("derper")?, &mesh_key);
         Some(Self { derper, mesh_key, tasks: TaskTracker::new(), cancel: CancellationToken::new() })
     }
 

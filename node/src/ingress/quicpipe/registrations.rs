@@ -326,5 +326,4 @@ impl Registrations {
 }
 
 #[cfg(test)]
-#[expect(clippy::print_stderr, reason = "a skipped test says so")]
 mod tests;

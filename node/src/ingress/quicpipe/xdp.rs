@@ -216,5 +216,4 @@ fn exits_of(interfaces: &[u32], vlans: &[(u32, u32, u32)], is_native: bool) -> V
 }
 
 #[cfg(test)]
-#[expect(clippy::print_stderr, reason = "a skipped test says so")]
 mod tests;

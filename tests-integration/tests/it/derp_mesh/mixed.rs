@@ -9,11 +9,11 @@ use causeway_proto::derp::frame::{PeerGoneReason, PresentFlags};
 use causeway_proto::key::{MeshKey, NodePrivate, NodePublic};
 use causeway_proto::packet::{DISCO_LEN_MIN, DISCO_MAGIC};
 use causeway_rpc::v1::ClaimKind;
+use causeway_test_support::fixture;
 use causeway_tests_integration::client::{TestClient, exchange_in_order};
 use causeway_tests_integration::cluster::{Cluster, wait_for};
 use causeway_tests_integration::derper::{Derper, MeshWith};
 use causeway_tests_integration::files::write_private;
-use causeway_tests_integration::go::tailscale_program;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -36,7 +36,7 @@ pub(super) struct Mixed {
 
 impl Mixed {
     pub(super) async fn start(sets: &[&str]) -> anyhow::Result<Option<Self>> {
-        let Some(program) = tailscale_program("derper", Path::new(env!("CARGO_TARGET_TMPDIR")))? else { return Ok(None) };
+        let Some(program) = fixture("derper") else { return Ok(None) };
         let keys = tempfile::tempdir()?;
         let key_file = keys.path().join("derp-mesh.key");
         let mesh_key = MeshKey::generate();

@@ -1,9 +1,9 @@
 //! Programs on the public Go module `quic-go` and ours, in both roles. Items 2, 3 and 34.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 
-use causeway_tests_integration::go;
+use causeway_test_support::fixture;
 use data_encoding::BASE64;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
@@ -16,12 +16,6 @@ const BYTES: usize = 5_000_000;
 
 /// First datagrams on their way from the one who calls.
 const CARRIED_MAX: usize = 64;
-
-fn quicpipe_go() -> anyhow::Result<Option<PathBuf>> {
-    let into = Path::new(env!("CARGO_TARGET_TMPDIR")).join("quicpipe-go");
-    std::fs::create_dir_all(&into)?;
-    go::quicpipe_go(&into)
-}
 
 /// A peer written in Go, which speaks in lines.
 struct GoPeer {
@@ -103,7 +97,7 @@ async fn answer(peer: &Peer, peers: &Peers, mut first: mpsc::Receiver<Vec<u8>>) 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn interop_peers_in_go_and_ours_talk_in_every_mix() -> anyhow::Result<()> {
-    let Some(program) = quicpipe_go()? else { return Ok(()) };
+    let Some(program) = fixture("quicpipe-go") else { return Ok(()) };
     let (dir, authority) = (tempfile::tempdir()?, Authority::new()?);
     let ca_file = dir.path().join("ca.pem");
     authority.write(&ca_file)?;

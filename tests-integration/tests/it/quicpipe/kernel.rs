@@ -2,6 +2,7 @@
 
 use std::process::Stdio;
 
+use causeway_test_support::skip;
 use causeway_tests_integration::netns::{self, Host, Network, UPLINK, address};
 use causeway_tests_integration::programs::{Programs, repository};
 use serde_json::Value;
@@ -13,7 +14,7 @@ fn finish_checksums(host: &Host) -> anyhow::Result<bool> {
     match host.command("ethtool").args(["-K", UPLINK, "tx", "off"]).stdout(Stdio::null()).status() {
         Ok(status) if status.success() => Ok(true),
         status => {
-            println!("skipped: this needs ethtool: {status:?}");
+            skip(format!("this needs ethtool: {status:?}"));
             Ok(false)
         }
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use causeway_client::Trust;
 use causeway_proto::id::RegionId;
-use causeway_tests_integration::cluster::{Turn, wait_for};
+use causeway_tests_integration::cluster::wait_for;
 use causeway_tests_integration::programs::Programs;
 use causeway_tests_integration::ssh::Site;
 use rustix::process::{Pid, Signal, kill_process};
@@ -231,14 +231,13 @@ async fn accidents(fleet: &mut dyn Target, makes: &str) -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make fleet-test"]
 async fn fleet_test_of_day_two_on_this_machine() -> anyhow::Result<()> {
-    let Some(mut fleet) = Workspace::new().await? else { return Ok(()) };
+    let Some(mut fleet) = Workspace::new()? else { return Ok(()) };
     changes(&mut fleet, &["fra-1", "fra-2", "nyc-1", "nyc-2", "sin-1"]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make fleet-test"]
 async fn fleet_test_of_day_two_on_ssh_machines() -> anyhow::Result<()> {
-    let _turn = Turn::take().await?;
     Site::run(Duration::from_secs(600), async |site| {
         let Some(mut fleet) = Fleet::new(site, &["fra-1", "fra-2", "nyc-1", "nyc-2", "sin-1"])? else { return Ok(()) };
         // One of each region: a new machine has a new certificate, which the clients' map does not know.
@@ -249,7 +248,7 @@ async fn fleet_test_of_day_two_on_ssh_machines() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make fleet-test"]
 async fn fleet_test_of_interrupted_applies_and_a_dead_fleet_on_this_machine() -> anyhow::Result<()> {
-    let Some(mut fleet) = Workspace::new().await? else { return Ok(()) };
+    let Some(mut fleet) = Workspace::new()? else { return Ok(()) };
     accidents(&mut fleet, "\"start\"").await?;
     fleet.is_clean()
 }
@@ -257,7 +256,6 @@ async fn fleet_test_of_interrupted_applies_and_a_dead_fleet_on_this_machine() ->
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make fleet-test"]
 async fn fleet_test_of_interrupted_applies_and_a_dead_fleet_on_ssh_machines() -> anyhow::Result<()> {
-    let _turn = Turn::take().await?;
     Site::run(Duration::from_secs(600), async |site| {
         let Some(mut fleet) = Fleet::new(site, &VOTERS)? else { return Ok(()) };
         accidents(&mut fleet, "\"install\"").await

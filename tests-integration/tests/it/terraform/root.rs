@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, ensure};
 use causeway_proto::derpmap::DerpMap;
+use causeway_test_support::skip;
 use causeway_tests_integration::files::{copy_files, files_below};
 use causeway_tests_integration::programs::{Programs, repository};
 use serde_json::Value;
@@ -27,7 +28,7 @@ impl Root {
     pub(crate) fn new(fleet: &'static str) -> anyhow::Result<Option<Self>> {
         let installed = ["terraform", "tofu"].into_iter().find(|program| Command::new(program).arg("version").output().is_ok());
         let Some(terraform) = installed else {
-            println!("skipped: neither terraform nor tofu is installed");
+            skip("neither terraform nor tofu is installed");
             return Ok(None);
         };
         let dir = tempfile::Builder::new().prefix("cwtf").tempdir()?;

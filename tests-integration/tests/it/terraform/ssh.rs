@@ -8,7 +8,6 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use causeway_client::Trust;
 use causeway_proto::id::RegionId;
-use causeway_tests_integration::cluster::Turn;
 use causeway_tests_integration::programs::{Programs, repository};
 use causeway_tests_integration::ssh::{Machine, Site};
 use serde_json::{Value, json};
@@ -187,6 +186,5 @@ async fn check_applied(fleet: &Fleet, printed: &str) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_page_leads_from_three_servers_to_a_fleet_and_leaves_them_as_they_were() -> anyhow::Result<()> {
-    let _turn = Turn::take().await?;
     Site::run(Duration::from_secs(150), follow_the_page)
 }

@@ -1,9 +1,7 @@
 //! Programs on the published Go modules, as client and as server, of both versions of smux. Item 31 and what it names.
 
-use std::path::Path;
-
 use causeway_proto::turbo::smux::Version;
-use causeway_tests_integration::go;
+use causeway_test_support::fixture;
 
 use super::fleet::{NODES, of_all, start, wait_known};
 use super::*;
@@ -16,15 +14,9 @@ const FAULTS: [&str; 4] = ["", "after=300ms", "after=300ms how=rst", "bytes=3000
 /// How often our server and the Go client try the case that once stood still.
 const REPEATS: usize = 5;
 
-fn turbo_go(name: &str) -> anyhow::Result<Option<PathBuf>> {
-    let into = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    std::fs::create_dir_all(&into)?;
-    go::turbo_go(&into)
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn interop_the_go_client_at_our_door() -> anyhow::Result<()> {
-    let Some(program) = turbo_go("turbo-go-client")? else { return Ok(()) };
+    let Some(program) = fixture("turbo-go") else { return Ok(()) };
     let tasks = TaskTracker::new();
     let (cluster, door) = fleet(&echo(&tasks).await?, &["turbo.dialect=stock"]).await?;
     let cases = ["1", "2"].into_iter().flat_map(|version| FAULTS.map(|faults| (version, faults)));
@@ -50,7 +42,7 @@ async fn interop_the_go_client_at_our_door() -> anyhow::Result<()> {
 /// Item 27 for programs that know nothing of a fleet: their session is opened at one node, carried by all, and taken over when the first one ends.
 #[tokio::test(flavor = "multi_thread")]
 async fn interop_a_session_of_the_go_client_changes_its_node() -> anyhow::Result<()> {
-    let Some(program) = turbo_go("turbo-go-fleet")? else { return Ok(()) };
+    let Some(program) = fixture("turbo-go") else { return Ok(()) };
     let tasks = TaskTracker::new();
     let sets = ["turbo.dialect=stock", "turbo.drain_seconds=60"];
     let (cluster, proxy) = start(&echo(&tasks).await?, &NODES[..1], &sets).await?;
@@ -72,7 +64,7 @@ async fn interop_a_session_of_the_go_client_changes_its_node() -> anyhow::Result
 
 #[tokio::test(flavor = "multi_thread")]
 async fn interop_our_client_at_the_go_server() -> anyhow::Result<()> {
-    let Some(program) = turbo_go("turbo-go-server")? else { return Ok(()) };
+    let Some(program) = fixture("turbo-go") else { return Ok(()) };
     let (tasks, cancel) = (TaskTracker::new(), CancellationToken::new());
     let data = random(BYTES);
     for (name, version) in [("1", Version::V1), ("2", Version::V2)] {
@@ -108,7 +100,7 @@ async fn interop_our_client_at_the_go_server() -> anyhow::Result<()> {
 /// Item 24: the server's sign of life tells its version, if it has given one before it gave up.
 #[tokio::test(flavor = "multi_thread")]
 async fn interop_another_version_of_smux_is_named() -> anyhow::Result<()> {
-    let Some(program) = turbo_go("turbo-go-version")? else { return Ok(()) };
+    let Some(program) = fixture("turbo-go") else { return Ok(()) };
     let mut server =
         Command::new(&program).args(["server", "-smux", "1", "127.0.0.1:0"]).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
     let mut line = String::new();

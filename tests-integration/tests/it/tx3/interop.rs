@@ -1,36 +1,16 @@
 //! Programs on the published crate `tx3` 0.0.1 and ours, as relay, target and initiator, in every mix.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::bail;
 use causeway_client::tx3::{Event, Identity, Peer, Stream};
-use causeway_tests_integration::programs::repository;
+use causeway_test_support::fixture;
 use sha2::{Digest as _, Sha256};
 use tokio::process::ChildStdout;
 
 use super::*;
 
 const PAYLOAD_LEN: usize = 10_000_000;
-
-/// Builds `tests-integration/interop/tx3`, which needs a C compiler and the public registry; `None`, with a line that says so, where that fails.
-fn stock() -> Option<PathBuf> {
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("tx3-interop");
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| env!("CARGO").into());
-    let mut build = std::process::Command::new(cargo);
-    build.args(["build", "--quiet", "--locked", "--target-dir"]).arg(&target);
-    let built = build.current_dir(repository().join("tests-integration/interop/tx3")).output();
-    match built {
-        Ok(output) if output.status.success() => Some(target.join("debug/tx3-interop")),
-        Ok(output) => {
-            println!("skipped: the stock tx3 does not build here: {}", String::from_utf8_lossy(&output.stderr));
-            None
-        }
-        Err(error) => {
-            println!("skipped: cargo cannot be run: {error}");
-            None
-        }
-    }
-}
 
 /// Who ends his side first: he sends then, and listens after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,7 +112,7 @@ async fn connect(stock: Option<&Path>, address: &str, order: Order) -> anyhow::R
 
 #[tokio::test(flavor = "multi_thread")]
 async fn interop_stock_programs_and_ours_talk_in_every_mix() -> anyhow::Result<()> {
-    let Some(stock) = stock() else { return Ok(()) };
+    let Some(stock) = fixture("tx3-interop") else { return Ok(()) };
     let (cluster, ours) = fleet().await?;
     let mut stock_relay = Stock::start(&stock, &["relay"])?;
     let relays = [("ours", ours.to_string()), ("stock", stock_relay.line().await?)];

@@ -1,7 +1,8 @@
-#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "tests; a skipped one says so")]
+#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::HashMap;
 
+use causeway_test_support::skip;
 use hickory_resolver::proto::op::{Message, MessageType};
 use hickory_resolver::proto::rr::rdata::{A, AAAA, TXT};
 use hickory_resolver::proto::rr::{Record, RecordType};
@@ -164,7 +165,7 @@ async fn a_changed_system_configuration_is_followed_without_waiting_for_the_next
     let server = "127.88.0.53";
     let socket = match UdpSocket::bind((server, 53)).await {
         Ok(socket) => socket,
-        Err(error) => return eprintln!("skipped: port 53 of {server} cannot be bound: {error}"),
+        Err(error) => return skip(format!("port 53 of {server} cannot be bound: {error}")),
     };
     let (_zone, receiver) = watch::channel(zone());
     let (tracker, cancel) = (TaskTracker::new(), CancellationToken::new());

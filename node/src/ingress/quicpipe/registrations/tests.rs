@@ -2,6 +2,7 @@ use super::super::budget::{Rates, TenantLimits};
 use super::super::table::MEMORY;
 use super::super::ways::KernelWays;
 use super::*;
+use causeway_test_support::skip;
 
 const IDLE: Duration = Duration::from_secs(120);
 const DAY: Duration = Duration::from_secs(86_400);
@@ -254,7 +255,7 @@ fn whoever_opens_his_door_is_reached_by_everybody_at_his_node() {
 fn the_kernel_follows_peers_that_come_move_and_end() {
     let kernel = match KernelWays::create(100, 0) {
         Ok(kernel) => kernel,
-        Err(why) => return eprintln!("skipped: the kernel takes no ways from this user: {why}"),
+        Err(why) => return skip(format!("the kernel takes no ways from this user: {why}")),
     };
     let mut pair = Pair::new();
     pair.table = pair.table.with_ways(Ways::new(kernel, 100, 7443));
@@ -305,7 +306,7 @@ fn the_kernel_follows_peers_that_come_move_and_end() {
 /// A connection uses one id after another, and the kernel has room for a few of them.
 #[test]
 fn ways_that_nothing_goes_make_room() {
-    let Ok(kernel) = KernelWays::create(100, 0) else { return eprintln!("skipped: the kernel takes no ways from this user") };
+    let Ok(kernel) = KernelWays::create(100, 0) else { return skip("the kernel takes no ways from this user") };
     let mut ways = Ways::new(kernel, 100, 7443);
     let (key, from) = (PeerKey::generate(), at(1).address);
     let fresh = ways.way(from, OURS, at(2)).expect("one family");

@@ -3,6 +3,7 @@ use std::process::Command;
 
 use aya::programs::{TestRun as _, TestRunOptions};
 use causeway_proto::quicpipe::ConnectionId;
+use causeway_test_support::skip;
 use nix::sched::{CloneFlags, unshare};
 
 use super::super::peer::Place;
@@ -32,7 +33,7 @@ const REDIRECT: u32 = 4;
 fn in_a_network(test: impl FnOnce() + Send) {
     let here = || {
         if let Err(why) = unshare(CloneFlags::CLONE_NEWNET) {
-            return eprintln!("skipped: no network namespaces: {why}");
+            return skip(format!("no network namespaces: {why}"));
         }
         for arguments in NETWORK {
             let status = Command::new("ip").args(arguments.split(' ')).status().expect("ip runs");
@@ -236,7 +237,7 @@ fn passes_on_to_the_node(site: &mut Site, family: usize, ip_len: usize) {
 fn compiled() -> Option<Vec<u8>> {
     let has_headers = Path::new("/usr/include/bpf/bpf_helpers.h").exists();
     if !has_headers || ["clang", "llvm-objcopy"].iter().any(|program| Command::new(program).arg("--version").output().is_err()) {
-        eprintln!("skipped: xdp/forward.c is not compiled again, which needs clang, llvm and libbpf-dev");
+        skip("xdp/forward.c is not compiled again, which needs clang, llvm and libbpf-dev");
         return None;
     }
     let dir = tempfile::tempdir().expect("a directory");

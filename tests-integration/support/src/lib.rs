@@ -1,0 +1,47 @@
+//! Helpers for the tests of every package: skips, peer programs, and addresses that parallel tests do not share.
+
+use std::fmt::Display;
+use std::io::Write;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Marks the calling test as skipped: `make test` reports it with `reason` and does not count it as passed.
+pub fn skip(reason: impl Display) {
+    // Unlike `eprintln!`, this is not captured by libtest, so a plain `cargo test` shows it too.
+    let line = format!("\nskipped: {}\n", reason.to_string().trim().replace('\n', " "));
+    std::io::stderr().write_all(line.as_bytes()).expect("failed to report a skipped test");
+}
+
+/// The path of a peer program that `tests-integration/scripts/fixtures` builds. Skips the test and returns `None` if it is unavailable.
+///
+/// `make test` builds all of them first and sets `CAUSEWAY_FIXTURES`. Without that variable, this call builds the program.
+///
+/// # Panics
+/// The script fails or does not know `name`.
+#[must_use]
+pub fn fixture(name: &str) -> Option<PathBuf> {
+    let dir = std::env::var_os("CAUSEWAY_FIXTURES").map_or_else(|| build_fixture(name), PathBuf::from);
+    if let Ok(reason) = std::fs::read_to_string(dir.join(format!("{name}.skip"))) {
+        skip(reason);
+        return None;
+    }
+    let program = dir.join(name);
+    assert!(program.exists(), "{} does not exist: run `make fixtures`", program.display());
+    Some(program)
+}
+
+/// Returns the directory of the fixtures.
+fn build_fixture(name: &str) -> PathBuf {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/fixtures");
+    let output = Command::new(script).arg(name).output().expect("failed to run the fixtures script");
+    assert!(output.status.success(), "failed to build {name}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).trim_end().into()
+}
+
+/// A loopback address that no other test process uses, so that a stopped server finds its port still free.
+#[must_use]
+pub fn own_loopback() -> Ipv4Addr {
+    // A process id has at most 22 bits.
+    Ipv4Addr::from_bits(Ipv4Addr::new(127, 1, 0, 0).to_bits() + std::process::id())
+}

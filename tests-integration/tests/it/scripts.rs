@@ -1,0 +1,51 @@
+//! Suites written in shell, HCL and Go. Running them as tests lets the runner schedule, time and count them with the rest.
+
+use std::process::Command;
+
+use anyhow::{Context as _, ensure};
+use causeway_test_support::fixture;
+use causeway_tests_integration::programs::{Programs, repository};
+
+/// The script inherits this test's output, so its `skipped:` line marks the test as skipped.
+fn run(command: &mut Command) -> anyhow::Result<()> {
+    command.current_dir(repository()).env("CAUSEWAY_BIN_DIR", Programs::get()?.dir());
+    let status = command.status().with_context(|| format!("failed to run {command:?}"))?;
+    ensure!(status.success(), "{command:?}: {status}");
+    Ok(())
+}
+
+fn package_suite(name: &str) -> anyhow::Result<()> {
+    run(Command::new(repository().join("ops/package/tests").join(name)).arg(Programs::get()?.dir()))
+}
+
+fn cloud_suite(name: &str) -> anyhow::Result<()> {
+    let Some(script) = fixture("clouds") else { return Ok(()) };
+    run(Command::new(script).arg(name))
+}
+
+#[test]
+fn terraform_modules_pass_their_tests() -> anyhow::Result<()> {
+    run(Command::new("make").arg("terraform-test"))
+}
+
+#[test]
+fn cloud_modules_work_against_a_simulated_cloud() -> anyhow::Result<()> {
+    cloud_suite("mocks")
+}
+
+#[test]
+fn the_package_is_reproducible_and_its_service_is_confined() -> anyhow::Result<()> {
+    package_suite("contents")
+}
+
+#[test]
+#[ignore = "takes minutes: make fleet-test"]
+fn fleet_test_of_the_package_on_a_booted_machine() -> anyhow::Result<()> {
+    package_suite("booted")
+}
+
+#[test]
+#[ignore = "takes minutes: make fleet-test"]
+fn fleet_test_of_a_cloud_fleet_on_booted_machines() -> anyhow::Result<()> {
+    cloud_suite("booted")
+}
