@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
 
+mod allow_list;
 mod bad_bytes;
 mod boundaries;
 mod clones;
@@ -18,6 +19,7 @@ mod doors;
 mod drain;
 mod embed;
 mod enrolment;
+mod evict;
 mod failover;
 mod first_program;
 mod interop;

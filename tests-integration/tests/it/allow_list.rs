@@ -1,0 +1,46 @@
+//! An allow list that becomes empty while a fleet runs.
+
+use causeway_proto::key::NodePrivate;
+use causeway_tests_integration::client::TestClient;
+use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
+use causeway_tests_integration::logs::Expected;
+
+/// Waits until `a-1` reports a warning about the list of `a-2` that contains `text`, or no such warning for `None`.
+async fn wait_warning(cluster: &Cluster, text: Option<&str>) -> anyhow::Result<()> {
+    wait_for(&format!("the warning {text:?}"), DEADLINE, async || {
+        let status = cluster.causeway("a-1", &["cluster", "status"]).await?;
+        let status = String::from_utf8(status.stdout)?;
+        let warning = status.lines().find(|line| line.contains("node `a-2`: admission list"));
+        Ok(text.map_or(warning.is_none(), |text| warning.is_some_and(|warning| warning.contains(text))).then_some(()))
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn losing_all_keys_is_reported_and_removing_the_only_key_locks_it_out() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let list = dir.path().join("allow");
+    let [alice, bob] = [(); 2].map(|()| NodePrivate::generate());
+    std::fs::write(&list, format!("{}\n{}\n", alice.public().to_text(), bob.public().to_text()))?;
+    let file = format!("admission.allow_file={}", list.display());
+    let cluster = Cluster::start(1, 2, &["admission.sources=allow_file", &file]).await?;
+
+    std::fs::write(&list, "")?;
+    wait_warning(&cluster, Some("keys that remain listed: 2")).await?;
+    cluster.causeway_json("a-2", &["node", "reload"]).await?;
+    let mut client = TestClient::connect_as(&cluster, "a-2", alice.clone()).await?;
+
+    std::fs::write(&list, alice.public().to_text())?;
+    wait_warning(&cluster, None).await?;
+    assert!(TestClient::connect_as(&cluster, "a-2", bob).await.is_err());
+    client.ping().await?;
+
+    std::fs::write(&list, "")?;
+    assert!(client.packet_within(DEADLINE).await.is_err(), "the client stays connected");
+    assert!(TestClient::connect_as(&cluster, "a-2", alice).await.is_err());
+
+    cluster.stop("a-2").await?;
+    cluster.start_node("a-2").await?;
+    wait_warning(&cluster, Some("no client can log in")).await?;
+    cluster.finish(&["a-1", "a-2"], &Expected::default().line("the file is empty")).await
+}

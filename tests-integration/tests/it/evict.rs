@@ -1,0 +1,53 @@
+//! Evicting a running node: from a script, on a terminal, and over gRPC.
+
+use std::fs::File;
+use std::io::{Read as _, Write as _};
+use std::process::Command;
+
+use causeway_rpc::eviction;
+use causeway_rpc::v1::EvictNodeRequest;
+use causeway_tests_integration::cluster::Cluster;
+use causeway_tests_integration::logs::Expected;
+use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
+
+/// Runs `node evict` on a pseudo-terminal and types `input`. Returns the exit code and whether it asked.
+fn evict_on_terminal(cluster: &Cluster, arguments: &[&str], input: &str) -> anyhow::Result<(Option<i32>, bool)> {
+    let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
+    let mut user = File::from(openpt(flags)?);
+    unlockpt(&user)?;
+    let terminal = ioctl_tiocgptpeer(&user, flags)?;
+    user.write_all(input.as_bytes())?;
+    let status = Command::new(cluster.programs().causeway())
+        .args(["--socket", &cluster.node("a-1").listeners.operator_socket, "node", "evict"])
+        .args(arguments)
+        .stdin(terminal.try_clone()?)
+        .stderr(terminal)
+        .status()?;
+    let mut screen = Vec::new();
+    // A closed terminal reads as EIO, not as end of file.
+    drop(user.read_to_end(&mut screen));
+    Ok((status.code(), String::from_utf8(screen)?.contains("[y/N]")))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_node_is_evicted_unless_the_operator_declines_or_quorum_is_lost() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, 5, &["raft.settle_seconds=3600"]).await?;
+    let mut operator = cluster.operator("a-1").await?;
+    let request = EvictNodeRequest { node: "a-2".to_owned(), ..Default::default() };
+
+    let only_voter = cluster.causeway("a-1", &["node", "evict", "a-1"]).await?;
+    assert!(!only_voter.status.success() && String::from_utf8(only_voter.stderr)?.contains("--lose-quorum"));
+    let refused = operator.evict_node(eviction::guarded(request.clone())).await.unwrap_err();
+    assert!(refused.message().contains("is alive"), "{refused}");
+    for answer in ["n\n", "\n", "\x04"] {
+        assert_eq!(evict_on_terminal(&cluster, &["a-3"], answer)?, (Some(1), true), "{answer:?}");
+    }
+
+    // As a client of the first release sends it.
+    operator.evict_node(request).await?;
+    assert_eq!(evict_on_terminal(&cluster, &["a-3"], "Y\n")?, (Some(0), true));
+    assert_eq!(evict_on_terminal(&cluster, &["a-4", "--even-if-alive"], "n\n")?, (Some(0), false));
+    cluster.causeway_json("a-1", &["node", "evict", "a-5"]).await?;
+    cluster.wait_members("a-1", &["a-1"]).await?;
+    cluster.finish(&["a-1"], &Expected::default().line("evicted from the fleet")).await
+}
