@@ -54,7 +54,8 @@ pub(super) fn node_record(
             derp_public_key: derp_public_key.as_bytes().to_vec().into(),
         }),
         voter_eligible: config.raft.voter_eligible,
-        version: crate::VERSION.to_owned(),
+        // Not inlined, because rollout tests create a second version by patching the string in the shipped binary.
+        version: std::hint::black_box(crate::VERSION).to_owned(),
         ..v1::NodeRecord::default()
     }
 }
