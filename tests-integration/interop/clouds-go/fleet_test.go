@@ -163,10 +163,10 @@ func shell(t *testing.T, script string, arguments ...string) string {
 	return strings.TrimSpace(string(said))
 }
 
-// needs is what `run` has made for a test, which is skipped without it.
+// needs is what `run` has made for a test.
 func needs(t *testing.T, variable string) string {
 	if os.Getenv(variable) == "" {
-		t.Skip("there is no", variable)
+		t.Fatal("there is no", variable)
 	}
 	return os.Getenv(variable)
 }

@@ -49,3 +49,9 @@ fn fleet_test_of_the_package_on_a_booted_machine() -> anyhow::Result<()> {
 fn fleet_test_of_a_cloud_fleet_on_booted_machines() -> anyhow::Result<()> {
     cloud_suite("booted")
 }
+
+#[test]
+#[ignore = "downloads 2 GB: make aws-test"]
+fn aws_modules_work_with_the_real_provider() -> anyhow::Result<()> {
+    cloud_suite("aws")
+}

@@ -31,6 +31,9 @@ const REDIRECT: u32 = 4;
 
 /// Runs `test` in a network of its own.
 fn in_a_network(test: impl FnOnce() + Send) {
+    if Command::new("ip").arg("-V").output().is_err() {
+        return skip("ip is not installed (package iproute2)");
+    }
     let here = || {
         if let Err(why) = unshare(CloneFlags::CLONE_NEWNET) {
             return skip(format!("no network namespaces: {why}"));
