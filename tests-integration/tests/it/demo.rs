@@ -6,7 +6,7 @@ use anyhow::ensure;
 use causeway_test_support::skip;
 use causeway_tests_integration::programs::{Programs, repository};
 
-async fn tour(by: &str) -> anyhow::Result<()> {
+fn tour(by: &str) -> anyhow::Result<()> {
     let programs = Programs::get()?;
     // Where the demo works, so that what it leaves is seen.
     let temporary = tempfile::Builder::new().prefix("cwdemo").tempdir()?;
@@ -26,16 +26,16 @@ async fn tour(by: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_demo_shows_everything_and_leaves_nothing() -> anyhow::Result<()> {
-    tour("dev").await
+#[test]
+fn the_demo_shows_everything_and_leaves_nothing() -> anyhow::Result<()> {
+    tour("dev")
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_demo_by_terraform_shows_the_same() -> anyhow::Result<()> {
+#[test]
+fn the_demo_by_terraform_shows_the_same() -> anyhow::Result<()> {
     if ["terraform", "tofu"].into_iter().all(|program| Command::new(program).arg("version").output().is_err()) {
         skip("neither terraform nor tofu is installed");
         return Ok(());
     }
-    tour("terraform").await
+    tour("terraform")
 }
