@@ -3,7 +3,7 @@
 //!
 //! `files` reads and writes PEM, `mint` makes what the node signs itself, `self_signed` keeps one such, `acme` asks a directory when
 //! `renewal` says so, `challenges` is what the doors answer that directory with. `leaf` is what a certificate says of itself, `expected`
-//! what clients want of it, [`standing`] what follows; `expiry` warns in time.
+//! what clients want of it, `standing` what follows; `expiry` warns in time.
 
 pub(crate) mod acme;
 pub mod challenges;

@@ -5,7 +5,7 @@
 //! for the whole /48.
 //!
 //! Thousands of clients behind one address are an office, not an attack: by default a source is held back only where it would crowd
-//! out others. Clients wait for their turn ([`super::turn`]) while as many log in as can be served soon. What everybody together can hold is
+//! out others. Clients wait for their turn (`turn`) while as many log in as can be served soon. What everybody together can hold is
 //! bounded by `unauthenticated` (a TLS record, an HTTP head and a login frame each, about 50 KiB), by `total`, and by `WAITING_MAX` sockets
 //! with a small task.
 

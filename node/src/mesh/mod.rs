@@ -3,7 +3,7 @@
 //! Each node dials every other one; packets from A to B travel on the connections that A dialled, so that a path that works in one
 //! direction only is used in that direction.
 //!
-//! Beside them, doors open byte streams of protocols of their own ([`streams`]).
+//! Beside them, doors open byte streams of protocols of their own (`streams`).
 
 pub(crate) mod config;
 mod connection;
