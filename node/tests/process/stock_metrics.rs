@@ -136,7 +136,7 @@ async fn exported() -> String {
 #[tokio::test]
 async fn every_metric_the_page_maps_to_is_exported() {
     let exported = exported().await;
-    let table = PAGE.split("## Stock names").nth(1).unwrap().split("\n## ").next().unwrap();
+    let table = PAGE.split("## derper metric names").nth(1).unwrap().split("\n## ").next().unwrap();
     let names = table.split('`').skip(1).step_by(2).filter(|word| word.starts_with("causeway_") && !word.ends_with('…'));
     let mut count = 0;
     for name in names.map(|word| word.split('{').next().unwrap()) {
@@ -152,7 +152,8 @@ async fn every_exported_metric_is_on_the_page_or_on_that_of_its_door() {
     let exported = exported().await;
     let protocols = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/protocols");
     let pages = fs::read_dir(protocols).unwrap().map(|page| fs::read_to_string(page.unwrap().path()).unwrap());
-    let page: String = pages.chain([PAGE.split("## Our names").nth(1).unwrap().to_owned()]).collect();
+    let table = PAGE.split("## Causeway metrics").nth(1).unwrap().split("\n## ").next().unwrap();
+    let page: String = pages.chain([table.to_owned()]).collect();
     let types = exported.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     let names = types.map(|(name, kind)| if kind == "counter" { format!("{name}_total") } else { name.to_owned() });
     let missing: Vec<String> = names.filter(|name| !page.contains(&format!("| `{name}` | "))).collect();

@@ -202,7 +202,8 @@ fn every_protocol_with_a_front_door_has_its_four_places() {
 /// Existing files that `docs/architecture.md` tells whoever adds a door to edit.
 fn files_that_know_a_door() -> Vec<String> {
     let page = std::fs::read_to_string(repository().join("docs/architecture.md")).expect("a page");
-    let section = page.split("\n## 6. A door\n").nth(1).and_then(|rest| rest.split("\n## ").next()).expect("its section");
+    let section =
+        page.split("\n## 6. Adding a protocol\n").nth(1).and_then(|rest| rest.split("\n## ").next()).expect("its section");
     let rows = section.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
     rows.map(str::to_owned).collect()
 }

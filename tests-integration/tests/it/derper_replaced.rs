@@ -208,7 +208,7 @@ async fn interop_every_flag_of_a_stock_derper_is_known_with_its_default() -> any
 
 /// Names that the page says are not served, with the reason; one that ends in `_` is of a family.
 fn not_applicable() -> Vec<&'static str> {
-    let table = PAGE.split("## Stock names").nth(1).and_then(|rest| rest.split("\n## ").next()).expect("the table");
+    let table = PAGE.split("## derper metric names").nth(1).and_then(|rest| rest.split("\n## ").next()).expect("the table");
     let rows = table.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
     rows.filter(|(_, said)| said.starts_with("not applicable: ")).map(|(name, _)| name).collect()
 }

@@ -94,7 +94,7 @@ mod tests {
             // A door has a page of its own.
             let door = std::fs::read_to_string(format!("{PROTOCOLS}/{section}.md")).unwrap_or_default();
             for field in declaration.fields.iter().filter(|field| field.live) {
-                let (all, one) = (format!("`[{section}]`, all of it"), format!("`{section}.{}`", field.name));
+                let (all, one) = (format!("`[{section}]` (all keys)"), format!("`{section}.{}`", field.name));
                 assert!(PAGE.contains(&all) || PAGE.contains(&one) || door.contains(&one), "{one} is not on the page");
                 named += 1;
             }

@@ -21,7 +21,7 @@ const STOCK: &str = "derp_accepts derp_current_connections derp_current_home_con
 
 /// Rows of the page's stock table: the name, and what is said of it.
 fn rows() -> Vec<(String, String)> {
-    let table = PAGE.split("## Stock names").nth(1).unwrap().split("\n## ").next().unwrap();
+    let table = PAGE.split("## derper metric names").nth(1).unwrap().split("\n## ").next().unwrap();
     let rows = table.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
     rows.map(|(name, said)| (name.to_owned(), said.trim_end_matches(" |").to_owned())).collect()
 }
