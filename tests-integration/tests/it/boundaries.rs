@@ -235,16 +235,10 @@ fn anchor_of(heading: &str) -> String {
 
 #[test]
 fn markdown_links_of_the_repository_lead_somewhere() {
-    let root = repository();
-    let mut documents = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "terraform/README.md"]
-        .map(|page| root.join(page))
-        .to_vec();
-    for folder in ["docs", "docs/protocols", "docs/operations", "docs/decisions"] {
-        let Ok(entries) = std::fs::read_dir(root.join(folder)) else { continue };
-        documents
-            .extend(entries.map(|entry| entry.expect("entry").path()).filter(|path| path.extension().is_some_and(|e| e == "md")));
-    }
-    for document in documents {
+    let Some(files) = files() else { return };
+    let documents = files.iter().filter(|file| file.ends_with(".md")).map(|file| repository().join(file));
+    // A tracked file may just have been deleted.
+    for document in documents.filter(|document| document.exists()) {
         let text = std::fs::read_to_string(&document).unwrap_or_else(|error| panic!("{}: {error}", document.display()));
         for target in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             let (path, anchor) = target.split_once('#').unwrap_or((target, ""));
@@ -283,6 +277,23 @@ fn the_dashboard_shows_metrics_that_exist_and_every_door() {
         let prefix = format!("causeway_{door}_");
         assert!(shown.iter().any(|name| name.starts_with(&prefix)), "nothing of {door}");
     }
+}
+
+#[test]
+fn the_index_links_every_page_of_the_manual() {
+    let Some(files) = files() else { return };
+    let index = std::fs::read_to_string(repository().join("docs/README.md")).expect("the index");
+    let pages = files.iter().filter_map(|file| file.strip_prefix("docs/")).filter(|page| page.ends_with(".md"));
+    let missing: Vec<_> = pages.filter(|page| *page != "README.md" && !index.contains(&format!("]({page})"))).collect();
+    assert!(missing.is_empty(), "docs/README.md does not link to {missing:?}");
+}
+
+#[test]
+fn alert_rules_use_documented_metrics() {
+    let read = |file: &str| std::fs::read_to_string(repository().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
+    let (page, rules) = (read("docs/operations/metrics.md"), read("ops/prometheus/alerts.yml"));
+    let (known, used) = (metrics_in(&page), metrics_in(&rules));
+    assert!(!used.is_empty() && used.is_subset(&known), "unknown: {:?}", used.difference(&known));
 }
 
 /// Documents of others whose sections may be cited, by the words before the number.
