@@ -88,21 +88,26 @@ impl Identity {
     /// Whether this very process runs. A zombie is dead.
     #[must_use]
     pub fn is_alive(&self) -> bool {
-        let same = stat(self.pid).is_some_and(|stat| stat.start_time == self.start_time && !matches!(stat.state, 'Z' | 'X'));
-        same && boot_id().is_ok_and(|boot| boot == self.boot_id)
+        self.state().is_some_and(|state| !matches!(state, 'Z' | 'X'))
+    }
+
+    /// The state of its main thread. That is a zombie while the other threads are still exiting, and hold its sockets and locks.
+    fn state(&self) -> Option<char> {
+        let stat = stat(self.pid).filter(|stat| stat.start_time == self.start_time)?;
+        boot_id().is_ok_and(|boot| boot == self.boot_id).then_some(stat.state)
     }
 
     /// A handle on the process, or `None` if it has ended.
     fn open(&self) -> Option<OwnedFd> {
         let pid = Pid::from_raw(i32::try_from(self.pid).ok()?)?;
         let descriptor = pidfd_open(pid, PidfdFlags::NONBLOCK).ok()?;
-        self.is_alive().then_some(descriptor)
+        self.state().map(|_| descriptor)
     }
 
     /// Sends a signal; returns whether the process was there to get it.
     #[must_use]
     pub fn signal(&self, signal: Signal) -> bool {
-        self.open().is_some_and(|descriptor| pidfd_send_signal(descriptor, signal).is_ok())
+        self.open().is_some_and(|descriptor| self.is_alive() && pidfd_send_signal(descriptor, signal).is_ok())
     }
 
     /// Waits until the process has ended.
