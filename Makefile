@@ -74,6 +74,7 @@ fix: ## Formats Rust and Terraform, applies what clippy can mend by itself, writ
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 	CAUSEWAY_WRITE_EXAMPLE=1 $(CARGO) test -q -p causeway-node --lib -- the_example_file_says
+	CAUSEWAY_WRITE_EXAMPLE=1 $(CARGO) test -q -p causeway-ops --lib -- the_reference_is_current
 	terraform/tests/readme-tables --write terraform
 	if [ -n "$(TERRAFORM)" ]; then $(terraform_env) $(TERRAFORM) fmt -recursive terraform; fi
 

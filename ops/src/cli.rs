@@ -1,10 +1,15 @@
-//! What can be typed after `causeway`. Doing it is `command`'s work.
+//! The command line of `causeway`: its commands, flags and help. [`crate::command`] runs the commands.
 
 mod enrol;
+mod examples;
 mod files;
 mod fleet;
+mod help;
 mod machine;
+mod man;
 mod quicpipe;
+#[cfg(test)]
+mod reference;
 mod remote;
 mod rollout;
 mod separated;
@@ -21,8 +26,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use causeway_proto::text::printable;
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
+use self::values::number;
 use crate::output::Format;
 
 pub use enrol::{AnyNodeCommand, EnrolArgs};
@@ -44,29 +50,44 @@ pub use turbo::{TurboCommand, TurboConnectArgs, TurboKeyArgs};
 pub use tx3::{ConnectArgs, ExposeArgs, IdentityArgs, Service, Tx3Command};
 pub use values::{AnyKeyArg, KeyArg, parse_duration};
 
-/// Operates a Causeway relay fleet.
-///
-/// Exit codes: 0 done, 1 failed, 2 usage, 3 not found, 4 unreachable.
+/// Operate a Causeway relay fleet, and use its tunnels and file transfer.
 #[derive(Debug, Parser)]
-#[command(name = "causeway", version = crate::VERSION, about, propagate_version = true)]
+#[command(name = "causeway", version = crate::VERSION, propagate_version = true)]
 pub struct Cli {
-    /// Options every command takes.
+    /// Options that every command accepts.
     #[command(flatten)]
     pub global: Global,
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
 impl Cli {
-    /// Parses a command line as it was typed; prints help or what is wrong and ends the process if that is all there is to do.
+    /// Parses a command line. Exits the process after printing help, the version or a usage error.
     #[must_use]
     pub fn typed(arguments: impl Iterator<Item = OsString>) -> Self {
-        Self::try_parse_from(separated::separate(arguments.collect())).unwrap_or_else(|error| end(&error))
+        let matches = definition().try_get_matches_from(separated::separate(arguments.collect()));
+        let matches = matches.unwrap_or_else(|error| end(&error));
+        if let Some(matches) = matches.subcommand_matches(man::COMMAND) {
+            man::run(&documentation(), matches)
+        }
+        Self::from_arg_matches(&matches).unwrap_or_else(|error| end(&error))
     }
 }
 
-/// Says what is wrong, without a character that would steer the terminal, or prints the help that was asked for.
+/// The complete command line: [`Cli`], the parts that are not in the public types, and the layout of the help.
+fn definition() -> clap::Command {
+    help::lay_out(Cli::command().subcommand(man::command()))
+}
+
+/// [`definition`] as the man pages and the reference describe it.
+fn documentation() -> clap::Command {
+    let mut root = definition().disable_help_subcommand(true);
+    root.build();
+    root
+}
+
+/// Prints the requested help, or a usage error with its control characters escaped, and exits.
 fn end(error: &clap::Error) -> ! {
     // Without colours: what was typed may hold some as well.
     let said = error.render().to_string();
@@ -77,28 +98,29 @@ fn end(error: &clap::Error) -> ! {
     error.exit()
 }
 
-/// Options every command takes. Each may also come from the environment or the configuration file.
+/// Options that every command accepts. A flag overrides the environment, which overrides the configuration file.
 #[derive(Debug, Clone, Default, Args)]
 pub struct Global {
-    /// How results are printed [default: table].
-    #[arg(short, long, global = true, value_enum)]
+    /// Output format [default: table].
+    #[arg(short, long, global = true, value_enum, value_name = "FORMAT")]
     pub output: Option<Format>,
     /// Operator socket of a node on this machine [env: CAUSEWAY_SOCKET] [default: /var/lib/causeway/operator.sock].
     #[arg(long, global = true, value_name = "PATH", conflicts_with = "endpoint")]
     pub socket: Option<PathBuf>,
-    /// Operator port of a node; needs --cert, --key and --ca [env: CAUSEWAY_ENDPOINT].
+    /// Operator port of a remote node; requires --cert, --key and --ca [env: CAUSEWAY_ENDPOINT].
     #[arg(long, global = true, value_name = "HOST:PORT")]
     pub endpoint: Option<String>,
-    /// Operator certificate, PEM, as issued by `causeway operator-ca issue`; with --key it signs changes of the fleet [env: CAUSEWAY_CERT].
+    /// Operator certificate (PEM) from `causeway operator-ca issue`; with --key, it also signs changes to the fleet
+    /// [env: CAUSEWAY_CERT].
     #[arg(long, global = true, value_name = "FILE")]
     pub cert: Option<PathBuf>,
-    /// Private key of the operator certificate, PEM [env: CAUSEWAY_KEY].
+    /// Private key (PEM) of the operator certificate [env: CAUSEWAY_KEY].
     #[arg(long, global = true, value_name = "FILE")]
     pub key: Option<PathBuf>,
-    /// Certificate of the fleet's CA, PEM (`causeway cluster ca` prints it) [env: CAUSEWAY_CA].
+    /// Fleet CA certificate (PEM) from `causeway cluster ca` [env: CAUSEWAY_CA].
     #[arg(long, global = true, value_name = "FILE")]
     pub ca: Option<PathBuf>,
-    /// How long to wait for an answer, such as 500ms, 30s, 2m [env: CAUSEWAY_TIMEOUT] [default: 30s].
+    /// Time to wait for a response, such as 500ms, 30s or 1h30m [env: CAUSEWAY_TIMEOUT] [default: 30s].
     #[arg(long, global = true, value_name = "TIME", value_parser = parse_duration)]
     pub timeout: Option<Duration>,
 }
@@ -106,86 +128,122 @@ pub struct Global {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Runs a whole fleet on this machine, in the foreground, for development and tests.
+    /// Run a fleet on this machine for development and tests.
+    ///
+    /// The fleet runs in the foreground until Ctrl-C. The subcommands act on one node of a running fleet.
     Dev(DevArgs),
-    /// Brings up a fleet, sends packets between all its regions, kills a node, and shows what happens.
+    /// Run a guided demo of relaying and failover on this machine.
+    ///
+    /// Starts a fleet, sends packets between all its regions, kills a node and shows the result.
     Demo(DemoArgs),
-    /// Runs single nodes on this machine in the background; what Terraform's local target calls.
+    /// Manage background nodes on this machine (used by Terraform).
+    ///
+    /// Each node runs under a supervisor that restarts it after a crash. All subcommands are idempotent: they are safe
+    /// to interrupt and rerun.
     #[command(subcommand)]
     Local(LocalCommand),
-    /// Runs nodes on machines that are reached by SSH; what Terraform's ssh target calls.
+    /// Manage nodes on remote machines over SSH (used by Terraform).
+    ///
+    /// All subcommands are idempotent: they are safe to interrupt and rerun.
     #[command(subcommand)]
     Machine(MachineCommand),
-    /// Forms a fleet, and tells how it is.
+    /// Form a fleet, check its health and change its settings.
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Nodes of the fleet, and machines that will be some.
+    /// List, drain, remove and enrol nodes.
     #[command(subcommand)]
     Node(AnyNodeCommand),
-    /// Puts another release on all nodes, one after the other, and stops at the first that does not come back. May be killed and repeated.
+    /// Upgrade the nodes one at a time.
+    ///
+    /// For each node: drains it, runs COMMAND, and waits until the fleet is healthy. Stops at the first node that does
+    /// not recover. Safe to interrupt and rerun; nodes that already run the release are skipped.
     Rollout(RolloutArgs),
-    /// Regions of the fleet.
+    /// List the regions of the fleet.
     #[command(subcommand)]
     Region(RegionCommand),
-    /// Who holds which client key.
+    /// Find the node that a client is connected to.
+    ///
+    /// Presence is the fleet's table of client keys. Each node holds a claim on the key of every client that is
+    /// connected to it.
     #[command(subcommand)]
     Presence(PresenceCommand),
-    /// The DERP map: prints the one the fleet serves, changes how it is made, checks any map.
+    /// Print, configure and check the DERP map.
+    ///
+    /// The DERP map lists the fleet's regions and nodes for Tailscale and Headscale clients. Without a subcommand,
+    /// prints the map.
     Derpmap {
-        /// What to do with it [default: print it].
+        /// The action [default: show].
         #[command(subcommand)]
         command: Option<DerpmapCommand>,
     },
-    /// The consensus group.
+    /// Inspect Raft consensus and recover from lost quorum.
     #[command(subcommand)]
     Raft(RaftCommand),
-    /// Shows which nodes a packet from SRC to DST would pass, and why.
+    /// Show the route of a packet between two clients.
+    ///
+    /// Queries each node that a packet from SRC to DST would pass, and prints its routing decision.
     Trace {
-        /// Key of the sender: `nodekey:HEX` or 64 hex digits.
+        /// Public key of the sender: `nodekey:HEX` or 64 hex digits.
         src: KeyArg,
-        /// Key of the receiver.
+        /// Public key of the receiver.
         dst: KeyArg,
     },
-    /// Measures a round trip over the mesh, from the node asked to another.
+    /// Measure the round-trip time (RTT) between two nodes.
+    ///
+    /// Measures over the mesh, from the connected node to NODE.
     Ping {
-        /// Name or id of the other node.
+        /// Name or ID of the destination node.
         node: String,
-        /// How many round trips.
-        #[arg(short, long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
+        /// Number of round trips.
+        #[arg(short, long, value_name = "N", default_value_t = 1, value_parser = number::<u32>(1..=1000))]
         count: u32,
     },
-    /// Byte streams to services behind a NAT, which no relay can read.
+    /// Expose or reach a TCP service behind a NAT.
+    ///
+    /// Streams are encrypted end to end, so the relay cannot read them. A peer that registers at a relay to accept
+    /// connections is called a target.
     #[command(subcommand)]
     Tx3(Tx3Command),
-    /// Byte streams through networks that cut connections.
+    /// Tunnel TCP through networks that drop connections.
+    ///
+    /// A Turbo Tunnel session survives the loss of its TCP connection: the client reconnects and its streams continue.
     #[command(subcommand)]
     Turbo(TurboCommand),
-    /// QUIC between programs that do not reach each other, through a relay that cannot read it.
+    /// Inspect the QUIC relay and issue its access tokens.
+    ///
+    /// quicpipe relays QUIC between peers that cannot reach each other directly. The relay cannot read the traffic.
     #[command(subcommand)]
     Quicpipe(QuicpipeCommand),
-    /// Sends a file to another machine, which gets it by `causeway receive` and the code that this prints.
+    /// Send a file to another machine.
     ///
-    /// It goes from one end to the other, encrypted, and through a relay that both reach. Whoever has the code gets it, once.
+    /// Prints a single-use code for `causeway receive`, and exits when the file has been received. Anyone who has the
+    /// code can receive the file. The transfer is encrypted end to end. It starts through a relay and moves to a direct
+    /// path if there is one.
     Send(SendArgs),
-    /// Gets a file that `causeway send` has on another machine. What was interrupted goes on by the same command.
+    /// Receive a file from `causeway send`.
+    ///
+    /// To resume an interrupted transfer, run the same command again.
     Receive(ReceiveArgs),
-    /// The operators' own certificate authority, independent of the mesh key.
+    /// Create the operator CA and issue operator certificates.
+    ///
+    /// Operator certificates authenticate remote access (--endpoint) and sign changes to the fleet. The operator CA is
+    /// independent of the mesh key.
     #[command(subcommand)]
     OperatorCa(OperatorCaCommand),
-    /// The secret all nodes of a fleet share.
+    /// Generate the secret that the nodes of a fleet share.
     #[command(subcommand)]
     MeshKey(MeshKeyCommand),
-    /// Looks at plans of Terraform before they are applied.
+    /// Check a Terraform plan before applying it.
     #[command(subcommand)]
     Terraform(TerraformCommand),
-    /// Makes a node's configuration from what ran before.
+    /// Convert a derper's flags to a node configuration.
     #[command(subcommand)]
     Import(ImportCommand),
-    /// Prints the version of this program.
+    /// Print the version.
     Version,
-    /// Prints a completion script.
+    /// Print a shell completion script.
     Completion {
-        /// The shell it is for.
+        /// Shell to generate the script for.
         shell: Shell,
     },
 }
@@ -203,13 +261,12 @@ pub enum Shell {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]
     fn the_definition_is_consistent() {
         Cli::command().debug_assert();
+        definition().debug_assert();
     }
 
     /// The help of a command and of all below it.
@@ -235,7 +292,7 @@ mod tests {
         let sections: Vec<&str> = fields.iter().filter_map(|field| Some(field.rsplit_once('.')?.0)).collect();
         let docs = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operations");
         let pages = std::fs::read_dir(docs).expect("pages").map(|page| page.expect("a page").path());
-        let mut texts = vec![("help".to_owned(), help_of(&mut Cli::command())), ("example".to_owned(), EXAMPLE.to_owned())];
+        let mut texts = vec![("help".to_owned(), help_of(&mut definition())), ("example".to_owned(), EXAMPLE.to_owned())];
         texts.extend(pages.map(|page| (page.display().to_string(), std::fs::read_to_string(&page).expect("text"))));
         let (mut seen, mut unknown) = (0, Vec::new());
         for (place, text) in texts {

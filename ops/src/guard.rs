@@ -12,17 +12,17 @@ pub use plan::{NoPlan, Plan};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Rule {
-    /// Takes away more voters than the fleet can lose, without leaving in good order.
+    /// Destroy more voters than the fleet can lose, without a graceful leave.
     Voters,
-    /// Gives a region another number, or a number to another region.
+    /// Change a region's ID, or reuse an ID for another region.
     RegionId,
-    /// Gives a public address back.
+    /// Release a public IP address.
     Address,
-    /// Replaces several machines where they cannot wait for each other.
+    /// Replace several machines at once, or create one while the mesh key changes.
     Rolling,
-    /// Takes away more than half of a region.
+    /// Destroy more than half of a region.
     Region,
-    /// Changes a certificate authority.
+    /// Change a certificate authority.
     Ca,
 }
 

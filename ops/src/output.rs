@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Format {
-    /// Aligned columns, numbers and times for people. May change between versions.
+    /// Aligned columns for people; may change between releases.
     #[default]
     Table,
-    /// One JSON value, indented. Fields are only ever added.
+    /// One indented JSON value; fields are only ever added.
     Json,
-    /// One JSON value per line; a list is one line per entry.
+    /// One JSON value per line, and one line per list entry.
     Jsonl,
 }
 

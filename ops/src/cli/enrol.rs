@@ -1,4 +1,4 @@
-//! What machines go through on their way into a fleet and out of it, beside what is asked of its nodes.
+//! `causeway node`: enrolment and removal, and the other node commands.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,27 +9,27 @@ use clap::{Args, Subcommand};
 use super::fleet::{DrainArgs, LeaveArgs, NodeCommand};
 use super::values::parse_duration;
 
-/// Nodes, and machines that will be some.
+/// Subcommands of `causeway node`.
 #[derive(Debug, Subcommand)]
 pub enum AnyNodeCommand {
-    /// Hands the mesh key to a machine that waits for it, and asks no node of the fleet. May be killed and repeated.
+    /// Deliver the mesh key to a new machine.
     ///
-    /// Exit codes: 0 it is enrolled, now or since before; 2 as another incarnation; 3 it did not answer in time; 4 whoever answers does not know the
-    /// nonce, or has another mesh key.
+    /// The machine must be waiting for enrolment, and must prove that it knows its nonce. The command connects only to
+    /// that machine. Safe to interrupt and rerun.
     Enrol(EnrolArgs),
-    /// Drains a node and removes it from the fleet for good; ask another node, which votes. May be repeated.
+    /// Drain a node and remove it from the fleet permanently.
     ///
-    /// With --timeout it waits for its turn, and ends with exit code 3 if the node has not left by then. With CAUSEWAY_TEARDOWN=1 in the
-    /// environment it does nothing.
+    /// Connect to a voter other than NODE. Safe to rerun. With --timeout, waits for the maintenance lease and limits
+    /// the whole operation to that time. Does nothing if CAUSEWAY_TEARDOWN=1 is set in the environment.
     Leave {
-        /// Name or id.
+        /// Name or ID of the node.
         node: String,
         #[command(flatten)]
         how: DrainArgs,
         #[command(flatten)]
         machine: LeaveArgs,
     },
-    /// Of the fleet.
+    /// The other node commands.
     #[command(flatten)]
     OfFleet(NodeCommand),
 }
@@ -37,21 +37,22 @@ pub enum AnyNodeCommand {
 /// Options of `causeway node enrol`.
 #[derive(Debug, Args)]
 pub struct EnrolArgs {
-    /// The machine's name, as its configuration has it.
+    /// Node name from the machine's configuration.
     pub name: String,
-    /// Its mesh port.
+    /// Address of the machine's mesh port.
     #[arg(long, value_name = "HOST:PORT")]
     pub internal: String,
-    /// First 16 hex digits of the SHA-256 of its nonce.
+    /// Incarnation of the machine: the first 16 hex digits of the SHA-256 of its nonce.
     #[arg(long, value_name = "ID")]
     pub incarnation: Incarnation,
-    /// File with its nonce, 64 hex digits.
+    /// File that contains the machine's nonce (64 hex digits).
     #[arg(long, value_name = "FILE")]
     pub nonce_file: PathBuf,
-    /// File with the fleet's mesh key; one beside it that ends in `.next` is handed over, too [env: CAUSEWAY_MESH_KEY has the key itself].
+    /// File that contains the mesh key; FILE.next is also delivered if it exists [default: the key in the variable
+    /// CAUSEWAY_MESH_KEY].
     #[arg(long, value_name = "FILE")]
     pub mesh_key_file: Option<PathBuf>,
-    /// How long the machine may take to come up.
+    /// Time to wait for the machine to boot.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "300s")]
     pub wait: Duration,
 }

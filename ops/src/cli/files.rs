@@ -1,36 +1,43 @@
-//! What makes files and asks no node: `causeway operator-ca`, `mesh-key` and `import`.
+//! Commands that only write files: `causeway operator-ca`, `mesh-key` and `import`.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-/// The operators' own certificate authority.
+use super::values::{any_number, number};
+
+/// Subcommands of `causeway operator-ca`.
 #[derive(Debug, Subcommand)]
 pub enum OperatorCaCommand {
-    /// Makes a CA: DIR/operator-ca.pem (give it to `cluster init`) and DIR/operator-ca-key.pem (keep it offline).
+    /// Create an operator CA.
+    ///
+    /// Writes DIR/operator-ca.pem, for `causeway cluster init --operator-ca`, and DIR/operator-ca-key.pem, which should
+    /// be kept offline.
     New {
-        /// Where it is written.
+        /// Output directory.
         #[arg(long)]
         dir: PathBuf,
-        /// How long it is valid, in days.
-        #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36500))]
+        /// Validity period in days.
+        #[arg(long, default_value_t = 3650, value_parser = number::<u32>(1..=36500))]
         days: u32,
     },
-    /// Issues a certificate for one operator: OUT/NAME.pem and OUT/NAME-key.pem.
+    /// Issue a certificate to an operator.
+    ///
+    /// Writes OUT/NAME.pem and OUT/NAME-key.pem, for --cert and --key.
     Issue {
-        /// Who it is for: 1 to 63 letters, digits, `.`, `-` or `_`.
+        /// Operator name: 1 to 63 letters, digits, `.`, `-` or `_`.
         name: String,
-        /// What it allows.
+        /// Access that the certificate grants.
         #[arg(long, value_enum)]
         role: Role,
-        /// Directory of `operator-ca new`.
+        /// Directory of the CA, from `causeway operator-ca new`.
         #[arg(long)]
         dir: PathBuf,
-        /// Where it is written [default: the directory of the CA].
+        /// Output directory [default: the directory of the CA].
         #[arg(long)]
         out: Option<PathBuf>,
-        /// How long it is valid, in days.
-        #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u32).range(1..=3650))]
+        /// Validity period in days.
+        #[arg(long, default_value_t = 90, value_parser = number::<u32>(1..=3650))]
         days: u32,
     },
 }
@@ -38,9 +45,9 @@ pub enum OperatorCaCommand {
 /// What an operator may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Role {
-    /// Reads.
+    /// Read-only access.
     Viewer,
-    /// Reads and changes.
+    /// Read and write access.
     Operator,
 }
 
@@ -55,47 +62,50 @@ impl Role {
     }
 }
 
-/// The secret all nodes of a fleet share.
+/// Subcommands of `causeway mesh-key`.
 #[derive(Debug, Subcommand)]
 pub enum MeshKeyCommand {
-    /// Writes a fresh random key to FILE, readable by its owner only; never overwrites.
+    /// Generate a random mesh key.
+    ///
+    /// The file is readable only by its owner. An existing file is never overwritten.
     New {
-        /// Where it is written.
+        /// File to create.
         file: PathBuf,
     },
 }
 
-/// What ran before.
+/// Subcommands of `causeway import`.
 #[derive(Debug, Subcommand)]
 pub enum ImportCommand {
-    /// From the command line of a stock derper, the files it names, and its variables in this command's environment.
+    /// Convert a derper command line to a node configuration.
     ///
-    /// Says of each flag what became of it. Exit code 2: the flags contradict themselves, or ask for what no node does.
+    /// Reads the flags of Tailscale's derper, the files that they name, and derper's environment variables. Reports how
+    /// each flag was converted.
     Derper(DerperArgs),
 }
 
 /// Options of `causeway import derper`.
 #[derive(Debug, Clone, Args)]
 pub struct DerperArgs {
-    /// Where causewayd.toml and the key files are written; nothing is overwritten.
+    /// Directory for causewayd.toml and the key files; existing files are never overwritten.
     #[arg(long, value_name = "DIR", required_unless_present = "check")]
     pub out: Option<PathBuf>,
-    /// Writes nothing: prints the configuration as it would stand in --out [default there: /etc/causeway].
+    /// Print the configuration without writing files; its paths are under --out, or /etc/causeway.
     #[arg(long)]
     pub check: bool,
-    /// Name of the node [default: the host name].
+    /// Node name [default: the host name].
     #[arg(long)]
     pub name: Option<String>,
-    /// The region's id in your DERP map.
-    #[arg(long, default_value_t = 900, value_name = "ID")]
+    /// Region ID in your DERP map.
+    #[arg(long, default_value_t = 900, value_name = "ID", value_parser = any_number::<u64>)]
     pub region_id: u64,
-    /// The region's short code in your DERP map.
+    /// Region code in your DERP map.
     #[arg(long, default_value = "derp", value_name = "CODE")]
     pub region_code: String,
-    /// Where the node will keep its state.
+    /// Directory for the node's state.
     #[arg(long, default_value = "/var/lib/causeway", value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// The derper's command line, after `--`: its flags, or the whole line of its unit file.
+    /// The derper's flags, or the whole command line from its systemd unit.
     #[arg(last = true, value_name = "FLAGS")]
     pub flags: Vec<String>,
 }

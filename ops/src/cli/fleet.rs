@@ -1,4 +1,4 @@
-//! What is asked of a fleet's nodes: `causeway cluster`, `node`, `region`, `presence`, `derpmap` and `raft`.
+//! Commands that call a node: `causeway cluster`, `node`, `region`, `presence`, `derpmap` and `raft`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,67 +8,84 @@ use causeway_rpc::v1;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::{Deserialize, Serialize};
 
-use super::values::{AnyKeyArg, parse_duration, parse_wait_healthy};
+use super::values::{AnyKeyArg, any_number, parse_duration, parse_wait_healthy};
 
-/// Forming a fleet and asking how it is.
+/// Subcommands of `causeway cluster`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Forms the fleet, once. Repeating it changes nothing; exit 1 if the fleet there is differs from what is asked for.
+    /// Form a fleet from the running nodes.
+    ///
+    /// Safe to rerun: an existing fleet is not changed. Exits with code 1 if the existing fleet differs from the given
+    /// options.
     Init {
-        /// Names or ids of the voters, an odd number [default: one eligible node per region].
+        /// Comma-separated names or IDs of an odd number of Raft voters [default: one eligible node per region].
         #[arg(long, value_delimiter = ',')]
         voters: Vec<String>,
-        /// Whether whoever holds the mesh key may join. With `open` a stolen mesh key can add nodes until it is rotated [default: open].
-        #[arg(long, value_enum)]
+        /// Whether new nodes may join; with `open`, a stolen mesh key can add nodes until it is rotated
+        /// [default: open].
+        #[arg(long, value_enum, value_name = "POLICY")]
         join: Option<JoinPolicy>,
-        /// Certificate of the operators' CA, PEM, which operator ports will trust.
+        /// Operator CA certificate (PEM) for the operator ports to trust.
         #[arg(long, value_name = "FILE")]
         operator_ca: Option<PathBuf>,
-        /// Waits until so many nodes are seen before forming the fleet.
-        #[arg(long, default_value_t = 0)]
+        /// Wait until this many nodes are discovered before forming the fleet.
+        #[arg(long, value_name = "N", default_value_t = 0, value_parser = any_number::<u32>)]
         expect: u32,
     },
-    /// Replaces the nodes that vote; ask a voter. Each must be alive and up to date.
+    /// Replace the set of Raft voters.
+    ///
+    /// Connect to a voter. Each new voter must be reachable and up to date.
     Voters {
-        /// Names or ids of 1, 3 or 5 nodes.
+        /// Names or IDs of 1, 3 or 5 nodes.
         #[arg(value_delimiter = ',', required = true)]
         voters: Vec<String>,
     },
-    /// Changes who may join the fleet, who may operate it, and how; ask a voter, or sign it.
+    /// Change who may join and operate the fleet.
+    ///
+    /// Connect to a voter, or sign the change with --cert and --key.
     #[command(group = clap::ArgGroup::new("access").required(true).multiple(true))]
     Access {
-        /// Whether whoever holds the mesh key may join.
-        #[arg(long, value_enum, group = "access")]
+        /// Whether new nodes may join.
+        #[arg(long, value_enum, value_name = "POLICY", group = "access")]
         join: Option<JoinPolicy>,
-        /// Certificate of the operators' CA, PEM; certificates of the one before are refused from then on.
+        /// New operator CA certificate (PEM); certificates from the previous CA are then rejected.
         #[arg(long, value_name = "FILE", group = "access")]
         operator_ca: Option<PathBuf>,
-        /// Takes certificates of the present CA as well, until a CA is given again without this.
+        /// Also trust the current CA, until --operator-ca is next used without this flag.
         #[arg(long, requires = "operator_ca")]
         keep_operator_ca: bool,
-        /// Which changes of the fleet are taken: with `signed` only those that carry an operator's signature (--cert, --key).
+        /// Which changes the fleet accepts; `signed` requires an operator's signature (--cert and --key).
         #[arg(long, value_enum, group = "access")]
         changes: Option<Changes>,
     },
-    /// Keeps the fleet's settings in a file: how its DERP map is made, who may join and operate it. No keys.
+    /// Save the fleet's settings to a file.
+    ///
+    /// The file contains the DERP map settings, the join policy and the operator CA. It contains no private keys.
     Backup {
-        /// Is replaced if it exists.
+        /// File to write; replaced if it exists.
         file: PathBuf,
     },
-    /// Gives the fleet the settings of such a file; ask a voter.
+    /// Restore the fleet's settings from a backup.
+    ///
+    /// Connect to a voter.
     Restore {
-        /// As `cluster backup` wrote it.
+        /// File from `causeway cluster backup`.
         file: PathBuf,
     },
-    /// Leader, voters, nodes, and in sentences what is lost. Exit 1 with --wait if it stays unhealthy.
+    /// Show the fleet's health, leader, voters and nodes.
+    ///
+    /// With --wait, exits with code 1 if the fleet is not healthy in time.
     Status {
-        /// Waits for a state, such as `healthy=120s`.
+        /// Wait until the fleet is healthy, such as `healthy=120s`.
         #[arg(long, value_name = "healthy=TIME", value_parser = parse_wait_healthy)]
         wait: Option<Duration>,
     },
-    /// Raises the fleet's feature level to what all its nodes know: what is new can be used, and older releases are let in no more.
+    /// Raise the feature level after an upgrade.
+    ///
+    /// Raises the fleet to the highest feature level that all its nodes support. This enables the features of that
+    /// level. Releases that do not support it can no longer join.
     RaiseLevel,
-    /// Prints the certificate of the fleet's CA, PEM: what --ca of other machines takes.
+    /// Print the fleet CA certificate (PEM), for --ca.
     Ca,
 }
 
@@ -76,9 +93,9 @@ pub enum ClusterCommand {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum JoinPolicy {
-    /// Whoever holds the mesh key.
+    /// Any node that has the mesh key may join.
     Open,
-    /// Nobody further.
+    /// No new node may join.
     Closed,
 }
 
@@ -91,180 +108,197 @@ impl From<JoinPolicy> for v1::JoinPolicy {
     }
 }
 
-/// Which changes a fleet takes.
+/// Which changes a fleet accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Changes {
-    /// Also those that somebody asks for at the operator socket of a voter.
+    /// Signed changes, and unsigned changes from a voter's operator socket.
     Any,
-    /// Those that an operator has signed.
+    /// Only changes that an operator has signed.
     Signed,
 }
 
-/// Nodes of the fleet.
+/// Subcommands of `causeway node` that act on members of the fleet.
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
-    /// Lists all nodes.
+    /// List all nodes.
     Ls,
-    /// Shows one node: with a name as the node asked knows it, without one the node asked itself.
+    /// Show the details of a node.
+    ///
+    /// Without NODE, shows the connected node with its listeners and mesh links. With NODE, shows what the connected
+    /// node knows about that node.
     Get {
-        /// Name or id.
+        /// Name or ID of the node [default: the connected node].
         node: Option<String>,
     },
-    /// Makes a node read its configuration again, as SIGHUP does. Exit 1 if it refuses it; the one in force then goes on.
+    /// Reload a node's configuration, as SIGHUP does.
+    ///
+    /// If the node rejects the new configuration, it keeps the current one and the command exits with code 1.
     Reload {
-        /// Name or id; only voters pass it on to another node [default: the node asked].
+        /// Name or ID of the node; only voters forward the request to another node [default: the connected node].
         node: Option<String>,
     },
-    /// Empties a node for maintenance: it takes no new clients, and its own go to others. Returns when all have gone; may be repeated.
+    /// Move a node's clients to other nodes for maintenance.
+    ///
+    /// The node stops accepting clients and disconnects its own gradually. The command returns when none are left, and
+    /// is safe to interrupt and rerun. The drain lasts until `causeway node undrain` or a restart.
+    ///
+    /// A drain takes the fleet's maintenance lease, which allows at most one node per region, and one voter, to be out
+    /// of service at a time.
     Drain {
-        /// Name or id; only voters pass it on to another node.
+        /// Name or ID of the node; only voters forward an unsigned request to another node.
         node: String,
         #[command(flatten)]
         how: DrainArgs,
     },
-    /// Lets a drained node take clients again.
+    /// Let a drained node accept clients again.
     Undrain {
-        /// Name or id; only voters pass it on to another node.
+        /// Name or ID of the node; only voters forward an unsigned request to another node.
         node: String,
     },
-    /// Removes a node from the fleet for good; ask a voter. It can only return as a new node, with an empty data directory.
+    /// Remove a failed or compromised node permanently.
+    ///
+    /// Connect to a voter. The node is not drained: use `causeway node leave` for a running node. An evicted node can
+    /// rejoin only as a new node, with an empty data directory.
     Evict {
-        /// Name or id.
+        /// Name or ID of the node.
         node: String,
-        /// Do not ask for confirmation on a terminal if the node is running. Its clients are disconnected.
+        /// Evict a running node without asking for confirmation; its clients are disconnected.
         #[arg(long)]
         even_if_alive: bool,
-        /// Also if no majority of the voters is left: nothing of the fleet can be changed any more.
+        /// Evict even if the remaining voters have no quorum; the fleet can then no longer be changed.
         #[arg(long)]
         lose_quorum: bool,
     },
 }
 
-/// How a node is emptied.
+/// Options of a drain.
 #[derive(Debug, Clone, Default, Args)]
 pub struct DrainArgs {
-    /// What other operators are told.
+    /// Reason to show to other operators.
     #[arg(long, value_name = "TEXT", default_value = "drained")]
     pub why: String,
-    /// Lets clients go one after the other within this time [default: as fast as others take them].
+    /// Spread the disconnections over this time [default: as fast as other nodes accept the clients].
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub over: Option<Duration>,
-    /// Waits so long for its turn, while others are away.
+    /// Time to wait for the maintenance lease while other nodes are out of service.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "0s")]
     pub wait: Duration,
-    /// Does not wait for its turn: more than one node of a region, or voter, may then be away.
+    /// Drain without the maintenance lease; several nodes of a region, or several voters, may then be out of service.
     #[arg(long)]
     pub without_lease: bool,
-    /// Also if the others have no room for all clients.
+    /// Drain even if the other nodes lack the capacity for all clients.
     #[arg(long)]
     pub even_if_crowded: bool,
 }
 
-/// What a node leaves behind, and what counts as its having left.
+/// Options of `causeway node leave` for provisioning tools.
 #[derive(Debug, Default, Args)]
 pub struct LeaveArgs {
-    /// Whoever asks ends the node next, and the fleet removes it then. The node itself may be asked.
+    /// Only drain: the caller stops the node next, and the fleet then removes it. You may connect to the node itself.
     #[arg(long)]
     pub ends: bool,
-    /// The same, and a machine of that name follows: the node keeps its place until that serves, or for nine minutes.
+    /// Like --ends, but a machine with the same name replaces the node; the lease is held until it serves, for at most
+    /// nine minutes.
     #[arg(long, conflicts_with = "ends")]
     pub successor: bool,
-    /// Means the node with this id (16 hex digits) alone: another one of that name stays.
+    /// Remove only the node with this ID (16 hex digits), not another node with the same name.
     #[arg(long, value_name = "ID")]
     pub id: Option<String>,
-    /// With `continue`, a fleet that does not answer for as long as --after says is taken for gone.
-    #[arg(long, value_enum)]
+    /// What to do if the fleet is unreachable for the time given by --after.
+    #[arg(long, value_enum, value_name = "ACTION")]
     pub unreachable: Option<Unreachable>,
-    /// See --unreachable.
+    /// Time after which --unreachable applies.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "30s", requires = "unreachable")]
     pub after: Duration,
 }
 
-/// What a fleet that does not answer means.
+/// What to do if the fleet is unreachable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Unreachable {
-    /// There is none to leave any more.
+    /// Assume that the fleet no longer exists, and succeed.
     Continue,
 }
 
-/// Regions of the fleet.
+/// Subcommands of `causeway region`.
 #[derive(Debug, Subcommand)]
 pub enum RegionCommand {
-    /// Lists all regions.
+    /// List all regions.
     Ls,
 }
 
-/// Who holds which client key.
+/// Subcommands of `causeway presence`.
 #[derive(Debug, Subcommand)]
 pub enum PresenceCommand {
-    /// All claims of one key, which is preferred and why.
+    /// Show where a key is connected.
+    ///
+    /// Lists all claims on the key, and shows which one is preferred and why.
     Get {
-        /// `nodekey:HEX`, 64 hex digits, the digest of a tx3 target, or the name of a Turbo Tunnel session.
+        /// A client key (`nodekey:HEX` or 64 hex digits), a tx3 target's digest, or a Turbo Tunnel session name.
         // An id of its own: `key` is the global flag.
         #[arg(id = "client_key", value_name = "KEY", allow_hyphen_values = true)]
         key: AnyKeyArg,
-        /// Reads what Raft has committed, by a quorum round trip, instead of the node's own view.
+        /// Read the state committed in Raft (a quorum round trip) instead of the node's local view.
         #[arg(long)]
         consistent: bool,
         #[command(flatten)]
         of: SpaceArg,
     },
-    /// Lists keys and where they are.
+    /// List keys and the nodes that claim them.
     Ls {
-        /// Only claims of this node (name or id).
+        /// List only claims of this node (name or ID).
         #[arg(long, conflicts_with = "region")]
         node: Option<String>,
-        /// Only claims in this region (code or id).
+        /// List only claims in this region (code or ID).
         #[arg(long)]
         region: Option<String>,
-        /// At most so many keys; 0 is all.
-        #[arg(long, default_value_t = 1000)]
+        /// Maximum number of keys; 0 means no limit.
+        #[arg(long, value_name = "N", default_value_t = 1000, value_parser = any_number::<u32>)]
         limit: u32,
         #[command(flatten)]
         of: SpaceArg,
     },
-    /// Follows changes until Ctrl-C.
+    /// Print presence changes as they happen, until Ctrl-C.
     Watch {
-        /// Only this key.
+        /// Watch only this key.
         #[arg(id = "client_key", value_name = "KEY", allow_hyphen_values = true)]
         key: Option<AnyKeyArg>,
-        /// Leaves out what is present at the start.
+        /// Omit the claims that exist at the start.
         #[arg(long)]
         changes_only: bool,
         #[command(flatten)]
         of: SpaceArg,
     },
-    /// Counts keys and claims.
+    /// Count keys and claims.
     Count {
         #[command(flatten)]
         of: SpaceArg,
     },
 }
 
-/// Whose keys are meant.
+/// Selects a key space.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct SpaceArg {
-    /// Whose keys. Ids that are shorter than 32 bytes end in zeros.
+    /// Kind of key; IDs shorter than 32 bytes are padded with zeros.
     #[arg(long, value_enum, default_value_t = Space::Derp)]
     pub space: Space,
 }
 
-/// Whose keys there are.
+/// A key space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Space {
     /// Public keys of DERP clients.
     Derp,
-    /// Digests of certificates.
+    /// Certificate digests of tx3 targets.
     Certificate,
-    /// Ids of sessions.
+    /// IDs of Turbo Tunnel sessions.
     Session,
-    /// QUIC connection ids.
+    /// QUIC connection IDs of quicpipe peers.
     ConnectionId,
 }
 
 impl Space {
-    /// Whose `key` it is, where that was typed so that it says it, and else this.
+    /// Returns the space that the syntax of `key` implies, or else `self`.
     #[must_use]
     pub const fn of(self, key: &AnyKeyArg) -> Self {
         match key.space {
@@ -274,7 +308,7 @@ impl Space {
         }
     }
 
-    /// As it is typed.
+    /// Returns the name used on the command line.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -286,43 +320,50 @@ impl Space {
     }
 }
 
-/// The DERP map.
+/// Subcommands of `causeway derpmap`.
 #[derive(Debug, Subcommand)]
 pub enum DerpmapCommand {
-    /// Prints the map the fleet serves.
+    /// Print the DERP map that the fleet serves.
     Show {
-        /// Prints it as YAML, for a file in `derp.paths` of Headscale.
+        /// Print YAML, for a file in Headscale's `derp.paths`.
         #[arg(long)]
         yaml: bool,
     },
-    /// Prints how the map is made, in the form that `derpmap apply` takes.
+    /// Print the map settings, in the format of `derpmap apply`.
     Settings,
-    /// Changes how the map is made, for the whole fleet; ask a voter. Says which regions that edits, and checks the new map.
+    /// Change the map settings of the whole fleet.
+    ///
+    /// Connect to a voter. Reports which regions change, and checks the new map.
     Apply {
-        /// The settings, TOML (`docs/operations/derp-map.md`); `-` is standard input. What it leaves out gets its default.
+        /// Settings file (TOML), or `-` for standard input; omitted settings are reset to their defaults.
         file: PathBuf,
-        /// Only says what it would edit.
+        /// Report the changes without applying them.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Tells what clients, probers and Headscale would trip over in a map. Exit 1 if it has errors.
+    /// Check any DERP map for mistakes.
+    ///
+    /// Reports what would cause problems for clients, probers or Headscale. Exits with code 1 if the map has errors.
     Check {
-        /// A JSON file, an https URL, `-` for standard input, or a YAML file of Headscale's `derp.paths`.
+        /// A JSON file, a YAML file from Headscale's `derp.paths`, an https URL, or `-` for standard input.
         source: String,
-        /// Certificate that the URL's server is checked against, PEM [default: the system's roots].
+        /// CA certificate (PEM) to verify the URL's server with [default: the system's roots].
         #[arg(long, value_name = "FILE")]
         tls_ca: Option<PathBuf>,
     },
 }
 
-/// The consensus group.
+/// Subcommands of `causeway raft`.
 #[derive(Debug, Subcommand)]
 pub enum RaftCommand {
-    /// State of the node asked, and its members.
+    /// Show the Raft state of the connected node, and the members.
     Status,
-    /// Lets a fleet whose voters are mostly lost for good go on with the node asked, which must then be started again.
+    /// Recover a fleet that has permanently lost most of its voters.
+    ///
+    /// The fleet continues from the state of the connected node, which must then be restarted. The lost voters are
+    /// evicted.
     Recover {
-        /// Accepts what it costs; without it, that is told and nothing happens.
+        /// Perform the recovery; without this flag, the command only reports what would be lost.
         #[arg(long)]
         accept_loss: bool,
     },

@@ -1,4 +1,4 @@
-//! What runs on this machine: `causeway dev`, `demo` and `local`.
+//! Commands that run nodes on this machine: `causeway dev`, `demo` and `local`.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::values::{parse_duration, parse_set, parse_wait_healthy};
+use super::values::{any_number, number, parse_duration, parse_ip_address, parse_set, parse_wait_healthy};
 
 /// Options of `causeway dev`.
 #[derive(Debug, Args)]
@@ -23,48 +23,48 @@ pub struct DevArgs {
 /// The fleet `causeway dev` runs.
 #[derive(Debug, Clone, Args)]
 pub struct DevRunArgs {
-    /// How many regions.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=26))]
+    /// Number of regions.
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = number::<u32>(1..=26))]
     pub regions: u32,
-    /// How many nodes in each region.
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=64))]
+    /// Number of nodes in each region.
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = number::<u32>(1..=64))]
     pub nodes_per_region: u32,
-    /// Where the fleet lives; must be empty or absent [default: a fresh temporary directory, removed at the end].
+    /// Directory for the fleet's state; must be empty or absent [default: a temporary directory, removed on exit].
     #[arg(long)]
     pub dir: Option<PathBuf>,
-    /// Written once the fleet is healthy: where everything is, as JSON (`docs/operations/dev.md`).
+    /// Write the fleet's addresses and paths to this file (JSON) once it is healthy.
     #[arg(long, value_name = "FILE")]
     pub ready_file: Option<PathBuf>,
-    /// A configuration field of every node, as a TOML path, such as `limits.connections=100`; repeatable.
+    /// Override a configuration field on every node, such as `limits.connections=100`; repeatable.
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_set)]
     pub set: Vec<String>,
-    /// Mesh key of stock derpers that may mesh with this fleet on the DERP port.
+    /// File with the mesh key of derpers that may mesh with this fleet on the DERP port.
     #[arg(long, value_name = "FILE")]
     pub derp_mesh_key_file: Option<PathBuf>,
-    /// Addresses the nodes bind, one per node in order; the last one also serves all further nodes.
-    #[arg(long, value_name = "ADDR", value_delimiter = ',', default_value = "127.0.0.1")]
+    /// Comma-separated IP addresses to bind, one per node; the last is used for all remaining nodes.
+    #[arg(long, value_name = "ADDR", value_delimiter = ',', default_value = "127.0.0.1", value_parser = parse_ip_address)]
     pub bind: Vec<IpAddr>,
 }
 
-/// What can be done to one node of a running `causeway dev`.
+/// Actions on one node of a running `causeway dev`.
 #[derive(Debug, Subcommand)]
 pub enum DevAction {
-    /// Ends a node in good order (SIGTERM).
+    /// Stop a node gracefully (SIGTERM).
     Stop(DevNode),
-    /// Starts a stopped or killed node again, on its data directory and ports.
+    /// Restart a stopped or killed node with the same data and ports.
     Start(DevNode),
-    /// Ends a node at once (SIGKILL).
+    /// Kill a node (SIGKILL).
     Kill(DevNode),
-    /// Ends and removes what a `causeway dev` that died left behind.
+    /// Clean up after a `causeway dev` that crashed.
     #[command(hide = true)]
     Sweep {
-        /// Locked exclusively while the fleet shall live.
+        /// File that is locked exclusively while the fleet should run.
         #[arg(long)]
         leash: PathBuf,
-        /// The fleet's directory.
+        /// Directory of the fleet.
         #[arg(long)]
         fleet: PathBuf,
-        /// A directory to remove with all that is in it.
+        /// Directory to remove recursively.
         #[arg(long)]
         remove: Option<PathBuf>,
     },
@@ -73,9 +73,9 @@ pub enum DevAction {
 /// One node of a running `causeway dev`.
 #[derive(Debug, Args)]
 pub struct DevNode {
-    /// The node's name, such as `a-1`.
+    /// Node name, such as `a-1`.
     pub node: String,
-    /// The fleet's directory, as given to or printed by `causeway dev`.
+    /// Directory of the fleet, as given to or printed by `causeway dev`.
     #[arg(long)]
     pub dir: PathBuf,
 }
@@ -83,247 +83,258 @@ pub struct DevNode {
 /// Options of `causeway demo`.
 #[derive(Debug, Args)]
 pub struct DemoArgs {
-    /// Leaves after the tour instead of waiting for Ctrl-C.
+    /// Exit after the demo instead of waiting for Ctrl-C.
     #[arg(long)]
     pub once: bool,
-    /// What brings the fleet up; `auto` takes Terraform where it is on the PATH.
+    /// How to start the fleet.
     #[arg(long, value_enum, default_value = "auto")]
     pub by: DemoBy,
-    /// The repository's `terraform` folder [default: the one of the current directory or one above].
+    /// The repository's `terraform` directory [default: searched for from the current directory upwards].
     #[arg(long, value_name = "DIR")]
     pub terraform_dir: Option<PathBuf>,
 }
 
-/// What brings a demo's fleet up.
+/// How the demo starts its fleet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum DemoBy {
-    /// Terraform or OpenTofu if one is there, else the code of `causeway dev`.
+    /// Terraform or OpenTofu if installed, otherwise `dev`.
     Auto,
-    /// `terraform apply` (or `tofu apply`) of `terraform/fleets/local`.
+    /// Apply `terraform/fleets/local` with Terraform or OpenTofu.
     Terraform,
-    /// The code of `causeway dev`.
+    /// Start the nodes directly, as `causeway dev` does.
     Dev,
 }
 
-/// Where the nodes of `causeway local` live.
+/// The state directory of `causeway local`.
 #[derive(Debug, Clone, Args)]
 pub struct StateDir {
-    /// Directory of the fleet on this machine.
+    /// Directory for the fleet's state.
     #[arg(long, value_name = "DIR")]
     pub state_dir: PathBuf,
 }
 
-/// How the state of a fleet is asked for.
+/// Options of `local status` and `machine status`.
 #[derive(Debug, Clone, Args)]
 pub struct StatusArgs {
     /// Same as `-o json`.
     #[arg(long)]
     pub json: bool,
-    /// Waits for a state, such as `healthy=120s`.
+    /// Wait until the fleet is healthy, such as `healthy=120s`.
     #[arg(long, value_name = "healthy=TIME", value_parser = parse_wait_healthy)]
     pub wait: Option<Duration>,
-    /// Writes the JSON here as well, atomically.
+    /// Also write the JSON to this file, atomically.
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,
 }
 
-/// Another release for all nodes.
+/// Options of `local rollout` and `machine rollout`.
 #[derive(Debug, Clone, Args)]
 pub struct ReleaseArgs {
-    /// The release as JSON text: `version`, `source` (a file here, or an https URL) and `sha256`.
+    /// The release as JSON: `version`, `source` (a local file or an https URL) and `sha256`.
     #[arg(long, value_name = "JSON")]
     pub release: String,
-    /// How long each node may wait for its turn, for its clients to go, and until the fleet is whole again.
+    /// Time limit for each step of a node: getting the maintenance lease, draining, and the fleet becoming healthy.
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
     pub wait: Duration,
-    /// How long the fleet must have been whole before the next node's turn.
+    /// Time that the fleet must stay healthy before the next node is upgraded.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     pub watch: Duration,
 }
 
-/// Another mesh key for all nodes.
+/// Options of a mesh key rotation.
 #[derive(Debug, Clone, Args)]
 pub struct MeshKeyArgs {
-    /// Of this machine; `causeway mesh-key new` makes one.
+    /// Local file with the new key, from `causeway mesh-key new`.
     #[arg(long, value_name = "FILE")]
     pub file: PathBuf,
-    /// How long it may take until all nodes have taken it up.
+    /// Time to wait for all nodes to load the key.
     #[arg(long, value_name = "TIME", default_value = "120s", value_parser = parse_duration)]
     pub wait: Duration,
 }
 
-/// How a node goes for good.
+/// Options for removing a node permanently.
 #[derive(Debug, Clone, Args)]
 pub struct GoArgs {
-    /// A new node of that name follows, and gets its place and its vote.
+    /// A new node with the same name will replace this one and take over its vote.
     #[arg(long)]
     pub successor: bool,
-    /// How long it may wait for its turn, and for its clients to go.
+    /// Time to wait for the maintenance lease and the drain.
     #[arg(long, value_name = "TIME", default_value = "30m", value_parser = parse_duration)]
     pub wait: Duration,
-    /// A machine that cannot be reached for so long is taken for gone.
+    /// Treat the machine as gone if it is unreachable for this long.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
     pub after: Duration,
 }
 
-/// What a local node begins with.
+/// First-boot options of a local node.
 #[derive(Debug, Clone, Args)]
 pub struct BirthArgs {
-    /// With another number than at its last start it is a new node: its identity and data go [default: the same; at first 0].
-    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    /// Generation number; changing it replaces the node, and deletes its identity and data [default: unchanged,
+    /// initially 0].
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = any_number::<i64>)]
     pub rebirth: Option<i64>,
-    /// What a new node runs, as `local rollout` takes it [default: the causewayd beside this program].
+    /// Release for a new node, as in `local rollout` [default: the causewayd next to this program].
     #[arg(long, value_name = "JSON")]
     pub release: Option<String>,
-    /// The mesh key of a new fleet [default: one is made].
+    /// File with the mesh key for a new fleet [default: a generated key].
     #[arg(long, value_name = "FILE")]
     pub mesh_key_file: Option<PathBuf>,
 }
 
-/// Nodes run in the background, each under a supervisor that restarts it when it crashes.
-///
-/// Every command may be killed at any point and run again.
+/// Subcommands of `causeway local`. All are idempotent.
 #[derive(Debug, Subcommand)]
 pub enum LocalCommand {
-    /// Starts one node; first stops what an earlier attempt left. Exit 0: its listeners serve.
+    /// Start a node and wait until it serves.
+    ///
+    /// First stops any process left by an earlier attempt. Creates the fleet's mesh key and CA if they are missing.
     Start {
-        /// Where the fleet lives; its mesh key and CA are made here when absent.
+        /// The state directory.
         #[command(flatten)]
         state: StateDir,
-        /// The node as JSON text, or `@FILE` (`docs/operations/cli.md` has the fields).
+        /// The node as JSON, or `@FILE`; requires `name`, `region.id`, `region.code` and `bind`.
         #[arg(long, value_name = "JSON")]
         config: String,
-        /// Ends the node when nobody holds an exclusive lock on FILE any more.
+        /// Stop the node when no process holds an exclusive lock on FILE.
         #[arg(long, value_name = "FILE")]
         leash: Option<PathBuf>,
         #[command(flatten)]
         birth: BirthArgs,
-        /// How long the node may take to serve.
+        /// Time to wait for the node to serve.
         #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
         wait: Duration,
     },
-    /// Changes how a node's region is called and where it lies, while the node runs. Repeating it changes nothing.
+    /// Change the region name and location of a running node.
     Region {
-        /// Where the fleet lives.
+        /// The state directory.
         #[command(flatten)]
         state: StateDir,
-        /// The node as `local start` takes it, of which only `region.name`, `region.latitude` and `region.longitude` are taken up.
+        /// The node as in `local start`; only `region.name`, `region.latitude` and `region.longitude` are applied.
         #[arg(long, value_name = "JSON")]
         config: String,
     },
-    /// Stops one node and waits for its end. Exit 0: it does not run, whether or not it did.
+    /// Stop a node and wait for it to exit.
+    ///
+    /// Also succeeds if the node is not running.
     Stop {
-        /// Where the fleet lives.
+        /// The state directory.
         #[command(flatten)]
         state: StateDir,
-        /// The node's name.
+        /// Node name.
         #[arg(long)]
         node: String,
-        /// Removes the node's directory too, and the fleet's own files with the last node.
+        /// Also delete the node's directory and, with the last node, the fleet's files.
         #[arg(long)]
         remove: bool,
     },
-    /// Lets a node leave its fleet when its turn has come, and stops it. With CAUSEWAY_TEARDOWN=1, or after `local teardown`, it waits for nobody.
+    /// Drain a node, remove it from the fleet and stop it.
+    ///
+    /// Waits for the maintenance lease. With CAUSEWAY_TEARDOWN=1 in the environment, or after `local teardown`, stops
+    /// the node immediately.
     Leave {
-        /// Where the fleet lives.
+        /// The state directory.
         #[command(flatten)]
         state: StateDir,
-        /// The node's name.
+        /// Node name.
         #[arg(long)]
         node: String,
         #[command(flatten)]
         how: GoArgs,
     },
-    /// Says that the whole fleet goes, so that no node waits for its turn to leave; until the next `local init`.
+    /// Mark the fleet for destruction.
+    ///
+    /// Until the next `local init`, `local leave` stops nodes without waiting.
     Teardown {
-        /// Where the fleet lives.
+        /// The state directory.
         #[command(flatten)]
         state: StateDir,
     },
-    /// Lets all nodes run another release, one after the other, as `causeway rollout` does.
+    /// Upgrade the nodes one at a time, as `causeway rollout` does.
     Rollout {
-        /// Where the fleet lives.
+        /// The state directory.
         #[command(flatten)]
         state: StateDir,
         #[command(flatten)]
         how: ReleaseArgs,
     },
-    /// Starts one node anew with another release; what `local rollout` runs for each.
+    /// Restart one node with another release; `local rollout` runs this for each node.
     #[command(hide = true)]
     Upgrade {
-        /// Where the fleet lives.
+        /// The state directory.
         #[command(flatten)]
         state: StateDir,
-        /// The node's name.
+        /// Node name.
         #[arg(long)]
         node: String,
-        /// As `local rollout` takes it.
+        /// The release, as in `local rollout`.
         #[arg(long, value_name = "JSON")]
         release: String,
     },
-    /// Gives the fleet another mesh key, while clients stay connected: the one in FILE. Repeating it changes nothing.
+    /// Rotate the mesh key without disconnecting clients.
     MeshKey {
-        /// Where the fleet lives.
+        /// The state directory.
         #[command(flatten)]
         state: StateDir,
         #[command(flatten)]
         key: MeshKeyArgs,
     },
-    /// Lists the nodes and whether they run.
+    /// List the nodes and whether they are running.
     List {
-        /// Where the fleet lives.
+        /// The state directory.
         #[command(flatten)]
         state: StateDir,
     },
-    /// Forms the fleet from the nodes started, and waits until it is healthy. One that is formed already gets these voters, and loses the
-    /// nodes that are not there any more.
+    /// Form a fleet from the started nodes and wait until it is healthy.
+    ///
+    /// If the fleet exists, sets its voters and evicts the nodes whose directories are gone.
     Init {
-        /// Where the fleet lives.
+        /// The state directory.
         #[command(flatten)]
         state: StateDir,
-        /// Names of the voters [default: one node per region, an odd number of them].
+        /// Comma-separated names of the voters [default: one node per region, an odd number in total].
         #[arg(long, value_delimiter = ',')]
         voters: Vec<String>,
-        /// Certificate of the operators' CA, PEM.
+        /// Operator CA certificate (PEM).
         #[arg(long, value_name = "FILE")]
         operator_ca: Option<PathBuf>,
-        /// How long forming and healing may take.
+        /// Time to wait for the fleet to form and become healthy.
         #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
         wait: Duration,
     },
-    /// Sets how the fleet makes its DERP map, as `derpmap apply` does. Repeating it changes nothing.
+    /// Set the DERP map settings, as `causeway derpmap apply` does.
     Derpmap {
-        /// Where the fleet lives.
+        /// The state directory.
         #[command(flatten)]
         state: StateDir,
-        /// All settings as JSON text, or `@FILE`: the fields of `docs/operations/derp-map.toml`.
+        /// All settings as JSON, or `@FILE`, with the fields of `causeway derpmap settings`.
         #[arg(long, value_name = "JSON")]
         settings: String,
-        /// How long it may take until a leader takes them.
+        /// Time to wait for a leader to accept the settings.
         #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
         wait: Duration,
     },
-    /// Tells how the fleet is, as `causeway dev`'s ready file does, with its health. Exit 0 with --wait: it is healthy.
+    /// Show the fleet's health, addresses and paths.
+    ///
+    /// With --wait, exits with code 1 if the fleet is not healthy in time.
     Status {
-        /// Where the fleet lives.
+        /// The state directory.
         #[command(flatten)]
         state: StateDir,
         #[command(flatten)]
         asked: StatusArgs,
     },
-    /// Stops every node of the directory and removes all the fleet made there.
+    /// Stop all nodes and delete the fleet's files.
     Clean {
-        /// Where the fleet lives.
+        /// The state directory.
         #[command(flatten)]
         state: StateDir,
     },
-    /// Keeps one node running; started by `local start`.
+    /// Keep one node running; started by `local start`.
     #[command(hide = true)]
     Supervise {
-        /// Where the fleet lives.
+        /// The state directory.
         #[command(flatten)]
         state: StateDir,
-        /// The node's name.
+        /// Node name.
         #[arg(long)]
         node: String,
         /// See `local start`.

@@ -1,75 +1,77 @@
-//! QUIC between peers through the relays: `causeway quicpipe`.
+//! `causeway quicpipe`: the QUIC relay.
 
 use std::path::PathBuf;
 
 use causeway_client::quicpipe::RegistrationId;
 use clap::{Args, Subcommand};
 
-/// What can be done with quicpipe.
+use super::values::{any_number, number};
+
+/// Subcommands of `causeway quicpipe`.
 #[derive(Debug, Subcommand)]
 pub enum QuicpipeCommand {
-    /// Lists all peers, and the nodes where they are registered.
+    /// List all peers and the nodes where they are registered.
     Ls,
-    /// Tells where a peer is registered.
+    /// Show where a peer is registered.
     Get {
-        /// By which it is known: 32 hex digits.
+        /// Registration ID of the peer (32 hex digits).
         registration: RegistrationId,
     },
-    /// Tells what became of the datagrams that came to the node asked.
+    /// Show the connected node's counts of forwarded and dropped datagrams.
     Stats,
-    /// What the kernel passes on by itself.
+    /// Inspect in-kernel forwarding with XDP (eBPF).
     #[command(subcommand)]
     Xdp(XdpCommand),
-    /// Prints a token with which a program may register.
+    /// Issue a token that lets a peer register.
     Token(TokenArgs),
 }
 
-/// What can be done with the kernel's part.
+/// Subcommands of `causeway quicpipe xdp`.
 #[derive(Debug, Subcommand)]
 pub enum XdpCommand {
-    /// Tells whether the kernel of the node asked takes part, and what it has passed on.
+    /// Show whether XDP is active on the connected node, and its counters.
     Status,
 }
 
 /// Options of `causeway quicpipe token`.
 #[derive(Debug, Args)]
 pub struct TokenArgs {
-    /// Whom it is for. His registrations are his alone.
+    /// Name of the token's holder; only this subject can use its registrations.
     pub subject: String,
-    /// Signs it; made if missing, for you alone [default: ~/.config/causeway/quicpipe-tokens.key].
+    /// Signing key; created with mode 0600 if missing [default: ~/.config/causeway/quicpipe-tokens.key].
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
-    /// Prints what `quicpipe.token_keys` of the nodes needs, instead of a token.
+    /// Print the public key for the nodes' `quicpipe.token_keys` instead of a token.
     #[arg(long)]
     pub public_key: bool,
-    /// How long it is good.
-    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=3650))]
+    /// Validity period in days.
+    #[arg(long, default_value_t = 30, value_parser = number::<u64>(1..=3650))]
     pub days: u64,
-    /// Peers of one tenant reach each other.
+    /// Tenant of the holder; peers of the same tenant can reach each other.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub tenant: String,
-    /// Another tenant whose peers may send to these. Repeat it for several.
+    /// Another tenant whose peers may send to the holder's peers; repeatable.
     #[arg(long, value_name = "TENANT")]
     pub let_in: Vec<String>,
-    /// Most registrations at a time.
-    #[arg(long, value_name = "N")]
+    /// Maximum number of simultaneous registrations.
+    #[arg(long, value_name = "N", value_parser = any_number::<u32>)]
     pub registrations: Option<u32>,
-    /// Most packets in a second, to and from each registration.
-    #[arg(long, value_name = "N")]
+    /// Maximum packets per second to and from each registration.
+    #[arg(long, value_name = "N", value_parser = any_number::<u32>)]
     pub packets_per_second: Option<u32>,
-    /// Most bytes in a second.
-    #[arg(long, value_name = "N")]
+    /// Maximum bytes per second to and from each registration.
+    #[arg(long, value_name = "N", value_parser = any_number::<u64>)]
     pub bytes_per_second: Option<u64>,
-    /// Most registrations of the tenant, at each node.
-    #[arg(long, value_name = "N")]
+    /// Maximum number of registrations of the tenant, per node.
+    #[arg(long, value_name = "N", value_parser = any_number::<u32>)]
     pub tenant_registrations: Option<u32>,
-    /// Most packets in a second to and from all peers of the tenant, at each node. 0: no limit any more.
-    #[arg(long, value_name = "N")]
+    /// Maximum packets per second for the whole tenant, per node; 0 removes the limit.
+    #[arg(long, value_name = "N", value_parser = any_number::<u64>)]
     pub tenant_packets_per_second: Option<u64>,
-    /// Most bytes in a second.
-    #[arg(long, value_name = "N")]
+    /// Maximum bytes per second for the whole tenant, per node; 0 removes the limit.
+    #[arg(long, value_name = "N", value_parser = any_number::<u64>)]
     pub tenant_bytes_per_second: Option<u64>,
-    /// Lets whoever knows an id of these peers send to them, registered or not. For tests.
+    /// Let unregistered senders that know a connection ID reach the holder's peers; for tests only.
     #[arg(long)]
     pub open_ingress: bool,
 }

@@ -1,4 +1,4 @@
-//! What runs on machines that are reached by SSH: `causeway machine`.
+//! `causeway machine`: nodes on machines that are reached over SSH.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use super::values::parse_duration;
 /// One machine.
 #[derive(Debug, Clone, Args)]
 pub struct MachineArg {
-    /// The machine as JSON text: `name` of its node, and `ssh` with `host`, `host_key`, and where they differ from the usual `port`, `user`
-    /// and `key_file`.
+    /// The machine as JSON: the node's `name`, and `ssh` with `host`, `host_key` and optionally `port`, `user` and
+    /// `key_file`.
     #[arg(long, value_name = "JSON")]
     pub machine: String,
 }
@@ -19,126 +19,135 @@ pub struct MachineArg {
 /// All machines of a fleet.
 #[derive(Debug, Clone, Args)]
 pub struct MachinesArg {
-    /// All machines of the fleet as a JSON list, each as `--machine` has it.
+    /// All machines of the fleet as a JSON list; each has `name` and `ssh`, as in `machine install --machine`.
     #[arg(long, value_name = "JSON")]
     pub machines: String,
 }
 
-/// Nodes on machines that are there already.
+/// Subcommands of `causeway machine`.
 #[derive(Debug, Subcommand)]
 pub enum MachineCommand {
-    /// Makes a machine a node: brings it a release, the mesh key and its configuration. Exit 0: it serves. One that does is left as it is.
+    /// Install a node on a machine and wait until it serves.
     ///
-    /// A machine of a cloud is waited for and enrolled; CAUSEWAY_NONCE holds its nonce.
+    /// Copies the release, the mesh key and the configuration. A node that already serves is not changed. For a cloud
+    /// machine, waits for it to boot and enrols it with the nonce in CAUSEWAY_NONCE.
     Install {
         #[command(flatten)]
         machine: MachineArg,
-        /// What it shall run as JSON text (`docs/operations/cli.md` has the fields).
+        /// The node as JSON: `generation`, `release`, `mesh_key_file`, `seeds` and `config`.
         #[arg(long, value_name = "JSON")]
         node: String,
-        /// How long it may take to boot, and to serve once everything is there.
+        /// Time to wait for the machine to boot, and then for the node to serve.
         #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
         wait: Duration,
     },
-    /// Gives a node its configuration, as `machine install` does, and leaves its release alone. What needs a restart waits for its turn.
+    /// Update a node's configuration without changing its release.
+    ///
+    /// If the change requires a restart, waits for the maintenance lease and drains the node first.
     Configure {
         #[command(flatten)]
         machine: MachineArg,
-        /// As `machine install` takes it.
+        /// The node, as in `machine install`.
         #[arg(long, value_name = "JSON")]
         node: String,
-        /// How long it may wait for its turn, and then take to serve.
+        /// Time to wait for the maintenance lease, and then for the node to serve.
         #[arg(long, value_name = "TIME", default_value = "30m", value_parser = parse_duration)]
         wait: Duration,
     },
-    /// Lets a node leave its fleet, and removes all that `machine install` brought. With CAUSEWAY_TEARDOWN=1 it waits for nobody.
+    /// Remove a node from the fleet and uninstall it.
+    ///
+    /// Waits for the maintenance lease and drains the node, unless CAUSEWAY_TEARDOWN=1 is set in the environment.
     Remove {
         #[command(flatten)]
         machine: MachineArg,
         #[command(flatten)]
         how: GoArgs,
     },
-    /// Forms the fleet of these machines, or brings the one there is in line with them, and waits until it is healthy.
+    /// Form a fleet from the machines and wait until it is healthy.
+    ///
+    /// If the fleet exists, sets its voters and evicts the nodes that are not listed.
     Init {
         #[command(flatten)]
         machines: MachinesArg,
-        /// Names of the voters.
+        /// Comma-separated names of the voters.
         #[arg(long, value_delimiter = ',', required = true)]
         voters: Vec<String>,
-        /// How long forming and healing may take.
+        /// Time to wait for the fleet to form and become healthy.
         #[arg(long, value_name = "TIME", default_value = "120s", value_parser = parse_duration)]
         wait: Duration,
     },
-    /// Sets how the fleet makes its DERP map, as `derpmap apply` does. Repeating it changes nothing.
+    /// Set the DERP map settings, as `causeway derpmap apply` does.
     Derpmap {
         #[command(flatten)]
         machines: MachinesArg,
-        /// All settings as JSON text, or `@FILE`: the fields of `docs/operations/derp-map.toml`.
+        /// All settings as JSON, or `@FILE`, with the fields of `causeway derpmap settings`.
         #[arg(long, value_name = "JSON")]
         settings: String,
-        /// How long it may take until a leader takes them.
+        /// Time to wait for a leader to accept the settings.
         #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
         wait: Duration,
     },
-    /// Puts another release on all machines, one after the other, as `causeway rollout` does. May be killed and repeated.
+    /// Upgrade the machines one at a time, as `causeway rollout` does.
     Rollout {
         #[command(flatten)]
         machines: MachinesArg,
         #[command(flatten)]
         how: ReleaseArgs,
     },
-    /// Puts a release on one machine and starts its node anew; what `machine rollout` runs for each.
+    /// Install a release on one machine and restart its node; `machine rollout` runs this for each machine.
     #[command(hide = true)]
     Upgrade {
         #[command(flatten)]
         machines: MachinesArg,
-        /// As `machine rollout` takes it.
+        /// The release, as in `machine rollout`.
         #[arg(long, value_name = "JSON")]
         release: String,
-        /// The node's name.
+        /// Node name.
         #[arg(long)]
         name: String,
     },
-    /// Gives the fleet another mesh key, while clients stay connected: the one in FILE. Repeating it changes nothing.
+    /// Rotate the mesh key without disconnecting clients.
     MeshKey {
         #[command(flatten)]
         machines: MachinesArg,
         #[command(flatten)]
         key: MeshKeyArgs,
     },
-    /// Tells how the fleet is, with the DERP map that it serves. Exit 0 with --wait: it is healthy.
+    /// Show the fleet's health and its DERP map.
+    ///
+    /// With --wait, exits with code 1 if the fleet is not healthy in time.
     Status {
         #[command(flatten)]
         machines: MachinesArg,
         #[command(flatten)]
         asked: StatusArgs,
     },
-    /// Runs on a machine, where the others call it.
+    /// Steps that the other subcommands run on the machine, over SSH.
     #[command(subcommand, hide = true)]
     Here(HereCommand),
 }
 
-/// What a machine does for `causeway machine` elsewhere.
+/// Steps that `causeway machine` runs on the remote machine.
 #[derive(Debug, Subcommand)]
 pub enum HereCommand {
-    /// Makes this machine what standard input says, which is JSON and holds the mesh key.
+    /// Apply the desired state (JSON, including the mesh key) from standard input.
     Settle,
-    /// Prints this machine's SSH key, and the proof that it is the key of this node.
+    /// Print this machine's SSH host key, with proof that it belongs to this node.
     Vouch {
-        /// The node's name.
+        /// Node name.
         name: String,
     },
-    /// Starts the node anew, with the programs there are.
+    /// Restart the node with the installed release.
     Restart,
-    /// Returns when the node may be ended for good. Gives up when standard input ends.
+    /// Wait until the node can be stopped permanently; abort when standard input closes.
     Leave {
-        /// The node's name.
+        /// Node name.
         name: String,
         #[command(flatten)]
         how: GoArgs,
     },
-    /// Ends the node and removes everything.
+    /// Stop and uninstall the node.
     Remove,
-    /// Keeps the node running where there is no systemd.
+    /// Keep the node running on a machine without systemd.
     Supervise,
 }

@@ -1,4 +1,4 @@
-//! What `causeway rollout` takes.
+//! `causeway rollout`: rolling upgrades.
 
 use std::time::Duration;
 
@@ -9,28 +9,30 @@ use super::values::parse_duration;
 /// Options of `causeway rollout`.
 #[derive(Debug, Default, Args)]
 pub struct RolloutArgs {
-    /// The release that every node shall run, as `causewayd --version` says it; what follows a `+` may be left out [default: that of this `causeway`].
+    /// Target version, as printed by `causewayd --version`; the part after `+` is optional [default: the version of
+    /// this program].
     #[arg(long, value_name = "VERSION")]
     pub to: Option<String>,
-    /// Only these nodes (names or ids).
+    /// Upgrade only these nodes (comma-separated names or IDs).
     #[arg(long, value_name = "NODES", value_delimiter = ',')]
     pub only: Vec<String>,
-    /// Only says which nodes come, and in which order.
+    /// List the nodes in upgrade order without changing anything.
     #[arg(long)]
     pub dry_run: bool,
-    /// How long each node may wait for its turn, for its clients to go, and until the fleet is whole again.
+    /// Time limit for each step of a node: getting the maintenance lease, draining, and the fleet becoming healthy.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10m")]
     pub wait: Duration,
-    /// How long the fleet must have been whole before the next node's turn.
+    /// Time that the fleet must stay healthy before the next node is upgraded.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10s")]
     pub watch: Duration,
-    /// Lets the clients of a node go one after the other within this time [default: as fast as others take them].
+    /// Spread each node's disconnections over this time [default: as fast as other nodes accept the clients].
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub over: Option<Duration>,
-    /// Also if the others have no room for all clients of a node.
+    /// Drain a node even if the others lack the capacity for all its clients.
     #[arg(long)]
     pub even_if_crowded: bool,
-    /// Installs the release on one node and restarts it there; `{node}` becomes the node's name.
+    /// Command to run for each node, with `{node}` replaced by its name. It must install the release, restart the node
+    /// and be idempotent.
     #[arg(last = true, value_name = "COMMAND", required_unless_present = "dry_run")]
     pub command: Vec<String>,
 }

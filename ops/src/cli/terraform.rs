@@ -1,4 +1,4 @@
-//! What `causeway terraform` takes.
+//! `causeway terraform`: checks of Terraform plans.
 
 use std::path::PathBuf;
 
@@ -6,14 +6,16 @@ use clap::Subcommand;
 
 use crate::guard::Rule;
 
-/// Plans of Terraform.
+/// Subcommands of `causeway terraform`.
 #[derive(Debug, Subcommand)]
 pub enum TerraformCommand {
-    /// Refuses a plan that would hurt a fleet that serves, with exit code 6 and the reasons.
+    /// Reject a plan that would disrupt a running fleet.
+    ///
+    /// Prints each reason, with the --allow value that overrides it.
     Guard {
-        /// What `terraform show -json PLAN` printed; `-` is standard input.
+        /// Output of `terraform show -json PLAN`, or `-` for standard input.
         file: PathBuf,
-        /// Lets the plan do this all the same; repeatable.
+        /// Allow this kind of change; repeatable.
         #[arg(long, value_enum, value_name = "REASON", value_delimiter = ',')]
         allow: Vec<Rule>,
     },

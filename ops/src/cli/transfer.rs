@@ -1,21 +1,21 @@
-//! A file from one machine to another: `causeway send` and `causeway receive`.
+//! `causeway send` and `causeway receive`: file transfer.
 
 use std::path::PathBuf;
 
 use causeway_proto::transfer::Relay;
 use clap::Args;
 
-/// How either end comes to the relay.
+/// Relay options of the sender and the receiver.
 #[derive(Debug, Clone, Default, Args)]
 pub struct EndArgs {
-    /// Trusts the relay by the certificates in this PEM file instead of the system's [env: `CAUSEWAY_TLS_CA`].
+    /// CA certificates (PEM) to verify the relay with, instead of the system's roots [env: CAUSEWAY_TLS_CA].
     #[arg(long, value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
-    /// Holds your token, where a relay wants one: its operator makes it by `causeway quicpipe token` [default:
-    /// ~/.config/causeway/relay-token if it is there].
+    /// File with the access token from `causeway quicpipe token`, if the relay requires one
+    /// [default: ~/.config/causeway/relay-token if it exists].
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Stays with the relay where a direct path would do, so that the other end does not learn your address.
+    /// Never use a direct path, so that the other side does not learn your IP address.
     #[arg(long)]
     pub relay_only: bool,
 }
@@ -23,13 +23,13 @@ pub struct EndArgs {
 /// Options of `causeway send`.
 #[derive(Debug, Args)]
 pub struct SendArgs {
-    /// What is sent.
+    /// File to send.
     pub file: PathBuf,
-    /// A relay that both ends reach; several, for when one fails, with commas. PORT is that of quicpipe, 7443 unless given, and behind `+` that of
-    /// DERP, else 443 [env: `CAUSEWAY_RELAY`] [default: the node that --socket or --endpoint names].
+    /// Relay that both sides can reach, or a comma-separated list for failover. :PORT is the quicpipe port (7443) and
+    /// +PORT the DERP port (443) [env: CAUSEWAY_RELAY] [default: the node at --socket or --endpoint].
     #[arg(long, value_name = "HOST[:PORT][+PORT]", value_delimiter = ',')]
     pub relay: Vec<Relay>,
-    /// How it is reached.
+    /// Relay options.
     #[command(flatten)]
     pub end: EndArgs,
 }
@@ -37,18 +37,19 @@ pub struct SendArgs {
 /// Options of `causeway receive`.
 #[derive(Debug, Args)]
 pub struct ReceiveArgs {
-    /// What `causeway send` printed there [default: read from standard input, which other users of this machine do not see].
+    /// Code printed by `causeway send` [default: read from standard input, which hides it from other users of this
+    /// machine].
     pub code: Option<String>,
-    /// Where the file goes: its new name, or a directory that is there [default: this directory, by the name that it has there].
+    /// Destination file, or an existing directory [default: the sender's file name, in the current directory].
     #[arg(long, value_name = "PATH")]
     pub to: Option<PathBuf>,
-    /// Another relay of the same fleet, such as one that is nearer to you [default: those that the code names].
+    /// Another relay of the same fleet, such as a nearer one [default: the relays in the code].
     #[arg(long, value_name = "HOST[:PORT][+PORT]", value_delimiter = ',')]
     pub relay: Vec<Relay>,
-    /// Takes the place of a file that is there.
+    /// Replace an existing file.
     #[arg(long)]
     pub overwrite: bool,
-    /// How the relay is reached.
+    /// Relay options.
     #[command(flatten)]
     pub end: EndArgs,
 }

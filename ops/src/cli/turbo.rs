@@ -1,4 +1,4 @@
-//! Byte streams through networks that cut connections: `causeway turbo`.
+//! `causeway turbo`: tunnels that survive dropped connections.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -8,27 +8,30 @@ use causeway_proto::turbo::dialect::{SERVICE_LEN_MAX, is_service};
 use causeway_proto::turbo::smux::Version;
 use clap::{Args, Subcommand};
 
-/// What can be done with Turbo Tunnel.
+use super::values::parse_socket_address;
+
+/// Subcommands of `causeway turbo`.
 #[derive(Debug, Subcommand)]
 pub enum TurboCommand {
-    /// Connects to a service behind a node, on standard input and output or for programs of this machine, and outlives every cut.
+    /// Connect to a service behind a node.
     ///
-    /// ssh -o ProxyCommand='causeway turbo connect HOST:PORT ssh' user@host
+    /// Uses standard input and output, or a local port with --listen. Streams continue when the connection to the node
+    /// is dropped.
     Connect(TurboConnectArgs),
-    /// Prints the id by which nodes know you, for their `turbo.clients`.
+    /// Print your client ID, for the nodes' `turbo.clients`.
     Id {
-        /// Who you are.
+        /// The client's identity.
         #[command(flatten)]
         key: TurboKeyArgs,
     },
-    /// Lists the sessions of the fleet, and the nodes that have them.
+    /// List all sessions and the nodes that hold them.
     Ls,
 }
 
-/// Who one is towards nodes.
+/// The identity of a Turbo Tunnel client.
 #[derive(Debug, Clone, Args)]
 pub struct TurboKeyArgs {
-    /// Your secret key; made if missing, for you alone [default: ~/.config/causeway/turbo.key].
+    /// Your private key; created with mode 0600 if missing [default: ~/.config/causeway/turbo.key].
     #[arg(long, value_name = "FILE")]
     pub identity: Option<PathBuf>,
 }
@@ -36,26 +39,26 @@ pub struct TurboKeyArgs {
 /// Options of `causeway turbo connect`.
 #[derive(Debug, Args)]
 pub struct TurboConnectArgs {
-    /// The Turbo Tunnel port of a node.
+    /// Address of a node's Turbo Tunnel listener.
     #[arg(value_name = "HOST:PORT", value_parser = parse_endpoint)]
     pub address: Endpoint,
-    /// Which of the services behind it, by the name that its operator gave it.
+    /// Name of the service, as configured on the node.
     #[arg(required_unless_present = "stock", value_parser = parse_service)]
     pub service: Option<String>,
-    /// Takes connections of programs here, and passes each on, instead of standard input and output.
-    #[arg(long, value_name = "ADDRESS:PORT")]
+    /// Accept and forward local TCP connections instead of using standard input and output.
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = parse_socket_address)]
     pub listen: Option<SocketAddr>,
-    /// Passes proxies that end TLS and speak HTTP.
+    /// Connect over WebSocket, to pass through HTTP proxies that terminate TLS.
     #[arg(long, conflicts_with = "stock")]
     pub websocket: bool,
-    /// Trusts the certificates in this PEM file instead of the system's.
+    /// CA certificates (PEM) to verify the node with, instead of the system's roots.
     #[arg(long, value_name = "FILE", conflicts_with = "stock")]
     pub tls_ca: Option<PathBuf>,
-    /// Speaks to a program on the Go modules kcp-go and smux, which has neither TLS nor names; on this machine only. VERSION is that of
-    /// smux, 1 or 2.
+    /// Connect to a plain kcp-go and smux server on this machine, without TLS or service names; VERSION is the smux
+    /// version, 1 or 2.
     #[arg(long, value_name = "VERSION", value_parser = parse_version, conflicts_with = "service")]
     pub stock: Option<Version>,
-    /// Who you are.
+    /// The client's identity.
     #[command(flatten)]
     pub key: TurboKeyArgs,
 }
@@ -68,7 +71,7 @@ fn parse_service(text: &str) -> Result<String, String> {
     if is_service(text) {
         Ok(text.to_owned())
     } else {
-        Err(format!("the name of a service is 1 to {SERVICE_LEN_MAX} letters, digits, `.`, `-` or `_`, such as ssh"))
+        Err(format!("expected a service name of 1 to {SERVICE_LEN_MAX} letters, digits, `.`, `-` or `_`, such as ssh"))
     }
 }
 
@@ -76,6 +79,6 @@ fn parse_version(text: &str) -> Result<Version, String> {
     match text {
         "1" => Ok(Version::V1),
         "2" => Ok(Version::V2),
-        _ => Err("smux has the versions 1 and 2".to_owned()),
+        _ => Err("expected smux version 1 or 2".to_owned()),
     }
 }

@@ -1,4 +1,4 @@
-//! Byte streams to services behind a NAT: `causeway tx3`.
+//! `causeway tx3`: streams to services behind a NAT.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -6,72 +6,82 @@ use std::path::PathBuf;
 use causeway_client::tx3::{Address, CertDigest};
 use clap::{Args, Subcommand};
 
+use super::values::parse_socket_address;
+
 /// Longest name of a service.
 const SERVICE_LEN_MAX: usize = 63;
 
-/// What can be done with tx3.
+/// Subcommands of `causeway tx3`.
 #[derive(Debug, Subcommand)]
 pub enum Tx3Command {
-    /// Lets others reach services from here, also from behind a NAT; prints the address to give them.
+    /// Expose TCP services through a relay.
     ///
-    /// The relay joins connections and copies bytes that it cannot read. Runs until it is interrupted, and registers again after every
-    /// cut: the address stays the same as long as the identity does.
+    /// Prints the address that others pass to `causeway tx3 connect`. Runs until interrupted, and registers again after
+    /// a lost connection. The address stays the same as long as the identity does.
     Expose(ExposeArgs),
-    /// Connects to a service at such an address, on standard input and output or for programs of this machine.
+    /// Connect to an exposed service.
     ///
-    /// ssh -o ProxyCommand='causeway tx3 connect ADDRESS' user@host
+    /// Uses standard input and output, or a local port with --listen.
     Connect(ConnectArgs),
-    /// Prints the digest by which others know you, for their `expose --allow`.
+    /// Print your certificate digest, for `tx3 expose --allow`.
     Digest {
-        /// Who you are.
+        /// The peer's identity.
         #[command(flatten)]
         identity: IdentityArgs,
     },
-    /// Prints the address of the relay, for `expose --relay`: places at several nodes, of which one is enough.
+    /// Print the relay address, for `tx3 expose --relay`.
+    ///
+    /// The address lists several nodes, and works as long as one of them is reachable.
     RelayAddress {
-        /// Only the place at the node asked, as programs with the crate tx3 take it.
+        /// List only the connected node, in the format of the upstream tx3 crate.
         #[arg(long)]
         here: bool,
     },
-    /// Lists all targets, and the nodes where they are registered.
+    /// List all targets and the nodes where they are registered.
     Ls,
-    /// Tells where a target is registered.
+    /// Show where a target is registered.
     Get {
-        /// Its digest, which its address has.
+        /// Certificate digest of the target, which is part of its address.
         // It may begin with a hyphen.
         #[arg(allow_hyphen_values = true)]
         digest: CertDigest,
     },
-    /// Sends a target away and cuts its streams. It may come back: `tx3.allow` says who may.
+    /// Disconnect a target and close its streams.
+    ///
+    /// The target may register again unless `tx3.allow` excludes it.
     Kick {
-        /// Its digest, which its address has.
+        /// Certificate digest of the target, which is part of its address.
         // It may begin with a hyphen.
         #[arg(allow_hyphen_values = true)]
         digest: CertDigest,
     },
-    /// Prints the certificates that the fleet's relays share, the newest last: its digest is part of their addresses.
+    /// List or rotate the certificates that the relays share.
+    ///
+    /// The newest certificate is listed last. Its digest is part of the relay address.
     Certificates {
-        /// Makes another one first. Older addresses stay good.
+        /// Add a new certificate first; existing addresses remain valid.
         #[arg(long)]
         add: bool,
-        /// Removes one first: targets that register by its digest are turned away from then on.
+        /// Remove this certificate first; targets that register with its digest are then rejected.
         #[arg(long, value_name = "DIGEST", conflicts_with = "add", allow_hyphen_values = true)]
         remove: Option<CertDigest>,
     },
-    /// Prints the configuration of a stock relay, tx3-relay.yml, as that of a node; targets find the node where the relay was.
+    /// Convert a tx3-relay configuration to a node's.
+    ///
+    /// Prints the `[tx3]` section for a node that replaces the upstream relay at the same address.
     ImportConfig {
-        /// The relay's configuration, which only its owner may read.
+        /// The relay's tx3-relay.yml; must be readable only by its owner.
         file: PathBuf,
-        /// Where the relay's certificate and key are written, as tx3.pem; nothing is overwritten.
+        /// Directory for tx3.pem, the relay's certificate and key; an existing file is never overwritten.
         #[arg(long, value_name = "DIR", default_value = "/etc/causeway")]
         out: PathBuf,
     },
 }
 
-/// Who one is towards others.
+/// The identity of a tx3 peer.
 #[derive(Debug, Clone, Args)]
 pub struct IdentityArgs {
-    /// Your certificate and private key; made if missing, for you alone [default: ~/.config/causeway/tx3.pem].
+    /// Your certificate and private key; created with mode 0600 if missing [default: ~/.config/causeway/tx3.pem].
     #[arg(long, value_name = "FILE")]
     pub identity: Option<PathBuf>,
 }
@@ -79,16 +89,18 @@ pub struct IdentityArgs {
 /// Options of `causeway tx3 expose`.
 #[derive(Debug, Args)]
 pub struct ExposeArgs {
-    /// Where the services are, such as 127.0.0.1:22, or with names ssh=127.0.0.1:22 web=127.0.0.1:80. Who names none gets the first.
+    /// Services to expose, such as 127.0.0.1:22 or ssh=127.0.0.1:22; the first is the default.
     #[arg(required = true, value_name = "[NAME=]HOST:PORT")]
     pub services: Vec<Service>,
-    /// The relay, any node's [env: CAUSEWAY_TX3_RELAY] [default: that of the node that --socket or --endpoint names].
+    /// Relay address, from `causeway tx3 relay-address` [env: CAUSEWAY_TX3_RELAY] [default: the node at --socket or
+    /// --endpoint].
     #[arg(long, value_name = "ADDRESS")]
     pub relay: Option<Address>,
-    /// Who may connect, by the digest that `causeway tx3 digest` prints there; repeatable [default: whoever knows the address].
+    /// Allow only the peer with this digest, from `causeway tx3 digest`; repeatable [default: anyone who knows the
+    /// address].
     #[arg(long, value_name = "DIGEST", allow_hyphen_values = true)]
     pub allow: Vec<CertDigest>,
-    /// Who you are.
+    /// The peer's identity.
     #[command(flatten)]
     pub identity: IdentityArgs,
 }
@@ -96,23 +108,23 @@ pub struct ExposeArgs {
 /// Options of `causeway tx3 connect`.
 #[derive(Debug, Args)]
 pub struct ConnectArgs {
-    /// What `causeway tx3 expose` printed there.
+    /// Address printed by `causeway tx3 expose`.
     pub address: Address,
-    /// Which of the services there, by its name [default: the first].
+    /// Name of the service [default: the first one].
     #[arg(value_parser = parse_service_name)]
     pub service: Option<String>,
-    /// Takes connections of programs here, and passes each on, instead of standard input and output.
-    #[arg(long, value_name = "ADDRESS:PORT")]
+    /// Accept and forward local TCP connections instead of using standard input and output.
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = parse_socket_address)]
     pub listen: Option<SocketAddr>,
-    /// Who you are.
+    /// The peer's identity.
     #[command(flatten)]
     pub identity: IdentityArgs,
 }
 
-/// A service of this machine or its network.
+/// A TCP service to expose.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
-    /// Empty: it has none.
+    /// The service's name, or empty if it has none.
     pub name: String,
     /// `HOST:PORT`.
     pub place: String,
@@ -132,7 +144,7 @@ impl std::str::FromStr for Service {
         if is_place {
             Ok(Self { name, place: place.to_owned() })
         } else {
-            Err("a service is HOST:PORT, such as 127.0.0.1:22, or NAME=HOST:PORT".to_owned())
+            Err("expected HOST:PORT or NAME=HOST:PORT, such as 127.0.0.1:22".to_owned())
         }
     }
 }
@@ -142,7 +154,7 @@ fn parse_service_name(text: &str) -> Result<String, String> {
     if (1..=SERVICE_LEN_MAX).contains(&text.len()) && text.bytes().all(legal) {
         Ok(text.to_owned())
     } else {
-        Err(format!("the name of a service is 1 to {SERVICE_LEN_MAX} letters, digits, `.`, `-`, `_` or `/`, such as ssh"))
+        Err(format!("expected a service name of 1 to {SERVICE_LEN_MAX} letters, digits, `.`, `-`, `_` or `/`, such as ssh"))
     }
 }
 

@@ -1,7 +1,11 @@
-//! Values as they are typed.
+//! Parsers for the values of flags and arguments.
 
 use std::ffi::OsStr;
+use std::fmt::Display;
 use std::marker::PhantomData;
+use std::net::{IpAddr, SocketAddr};
+use std::num::{IntErrorKind, ParseIntError};
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -60,7 +64,7 @@ where
     fn parse_ref(&self, command: &Command, argument: Option<&Arg>, value: &OsStr) -> Result<Key, clap::Error> {
         value.to_string_lossy().parse().map_err(|error| {
             let argument = argument.map(ToString::to_string).unwrap_or_default();
-            clap::Error::raw(ErrorKind::ValueValidation, format!("{argument}: {error}\n")).with_cmd(command)
+            clap::Error::raw(ErrorKind::ValueValidation, format!("invalid value for '{argument}': {error}\n")).with_cmd(command)
         })
     }
 }
@@ -81,34 +85,54 @@ impl clap::builder::ValueParserFactory for AnyKeyArg {
     }
 }
 
-/// Parses `500ms`, `30s`, `2m`, `1h`.
+/// Parses a duration such as `500ms`, `30s`, `1h30m` or `7d`.
 ///
 /// # Errors
-/// A sentence saying what would be right.
+/// A message that says what was expected.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let wrong = || "a time is a number and a unit, such as 500ms, 30s, 2m, 1h".to_owned();
-    let number: u64 = number.parse().map_err(|_| wrong())?;
-    let milliseconds_per_unit = match unit {
-        "ms" => 1,
-        "s" => 1000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        _ => return Err(wrong()),
-    };
-    number.checked_mul(milliseconds_per_unit).map(Duration::from_millis).ok_or_else(wrong)
+    // humantime overflows on millisecond counts that fit a `u64`.
+    let milliseconds = || text.strip_suffix("ms")?.parse().ok().map(Duration::from_millis);
+    let duration = humantime::parse_duration(text).ok().or_else(milliseconds);
+    // humantime reads `5M` as five months, which is never what a timeout means. The upper bound keeps deadlines from overflowing.
+    let is_valid = |duration: &Duration| !text.contains('M') && u64::try_from(duration.as_millis()).is_ok();
+    duration.filter(is_valid).ok_or_else(|| "expected a duration with units, such as 500ms, 30s, 1h30m or 7d".to_owned())
+}
+
+/// Returns a parser for whole numbers in `range`.
+pub(super) fn number<T>(range: RangeInclusive<T>) -> impl Fn(&str) -> Result<T, String> + Clone
+where
+    T: FromStr + PartialOrd + Display + Clone,
+{
+    move |text| {
+        let number = text.parse().ok().filter(|number| range.contains(number));
+        number.ok_or_else(|| format!("expected a whole number from {} to {}", range.start(), range.end()))
+    }
+}
+
+pub(super) fn any_number<T: FromStr<Err = ParseIntError>>(text: &str) -> Result<T, &'static str> {
+    text.parse().map_err(|error: ParseIntError| match error.kind() {
+        IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => "expected a number with fewer digits",
+        _ => "expected a whole number, such as 100",
+    })
+}
+
+pub(super) fn parse_ip_address(text: &str) -> Result<IpAddr, &'static str> {
+    text.parse().map_err(|_| "expected an IP address, such as 127.0.0.1 or ::1")
+}
+
+pub(super) fn parse_socket_address(text: &str) -> Result<SocketAddr, &'static str> {
+    text.parse().map_err(|_| "expected an IP address and a port, such as 127.0.0.1:2222 or [::1]:2222")
 }
 
 pub(super) fn parse_wait_healthy(text: &str) -> Result<Duration, String> {
-    let time = text.strip_prefix("healthy=").ok_or("the only state to wait for is `healthy=TIME`, such as healthy=120s")?;
+    let time = text.strip_prefix("healthy=").ok_or("expected healthy=TIME, such as healthy=120s")?;
     parse_duration(time)
 }
 
 pub(super) fn parse_set(text: &str) -> Result<String, String> {
     match text.split_once('=') {
         Some((key, _)) if !key.trim().is_empty() => Ok(text.to_owned()),
-        _ => Err("a setting is KEY=VALUE with a TOML path as KEY, such as limits.connections=100".to_owned()),
+        _ => Err("expected KEY=VALUE with a TOML path as KEY, such as limits.connections=100".to_owned()),
     }
 }
 
@@ -134,11 +158,36 @@ mod tests {
     }
 
     #[test]
+    fn value_errors_say_what_was_expected() {
+        for (line, expected) in [
+            ("--timeout 10 node ls", "a duration with units"),
+            ("cluster status --wait 2m", "healthy=TIME"),
+            ("cluster init --expect three", "a whole number"),
+            ("presence ls --limit 99999999999", "a number with fewer digits"),
+            ("dev --regions 27", "a whole number from 1 to 26"),
+            ("dev --bind localhost", "an IP address"),
+            ("dev --set novalue", "KEY=VALUE"),
+            ("tx3 expose 22", "HOST:PORT"),
+            ("turbo connect relay:8443 ssh --listen 2222", "an IP address and a port"),
+            ("turbo connect relay:8443 --stock 3", "smux version 1 or 2"),
+        ] {
+            let error = Cli::try_parse_from(["causeway"].into_iter().chain(line.split(' '))).expect_err(line).to_string();
+            assert!(error.contains(&format!("expected {expected}")), "{error}");
+        }
+    }
+
+    #[test]
     fn durations() {
         for (text, ms) in [("500ms", 500), ("30s", 30_000), ("2m", 120_000), ("1h", 3_600_000)] {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)));
         }
-        for wrong in ["", "s", "5", "5d", "-1s", "99999999999999999999s", "18446744073709551615h"] {
+        for (text, seconds) in [("0s", 0), ("007s", 7), ("1h30m", 5400), ("1h 30m", 5400), ("1.5h", 5400), ("7d", 604_800)] {
+            assert_eq!(parse_duration(text), Ok(Duration::from_secs(seconds)));
+        }
+        assert_eq!(parse_duration("18446744073709551615ms"), Ok(Duration::from_millis(u64::MAX)));
+        for wrong in
+            ["", "s", "5", "5x", "5M", "1h30", "18446744073709551615s", "-1s", "99999999999999999999s", "18446744073709551615h"]
+        {
             assert!(parse_duration(wrong).is_err(), "{wrong}");
         }
         assert_eq!(parse_wait_healthy("healthy=2m"), Ok(Duration::from_secs(120)));

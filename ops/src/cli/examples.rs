@@ -1,0 +1,185 @@
+//! The examples in `--help`, the man pages and the reference. A test parses each of them.
+
+/// Shell lines of at most 78 columns that show the command at `path` (the words after `causeway`); empty if there are none.
+pub(super) fn examples(path: &str) -> &'static str {
+    match path {
+        "" => {
+            r"
+# Check the fleet, on one of its nodes
+causeway cluster status
+
+# List the nodes, from another machine
+causeway --endpoint relay1.example.com:7444 --ca fleet-ca.pem \
+  --cert alice.pem --key alice-key.pem node ls"
+        }
+        "cluster init" => {
+            r"
+# Wait for three nodes, then form the fleet
+causeway cluster init --expect 3
+
+# Choose the voters and enable remote operators
+causeway cluster init --voters fra-1,nyc-1,sin-1 \
+  --operator-ca ca/operator-ca.pem"
+        }
+        "cluster voters" => "causeway cluster voters fra-1,nyc-1,sin-1",
+        "cluster access" => {
+            r"
+# Stop new nodes from joining
+causeway cluster access --join closed
+
+# Trust a new operator CA as well as the current one
+causeway cluster access --operator-ca new/operator-ca.pem --keep-operator-ca"
+        }
+        "cluster backup" => "causeway cluster backup fleet-settings.toml",
+        "cluster restore" => "causeway cluster restore fleet-settings.toml",
+        "cluster status" => {
+            r"
+causeway cluster status
+
+# In a script: wait up to two minutes for a healthy fleet
+causeway cluster status --wait healthy=2m -o json"
+        }
+        "cluster ca" => "causeway cluster ca > fleet-ca.pem",
+        "node ls" => {
+            r"
+causeway node ls
+causeway node ls -o json"
+        }
+        "node get" => {
+            r"
+causeway node get
+causeway node get fra-1"
+        }
+        "node reload" => "causeway node reload",
+        "node drain" => {
+            r"
+causeway node drain fra-1 --why 'disk replacement'
+
+# Wait for other maintenance to finish, then drain over five minutes
+causeway node drain fra-1 --wait 1h30m --over 5m"
+        }
+        "node undrain" => "causeway node undrain fra-1",
+        "node leave" => "causeway node leave fra-1 --timeout 30m",
+        "node evict" => "causeway node evict fra-1",
+        "node enrol" => {
+            r"
+causeway node enrol fra-1 --internal 192.0.2.10:7443 \
+  --incarnation 7ae26f2bd33b5ba9 --nonce-file fra-1.nonce \
+  --mesh-key-file mesh.key"
+        }
+        "region ls" => "causeway region ls",
+        "presence get" => {
+            r"
+# Find a Tailscale client by its node key (nodekey:...)
+causeway presence get $KEY"
+        }
+        "presence ls" => "causeway presence ls --region fra --limit 20",
+        "presence watch" => "causeway presence watch --changes-only -o jsonl",
+        "derpmap" => "causeway derpmap -o json > derpmap.json",
+        "derpmap show" => {
+            r"
+# Write the map for Headscale
+causeway derpmap show --yaml > derp.yaml"
+        }
+        "derpmap apply" => {
+            r"
+# Export the settings, edit them, then preview and apply the change
+causeway derpmap settings > map.toml
+causeway derpmap apply map.toml --dry-run
+causeway derpmap apply map.toml"
+        }
+        "derpmap check" => "causeway derpmap check derpmap.json",
+        "rollout" => {
+            r"
+# Show the upgrade order
+causeway rollout --to 0.2.0 --dry-run
+
+# Upgrade each node over SSH
+causeway rollout --to 0.2.0 -- ssh root@{node} 'apt-get install -y causeway'"
+        }
+        "raft status" => "causeway raft status",
+        "raft recover" => {
+            r"
+# Report what would be lost, then recover
+causeway raft recover
+causeway raft recover --accept-loss"
+        }
+        "trace" => {
+            r"
+# Both arguments are node keys (nodekey:...)
+causeway trace $SRC $DST"
+        }
+        "ping" => "causeway ping nyc-1 --count 5",
+        "import derper" => {
+            r"
+# Preview the configuration
+causeway import derper --check -- -hostname derp.example.com
+
+# Write it
+causeway import derper --out /etc/causeway -- -hostname derp.example.com"
+        }
+        "mesh-key new" => "causeway mesh-key new mesh.key",
+        "operator-ca new" => "causeway operator-ca new --dir ca",
+        "operator-ca issue" => "causeway operator-ca issue alice --role operator --dir ca",
+        "local status" => "causeway local status --state-dir .fleet --wait healthy=2m",
+        "local clean" => "causeway local clean --state-dir .fleet",
+        "terraform guard" => {
+            r"
+terraform show -json tfplan | causeway terraform guard -
+
+# Allow a plan that removes a region
+causeway terraform guard plan.json --allow region"
+        }
+        "send" => "causeway send report.pdf --relay relay.example.com",
+        "receive" => {
+            r"
+# Read the code from standard input
+causeway receive --to ~/Downloads"
+        }
+        "tx3 expose" => {
+            r"
+# Expose SSH; $RELAY is the relay's address (tx3:...)
+causeway tx3 expose 127.0.0.1:22 --relay $RELAY
+
+# Expose two services to one peer
+causeway tx3 expose ssh=127.0.0.1:22 web=127.0.0.1:80 \
+  --relay $RELAY --allow $DIGEST"
+        }
+        "tx3 connect" => {
+            r#"
+# Log in with SSH; $ADDRESS is the target's address (tx3:...)
+ssh -o ProxyCommand="causeway tx3 connect $ADDRESS" user@host
+
+# Forward a local port to the service named web
+causeway tx3 connect $ADDRESS web --listen 127.0.0.1:8080"#
+        }
+        "turbo connect" => {
+            r"
+# Log in with SSH
+ssh -o ProxyCommand='causeway turbo connect example.com:8443 ssh' user@host
+
+# Forward a local port
+causeway turbo connect example.com:8443 ssh --listen 127.0.0.1:2222"
+        }
+        "quicpipe token" => {
+            r"
+# Print the public key for the nodes' configuration
+causeway quicpipe token alice --public-key
+
+# Issue a token that is valid for a week
+causeway quicpipe token alice --days 7 > relay-token"
+        }
+        "demo" => "causeway demo --once",
+        "dev" => {
+            r"
+causeway dev --regions 2 --nodes-per-region 2 --dir /tmp/fleet
+
+# In another terminal: crash a node, then restart it
+causeway dev kill b-1 --dir /tmp/fleet
+causeway dev start b-1 --dir /tmp/fleet"
+        }
+        "completion" => "causeway completion fish > ~/.config/fish/completions/causeway.fish",
+        _ => "",
+    }
+    .trim_start()
+}

@@ -1,0 +1,167 @@
+//! The layout of `--help`: command groups, the connection options of each command, examples and exit codes.
+
+use clap::builder::StyledStr;
+use clap::{Arg, ArgAction, Command};
+
+use super::examples::examples;
+
+/// Help is wrapped at the terminal's width, but no wider than this.
+const WIDTH_MAX: usize = 100;
+
+/// The top-level commands by group, in the order of the help.
+pub(super) const GROUPS: [(&str, &[&str]); 5] = [
+    ("Operate a fleet", &["cluster", "node", "region", "presence", "derpmap", "rollout", "raft", "trace", "ping"]),
+    ("Provision nodes", &["import", "mesh-key", "operator-ca", "machine", "local", "terraform"]),
+    ("Tunnels and files", &["send", "receive", "tx3", "turbo", "quicpipe"]),
+    ("Try Causeway", &["demo", "dev"]),
+    ("Other commands", &["completion", "version"]),
+];
+
+pub(super) const CONNECTION_HEADING: &str = "Connection options";
+const CONNECTION: &[&str] = &["socket", "endpoint", "cert", "key", "ca", "timeout"];
+const SIGNING: &[&str] = &["cert", "key", "timeout"];
+const TIMEOUT: &[&str] = &["timeout"];
+
+pub(super) const EXIT_CODE_NOTE: &str = "`causeway node enrol` gives exit codes 2, 3 and 4 its own meanings.";
+
+/// Paragraphs that apply to all commands.
+pub(super) const NOTES: [&str; 2] = [
+    "TIME is a duration with units, such as 500ms, 30s, 1h30m or 7d.",
+    "The connected node is the one at --socket or --endpoint. Flags override environment variables, which override \
+     ~/.config/causeway/config.toml (or the file in CAUSEWAY_CONFIG).",
+];
+
+/// The connection options that affect the command at `path`, or `None` if they are those of its parent.
+fn connection_options(path: &str) -> Option<&'static [&'static str]> {
+    Some(match path {
+        "node enrol" | "derpmap check" | "tx3 digest" | "tx3 import-config" | "turbo id" | "quicpipe token" => &[],
+        "dev" | "demo" | "local" | "machine" | "operator-ca" | "mesh-key" | "terraform" | "import" => &[],
+        "version" | "completion" | "man" => &[],
+        "receive" | "tx3 connect" | "turbo connect" => TIMEOUT,
+        "local leave" | "local rollout" | "machine rollout" => SIGNING,
+        _ => return None,
+    })
+}
+
+/// The exit codes of all commands (for the empty path), or those of a command that gives them its own meanings.
+pub(super) fn exit_codes(path: &str) -> &'static [(u8, &'static str)] {
+    match path {
+        "" => &[
+            (0, "Success"),
+            (1, "The operation failed"),
+            (2, "Invalid usage: a flag, environment variable or input file is wrong"),
+            (3, "Not found (node, key, region or file), or a node did not leave in time"),
+            (4, "The node is unreachable or did not respond in time"),
+            (6, "`terraform guard` rejected the plan"),
+        ],
+        "node enrol" => &[
+            (0, "The machine is enrolled, or already was"),
+            (2, "Invalid usage, or the machine already has the key as another incarnation"),
+            (3, "The machine could not be enrolled within --wait"),
+            (4, "Authentication failed: the machine has another nonce, name or mesh key"),
+        ],
+        "node leave" => &[
+            (0, "The node has left or was not in the fleet; with --ends, it is drained"),
+            (1, "The fleet refused the drain or the removal"),
+            (2, "Invalid usage"),
+            (3, "The node did not leave within --timeout, or its vote is still needed"),
+            (4, "The connected node is unreachable or did not respond in time"),
+        ],
+        "terraform guard" => {
+            &[(0, "The plan is safe to apply"), (2, "Invalid usage, or FILE is not a plan"), (6, "The plan is rejected")]
+        }
+        _ => &[],
+    }
+}
+
+/// The words after `causeway` that name `subcommand` of the command at `path`.
+pub(super) fn path_of(path: &str, subcommand: &Command) -> String {
+    format!("{path} {}", subcommand.get_name()).trim_start().to_owned()
+}
+
+/// Lays out the help of `root` and all its subcommands. The accepted command lines do not change.
+pub(super) fn lay_out(root: Command) -> Command {
+    // The same flag as clap's own, but one that can be hidden in subcommands.
+    let version = Arg::new("version").short('V').long("version").help("Print version").action(ArgAction::Version).global(true);
+    let root = root.max_term_width(WIDTH_MAX).disable_version_flag(true).arg(version).mut_args(|arg| {
+        match CONNECTION.iter().position(|id| arg.get_id() == id) {
+            Some(position) => arg.help_heading(CONNECTION_HEADING).display_order(position),
+            None if arg.get_id() == "version" => arg.display_order(1000),
+            // After a command's own options, and before --help.
+            None => arg.display_order(900),
+        }
+    });
+    let globals: Vec<Arg> = root.get_arguments().cloned().collect();
+    let root = root.mut_subcommands(|command| lay_out_subcommand(command, "", &globals, CONNECTION));
+    let overview = overview(&root).render_help();
+    root.override_help(overview)
+}
+
+fn lay_out_subcommand(command: Command, parent: &str, globals: &[Arg], inherited: &'static [&'static str]) -> Command {
+    let path = path_of(parent, &command);
+    let shown = connection_options(&path).unwrap_or(inherited);
+    // clap does not propagate a global option to a command that has its own copy, so each copy can be hidden separately.
+    let copies = globals.iter().map(|arg| {
+        let id = arg.get_id().as_str();
+        arg.clone().hide(id == "version" || (CONNECTION.contains(&id) && !shown.contains(&id)))
+    });
+    let footer = footer(&command, &path);
+    let command = command.args(copies).mut_subcommands(|command| lay_out_subcommand(command, &path, globals, shown));
+    if footer.is_empty() { command } else { command.after_help(footer) }
+}
+
+/// A command whose help is the top-level help. clap cannot group subcommands, so they are part of its template.
+fn overview(root: &Command) -> Command {
+    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n\n");
+    for (heading, names) in GROUPS {
+        template += &format!("{header}{heading}:{header:#}\n");
+        for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
+            let (name, about) = (command.get_name(), command.get_about().unwrap_or_default());
+            template += &format!("  {literal}{name:<12}{literal:#} {about}\n");
+        }
+        template.push('\n');
+    }
+    let hint = "Run `causeway help COMMAND` for the options and examples of a command.";
+    let footer = format!("{}\n  {EXIT_CODE_NOTE}\n\n{}\n\n{hint}", footer(root, ""), NOTES.join("\n\n"));
+    Command::new("causeway")
+        .about(root.get_about().cloned().unwrap_or_default())
+        .version(crate::VERSION)
+        .disable_version_flag(true)
+        .max_term_width(WIDTH_MAX)
+        .override_usage(format!("{literal}causeway{literal:#} [OPTIONS] <COMMAND>"))
+        .args(root.get_arguments().cloned())
+        .help_template(StyledStr::from(template + "{all-args}{after-help}"))
+        .after_help(footer)
+}
+
+/// The examples and exit codes of the command at `path`.
+fn footer(command: &Command, path: &str) -> String {
+    let header = command.get_styles().get_header();
+    let mut sections = Vec::new();
+    if !examples(path).is_empty() {
+        let lines: String = examples(path).lines().map(|line| format!("\n  {line}").trim_end_matches(' ').to_owned()).collect();
+        sections.push(format!("{header}Examples:{header:#}{lines}"));
+    }
+    if !exit_codes(path).is_empty() {
+        let lines: String = exit_codes(path).iter().map(|(code, meaning)| format!("\n  {code}  {meaning}")).collect();
+        sections.push(format!("{header}Exit codes:{header:#}{lines}"));
+    }
+    sections.join("\n\n")
+}
+
+/// The visible commands below `root` with their paths: depth first, and the top level in the order of [`GROUPS`].
+pub(super) fn documented(root: &Command) -> Vec<(String, &Command)> {
+    fn visit<'a>(parent: &str, command: &'a Command, found: &mut Vec<(String, &'a Command)>) {
+        let path = path_of(parent, command);
+        found.push((path.clone(), command));
+        command.get_subcommands().filter(|command| !command.is_hide_set()).for_each(|command| visit(&path, command, found));
+    }
+    let mut found = Vec::new();
+    let names = GROUPS.iter().flat_map(|(_, names)| *names);
+    names.filter_map(|name| root.find_subcommand(name)).for_each(|command| visit("", command, &mut found));
+    found
+}
+
+#[cfg(test)]
+mod tests;
