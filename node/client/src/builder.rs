@@ -1,4 +1,4 @@
-//! How a client is set up: who it is, where it connects, whom it trusts.
+//! Client configuration: the key, the server and TLS trust.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,27 +21,31 @@ use crate::region::{connect_region, find_region};
 use crate::tls::Trust;
 use crate::turbo::Tunnel;
 
-/// Where to connect.
+/// The server that a client connects to.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Server {
-    /// One server.
+    /// A single server.
     Endpoint(Endpoint),
-    /// The first node of a region that answers.
+    /// The first reachable node of a region.
     Region {
-        /// Names its nodes.
+        /// The map that lists the region's nodes.
         map: Arc<DerpMap>,
-        /// The region.
+        /// The region's ID.
         region: RegionId,
     },
-    /// The region that is nearest by measured latency; only for a reconnecting [`Client`](crate::Client).
+    /// The region with the lowest measured latency. Only a reconnecting [`Client`](crate::Client) supports this.
     Nearest {
-        /// Names the regions to choose from.
+        /// The map that lists the candidate regions.
         map: Arc<DerpMap>,
     },
 }
 
-/// Sets up a [`Connection`] or a [`Client`](crate::Client).
+/// Configures and creates a [`Connection`], a [`Client`](crate::Client) or a [`Watch`](crate::Watch).
+///
+/// # Examples
+///
+/// An echo client:
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -69,7 +73,10 @@ pub struct ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// A client with this key. It answers pings and calls its connection its home unless told otherwise.
+    /// Creates a builder for a client with the given private key.
+    ///
+    /// By default, the client verifies servers with the system's root certificates, uses no proxy, and marks its
+    /// connection as its home.
     #[must_use]
     pub fn new(key: NodePrivate) -> Self {
         let info = ClientInfo { can_ack_pings: true, ..ClientInfo::current() };
@@ -77,74 +84,82 @@ impl ClientBuilder {
         Self { server: None, forced_home: None, login }
     }
 
-    /// Logs in with this key instead.
+    /// Replaces the client's private key.
     #[must_use]
     pub fn key(mut self, key: NodePrivate) -> Self {
         self.login.key = key;
         self
     }
 
-    /// Connects to one server.
+    /// Connects to a single server.
     #[must_use]
     pub fn endpoint(mut self, endpoint: Endpoint) -> Self {
         self.server = Some(Server::Endpoint(endpoint));
         self
     }
 
-    /// Connects to the first node of a region that answers.
+    /// Connects to the first reachable node of `region`, in the order of the map.
     #[must_use]
     pub fn region(mut self, map: Arc<DerpMap>, region: RegionId) -> Self {
         self.server = Some(Server::Region { map, region });
         self
     }
 
-    /// Connects to the region that is nearest by measured latency, and follows when another becomes clearly nearer.
+    /// Connects to the region with the lowest latency, and moves when another region becomes significantly faster.
     #[must_use]
     pub fn nearest(mut self, map: Arc<DerpMap>) -> Self {
         self.server = Some(Server::Nearest { map });
         self
     }
 
-    /// Of the regions to choose from, takes this one whenever it is accessible, however far it is; otherwise the nearest.
+    /// With [`Self::nearest`], prefers `region` whenever it is reachable, regardless of its latency.
     #[must_use]
     pub const fn forced_home(mut self, region: RegionId) -> Self {
         self.forced_home = Some(region);
         self
     }
 
-    /// Verifies servers by `trust` instead of the system's root certificates. Share one between many clients.
+    /// Verifies servers with `trust` instead of the system's root certificates.
+    ///
+    /// A [`Trust`] is cheap to clone, so share one between clients.
     #[must_use]
     pub fn trust(mut self, trust: Trust) -> Self {
         self.login.route.trust = Some(trust);
         self
     }
 
-    /// Verifies servers by the certificates in a PEM file instead of the system's root certificates.
+    /// Verifies servers with the certificates in a PEM file instead of the system's root certificates.
     ///
     /// # Errors
-    /// [`ConfigError::CaFileRead`], [`ConfigError::CaFileContent`].
+    ///
+    /// Returns [`ConfigError::CaFileRead`] or [`ConfigError::CaFileContent`] if the file is unreadable or invalid.
     pub fn ca_file(self, path: impl AsRef<Path>) -> Result<Self, ConfigError> {
         Ok(self.trust(Trust::ca_file(path)?))
     }
 
-    /// Reaches servers through this proxy, as far as it is for them. Measurements over HTTPS go through it, STUN does not.
+    /// Connects through an HTTP proxy, except to servers on its bypass list.
+    ///
+    /// HTTPS latency probes also use the proxy; STUN probes do not.
     #[must_use]
     pub fn proxy(mut self, proxy: Proxy) -> Self {
         self.login.route.proxy = Some(Arc::new(proxy));
         self
     }
 
-    /// Reaches servers through the proxy that the environment names, if any: see [`Proxy::from_environment`].
+    /// Connects through the proxy set in the environment, if any. See [`Proxy::from_environment`].
     ///
     /// # Errors
-    /// [`ConfigError::Proxy`], naming the variable.
+    ///
+    /// Returns [`ConfigError::Proxy`] if the variable is not a valid proxy URL.
     pub fn proxy_from_environment(mut self) -> Result<Self, ConfigError> {
         self.login.route.proxy = Proxy::from_environment()?.map(Arc::new);
         Ok(self)
     }
 
-    /// Connects to a node through its Turbo Tunnel door: the login then outlives the TCP connections below it. Trust and proxy are the
-    /// tunnel's.
+    /// Runs DERP over a Turbo Tunnel session, so that the connection survives the loss of the underlying TCP
+    /// connections.
+    ///
+    /// The tunnel's endpoint, trust and proxy settings apply instead of this builder's.
     #[must_use]
     pub fn tunnel(mut self, tunnel: Tunnel) -> Self {
         self.server = Some(Server::Endpoint(tunnel.endpoint().clone()));
@@ -152,68 +167,81 @@ impl ClientBuilder {
         self
     }
 
-    /// Accepts only a server with this key, and saves the round trip that asks for it. Nodes have a key each, so it is for one server.
+    /// Accepts only a server with this public key, and skips the round trip that fetches the key.
+    ///
+    /// Each node has its own key, so use this only with a single server.
     #[must_use]
     pub const fn server_key(mut self, key: NodePublic) -> Self {
         self.login.server_key = Some(key);
         self
     }
 
-    /// Whether the client says that it answers pings of the server, which it does in any case; true unless set.
+    /// Sets whether the client advertises that it answers pings. It answers them either way. Defaults to `true`.
     #[must_use]
     pub const fn can_ack_pings(mut self, can: bool) -> Self {
         self.login.info.can_ack_pings = can;
         self
     }
 
-    /// Declares the client a prober.
+    /// Sets whether the client identifies itself as a monitoring prober. Defaults to `false`.
     #[must_use]
     pub const fn prober(mut self, prober: bool) -> Self {
         self.login.info.is_prober = prober;
         self
     }
 
-    /// Opaque name for the server's statistics.
+    /// Sets an application name for the server's statistics.
     #[must_use]
     pub fn app_name(mut self, name: &str) -> Self {
         name.clone_into(&mut self.login.info.app_name);
         self
     }
 
-    /// Logs in as a mesh peer. The key is sent to whoever holds the certificate: be sure of [`Self::trust`].
+    /// Logs in as a mesh peer.
+    ///
+    /// The mesh key is sent to any server that passes certificate verification, so configure [`Self::trust`] carefully.
     #[must_use]
     pub fn mesh_key(mut self, key: MeshKey) -> Self {
         self.login.info.mesh_key = Some(key);
         self
     }
 
-    /// Whether this connection is the client's home; true unless set. Side connections to the homes of peers say false.
+    /// Sets whether the connection is the client's home. Defaults to `true`.
+    ///
+    /// Use `false` for additional connections to the home regions of peers.
     #[must_use]
     pub const fn preferred(mut self, preferred: bool) -> Self {
         self.login.preferred = preferred;
         self
     }
 
-    /// Asks right after each login for the presence of all clients of the node. Without a mesh key it asks nothing.
+    /// Sets whether to subscribe to the node's client list after each login. Has no effect without a mesh key.
     #[must_use]
     pub const fn watch_connections(mut self, watch: bool) -> Self {
         self.login.watch = watch;
         self
     }
 
-    /// Connects to the endpoint and logs in, and hands the connection over in its parts. Neither home nor watch are asked for.
+    /// Connects to the endpoint and logs in, for callers that handle DERP frames themselves.
+    ///
+    /// Ignores [`Self::preferred`] and [`Self::watch_connections`].
     ///
     /// # Errors
-    /// [`ConnectError`]; [`ConfigError::NoServer`] if no endpoint is named.
+    ///
+    /// Returns a [`ConnectError`] if the connection or login fails, or [`ConfigError::NoServer`] if no endpoint is set.
     pub async fn log_in(&self) -> Result<LoggedIn, ConnectError> {
         let Some(Server::Endpoint(endpoint)) = &self.server else { return Err(ConfigError::NoServer.into()) };
         log_in(endpoint, None, &self.login, Instant::now() + CONNECT_TIMEOUT).await
     }
 
-    /// Opens one connection, which never reconnects; its writer runs on `tasks` until it ends, at the latest when `cancel` is cancelled.
+    /// Opens a single connection, which does not reconnect.
+    ///
+    /// The writer task runs on `tasks` until the connection closes or `cancel` is cancelled.
     ///
     /// # Errors
-    /// [`ConnectError`]; [`ConfigError::NearestNeedsClient`] if no single region is named.
+    ///
+    /// Returns a [`ConnectError`] if the connection or login fails, or [`ConfigError::NearestNeedsClient`] after
+    /// [`Self::nearest`].
     pub async fn connect(&self, tasks: &TaskTracker, cancel: &CancellationToken) -> Result<Connection, ConnectError> {
         match &self.server {
             None => Err(ConfigError::NoServer.into()),

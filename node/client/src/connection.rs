@@ -29,7 +29,7 @@ use crate::sender::{Sender, stall_max, write_batches};
 use crate::shared::{ConnectionInfo, Shared};
 use crate::transport::Transport;
 
-/// A connection on which not a byte came for so long is dead; servers send a keep-alive at least every 65 s.
+/// The time after which a connection that has received nothing is closed. Servers send a keepalive at least every 65 s.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Room made for one read of a session.
@@ -38,65 +38,68 @@ const READ_LEN: usize = 32 * 1024;
 /// With less room than this in the buffer, more is made before reading.
 const READ_LEN_MIN: usize = 4 * 1024;
 
-/// What the server tells a client.
+/// A message from the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// A packet. Its payload is a slice of the read buffer: copy it if it is kept for long.
+    /// A packet from another client.
+    ///
+    /// The payload shares the read buffer, so copy it if you keep it for long.
     Packet {
-        /// Sender.
+        /// The sender's public key.
         src: NodePublic,
-        /// At most 65,536 bytes from a stock server.
+        /// The packet's contents; at most 65,536 bytes from an upstream server.
         payload: Bytes,
     },
-    /// Sign of life.
+    /// A periodic keepalive.
     KeepAlive,
-    /// A peer left, or was not here when we sent to it.
+    /// A peer disconnected, or was not connected when a packet was sent to it.
     PeerGone {
-        /// The peer.
+        /// The peer's public key.
         peer: NodePublic,
-        /// Which of the two.
+        /// Why the peer is reported as gone.
         reason: PeerGoneReason,
     },
-    /// A key is connected; only after [`Sender::watch_connections`].
+    /// A peer is connected. Sent only after [`Sender::watch_connections`].
     PeerPresent {
-        /// The key.
+        /// The peer's public key.
         peer: NodePublic,
-        /// Its address, if the server tells.
+        /// The peer's address, if the server reports it.
         addr: Option<SocketAddr>,
-        /// What kind of client it is.
+        /// The kind of client.
         flags: PresentFlags,
     },
-    /// The server asked for a sign of life; it has been answered.
+    /// A ping from the server. The client has already answered it.
     Ping {
-        /// Its bytes.
+        /// The ping's payload.
         data: PingData,
     },
-    /// A pong that answers no [`Sender::ping`] of ours.
+    /// A pong that matches no pending [`Sender::ping`].
     Pong {
-        /// Its bytes.
+        /// The pong's payload.
         data: PingData,
     },
-    /// A problem to show to the user; empty: it is over.
+    /// A change in the connection's health.
     Health {
-        /// The problem.
+        /// A description of the problem for the user, or an empty string once it is resolved.
         problem: String,
     },
     /// The server is about to restart.
     Restarting {
-        /// Wait so long before connecting again.
+        /// How long to wait before reconnecting.
         reconnect_in: Duration,
-        /// Then keep trying for so long before calling it a failure.
+        /// How long to keep retrying after that before reporting a failure.
         try_for: Duration,
     },
-    /// The server changed what it said at login. Its rate is obeyed already.
+    /// Updated server information. The client has already applied its rate limit.
     ServerInfo(ServerInfo),
 }
 
-/// One established DERP connection.
+/// An established DERP connection.
 ///
-/// Ends when it is closed, when its receiver is dropped, when the token it was started with is cancelled, or when the network or the
-/// server ends it. It never reconnects: see [`Client`](crate::Client).
+/// Keep calling [`Self::recv`]: it also answers pings and detects a dead connection. The connection ends when it is
+/// closed, its receiver is dropped, its cancellation token is cancelled, or the network or server fails. It does not
+/// reconnect; use a [`Client`](crate::Client) for that.
 #[derive(Debug)]
 pub struct Connection {
     sender: Sender,
@@ -145,30 +148,32 @@ impl Connection {
         Self { sender, receiver: Receiver { shared, session, read, buffer, silence, last_read: Instant::now() } }
     }
 
-    /// What is known of the connection.
+    /// Returns information about the connection.
     #[must_use]
     pub fn info(&self) -> &ConnectionInfo {
         self.sender.info()
     }
 
-    /// The sending side.
+    /// Returns the sending half.
     #[must_use]
     pub const fn sender(&self) -> &Sender {
         &self.sender
     }
 
-    /// Receives the next event: see [`Receiver::recv`].
+    /// Receives the next event. See [`Receiver::recv`].
     ///
     /// # Errors
-    /// Why the connection is over.
+    ///
+    /// Returns the reason why the connection closed.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    ///
+    /// This method is cancel safe: no event is lost if the future is dropped.
     pub async fn recv(&mut self) -> Result<Event, Arc<ConnectionError>> {
         self.receiver.recv().await
     }
 
-    /// The two sides, for different tasks.
+    /// Splits the connection into halves that can be used by different tasks.
     #[must_use]
     pub fn split(self) -> (Sender, Receiver) {
         (self.sender, self.receiver)
@@ -181,7 +186,7 @@ fn limit_of(info: &ServerInfo) -> Option<TokenBucket> {
     TokenBucket::new(rate, burst, Instant::now().into_std())
 }
 
-/// The receiving side of a connection. Dropping it closes the connection.
+/// The receiving half of a [`Connection`]. Dropping it closes the connection.
 #[derive(Debug)]
 pub struct Receiver {
     shared: Arc<Shared>,
@@ -194,19 +199,21 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// What is known of the connection.
+    /// Returns information about the connection.
     #[must_use]
     pub fn info(&self) -> &ConnectionInfo {
         &self.shared.info
     }
 
-    /// Receives the next event. Pings are answered and pongs of [`Sender::ping`] consumed on the way.
+    /// Receives the next event. Also answers pings and completes pending [`Sender::ping`] calls.
     ///
     /// # Errors
-    /// Why the connection is over; the same at every further call.
+    ///
+    /// Returns the reason why the connection closed. Later calls return the same error.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    ///
+    /// This method is cancel safe: no event is lost if the future is dropped.
     pub async fn recv(&mut self) -> Result<Event, Arc<ConnectionError>> {
         loop {
             match self.next_buffered() {

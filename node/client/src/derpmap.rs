@@ -15,15 +15,17 @@ use crate::http;
 use crate::tls::Trust;
 use crate::transport::Transport;
 
-/// Time for fetching a map.
+/// The time limit for fetching a DERP map from a URL.
 pub const MAP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Loads and validates a DERP map from a URL or a file.
 ///
-/// `http` URLs are for loopback only: the map says which servers to trust. `https` is verified by `trust`, or by the system's roots.
+/// An `https` server is verified with `trust`, or with the system's root certificates if that is `None`. Plain `http`
+/// is allowed only on loopback, because the map decides which servers are trusted.
 ///
 /// # Errors
-/// [`MapError`], naming the file or URL.
+///
+/// Returns a [`MapError`] if the map cannot be loaded or is invalid.
 pub async fn load_map(source: &str, trust: Option<&Trust>) -> Result<DerpMap, MapError> {
     let json = load_map_json(source, trust).await?;
     let content = |e| MapError::Content { origin: source.to_owned(), source: e };
@@ -32,10 +34,11 @@ pub async fn load_map(source: &str, trust: Option<&Trust>) -> Result<DerpMap, Ma
     Ok(map)
 }
 
-/// As [`load_map`], but gives the text whatever it is.
+/// Like [`load_map`], but returns the raw bytes without parsing or validating them.
 ///
 /// # Errors
-/// [`MapError`], naming the file or URL.
+///
+/// Returns a [`MapError`] if the map cannot be loaded.
 pub async fn load_map_json(source: &str, trust: Option<&Trust>) -> Result<Vec<u8>, MapError> {
     if source.contains("://") { fetch(source, trust).await } else { read_file(PathBuf::from(source)).await }
 }

@@ -18,7 +18,7 @@ use crate::tls::Trust;
 use crate::transport::Socket;
 use crate::turbo::Tunnel;
 
-/// Time for the TCP connection to one node, DNS included; then the next node of the region gets its turn (`clients.md` section 1).
+/// The time limit for DNS resolution and the TCP connection to one node, after which the region's next node is tried.
 pub const NODE_DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// How long IPv4 is held back while IPv6 is tried.
@@ -122,7 +122,7 @@ where
 {
     let host = endpoint.host_name.as_str();
     let none = || {
-        let source = io::Error::new(io::ErrorKind::NotFound, "no address of the families that the node offers");
+        let source = io::Error::new(io::ErrorKind::NotFound, "no address in an IP family that the node supports");
         ConnectError::Resolve { host: host.to_owned(), source }
     };
     match address {

@@ -8,32 +8,35 @@ use causeway_proto::derpmap::{DERP_PORT_DEFAULT, Node, NodeAddress};
 
 use crate::error::ConfigError;
 
-/// Where a DERP server is and what its certificate must say.
+/// The address of a server and the identity expected of its certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// The node's name in the map, or the address given: for errors and logs.
+    /// The name used in errors and logs: the node's name in the DERP map, or the address as given.
     pub name: String,
-    /// TLS server name, and what DNS is asked for.
+    /// The host name for DNS and TLS (SNI).
     pub host_name: String,
-    /// How to find it over IPv4.
+    /// How to obtain the IPv4 address.
     pub ipv4: NodeAddress<std::net::Ipv4Addr>,
-    /// How to find it over IPv6.
+    /// How to obtain the IPv6 address.
     pub ipv6: NodeAddress<std::net::Ipv6Addr>,
-    /// TCP port.
+    /// The server's port.
     pub port: u16,
-    /// Expected certificate name or `sha256-raw:` pin; empty: the host name.
+    /// The expected certificate name or a `sha256-raw:` pin. If empty, the host name is expected.
     pub cert_name: String,
-    /// Certificates are not verified.
+    /// Whether to skip certificate verification.
     pub insecure_for_tests: bool,
-    /// Without TLS; dialled on loopback only.
+    /// Whether to connect without TLS, which is allowed only on loopback.
     pub plain: bool,
 }
 
 impl Endpoint {
-    /// The server at `HOST:PORT`, over TLS with HOST as its name. HOST is a DNS name, an IPv4 address or an IPv6 address in brackets.
+    /// Parses `HOST:PORT` into a TLS endpoint whose certificate must be valid for `HOST`.
+    ///
+    /// `HOST` is a DNS name, an IPv4 address, or an IPv6 address in brackets.
     ///
     /// # Errors
-    /// [`ConfigError::Address`].
+    ///
+    /// Returns [`ConfigError::Address`] if the address is malformed.
     pub fn new(address: &str) -> Result<Self, ConfigError> {
         let malformed = || ConfigError::Address(address.to_owned());
         let (host, port) = address.rsplit_once(':').ok_or_else(malformed)?;
@@ -59,7 +62,7 @@ impl Endpoint {
         })
     }
 
-    /// The server at `addr`, whose certificate carries `host_name`.
+    /// Creates a TLS endpoint at `addr` whose certificate must be valid for `host_name`.
     #[must_use]
     pub fn at(addr: SocketAddr, host_name: &str) -> Self {
         let (ipv4, ipv6) = fixed(addr.ip());
@@ -75,7 +78,7 @@ impl Endpoint {
         }
     }
 
-    /// The node of a DERP map; `None` if its port is none or it does not relay.
+    /// Creates the endpoint of a DERP map node. Returns `None` if the node is STUN-only or its port is invalid.
     #[must_use]
     pub fn of_node(node: &Node) -> Option<Self> {
         if node.stun_only {
@@ -93,14 +96,16 @@ impl Endpoint {
         })
     }
 
-    /// Speaks plain HTTP; only loopback addresses are dialled then.
+    /// Disables TLS. Only loopback addresses can then be connected to.
     #[must_use]
     pub const fn plain(mut self) -> Self {
         self.plain = true;
         self
     }
 
-    /// Expects this certificate name, or `sha256-raw:` and the SHA-256 of the certificate, instead of the host name's.
+    /// Verifies the certificate against `cert_name` instead of the host name.
+    ///
+    /// To pin a certificate, pass `sha256-raw:` followed by its SHA-256 in hex.
     #[must_use]
     pub fn cert_name(mut self, cert_name: &str) -> Self {
         cert_name.clone_into(&mut self.cert_name);

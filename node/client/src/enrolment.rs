@@ -1,5 +1,9 @@
-//! Connections of `causeway-enrol/1` (`enrolment.md`): TLS between two sides that know no certificate of each other. Who is there follows from what
-//! it proves on them, so nothing may be believed, or told, before that.
+//! The transport of `causeway-enrol/1`, the protocol that delivers the mesh key to a new machine.
+//!
+//! This module is internal to `causewayd` and `causeway node enrol`; applications do not need it.
+//!
+//! The TLS connection is unauthenticated. Each side proves its identity with messages bound to the connection, and must
+//! not trust the peer or send it secrets before verifying its proof. See `docs/protocols/enrolment.md`.
 
 use std::io;
 use std::sync::Arc;
@@ -18,17 +22,18 @@ use crate::tls::config_for_anybody;
 /// It is in every certificate, and says nothing.
 const NAME: &str = "node.causeway.internal";
 
-/// A connection, and what proofs on it are bound to.
+/// An enrolment connection and its TLS channel binding.
 #[derive(Debug)]
 pub struct Channel {
     stream: TlsStream<TcpStream>,
     binding: Binding,
 }
 
-/// What a side that is dialled shows: a certificate of the moment.
+/// Creates the TLS configuration of the accepting side, with an ephemeral self-signed certificate.
 ///
 /// # Errors
-/// The certificate cannot be made.
+///
+/// Returns an error if the certificate cannot be generated.
 pub fn server_config() -> io::Result<Arc<ServerConfig>> {
     let made = rcgen::generate_simple_self_signed([NAME.to_owned()]).map_err(io::Error::other)?;
     let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
@@ -42,17 +47,18 @@ pub fn server_config() -> io::Result<Arc<ServerConfig>> {
     Ok(Arc::new(config))
 }
 
-/// Whether whoever dialled wants to speak this protocol.
+/// Returns whether the client offers the enrolment protocol in ALPN.
 #[must_use]
 pub fn is_wanted(hello: &ClientHello<'_>) -> bool {
     hello.alpn().is_some_and(|mut names| names.any(|name| name == ALPN.as_bytes()))
 }
 
 impl Channel {
-    /// Dials HOST:PORT. Anybody may answer.
+    /// Connects to `HOST:PORT` without authenticating the server.
     ///
     /// # Errors
-    /// Nobody does, or not in this protocol.
+    ///
+    /// Returns an error if the connection fails or the server does not support the protocol.
     pub async fn dial(address: &str) -> io::Result<Self> {
         let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
@@ -62,15 +68,16 @@ impl Channel {
         Self::new(TlsConnector::from(Arc::new(config)).connect(name, socket).await?)
     }
 
-    /// A connection whose handshake is over, at either side.
+    /// Wraps an established TLS connection, on either side.
     ///
     /// # Errors
-    /// It speaks another protocol, or a TLS whose exporter binds nothing.
+    ///
+    /// Returns an error unless the connection negotiated TLS 1.3 and the enrolment protocol.
     pub fn new(stream: impl Into<TlsStream<TcpStream>>) -> io::Result<Self> {
         let stream = stream.into();
         let (_, tls) = stream.get_ref();
         if tls.alpn_protocol() != Some(ALPN.as_bytes()) || tls.protocol_version() != Some(ProtocolVersion::TLSv1_3) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "whoever answers does not speak causeway-enrol/1"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the peer does not support causeway-enrol/1"));
         }
         let binding = match &stream {
             TlsStream::Client(stream) => stream.get_ref().1.export_keying_material([0; 32], Binding::EXPORTER_LABEL, None),
@@ -79,7 +86,7 @@ impl Channel {
         Ok(Self { binding: Binding(binding.map_err(io::Error::other)?), stream })
     }
 
-    /// What proofs on this connection are bound to.
+    /// Returns the channel binding, which ties proofs to this connection.
     #[must_use]
     pub const fn binding(&self) -> Binding {
         self.binding
@@ -88,16 +95,18 @@ impl Channel {
     /// Sends a message.
     ///
     /// # Errors
-    /// The connection's.
+    ///
+    /// Returns any I/O error of the connection.
     pub async fn send(&mut self, message: &Message) -> io::Result<()> {
         self.stream.write_all(&message.encode()).await?;
         self.stream.flush().await
     }
 
-    /// Waits for the next message.
+    /// Receives the next message.
     ///
     /// # Errors
-    /// The connection's, or what comes is no message.
+    ///
+    /// Returns any I/O error of the connection, or [`io::ErrorKind::InvalidData`] for a malformed message.
     pub async fn receive(&mut self) -> io::Result<Message> {
         let malformed = |why: message::MessageError| io::Error::new(io::ErrorKind::InvalidData, why);
         let len = usize::from(self.stream.read_u16().await?);
@@ -109,7 +118,7 @@ impl Channel {
         Message::decode(&bytes).map_err(malformed)
     }
 
-    /// Says that nothing more comes.
+    /// Closes the connection gracefully.
     pub async fn close(mut self) {
         // Whoever has gone has read what he wanted.
         drop(self.stream.shutdown().await);

@@ -1,4 +1,4 @@
-//! Errors, split by what the caller does next: mend the configuration, try again, or connect anew.
+//! Error types, grouped by what the caller should do: fix the configuration, retry, or reconnect.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,201 +13,203 @@ use causeway_proto::id::RegionId;
 
 use crate::turbo::TunnelError;
 
-/// The client is set up wrongly: trying again does not help.
+/// The client's configuration is invalid. Retrying does not help.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// No server was named.
+    /// No server is set.
     #[error("no server is set: give an address, or a DERP map with or without a region")]
     NoServer,
-    /// The operating system offers no root certificates.
-    #[error("the system offers no root certificates ({0}): install them, or give a CA file")]
+    /// The operating system has no root certificates.
+    #[error("no system root certificates found ({0}): install them, or set a CA file")]
     NoSystemRoots(String),
     /// The CA file cannot be read.
-    #[error("CA file {path}: {source}")]
+    #[error("failed to read CA file {path}: {source}")]
     CaFileRead {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The CA file is no PEM, or holds no certificate that can be a root.
-    #[error("CA file {path}: {why}; it must hold PEM certificates (`-----BEGIN CERTIFICATE-----`)")]
+    /// The CA file is not PEM, or contains no usable root certificate.
+    #[error("invalid CA file {path}: {why}; expected PEM certificates (`-----BEGIN CERTIFICATE-----`)")]
     CaFileContent {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// What is wrong with the file.
         why: String,
     },
-    /// The TLS library refuses the settings.
-    #[error("TLS settings: {0}")]
+    /// The TLS library rejected the configuration.
+    #[error("invalid TLS configuration: {0}")]
     Tls(#[from] rustls::Error),
-    /// A TLS name is neither a DNS name nor an address.
+    /// A TLS server name is neither a DNS name nor an IP address.
     #[error("`{0}` is neither a DNS name nor an IP address")]
     ServerName(String),
     /// A pinned certificate hash is malformed.
     #[error("the pinned certificate hash of node `{node}` must be `sha256-raw:` and 64 hex digits")]
     Pin {
-        /// The node.
+        /// The name of the node.
         node: String,
     },
-    /// An address in text form is malformed.
-    #[error("`{0}` is no address: it must be HOST:PORT, for example derp.example.com:443 or [2001:db8::1]:443")]
+    /// An address is malformed.
+    #[error("invalid address `{0}`: expected HOST:PORT, such as derp.example.com:443 or [2001:db8::1]:443")]
     Address(String),
-    /// The DERP map does not have the region.
+    /// The region is not in the DERP map.
     #[error("the DERP map has no region {0}")]
     NoRegion(RegionId),
-    /// No node of the region relays.
+    /// The region has only STUN nodes.
     #[error("region {0} has no relay node: all its nodes are STUN only")]
     NoRelayNode(RegionId),
-    /// The DERP map has no region that can be a home.
+    /// The DERP map has no region that can be the client's home.
     #[error("the DERP map has no region with a relay node")]
     NoRegions,
-    /// A proxy's address is malformed. It is not repeated here: it may hold a password.
-    #[error("{origin}: a proxy must be http://[USER:PASSWORD@]HOST[:PORT] or https://[USER:PASSWORD@]HOST[:PORT]")]
+    /// A proxy URL is malformed. The error omits the URL, which may contain a password.
+    #[error("{origin}: invalid proxy URL: expected http://[USER:PASSWORD@]HOST[:PORT] or https://[USER:PASSWORD@]HOST[:PORT]")]
     Proxy {
-        /// Where it came from: an environment variable, or the caller.
+        /// The name of the environment variable, or `proxy` for a URL passed by the caller.
         origin: &'static str,
     },
-    /// The file with a key cannot be used, read or made.
+    /// A key file is invalid, or cannot be read or created.
     #[error("{}: {why}", path.display())]
     KeyFile {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// What is wrong with the file.
         why: String,
     },
-    /// Watching needs the mesh key.
+    /// Watching a node's clients requires the mesh key.
     #[error("watching a node's clients needs its mesh key")]
     WatchNeedsMeshKey,
-    /// Several nodes could be meant by what only one can do.
+    /// [`ClientBuilder::nearest`](crate::ClientBuilder::nearest) was used for something other than a reconnecting
+    /// client.
     #[error("a single connection needs an address or a region; only a reconnecting client chooses the nearest region")]
     NearestNeedsClient,
 }
 
-/// A connection could not be made: another try, or another node, may work.
+/// A connection attempt failed. Unless the error [is permanent](Self::is_permanent), a retry or another node may
+/// succeed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
-    /// The settings do not allow it: trying again does not help.
+    /// The configuration is invalid. Retrying does not help.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// DNS knows no address.
-    #[error("{host} has no address: {source}")]
+    /// DNS resolution failed.
+    #[error("failed to resolve {host}: {source}")]
     Resolve {
-        /// The name.
+        /// The host name.
         host: String,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The node names no address of a family that may be used.
-    #[error("node `{0}` forbids both IPv4 and IPv6")]
+    /// The node has both IPv4 and IPv6 disabled.
+    #[error("node `{0}` has both IPv4 and IPv6 disabled")]
     NoFamily(String),
-    /// TCP failed.
+    /// The TCP connection failed.
     #[error("cannot connect to {addr}: {source}")]
     Dial {
-        /// The address tried last.
+        /// The last address that was tried.
         addr: SocketAddr,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// No TCP connection within the time for one node.
-    #[error("no connection to node `{node}` within {limit:?}")]
+    /// The TCP connection timed out.
+    #[error("connection to node `{node}` timed out after {limit:?}")]
     DialTimeout {
-        /// The node.
+        /// The name of the node.
         node: String,
-        /// The limit.
+        /// The time limit.
         limit: Duration,
     },
-    /// Without TLS only a loopback address is dialled.
+    /// TLS is disabled and the address is not a loopback address.
     #[error("{0} is not a loopback address: DERP without TLS is for loopback only")]
     PlainNotLoopback(SocketAddr),
     /// The TLS handshake failed.
-    #[error("TLS with {server_name}: {source}")]
+    #[error("TLS handshake with {server_name} failed: {source}")]
     Tls {
-        /// The name the certificate has to carry.
+        /// The name expected in the certificate.
         server_name: String,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The connection broke before the login was answered.
-    #[error("connection to {addr} broke during {phase}: {source}")]
+    /// An I/O error occurred before the login completed.
+    #[error("connection to {addr} failed during {phase}: {source}")]
     Io {
-        /// The server.
+        /// The server's address.
         addr: SocketAddr,
-        /// What was going on.
+        /// The step that failed.
         phase: Phase,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The server closed the connection before the login was answered.
+    /// The server closed the connection before the login completed.
     #[error("{addr} closed the connection during {phase}{}", .phase.hint_on_close())]
     Closed {
-        /// The server.
+        /// The server's address.
         addr: SocketAddr,
-        /// What was going on.
+        /// The step that failed.
         phase: Phase,
     },
-    /// The proxy does not pass the connection on.
-    #[error("proxy {proxy} does not connect to {target}: {why}")]
+    /// The proxy did not establish the connection.
+    #[error("proxy {proxy} failed to connect to {target}: {why}")]
     Proxy {
         /// `HOST:PORT` of the proxy.
         proxy: String,
         /// `HOST:PORT` of the server.
         target: String,
-        /// Its status, or how the connection to it ended.
+        /// The proxy's HTTP status, or the error of the connection to it.
         why: String,
     },
-    /// The server does not switch to DERP.
-    #[error("{addr} answers the upgrade to DERP with {why}")]
+    /// The HTTP upgrade to DERP failed.
+    #[error("HTTP upgrade to DERP at {addr} failed: {why}")]
     Upgrade {
-        /// The server.
+        /// The server's address.
         addr: SocketAddr,
-        /// Status line or what is wrong with the answer.
+        /// The HTTP status, or what is wrong with the response.
         why: String,
     },
-    /// The login failed on the DERP level.
-    #[error("login at {addr}: {source}")]
+    /// The DERP handshake failed.
+    #[error("DERP login at {addr} failed: {source}")]
     Handshake {
-        /// The server.
+        /// The server's address.
         addr: SocketAddr,
-        /// Why.
+        /// The underlying error.
         source: HandshakeError,
     },
-    /// No way to the node through its tunnel.
+    /// The Turbo Tunnel stream to the node could not be opened.
     #[error("tunnel: {0}")]
     Tunnel(#[from] TunnelError),
-    /// The whole of it took too long.
-    #[error("no answer to the login within {limit:?}, stopped during {phase}")]
+    /// The connection attempt as a whole timed out.
+    #[error("timed out after {limit:?} during {phase}")]
     Timeout {
-        /// The limit.
+        /// The time limit.
         limit: Duration,
-        /// What was going on.
+        /// The step that was in progress.
         phase: Phase,
     },
 }
 
 impl ConnectError {
-    /// Whether another try cannot help, because the settings are at fault.
+    /// Returns whether the configuration is at fault, so that retrying cannot help.
     #[must_use]
     pub const fn is_permanent(&self) -> bool {
         matches!(self, Self::Config(_))
     }
 }
 
-/// What a connection was doing on its way to a login.
+/// A step of establishing a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Phase {
-    /// DNS and TCP, and the proxy if there is one.
+    /// DNS resolution and the TCP connection, including any proxy.
     Dial,
-    /// TLS handshake.
+    /// The TLS handshake.
     Tls,
-    /// HTTP request.
+    /// The HTTP upgrade.
     Upgrade,
-    /// DERP login.
+    /// The DERP login.
     Login,
-    /// Until the first packet of a tunnel's session.
+    /// Waiting for the first packet of a Turbo Tunnel session.
     Carrier,
 }
 
@@ -215,8 +217,8 @@ impl Phase {
     const fn hint_on_close(self) -> &'static str {
         match self {
             // A server that does not admit a client says nothing (`derp.md` section 4.1).
-            Self::Login => ": a server that refuses a client says no more",
-            Self::Carrier => ": perhaps it has no Turbo Tunnel on this port",
+            Self::Login => ": the server may have rejected this client",
+            Self::Carrier => ": there may be no Turbo Tunnel listener on this port",
             Self::Dial | Self::Tls | Self::Upgrade => "",
         }
     }
@@ -234,36 +236,36 @@ impl std::fmt::Display for Phase {
     }
 }
 
-/// An established connection is over: connect anew.
+/// The reason why an established connection closed. Reconnect to continue.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectionError {
-    /// We closed it, or its receiver was dropped.
+    /// The connection was closed locally, or its receiver was dropped.
     #[error("the connection was closed by this client")]
     ClosedByUs,
-    /// The server closed it between two frames.
+    /// The server closed the connection at a frame boundary.
     #[error("the server closed the connection")]
     ClosedByServer,
-    /// It ended in the middle of a frame.
+    /// The connection closed in the middle of a frame.
     #[error("the connection ended in the middle of a frame")]
     Truncated,
-    /// Not a byte came for so long; servers send a keep-alive at least every 65 s.
-    #[error("nothing came from the server for {0:?}")]
+    /// Nothing was received for this long. Servers send a keepalive at least every 65 s.
+    #[error("no data received from the server for {0:?}")]
     Silent(Duration),
-    /// The socket took no byte for so long.
-    #[error("the server took nothing for {0:?}")]
+    /// No data could be written for this long.
+    #[error("the server accepted no data for {0:?}")]
     WriteStalled(Duration),
-    /// Reading failed.
-    #[error("read: {0}")]
+    /// Reading from the socket failed.
+    #[error("read failed: {0}")]
     Read(io::Error),
-    /// Writing failed.
-    #[error("write: {0}")]
+    /// Writing to the socket failed.
+    #[error("write failed: {0}")]
     Write(io::Error),
-    /// The server broke the protocol.
-    #[error("the server broke the protocol: {0}")]
+    /// The server sent an invalid frame.
+    #[error("protocol violation by the server: {0}")]
     Protocol(#[from] DecodeError),
-    /// A later ServerInfo cannot be read.
-    #[error("server info: {0}")]
+    /// A `ServerInfo` frame received after the login is invalid.
+    #[error("invalid server info: {0}")]
     ServerInfo(#[from] HandshakeError),
 }
 
@@ -271,83 +273,83 @@ pub enum ConnectionError {
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError {
-    /// Larger than any server takes. Nothing was sent; the connection goes on.
-    #[error("a packet of {len} bytes is larger than the {max} that servers take")]
+    /// The packet exceeds the maximum size. It was not sent, and the connection stays open.
+    #[error("packet of {len} bytes exceeds the maximum of {max} bytes")]
     TooLong {
         /// The packet's length in bytes.
         len: usize,
         /// The limit in bytes.
         max: usize,
     },
-    /// The queue is full: drop it, or wait with `send`.
+    /// The send queue is full. Drop the packet, or use [`Sender::send`](crate::Sender::send) to wait for space.
     #[error("the send queue is full")]
     Full,
-    /// Dropped, because the server announced a rate and the packet is above it (`derp.md` section 4.6).
-    #[error("the packet is above the rate that the server announced")]
+    /// The packet was dropped because it exceeds the rate limit that the server advertised.
+    #[error("the packet exceeds the server's rate limit")]
     RateLimited,
-    /// This connection did not log in with a mesh key; the server would close it.
-    #[error("only a connection with a mesh key may do this")]
+    /// The request requires a login with the mesh key; the server would otherwise close the connection.
+    #[error("this request requires a connection with a mesh key")]
     NotMeshPeer,
-    /// Too many pings wait for their answer.
-    #[error("{0} pings wait for their answer already")]
+    /// Too many pings are outstanding.
+    #[error("too many outstanding pings ({0})")]
     TooManyPings(usize),
-    /// The client is not connected at the moment.
+    /// The client is not currently connected.
     #[error("not connected")]
     NotConnected,
-    /// The connection is over.
+    /// The connection is closed.
     #[error("not sent: {0}")]
     Closed(Arc<ConnectionError>),
 }
 
-/// A ping got no answer.
+/// A ping failed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PingError {
-    /// It was not sent.
+    /// The ping could not be sent.
     #[error(transparent)]
     Send(#[from] SendError),
-    /// No pong in time. Nothing is received unless somebody polls the receiver.
+    /// No pong arrived in time. Pongs are processed only while the receiver is polled.
     #[error("no pong within {0:?}")]
     Timeout(Duration),
 }
 
-/// A DERP map could not be had.
+/// A DERP map could not be loaded.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MapError {
     /// The file cannot be read.
     #[error("DERP map {path}: {source}")]
     File {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The text is no URL of a map.
-    #[error("DERP map URL `{0}`: it must be http://HOST[:PORT]/PATH or https://HOST[:PORT]/PATH")]
+    /// The URL is malformed or has an unsupported scheme.
+    #[error("invalid DERP map URL `{0}`: expected http://HOST[:PORT]/PATH or https://HOST[:PORT]/PATH")]
     Url(String),
-    /// The server of the map cannot be reached.
+    /// The connection to the map's server failed.
     #[error("DERP map {url}: {source}")]
     Connect {
-        /// The URL.
+        /// The URL of the map.
         url: String,
-        /// Why.
+        /// The underlying error.
         source: Box<ConnectError>,
     },
-    /// The server's answer is no map.
+    /// The server sent an error status or an invalid HTTP response.
     #[error("DERP map {url}: {why}")]
     Answer {
-        /// The URL.
+        /// The URL of the map.
         url: String,
-        /// Why.
+        /// What is wrong with the response.
         why: String,
     },
-    /// The JSON is no valid map.
+    /// The content is not a valid DERP map.
     #[error("DERP map {origin}: {source}")]
     Content {
-        /// File or URL.
+        /// The path or URL of the map.
         origin: String,
-        /// Why.
+        /// The underlying error.
         source: DerpMapError,
     },
 }

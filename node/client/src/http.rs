@@ -16,7 +16,7 @@ const READ_LEN: usize = 8 * 1024;
 /// Speaks HTTP/1.0, so that the body comes in one piece and the server closes after it.
 pub(crate) async fn get(transport: &mut Transport, host: &str, path: &str, body_len_max: usize) -> io::Result<(u16, BytesMut)> {
     if !(host.bytes().chain(path.bytes())).all(|b| b.is_ascii_graphic()) {
-        return Err(invalid("host name or path hold characters that cannot stand in a request"));
+        return Err(invalid("the host name or path contains characters that are invalid in an HTTP request"));
     }
     let request = format!("GET {path} HTTP/1.0\r\nHost: {host}\r\nUser-Agent: causeway\r\n\r\n");
     transport.write_all(request.as_bytes()).await?;
@@ -31,12 +31,12 @@ pub(crate) async fn get(transport: &mut Transport, host: &str, path: &str, body_
         }
     };
     if head.header("Transfer-Encoding").is_some() {
-        return Err(invalid("the answer is in a transfer encoding that HTTP/1.0 does not have"));
+        return Err(invalid("the response uses a transfer encoding, which HTTP/1.0 does not allow"));
     }
-    let too_long = || invalid(&format!("the answer is longer than {body_len_max} bytes"));
+    let too_long = || invalid(&format!("the response is longer than {body_len_max} bytes"));
     let len = match head.header("Content-Length") {
         None => None,
-        Some(text) => Some(text.parse::<usize>().map_err(|_| invalid("the answer's length is no number"))?),
+        Some(text) => Some(text.parse::<usize>().map_err(|_| invalid("the response has an invalid Content-Length"))?),
     };
     if len.is_some_and(|len| len > body_len_max) {
         return Err(too_long());

@@ -1,7 +1,13 @@
-//! A DERP client: connects to a relay node, sends and receives packets by key, finds the nearest region, survives cuts.
+//! An async client for DERP, Tailscale's relay protocol, and for the tunnel protocols of a Causeway fleet.
 //!
-//! A whole program, which needs no other dependency. It sends a packet to itself; anybody else who is connected to the fleet is reached by
-//! their key in the same way:
+//! A DERP client is identified by its public key. It connects to a relay node and exchanges packets with other clients,
+//! addressed by their keys. Delivery is best effort, as with UDP, and the relay sees each payload, so encrypt it if it
+//! is confidential. The client works with Causeway nodes and with Tailscale's `derper`, and runs on [`tokio`].
+//!
+//! # Example
+//!
+//! This complete program needs no other dependency. It sends a packet to itself; any other client of the fleet is
+//! reached by its key in the same way.
 //!
 //! ```no_run
 //! use causeway_client::{CancellationToken, ClientBuilder, Endpoint, NodePrivate, TaskTracker, tokio};
@@ -17,24 +23,34 @@
 //! }
 //! ```
 //!
-//! [`ClientBuilder::start`] gives a client that stays connected, to the nearest region of a DERP map if you like; the examples `echo`, `ping`
-//! and `pick_region` show more.
+//! The crate's examples `echo`, `ping` and `pick_region` show more.
 //!
-//! | module | holds |
-//! |---|---|
-//! | [`builder`](ClientBuilder) | who the client is, where it connects, whom it trusts |
-//! | [`connection`](Connection), [`sender`](Sender) | one connection: receiver, sender |
-//! | `login` | from an endpoint to a connection |
-//! | [`dial`](Endpoint), [`proxy`](Proxy), [`tls`](Trust) | from a name to a byte stream, and whom to believe there |
-//! | [`derpmap`](load_map) | DERP maps from files and nodes |
-//! | `region`, [`netcheck`](measure_regions) | which node of a region, which region |
-//! | [`reconnect`](Client) | a client that stays connected |
-//! | [`watch`](Watch) | who is connected to a node |
-//! | [`turbo`] | byte streams that outlive their connections, also for DERP |
-//! | `quicpipe` | QUIC between peers, through a relay that cannot read it; with the feature of that name |
-//! | [`tx3`] | byte streams to services behind a NAT |
-//! | [`enrolment`] | connections on which a machine is given the mesh key |
-//! | [`error`] | errors, by what to do next |
+//! # Overview
+//!
+//! Start with a [`ClientBuilder`], which sets the key, the server, the TLS [`Trust`] and an optional [`Proxy`]. Then
+//! choose:
+//!
+//! - [`ClientBuilder::start`] for a [`Client`], which reconnects with backoff and can follow the region with the lowest
+//!   latency in a [`DerpMap`] (see [`load_map`] and [`measure_regions`]).
+//! - [`ClientBuilder::connect`] for a single [`Connection`], which splits into a [`Sender`] and a [`Receiver`].
+//! - [`ClientBuilder::watch`] for a [`Watch`], which reports the clients of a node. It requires the DERP mesh key.
+//!
+//! Other protocols have their own modules:
+//!
+//! - [`tx3`]: end-to-end encrypted streams to services behind a NAT.
+//! - [`turbo`]: streams that survive the loss of their TCP connection. They can also carry DERP.
+//! - `quicpipe`: QUIC between peers through a relay that cannot read it, with optional UDP hole punching.
+//!
+//! # Tasks and shutdown
+//!
+//! Functions that spawn background tasks take a [`TaskTracker`] and a [`CancellationToken`]. To shut down gracefully,
+//! cancel the token, then close the tracker and wait for it.
+//!
+//! # Feature flags
+//!
+//! - `quicpipe`: enables the `quicpipe` module, which depends on `quinn` and `h3`. Off by default.
+
+#![warn(missing_docs)]
 
 mod builder;
 mod connection;

@@ -21,7 +21,7 @@ use crate::error::{ConfigError, ConnectError, Phase};
 use crate::shared::ConnectionInfo;
 use crate::transport::Transport;
 
-/// Time for everything up to the answer to the login (`derp.md` section 4.7).
+/// The time limit for a whole connection attempt, from DNS resolution to the server's response to the login.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Room made for one read while logging in: answers are a few hundred bytes.
@@ -40,7 +40,9 @@ pub(crate) struct Login {
     pub(crate) watch: bool,
 }
 
-/// A login that was answered, in its parts: for a relay that drives the frames itself. Nothing beyond the login was sent.
+/// A connection that has just logged in, for callers that handle DERP frames themselves.
+///
+/// Returned by [`ClientBuilder::log_in`](crate::ClientBuilder::log_in). Nothing has been sent after the login.
 #[derive(Debug)]
 pub struct LoggedIn {
     pub(crate) transport: Transport,
@@ -51,13 +53,13 @@ pub struct LoggedIn {
 }
 
 impl LoggedIn {
-    /// What is known of the connection.
+    /// Returns information about the connection.
     #[must_use]
     pub const fn info(&self) -> &ConnectionInfo {
         &self.info
     }
 
-    /// The byte stream, what was received already and not decoded yet, and what decodes it.
+    /// Returns the byte stream, the bytes already received but not yet decoded, and the session that decodes them.
     #[must_use]
     pub fn into_parts(self) -> (impl AsyncRead + AsyncWrite + Unpin + Send + 'static, BytesMut, ClientSession) {
         (self.transport, self.buffer, self.session)

@@ -28,9 +28,10 @@ const HTTPS_AT_ONCE: usize = 16;
 /// Largest body of an answer to a latency check; stock servers send none.
 const LATENCY_CHECK_LEN_MAX: usize = 4 * 1024;
 
-/// Measures all regions of a map that may be a home. Takes at most 5 s; less once enough is known.
+/// Measures the latency to each region of `map` that can be a home, like Tailscale's netcheck.
 ///
-/// `trust` verifies nodes measured over HTTPS; `None` means the system's roots.
+/// Probes with STUN over UDP, and falls back to HTTPS if no probe is answered. Takes at most 5 s. HTTPS servers are
+/// verified with `trust`, or with the system's root certificates if that is `None`.
 pub async fn measure_regions(map: &DerpMap, trust: Option<&Trust>) -> Report {
     let sockets = Sockets::open().await;
     let plan = Plan::full(map, sockets.families());
@@ -42,7 +43,7 @@ async fn measure_with(map: &DerpMap, plan: Plan, sockets: &Sockets, route: &Rout
     let deadline = Instant::now() + REPORT_TIMEOUT;
     let mut report = StunRun::new(map, plan, sockets).run().await;
     if !report.udp() {
-        tracing::debug!("no answer over UDP: measuring over HTTPS");
+        tracing::debug!("no STUN response over UDP; measuring latency over HTTPS");
         measure_https(map, &mut report, deadline, route).await;
     }
     report

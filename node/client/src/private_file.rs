@@ -53,5 +53,5 @@ fn write(path: &Path, text: &[u8]) -> io::Result<()> {
 /// What is wrong if others may read a file.
 pub(crate) fn openness(file: &Metadata) -> Option<String> {
     let mode = file.permissions().mode() & 0o777;
-    (mode & 0o077 != 0).then(|| format!("others may read it (mode {mode:03o}): wanted mode 600"))
+    (mode & 0o077 != 0).then(|| format!("the file is accessible by other users (mode {mode:03o}): expected mode 600"))
 }

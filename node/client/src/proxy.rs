@@ -24,9 +24,9 @@ const PROXY_VARIABLES: [&str; 2] = ["HTTPS_PROXY", "https_proxy"];
 /// Variables that name servers which are not behind it.
 const BYPASS_VARIABLES: [&str; 2] = ["NO_PROXY", "no_proxy"];
 
-/// An HTTP proxy that passes connections on (`CONNECT`), spoken to with or without TLS.
+/// An HTTP or HTTPS proxy that supports `CONNECT`.
 ///
-/// It is asked to connect to the server's host name, which it looks up itself; addresses that a DERP map fixes do not count there.
+/// The proxy resolves the server's host name itself, so fixed IP addresses in a DERP map are ignored.
 #[derive(Clone)]
 pub struct Proxy {
     endpoint: Endpoint,
@@ -44,19 +44,24 @@ impl fmt::Debug for Proxy {
 }
 
 impl Proxy {
-    /// The proxy at `http://[USER:PASSWORD@]HOST[:PORT]` or `https://…`, for all servers. Without a scheme `http` is meant.
+    /// Parses `http://[USER:PASSWORD@]HOST[:PORT]` or its `https` form. The scheme defaults to `http`.
+    ///
+    /// The proxy is used for all servers; see [`Self::bypassed_for`].
     ///
     /// # Errors
-    /// [`ConfigError::Proxy`].
+    ///
+    /// Returns [`ConfigError::Proxy`] if the URL is malformed.
     pub fn new(url: &str) -> Result<Self, ConfigError> {
         Self::parse(url).ok_or(ConfigError::Proxy { origin: "proxy" })
     }
 
-    /// The proxy in `HTTPS_PROXY`, for all servers but those on loopback and those named in `NO_PROXY`. Names in lower case are read
-    /// as well.
+    /// Returns the proxy in `HTTPS_PROXY`, if that is set.
+    ///
+    /// Loopback servers and those in `NO_PROXY` bypass the proxy. The lowercase variable names are also read.
     ///
     /// # Errors
-    /// [`ConfigError::Proxy`], naming the variable.
+    ///
+    /// Returns [`ConfigError::Proxy`] if the variable is not a valid proxy URL.
     pub fn from_environment() -> Result<Option<Self>, ConfigError> {
         Self::from_variables(|name| std::env::var(name).ok())
     }
@@ -76,8 +81,10 @@ impl Proxy {
         }))
     }
 
-    /// Not for these servers, a list as in `NO_PROXY`: `*`, addresses, networks (`10.0.0.0/8`), names (`example.com`, with all below),
-    /// names below one (`.example.com`), each with `:PORT` or without.
+    /// Bypasses the proxy for the servers in `list`, which has the comma-separated format of `NO_PROXY`.
+    ///
+    /// An entry is `*`, an IP address, a network (`10.0.0.0/8`), a domain with its subdomains (`example.com`), or
+    /// subdomains only (`.example.com`). Addresses and domains may have a `:PORT` suffix.
     #[must_use]
     pub fn bypassed_for(mut self, list: &str) -> Self {
         self.bypass.extend(list.split(',').filter_map(|entry| Bypass::parse(&entry.trim().to_ascii_lowercase())));
@@ -163,7 +170,7 @@ impl Proxy {
                 None => buffer.reserve(ANSWER_READ_LEN),
             }
             match socket.read_buf(&mut buffer).await {
-                Ok(0) => return Err("it closed the connection".to_owned()),
+                Ok(0) => return Err("the proxy closed the connection".to_owned()),
                 Ok(_) => {}
                 Err(e) => return Err(e.to_string()),
             }
@@ -171,7 +178,7 @@ impl Proxy {
         match (head.status, buffer.is_empty()) {
             (200, true) => Ok(()),
             // The server speaks only when spoken to.
-            (200, false) => Err("it sent more than its answer".to_owned()),
+            (200, false) => Err("unexpected data after the proxy's response".to_owned()),
             (status, _) => Err(format!("HTTP status {status}")),
         }
     }

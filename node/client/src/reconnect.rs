@@ -49,51 +49,51 @@ const RESTART_TRY_MAX: Duration = Duration::from_secs(60);
 /// Pace of attempts while a server restarts.
 const RESTART_PACE: Duration = Duration::from_millis(250);
 
-/// What happens to a [`Client`].
+/// An event of a [`Client`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum ClientEvent {
-    /// Connected. Everything known from an earlier generation (who is present) is void.
+    /// The client connected. Discard any presence information from earlier connections.
     Connected {
-        /// Counts connections from 1.
+        /// The number of this connection, starting at 1.
         generation: u64,
-        /// The region, if the client has a map.
+        /// The region, if the client uses a DERP map.
         region: Option<RegionId>,
-        /// The connection.
+        /// Information about the connection.
         info: Box<ConnectionInfo>,
     },
-    /// The connection is over; another attempt follows.
+    /// The connection closed. The client will reconnect.
     Disconnected {
-        /// Of the connection.
+        /// The number of the connection that closed.
         generation: u64,
-        /// Why.
+        /// Why it closed.
         reason: Arc<ConnectionError>,
-        /// When the next attempt starts.
+        /// The delay before the next attempt.
         retry_in: Duration,
     },
-    /// An attempt failed; another follows.
+    /// A connection attempt failed. The client will retry.
     ConnectFailed {
-        /// Why.
+        /// Why it failed.
         error: Arc<ConnectError>,
-        /// Failures in a row.
+        /// The number of consecutive failures.
         failures: u32,
-        /// When the next attempt starts.
+        /// The delay before the next attempt.
         retry_in: Duration,
     },
-    /// Another region is the home from now on. The client stays on the old connection until the new one is there.
+    /// The client chose a new home region. It keeps the old connection until the new one is established.
     HomeChanged {
-        /// The old home.
+        /// The previous home region, if any.
         from: Option<RegionId>,
-        /// The new home.
+        /// The new home region.
         to: RegionId,
-        /// Its latency, if it was measured.
+        /// The latency to the new region, if it was measured.
         latency: Option<Duration>,
     },
-    /// The server told something.
+    /// The server sent a message.
     Received {
-        /// Of the connection.
+        /// The number of the connection that received it.
         generation: u64,
-        /// What.
+        /// The message.
         event: Event,
     },
 }
@@ -105,7 +105,10 @@ struct Current {
     sender: Sender,
 }
 
-/// A client that stays connected. Dropping it ends it.
+/// A DERP client that reconnects automatically, with backoff and jitter.
+///
+/// Created by [`ClientBuilder::start`]. Receive with [`Self::recv`] and send through [`Self::handle`]. Dropping the
+/// client closes it.
 #[derive(Debug)]
 pub struct Client {
     handle: ClientHandle,
@@ -113,16 +116,19 @@ pub struct Client {
 }
 
 impl Client {
-    /// The next event; `None` once the client is closed. Someone has to take them: with 1,024 waiting the client stops reading, so that
-    /// its server drops what comes for it, and pings go unanswered.
+    /// Receives the next event, or `None` once the client is closed.
+    ///
+    /// Call this continuously. When 1,024 events are queued, the client stops reading from the server: pings go
+    /// unanswered and the server drops packets for the client.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    ///
+    /// This method is cancel safe: no event is lost if the future is dropped.
     pub async fn recv(&mut self) -> Option<ClientEvent> {
         self.events.recv().await
     }
 
-    /// The sending side, for any number of tasks.
+    /// Returns the sending handle, which can be cloned for other tasks.
     #[must_use]
     pub const fn handle(&self) -> &ClientHandle {
         &self.handle
@@ -135,7 +141,7 @@ impl Drop for Client {
     }
 }
 
-/// The sending side of a [`Client`].
+/// A cloneable handle that sends through a [`Client`] and controls it.
 #[derive(Clone, Debug)]
 pub struct ClientHandle {
     current: watch::Receiver<Option<Current>>,
@@ -144,59 +150,66 @@ pub struct ClientHandle {
 }
 
 impl ClientHandle {
-    /// The sender of the present connection.
+    /// Returns the sender of the current connection.
     ///
     /// # Errors
-    /// [`SendError::NotConnected`].
+    ///
+    /// Returns [`SendError::NotConnected`] if there is no connection.
     pub fn sender(&self) -> Result<Sender, SendError> {
         self.current.borrow().as_ref().map(|current| current.sender.clone()).ok_or(SendError::NotConnected)
     }
 
-    /// Waits until connected; `None` if the client is closed instead.
+    /// Waits for a connection and returns its sender, or `None` if the client is closed first.
     pub async fn connected(&self) -> Option<Sender> {
         let mut current = self.current.clone();
         let current = current.wait_for(Option::is_some).await.ok()?;
         current.as_ref().map(|current| current.sender.clone())
     }
 
-    /// Generation of the present connection, counted from 1; `None` without one.
+    /// Returns the number of the current connection, starting at 1, or `None` if there is no connection.
     #[must_use]
     pub fn generation(&self) -> Option<u64> {
         self.current.borrow().as_ref().map(|current| current.generation)
     }
 
-    /// Queues a packet; waits while the queue is full.
+    /// Queues a packet for `dst`, waiting while the queue is full.
     ///
     /// # Errors
-    /// As [`Sender::send`], and [`SendError::NotConnected`]: nothing is kept for later.
+    ///
+    /// Returns the errors of [`Sender::send`], or [`SendError::NotConnected`]: packets are not buffered between
+    /// connections.
     pub async fn send(&self, dst: &NodePublic, payload: &[u8]) -> Result<(), SendError> {
         self.sender()?.send(dst, payload).await
     }
 
-    /// Round trip to the node.
+    /// Measures the round-trip time (RTT) to the node.
     ///
     /// # Errors
-    /// As [`Sender::ping`].
+    ///
+    /// Returns the errors of [`Sender::ping`], or [`SendError::NotConnected`].
     pub async fn ping(&self) -> Result<Duration, PingError> {
         self.sender()?.ping().await
     }
 
-    /// Uses another map from now on. The present connection stays unless its region is gone from the map.
+    /// Replaces the DERP map. The current connection is kept unless its region is no longer in the map.
     pub fn update_map(&self, map: Arc<DerpMap>) {
         self.map.send_replace(Some(map));
     }
 
-    /// Closes the client; final.
+    /// Closes the client permanently.
     pub fn close(&self) {
         self.cancel.cancel();
     }
 }
 
 impl ClientBuilder {
-    /// Starts a client that stays connected; its tasks run on `tasks` until it is closed or dropped, or `cancel` is cancelled.
+    /// Starts a [`Client`] that connects in the background and reconnects automatically.
+    ///
+    /// Its tasks run on `tasks` until the client is closed or dropped, or `cancel` is cancelled.
     ///
     /// # Errors
-    /// [`ConfigError`]: no server, or none that could ever be connected to.
+    ///
+    /// Returns a [`ConfigError`] if no server is set or the map has no usable node.
     pub fn start(self, tasks: &TaskTracker, cancel: &CancellationToken) -> Result<Client, ConfigError> {
         let target = Target::new(self.server.ok_or(ConfigError::NoServer)?)?;
         let cancel = cancel.child_token();

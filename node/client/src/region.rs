@@ -41,7 +41,7 @@ pub(crate) async fn connect_region(
         match Connection::open(&endpoint, ideal, login, deadline, tasks, cancel).await {
             Ok(connection) => return Ok(connection),
             Err(error) => {
-                tracing::debug!(node = %endpoint, %error, "node does not answer");
+                tracing::debug!(node = %endpoint, %error, "failed to connect to the node");
                 first_error.get_or_insert(error);
             }
         }

@@ -21,13 +21,13 @@ use crate::shared::{ConnectionInfo, Shared};
 use crate::transport::Transport;
 use crate::turbo::GIVE_UP_AFTER;
 
-/// A connection whose socket takes no byte for so long is dead.
+/// The time after which a connection is closed if no data can be written to it.
 pub const WRITE_STALL_MAX: Duration = Duration::from_secs(10);
 
 /// Time for the last bytes of a connection that we close.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The sending side of a connection. Clones share one queue, which is bounded in bytes.
+/// The sending half of a [`Connection`](crate::Connection). Clones share one queue of bounded size.
 #[derive(Clone, Debug)]
 pub struct Sender {
     shared: Arc<Shared>,
@@ -38,20 +38,22 @@ impl Sender {
         Self { shared }
     }
 
-    /// What is known of the connection.
+    /// Returns information about the connection.
     #[must_use]
     pub fn info(&self) -> &ConnectionInfo {
         &self.shared.info
     }
 
-    /// Queues a packet; waits while the queue is full.
+    /// Queues a packet for `dst`, waiting while the queue is full. Delivery is not guaranteed.
     ///
     /// # Errors
-    /// [`SendError::TooLong`] and [`SendError::RateLimited`]: the packet is dropped, the connection goes on.
-    /// [`SendError::Closed`]: connect anew.
+    ///
+    /// After [`SendError::TooLong`] or [`SendError::RateLimited`], the packet is dropped and the connection stays open.
+    /// After [`SendError::Closed`], reconnect.
     ///
     /// # Cancel safety
-    /// The packet is not queued unless it returns.
+    ///
+    /// This method is cancel safe: if the future is dropped, the packet is not queued.
     pub async fn send(&self, dst: &NodePublic, payload: &[u8]) -> Result<(), SendError> {
         loop {
             let room = self.shared.outbox.room();
@@ -62,23 +64,28 @@ impl Sender {
         }
     }
 
-    /// Queues a packet, or refuses it at once.
+    /// Queues a packet for `dst` without waiting.
     ///
     /// # Errors
-    /// As [`Self::send`], and [`SendError::Full`].
+    ///
+    /// Returns [`SendError::Full`] if the queue is full, or the errors of [`Self::send`].
     pub fn try_send(&self, dst: &NodePublic, payload: &[u8]) -> Result<(), SendError> {
         check_len(payload)?;
         let header = send_packet_header(dst, payload.len());
         self.push(&header, payload, Some(PACKET_HEADER_LEN + payload.len()))
     }
 
-    /// Queues a packet on behalf of another key, as mesh peers do; waits while the queue is full. The announced rate does not apply.
+    /// Queues a packet on behalf of `src`, as a mesh peer, waiting while the queue is full.
+    ///
+    /// The server's rate limit does not apply.
     ///
     /// # Errors
-    /// As [`Self::send`], and [`SendError::NotMeshPeer`].
+    ///
+    /// Returns [`SendError::NotMeshPeer`] without a mesh key, or the errors of [`Self::send`].
     ///
     /// # Cancel safety
-    /// The packet is not queued unless it returns.
+    ///
+    /// This method is cancel safe: if the future is dropped, the packet is not queued.
     pub async fn forward_packet(&self, src: &NodePublic, dst: &NodePublic, payload: &[u8]) -> Result<(), SendError> {
         self.need_mesh_key()?;
         check_len(payload)?;
@@ -100,13 +107,18 @@ impl Sender {
         self.shared.outbox.push_control(&to_bytes(frame)).map_err(|r| self.shared.refused(&r))
     }
 
-    /// Sends a ping and waits for its pong; returns the round trip. Somebody has to call [`Receiver::recv`](crate::Receiver::recv) meanwhile.
+    /// Pings the server and returns the round-trip time (RTT).
+    ///
+    /// Another task must be calling [`Receiver::recv`](crate::Receiver::recv), which processes the pong.
     ///
     /// # Errors
-    /// [`PingError`]. A ping without pong says little about the connection by itself: servers answer one at a time.
+    ///
+    /// Returns a [`PingError`] if the ping cannot be sent or times out. A timeout does not prove that the connection is
+    /// dead, because servers answer only one ping at a time.
     ///
     /// # Cancel safety
-    /// A late pong is surfaced as [`Event::Pong`](crate::Event::Pong).
+    ///
+    /// If the future is dropped, the pong is delivered as [`Event::Pong`](crate::Event::Pong).
     pub async fn ping(&self) -> Result<Duration, PingError> {
         let data: PingData = rand::random();
         let (answered, answer) = oneshot::channel();
@@ -128,33 +140,39 @@ impl Sender {
         }
     }
 
-    /// Packets dropped so far because the server announced a rate ([`SendError::RateLimited`]).
+    /// Returns the number of packets dropped so far with [`SendError::RateLimited`].
     #[must_use]
     pub fn rate_limited(&self) -> u64 {
         self.shared.rate_limited.load(Ordering::Relaxed)
     }
 
-    /// Tells the server whether this connection is the client's home.
+    /// Notifies the server whether this connection is the client's home.
     ///
     /// # Errors
-    /// [`SendError::Full`], [`SendError::Closed`].
+    ///
+    /// Returns [`SendError::Full`] or [`SendError::Closed`] if the request cannot be queued.
     pub fn note_preferred(&self, preferred: bool) -> Result<(), SendError> {
         self.control(&Frame::NotePreferred { preferred })
     }
 
-    /// Asks for [`Event::PeerPresent`](crate::Event::PeerPresent) and [`Event::PeerGone`](crate::Event::PeerGone) of all clients of this node, those that are there already included.
+    /// Subscribes to [`Event::PeerPresent`](crate::Event::PeerPresent) and [`Event::PeerGone`](crate::Event::PeerGone)
+    /// for all clients of the node, including those already connected.
     ///
     /// # Errors
-    /// [`SendError::NotMeshPeer`], [`SendError::Full`], [`SendError::Closed`].
+    ///
+    /// Returns [`SendError::NotMeshPeer`] without a mesh key, and [`SendError::Full`] or [`SendError::Closed`] if the
+    /// request cannot be queued.
     pub fn watch_connections(&self) -> Result<(), SendError> {
         self.need_mesh_key()?;
         self.control(&Frame::WatchConns)
     }
 
-    /// Asks the server to close all connections of a key.
+    /// Asks the server to close all connections of `peer`.
     ///
     /// # Errors
-    /// [`SendError::NotMeshPeer`], [`SendError::Full`], [`SendError::Closed`].
+    ///
+    /// Returns [`SendError::NotMeshPeer`] without a mesh key, and [`SendError::Full`] or [`SendError::Closed`] if the
+    /// request cannot be queued.
     pub fn close_peer(&self, peer: &NodePublic) -> Result<(), SendError> {
         self.need_mesh_key()?;
         self.control(&Frame::ClosePeer { peer: *peer })
@@ -164,13 +182,13 @@ impl Sender {
         if self.shared.is_mesh_peer { Ok(()) } else { Err(SendError::NotMeshPeer) }
     }
 
-    /// Closes the connection once what is queued has been written, or could not be within a short time. Final.
+    /// Closes the connection gracefully, waiting briefly for queued packets to be written.
     pub async fn close(&self) {
         self.shared.end(ConnectionError::ClosedByUs);
         self.shared.drained.cancelled().await;
     }
 
-    /// Waits until the connection is over; returns why.
+    /// Waits until the connection closes, and returns the reason.
     pub async fn closed(&self) -> Arc<ConnectionError> {
         self.shared.over.cancelled().await;
         self.shared.end(ConnectionError::ClosedByUs)
@@ -213,7 +231,7 @@ pub(crate) async fn write_batches(shared: Arc<Shared>, mut write: WriteHalf<Tran
         let stall = if cancelled { SHUTDOWN_TIMEOUT } else { stall_max };
         if let Err(error) = write_batch(&mut write, &batch, stall).await {
             let reason = shared.end(error);
-            tracing::debug!(node = %shared.info.node, %reason, "connection ended while writing");
+            tracing::debug!(node = %shared.info.node, %reason, "write failed; connection closed");
             break;
         }
         batch.clear();

@@ -14,20 +14,20 @@ use tokio_util::sync::CancellationToken;
 use crate::error::{ConnectionError, SendError};
 use crate::outbox::{Outbox, Refused};
 
-/// What is known of an established connection.
+/// Information about an established connection.
 #[derive(Clone, Debug)]
 pub struct ConnectionInfo {
-    /// The node's name in the map, or the address that was dialled.
+    /// The node's name in the DERP map, or the address as given.
     pub node: String,
-    /// The server's address, or the proxy's.
+    /// The address of the server, or of the proxy if one is used.
     pub remote_addr: SocketAddr,
-    /// Ours.
+    /// The local address of the socket.
     pub local_addr: SocketAddr,
-    /// The server's key.
+    /// The server's public key.
     pub server_key: NodePublic,
-    /// The server's key was known or came from the TLS handshake, which saved a round trip (`derp.md` section 4.3).
+    /// Whether the login saved a round trip because the server's key was configured or came from the TLS handshake.
     pub fast_start: bool,
-    /// What the server answered to the login.
+    /// The server's response to the login.
     pub server_info: ServerInfo,
 }
 

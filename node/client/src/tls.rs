@@ -21,7 +21,9 @@ use crate::error::ConfigError;
 /// What a `CertName` that pins a certificate starts with.
 pub(crate) const PIN_PREFIX: &str = "sha256-raw:";
 
-/// Whom to trust on TLS connections. Building one reads files; it is then shared by cloning, also between many clients.
+/// The certificates that a client trusts for TLS.
+///
+/// Creating a `Trust` may read files. Cloning is cheap, so share one between clients.
 #[derive(Clone)]
 pub struct Trust {
     provider: Arc<CryptoProvider>,
@@ -48,7 +50,8 @@ impl Trust {
     /// Trusts the system's root certificates, which are read once per process.
     ///
     /// # Errors
-    /// [`ConfigError::NoSystemRoots`] if there are none.
+    ///
+    /// Returns [`ConfigError::NoSystemRoots`] if there are none.
     pub fn system() -> Result<Self, ConfigError> {
         static SYSTEM: OnceLock<Trust> = OnceLock::new();
         if let Some(trust) = SYSTEM.get() {
@@ -69,10 +72,11 @@ impl Trust {
         Self::roots(roots)
     }
 
-    /// Trusts the certificates of a PEM file, and nothing else: not the system's roots.
+    /// Trusts only the certificates in a PEM file, and not the system's roots.
     ///
     /// # Errors
-    /// [`ConfigError::CaFileRead`], [`ConfigError::CaFileContent`].
+    ///
+    /// Returns [`ConfigError::CaFileRead`] or [`ConfigError::CaFileContent`] if the file is unreadable or invalid.
     pub fn ca_file(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
         let path = path.as_ref();
         let pem =
@@ -86,15 +90,16 @@ impl Trust {
             certificates.push(certificate);
         }
         if roots.is_empty() {
-            return Err(content("it holds no certificate".to_owned()));
+            return Err(content("no certificate found".to_owned()));
         }
         Self::roots_and_servers(roots, certificates)
     }
 
-    /// Trusts these roots, and nothing else.
+    /// Trusts only the given root certificates.
     ///
     /// # Errors
-    /// [`ConfigError::Tls`] if the library refuses them, e.g. because there are none.
+    ///
+    /// Returns [`ConfigError::Tls`] if rustls rejects them, for example because the store is empty.
     pub fn roots(roots: RootCertStore) -> Result<Self, ConfigError> {
         Self::roots_and_servers(roots, Vec::new())
     }
@@ -108,10 +113,13 @@ impl Trust {
         Self::new(provider, Anchor::Roots(Roots { verifier, certificates: certificates.into() }))
     }
 
-    /// Trusts whoever answers: for tests and development on loopback only. A pinned certificate is still checked.
+    /// Disables certificate verification, except for pinned certificates.
+    ///
+    /// This is insecure: use it only for tests and development on loopback.
     ///
     /// # Errors
-    /// [`ConfigError::Tls`] if the library refuses the settings.
+    ///
+    /// Returns [`ConfigError::Tls`] if rustls rejects the configuration.
     pub fn insecure_for_tests() -> Result<Self, ConfigError> {
         Self::new(Arc::new(rustls::crypto::aws_lc_rs::default_provider()), Anchor::Nobody)
     }
@@ -125,7 +133,7 @@ impl Trust {
         Ok(Self { provider, anchor, config })
     }
 
-    /// The configuration for a server of any kind that is verified by the name it is dialled by.
+    /// Returns a rustls configuration that applies this trust, for use with any protocol.
     #[must_use]
     pub fn client_config(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.config)
@@ -281,10 +289,10 @@ fn verify_pinned(
     now: UnixTime,
 ) -> Result<ServerCertVerified, Error> {
     if !intermediates.iter().all(is_meta_cert) {
-        return Err(refuse("the server shows several certificates where one is pinned"));
+        return Err(refuse("the server presented several certificates, but a single one is pinned"));
     }
     if <[u8; 32]>::from(Sha256::digest(end_entity)) != *hash {
-        return Err(refuse("the server's certificate is not the pinned one"));
+        return Err(refuse("the server's certificate does not match the pinned hash"));
     }
     let (_, parsed) = X509Certificate::from_der(end_entity).map_err(|_| CertificateError::BadEncoding)?;
     verify_dates(&parsed, now)?;
@@ -325,7 +333,7 @@ fn explained(error: Error, certificate: &CertificateDer<'_>) -> Error {
     let is_odd = matches!(error, Error::InvalidCertificate(CertificateError::Other(_)));
     if is_odd && X509Certificate::from_der(certificate).is_ok_and(|(_, certificate)| certificate.is_ca()) {
         return refuse(
-            "the server shows a certificate for authorities (CA:TRUE): wanted one with CA:FALSE, or this very one in the CA file",
+            "the server presented a CA certificate (CA:TRUE): expected CA:FALSE, or this exact certificate in the CA file",
         );
     }
     error

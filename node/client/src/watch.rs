@@ -21,69 +21,76 @@ use crate::reconnect::RESTART_WAIT_MAX;
 use crate::sender::Sender;
 use crate::shared::ConnectionInfo;
 
-/// Pause after a failure, unless the server said when it will be back.
+/// The delay before a [`Watch`] reconnects, unless a restarting server requested another delay.
 pub const WATCH_RETRY: Duration = Duration::from_secs(5);
 
-/// Most clients of a node that are kept; one that names more is not believed.
+/// The maximum number of clients that a [`Watch`] tracks. Exceeding it is a [`WatchFailure::TooManyPeers`].
 pub const WATCHED_PEERS_MAX: usize = 1 << 20;
 
-/// What a [`Watch`] tells.
+/// An event of a [`Watch`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum WatchEvent {
-    /// Connected: all clients of the node follow as [`WatchEvent::Present`], the watcher itself among them.
+    /// The watch connected. A [`WatchEvent::Present`] follows for each client of the node, including the watcher.
     Connected {
-        /// The connection.
+        /// Information about the connection.
         info: Box<ConnectionInfo>,
-        /// Its sending side, e.g. to forward packets; until [`WatchEvent::Failed`].
+        /// The connection's sender, for example to forward packets. Valid until the next [`WatchEvent::Failed`].
         sender: Sender,
     },
-    /// A client is connected. Told again for each of its connections: not paired with [`WatchEvent::Gone`].
+    /// A client is connected.
+    ///
+    /// Reported for each connection of the client, so these events do not pair up with [`WatchEvent::Gone`].
     Present {
-        /// Its key.
+        /// The client's public key.
         peer: NodePublic,
-        /// Its address, if the server tells.
+        /// The client's address, if the server reports it.
         addr: Option<SocketAddr>,
-        /// What kind of client it is.
+        /// The kind of client.
         flags: PresentFlags,
     },
-    /// A client is gone: its last connection closed, or, with [`PeerGoneReason::MeshConnectionBroke`], it was present when the watch failed and is
-    /// told once.
+    /// A client's last connection closed.
+    ///
+    /// When the watch fails, this is also reported once for each known client, with
+    /// [`PeerGoneReason::MeshConnectionBroke`].
     Gone {
-        /// Its key.
+        /// The client's public key.
         peer: NodePublic,
-        /// Why.
+        /// Why the client is reported as gone.
         reason: PeerGoneReason,
     },
-    /// The watch failed; whoever was present is told gone next, and another attempt follows.
+    /// The watch failed. All known clients are reported as gone, and the watch then reconnects.
     Failed {
-        /// Why.
+        /// Why it failed.
         why: WatchFailure,
-        /// When the next attempt starts.
+        /// The delay before the next attempt.
         retry_in: Duration,
     },
-    /// The server is the watcher itself: it has the watcher's key. The watch is over.
+    /// The server has the watcher's own key, so the watcher connected to itself. The watch ends.
     SelfConnect,
-    /// What else the server told: packets for the watcher, health, pings that were answered.
+    /// Any other message from the server, such as a packet, a health change or a ping.
     Received(Event),
 }
 
-/// Why a watch failed.
+/// The reason why a [`Watch`] failed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WatchFailure {
-    /// It could not connect.
+    /// The connection attempt failed.
     #[error(transparent)]
     Connect(Arc<ConnectError>),
-    /// The connection ended.
+    /// The connection closed.
     #[error(transparent)]
     Connection(Arc<ConnectionError>),
-    /// The server named more than [`WATCHED_PEERS_MAX`] clients.
-    #[error("the server names more than {WATCHED_PEERS_MAX} clients")]
+    /// The server reported more than [`WATCHED_PEERS_MAX`] clients.
+    #[error("the server reported more than {WATCHED_PEERS_MAX} clients")]
     TooManyPeers,
 }
 
-/// Watches who is connected to a node, for as long as it is polled; connects again after every failure. Dropping it ends it.
+/// A subscription to the clients of a node, which reconnects after every failure.
+///
+/// Created by [`ClientBuilder::watch`]. It makes progress only while [`Self::recv`] is polled. Dropping it closes the
+/// connection.
 pub struct Watch {
     builder: ClientBuilder,
     tasks: TaskTracker,
@@ -115,10 +122,14 @@ impl fmt::Debug for Watch {
 }
 
 impl ClientBuilder {
-    /// Watches who is connected to a server or a region's node. The connection's writer runs on `tasks`; `cancel` ends all.
+    /// Starts a [`Watch`] of the clients of a server, or of the first reachable node of a region.
+    ///
+    /// The connection's writer task runs on `tasks`. Cancelling `cancel` ends the watch.
     ///
     /// # Errors
-    /// [`ConfigError::WatchNeedsMeshKey`], [`ConfigError::NoServer`], [`ConfigError::NearestNeedsClient`].
+    ///
+    /// Returns [`ConfigError::WatchNeedsMeshKey`] without a mesh key, and [`ConfigError::NoServer`] or
+    /// [`ConfigError::NearestNeedsClient`] unless an endpoint or a region is set.
     pub fn watch(self, tasks: &TaskTracker, cancel: &CancellationToken) -> Result<Watch, ConfigError> {
         if self.login.info.mesh_key.is_none() {
             return Err(ConfigError::WatchNeedsMeshKey);
@@ -141,10 +152,11 @@ fn connect(builder: &ClientBuilder, tasks: &TaskTracker, cancel: &CancellationTo
 }
 
 impl Watch {
-    /// The next event; `None` once the watch is over: cancelled, or connected to itself.
+    /// Receives the next event, or `None` after cancellation or [`WatchEvent::SelfConnect`].
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    ///
+    /// This method is cancel safe: no event is lost if the future is dropped.
     pub async fn recv(&mut self) -> Option<WatchEvent> {
         let cancel = self.cancel.clone();
         let event = cancel.run_until_cancelled(self.next()).await.flatten();
@@ -185,7 +197,7 @@ impl Watch {
         self.restart = None;
         let info = Box::new(connection.info().clone());
         if info.server_key == self.builder.login.key.public() {
-            tracing::info!(node = %info.node, "the server to be watched is this one");
+            tracing::info!(node = %info.node, "the watched server has this client's own key; stopping the watch");
             self.state = State::Over;
             return WatchEvent::SelfConnect;
         }

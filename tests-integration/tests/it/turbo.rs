@@ -178,7 +178,7 @@ async fn what_does_not_work_is_told_with_an_exit_code() -> anyhow::Result<()> {
     let derp: SocketAddr = cluster.node("a-1").listeners.derp.parse()?;
     for (place, arguments, code, text) in [
         (door, &["mail"][..], 3, "no service `mail`"),
-        (door, &["echo"], 4, "does not reach its service `echo`"),
+        (door, &["echo"], 4, "cannot connect to its service `echo`"),
         (nobody, &["echo"], 4, "cannot connect"),
         (derp, &["echo"], 4, "no Turbo Tunnel"),
         (door, &["a b"], 2, "letters, digits"),

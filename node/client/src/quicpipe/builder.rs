@@ -1,4 +1,4 @@
-//! What a peer is to be.
+//! Peer configuration.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::tls::Trust;
 /// Connections at a time that a peer has ids for, unless set otherwise.
 const CONNECTIONS: u32 = 8;
 
-/// Sets up a [`Peer`](super::Peer).
+/// Configures and registers a [`Peer`](super::Peer). Created by [`Peer::at`](super::Peer::at).
 #[derive(Clone, Debug)]
 pub struct PeerBuilder {
     pub(super) relays: Vec<Endpoint>,
@@ -32,32 +32,34 @@ impl PeerBuilder {
         Self { relays, trust: None, token: None, certificate: None, key, connections: CONNECTIONS, only: None }
     }
 
-    /// Another relay, for when those before it do not answer.
+    /// Adds a fallback relay, which is tried if the earlier ones fail.
     #[must_use]
     pub fn or_at(mut self, relay: Endpoint) -> Self {
         self.relays.push(relay);
         self
     }
 
-    /// Verifies relays by `trust` instead of the system's root certificates.
+    /// Verifies relays with `trust` instead of the system's root certificates.
     #[must_use]
     pub fn trust(mut self, trust: Trust) -> Self {
         self.trust = Some(trust);
         self
     }
 
-    /// Says who registers.
+    /// Authenticates to the relay with an access token. See [`TokenKey`](super::TokenKey).
     #[must_use]
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.token = Some(token.into());
         self
     }
 
-    /// Says who registers by a certificate, where the relay knows the authority that has signed it. Both are PEM files; the first may have the
-    /// certificates of authorities in between behind its own.
+    /// Authenticates to the relay with a client certificate from a CA that the relay trusts.
+    ///
+    /// Both files are PEM. Intermediate certificates may follow the leaf certificate.
     ///
     /// # Errors
-    /// [`ConfigError::KeyFile`], naming the file.
+    ///
+    /// Returns [`ConfigError::KeyFile`] if a file is unreadable or invalid, or the key does not match the certificate.
     pub fn certificate(mut self, certificate: impl AsRef<Path>, key: impl AsRef<Path>) -> Result<Self, ConfigError> {
         self.certificate = Some(Arc::new(certified(certificate.as_ref(), key.as_ref())?));
         Ok(self)
@@ -68,21 +70,23 @@ impl PeerBuilder {
         self.token.is_some() || self.certificate.is_some()
     }
 
-    /// Goes on with the key of an earlier peer: nobody else may use it meanwhile.
+    /// Reuses the key of an earlier peer, and with it the registration ID. Only one peer may use a key at a time.
     #[must_use]
     pub fn key(mut self, key: PeerKey) -> Self {
         self.key = key;
         self
     }
 
-    /// Has so many connections at a time: 1 to 32, or 2 without a token or certificate.
+    /// Sets the maximum number of concurrent connections. Defaults to 8.
+    ///
+    /// The limit is 32, or 2 without a token or certificate.
     #[must_use]
     pub const fn connections(mut self, most: u32) -> Self {
         self.connections = most;
         self
     }
 
-    /// Is reached by this peer alone.
+    /// Accepts packets only from the peer with this registration ID.
     #[must_use]
     pub const fn only(mut self, peer: RegistrationId) -> Self {
         self.only = Some(peer);

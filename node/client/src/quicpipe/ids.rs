@@ -12,7 +12,9 @@ use quinn::{ConnectionIdGenerator, EndpointConfig};
 /// Ids not given yet that another peer is told, too: a connection gets some right after it began, and its other end takes one of those at once.
 const AHEAD: u32 = 16;
 
-/// Gives the ids of a key, one after another.
+/// A generator of QUIC connection IDs that are derived from a key and a counter.
+///
+/// This type is internal: it is public because relays share it. [`Peer`](super::Peer) manages its own IDs.
 #[derive(Clone, Debug)]
 pub struct Ids {
     key: PeerKey,
@@ -21,19 +23,19 @@ pub struct Ids {
 }
 
 impl Ids {
-    /// For connections between peers: a relay that has the key knows them.
+    /// Creates a generator for connections between peers. A relay that knows `key` can route by these IDs.
     #[must_use]
     pub fn for_peers(key: PeerKey) -> Self {
         Self { key, id: PeerKey::id, made: Arc::default() }
     }
 
-    /// For connections with a relay, at both of their ends.
+    /// Creates a generator for either end of a connection to a relay.
     #[must_use]
     pub fn for_relay() -> Self {
         Self { key: PeerKey::generate(), id: PeerKey::relay_id, made: Arc::default() }
     }
 
-    /// How many there were.
+    /// Returns the number of IDs generated so far.
     #[must_use]
     pub fn made(&self) -> u32 {
         self.made.load(Ordering::Relaxed)
@@ -45,7 +47,7 @@ impl Ids {
         (last.saturating_sub(IDS_MAX as u32) + 1..=last).rev().map(|counter| (self.id)(&self.key, counter)).collect()
     }
 
-    /// An endpoint that uses them, and sets the bit by which others tell QUIC from what it is not.
+    /// Returns an endpoint configuration that uses these IDs and QUIC version 1, and never greases the QUIC bit.
     #[must_use]
     pub fn endpoint(&self) -> EndpointConfig {
         let (ids, mut config) = (self.clone(), EndpointConfig::default());

@@ -93,7 +93,7 @@ impl Keeper {
                     told.send_replace(now);
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "not registered any more");
+                    tracing::debug!(%error, "failed to renew the registration; retrying");
                     due = pause;
                 }
             }

@@ -1,4 +1,11 @@
-//! QUIC between two programs that both reach a relay, and perhaps not each other (`quicpipe.md`). The relay passes on what it cannot read.
+//! QUIC between two peers that can both reach a relay, but not necessarily each other.
+//!
+//! Each [`Peer`] registers at a relay, which forwards datagrams by connection ID. The connection is encrypted end to
+//! end, so the relay cannot read it. The initiator's first datagrams cannot be routed that way and must be delivered
+//! out of band, for example over DERP ([`Peer::connect_by_derp`]). An established connection can move to a direct path
+//! by UDP hole punching ([`Peer::go_direct`]). The protocol is specified in `docs/protocols/quicpipe.md`.
+//!
+//! # Examples
 //!
 //! ```no_run
 //! # async fn example(config: quinn::ClientConfig, server: quinn::ServerConfig, first: &[u8]) -> Result<(), Box<dyn std::error::Error>> {
@@ -8,24 +15,15 @@
 //! let (tasks, cancel) = (TaskTracker::new(), CancellationToken::new());
 //! let relay = Endpoint::new("relay.example.com:7443")?;
 //! let peer = Peer::at(relay).token("eyJ…").register(&tasks, &cancel).await?;
-//! // One side calls, and brings its first datagrams to the other in any way there is:
+//! // The initiator delivers its initial datagrams out of band:
 //! let connection = peer.connect(config, "other", async |datagram| println!("{datagram:?}")).await?;
-//! // The other one takes them, and is called:
+//! // The other peer processes them and accepts the connection:
 //! peer.serve(server);
 //! peer.take_first(first);
-//! let connection = peer.accept().await.ok_or("the end")?.await?;
+//! let connection = peer.accept().await.ok_or("closed")?.await?;
 //! # Ok(())
 //! # }
 //! ```
-//!
-//! | module | holds |
-//! |---|---|
-//! | [`peer`](Peer) | what programs use |
-//! | `way` | the path that its connections take |
-//! | `direct` | paths past the relay |
-//! | `keeper`, `register` | staying registered, and the request to a relay |
-//! | [`token`](TokenKey) | who may register |
-//! | [`ids`](Ids), [`socket`] | connection ids, and a socket that several endpoints share: relays use them as well |
 
 mod builder;
 mod direct;

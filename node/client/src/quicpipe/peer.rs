@@ -32,23 +32,26 @@ use crate::tls::Trust;
 /// Pause after a socket that cannot be read.
 const ERROR_PAUSE: Duration = Duration::from_millis(50);
 
-/// No connection to another peer.
+/// A connection to another peer failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
-    /// It cannot even be tried.
+    /// The connection could not be started, for example because the name is invalid.
     #[error(transparent)]
     Setup(#[from] quinn::ConnectError),
-    /// The other peer did not answer, or one of the two does not trust the other.
+    /// The other peer did not respond, or the TLS handshake failed.
     #[error(transparent)]
     Connection(#[from] ConnectionError),
 }
 
 impl PeerBuilder {
-    /// Registers, and stays registered until the peer is dropped or `cancel` cancelled. Its tasks run on `tasks`.
+    /// Registers at the first relay that accepts the peer, and renews the registration in the background.
+    ///
+    /// The tasks run on `tasks` until the peer is dropped or `cancel` is cancelled.
     ///
     /// # Errors
-    /// [`RegisterError`], of the first relay.
+    ///
+    /// Returns the [`RegisterError`] of the first relay if all relays fail.
     pub async fn register(self, tasks: &TaskTracker, cancel: &CancellationToken) -> Result<Peer, RegisterError> {
         let trust = self.trust.clone().map_or_else(Trust::system, Ok)?;
         let cancel = cancel.child_token();
@@ -116,10 +119,10 @@ async fn read(port: Arc<Port>, to_relay: Arc<Inbox>, to_peers: Arc<Inbox>, paths
     }
 }
 
-/// One end of QUIC connections through a relay. They live no longer than it.
+/// A QUIC endpoint that is registered at a relay. Its connections stop working when it is dropped.
 ///
-/// Peers notice by the silence of the others that a relay has lost them: let one side of each connection send something now and then
-/// ([`quinn::TransportConfig::keep_alive_interval`]).
+/// A peer detects a lost registration only when its packets go unanswered. Enable
+/// [`quinn::TransportConfig::keep_alive_interval`] on one side of each connection.
 pub struct Peer {
     endpoint: quinn::Endpoint,
     way: Arc<Way>,
@@ -136,30 +139,34 @@ impl std::fmt::Debug for Peer {
 }
 
 impl Peer {
-    /// At the relay of this node's door.
+    /// Returns a builder for a peer that registers at `relay`, the quicpipe listener of a node.
     #[must_use]
     pub fn at(relay: Endpoint) -> PeerBuilder {
         PeerBuilder::at(relay)
     }
 
-    /// By which operators know it, and which others may name in [`PeerBuilder::only`].
+    /// Returns the registration ID, which operators see and other peers can pass to [`PeerBuilder::only`].
     #[must_use]
     pub fn registration(&self) -> RegistrationId {
         self.key.registration()
     }
 
-    /// What the relay said last.
+    /// Returns the relay's response to the latest registration.
     #[must_use]
     pub fn registered(&self) -> Registered {
         self.told.borrow().clone()
     }
 
-    /// Calls the peer that trusts `config` and is called `name` in its certificate. `carry` brings it first datagrams in any way that there is,
-    /// each as it is, where [`Self::take_first`] takes them: two as a rule, which are repeated until it has answered. From then on all goes through the
+    /// Connects to a peer whose certificate is valid for `name`.
+    ///
+    /// `carry` must deliver each initial datagram unchanged to the other peer's [`Self::take_first`], by any means.
+    /// There are usually two, and they are retransmitted until the peer responds. All later packets go through the
     /// relay.
     ///
     /// # Errors
-    /// [`ConnectError`]; somebody who comes later than `config` has patience for (`max_idle_timeout`) is not waited for.
+    ///
+    /// Returns a [`ConnectError`] if the handshake fails or the peer does not respond within the `max_idle_timeout` of
+    /// `config`.
     pub async fn connect<Carried: Future<Output = ()>>(
         &self,
         mut config: ClientConfig,
@@ -178,10 +185,13 @@ impl Peer {
         }
     }
 
-    /// As [`Self::connect`], to whoever is connected to the fleet as the DERP client `to`, and gives [`Self::take_first_of_derp`] what comes.
+    /// Like [`Self::connect`], but sends the initial datagrams to the DERP client `to`.
+    ///
+    /// The other peer must pass its DERP packets to [`Self::take_first_of_derp`].
     ///
     /// # Errors
-    /// [`ConnectError`].
+    ///
+    /// Returns the errors of [`Self::connect`].
     pub async fn connect_by_derp(
         &self,
         config: ClientConfig,
@@ -196,32 +206,35 @@ impl Peer {
         self.connect(config, name, carry).await
     }
 
-    /// Lets others call.
+    /// Enables incoming connections with the given configuration.
     pub fn serve(&self, config: ServerConfig) {
         self.endpoint.set_server_config(Some(config));
     }
 
-    /// Takes a first datagram of somebody who calls.
+    /// Processes an initial datagram that an initiator delivered out of band.
     pub fn take_first(&self, datagram: &[u8]) {
         self.way.take_first(datagram);
     }
 
-    /// Takes a packet that came by DERP, if it is the first datagram of somebody who calls. Others may come to the same key.
+    /// Processes a DERP packet if it contains an initial datagram. Returns `false` for any other packet.
     pub fn take_first_of_derp(&self, packet: &[u8]) -> bool {
         let first = causeway_proto::quicpipe::packet::unpack_first(packet);
         first.inspect(|datagram| self.take_first(datagram)).is_some()
     }
 
-    /// Waits for somebody who calls. `None` once the peer has ended.
+    /// Waits for an incoming connection. Returns `None` once the endpoint is closed.
     pub async fn accept(&self) -> Option<Incoming> {
         self.endpoint.accept().await
     }
 
-    /// Lets a connection leave the relay for a direct path, whenever one works, and come back. Both ends look for it together: the other one does the
-    /// same, and both lend a stream of the connection that carries nothing else. Each tells the other the addresses of its own socket, and tries
-    /// no others. `told` hears where the other end is reached now; `None`: by the relay.
+    /// Moves `connection` to a direct path whenever one works, and back to the relay when it fails.
     ///
-    /// Returns when the connection ends. Whoever drops it before goes on by the relay.
+    /// Both peers must call this with the two ends of a bidirectional stream that carries nothing else. They exchange
+    /// their socket addresses over it and probe them (UDP hole punching), so each learns the other's IP addresses.
+    /// `told` is called on each change with the peer's direct address, or with `None` for the relay.
+    ///
+    /// Returns when the connection or the stream closes. If the future is dropped, the connection continues through the
+    /// relay.
     pub async fn go_direct(
         &self,
         connection: &Connection,

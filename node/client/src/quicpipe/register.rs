@@ -26,37 +26,37 @@ const DEADLINE: Duration = Duration::from_secs(5);
 /// How long it may take to say that one ends.
 const FAREWELL_TIME: Duration = Duration::from_secs(1);
 
-/// A peer is not registered.
+/// Registration at a relay failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RegisterError {
-    /// It is set up wrongly.
+    /// The peer's configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The relay's name leads nowhere, or there is no socket for where it leads.
+    /// The relay's name could not be resolved, or the local socket failed.
     #[error("relay {relay}: {source}")]
     Socket {
-        /// As it was named.
+        /// The relay's name or address, as configured.
         relay: String,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The relay does not answer, or is not to be trusted.
+    /// The relay did not respond correctly, or its certificate is not trusted.
     #[error("relay at {relay}: {why}")]
     Unreachable {
-        /// Where it was looked for.
+        /// The relay's address.
         relay: SocketAddr,
-        /// What happened.
+        /// A description of the failure.
         why: String,
     },
-    /// The relay does not want to.
-    #[error("the relay at {relay} refuses ({status}): {why}")]
+    /// The relay rejected the registration.
+    #[error("the relay at {relay} rejected the registration ({status}): {why}")]
     Refused {
-        /// Where it is.
+        /// The relay's address.
         relay: SocketAddr,
-        /// Of its answer.
+        /// The HTTP status of the response.
         status: u16,
-        /// What it says.
+        /// The reason that the relay gave.
         why: String,
     },
 }
@@ -67,13 +67,13 @@ pub(super) fn certified(certificate: &Path, key: &Path) -> Result<CertifiedKey, 
     let read = |path: &Path| std::fs::read(path).map(text::pem).map_err(|error| wrong(path, error.to_string()));
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(certificate)?).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty());
-    let chain = chain.ok_or_else(|| wrong(certificate, "it holds no certificate as PEM".to_owned()))?;
+    let chain = chain.ok_or_else(|| wrong(certificate, "no PEM certificate found".to_owned()))?;
     let pem = Zeroizing::new(read(key)?);
     let private = PrivateKeyDer::from_pem_slice(&pem);
-    let private = private.map_err(|_| wrong(key, "it holds no private key as PEM that is not encrypted".to_owned()))?;
+    let private = private.map_err(|_| wrong(key, "no unencrypted PEM private key found".to_owned()))?;
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     CertifiedKey::from_der(chain, private, &provider)
-        .map_err(|error| wrong(key, format!("{error}: wanted the key of the certificate in {}", certificate.display())))
+        .map_err(|error| wrong(key, format!("{error}: expected the key of the certificate in {}", certificate.display())))
 }
 
 /// What a peer needs for each of its requests.
@@ -119,10 +119,10 @@ impl Registrar {
         let unreachable = |why: String| RegisterError::Unreachable { relay, why };
         let (status, answer) = match timeout(DEADLINE, self.ask(Method::POST, relay, name, asked)).await {
             Ok(answered) => answered.map_err(|error| unreachable(error.to_string()))?,
-            Err(_) => return Err(unreachable(format!("no answer in {} s", DEADLINE.as_secs()))),
+            Err(_) => return Err(unreachable(format!("no response within {} s", DEADLINE.as_secs()))),
         };
         if status.is_success() {
-            return Registered::from_json(&answer).ok_or_else(|| unreachable("its answer is none of a relay".to_owned()));
+            return Registered::from_json(&answer).ok_or_else(|| unreachable("invalid registration response".to_owned()));
         }
         let why = printable(String::from_utf8_lossy(&answer).trim()).into_owned();
         Err(RegisterError::Refused { relay, status: status.as_u16(), why })
@@ -187,9 +187,9 @@ mod tests {
         let ([certificate, key], [_, other]) = (made("a"), made("b"));
         certified(&certificate, &key).expect("a pair");
         for (files, named, why) in [
-            ([&certificate, &other], "b.key", "wanted the key of the certificate"),
-            ([&key, &key], "a.key", "no certificate"),
-            ([&certificate, &certificate], "a.pem", "no private key"),
+            ([&certificate, &other], "b.key", "expected the key of the certificate"),
+            ([&key, &key], "a.key", "no PEM certificate"),
+            ([&certificate, &certificate], "a.pem", "no unencrypted PEM private key"),
             ([&dir.path().join("none"), &key], "none", "No such file"),
         ] {
             let said = certified(files[0], files[1]).expect_err(named).to_string();

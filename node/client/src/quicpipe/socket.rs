@@ -1,4 +1,8 @@
-//! One UDP socket that several QUIC endpoints share: it is read at one place, in batches, and each endpoint gets what is its own.
+//! A UDP socket that several QUIC endpoints share.
+//!
+//! This module is internal: it is public because relays share it. Applications use [`Peer`](super::Peer).
+//!
+//! One task reads batches from the [`Port`] and dispatches the datagrams to each endpoint's [`Inbox`].
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -25,7 +29,7 @@ const SEND_LEN_MAX: usize = 65_507;
 /// Bytes that wait for an endpoint. QUIC repeats what is lost.
 const WAITING_MAX: usize = 4 << 20;
 
-/// The socket.
+/// A UDP socket with batched I/O, using segmentation offload (GSO and GRO) where available.
 #[derive(Debug)]
 pub struct Port {
     socket: UdpSocket,
@@ -33,27 +37,31 @@ pub struct Port {
 }
 
 impl Port {
-    /// Needs the runtime whose reactor it is to use.
+    /// Wraps `socket`. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// The socket lacks an option, or there is no such runtime.
+    ///
+    /// Returns an error if the socket cannot be configured or registered with the runtime.
     pub fn new(socket: std::net::UdpSocket) -> io::Result<Self> {
         let state = UdpSocketState::new((&socket).into())?;
         Ok(Self { socket: UdpSocket::from_std(socket)?, state })
     }
 
-    /// Where it is bound.
+    /// Returns the local address.
     ///
     /// # Errors
-    /// The kernel does not say.
+    ///
+    /// Returns any error of the operating system.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.socket.local_addr()
     }
 
-    /// Sends datagrams of one length, the last of which may be shorter, as many at once as the kernel takes.
+    /// Sends the datagrams of `transmit` in as few system calls as possible, without waiting.
     ///
     /// # Errors
-    /// The kernel does not take them all now, or never.
+    ///
+    /// Returns [`io::ErrorKind::WouldBlock`] if the send buffer is full, or another socket error. Some datagrams may
+    /// have been sent.
     pub fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let each = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         for contents in transmit.contents.chunks(each * self.state.max_gso_segments().max(1)) {
@@ -69,10 +77,11 @@ impl Port {
         Ok(())
     }
 
-    /// Waits for datagrams and reads what is there. Cancel safe.
+    /// Waits for datagrams and reads the available ones into `batch`. This method is cancel safe.
     ///
     /// # Errors
-    /// Nothing can be read.
+    ///
+    /// Returns any error of the socket.
     pub async fn receive(&self, batch: &mut Batch) -> io::Result<()> {
         loop {
             self.socket.readable().await?;
@@ -92,7 +101,7 @@ impl Port {
     }
 }
 
-/// What was read at once.
+/// A reusable buffer for the datagrams of one read.
 pub struct Batch {
     memory: Vec<u8>,
     /// Buffers in use, and what is in them.
@@ -136,7 +145,7 @@ impl Batch {
         }
     }
 
-    /// All of it, by where it goes.
+    /// Returns the datagrams, grouped by source and destination.
     pub fn runs(&self) -> impl Iterator<Item = Run<'_>> {
         self.reads.iter().flat_map(|(buffer, meta)| runs(&self.memory[buffer * READ_LEN_MAX..][..meta.len], *meta))
     }
@@ -151,21 +160,21 @@ fn is_continued(before: &RecvMeta, next: &RecvMeta) -> bool {
         && (before.ecn, before.dst_ip) == (next.ecn, next.dst_ip)
 }
 
-/// Datagrams in a row that came from one socket and go the same way, so that they can leave at once.
+/// Consecutive datagrams with the same source and destination, which can be forwarded as one GSO batch.
 #[derive(Clone, Copy, Debug)]
 pub struct Run<'a> {
-    /// Where they go.
+    /// The destination, derived from the connection ID.
     pub to: Result<Destination, Unroutable>,
-    /// One behind the other.
+    /// The concatenated datagrams.
     pub bytes: &'a [u8],
-    /// Length of each; the last may be shorter.
+    /// The length of each datagram; the last may be shorter.
     pub each: usize,
-    /// Where they came from, and to which address.
+    /// The source address, local address and ECN mark.
     pub meta: RecvMeta,
 }
 
 impl Run<'_> {
-    /// How many they are.
+    /// Returns the number of datagrams.
     #[must_use]
     pub fn count(&self) -> usize {
         // An empty datagram is one, too.
@@ -192,7 +201,7 @@ struct Waiting {
     bytes: usize,
 }
 
-/// One endpoint's part of a [`Port`].
+/// One endpoint's receive queue on a shared [`Port`].
 #[derive(Debug)]
 pub struct Inbox {
     port: Arc<Port>,
@@ -201,7 +210,7 @@ pub struct Inbox {
 }
 
 impl Inbox {
-    /// Of an endpoint that sends by `port`.
+    /// Creates the queue of an endpoint that sends through `port`.
     #[must_use]
     pub fn new(port: Arc<Port>) -> Self {
         Self { port, waiting: Mutex::default(), waker: AtomicWaker::new() }
@@ -211,7 +220,7 @@ impl Inbox {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives the endpoint datagrams. False: too many wait already.
+    /// Queues datagrams for the endpoint. Returns `false`, and drops them, if the queue is full.
     pub fn put(&self, run: &Run<'_>) -> bool {
         {
             let mut waiting = self.waiting();

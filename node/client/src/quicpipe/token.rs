@@ -14,7 +14,7 @@ use crate::private_file;
 /// Length of the secret that a key is made of.
 const SEED_LEN: usize = 32;
 
-/// Signs tokens. Relays that have its public key in `quicpipe.token_keys` take them.
+/// An Ed25519 key that signs access tokens. Relays accept them if the public key is in `quicpipe.token_keys`.
 pub struct TokenKey(Ed25519KeyPair);
 
 impl fmt::Debug for TokenKey {
@@ -24,10 +24,13 @@ impl fmt::Debug for TokenKey {
 }
 
 impl TokenKey {
-    /// The key in this file, 64 hex digits that its owner alone may read; or a new one that is kept there from now on.
+    /// Loads the key from a file, or generates and saves one if the file does not exist.
+    ///
+    /// The file contains 64 hex digits and must be accessible only by its owner.
     ///
     /// # Errors
-    /// [`ConfigError::KeyFile`].
+    ///
+    /// Returns [`ConfigError::KeyFile`] if the file is invalid, too permissive, or cannot be read or created.
     pub fn load_or_make(path: &Path) -> Result<Self, ConfigError> {
         let text = private_file::load_or_make(path, || {
             let seed = Zeroizing::new(rand::random::<[u8; SEED_LEN]>());
@@ -35,17 +38,17 @@ impl TokenKey {
         })?;
         let seed = HEXLOWER_PERMISSIVE.decode(text.trim().as_bytes()).map(Zeroizing::new).ok();
         let pair = seed.and_then(|seed| Ed25519KeyPair::from_seed_unchecked(&seed).ok());
-        let why = "it holds no key, which has 64 hex digits".to_owned();
+        let why = "invalid key: expected 64 hex digits".to_owned();
         pair.map(Self).ok_or_else(|| ConfigError::KeyFile { path: path.to_owned(), why })
     }
 
-    /// What relays need, in base64.
+    /// Returns the public key in base64, for `quicpipe.token_keys`.
     #[must_use]
     pub fn public(&self) -> String {
         BASE64.encode(self.0.public_key().as_ref())
     }
 
-    /// A token that says so.
+    /// Returns a signed token that contains `claims`.
     #[must_use]
     pub fn sign(&self, claims: &Claims) -> String {
         issue(claims, |message| {

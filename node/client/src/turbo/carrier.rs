@@ -21,27 +21,30 @@ const READ_LEN: usize = 32 * 1024;
 /// Bytes of packets made for one write.
 const WRITE_LEN: usize = 32 * 1024;
 
-/// What can carry a session.
+/// A byte stream that can carry a session.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-/// What came of a carrier.
+/// The outcome of a carrier that has ended.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Carried {
-    /// It brought at least one packet of the session.
+    /// Whether the carrier delivered at least one valid packet of the session.
     pub was_heard: bool,
-    /// Its first packet opens another session, which it may go on with.
+    /// The connection, if its first packet opens a different session.
     pub returned: Option<Returned>,
 }
 
-/// A connection that carries another session than it was given to, with what [`Carriers::carry`](super::Carriers::carry) needs.
+/// A connection that belongs to a different session, with the arguments to pass to that session's
+/// [`Carriers::carry`](super::Carriers::carry).
+///
+/// This type is internal to nodes.
 pub struct Returned {
     /// The connection.
     pub io: Box<dyn Io>,
-    /// Begins with the packet that opens a session.
+    /// The bytes already read, starting with the packet that opens the session.
     pub received: BytesMut,
-    /// Rest of what it has begun to send.
+    /// The bytes that must be sent before any packet.
     pub first: BytesMut,
 }
 

@@ -37,7 +37,10 @@ const SAID_LEN_MAX: usize = 64 * 1024;
 /// Rounds before other tasks get a turn.
 const ROUNDS_MAX: usize = 16;
 
-/// Runs a session until it is over. To be spawned.
+/// A future that runs a session until it ends.
+///
+/// A [`Tunnel`](super::Tunnel) spawns its own driver. Only code that creates a [`Session`](super::Session) directly,
+/// such as a node, needs this type.
 #[must_use = "a session does nothing without its driver"]
 pub struct Driver {
     shared: Arc<Shared>,
@@ -115,7 +118,7 @@ impl Driver {
         self
     }
 
-    /// The number that all packets of the session carry.
+    /// Returns the KCP conversation ID, which every packet of the session carries.
     #[must_use]
     pub const fn conversation(&self) -> u32 {
         self.kcp.conversation()

@@ -8,13 +8,16 @@ use zeroize::Zeroizing;
 use crate::error::ConfigError;
 use crate::private_file;
 
-/// The key in this file, 64 hex digits that its owner alone may read; or a new one that is kept there from now on.
+/// Loads a client key from a file, or generates and saves one if the file does not exist.
+///
+/// The file contains 64 hex digits and must be accessible only by its owner.
 ///
 /// # Errors
-/// [`ConfigError::KeyFile`].
+///
+/// Returns [`ConfigError::KeyFile`] if the file is invalid, too permissive, or cannot be read or created.
 pub fn load_or_make_key(path: &Path) -> Result<ClientKey, ConfigError> {
     let text = private_file::load_or_make(path, || Zeroizing::new(ClientKey::generate().expose_hex() + "\n"))?;
-    let why = "it holds no key, which has 64 hex digits".to_owned();
+    let why = "invalid key: expected 64 hex digits".to_owned();
     text.parse().map_err(|_| ConfigError::KeyFile { path: path.to_owned(), why })
 }
 

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// A limit on the bytes that wait in sessions, for readers and for peers. Above it, sessions end that hold more than an equal share.
-/// Clones are the same limit.
+/// A memory budget for the buffers of many sessions. Clones share the budget.
+///
+/// While the total exceeds the limit, sessions that hold more than an equal share are ended. This type is internal to
+/// nodes.
 #[derive(Clone, Debug)]
 pub struct Memory(Arc<Counts>);
 
@@ -16,13 +18,13 @@ struct Counts {
 }
 
 impl Memory {
-    /// So many bytes.
+    /// Creates a budget of `limit` bytes.
     #[must_use]
     pub fn new(limit: usize) -> Self {
         Self(Arc::new(Counts { limit, held: AtomicUsize::new(0), sessions: AtomicUsize::new(0) }))
     }
 
-    /// What all sessions hold now.
+    /// Returns the number of bytes that all sessions currently buffer.
     #[must_use]
     pub fn held(&self) -> usize {
         self.0.held.load(Ordering::Relaxed)

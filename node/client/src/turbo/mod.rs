@@ -1,16 +1,27 @@
-//! Turbo Tunnel: byte streams that outlive the TCP connections carrying them (`turbo.md`).
+//! Turbo Tunnel: byte streams that survive the loss of the TCP connections that carry them.
 //!
-//! A [`Session`] has one task, its [`Driver`], and takes carriers as they come: byte streams of any kind, one after another or several at
-//! once. What brings them is not its business. On a node that is the door; for a client it is a [`Tunnel`], which dials again and again.
+//! A session multiplexes streams with smux over KCP, which retransmits whatever a broken connection lost. Each
+//! connection that carries the session is called a carrier. The protocol is specified in `docs/protocols/turbo.md`.
 //!
-//! | module | holds |
-//! |---|---|
-//! | `session`, `stream` | what callers hold |
-//! | `driver`, `carrier` | the task of a session, and one of its connections |
-//! | `moving` | sessions that go on in another process |
-//! | `memory` | what many sessions may hold together |
-//! | `tunnel`, `dial`, `websocket` | the client's side: sessions that are carried again whenever they are cut |
-//! | `key` | the file in which a client keeps its key |
+//! Applications need only [`Tunnel`], which reconnects with exponential backoff, and its [`Stream`]s. [`Session`],
+//! [`Driver`] and [`Carriers`] run a session over any other transport. The types marked as internal are public because
+//! nodes share them.
+//!
+//! # Examples
+//!
+//! ```no_run
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! use causeway_client::tokio::io::AsyncWriteExt;
+//! use causeway_client::turbo::Tunnel;
+//! use causeway_client::{CancellationToken, Endpoint, TaskTracker};
+//!
+//! let (tasks, cancel) = (TaskTracker::new(), CancellationToken::new());
+//! let tunnel = Tunnel::to(Endpoint::new("relay.example.com:8443")?).start(&tasks, &cancel);
+//! let mut stream = tunnel.connect("echo").await?;
+//! stream.write_all(b"hello").await?;
+//! # Ok(())
+//! # }
+//! ```
 
 mod carrier;
 mod dial;

@@ -1,7 +1,8 @@
-//! A session that goes on in another process, while who uses its streams here notices nothing.
+//! Migration of a session to another process, transparently to the local users of its streams.
 //!
-//! It first [stands still](Carriers::stand_still). Only when the other process has all that it needs, it is [given away](Standing::give_away):
-//! until then it can go on here, and from then on it never does. So no byte is lost or doubled whatever breaks meanwhile.
+//! The session is first [paused](Carriers::stand_still), and [handed over](Standing::give_away) only once the other
+//! process has its state. It can resume here before the handover and never after it, so a failure cannot lose or
+//! duplicate data.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -20,17 +21,17 @@ use super::stream::Stream;
 /// Room for what was written to a stream that goes on elsewhere, each way.
 const PIPE_LEN: usize = 64 * 1024;
 
-/// Bytes that are no session.
+/// The saved state of a session is invalid. This type is internal to nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RestoreError {
-    /// They are cut.
-    #[error("the state of a session ends too early")]
+    /// The state is truncated.
+    #[error("the saved session state is truncated")]
     Short,
-    /// Its packets.
+    /// The KCP state is invalid.
     #[error(transparent)]
     Packets(#[from] StateError),
-    /// Its streams.
+    /// The smux state is invalid.
     #[error(transparent)]
     Streams(#[from] SavedError),
 }
@@ -75,7 +76,9 @@ impl State {
 }
 
 impl Carriers {
-    /// Stops the session for as long as the answer is held; carriers and streams wait. `None` if it is over, or stands still already.
+    /// Pauses the session for migration until the returned guard is dropped. This method is internal to nodes.
+    ///
+    /// Carriers and streams wait in the meantime. Returns `None` if the session has ended or is already paused.
     pub async fn stand_still(&self) -> Option<Standing> {
         let (stopped, state) = oneshot::channel();
         let mut standing = {
@@ -92,7 +95,9 @@ impl Carriers {
     }
 }
 
-/// A session that stands still. Dropped, it goes on.
+/// A guard that keeps a session paused for migration. Dropping it resumes the session.
+///
+/// This type is internal to nodes.
 pub struct Standing {
     shared: Arc<Shared>,
     state: Vec<u8>,
@@ -105,19 +110,21 @@ impl std::fmt::Debug for Standing {
 }
 
 impl Standing {
-    /// What [`Session::restore`] needs in another process. Holds what is transported.
+    /// Returns the serialised state for [`Session::restore`]. It includes buffered application data.
     #[must_use]
     pub fn state(&self) -> &[u8] {
         &self.state
     }
 
-    /// How many of its streams somebody uses here.
+    /// Returns the number of streams that are in use in this process.
     #[must_use]
     pub fn streams(&self) -> usize {
         self.shared.lock().used().count()
     }
 
-    /// Ends the session here for good: it goes on elsewhere, or nowhere. `None` if it was ended meanwhile, and must not go on.
+    /// Ends the session in this process permanently, so that another process can resume it.
+    ///
+    /// Returns `None` if the session ended while it was paused; it must then not be resumed elsewhere.
     #[must_use]
     pub fn give_away(self) -> Option<Away> {
         let mut state = self.shared.lock();
@@ -143,7 +150,9 @@ impl Drop for Standing {
     }
 }
 
-/// The streams that a session has left here. Dropping it breaks those off that have not gone on.
+/// The local streams of a session that has migrated. Dropping it aborts those not passed to [`Self::go_on`].
+///
+/// This type is internal to nodes.
 pub struct Away(Arc<Shared>);
 
 impl std::fmt::Debug for Away {
@@ -153,8 +162,9 @@ impl std::fmt::Debug for Away {
 }
 
 impl Away {
-    /// Goes on with a stream: what its user writes can be read from the answer, and the other way round. `None` if nobody uses it any more, or
-    /// it has gone on already.
+    /// Returns a pipe to the local user of stream `id`, for the caller to forward to the session's new process.
+    ///
+    /// Returns `None` if the stream is no longer in use or already has a pipe.
     #[must_use]
     pub fn go_on(&self, id: StreamId) -> Option<DuplexStream> {
         let mut state = self.0.lock();
@@ -177,23 +187,25 @@ impl Drop for Away {
     }
 }
 
-/// A session that goes on here.
+/// A session that has migrated to this process. This type is internal to nodes.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Restored {
-    /// The session.
+    /// The restored session.
     pub session: Session,
-    /// To be run.
+    /// The session's driver, which the caller must spawn.
     pub driver: Driver,
-    /// The streams that somebody uses where it was before, by their names. New ones are to be accepted.
+    /// The streams that are in use in the previous process, by ID. Other streams come from [`Session::accept`].
     pub streams: Vec<(StreamId, Stream)>,
 }
 
 impl Session {
-    /// Goes on with a server's session that is [given away](Standing::give_away) elsewhere.
+    /// Resumes a server session that another process [handed over](Standing::give_away). This function is internal to
+    /// nodes.
     ///
     /// # Errors
-    /// [`RestoreError`].
+    ///
+    /// Returns a [`RestoreError`] if `state` is invalid.
     pub fn restore(state: &[u8], config: SessionConfig) -> Result<Restored, RestoreError> {
         let now = tokio::time::Instant::now().into_std();
         let mut reader = Reader::new(state);

@@ -1,4 +1,4 @@
-//! A session as its users hold it. The lock guards the streams alone; KCP and the carriers are the driver's own.
+//! The handles of a session: [`Session`] for its streams and [`Carriers`] for its connections.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,46 +17,46 @@ use super::memory::Memory;
 use super::moving::Course;
 use super::stream::Stream;
 
-/// How a session behaves.
+/// The configuration of a [`Session`].
 #[derive(Clone, Debug, Default)]
 pub struct SessionConfig {
-    /// Windows and packet length.
+    /// KCP window and packet sizes.
     pub kcp: kcp::Config,
-    /// Streams.
+    /// Stream multiplexing settings.
     pub smux: smux::Config,
-    /// What it may hold together with others.
+    /// A memory budget shared with other sessions.
     pub memory: Option<Memory>,
 }
 
-/// Why a session is over.
+/// The reason why a session ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionEnd {
-    /// Nobody here needs it any more.
+    /// The session was closed locally or is no longer in use.
     #[error("the session was closed")]
     Closed,
-    /// The peer is gone, or speaks something else.
+    /// The peer timed out or violated the protocol.
     #[error(transparent)]
     Peer(#[from] SessionError),
-    /// Carriers work, but nobody on them knows the session.
-    #[error("the server has not answered for {} s on working connections: it has lost the session", .0.as_secs())]
+    /// Carriers connect, but the server did not respond for this long: it no longer has the session.
+    #[error("the server has not responded for {} s although it is reachable: it has lost the session", .0.as_secs())]
     Forgotten(Duration),
-    /// No carrier could be had for too long.
-    #[error("no connection could be had for {} s", .0.as_secs())]
+    /// No carrier could be established for this long.
+    #[error("failed to connect for {} s", .0.as_secs())]
     Unreachable(Duration),
-    /// It held more than its share of what all sessions may hold.
-    #[error("the session held too much memory")]
+    /// The session exceeded its share of the memory budget.
+    #[error("the session exceeded its memory limit")]
     Memory,
-    /// Another session took its identifier.
-    #[error("another session took its place")]
+    /// Another session took over its ID.
+    #[error("the session was replaced by another with the same ID")]
     Replaced,
-    /// It goes on in another process.
-    #[error("the session goes on elsewhere")]
+    /// The session migrated to another process.
+    #[error("the session moved to another node")]
     Moved,
 }
 
 impl SessionEnd {
-    /// Fixed label for counting.
+    /// Returns a stable label for metrics.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
@@ -183,7 +183,9 @@ impl Drop for Held {
     }
 }
 
-/// A session. It is closed when the last clone and the last of its streams are dropped; what was written still reaches the peer.
+/// A handle to a session, which opens and accepts streams.
+///
+/// The session closes gracefully when all its handles and streams are dropped: data already written is still delivered.
 #[derive(Clone)]
 pub struct Session(pub(super) Held);
 
@@ -194,14 +196,16 @@ impl std::fmt::Debug for Session {
 }
 
 impl Session {
-    /// The side that speaks first. Nothing happens until somebody runs the driver.
+    /// Creates the client side of a session. The caller must spawn the driver.
     pub fn client(config: SessionConfig) -> (Self, Driver) {
         let now = tokio::time::Instant::now().into_std();
         let smux = smux::Session::client(config.smux, now);
         Self::new(smux, Kcp::new(rand::random(), config.kcp, now), config.memory.as_ref(), true)
     }
 
-    /// The side that answers, for the conversation of a packet that [`kcp::opens_session`].
+    /// Creates the server side of a session. The caller must spawn the driver.
+    ///
+    /// `conversation` is the result of [`kcp::opens_session`] for the client's first packet.
     pub fn server(conversation: u32, config: SessionConfig) -> (Self, Driver) {
         let now = tokio::time::Instant::now().into_std();
         let smux = smux::Session::server(config.smux, now);
@@ -227,16 +231,17 @@ impl Session {
         (Self(Held(shared)), driver)
     }
 
-    /// Where its carriers come in.
+    /// Returns the handle that adds carriers to the session.
     #[must_use]
     pub fn carriers(&self) -> Carriers {
         Carriers(Arc::clone(&self.0.0))
     }
 
-    /// Opens a stream, which can be written at once.
+    /// Opens a stream, which is writable immediately.
     ///
     /// # Errors
-    /// [`OpenError`].
+    ///
+    /// Returns an [`OpenError`] if the session cannot have another stream.
     pub fn open(&self) -> Result<Stream, OpenError> {
         let id = self.0.0.lock().smux.open()?;
         Ok(Stream::new(self.0.clone(), id))
@@ -248,7 +253,9 @@ impl Session {
         state.end.is_none() && !state.is_closing && state.incoming.is_empty()
     }
 
-    /// The next stream that the peer opened; `None` once the session is over. For one caller at a time.
+    /// Waits for a stream that the peer opens. Returns `None` once the session has ended.
+    ///
+    /// Only one task may call this at a time.
     pub async fn accept(&self) -> Option<Stream> {
         loop {
             let (incoming, is_over) = {
@@ -266,7 +273,7 @@ impl Session {
     }
 }
 
-/// Where the carriers of a session come in. Does not keep it open.
+/// A handle that adds carriers to a session and can end it. It does not keep the session open.
 #[derive(Clone)]
 pub struct Carriers(pub(super) Arc<Shared>);
 
@@ -277,8 +284,10 @@ impl std::fmt::Debug for Carriers {
 }
 
 impl Carriers {
-    /// Gives the session another carrier, and waits for the carrier's end. `received` was read from it already and begins with a packet;
-    /// `first` is sent before any packet. A session that is over takes none.
+    /// Adds a carrier to the session, and returns a future that completes when the carrier ends.
+    ///
+    /// `received` holds bytes already read from `io`, starting at a packet boundary. `first` is sent before any packet.
+    /// If the session has ended, the carrier is dropped.
     pub fn carry<T: Io + 'static>(
         &self,
         io: T,
@@ -296,8 +305,9 @@ impl Carriers {
         async move { end.await.unwrap_or_default() }
     }
 
-    /// Ends the session with the last of its streams, and asks the peer for no more. A server says so by opening a stream itself, which it
-    /// does for nothing else.
+    /// Drains a server session: asks the client to open no more streams, and ends when the last stream closes.
+    ///
+    /// The server signals this by opening a stream, which it does for no other purpose.
     pub fn leave(&self) {
         let mut state = self.0.lock();
         state.is_leaving = true;
@@ -308,24 +318,24 @@ impl Carriers {
         state.wake_driver();
     }
 
-    /// Ends all streams, as their peer will see, and then the session.
+    /// Closes all streams gracefully, and then the session.
     pub fn close(&self) {
         self.0.lock().close();
         self.0.news.notify_one();
     }
 
-    /// Ends the session at once. The peer hears nothing of it.
+    /// Ends the session immediately, without notifying the peer.
     pub fn abort(&self, end: SessionEnd) {
         self.0.end(end);
     }
 
-    /// Why the session is over, if it is.
+    /// Returns why the session ended, or `None` if it is still open.
     #[must_use]
     pub fn end(&self) -> Option<SessionEnd> {
         self.0.lock().end
     }
 
-    /// Waits until the session is over.
+    /// Waits until the session has ended.
     pub async fn ended(&self) {
         self.0.ended.cancelled().await;
     }

@@ -19,7 +19,9 @@ const WRITE_AFTER_END_MAX: Duration = Duration::from_secs(30);
 /// Most bytes read at once.
 const READ_LEN_MAX: usize = 32 * 1024;
 
-/// A byte stream that outlives the connections below it. Dropping it ends both directions; what was written still arrives.
+/// A byte stream that survives the loss of the underlying connections.
+///
+/// Dropping it closes both directions. Data already written is still delivered.
 pub struct Stream {
     held: Held,
     id: StreamId,

@@ -25,7 +25,7 @@ use crate::error::{ConnectError, Phase};
 use crate::proxy::Proxy;
 use crate::tls::Trust;
 
-/// How long a session lives without any carrier, unless set otherwise.
+/// The default for [`TunnelBuilder::give_up_after`].
 pub const GIVE_UP_AFTER: Duration = Duration::from_secs(300);
 
 /// Shortest and longest pause between two dials, without the jitter.
@@ -38,31 +38,31 @@ const CARRIER_LIFE_MIN: Duration = Duration::from_secs(1);
 /// A session that never came about is given up after so many attempts: whoever waits for it shall learn why.
 const FIRST_ATTEMPTS: u32 = 5;
 
-/// No stream to a service.
+/// A stream to a service could not be opened.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TunnelError {
-    /// No service can have this name.
-    #[error("`{0}` is no name of a service: it has 1 to 63 letters, digits, `.`, `-` or `_`")]
+    /// The service name is invalid.
+    #[error("invalid service name `{0}`: expected 1 to 63 letters, digits, `.`, `-` or `_`")]
     Name(String),
     /// The node has no such service for this client.
     #[error("the node has no service `{0}` for this client")]
     Unknown(String),
-    /// The node does not reach what is behind the service.
-    #[error("the node does not reach its service `{0}`")]
+    /// The node cannot connect to the service's backend.
+    #[error("the node cannot connect to its service `{0}`")]
     Unreachable(String),
-    /// The session has no room for another stream.
+    /// The session cannot have another stream.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// No connection to the node could be had.
+    /// The connection to the node failed.
     #[error("{0}")]
     Connect(Arc<ConnectError>),
-    /// The session ended before the service answered.
-    #[error("no answer of the node: {0}")]
+    /// The session ended before the node responded.
+    #[error("no response from the node: {0}")]
     Io(#[from] io::Error),
 }
 
-/// Sets up a [`Tunnel`].
+/// Configures and starts a [`Tunnel`]. Created by [`Tunnel::to`].
 #[derive(Clone, Debug)]
 pub struct TunnelBuilder {
     dialler: Dialler,
@@ -71,36 +71,38 @@ pub struct TunnelBuilder {
 }
 
 impl TunnelBuilder {
-    /// Verifies the node by `trust` instead of the system's root certificates.
+    /// Verifies the node with `trust` instead of the system's root certificates.
     #[must_use]
     pub fn trust(mut self, trust: Trust) -> Self {
         self.dialler.route.trust = Some(trust);
         self
     }
 
-    /// Reaches the node through this proxy.
+    /// Connects to the node through an HTTP proxy.
     #[must_use]
     pub fn proxy(mut self, proxy: Proxy) -> Self {
         self.dialler.route.proxy = Some(Arc::new(proxy));
         self
     }
 
-    /// Is known to the node by this key, instead of one made for this tunnel.
+    /// Identifies the client with `key` instead of a random key. See [`load_or_make_key`](super::load_or_make_key).
     #[must_use]
     pub fn key(mut self, key: ClientKey) -> Self {
         self.dialler.key = Some(key);
         self
     }
 
-    /// Carries the session in WebSockets, which pass proxies that end TLS and speak HTTP.
+    /// Carries the session over WebSocket, to pass through HTTP proxies that terminate TLS.
     #[must_use]
     pub const fn in_websocket(mut self) -> Self {
         self.dialler.in_websocket = true;
         self
     }
 
-    /// Speaks the dialect of stock software: no TLS, so only to loopback addresses, no key and no names of services. `half_close` says
-    /// whether the peer goes on sending once we have finished; releases of smux before 1.5.55 do not.
+    /// Uses the plain protocol of upstream kcp-go and smux servers: no TLS (so loopback only), client key or service
+    /// names.
+    ///
+    /// Set `half_close` if the peer keeps sending after this side shuts down a stream. smux before 1.5.55 does not.
     #[must_use]
     pub fn stock_dialect(mut self, version: Version, half_close: bool) -> Self {
         self.dialler.endpoint.plain = true;
@@ -109,14 +111,16 @@ impl TunnelBuilder {
         self
     }
 
-    /// Gives a session up after so long without any carrier.
+    /// Sets how long a session survives without a carrier. Defaults to [`GIVE_UP_AFTER`].
     #[must_use]
     pub const fn give_up_after(mut self, time: Duration) -> Self {
         self.give_up_after = time;
         self
     }
 
-    /// A tunnel whose tasks run on `tasks`, at the latest until `cancel` is cancelled. It dials once somebody connects to a service.
+    /// Creates the tunnel. It connects to the node on the first call to [`Tunnel::connect`].
+    ///
+    /// Its tasks run on `tasks` until the session ends or `cancel` is cancelled.
     #[must_use]
     pub fn start(self, tasks: &TaskTracker, cancel: &CancellationToken) -> Tunnel {
         let parts = Parts {
@@ -145,7 +149,9 @@ struct Parts {
     state: watch::Sender<Reached>,
 }
 
-/// Opens streams to the services of a node. Clones share one session; it is closed with the last of them and of its streams.
+/// A client that opens streams to the services of a node, and reconnects whenever its connection is lost.
+///
+/// Clones share one session, which closes when all clones and streams are dropped.
 #[derive(Clone)]
 pub struct Tunnel(Arc<Parts>);
 
@@ -156,7 +162,7 @@ impl std::fmt::Debug for Tunnel {
 }
 
 impl Tunnel {
-    /// To the node whose Turbo Tunnel door is at `endpoint`.
+    /// Returns a builder for a tunnel to `endpoint`, the Turbo Tunnel listener of a node.
     #[must_use]
     pub fn to(endpoint: Endpoint) -> TunnelBuilder {
         let dialler = Dialler { endpoint, route: Route::default(), key: Some(ClientKey::generate()), in_websocket: false };
@@ -165,11 +171,13 @@ impl Tunnel {
         TunnelBuilder { dialler, config, give_up_after: GIVE_UP_AFTER }
     }
 
-    /// A stream to a service of the node; in the stock dialect to the only one, whatever its name. Waits for a connection, until the time
-    /// to give up.
+    /// Opens a stream to a service of the node. With [`TunnelBuilder::stock_dialect`], the name is ignored.
+    ///
+    /// Waits for a connection for at most [`TunnelBuilder::give_up_after`].
     ///
     /// # Errors
-    /// [`TunnelError`].
+    ///
+    /// Returns a [`TunnelError`] if the node or the service is unreachable, or the service is unknown.
     pub async fn connect(&self, service: &str) -> Result<Stream, TunnelError> {
         let request = match &self.0.setup.dialler.key {
             Some(_) => service_request(service).ok_or_else(|| TunnelError::Name(service.to_owned()))?,
@@ -234,7 +242,7 @@ impl Tunnel {
         (session, true)
     }
 
-    /// Why there is no connection now; `None` while there is one.
+    /// Returns the error of the last connection attempt, or `None` if it succeeded.
     #[must_use]
     pub fn failure(&self) -> Option<Arc<ConnectError>> {
         self.0.state.borrow().failure.clone()
@@ -266,7 +274,7 @@ async fn keep_carried(setup: TunnelBuilder, carriers: Carriers, state: watch::Se
                 }
                 Err(error) => {
                     failures += 1;
-                    tracing::debug!(node = %setup.dialler.endpoint, %error, failures, "no carrier");
+                    tracing::debug!(node = %setup.dialler.endpoint, %error, failures, "failed to connect a carrier");
                     let is_hopeless = error.is_permanent() || (!was_carried && failures >= FIRST_ATTEMPTS);
                     state.send_modify(|state| state.failure = Some(Arc::new(error)));
                     if is_hopeless || lost_at.elapsed() >= setup.give_up_after {

@@ -49,7 +49,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> WebSocket<Io> {
         };
         let accept = digest(&SHA1_FOR_LEGACY_USE_ONLY, format!("{key}{KEY_SUFFIX}").as_bytes());
         if head.status != 101 || head.header("Sec-WebSocket-Accept") != Some(&BASE64.encode(accept.as_ref())) {
-            return Err(invalid(format!("the server opens no WebSocket: HTTP status {}", head.status)));
+            return Err(invalid(format!("WebSocket upgrade failed: HTTP status {}", head.status)));
         }
         let mut decoder = Decoder::of_server();
         let len = decoder.decode(&mut early).map_err(invalid)?;

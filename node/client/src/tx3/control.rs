@@ -24,7 +24,7 @@ const QUIET_MAX: Duration = Duration::from_secs(20);
 /// Bytes read at once.
 const READ_LEN: usize = 4096;
 
-const NOT_TAKEN: &str = "it is no tx3 relay with that digest, or has too many targets";
+const NOT_TAKEN: &str = "it is not a tx3 relay with that digest, or it has too many targets";
 
 /// What a relay tells.
 pub(super) enum Told {

@@ -7,142 +7,142 @@ use std::time::Duration;
 
 use causeway_proto::tx3::{CertDigest, ControlError, RefusalCode};
 
-/// An identity cannot be made, read or kept.
+/// An [`Identity`](super::Identity) could not be generated, loaded or saved.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum IdentityError {
-    /// The library makes no certificate.
-    #[error("cannot make a certificate: {0}")]
+    /// Certificate generation failed.
+    #[error("failed to generate a certificate: {0}")]
     Make(#[from] rcgen::Error),
-    /// Certificate and key are not a pair.
-    #[error("certificate and private key do not belong together: {0}")]
+    /// The private key does not match the certificate.
+    #[error("the private key does not match the certificate: {0}")]
     Pair(#[source] rustls::Error),
-    /// A text lacks it.
-    #[error("it holds no {0}")]
+    /// The PEM text lacks the named item.
+    #[error("no {0} found")]
     Pem(&'static str),
     /// The file cannot be read or written.
     #[error("{}: {source}", path.display())]
     File {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The file does not hold what it should.
+    /// The file has invalid content or permissions.
     #[error("{}: {why}", path.display())]
     Content {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong.
+        /// What is wrong with the file.
         why: String,
     },
 }
 
-/// Another certificate answers than the address names: somebody else, or somebody in between.
+/// The peer's certificate does not match the address: it is a different peer, or a man in the middle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("another one answers: its certificate is {found}, wanted {expected}")]
+#[error("wrong peer: its certificate digest is {found}, expected {expected}")]
 pub struct WrongPeer {
-    /// Whom the address names.
+    /// The digest in the address.
     pub expected: CertDigest,
-    /// Who answered.
+    /// The digest of the certificate that the peer presented.
     pub found: CertDigest,
 }
 
-/// No connection. What stands here is about the last place of the address that was tried.
+/// A connection could not be established. If the address lists several hosts, this is the error of the last one tried.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
-    /// The address does not say who must answer.
-    #[error("the address names no certificate: whoever answers could be anybody")]
+    /// The address has no certificate digest.
+    #[error("the address has no certificate digest, so the peer cannot be authenticated")]
     NoDigest,
-    /// It is no relay's.
-    #[error("the address names no relay to be reached through")]
+    /// The address lists no relay.
+    #[error("the address lists no relay")]
     NoRelay,
-    /// The system cannot be listened on.
+    /// The listener could not be bound.
     #[error("cannot listen on {addr}: {source}")]
     Listen {
-        /// The address.
+        /// The local address.
         addr: SocketAddr,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// DNS knows no address.
-    #[error("{host} has no address: {source}")]
+    /// DNS resolution failed.
+    #[error("failed to resolve {host}: {source}")]
     Resolve {
-        /// The name.
+        /// The host name.
         host: String,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// TCP failed.
+    /// The TCP connection failed.
     #[error("cannot connect to {addr}: {source}")]
     Dial {
-        /// The address tried last.
+        /// The last address that was tried.
         addr: SocketAddr,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The wrong one answers.
+    /// The peer's certificate does not match the address.
     #[error(transparent)]
     WrongPeer(#[from] WrongPeer),
-    /// The peer offers no service of that name.
-    #[error("there is no service of that name")]
+    /// The peer does not offer the requested service.
+    #[error("the peer offers no service of that name")]
     NoService,
-    /// The connection was closed before anybody had answered.
+    /// The connection was closed before the handshake completed.
     #[error("{addr} closed the connection: {hint}")]
     Closed {
-        /// The other end of the TCP connection.
+        /// The remote address of the TCP connection.
         addr: SocketAddr,
-        /// What that may mean.
+        /// The likely causes.
         hint: &'static str,
     },
-    /// The relay says why it does not take the target.
-    #[error("{addr} refuses: {code}")]
+    /// The relay rejected the registration.
+    #[error("{addr} rejected the registration: {code}")]
     Refused {
-        /// The relay.
+        /// The relay's address.
         addr: SocketAddr,
-        /// Its reason.
+        /// The reason that the relay gave.
         code: RefusalCode,
     },
-    /// TLS failed otherwise.
-    #[error("TLS with {addr}: {source}")]
+    /// The TLS handshake failed for another reason.
+    #[error("TLS handshake with {addr} failed: {source}")]
     Tls {
-        /// The other end of the TCP connection.
+        /// The remote address of the TCP connection.
         addr: SocketAddr,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The TLS library refuses the settings.
-    #[error("TLS settings: {0}")]
+    /// The TLS library rejected the configuration.
+    #[error("invalid TLS configuration: {0}")]
     Settings(#[from] rustls::Error),
-    /// It took too long.
-    #[error("no answer within {0:?}")]
+    /// The attempt timed out.
+    #[error("timed out after {0:?}")]
     Timeout(Duration),
 }
 
-/// Why a target is not reachable through its relay any more, or not yet again.
+/// The reason why a target is not registered at its relay.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LostReason {
     /// The relay closed the control stream.
     #[error("the relay closed the connection")]
     Closed,
-    /// The connection broke.
-    #[error("the connection to the relay broke: {0}")]
+    /// The connection to the relay failed.
+    #[error("the connection to the relay failed: {0}")]
     Io(#[from] io::Error),
-    /// Nothing came from the relay for too long.
-    #[error("the relay is silent")]
+    /// The relay stopped responding to keepalives.
+    #[error("the relay stopped responding")]
     Silent,
-    /// What came is not understood.
-    #[error("the relay is not understood: {0}")]
+    /// The relay sent an invalid control message.
+    #[error("invalid message from the relay: {0}")]
     Protocol(#[from] ControlError),
-    /// The relay ends.
-    #[error("the relay sends its targets away: {0}")]
+    /// The relay is draining or shutting down.
+    #[error("the relay is disconnecting its targets: {0}")]
     GoAway(String),
-    /// The relay says why it does not keep the target.
-    #[error("the relay keeps no connection: {0}")]
+    /// The relay ended the registration.
+    #[error("the relay ended the registration: {0}")]
     Refused(RefusalCode),
-    /// Another attempt to register failed.
+    /// An attempt to register again failed.
     #[error(transparent)]
     Connect(#[from] ConnectError),
 }

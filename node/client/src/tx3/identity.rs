@@ -34,7 +34,7 @@ const ISSUER_KEY: &str = "308187020100301306072a8648ce3d020106082a8648ce3d030107
 /// Largest file worth reading.
 const FILE_LEN_MAX: u64 = 64 * 1024;
 
-/// A certificate and its private key: who somebody is. Cheap to clone.
+/// A certificate and its private key, which identify a peer. Cloning is cheap.
 #[derive(Clone)]
 pub struct Identity {
     certificate: CertificateDer<'static>,
@@ -49,10 +49,11 @@ impl fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// A new one, with a key that nobody has.
+    /// Generates a new key and a certificate that upstream tx3 programs accept.
     ///
     /// # Errors
-    /// [`IdentityError::Make`] if the library makes no certificate.
+    ///
+    /// Returns [`IdentityError::Make`] if certificate generation fails.
     pub fn generate() -> Result<Self, IdentityError> {
         let mut random = [0; 32];
         rand::rng().fill_bytes(&mut random);
@@ -69,10 +70,11 @@ impl Identity {
         Ok(Self::new(certificate.der().clone(), key.serialize_der().into()))
     }
 
-    /// One that somebody has already: a certificate in DER and its private key as PKCS #8.
+    /// Creates an identity from a DER certificate and its PKCS #8 private key.
     ///
     /// # Errors
-    /// [`IdentityError::Pair`] if they do not belong together.
+    ///
+    /// Returns [`IdentityError::Pair`] if the key does not match the certificate.
     pub fn from_der(certificate: Vec<u8>, key: Vec<u8>) -> Result<Self, IdentityError> {
         let identity = Self::new(certificate.into(), key.into());
         let provider = rustls::crypto::aws_lc_rs::default_provider();
@@ -86,13 +88,13 @@ impl Identity {
         Self { certificate, key: Arc::new(key), digest }
     }
 
-    /// What others know it by.
+    /// Returns the SHA-256 digest of the certificate, which identifies the peer.
     #[must_use]
     pub const fn digest(&self) -> CertDigest {
         self.digest
     }
 
-    /// The certificate in DER.
+    /// Returns the certificate in DER.
     #[must_use]
     pub const fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate
@@ -102,7 +104,7 @@ impl Identity {
         self.key.clone_key()
     }
 
-    /// Certificate and private key as PEM.
+    /// Returns the certificate and the private key as PEM.
     #[must_use]
     pub fn expose_pem(&self) -> Zeroizing<String> {
         let pem = |label: &str, der: &[u8]| {
@@ -113,10 +115,11 @@ impl Identity {
         Zeroizing::new(pem("CERTIFICATE", &self.certificate) + &pem("PRIVATE KEY", self.key.secret_pkcs8_der()))
     }
 
-    /// Reads a PEM file with a certificate and its private key, which only its owner may read.
+    /// Loads an identity from a PEM file, which must be accessible only by its owner.
     ///
     /// # Errors
-    /// [`IdentityError`], naming the file.
+    ///
+    /// Returns an [`IdentityError`] if the file is unreadable, invalid or too permissive.
     pub fn load(path: &Path) -> Result<Self, IdentityError> {
         let io = |source| IdentityError::File { path: path.to_owned(), source };
         let metadata = fs::metadata(path).map_err(io)?;
@@ -125,36 +128,39 @@ impl Identity {
             return Err(wrong(&why));
         }
         if !metadata.is_file() || metadata.len() > FILE_LEN_MAX {
-            return Err(wrong("it is no file with a certificate and its private key"));
+            return Err(wrong("expected a PEM file with a certificate and its private key"));
         }
         let pem = Zeroizing::new(fs::read(path).map_err(io)?);
         Self::from_pem(&pem).map_err(|error| wrong(&error.to_string()))
     }
 
-    /// Reads a certificate and its private key as [`Self::expose_pem`] writes them.
+    /// Parses a certificate and its private key, in the format of [`Self::expose_pem`].
     ///
     /// # Errors
-    /// [`IdentityError::Pem`] if one of them is missing, [`IdentityError::Pair`] if they do not belong together.
+    ///
+    /// Returns [`IdentityError::Pem`] if either is missing, or [`IdentityError::Pair`] if they do not match.
     pub fn from_pem(pem: &[u8]) -> Result<Self, IdentityError> {
         let pem = Zeroizing::new(text::pem(pem.to_vec()));
-        let certificate = CertificateDer::from_pem_slice(&pem).map_err(|_| IdentityError::Pem("certificate as PEM"))?;
-        let key = PrivatePkcs8KeyDer::from_pem_slice(&pem).map_err(|_| IdentityError::Pem("private key as PEM (PKCS #8)"))?;
+        let certificate = CertificateDer::from_pem_slice(&pem).map_err(|_| IdentityError::Pem("PEM certificate"))?;
+        let key = PrivatePkcs8KeyDer::from_pem_slice(&pem).map_err(|_| IdentityError::Pem("PEM private key (PKCS #8)"))?;
         Self::from_der(certificate.to_vec(), key.secret_pkcs8_der().to_vec())
     }
 
-    /// Keeps it in a new file that its owner alone may read, from the first moment on.
+    /// Atomically saves the identity to a new file with mode 0600.
     ///
     /// # Errors
-    /// [`IdentityError::File`], also if there is such a file.
+    ///
+    /// Returns [`IdentityError::File`] if the file already exists or cannot be written.
     pub fn save_new(&self, path: &Path) -> Result<(), IdentityError> {
         let saved = private_file::save_new(path, self.expose_pem().as_bytes());
         saved.map_err(|source| IdentityError::File { path: path.to_owned(), source })
     }
 
-    /// The one in this file, or a new one that is kept there from now on.
+    /// Loads the identity from a file, or generates and saves one if the file does not exist.
     ///
     /// # Errors
-    /// [`IdentityError`], naming the file.
+    ///
+    /// Returns the errors of [`Self::load`], [`Self::generate`] and [`Self::save_new`].
     pub fn load_or_make(path: &Path) -> Result<Self, IdentityError> {
         if !path.exists() {
             let made = Self::generate()?;
@@ -225,9 +231,11 @@ mod tests {
         let mixed = made.expose_pem().split_inclusive("CERTIFICATE-----\n").take(2).collect::<String>()
             + other.expose_pem().split_once("-----END CERTIFICATE-----\n").expect("two parts").1;
         fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("changed");
-        for (text, wanted) in
-            [(mixed.as_str(), "belong"), ("", "no certificate"), (&*other.expose_pem().replace("PRIVATE", "X"), "no private key")]
-        {
+        for (text, wanted) in [
+            (mixed.as_str(), "does not match"),
+            ("", "no PEM certificate"),
+            (&*other.expose_pem().replace("PRIVATE", "X"), "no PEM private key"),
+        ] {
             fs::write(&path, text).expect("written");
             let error = Identity::load(&path).expect_err(wanted).to_string();
             assert!(error.contains(wanted), "{error}");

@@ -27,26 +27,29 @@ const REPLACED_PAUSE: Duration = Duration::from_secs(60);
 /// Pause after the system could not take a connection: it may be out of descriptors.
 const LISTEN_PAUSE: Duration = Duration::from_millis(100);
 
-const GONE: &str = "the caller has gone, or waited too long";
+const GONE: &str = "the initiator disconnected or timed out";
 
-/// What [`Inbound`] tells.
+/// An event of an [`Inbound`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Event {
-    /// Somebody wants to connect.
+    /// Another peer wants to connect.
     Incoming(Caller),
-    /// Nobody reaches this peer through the relay at the moment. Streams that are open go on. Told for each attempt to register that fails, too.
+    /// The registration at the relay was lost, or an attempt to restore it failed. Open streams are not affected.
     Lost {
-        /// Why.
+        /// Why the peer is not registered.
         why: LostReason,
-        /// When the next attempt starts.
+        /// The delay before the next attempt.
         retry_in: Duration,
     },
-    /// Reached again, at the same address.
+    /// The registration was restored, with the same address.
     Regained,
 }
 
-/// Where a peer is reached. Through a relay that holds only while [`Self::recv`] is polled; it registers again by itself after every cut.
+/// A source of incoming connections, from [`Peer::bind`] or [`Peer::listen`].
+///
+/// A relay registration is maintained only while [`Self::recv`] is polled. It is restored automatically, with backoff,
+/// after a lost connection.
 #[derive(Debug)]
 pub struct Inbound {
     peer: Peer,
@@ -61,10 +64,11 @@ enum Source {
 }
 
 impl Peer {
-    /// Registers at a relay: from then on this peer is reached at [`Inbound::address`].
+    /// Registers at a relay, so that other peers can connect to [`Inbound::address`].
     ///
     /// # Errors
-    /// [`ConnectError`] of the first attempt; later ones are told as [`Event::Lost`].
+    ///
+    /// Returns a [`ConnectError`] if the first attempt fails. Later failures are reported as [`Event::Lost`].
     pub async fn bind(&self, relay: &Address) -> Result<Inbound, ConnectError> {
         let control = Control::register(self, relay).await?;
         let state = State::Registered { control: Box::new(control), since: Instant::now() };
@@ -72,10 +76,11 @@ impl Peer {
         Ok(Inbound { peer: self.clone(), address: relay.with_digest(self.digest()), source })
     }
 
-    /// Listens on an address of this machine. `host` is the name or address by which others reach it.
+    /// Listens for direct connections on a local address. `host` is the name or IP address that other peers connect to.
     ///
     /// # Errors
-    /// [`ConnectError::Listen`]; [`ConnectError::Resolve`] if `host` can be no host.
+    ///
+    /// Returns [`ConnectError::Listen`] if binding fails, or [`ConnectError::Resolve`] if `host` is invalid.
     pub async fn listen(&self, listen: SocketAddr, host: &str) -> Result<Inbound, ConnectError> {
         let failed = |source| ConnectError::Listen { addr: listen, source };
         let listener = TcpListener::bind(listen).await.map_err(failed)?;
@@ -88,13 +93,13 @@ impl Peer {
 }
 
 impl Inbound {
-    /// Where others reach this peer. It stays the same over all cuts.
+    /// Returns the address that other peers connect to. It does not change after a reconnection.
     #[must_use]
     pub const fn address(&self) -> &Address {
         &self.address
     }
 
-    /// Waits for the next event; there is always another one. Cancel safe.
+    /// Waits for the next event. This method is cancel safe.
     pub async fn recv(&mut self) -> Event {
         match &mut self.source {
             Source::Relay(registration) => registration.next(&self.peer).await,
@@ -185,7 +190,9 @@ impl Registration {
     }
 }
 
-/// Somebody who waits to be connected. Dropping it leaves him waiting until the relay sends him away.
+/// An incoming connection that has not been accepted yet.
+///
+/// Dropping it leaves a relayed initiator waiting until the relay's timeout.
 #[derive(Debug)]
 pub struct Caller {
     peer: Peer,
@@ -200,16 +207,19 @@ enum Way {
 }
 
 impl Caller {
-    /// Where he comes from. Relays of the published crate do not tell.
+    /// Returns the initiator's address, if known. Relays built on the upstream `tx3` crate do not report it.
     #[must_use]
     pub const fn origin(&self) -> Option<SocketAddr> {
         self.origin
     }
 
-    /// Lets him in. It takes some round trips: let several in at the same time, apart from [`Inbound::recv`].
+    /// Accepts the connection and performs the TLS handshake.
+    ///
+    /// This takes several round trips, so run it in its own task and keep polling [`Inbound::recv`].
     ///
     /// # Errors
-    /// [`ConnectError`]: he has gone, or is not [admitted](Peer::admit).
+    ///
+    /// Returns a [`ConnectError`] if the initiator disconnects, times out or is not [admitted](Peer::admit).
     pub async fn accept(self) -> Result<Stream, ConnectError> {
         timeout(ACCEPT_TIMEOUT, self.connect()).await.unwrap_or(Err(ConnectError::Timeout(ACCEPT_TIMEOUT)))
     }

@@ -1,7 +1,11 @@
-//! Byte streams to services behind a NAT, addressed by the digest of their certificate: the client side of tx3 (`tx3.md`).
+//! End-to-end encrypted streams to services behind a NAT, using the tx3 protocol.
 //!
-//! A [`Peer`] is somebody with a certificate. It binds to a relay and is then reached from anywhere, also from networks that let nothing in; and it
-//! connects to others. TLS runs from end to end: the relay copies bytes that it cannot read.
+//! A [`Peer`] is identified by the digest of its certificate. It can [bind](Peer::bind) to a relay to accept
+//! connections even if its network blocks inbound traffic; such a peer is called a target. It can also
+//! [connect](Peer::connect) to other peers. The relay splices the two TCP connections and cannot read the TLS stream
+//! inside them. The protocol is specified in `docs/protocols/tx3.md`.
+//!
+//! # Examples
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -20,16 +24,6 @@
 //! }
 //! # }
 //! ```
-//!
-//! | module | holds |
-//! |---|---|
-//! | [`peer`](Peer) | who one is, connecting to others |
-//! | [`inbound`](Inbound) | being reached, directly or through a relay, over all cuts |
-//! | `control` | one control stream |
-//! | [`stream`](Stream) | a connection between two peers |
-//! | [`identity`](Identity) | certificates as all tx3 programs take them, and the file that keeps one |
-//! | [`profile`](TlsProfile) | TLS as tx3 wants it |
-//! | [`error`](ConnectError) | what can go wrong |
 
 mod control;
 mod dial;

@@ -21,13 +21,13 @@ use super::identity::Identity;
 use super::profile::{Admitted, SERVER_NAME, TlsProfile, has_no_service, wrong_peer};
 use super::stream::Stream;
 
-/// How long [`Peer::connect`] takes at most, all places of an address together.
+/// The time limit of [`Peer::connect`], for all hosts of an address together.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-const NOT_THERE: &str = "no such target is there, or it did not answer in time";
-const NOT_SPOKEN: &str = "it does not speak tx3, or lets nobody in";
+const NOT_THERE: &str = "no such target is registered, or it did not respond in time";
+const NOT_SPOKEN: &str = "it does not support tx3, or accepts no connections";
 
-/// One who reaches others, and can be reached. Cheap to clone.
+/// A tx3 endpoint that can open and accept connections. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub struct Peer {
     pub(super) profile: TlsProfile,
@@ -37,49 +37,57 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// With this certificate. Whoever knows an address of it may connect, unless [`Self::admit`] says who.
+    /// Creates a peer with the given identity.
+    ///
+    /// Anyone who knows its address may connect, unless restricted with [`Self::admit`].
     ///
     /// # Errors
-    /// [`ConnectError::Settings`] if the TLS library refuses the certificate.
+    ///
+    /// Returns [`ConnectError::Settings`] if rustls rejects the certificate.
     pub fn new(identity: Identity) -> Result<Self, ConnectError> {
         let profile = TlsProfile::new(identity);
         profile.server(Admitted::Everybody, &[])?;
         Ok(Self { profile, admitted: Admitted::Everybody, services: Arc::default() })
     }
 
-    /// Lets in only those with these certificates. Others fail in the TLS handshake.
+    /// Accepts connections only from peers with these certificate digests. Others fail the TLS handshake.
     #[must_use]
     pub fn admit(self, peers: impl IntoIterator<Item = CertDigest>) -> Self {
         let these: BTreeSet<_> = peers.into_iter().collect();
         Self { admitted: Admitted::These(Arc::new(these)), ..self }
     }
 
-    /// Offers several services under one address, which callers choose from by name (ALPN); [`Stream::service`] says what was chosen. Who names
-    /// none is let in as well.
+    /// Offers named services under one address. Initiators select one with ALPN, and [`Stream::service`] returns it.
+    ///
+    /// Initiators that request no service are also accepted.
     #[must_use]
     pub fn offer<'a>(self, services: impl IntoIterator<Item = &'a str>) -> Self {
         Self { services: services.into_iter().map(str::to_owned).collect(), ..self }
     }
 
-    /// What others know it by.
+    /// Returns the certificate digest that identifies this peer.
     #[must_use]
     pub const fn digest(&self) -> CertDigest {
         self.profile.identity().digest()
     }
 
-    /// Connects to whom the address names, at its places in order, within [`CONNECT_TIMEOUT`]. Whoever else answers is refused before a byte of
-    /// the application is sent.
+    /// Connects to the peer at `address`, trying its hosts in order for at most [`CONNECT_TIMEOUT`].
+    ///
+    /// The peer's certificate is verified before any application data is sent.
     ///
     /// # Errors
-    /// [`ConnectError`]. A peer that does not let this one in says so only when the stream is first read.
+    ///
+    /// Returns a [`ConnectError`] if no host leads to the peer. If the peer does not admit this one, the error appears
+    /// only on the first read from the stream.
     pub async fn connect(&self, address: &Address) -> Result<Stream, ConnectError> {
         self.connect_to(address, None, CONNECT_TIMEOUT).await
     }
 
-    /// As [`Self::connect`], to one of several services there, and within another time.
+    /// Like [`Self::connect`], but with an optional service name and a custom time limit.
     ///
     /// # Errors
-    /// As [`Self::connect`]; [`ConnectError::NoService`].
+    ///
+    /// Returns [`ConnectError::NoService`] if the peer does not offer the service, or the errors of [`Self::connect`].
     pub async fn connect_to(&self, address: &Address, service: Option<&str>, limit: Duration) -> Result<Stream, ConnectError> {
         let wanted = service.map(str::as_bytes);
         let config = self.profile.client(address.digest.ok_or(ConnectError::NoDigest)?, wanted.as_slice())?;

@@ -19,24 +19,24 @@ use rustls::{
 use super::error::WrongPeer;
 use super::identity::Identity;
 
-/// What every server is called.
+/// The TLS server name (SNI) of all tx3 connections.
 pub const SERVER_NAME: &str = "tx3";
 
 /// Those that stock programs have.
 const CIPHER_SUITES: [CipherSuite; 2] = [CipherSuite::TLS13_CHACHA20_POLY1305_SHA256, CipherSuite::TLS13_AES_256_GCM_SHA384];
 
-/// Whom a server lets in.
+/// The peers that a server accepts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Admitted {
-    /// Whoever shows a certificate and has its key.
+    /// Any peer that presents a certificate and proves possession of its key.
     #[default]
     Everybody,
-    /// Those with one of these certificates.
+    /// Only peers with one of these certificate digests.
     These(Arc<BTreeSet<CertDigest>>),
 }
 
 impl Admitted {
-    /// Whether `peer` is let in.
+    /// Returns whether `peer` is accepted.
     #[must_use]
     pub fn has(&self, peer: &CertDigest) -> bool {
         match self {
@@ -46,7 +46,10 @@ impl Admitted {
     }
 }
 
-/// Makes TLS configurations for one identity.
+/// Builds the rustls configurations that tx3 requires, for one identity.
+///
+/// Peers are authenticated by certificate digest, and the issuer is ignored. Relays use this type directly;
+/// applications normally use [`Peer`](super::Peer).
 #[derive(Clone, Debug)]
 pub struct TlsProfile {
     identity: Identity,
@@ -54,7 +57,7 @@ pub struct TlsProfile {
 }
 
 impl TlsProfile {
-    /// For whoever shows this certificate.
+    /// Creates a profile that presents `identity`.
     #[must_use]
     pub fn new(identity: Identity) -> Self {
         let mut provider = aws_lc_rs::default_provider();
@@ -62,16 +65,17 @@ impl TlsProfile {
         Self { identity, provider: Arc::new(provider) }
     }
 
-    /// The certificate that it shows.
+    /// Returns the identity that the profile presents.
     #[must_use]
     pub const fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// For connections to a server with this certificate, and to no other: the handshake fails with [`WrongPeer`].
+    /// Returns a client configuration that accepts only the certificate `expected`. Any other fails with [`WrongPeer`].
     ///
     /// # Errors
-    /// The library refuses the settings.
+    ///
+    /// Returns an error if rustls rejects the configuration.
     pub fn client(&self, expected: CertDigest, alpn: &[&[u8]]) -> Result<Arc<ClientConfig>, Error> {
         let verifier = ServerVerifier { expected, algorithms: self.provider.signature_verification_algorithms };
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
@@ -85,10 +89,11 @@ impl TlsProfile {
         Ok(Arc::new(config))
     }
 
-    /// For a server. Whoever names other protocols than those of `alpn` is refused; who names none is served.
+    /// Returns a server configuration. Clients must offer one of the protocols in `alpn`, or none at all.
     ///
     /// # Errors
-    /// The library refuses the settings.
+    ///
+    /// Returns an error if rustls rejects the configuration.
     pub fn server(&self, admitted: Admitted, alpn: &[&[u8]]) -> Result<Arc<ServerConfig>, Error> {
         let verifier = ClientVerifier { admitted, algorithms: self.provider.signature_verification_algorithms };
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))

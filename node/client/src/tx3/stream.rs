@@ -9,7 +9,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
-/// Bytes to and from a peer. Shutting it down ends one direction: the other one goes on until the peer does the same.
+/// An end-to-end encrypted byte stream between two peers.
+///
+/// Shutting it down closes only the sending direction; the peer can continue to send.
 #[derive(Debug)]
 pub struct Stream {
     tls: Box<TlsStream<TcpStream>>,
@@ -23,13 +25,13 @@ impl Stream {
         Some(Self { tls: Box::new(tls), peer })
     }
 
-    /// Who the other one is: it holds the key of this certificate.
+    /// Returns the certificate digest of the authenticated peer.
     #[must_use]
     pub const fn peer(&self) -> CertDigest {
         self.peer
     }
 
-    /// The service that was chosen, if one was named.
+    /// Returns the negotiated service name, if the initiator requested one.
     #[must_use]
     pub fn service(&self) -> Option<&str> {
         std::str::from_utf8(self.tls.get_ref().1.alpn_protocol()?).ok()

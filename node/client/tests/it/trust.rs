@@ -64,7 +64,7 @@ async fn a_pinned_certificate_needs_no_ca_but_hash_name_and_being_alone() {
     let nobody = || Ca::new().trust();
     connect(server.endpoint().cert_name(&pin(&server.leaf)), nobody()).await.expect("the pinned one, MetaCert or not");
     let why = tls_error(connect(server.endpoint().cert_name(&pin(b"another")), nobody()).await);
-    assert!(why.contains("not the pinned one"), "{why}");
+    assert!(why.contains("does not match the pinned hash"), "{why}");
     // The pin holds even where anybody is trusted.
     tls_error(connect(server.endpoint().cert_name(&pin(b"another")), Trust::insecure_for_tests().unwrap()).await);
 
