@@ -16,8 +16,7 @@ use tokio::time::{Sleep, sleep};
 
 use super::carrier::Carrier;
 use super::memory::Share;
-use super::moving::Course;
-use super::session::{SessionEnd, Shared};
+use super::state::{Course, SessionEnd, Shared};
 
 /// Carriers at the same time; one more ends the oldest.
 const CARRIERS_MAX: usize = 4;

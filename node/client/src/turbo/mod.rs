@@ -30,6 +30,7 @@ mod key;
 mod memory;
 mod moving;
 mod session;
+mod state;
 mod stream;
 mod tunnel;
 mod websocket;
@@ -39,7 +40,8 @@ pub use driver::Driver;
 pub use key::load_or_make_key;
 pub use memory::Memory;
 pub use moving::{Away, RestoreError, Restored, Standing};
-pub use session::{Carriers, Session, SessionConfig, SessionEnd};
+pub use session::{Carriers, Session, SessionConfig};
+pub use state::SessionEnd;
 pub use stream::Stream;
 pub use tunnel::{GIVE_UP_AFTER, Tunnel, TunnelBuilder, TunnelError};
 

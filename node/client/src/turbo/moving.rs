@@ -4,10 +4,10 @@
 //! process has its state. It can resume here before the handover and never after it, so a failure cannot lose or
 //! duplicate data.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::{BufMut, BytesMut};
+use bytes::BytesMut;
 use causeway_proto::codec::{Reader, UnexpectedEnd};
 use causeway_proto::turbo::kcp::{Kcp, StateError};
 use causeway_proto::turbo::smux::{self, SavedError, StreamId};
@@ -15,7 +15,8 @@ use tokio::io::{DuplexStream, duplex};
 use tokio::sync::oneshot;
 
 use super::driver::Driver;
-use super::session::{Carriers, Session, SessionConfig, Shared, State};
+use super::session::{Carriers, Session, SessionConfig};
+use super::state::{Course, Shared};
 use super::stream::Stream;
 
 /// Room for what was written to a stream that goes on elsewhere, each way.
@@ -39,39 +40,6 @@ pub enum RestoreError {
 impl From<UnexpectedEnd> for RestoreError {
     fn from(_: UnexpectedEnd) -> Self {
         Self::Short
-    }
-}
-
-/// Where a session goes on.
-#[derive(Default)]
-pub(super) enum Course {
-    #[default]
-    Here,
-    /// Somebody waits for its state.
-    Stopping(oneshot::Sender<Vec<u8>>),
-    StandingStill,
-    /// In another process. The streams that are used here, with what they go on by once it is there.
-    Elsewhere(HashMap<StreamId, Option<DuplexStream>>),
-}
-
-impl State {
-    /// The streams that somebody uses here.
-    fn used(&self) -> impl Iterator<Item = StreamId> {
-        self.smux.streams().filter(|id| !self.incoming.contains(id))
-    }
-
-    /// All that another process needs to go on. `received` comes before what `kcp` has.
-    pub(super) fn save(&self, kcp: Vec<u8>, received: &[u8]) -> Vec<u8> {
-        let used: Vec<StreamId> = self.used().collect();
-        let mut out = Vec::new();
-        for part in [&kcp, received] {
-            out.put_u32(part.len() as u32);
-            out.put_slice(part);
-        }
-        out.put_u32(used.len() as u32);
-        used.iter().for_each(|id| out.put_u32(id.0));
-        out.extend(self.smux.to_bytes());
-        out
     }
 }
 

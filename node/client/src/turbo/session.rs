@@ -1,20 +1,16 @@
 //! The handles of a session: [`Session`] for its streams and [`Carriers`] for its connections.
 
-use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::Waker;
-use std::time::Duration;
+use std::sync::Arc;
 
 use bytes::BytesMut;
 use causeway_proto::turbo::kcp::{self, Kcp};
-use causeway_proto::turbo::smux::{self, OpenError, SessionError, StreamId};
-use tokio::sync::{Notify, oneshot};
-use tokio_util::sync::CancellationToken;
+use causeway_proto::turbo::smux::{self, OpenError};
+use tokio::sync::oneshot;
 
 use super::carrier::{Carried, Carrier, Io};
 use super::driver::Driver;
 use super::memory::Memory;
-use super::moving::Course;
+use super::state::{Course, Held, SessionEnd, Shared};
 use super::stream::Stream;
 
 /// The configuration of a [`Session`].
@@ -26,161 +22,6 @@ pub struct SessionConfig {
     pub smux: smux::Config,
     /// A memory budget shared with other sessions.
     pub memory: Option<Memory>,
-}
-
-/// The reason why a session ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum SessionEnd {
-    /// The session was closed locally or is no longer in use.
-    #[error("the session was closed")]
-    Closed,
-    /// The peer timed out or violated the protocol.
-    #[error(transparent)]
-    Peer(#[from] SessionError),
-    /// Carriers connect, but the server did not respond for this long: it no longer has the session.
-    #[error("the server has not responded for {} s although it is reachable: it has lost the session", .0.as_secs())]
-    Forgotten(Duration),
-    /// No carrier could be established for this long.
-    #[error("failed to connect for {} s", .0.as_secs())]
-    Unreachable(Duration),
-    /// The session exceeded its share of the memory budget.
-    #[error("the session exceeded its memory limit")]
-    Memory,
-    /// Another session took over its ID.
-    #[error("the session was replaced by another with the same ID")]
-    Replaced,
-    /// The session migrated to another process.
-    #[error("the session moved to another node")]
-    Moved,
-}
-
-impl SessionEnd {
-    /// Returns a stable label for metrics.
-    #[must_use]
-    pub const fn reason(&self) -> &'static str {
-        match self {
-            Self::Closed => "closed",
-            Self::Peer(error) => error.reason(),
-            Self::Forgotten(_) => "forgotten",
-            Self::Unreachable(_) => "unreachable",
-            Self::Memory => "memory",
-            Self::Replaced => "replaced",
-            Self::Moved => "moved",
-        }
-    }
-}
-
-/// What the driver and the users of a session share.
-pub(super) struct Shared {
-    state: Mutex<State>,
-    /// A stream was opened by the peer, or the session is over.
-    pub(super) news: Notify,
-    ended: CancellationToken,
-}
-
-pub(super) struct State {
-    pub(super) smux: smux::Session,
-    pub(super) readers: HashMap<StreamId, Waker>,
-    pub(super) writers: HashMap<StreamId, Waker>,
-    pub(super) incoming: VecDeque<StreamId>,
-    pub(super) carriers: Vec<Carrier>,
-    /// Sessions and streams that somebody holds.
-    holders: usize,
-    pub(super) is_closing: bool,
-    /// It ends with the last of its streams.
-    pub(super) is_leaving: bool,
-    pub(super) end: Option<SessionEnd>,
-    pub(super) course: Course,
-    driver: Option<Waker>,
-}
-
-impl State {
-    /// The driver has something to do.
-    pub(super) fn wake_driver(&mut self) {
-        if let Some(driver) = self.driver.take() {
-            driver.wake();
-        }
-    }
-
-    pub(super) fn set_driver(&mut self, waker: &Waker) {
-        if !self.driver.as_ref().is_some_and(|driver| driver.will_wake(waker)) {
-            self.driver = Some(waker.clone());
-        }
-    }
-
-    pub(super) fn wake_streams(&mut self) {
-        self.readers.drain().chain(self.writers.drain()).for_each(|(_, waker)| waker.wake());
-    }
-
-    fn close(&mut self) {
-        self.is_closing = true;
-        for id in self.smux.streams().collect::<Vec<_>>() {
-            self.smux.close(id);
-        }
-        self.wake_streams();
-        self.wake_driver();
-    }
-}
-
-impl Shared {
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Hands what has happened to whoever waits for it.
-    pub(super) fn tell(&self, state: &mut State) {
-        while let Some(event) = state.smux.poll_event() {
-            let waker = match event {
-                smux::Event::Opened(id) if state.is_closing => {
-                    state.smux.close(id);
-                    None
-                }
-                smux::Event::Opened(id) => {
-                    state.incoming.push_back(id);
-                    self.news.notify_one();
-                    None
-                }
-                smux::Event::Readable(id) => state.readers.remove(&id),
-                smux::Event::Writable(id) => state.writers.remove(&id),
-            };
-            if let Some(waker) = waker {
-                waker.wake();
-            }
-        }
-    }
-
-    /// The first reason stays.
-    pub(super) fn end(&self, end: SessionEnd) {
-        let mut state = self.lock();
-        state.end.get_or_insert(end);
-        state.carriers.clear();
-        state.wake_streams();
-        state.wake_driver();
-        drop(state);
-        self.ended.cancel();
-        self.news.notify_one();
-    }
-}
-
-/// Keeps the session open.
-pub(super) struct Held(pub(super) Arc<Shared>);
-
-impl Clone for Held {
-    fn clone(&self) -> Self {
-        self.0.lock().holders += 1;
-        Self(Arc::clone(&self.0))
-    }
-}
-
-impl Drop for Held {
-    fn drop(&mut self) {
-        let mut state = self.0.lock();
-        state.holders -= 1;
-        if state.holders == 0 {
-            state.close();
-        }
-    }
 }
 
 /// A handle to a session, which opens and accepts streams.
@@ -213,20 +54,7 @@ impl Session {
     }
 
     pub(super) fn new(smux: smux::Session, kcp: Kcp, memory: Option<&Memory>, is_client: bool) -> (Self, Driver) {
-        let state = State {
-            smux,
-            readers: HashMap::new(),
-            writers: HashMap::new(),
-            incoming: VecDeque::new(),
-            carriers: Vec::new(),
-            holders: 1,
-            is_closing: false,
-            is_leaving: false,
-            end: None,
-            course: Course::default(),
-            driver: None,
-        };
-        let shared = Arc::new(Shared { state: Mutex::new(state), news: Notify::new(), ended: CancellationToken::new() });
+        let shared = Shared::new(smux);
         let driver = Driver::new(Arc::clone(&shared), kcp, memory.map(Memory::share), is_client);
         (Self(Held(shared)), driver)
     }

@@ -10,8 +10,7 @@ use causeway_proto::turbo::smux::StreamId;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-use super::moving::Course;
-use super::session::{Held, SessionEnd, State};
+use super::state::{Course, Held, SessionEnd, State};
 
 /// A stock peer that has closed a stream takes no more of it, and does not say so. Who has read the end may wait so long to write.
 const WRITE_AFTER_END_MAX: Duration = Duration::from_secs(30);

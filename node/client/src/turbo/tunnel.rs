@@ -17,7 +17,8 @@ use tokio_util::task::TaskTracker;
 
 use super::carrier::Carried;
 use super::dial::{Dialled, Dialler};
-use super::session::{Carriers, Session, SessionConfig, SessionEnd};
+use super::session::{Carriers, Session, SessionConfig};
+use super::state::SessionEnd;
 use super::stream::Stream;
 use crate::dial::Route;
 use crate::endpoint::Endpoint;
