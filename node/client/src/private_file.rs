@@ -1,10 +1,11 @@
 //! Files that their owner alone may read, from the first moment on.
 
-use std::fs::{self, DirBuilder, Metadata, OpenOptions, Permissions};
+use std::fs::{self, DirBuilder, File, Metadata, Permissions};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
+use tempfile::NamedTempFile;
 use zeroize::Zeroizing;
 
 use crate::error::ConfigError;
@@ -28,30 +29,42 @@ pub(crate) fn load_or_make(path: &Path, make: impl FnOnce() -> Zeroizing<String>
     fs::read_to_string(path).map(Zeroizing::new).map_err(|error| wrong(error.to_string()))
 }
 
-/// Writes a new one; fails if there is such a file.
+/// Creates the file atomically and durably, with mode 0600. Fails with [`ErrorKind::AlreadyExists`] if it exists.
 pub(crate) fn save_new(path: &Path, text: &[u8]) -> io::Result<()> {
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    if let Some(dir) = dir {
-        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    }
-    // Complete before it has its name, so that nobody reads half of it, and linked, so that nobody's is overwritten.
-    let unfinished = path.with_added_extension(format!("{}.tmp", std::process::id()));
-    let written = write(&unfinished, text).and_then(|()| fs::hard_link(&unfinished, path));
-    fs::remove_file(&unfinished).and(written)
-}
-
-fn write(path: &Path, text: &[u8]) -> io::Result<()> {
-    // What a process of the same id left when it was killed.
-    drop(fs::remove_file(path));
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    // Whatever the umask takes away is wanted here.
-    file.set_permissions(Permissions::from_mode(0o600))?;
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    let mut file = NamedTempFile::new_in(dir)?;
+    // The umask may have removed the owner's permissions.
+    file.as_file().set_permissions(Permissions::from_mode(0o600))?;
     file.write_all(text)?;
-    file.sync_all()
+    file.as_file().sync_all()?;
+    file.persist_noclobber(path)?;
+    File::open(dir)?.sync_all()
 }
 
 /// What is wrong if others may read a file.
 pub(crate) fn openness(file: &Metadata) -> Option<String> {
     let mode = file.permissions().mode() & 0o777;
     (mode & 0o077 != 0).then(|| format!("the file is accessible by other users (mode {mode:03o}): expected mode 600"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_of_several_writers_wins_and_no_temporary_file_is_left() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("keys/key");
+        let results = std::thread::scope(|scope| {
+            let path = &path;
+            let writers = [0, 1, 2, 3].map(|byte| scope.spawn(move || save_new(path, &[byte; 64]).map(|()| byte)));
+            writers.map(|writer| writer.join().expect("no panic").map_err(|error| error.kind()))
+        });
+        let winners: Vec<u8> = results.into_iter().flatten().collect();
+        assert!(winners.len() == 1 && results.iter().all(|result| matches!(result, Ok(_) | Err(ErrorKind::AlreadyExists))));
+        assert_eq!(fs::read(&path).expect("the file"), [winners[0]; 64]);
+        assert_eq!(fs::metadata(&path).expect("the file").permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::read_dir(dir.path().join("keys")).expect("the directory").count(), 1);
+    }
 }
