@@ -4,26 +4,26 @@ locals {
 }
 
 output "nodes" {
-  description = "Name, addresses and machine of every node, and the digest of its first-boot data: another one is another machine."
+  description = "Name, addresses and machine of each node, and the digest of its first-boot data. A change of the digest replaces the machine."
   value       = { for name, machine in local.machines : name => { fqdn = machine.fqdn, machine = machine.id, first_boot = machine.first_boot, ipv4 = machine.public_ipv4, ipv6 = machine.public_ipv6 } }
 }
 
 output "dns_records" {
-  description = "The names of the fleet, for a zone that is elsewhere."
+  description = "DNS records of the fleet, to publish in an external zone."
   value       = module.plan.dns_records
 }
 
 output "derp_map_json" {
-  description = "The DERP map: what clients know the nodes by."
+  description = "DERP map of the fleet, as JSON."
   value       = local.map.derp_map_json
 }
 
 output "tailscale_policy" {
-  description = "The same as a part of a tailnet's policy file, JSON."
+  description = "DERP map as a JSON fragment of a tailnet policy file."
   value       = local.map.tailscale_policy
 }
 
 output "headscale_yaml" {
-  description = "The same as a file for Headscale's `derp.paths`."
+  description = "DERP map as a YAML file for Headscale's `derp.paths`."
   value       = local.map.headscale_yaml
 }

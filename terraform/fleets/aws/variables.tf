@@ -1,5 +1,5 @@
 variable "fleet" {
-  description = "Name of the fleet, domain of its nodes, and ports; `listeners` adds further ones by the section of the configuration that they belong to."
+  description = "Fleet name, DNS domain of the nodes, and ports. `listeners` adds listeners, keyed by configuration section."
   type = object({
     name   = string
     domain = string
@@ -17,7 +17,7 @@ variable "fleet" {
 }
 
 variable "acme" {
-  description = "Who gives the nodes their certificates: `{ contact = \"ops@example.net\" }` is Let's Encrypt, to whose terms you agree by that. null: the nodes make their own."
+  description = "ACME settings for the node certificates. `{ contact = \"ops@example.net\" }` uses Let's Encrypt and accepts its terms of service. If null, nodes use self-signed certificates."
   type = object({
     directory = optional(string)
     contact   = optional(string, "")
@@ -25,7 +25,7 @@ variable "acme" {
 }
 
 variable "birth" {
-  description = "What machines are born with: the public ssh_keys of all who apply, and a release: version, and by platform the URL and SHA-256 of a Debian package or an archive. It is written once: another value makes every machine anew."
+  description = "First-boot configuration: `ssh_keys` (the public keys of everyone who runs Terraform) and `release` (a version and, per platform, the URL and SHA-256 of a Debian package or archive). Any change replaces every machine."
   type = object({
     ssh_keys = list(string)
     release  = object({ version = string, artifacts = map(object({ url = string, sha256 = string })) })
@@ -33,13 +33,13 @@ variable "birth" {
 }
 
 variable "release" {
-  description = "What the nodes run: version as `causewayd --version` says it, source (an archive with both programs or a Debian package: a file of this machine, or an https URL) and its SHA-256. Another one is put in place node by node. null: that of `birth`."
+  description = "Release to run: `version` (as printed by `causewayd --version`), `source` (a local path or https URL of a release archive or Debian package) and `sha256`. A change triggers a rolling upgrade. If null, nodes run the release in `birth`."
   type        = object({ version = string, source = string, sha256 = string })
   default     = null
 }
 
 variable "regions" {
-  description = "The regions by code: number in the DERP map (900 to 999), title, coordinates, AWS's region, how many nodes, how many of them vote. Raising a node's generation in births makes its machine anew."
+  description = "Regions by code: DERP region ID (900 to 999), title, coordinates, AWS region, number of nodes and number of voters. Increase a node's generation in `births` to replace its machine."
   type = map(object({
     derp_region_id = number
     title          = string
@@ -62,58 +62,58 @@ variable "regions" {
 }
 
 variable "machines" {
-  description = "What the machines are, by region code: image, the id of an AMI of that region with Debian 12, and where they differ from the usual instance_type, arch, zones, network, key_name, ssh_cidrs that may use it, config with further sections of the nodes' configuration."
+  description = "Machine settings by region code. Required: `image` (the ID of a Debian 12 AMI in that region). Optional: `instance_type`, `arch`, `zones`, `network`, `key_name`, `ssh_cidrs` (extra networks with SSH access) and `config` (extra node configuration sections)."
   type        = any
 }
 
 variable "zone" {
-  description = "A hosted zone at Route 53 that `fleet.domain` is below. null: publish the output `dns_records` yourself."
+  description = "Route 53 hosted zone that contains `fleet.domain`. If null, publish the `dns_records` output yourself."
   type        = string
   default     = null
 }
 
 variable "operator_cidrs" {
-  description = "Where operators and this Terraform are, such as [\"192.0.2.7/32\"]: they may reach SSH and the ports of the mesh and of operators."
+  description = "Networks of the operators and of the machine that runs Terraform, such as [\"192.0.2.7/32\"]. They may reach the SSH, mesh and operator ports."
   type        = list(string)
 
   validation {
     condition     = anytrue([for cidr in var.operator_cidrs : can(cidrnetmask(cidr))])
-    error_message = "operator_cidrs: name the IPv4 address that Terraform comes from, such as 192.0.2.7/32; it has to reach the machines."
+    error_message = "operator_cidrs must include the IPv4 address that Terraform connects from, such as 192.0.2.7/32, so that it can reach the machines."
   }
 }
 
 variable "mesh_key_file" {
-  description = "The fleet's mesh key, a file of this machine that `causeway mesh-key new` makes. Another key in it comes to all nodes while clients stay connected."
+  description = "Path of the local mesh key file, from `causeway mesh-key new`. Changing its content rotates the key without disconnecting clients."
   type        = string
   default     = "mesh.key"
 }
 
 variable "ssh_key_file" {
-  description = "The private key to log in to the machines with, a file of this machine; null: those of the SSH agent."
+  description = "Path of the local SSH private key for the machines. If null, the SSH agent is used."
   type        = string
   default     = null
 }
 
 variable "derp_map" {
-  description = "How the fleet makes its DERP map: the fields of `docs/operations/derp-map.toml`, `regions` by code. null: as it is, at first with mode `plain`."
+  description = "DERP map settings, with the fields of `causeway derpmap settings`; `regions` is keyed by code. If null, the settings are not managed; a new fleet uses mode `plain`."
   type        = any
   default     = null
 }
 
 variable "state_dir" {
-  description = "Where the fleet's status and the public SSH keys of its machines are kept on this machine."
+  description = "Local directory for the fleet's status and the SSH host keys of its machines."
   type        = string
   default     = ".fleet"
 }
 
 variable "watch" {
-  description = "How long the fleet must have been whole before the next node gets another release."
+  description = "Time that the fleet must stay healthy before a rolling upgrade moves to the next node."
   type        = string
   default     = "10s"
 }
 
 variable "cli" {
-  description = "The `causeway` program: a path, or a name on the PATH."
+  description = "Path of the `causeway` program, or its name on the PATH."
   type        = object({ path = string })
   default     = { path = "causeway" }
 }

@@ -3,31 +3,31 @@ locals {
 }
 
 output "derpmap_url" {
-  description = "Where the fleet serves its DERP map."
+  description = "URL at which the fleet serves its DERP map."
   value       = try(local.status.derpmap_url, null)
 }
 
 output "ca_file" {
-  description = "CA of the nodes' TLS certificates, PEM: clients trust it."
+  description = "Path of the CA certificate (PEM) that clients must trust to connect to the nodes."
   value       = "${local.state_dir}/ca.pem"
 }
 
 output "listeners" {
-  description = "What every node listens on: port and protocol by the listener's name."
+  description = "Port and protocol of each node listener, by name."
   value       = module.topology.listeners
 }
 
 output "operator_sockets" {
-  description = "The operator socket of every node: what `causeway --socket` takes."
+  description = "Operator socket of each node, for `causeway --socket`."
   value       = { for name in keys(module.topology.nodes) : name => "${local.state_dir}/${name}/operator.sock" }
 }
 
 output "status_file" {
-  description = "The fleet's status as JSON, as of the last apply."
+  description = "Path of the fleet's status file (JSON), as of the last apply."
   value       = module.operate.status_file
 }
 
 output "derp_map_json" {
-  description = "The DERP map the fleet should serve, computed from its machines; null with `derp_map`, whose effect only the fleet knows."
+  description = "Expected DERP map, computed from the machines. Null if `derp_map` is set, because only the fleet can compute its effect."
   value       = var.derp_map == null ? module.plan.derp_map_json : null
 }

@@ -1,5 +1,5 @@
 variable "fleet" {
-  description = "Name of the fleet, domain of its nodes, and ports; `listeners` adds further ones by name, such as operator. A local node listens on each port plus 10000, so that no privilege is needed."
+  description = "Fleet name, DNS domain of the nodes, and ports. `listeners` adds listeners, keyed by configuration section, such as `operator`. Local nodes add 10000 to each port, so they need no privileges."
   type = object({
     name   = string
     domain = string
@@ -18,7 +18,7 @@ variable "fleet" {
 }
 
 variable "regions" {
-  description = "The regions by code: number in the DERP map (900 to 999), title, coordinates, how many nodes, how many of them vote."
+  description = "Regions by code: DERP region ID (900 to 999), title, coordinates, number of nodes and number of voters."
   type = map(object({
     derp_region_id = number
     title          = string
@@ -39,7 +39,7 @@ variable "regions" {
 }
 
 variable "derp_map" {
-  description = "How the fleet makes its DERP map: the fields of `docs/operations/derp-map.toml`, `regions` by code. null: as it is, at first with mode `plain`."
+  description = "DERP map settings, with the fields of `causeway derpmap settings`; `regions` is keyed by code. If null, the settings are not managed; a new fleet uses mode `plain`."
   type = object({
     mode                    = optional(string, "plain")
     cross_listed_per_region = optional(number)
@@ -73,60 +73,60 @@ variable "derp_map" {
 
   validation {
     condition     = alltrue([for code in keys(try(var.derp_map.regions, {})) : contains(keys(var.regions), code)])
-    error_message = "derp_map.regions: every key is the code of one of the regions."
+    error_message = "derp_map.regions: each key must be the code of a region in `regions`."
   }
 }
 
 variable "release" {
-  description = "What the nodes run: version as `causewayd --version` says it, source (an archive with both programs or a Debian package: a file of this machine, or an https URL) and its SHA-256. Another one is put in place node by node. null: the causewayd beside `cli`."
+  description = "Release to run: `version` (as printed by `causewayd --version`), `source` (a local path or https URL of a release archive or Debian package) and `sha256`. A change triggers a rolling upgrade. If null, nodes run the causewayd next to `cli`."
   type        = object({ version = string, source = string, sha256 = string })
   default     = null
 }
 
 variable "mesh_key_file" {
-  description = "The fleet's mesh key, a file of this machine that `causeway mesh-key new` makes. Another key in it comes to all nodes while clients stay connected. null: one is made in state_dir."
+  description = "Path of the local mesh key file, from `causeway mesh-key new`. Changing its content rotates the key without disconnecting clients. If null, a key is generated in `state_dir`."
   type        = string
   default     = null
 }
 
 variable "state_dir" {
-  description = "Where the fleet lives on this machine; null: `.fleet` beside this file. Keep it short, it holds Unix sockets."
+  description = "Local directory for the fleet's state. Keep the path short, because it contains Unix sockets. If null, `.fleet` in this module's directory."
   type        = string
   default     = null
 }
 
 variable "network" {
-  description = "The loopback /16 the nodes take their addresses from; two fleets on one machine need two."
+  description = "Loopback /16 network for the nodes' addresses. Each fleet on a machine needs its own."
   type        = string
   default     = "127.90.0.0/16"
 }
 
 variable "leash" {
-  description = "A file somebody holds an exclusive lock on: when the lock is freed, the nodes end. null: they run until destroyed."
+  description = "Path of a lock file: the nodes exit when no process holds an exclusive lock on it. If null, they run until destroyed."
   type        = string
   default     = null
 }
 
 variable "set" {
-  description = "Further configuration fields of every node, KEY=VALUE with a TOML path as KEY."
+  description = "Configuration overrides for every node, each KEY=VALUE with a TOML path as KEY."
   type        = list(string)
   default     = []
 }
 
 variable "cli" {
-  description = "The `causeway` program: a path, or a name on the PATH. `causewayd` lies beside it."
+  description = "Path of the `causeway` program, or its name on the PATH. `causewayd` must be in the same directory."
   type        = object({ path = string })
   default     = { path = "causeway" }
 }
 
 variable "wait" {
-  description = "How long forming the fleet, and then its becoming healthy, may take each."
+  description = "Time limit for forming the fleet, and again for it to become healthy."
   type        = string
   default     = "120s"
 }
 
 variable "watch" {
-  description = "How long the fleet must have been whole before the next node gets another release."
+  description = "Time that the fleet must stay healthy before a rolling upgrade moves to the next node."
   type        = string
   default     = "10s"
 }

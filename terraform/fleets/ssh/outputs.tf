@@ -1,29 +1,29 @@
 output "derp_map_json" {
-  description = "The DERP map: what clients know the nodes by."
+  description = "DERP map of the fleet, as JSON."
   value       = module.operate.served.derp_map_json
 }
 
 output "tailscale_policy" {
-  description = "The same as a part of a tailnet's policy file, JSON."
+  description = "DERP map as a JSON fragment of a tailnet policy file."
   value       = module.operate.served.tailscale_policy
 }
 
 output "headscale_yaml" {
-  description = "The same as a file for Headscale's `derp.paths`."
+  description = "DERP map as a YAML file for Headscale's `derp.paths`."
   value       = module.operate.served.headscale_yaml
 }
 
 output "nodes" {
-  description = "The release that each node runs, by the node's name."
+  description = "Release that each node runs, by node name."
   value       = module.operate.releases
 }
 
 output "listeners" {
-  description = "What every node listens on: port and protocol by the listener's name. Firewalls open these, mesh among the nodes alone."
+  description = "Port and protocol of each node listener, by name. Open these in your firewall; open the mesh port only between nodes."
   value       = module.topology.listeners
 }
 
 output "status_file" {
-  description = "The fleet's status as JSON, as of the last apply."
+  description = "Path of the fleet's status file (JSON), as of the last apply."
   value       = module.operate.status_file
 }

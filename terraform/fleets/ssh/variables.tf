@@ -1,5 +1,5 @@
 variable "fleet" {
-  description = "Name of the fleet, domain of its nodes, and ports; `listeners` adds further ones by the section of the configuration, such as operator."
+  description = "Fleet name, DNS domain of the nodes, and ports. `listeners` adds listeners, keyed by configuration section, such as `operator`."
   type = object({
     name   = string
     domain = string
@@ -17,7 +17,7 @@ variable "fleet" {
 }
 
 variable "regions" {
-  description = "The regions by code: number in the DERP map (900 to 999), title, coordinates, how many nodes, how many of them vote. Raising a node's generation in births makes it anew."
+  description = "Regions by code: DERP region ID (900 to 999), title, coordinates, number of nodes and number of voters. Increase a node's generation in `births` to reinstall it as a new node."
   type = map(object({
     derp_region_id = number
     title          = string
@@ -33,7 +33,7 @@ variable "regions" {
 }
 
 variable "hosts" {
-  description = "The machine of each node, by the node's name CODE-ORDINAL: where SSH reaches it as a user with the rights of root, its public key in one line, and, where host is a name, its ipv4 or ipv6."
+  description = "Machine of each node, by node name (CODE-ORDINAL): its SSH address, a user with root privileges, its SSH host key on one line, and `ipv4` or `ipv6` if `host` is a DNS name."
   type = map(object({
     host     = string
     port     = optional(number, 22)
@@ -45,30 +45,30 @@ variable "hosts" {
 }
 
 variable "release" {
-  description = "What the nodes run: version as `causewayd --version` says it, source (an archive with both programs or a Debian package: a file of this machine, or an https URL) and its SHA-256. Another one is put in place node by node."
+  description = "Release to run: `version` (as printed by `causewayd --version`), `source` (a local path or https URL of a release archive or Debian package) and `sha256`. A change triggers a rolling upgrade."
   type        = object({ version = string, source = string, sha256 = string })
 }
 
 variable "mesh_key_file" {
-  description = "The fleet's mesh key, a file of this machine that `causeway mesh-key new` makes. Another key in it comes to all nodes while clients stay connected."
+  description = "Path of the local mesh key file, from `causeway mesh-key new`. Changing its content rotates the key without disconnecting clients."
   type        = string
   default     = "mesh.key"
 }
 
 variable "ssh_key_file" {
-  description = "The private key to log in to the machines with, a file of this machine; null: those of the SSH agent."
+  description = "Path of the local SSH private key for the machines. If null, the SSH agent is used."
   type        = string
   default     = null
 }
 
 variable "config" {
-  description = "Further sections of every node's configuration (`node/config.example.toml`), such as { limits = { connections = 50000 } }."
+  description = "Extra configuration sections for every node (see `node/config.example.toml`), such as { limits = { connections = 50000 } }."
   type        = any
   default     = {}
 }
 
 variable "derp_map" {
-  description = "How the fleet makes its DERP map: the fields of `docs/operations/derp-map.toml`, `regions` by code. null: as it is, at first with mode `plain`."
+  description = "DERP map settings, with the fields of `causeway derpmap settings`; `regions` is keyed by code. If null, the settings are not managed; a new fleet uses mode `plain`."
   type = object({
     mode                    = optional(string, "plain")
     cross_listed_per_region = optional(number)
@@ -102,30 +102,30 @@ variable "derp_map" {
 
   validation {
     condition     = alltrue([for code in keys(try(var.derp_map.regions, {})) : contains(keys(var.regions), code)])
-    error_message = "derp_map.regions: every key is the code of one of the regions."
+    error_message = "derp_map.regions: each key must be the code of a region in `regions`."
   }
 }
 
 variable "state_dir" {
-  description = "Where the fleet's status is kept on this machine; null: `.fleet` beside this file."
+  description = "Local directory for the fleet's status. If null, `.fleet` in this module's directory."
   type        = string
   default     = null
 }
 
 variable "cli" {
-  description = "The `causeway` program: a path, or a name on the PATH."
+  description = "Path of the `causeway` program, or its name on the PATH."
   type        = object({ path = string })
   default     = { path = "causeway" }
 }
 
 variable "wait" {
-  description = "How long forming the fleet, a change of its mesh key, and then its becoming healthy, may take each."
+  description = "Time limit for each of these steps: forming the fleet, rotating the mesh key, and becoming healthy."
   type        = string
   default     = "180s"
 }
 
 variable "watch" {
-  description = "How long the fleet must have been whole before the next node gets another release."
+  description = "Time that the fleet must stay healthy before a rolling upgrade moves to the next node."
   type        = string
   default     = "10s"
 }

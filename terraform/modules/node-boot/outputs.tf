@@ -1,19 +1,19 @@
 output "user_data" {
-  description = "The first-boot data of the machine, for cloud-init; null with `format = \"files\"`."
+  description = "First-boot data of the machine, for cloud-init. Null with `format = \"files\"`."
   value       = local.user_data
 
   precondition {
     condition     = local.bytes <= 12000
-    error_message = "${var.name}: its first-boot data has ${local.bytes} bytes, and clouds take 16384 at most, so 12000 are allowed; give fewer ssh_keys."
+    error_message = "${var.name}: the first-boot data is ${local.bytes} bytes, but the limit is 12000 (clouds accept at most 16384). Use fewer ssh_keys."
   }
 }
 
 output "files" {
-  description = "The same as files: path to content and mode. `/etc/causeway/install` is run once they are there."
+  description = "First-boot data as a map from path to content and mode. Run `/etc/causeway/install` after writing the files."
   value       = local.files
 }
 
 output "bytes" {
-  description = "The length of `user_data`."
+  description = "Size of `user_data` in bytes."
   value       = local.bytes
 }

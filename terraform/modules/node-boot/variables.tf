@@ -1,15 +1,15 @@
 variable "name" {
-  description = "The node's name, CODE-ORDINAL."
+  description = "Node name, in the form CODE-ORDINAL."
   type        = string
 }
 
 variable "node" {
-  description = "The node, one value of `topology.nodes`."
+  description = "One value of `topology.nodes`."
   type        = object({ region = string, derp_region_id = number, fqdn = string, birth = object({ generation = number }) })
 }
 
 variable "births" {
-  description = "What the machine begins with: the release, the public SSH keys of those who may be root, and the number of the template for its first-boot data (1). Of several, the first one that says so counts: the node's own, then the fleet's."
+  description = "First-boot configurations in order of precedence (the node's, then the fleet's): the release, the SSH public keys with root access, and the template version (1). For each field, the first entry that sets it wins."
   type = list(object({
     boot     = optional(number)
     ssh_keys = optional(list(string))
@@ -18,49 +18,49 @@ variable "births" {
 
   validation {
     condition     = alltrue([for birth in var.births : birth.boot == null || birth.boot == 1])
-    error_message = "births: there is template 1 only."
+    error_message = "births: template must be 1."
   }
 
   validation {
     condition     = alltrue(flatten([for birth in var.births : [for key in coalesce(birth.ssh_keys, []) : can(regex("^(ssh|ecdsa|sk)-\\S+ AAAA.*$", trimspace(key)))]]))
-    error_message = "births: ssh_keys are public keys of one line each, as ~/.ssh/id_ed25519.pub holds one."
+    error_message = "births: each entry of ssh_keys must be a one-line public key, as in ~/.ssh/id_ed25519.pub."
   }
 
   validation {
     condition     = anytrue([for birth in var.births : birth.release != null])
-    error_message = "births: a machine needs a release."
+    error_message = "births: one entry must set a release."
   }
 
   validation {
     condition = alltrue(flatten([for birth in var.births : [for artifact in birth.release == null ? [] : values(birth.release.artifacts) :
       can(regex("^(https|file)://[A-Za-z0-9._~:/?&=%+@-]+\\.(deb|tar\\.gz|tar\\.xz|tar\\.zst)$", artifact.url)) && can(regex("^[0-9a-f]{64}$", artifact.sha256))
     ]]))
-    error_message = "births: an artifact is the URL (https) of a Debian package or an archive, and its SHA-256 in 64 lower-case hex digits."
+    error_message = "births: each artifact must have the https URL of a Debian package or archive, and its SHA-256 as 64 lower-case hex digits."
   }
 }
 
 variable "machine" {
-  description = "What the machine is made of, as its cloud calls it: another type or image is another machine. arch is amd64 or arm64."
+  description = "Machine type and image, in the cloud's terms, and `arch` (amd64 or arm64). Changing the type or image replaces the machine."
   type        = object({ type = string, image = string, arch = optional(string, "amd64") })
 
   validation {
     condition     = alltrue([for birth in var.births : birth.release == null || can(birth.release.artifacts["linux-${var.machine.arch}"])])
-    error_message = "machine.arch: a release has no artifact linux-${var.machine.arch}."
+    error_message = "machine.arch: the release has no artifact for linux-${var.machine.arch}. Add one, or choose another architecture."
   }
 }
 
 variable "nonce" {
-  description = "The number that counts once and lets the machine have the mesh key: 64 hex digits."
+  description = "Single-use secret (64 hex digits) with which the machine proves its identity to receive the mesh key."
   type        = string
 }
 
 variable "format" {
-  description = "cloud-init: one text for a cloud's user data; files: the files alone, for machines that are reached otherwise."
+  description = "Output format: `cloud-init` for a cloud's user data, or `files` for machines that are provisioned another way."
   type        = string
   default     = "cloud-init"
 
   validation {
     condition     = contains(["cloud-init", "files"], var.format)
-    error_message = "format: cloud-init or files."
+    error_message = "format must be cloud-init or files."
   }
 }

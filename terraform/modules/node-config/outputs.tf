@@ -1,4 +1,4 @@
 output "config" {
-  description = "The node's configuration by section, without what has the same place on every machine."
+  description = "Node configuration by section, without the paths that are the same on every machine."
   value       = local.config
 }

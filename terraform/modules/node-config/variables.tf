@@ -1,48 +1,48 @@
 variable "name" {
-  description = "The node's name, CODE-ORDINAL."
+  description = "Node name, in the form CODE-ORDINAL."
   type        = string
 }
 
 variable "node" {
-  description = "The node, one value of `topology.nodes`."
+  description = "One value of `topology.nodes`."
   type        = object({ region = string, derp_region_id = number, fqdn = string, birth = object({ generation = number }) })
 }
 
 variable "region" {
-  description = "Its region: title, and coordinates in degrees."
+  description = "Title and coordinates (in degrees) of the node's region."
   type        = object({ title = string, latitude = optional(number), longitude = optional(number) })
 }
 
 variable "addresses" {
-  description = "The public addresses of the machine."
+  description = "Public IP addresses of the machine."
   type        = object({ ipv4 = optional(string), ipv6 = optional(string) })
 }
 
 variable "ports" {
-  description = "The ports it listens on."
+  description = "Ports that the node listens on."
   type        = object({ https = number, http = number, stun = number, internal = number })
 }
 
 variable "listeners" {
-  description = "Further listeners by the section of the configuration that they belong to, such as operator."
+  description = "Extra listeners, keyed by configuration section, such as `operator`."
   type        = map(object({ port = number }))
   default     = {}
 }
 
 variable "acme" {
-  description = "Who gives the node its certificate; null: it makes its own."
+  description = "ACME settings for the node's certificate. If null, the node uses a self-signed certificate."
   type        = object({ directory = optional(string), contact = optional(string) })
   default     = null
 }
 
 variable "peers" {
-  description = "DNS names by which a new node finds the others, NAME:PORT."
+  description = "DNS names (NAME:PORT) with which a new node discovers the others."
   type        = list(string)
   default     = []
 }
 
 variable "config" {
-  description = "Further sections of the node's configuration (`node/config.example.toml`), such as { limits = { connections = 50000 } }."
+  description = "Extra configuration sections for the node (see `node/config.example.toml`), such as { limits = { connections = 50000 } }."
   type        = any
   default     = {}
 }

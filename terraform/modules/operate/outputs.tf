@@ -3,12 +3,12 @@ locals {
 }
 
 output "status_file" {
-  description = "The fleet's status as JSON, as of the last change that was applied."
+  description = "Path of the fleet's status file (JSON), as of the last applied change."
   value       = terraform_data.status.output
 }
 
 output "served" {
-  description = "The DERP map that a fleet of machines serves, from that file: as JSON, as the part of a tailnet's policy file, and as a file for Headscale. null where the file is not."
+  description = "DERP map that a fleet of remote machines serves, read from the status file: as JSON, as a tailnet policy fragment, and as YAML for Headscale. Null if the file does not exist."
   value = {
     derp_map_json    = try(jsonencode(local.status.derp_map), null)
     tailscale_policy = try(jsonencode({ derpMap = local.status.derp_map }), null)
@@ -17,6 +17,6 @@ output "served" {
 }
 
 output "releases" {
-  description = "The release that each machine runs, by its node's name, from that file."
+  description = "Release that each node runs, by node name, read from the status file."
   value       = try(local.status.nodes, {})
 }

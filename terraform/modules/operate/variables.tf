@@ -1,10 +1,10 @@
 variable "fleet" {
-  description = "The fleet; only its name is used."
+  description = "Fleet settings. Only the name is used."
   type        = object({ name = string })
 }
 
 variable "machines" {
-  description = "The machines of all regions by node name, merged from the outputs of the region modules."
+  description = "Machines of all regions by node name, merged from the outputs of the region modules."
   type = map(object({
     region         = string
     ordinal        = number
@@ -19,17 +19,17 @@ variable "machines" {
 }
 
 variable "plan" {
-  description = "What the `plan` module computed: the voters and the digest of the fleet's shape."
+  description = "Outputs of the `plan` module: the voters and the topology digest."
   type        = object({ voters = list(string), digest = string })
 
   validation {
     condition     = alltrue([for voter in var.plan.voters : contains(keys(var.machines), voter)])
-    error_message = "plan.voters: every voter is one of the machines."
+    error_message = "plan.voters: each voter must be one of the machines."
   }
 }
 
 variable "derp_map" {
-  description = "How the fleet makes its DERP map: the fields of `docs/operations/derp-map.toml`, `regions` by code or number. null: as it is."
+  description = "DERP map settings, with the fields of `causeway derpmap settings`; `regions` is keyed by code or ID. If null, the settings are not managed."
   type = object({
     mode                    = optional(string, "plain")
     cross_listed_per_region = optional(number)
@@ -63,7 +63,7 @@ variable "derp_map" {
 
   validation {
     condition     = alltrue([for key in keys(try(var.derp_map.regions, {})) : can(tonumber(key)) || contains(values(var.machines)[*].region, key)])
-    error_message = "derp_map.regions: every key is the code or the number of one of the regions."
+    error_message = "derp_map.regions: each key must be the code or ID of one of the fleet's regions."
   }
 
   validation {
@@ -71,51 +71,51 @@ variable "derp_map" {
       for mode in concat([var.derp_map.mode], [for region in values(var.derp_map.regions) : region.mode == null ? "plain" : region.mode]) :
       contains(["plain", "cross-listed", "balanced", "single-region"], mode)
     ])
-    error_message = "derp_map: a mode is plain, cross-listed, balanced or single-region."
+    error_message = "derp_map: each mode must be plain, cross-listed, balanced or single-region."
   }
 }
 
 variable "cli" {
-  description = "The operator's command line: a path, or a name on the PATH."
+  description = "Path of the `causeway` program, or its name on the PATH."
   type        = object({ path = string })
 }
 
 variable "state_dir" {
-  description = "Where the status is written; local nodes live there too."
+  description = "Local directory for the status file, and for the state of local nodes."
   type        = string
 }
 
 variable "ssh" {
-  description = "How SSH reaches the machines and what they shall run, merged from the outputs `ssh` of the regions; null: they are local nodes."
+  description = "SSH access and desired state of each machine, merged from the `ssh` outputs of the region modules. If null, the nodes are local."
   type        = map(object({ machine = string, node = string }))
   default     = null
 }
 
 variable "mesh_key_file" {
-  description = "The fleet's mesh key, a file of this machine; another one comes to all nodes while clients stay connected. null: local nodes make their own."
+  description = "Path of the local mesh key file, from `causeway mesh-key new`. Changing its content rotates the key without disconnecting clients. If null, local nodes use a generated key."
   type        = string
   default     = null
 }
 
 variable "release" {
-  description = "The release that all nodes shall run: its version as `causewayd --version` says it, source (a file of this machine or an https URL) and SHA-256. null: whichever they run."
+  description = "Release for all nodes: `version` (as printed by `causewayd --version`), `source` (a local path or https URL) and `sha256`. If null, nodes keep their current release."
   type        = object({ version = string, source = string, sha256 = string })
   default     = null
 }
 
 variable "watch" {
-  description = "How long the fleet must have been whole before the next node gets another release."
+  description = "Time that the fleet must stay healthy before a rolling upgrade moves to the next node."
   type        = string
   default     = "10s"
 }
 
 variable "wait" {
-  description = "How long forming the fleet, and then its becoming healthy, may take each: a number and a unit, such as 120s."
+  description = "Time limit for forming the fleet, and again for it to become healthy: a number and a unit, such as 120s."
   type        = string
   default     = "120s"
 
   validation {
     condition     = can(regex("^[1-9][0-9]{0,5}(ms|s|m|h)$", var.wait))
-    error_message = "wait: give a number and a unit, such as 120s or 5m."
+    error_message = "wait must be a number and a unit, such as 120s or 5m."
   }
 }

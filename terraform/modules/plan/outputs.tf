@@ -1,34 +1,34 @@
 output "derp_map_json" {
-  description = "The DERP map the fleet serves once every machine is in it, as JSON."
+  description = "DERP map (JSON) that the fleet serves once all machines have joined."
   value       = jsonencode(local.derp_map)
 }
 
 output "voters" {
-  description = "Names of the nodes that vote, sorted."
+  description = "Sorted names of the Raft voters."
   value       = local.voters
 }
 
 output "digest" {
-  description = "Changes whenever the shape of the fleet does: its map or its voters."
+  description = "Digest of the topology. It changes whenever the DERP map or the voters change."
   value       = sha256(jsonencode([var.fleet.name, local.derp_map, local.voters]))
 }
 
 output "dns_records" {
-  description = "The names of the fleet: of each node, of each region, and `peers`, where new nodes find the others."
+  description = "DNS records for each node, for each region, and for `peers`, the name that new nodes use for discovery."
   value       = merge(local.node_records, local.group_records)
 }
 
 output "peer_cidrs" {
-  description = "The addresses of all machines, for firewalls: nodes reach each other from these."
+  description = "Addresses of all machines, for firewall rules that allow mesh traffic."
   value       = local.peer_cidrs
 }
 
 output "tailscale_policy" {
-  description = "The DERP map as a part of a tailnet's policy file, JSON: merge it into the `acl` of Tailscale's own provider."
+  description = "DERP map as a JSON fragment of a tailnet policy file. Merge it into the `acl` of the Tailscale provider."
   value       = jsonencode({ derpMap = local.derp_map })
 }
 
 output "headscale_yaml" {
-  description = "The DERP map as Headscale reads it from a file that `derp.paths` names."
+  description = "DERP map as a YAML file for Headscale's `derp.paths`."
   value       = local.headscale
 }

@@ -1,5 +1,5 @@
 variable "fleet" {
-  description = "The fleet: its name, the domain its nodes are named under, and the ports every node listens on; `listeners` adds further ones by name, such as operator."
+  description = "Fleet name, DNS domain of the nodes, and ports. `listeners` adds listeners, keyed by configuration section, such as `operator`."
   type = object({
     name   = string
     domain = string
@@ -17,7 +17,7 @@ variable "fleet" {
 }
 
 variable "regions" {
-  description = "The regions by code, as given to `topology`."
+  description = "Regions by code, as passed to `topology`."
   type = map(object({
     derp_region_id = number
     title          = string
@@ -33,7 +33,7 @@ variable "regions" {
 }
 
 variable "machines" {
-  description = "The machines of all regions by node name, merged from the outputs of the region modules."
+  description = "Machines of all regions by node name, merged from the outputs of the region modules."
   type = map(object({
     region         = string
     ordinal        = number
@@ -48,11 +48,11 @@ variable "machines" {
 
   validation {
     condition     = alltrue([for machine in values(var.machines) : contains(keys(var.regions), machine.region)])
-    error_message = "machines: every machine belongs to one of the regions."
+    error_message = "machines: each machine must belong to a region in `regions`."
   }
 
   validation {
     condition     = alltrue([for machine in values(var.machines) : machine.public_ipv4 != null || machine.public_ipv6 != null])
-    error_message = "machines: every machine has a public_ipv4 or a public_ipv6, or no client could reach it."
+    error_message = "machines: each machine must have a public_ipv4 or a public_ipv6, so that clients can reach it."
   }
 }

@@ -1,19 +1,19 @@
 output "nodes" {
-  description = "Every node by its name CODE-ORDINAL."
+  description = "All nodes, by name (CODE-ORDINAL)."
   value       = local.nodes
 }
 
 output "nodes_by_region" {
-  description = "The same nodes, by region code."
+  description = "All nodes, grouped by region code."
   value       = local.nodes_by_region
 }
 
 output "listeners" {
-  description = "What every node listens on: port and protocol by the listener's name. A firewall opens these."
+  description = "Port and protocol of each node listener, by name, for firewall rules."
   value       = local.listeners
 }
 
 output "warnings" {
-  description = "Sentences about what is allowed and unwise."
+  description = "Warnings about a topology that is valid but risky."
   value       = local.warnings
 }

@@ -1,14 +1,14 @@
 variable "zone" {
-  description = "The name of the domain at DigitalOcean, such as example.net. It is there already: the registrar's entries point to it."
+  description = "Name of the existing DigitalOcean domain, such as example.net. The registrar must already delegate to it."
   type        = string
 }
 
 variable "records" {
-  description = "The records, from `plan.dns_records`."
+  description = "DNS records to create, from `plan.dns_records`."
   type        = map(object({ name = string, type = string, ttl = number, values = list(string) }))
 
   validation {
     condition     = alltrue([for record in values(var.records) : endswith(record.name, ".${var.zone}")])
-    error_message = "records: every name ends with the zone; fleet.domain is to be a name below ${var.zone}."
+    error_message = "records: each name must be inside the zone. Set fleet.domain to a subdomain of ${var.zone}."
   }
 }

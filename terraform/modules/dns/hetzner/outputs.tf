@@ -1,5 +1,5 @@
 output "fqdns" {
-  description = "The names that are published."
+  description = "Published DNS names."
   value       = distinct([for key in sort(keys(var.records)) : var.records[key].name])
   depends_on  = [hcloud_zone_rrset.record]
 }

@@ -1,27 +1,27 @@
 variable "attach" {
-  description = "The output `attach` of `region/aws`."
+  description = "The `attach` output of `region/aws`."
   type        = object({ name = string, region = string, security_group_id = string })
 }
 
 variable "peer_cidrs" {
-  description = "The addresses of all nodes, from `plan`: they may reach `port`."
+  description = "Addresses of all nodes, from `plan`. They may reach `port`."
   type        = list(string)
 }
 
 variable "operator_cidrs" {
-  description = "Where operators are: they may reach `port` and `operator_ports`."
+  description = "Networks of the operators. They may reach `port` and `operator_ports`."
   type        = list(string)
   default     = []
 }
 
 variable "port" {
-  description = "The port at which nodes reach each other."
+  description = "Mesh port, on which nodes connect to each other."
   type        = number
   default     = 7443
 }
 
 variable "operator_ports" {
-  description = "The ports that are for operators alone."
+  description = "Ports that only operators may reach."
   type        = list(number)
   default     = []
 }

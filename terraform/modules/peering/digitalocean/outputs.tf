@@ -1,4 +1,4 @@
 output "firewall" {
-  description = "The name of the firewall."
+  description = "Name of the firewall."
   value       = digitalocean_firewall.peers.name
 }

@@ -1,5 +1,5 @@
 variable "fleet" {
-  description = "The fleet, as given to `topology`; `acme` is the directory that gives nodes their certificates, `birth` what machines begin with."
+  description = "Fleet settings, as passed to `topology`, plus `acme` (the certificate directory) and `birth` (the first-boot configuration)."
   type = object({
     name   = string
     domain = string
@@ -26,12 +26,12 @@ variable "fleet" {
 }
 
 variable "code" {
-  description = "The region's code."
+  description = "Region code."
   type        = string
 }
 
 variable "region" {
-  description = "The region, one value of the map given to `topology`, with its location as AWS calls it, such as eu-central-1."
+  description = "One value of the `regions` map of `topology`, with the AWS region in `location`, such as eu-central-1."
   type = object({
     target    = string
     location  = string
@@ -47,12 +47,12 @@ variable "region" {
 
   validation {
     condition     = var.region.target == "aws"
-    error_message = "region.target: this module makes machines at AWS only; use aws."
+    error_message = "region.target must be aws: this module only creates AWS machines."
   }
 }
 
 variable "nodes" {
-  description = "The region's nodes by name, from `topology.nodes_by_region`."
+  description = "Nodes of the region by name, from `topology.nodes_by_region`."
   type = map(object({
     region         = string
     ordinal        = number
@@ -64,7 +64,7 @@ variable "nodes" {
 }
 
 variable "settings" {
-  description = "The machines: type, arch, and image, the id of an AMI of this region with Debian 12; zones are spread over, by their letters; network is the VPC's; key_name is of a key pair of this region, ssh_cidrs who may use it beside the operator; config holds further sections of the nodes' configuration."
+  description = "Machine settings: `instance_type`, `arch`, `image` (the ID of a Debian 12 AMI in this region), `zones` (letters of the availability zones to spread over), `network` (the VPC's CIDR), `key_name` (a key pair in this region), `ssh_cidrs` (networks with SSH access besides the operator's) and `config` (extra node configuration sections)."
   type = object({
     instance_type = optional(string, "t3.micro")
     arch          = optional(string, "amd64")
@@ -78,16 +78,16 @@ variable "settings" {
 
   validation {
     condition     = startswith(var.settings.image, "ami-")
-    error_message = "settings.image: give the id of an AMI, such as ami-0123456789abcdef0. \"The newest\" would make all machines anew whenever there is a newer one."
+    error_message = "settings.image must be an AMI ID, such as ami-0123456789abcdef0. Looking up the latest AMI would replace every machine whenever a new one is published."
   }
 }
 
 variable "operator" {
-  description = "Whoever applies: cidrs are where they are; mesh_key_file, ssh_key_file (null: the agent) and state_dir are of their machine; release is what new machines get before they join (null: what they are born with)."
+  description = "Operator settings: `cidrs` (the operators' networks), the local paths `mesh_key_file`, `ssh_key_file` (null uses the SSH agent) and `state_dir`, and `release`, which new machines install before they join (null keeps the first-boot release)."
   type        = object({ cidrs = list(string), mesh_key_file = string, state_dir = string, ssh_key_file = optional(string), release = optional(object({ version = string, source = string, sha256 = string })) })
 }
 
 variable "cli" {
-  description = "The operator's command line: a path, or a name on the PATH."
+  description = "Path of the `causeway` program, or its name on the PATH."
   type        = object({ path = string })
 }

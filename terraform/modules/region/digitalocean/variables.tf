@@ -1,5 +1,5 @@
 variable "fleet" {
-  description = "The fleet, as given to `topology`; `acme` is the directory that gives nodes their certificates, `birth` what machines begin with."
+  description = "Fleet settings, as passed to `topology`, plus `acme` (the certificate directory) and `birth` (the first-boot configuration)."
   type = object({
     name   = string
     domain = string
@@ -26,12 +26,12 @@ variable "fleet" {
 }
 
 variable "code" {
-  description = "The region's code."
+  description = "Region code."
   type        = string
 }
 
 variable "region" {
-  description = "The region, one value of the map given to `topology`, with its location as DigitalOcean calls it, such as fra1."
+  description = "One value of the `regions` map of `topology`, with the DigitalOcean region in `location`, such as fra1."
   type = object({
     target    = string
     location  = string
@@ -47,12 +47,12 @@ variable "region" {
 
   validation {
     condition     = var.region.target == "digitalocean"
-    error_message = "region.target: this module makes machines at DigitalOcean only; use digitalocean."
+    error_message = "region.target must be digitalocean: this module only creates DigitalOcean machines."
   }
 }
 
 variable "nodes" {
-  description = "The region's nodes by name, from `topology.nodes_by_region`."
+  description = "Nodes of the region by name, from `topology.nodes_by_region`."
   type = map(object({
     region         = string
     ordinal        = number
@@ -64,7 +64,7 @@ variable "nodes" {
 }
 
 variable "settings" {
-  description = "The machines: size and image; ssh_keys are ids or fingerprints of keys in the account, ssh_cidrs who may use them beside the operator; config holds further sections of the nodes' configuration."
+  description = "Machine settings: `size`, `image`, `ssh_keys` (IDs or fingerprints of keys in the account), `ssh_cidrs` (networks with SSH access besides the operator's) and `config` (extra node configuration sections)."
   type = object({
     size      = optional(string, "s-1vcpu-1gb")
     image     = optional(string, "debian-12-x64")
@@ -76,11 +76,11 @@ variable "settings" {
 }
 
 variable "operator" {
-  description = "Whoever applies: cidrs are where they are; mesh_key_file, ssh_key_file (null: the agent) and state_dir are of their machine; release is what new machines get before they join (null: what they are born with)."
+  description = "Operator settings: `cidrs` (the operators' networks), the local paths `mesh_key_file`, `ssh_key_file` (null uses the SSH agent) and `state_dir`, and `release`, which new machines install before they join (null keeps the first-boot release)."
   type        = object({ cidrs = list(string), mesh_key_file = string, state_dir = string, ssh_key_file = optional(string), release = optional(object({ version = string, source = string, sha256 = string })) })
 }
 
 variable "cli" {
-  description = "The operator's command line: a path, or a name on the PATH."
+  description = "Path of the `causeway` program, or its name on the PATH."
   type        = object({ path = string })
 }

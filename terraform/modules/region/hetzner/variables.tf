@@ -1,5 +1,5 @@
 variable "fleet" {
-  description = "The fleet, as given to `topology`; `acme` is the directory that gives nodes their certificates, `birth` what machines begin with, `labels` are on everything that can have some."
+  description = "Fleet settings, as passed to `topology`, plus `acme` (the certificate directory), `birth` (the first-boot configuration) and `labels` (applied to every resource that supports them)."
   type = object({
     name   = string
     domain = string
@@ -27,12 +27,12 @@ variable "fleet" {
 }
 
 variable "code" {
-  description = "The region's code."
+  description = "Region code."
   type        = string
 }
 
 variable "region" {
-  description = "The region, one value of the map given to `topology`, with its location as Hetzner calls it, such as fsn1."
+  description = "One value of the `regions` map of `topology`, with the Hetzner location in `location`, such as fsn1."
   type = object({
     target    = string
     location  = string
@@ -48,12 +48,12 @@ variable "region" {
 
   validation {
     condition     = var.region.target == "hetzner"
-    error_message = "region.target: this module makes machines at Hetzner only; use hetzner."
+    error_message = "region.target must be hetzner: this module only creates Hetzner machines."
   }
 }
 
 variable "nodes" {
-  description = "The region's nodes by name, from `topology.nodes_by_region`."
+  description = "Nodes of the region by name, from `topology.nodes_by_region`."
   type = map(object({
     region         = string
     ordinal        = number
@@ -65,7 +65,7 @@ variable "nodes" {
 }
 
 variable "settings" {
-  description = "The machines: type, image and arch; ssh_keys are names of keys in the project, ssh_cidrs who may use them beside the operator; config holds further sections of the nodes' configuration."
+  description = "Machine settings: `server_type`, `image`, `arch`, `ssh_keys` (names of keys in the project), `ssh_cidrs` (networks with SSH access besides the operator's) and `config` (extra node configuration sections)."
   type = object({
     server_type = optional(string, "cx23")
     image       = optional(string, "debian-12")
@@ -78,11 +78,11 @@ variable "settings" {
 }
 
 variable "operator" {
-  description = "Whoever applies: cidrs are where they are; mesh_key_file, ssh_key_file (null: the agent) and state_dir are of their machine; release is what new machines get before they join (null: what they are born with)."
+  description = "Operator settings: `cidrs` (the operators' networks), the local paths `mesh_key_file`, `ssh_key_file` (null uses the SSH agent) and `state_dir`, and `release`, which new machines install before they join (null keeps the first-boot release)."
   type        = object({ cidrs = list(string), mesh_key_file = string, state_dir = string, ssh_key_file = optional(string), release = optional(object({ version = string, source = string, sha256 = string })) })
 }
 
 variable "cli" {
-  description = "The operator's command line: a path, or a name on the PATH."
+  description = "Path of the `causeway` program, or its name on the PATH."
   type        = object({ path = string })
 }

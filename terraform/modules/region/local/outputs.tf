@@ -1,9 +1,9 @@
 output "machines" {
-  description = "The region's machines by node name."
+  description = "Machines of the region, by node name."
   value       = { for name, node in module.node : name => node.machine }
 }
 
 output "rolls" {
-  description = "Whether several nodes may be replaced in one apply without an outage: each waits for its turn."
+  description = "Whether one apply can replace several nodes without an outage, because they are replaced one at a time."
   value       = true
 }

@@ -1,5 +1,5 @@
 variable "fleet" {
-  description = "The fleet: its name, the domain its nodes are named under, and the ports every node listens on; `listeners` adds further ones by name, such as operator."
+  description = "Fleet name, DNS domain of the nodes, and ports. `listeners` adds listeners, keyed by configuration section, such as `operator`."
   type = object({
     name   = string
     domain = string
@@ -17,12 +17,12 @@ variable "fleet" {
 }
 
 variable "code" {
-  description = "The region's code."
+  description = "Region code."
   type        = string
 }
 
 variable "region" {
-  description = "The region, one value of the map given to `topology`."
+  description = "One value of the `regions` map of `topology`."
   type = object({
     derp_region_id = number
     title          = string
@@ -38,17 +38,17 @@ variable "region" {
 
   validation {
     condition     = var.region.target == "local"
-    error_message = "region.target: this module makes local nodes only; use local."
+    error_message = "region.target must be local: this module only creates local nodes."
   }
 
   validation {
     condition     = var.region.derp_region_id >= 900 && var.region.derp_region_id <= 999
-    error_message = "region.derp_region_id: a local region takes its addresses from a number between 900 and 999."
+    error_message = "region.derp_region_id must be from 900 to 999, because a local region derives its addresses from it."
   }
 }
 
 variable "nodes" {
-  description = "The region's nodes by name, from `topology.nodes_by_region`."
+  description = "Nodes of the region by name, from `topology.nodes_by_region`."
   type = map(object({
     region         = string
     ordinal        = number
@@ -60,7 +60,7 @@ variable "nodes" {
 }
 
 variable "settings" {
-  description = "Where local nodes live: state_dir holds a directory per node; network is the loopback /16 their addresses are taken from; metrics_port is the same on every address; leash is a file whose exclusive lock keeps the nodes alive; set holds further configuration fields, KEY=VALUE as TOML paths; release and mesh_key_file are what a new node begins with."
+  description = "Local node settings: `state_dir` (contains one directory per node), `network` (the loopback /16 for their addresses), `metrics_port` (the same on every address), `leash` (a file whose exclusive lock keeps the nodes running), `set` (configuration overrides, each KEY=VALUE with a TOML path), and the `release` and `mesh_key_file` for new nodes."
   type = object({
     state_dir     = string
     network       = optional(string, "127.90.0.0/16")
@@ -73,21 +73,21 @@ variable "settings" {
 
   validation {
     condition     = startswith(var.settings.state_dir, "/")
-    error_message = "settings.state_dir: give an absolute path; the nodes outlive the directory they are started from."
+    error_message = "settings.state_dir must be an absolute path, because the nodes outlive Terraform's working directory."
   }
 
   validation {
     condition     = try(cidrhost(var.settings.network, 0) == split("/", var.settings.network)[0] && endswith(var.settings.network, "/16"), false) && startswith(var.settings.network, "127.")
-    error_message = "settings.network: give a /16 of the loopback, such as 127.90.0.0/16."
+    error_message = "settings.network must be a loopback /16, such as 127.90.0.0/16."
   }
 
   validation {
     condition     = alltrue([for set in var.settings.set : can(regex("^[^=]+=", set))])
-    error_message = "settings.set: every entry is KEY=VALUE with a TOML path as KEY, such as limits.connections=100."
+    error_message = "settings.set: each entry must be KEY=VALUE with a TOML path as KEY, such as limits.connections=100."
   }
 }
 
 variable "cli" {
-  description = "The operator's command line that starts and stops the nodes: a path, or a name on the PATH."
+  description = "Path of the `causeway` program, or its name on the PATH."
   type        = object({ path = string })
 }

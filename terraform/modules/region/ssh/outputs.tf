@@ -1,14 +1,14 @@
 output "machines" {
-  description = "The region's machines by node name."
+  description = "Machines of the region, by node name."
   value       = { for name, node in module.node : name => node.machine }
 }
 
 output "ssh" {
-  description = "By node name, how `operate` reaches the machine and what it shall run."
+  description = "SSH access and desired state of each machine, by node name, for `operate`."
   value       = { for name, node in module.node : name => node.ssh }
 }
 
 output "rolls" {
-  description = "Whether several nodes may be replaced in one apply without an outage: each waits for its turn."
+  description = "Whether one apply can replace several nodes without an outage, because they are replaced one at a time."
   value       = true
 }

@@ -1,5 +1,5 @@
 variable "fleet" {
-  description = "The fleet: its name, the domain its nodes are named under, and the ports every node listens on; `listeners` adds further ones by name, such as operator."
+  description = "Fleet name, DNS domain of the nodes, and ports. `listeners` adds listeners, keyed by configuration section, such as `operator`."
   type = object({
     name   = string
     domain = string
@@ -17,12 +17,12 @@ variable "fleet" {
 }
 
 variable "code" {
-  description = "The region's code."
+  description = "Region code."
   type        = string
 }
 
 variable "region" {
-  description = "The region, one value of the map given to `topology`."
+  description = "One value of the `regions` map of `topology`."
   type = object({
     derp_region_id = number
     title          = string
@@ -38,12 +38,12 @@ variable "region" {
 
   validation {
     condition     = var.region.target == "ssh"
-    error_message = "region.target: this module uses machines that are there already; use ssh."
+    error_message = "region.target must be ssh: this module only uses existing machines."
   }
 }
 
 variable "nodes" {
-  description = "The region's nodes by name, from `topology.nodes_by_region`."
+  description = "Nodes of the region by name, from `topology.nodes_by_region`."
   type = map(object({
     region         = string
     ordinal        = number
@@ -55,7 +55,7 @@ variable "nodes" {
 }
 
 variable "settings" {
-  description = "The machines: hosts says for every node where SSH reaches it (host, port, user), its public key (host_key, one line) and, where host is no address, its ipv4 or ipv6. release is what they are born with, mesh_key_file and key_file (for SSH; null: the agent) are files of the machine that runs Terraform, and config holds further sections of the nodes' configuration."
+  description = "Machine settings. For each node, `hosts` has the SSH `host`, `port` and `user`, the `host_key` on one line, and `ipv4` or `ipv6` if `host` is a DNS name. `release` is installed on new machines. `mesh_key_file` and `key_file` (the SSH private key; null uses the SSH agent) are local paths. `config` has extra node configuration sections."
   type = object({
     hosts = map(object({
       host     = string
@@ -73,26 +73,26 @@ variable "settings" {
 
   validation {
     condition     = alltrue([for name in keys(var.nodes) : contains(keys(var.settings.hosts), name)])
-    error_message = "settings.hosts: there is no machine for ${join(", ", [for name in keys(var.nodes) : name if !contains(keys(var.settings.hosts), name)])}; give each node one by its name."
+    error_message = "settings.hosts has no machine for ${join(", ", [for name in keys(var.nodes) : name if !contains(keys(var.settings.hosts), name)])}. Add an entry for each node name."
   }
 
   validation {
     condition     = alltrue([for host in values(var.settings.hosts) : host.ipv4 != null || host.ipv6 != null || can(cidrhost("${host.host}/32", 0)) || strcontains(host.host, ":")])
-    error_message = "settings.hosts: where host is a name, give ipv4 or ipv6 as well: clients find the node there, also without DNS."
+    error_message = "settings.hosts: if host is a DNS name, also set ipv4 or ipv6, so that clients can reach the node without DNS."
   }
 
   validation {
     condition     = alltrue([for host in values(var.settings.hosts) : can(regex("^(ssh|ecdsa|sk)-[^ ]+ [A-Za-z0-9+/=]+( [^\n]*)?\n?$", host.host_key))])
-    error_message = "settings.hosts: host_key is the machine's public key in one line, such as `ssh-ed25519 AAAA...`: /etc/ssh/ssh_host_ed25519_key.pub has it there, and `ssh-keyscan HOST` shows it."
+    error_message = "settings.hosts: host_key must be the machine's SSH host key on one line, such as `ssh-ed25519 AAAA...`. Copy it from /etc/ssh/ssh_host_ed25519_key.pub, or run `ssh-keyscan HOST`."
   }
 
   validation {
     condition     = can(regex("^[0-9a-f]{64}$", var.settings.release.sha256))
-    error_message = "settings.release.sha256: give the 64 hex digits that `sha256sum` prints."
+    error_message = "settings.release.sha256 must be 64 hex digits, as printed by `sha256sum`."
   }
 }
 
 variable "cli" {
-  description = "The operator's command line that makes the nodes: a path, or a name on the PATH."
+  description = "Path of the `causeway` program, or its name on the PATH."
   type        = object({ path = string })
 }

@@ -1,5 +1,5 @@
 output "machine" {
-  description = "The node as a machine of the fleet: the part of the contract every target gives."
+  description = "The node's machine, in the format that all region modules share."
   value = {
     region         = var.node.region
     ordinal        = var.node.ordinal
@@ -15,7 +15,7 @@ output "machine" {
 }
 
 output "ssh" {
-  description = "What `causeway machine` takes as `--machine` and `--node`; nothing in it is secret."
+  description = "Values of `--machine` and `--node` for `causeway machine`. They contain no secrets."
   value       = module.commands.ssh
   depends_on  = [terraform_data.member]
 }

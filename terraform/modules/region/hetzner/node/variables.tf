@@ -1,5 +1,5 @@
 variable "fleet" {
-  description = "The fleet, as given to the region."
+  description = "Fleet settings, as passed to the region module."
   type = object({
     name      = string
     domain    = string
@@ -10,12 +10,12 @@ variable "fleet" {
 }
 
 variable "name" {
-  description = "The node's name, CODE-ORDINAL."
+  description = "Node name, in the form CODE-ORDINAL."
   type        = string
 }
 
 variable "node" {
-  description = "The node, one value of `topology.nodes`."
+  description = "One value of `topology.nodes`."
   type = object({
     region         = string
     ordinal        = number
@@ -27,36 +27,36 @@ variable "node" {
 }
 
 variable "births" {
-  description = "What the machine begins with, as `node-boot` takes it."
+  description = "First-boot configurations, as passed to `node-boot`."
   type        = list(object({ boot = number, ssh_keys = list(string), release = object({ version = string, artifacts = map(object({ url = string, sha256 = string })) }) }))
 }
 
 variable "region" {
-  description = "Its region: where it is as the cloud calls it, title, and coordinates in degrees."
+  description = "Cloud location, title and coordinates (in degrees) of the node's region."
   type        = object({ location = string, title = string, latitude = number, longitude = number })
 }
 
 variable "labels" {
-  description = "By which the firewalls find the machine."
+  description = "Tag with which the firewalls select the machine."
   type        = map(string)
 }
 
 variable "placement_group_id" {
-  description = "The group whose machines run on different hosts."
+  description = "ID of the placement group that spreads machines over different hosts."
   type        = number
 }
 
 variable "settings" {
-  description = "The machine, as in the region's settings."
+  description = "Machine settings, as in the region module's `settings`."
   type        = object({ server_type = string, image = string, arch = string, ssh_keys = list(string), config = any })
 }
 
 variable "operator" {
-  description = "Whoever applies, as given to the region."
+  description = "Operator settings, as passed to the region module."
   type        = object({ cidrs = list(string), mesh_key_file = string, state_dir = string, ssh_key_file = optional(string), release = optional(object({ version = string, source = string, sha256 = string })) })
 }
 
 variable "cli" {
-  description = "The operator's command line: a path, or a name on the PATH."
+  description = "Path of the `causeway` program, or its name on the PATH."
   type        = object({ path = string })
 }

@@ -1,5 +1,5 @@
 output "machine" {
-  description = "The node as a machine of the fleet: the part of the contract every target gives."
+  description = "The node's machine, in the format that all region modules share."
   value = {
     region         = var.node.region
     ordinal        = var.node.ordinal
@@ -15,6 +15,6 @@ output "machine" {
 }
 
 output "config" {
-  description = "What the node is told, as JSON."
+  description = "Node configuration, as JSON."
   value       = jsonencode(local.config)
 }

@@ -1,10 +1,10 @@
 variable "name" {
-  description = "The node's name, CODE-ORDINAL."
+  description = "Node name, in the form CODE-ORDINAL."
   type        = string
 }
 
 variable "node" {
-  description = "The node, one value of `topology.nodes`."
+  description = "One value of `topology.nodes`."
   type = object({
     region         = string
     ordinal        = number
@@ -16,22 +16,22 @@ variable "node" {
 }
 
 variable "address" {
-  description = "The loopback address it binds and is reached at."
+  description = "Loopback address that the node binds and advertises."
   type        = string
 }
 
 variable "ports" {
-  description = "The ports it listens on."
+  description = "Ports that the node listens on."
   type        = object({ https = number, http = number, stun = number, internal = number })
 }
 
 variable "region" {
-  description = "Its region: code, title and coordinates in degrees."
+  description = "Code, title and coordinates (in degrees) of the node's region."
   type        = object({ code = string, title = string, latitude = optional(number), longitude = optional(number) })
 }
 
 variable "settings" {
-  description = "Where local nodes live: state_dir holds a directory per node; network is the loopback /16 their addresses are taken from; metrics_port is the same on every address; leash is a file whose exclusive lock keeps the nodes alive; set holds further configuration fields, KEY=VALUE as TOML paths; release and mesh_key_file are what a new node begins with."
+  description = "Local node settings: `state_dir` (contains one directory per node), `network` (the loopback /16 for their addresses), `metrics_port` (the same on every address), `leash` (a file whose exclusive lock keeps the nodes running), `set` (configuration overrides, each KEY=VALUE with a TOML path), and the `release` and `mesh_key_file` for new nodes."
   type = object({
     state_dir     = string
     network       = optional(string, "127.90.0.0/16")
@@ -44,6 +44,6 @@ variable "settings" {
 }
 
 variable "cli" {
-  description = "The operator's command line that starts and stops the node."
+  description = "Path of the `causeway` program, or its name on the PATH."
   type        = object({ path = string })
 }

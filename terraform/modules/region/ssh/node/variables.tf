@@ -1,10 +1,10 @@
 variable "name" {
-  description = "The node's name, CODE-ORDINAL."
+  description = "Node name, in the form CODE-ORDINAL."
   type        = string
 }
 
 variable "node" {
-  description = "The node, one value of `topology.nodes`."
+  description = "One value of `topology.nodes`."
   type = object({
     region         = string
     ordinal        = number
@@ -16,7 +16,7 @@ variable "node" {
 }
 
 variable "host" {
-  description = "The machine: where SSH reaches it, its public key, and the addresses at which clients and other nodes do."
+  description = "The machine: its SSH address, its SSH host key, and the IP addresses that clients and other nodes connect to."
   type = object({
     host     = string
     port     = number
@@ -28,28 +28,28 @@ variable "host" {
 }
 
 variable "seeds" {
-  description = "Mesh ports of the fleet's nodes, HOST:PORT; they matter until the node has joined."
+  description = "Mesh addresses (HOST:PORT) of the fleet's nodes, used only until this node has joined."
   type        = list(string)
 }
 
 variable "ports" {
-  description = "The ports it listens on."
+  description = "Ports that the node listens on."
   type        = object({ https = number, http = number, stun = number, internal = number })
 }
 
 variable "listeners" {
-  description = "Further listeners by the section of the configuration that they belong to, such as operator."
+  description = "Extra listeners, keyed by configuration section, such as `operator`."
   type        = map(object({ port = number }))
   default     = {}
 }
 
 variable "region" {
-  description = "Its region: code, title and coordinates in degrees."
+  description = "Code, title and coordinates (in degrees) of the node's region."
   type        = object({ code = string, title = string, latitude = optional(number), longitude = optional(number) })
 }
 
 variable "settings" {
-  description = "What all machines share: release is what they are born with, mesh_key_file and key_file (for SSH; null: the agent) are files of the machine that runs Terraform, and config holds further sections of the nodes' configuration."
+  description = "Settings for all machines: `release` (installed on new machines), the local paths `mesh_key_file` and `key_file` (the SSH private key; null uses the SSH agent), and `config` (extra node configuration sections)."
   type = object({
     release       = object({ version = string, source = string, sha256 = string })
     mesh_key_file = string
@@ -59,6 +59,6 @@ variable "settings" {
 }
 
 variable "cli" {
-  description = "The operator's command line that makes the node."
+  description = "Path of the `causeway` program, or its name on the PATH."
   type        = object({ path = string })
 }
