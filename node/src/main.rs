@@ -8,14 +8,19 @@ use causeway_node::app::config::{Config, FileConfig, Source};
 use causeway_node::app::{self, Options, preflight};
 use causeway_node::{StandardError, config};
 use causeway_proto::text::{printable, with_causes};
-use clap::Parser;
+use clap::{Arg, ArgAction, CommandFactory, FromArgMatches};
 
 #[cfg(target_env = "musl")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let man = Arg::new("man").long("man").hide(true).exclusive(true).action(ArgAction::SetTrue);
+    let matches = Cli::command().arg(man).get_matches();
+    if matches.get_flag("man") {
+        return print_man_page();
+    }
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let loaded = config::load(&cli.config, &cli.sets)
         .and_then(|file: FileConfig| Config::validate(&cli.config, &file).map(|config| (file, config)));
     let (file, config) = match loaded {
@@ -47,6 +52,13 @@ fn main() -> ExitCode {
         }
         Err(error) => fail(EXIT_FAILED, &with_causes(error.as_ref())),
     }
+}
+
+/// Prints causewayd(8), for the packages.
+fn print_man_page() -> ExitCode {
+    // The date is empty so that packages are reproducible, and quoted so that roff does not skip the field.
+    let page = clap_mangen::Man::new(Cli::command()).title("CAUSEWAYD").section("8").date("\"\"").manual("Causeway Manual");
+    page.render(&mut std::io::stdout()).map_or_else(|error| fail(EXIT_FAILED, &error), |()| ExitCode::from(EXIT_OK))
 }
 
 fn fail(code: u8, error: &dyn std::fmt::Display) -> ExitCode {
