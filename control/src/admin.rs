@@ -126,6 +126,24 @@ impl Admin {
         Ok(nodes.only(name_or_id, |node| self.fleet.is_heard(node))?.id())
     }
 
+    /// Whether the fleet has evicted a node with this name or id.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn was_evicted(&self, name_or_id: &str) -> bool {
+        let id = name_or_id.parse::<NodeId>().ok();
+        let is_it = |(evicted, record): (&NodeId, &v1::NodeRecord)| Some(*evicted) == id || record.name == name_or_id;
+        self.fleet.consensus.machine().read(|state| state.fleet.evicted.iter().any(is_it))
+    }
+
+    /// Describes each maintenance lease that another node holds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn maintenance_elsewhere(&self) -> Vec<String> {
+        let leases = self.fleet.consensus.machine().read(|state| state.fleet.leases.clone());
+        let others = leases.into_iter().filter(|(holder, _)| *holder != self.fleet.own.id());
+        others.map(|(holder, lease)| format!("{} is in maintenance ({})", self.fleet.name_of(holder), lease.why)).collect()
+    }
+
     /// Lets another voter lead the fleet, if this node does and there is one: before it ends, so that nobody waits for an election.
     ///
     /// Returns after some moments, whatever came of it.

@@ -58,6 +58,13 @@ impl Status {
         self.fleet.is_ordered(drain)
     }
 
+    /// Whether an operator has signed the end of this node's drain `drain_id`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_undrain_ordered(&self, signed: &v1::SignedOrder, drain_id: u64) -> bool {
+        self.fleet.is_undrain_ordered(signed, drain_id)
+    }
+
     /// The fleet as this node sees it.
     #[must_use]
     pub fn cluster(&self) -> v1::ClusterStatus {

@@ -7,14 +7,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::v1;
 use causeway_rpc::v1::change_request::Change;
 use causeway_rpc::v1::raft_command::Command as Kind;
+use causeway_rpc::{audit, v1};
 use tonic::Code;
 
 use super::orders::Order;
 use super::{Fleet, PROPOSE_TIMEOUT, choose_voters, majority_without, within};
 use crate::error::AdminError;
+use crate::level::Feature;
 use crate::raft::NotDone;
 use crate::raft::types::Reply;
 
@@ -59,15 +60,30 @@ pub(super) fn is_for_voters(change: &Change, from: NodeId) -> bool {
     }
 }
 
-/// A change for the log. Of a secret it has the name.
-pub(super) fn told(change: &Change) -> String {
-    match change {
-        Change::Secret(secret) | Change::FirstSecret(secret) => format!("keep the secret {}/{}", secret.kind, secret.name),
-        change => format!("{change:?}"),
-    }
-}
-
 impl Fleet {
+    /// Describes a change for the log. A secret appears by name only.
+    pub(super) fn describe_change(&self, change: &Change) -> String {
+        let name = |id: &u64| self.name_of(NodeId(*id));
+        match change {
+            Change::EvictNode(node) => format!("evict {} ({})", name(node), NodeId(*node)),
+            Change::EvictAtAnyCost(node) => format!("evict {} ({}), even if quorum is lost", name(node), NodeId(*node)),
+            Change::DerpMap(settings) => format!("set the DERP map settings: {}", audit::derp_map_settings(settings)),
+            Change::FeatureLevel(level) => format!("raise the feature level to {level}"),
+            Change::Voters(voters) => {
+                format!("set the voters: {}", voters.node_ids.iter().map(name).collect::<Vec<_>>().join(", "))
+            }
+            Change::Access(access) => format!(
+                "change access: join={} operator_ca={} signed_changes={}",
+                if access.join_closed { "closed" } else { "open" },
+                if access.operator_ca_der.is_empty() { "unchanged" } else { "given" },
+                access.signed_changes.map_or_else(|| "unchanged".to_owned(), |signed| signed.to_string()),
+            ),
+            Change::Secret(secret) | Change::FirstSecret(secret) => format!("store the secret {}/{}", secret.kind, secret.name),
+            Change::DropSecret(secret) => format!("remove the secret {}/{}", secret.kind, secret.name),
+            Change::Lease(lease) => format!("grant a maintenance lease to {}: {}", name(&lease.node_id), lease.why),
+        }
+    }
+
     /// Makes a change, through the leader if this is another voter, or if an operator has `signed` it.
     ///
     /// # Errors
@@ -79,15 +95,21 @@ impl Fleet {
         }
         self.expect_leader().await;
         let order = self.order_for(&change, signed)?;
-        let signed = signed.filter(|_| order.is_some()).cloned();
+        // The signature is forwarded even if it does not count here: the leader's state may be ahead of this node's.
+        let (is_signed, signed) = (order.is_some(), signed.cloned());
         let leader = match self.propose_change(change.clone(), order).await? {
             Proposed::Done => return Ok(()),
             Proposed::NotLeader(leader) => leader,
         };
-        if signed.is_none() && is_for_voters(&change, self.own.id()) && !self.is_voter(self.own.id()) {
+        if !is_signed && is_for_voters(&change, self.own.id()) && !self.is_voter(self.own.id()) {
             let voters: Vec<String> = self.voters().into_iter().map(|voter| self.name_of(NodeId(voter))).collect();
+            let hint = if signed.is_some() && !self.may(Feature::SignedChanges) {
+                "; to send signed changes through any node, run `causeway cluster raise-level` there"
+            } else {
+                ""
+            };
             return Err(AdminError::Unavailable(format!(
-                "this node does not vote, and changes nothing: ask {}",
+                "this node does not vote, so it cannot change the fleet: run the command at {}{hint}",
                 voters.join(" or ")
             )));
         }
@@ -108,13 +130,17 @@ impl Fleet {
         answer.map(|v1::ChangeResponse {}| ()).map_err(|status| match status.code() {
             // All that it refuses of these it refuses otherwise.
             Code::InvalidArgument if is_new => AdminError::Unavailable(format!(
-                "{}, which leads, is of an older release and does not know this change: upgrade it first",
+                "the leader, {}, runs an older release that does not support this change: upgrade it first",
                 self.name_of(leader)
             )),
             Code::InvalidArgument => AdminError::Invalid(status.message().to_owned()),
             Code::FailedPrecondition => AdminError::Refused(status.message().to_owned()),
             Code::DeadlineExceeded => self.not_in_time(),
-            _ => AdminError::Unavailable(format!("{}, which leads: {}", self.name_of(leader), status.message())),
+            _ => AdminError::Unavailable(format!(
+                "the request to the leader, {}, failed: {}",
+                self.name_of(leader),
+                status.message()
+            )),
         })
     }
 
@@ -161,7 +187,7 @@ impl Fleet {
             if let Some(reason) = against() {
                 return Err(AdminError::Refused(reason));
             }
-            if let Proposed::NotLeader(leader) = self.note_order(order).await? {
+            if let Proposed::NotLeader(leader) = self.commit(|| self.is_spent(&order), self.note_of(&order)).await? {
                 return Ok(Proposed::NotLeader(leader));
             }
         }
@@ -186,7 +212,7 @@ impl Fleet {
     /// Why a secret is not the first of its kind, if it is not.
     fn has_secret_like(&self, secret: &v1::Secret) -> Option<String> {
         let known = self.consensus.machine().read(|state| state.fleet.secrets.iter().any(|known| known.kind == secret.kind));
-        known.then(|| "the fleet has such a secret already".to_owned())
+        known.then(|| "the fleet already has a secret of this kind".to_owned())
     }
 
     pub(crate) fn is_voter(&self, node: NodeId) -> bool {
@@ -202,16 +228,13 @@ impl Fleet {
         let others = choose_voters(nodes.iter().filter(|other| other.id() != node && self.is_heard(other.id())));
         let remedy = if heard * 2 <= group.voters.len() {
             let lost = group.voters.iter().filter(|voter| **voter != node && !self.is_heard(**voter));
-            format!("start other voters first: {}", nodes.typed(lost))
+            format!("start the other voters first: {}", nodes.typed(lost))
         } else if others.is_empty() {
-            "add a node that may vote first (`raft.voter_eligible`)".to_owned()
+            "first add a node that is eligible to vote (`raft.voter_eligible`)".to_owned()
         } else {
-            format!("let others vote first: `causeway cluster voters {}`", nodes.typed(others.iter()))
+            format!("first move the votes to other nodes: `causeway cluster voters {}`", nodes.typed(others.iter()))
         };
-        Some(format!(
-            "without {} ({node}) the fleet has no majority of its voters, and stays frozen: {numbers}; {remedy}",
-            self.name_of(node)
-        ))
+        Some(format!("removing {} ({node}) would leave the fleet without a quorum: {numbers}; {remedy}", self.name_of(node)))
     }
 
     /// Nobody decides on a change: for a moment, or until voters are back.
@@ -219,10 +242,11 @@ impl Fleet {
         let (heard, lost) = self.heard_and_lost_voters();
         let voters = heard.len() + lost.len();
         AdminError::Unavailable(if heard.len() > lost.len() {
-            "the fleet has no leader at the moment: ask again".to_owned()
+            "the fleet has no leader at the moment: try again".to_owned()
         } else {
             format!(
-                "nothing of the fleet can be changed: {} of its {} voters are heard, and {} are needed; start others first: {}",
+                "the fleet has no quorum and cannot be changed: {} of its {} voters are reachable, and {} are needed; start \
+                 these voters first: {}",
                 heard.len(),
                 voters,
                 voters / 2 + 1,
@@ -235,7 +259,8 @@ impl Fleet {
         let voters = self.consensus.group().voters;
         let heard = voters.iter().filter(|voter| self.is_heard(**voter)).count();
         AdminError::TimedOut(format!(
-            "the change was not committed in time ({heard} of {} voters are heard); look at `causeway cluster status` before you ask again",
+            "the change was not committed in time ({heard} of {} voters are reachable) and may still take effect; check \
+             `causeway cluster status` before you try again",
             voters.len()
         ))
     }

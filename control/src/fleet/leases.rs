@@ -43,8 +43,12 @@ fn must_stay(node: NodeId, members: &[Member], leases: &Leases) -> Option<String
     };
     let (name, id) = (&other.name, other.id);
     Some(match leases.get(&id) {
-        Some(lease) => format!("{rule} may be away, and `{name}` is in maintenance ({}): wait until it is back", lease.why),
-        None => format!("{rule} may be away, and `{name}` is not heard: start it, or evict it (`causeway node evict {id}`)"),
+        Some(lease) => {
+            format!("{rule} may be out of service, and `{name}` is in maintenance ({}): wait until it is back", lease.why)
+        }
+        None => format!(
+            "{rule} may be out of service, and `{name}` is unreachable: start it, or evict it (`causeway node evict {id}`)"
+        ),
     })
 }
 
@@ -99,18 +103,18 @@ pub(crate) async fn keep_leases(fleet: Arc<Fleet>, cancel: CancellationToken) {
         let alive = leases.keys().filter(|holder| fleet.is_heard(**holder) && !view.fenced.contains(holder)).copied().collect();
         let aside = fleet.usability.aside();
         for holder in holders.over(leases, &alive, &aside, now()) {
-            tracing::info!(%holder, "a maintenance lease is over");
+            tracing::info!(%holder, "maintenance lease ended");
             if let Err(error) = fleet.propose(Kind::EndLease(v1::EndLease { node_id: holder.0 })).await {
-                tracing::debug!(%error, "the end of a lease was not committed; it is proposed again");
+                tracing::debug!(%error, "failed to commit the end of a lease; retrying");
             }
         }
         if leases.values().any(|lease| v1::Lease::is_for_good(&lease.why)) {
             let is_late = |node| holders.silent.lasts(node, v1::Lease::SUCCESSOR_MAX, now());
             for node in left(leases, &fleet.look_at_members(), &aside, is_late) {
-                tracing::info!(%node, "a node has left the fleet for good");
+                tracing::info!(%node, "removing a node that has left the fleet");
                 let evict = Kind::EvictNode(v1::EvictNode { node_id: node.0 });
                 if let Err(error) = fleet.commit(|| fleet.majority_without(node), evict).await {
-                    tracing::debug!(%error, "a node that has left was not removed; it is tried again");
+                    tracing::debug!(%error, "failed to remove a node that has left; retrying");
                 }
             }
         }

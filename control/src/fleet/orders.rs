@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use causeway_proto::id::NodeId;
 use causeway_proto::tx3::CertDigest;
+use causeway_rpc::order::NOT_AUTHORISED;
 use causeway_rpc::v1;
 use causeway_rpc::v1::change_request::Change;
 use causeway_rpc::v1::order::Wish;
@@ -17,7 +18,6 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 
 use super::bootstrap::{access_wanted, named_voters};
-use super::change::Proposed;
 use super::{Fleet, secrets};
 use crate::error::AdminError;
 use crate::identity::signer;
@@ -32,8 +32,11 @@ const REMEMBERED: Duration = Duration::from_secs(600);
 const REMEMBERED_MAX: usize = 1024;
 
 /// What a signature that the fleet asks for takes.
-const HOW_TO_SIGN: &str = "this fleet is changed with an operator's signature only: name your certificate with the role `operator` and its key \
-                           (--cert FILE --key FILE)";
+const HOW_TO_SIGN: &str = "this change must be signed by an operator: pass a certificate with the role `operator` and its key (--cert FILE --key \
+     FILE, or CAUSEWAY_CERT and CAUSEWAY_KEY)";
+
+const LOCKED_OUT: &str = "this change would invalidate your own certificate and lock all operators out: keep the current CA with \
+                          --keep-operator-ca, then remove it using a certificate from the new CA";
 
 /// An order whose signature is good.
 #[derive(Debug)]
@@ -43,6 +46,10 @@ pub(crate) struct Order {
     wish: Wish,
     /// The operator's name, as his certificate has it.
     pub(crate) who: String,
+}
+
+fn unauthorised(why: impl std::fmt::Display) -> AdminError {
+    AdminError::Refused(format!("{NOT_AUTHORISED}: {why}"))
 }
 
 fn micros(duration: Duration) -> u64 {
@@ -69,47 +76,48 @@ impl Fleet {
         let needed = needs_signature(&state, change);
         // Below that level the fleet has nodes that take no notice of it.
         let Some(signed) = signed.filter(|_| needed || state.level() >= Feature::SignedChanges.level()) else {
-            return if needed { Err(AdminError::Refused(HOW_TO_SIGN.to_owned())) } else { Ok(None) };
+            return if needed { Err(unauthorised(HOW_TO_SIGN)) } else { Ok(None) };
         };
-        let order = self.read_order(&state, signed)?;
-        if !self.wants(&state, &order.wish, change) {
-            return Err(AdminError::Refused("the operator has signed another change than this one".to_owned()));
+        // Without a CA a signature proves nothing, so the change counts as unsigned and only a voter may forward it.
+        let has_operators = state.signed_changes || state.operator_cas().next().is_some();
+        let order = has_operators.then(|| self.read_order(&state, signed)).transpose()?;
+        if order.as_ref().is_some_and(|order| !self.wants(&state, &order.wish, change)) {
+            return Err(unauthorised("the signature is for a different change"));
         }
         if let Change::Access(access) = change {
             let mut after = FleetState::clone(&state);
             after.grow(access);
             let cas: Vec<&Bytes> = after.operator_cas().collect();
-            if after.signed_changes && signer(signed, &cas, (self.clock.0)()).is_err() {
-                let why = "your own certificate would be good no more, and nobody could change the fleet: keep the present CA (--keep-operator-ca), \
-                           and drop it with a certificate of the new one";
-                return Err(AdminError::Refused(why.to_owned()));
+            if after.signed_changes
+                && let Err(error) = signer(signed, &cas, (self.clock.0)())
+            {
+                return Err(if has_operators { unauthorised(LOCKED_OUT) } else { unauthorised(error) });
             }
         }
-        Ok(Some(order))
+        Ok(order)
     }
 
     /// Reads what an operator of this fleet has signed a moment ago.
     fn read_order(&self, state: &FleetState, signed: &v1::SignedOrder) -> Result<Order, AdminError> {
-        let refused = |why: &str| AdminError::Refused(why.to_owned());
         let cas: Vec<&Bytes> = state.operator_cas().collect();
-        let who = signer(signed, &cas, (self.clock.0)()).map_err(|error| AdminError::Refused(error.to_string()))?;
-        let order =
-            v1::Order::decode(signed.order.as_ref()).map_err(|_| refused("what the operator has signed cannot be read"))?;
+        let who = signer(signed, &cas, (self.clock.0)()).map_err(unauthorised)?;
+        let order = v1::Order::decode(signed.order.as_ref()).map_err(|_| unauthorised("the signed request is malformed"))?;
         if order.fleet_id != state.fleet_id {
-            return Err(refused("what the operator has signed is for another fleet"));
+            return Err(unauthorised("the request was signed for another fleet"));
         }
         let (now, signed_at_us) = (self.now_us(), order.signed_at_us);
         if signed_at_us.abs_diff(now) > micros(AGE_MAX) {
             let when = if signed_at_us < now { "ago" } else { "in the future" };
-            return Err(AdminError::Refused(format!(
-                "by the clock of node `{}` this was signed {} s {when}, and {} s are allowed: set the clock of the machine that signs",
+            return Err(unauthorised(format!(
+                "by the clock of node `{}` the request was signed {} s {when}, and the limit is {} s: correct the clock of \
+                 the machine that signs",
                 self.own.record.name,
                 signed_at_us.abs_diff(now) / 1_000_000,
                 AGE_MAX.as_secs()
             )));
         }
         let wish =
-            order.wish.ok_or_else(|| refused("what the operator has signed is of a newer release: upgrade the nodes first"))?;
+            order.wish.ok_or_else(|| unauthorised("the signed request comes from a newer release: upgrade the nodes first"))?;
         let id = Bytes::copy_from_slice(&Sha256::digest(&signed.order)[..16]);
         Ok(Order { id, signed_at_us, wish, who })
     }
@@ -139,31 +147,42 @@ impl Fleet {
         }
     }
 
-    /// Takes note that an order is being done, if this node leads.
-    ///
-    /// # Errors
-    /// [`AdminError::Refused`] if it was done before.
-    pub(super) async fn note_order(&self, order: Order) -> Result<Proposed, AdminError> {
-        let Order { id, signed_at_us, .. } = order;
-        let forget_before_us = self.now_us().saturating_sub(micros(REMEMBERED));
-        let noted = || {
-            self.consensus.machine().read(|state| match &state.fleet.orders {
-                orders if orders.contains_key(&id) => {
-                    Some("what an operator has signed is done once: ask again, and sign it anew".to_owned())
-                }
-                orders if orders.values().filter(|at| **at >= forget_before_us).count() >= REMEMBERED_MAX => {
-                    Some(format!("{REMEMBERED_MAX} changes were signed in the last minutes: wait"))
-                }
-                _ => None,
-            })
-        };
-        self.commit(noted, Kind::NoteOrder(v1::NoteOrder { id: id.clone(), signed_at_us, forget_before_us })).await
+    /// The log command that marks an order as used.
+    pub(super) fn note_of(&self, order: &Order) -> Kind {
+        let forget_before_us = self.forget_before_us();
+        Kind::NoteOrder(v1::NoteOrder { id: order.id.clone(), signed_at_us: order.signed_at_us, forget_before_us })
+    }
+
+    /// Why an order cannot be used now, if it cannot.
+    pub(super) fn is_spent(&self, order: &Order) -> Option<String> {
+        let forget_before_us = self.forget_before_us();
+        self.consensus.machine().read(|state| match &state.fleet.orders {
+            orders if orders.contains_key(&order.id) => {
+                Some("this signed request has already been used: run the command again to sign a new one".to_owned())
+            }
+            orders if orders.values().filter(|at| **at >= forget_before_us).count() >= REMEMBERED_MAX => {
+                Some(format!("the limit of {REMEMBERED_MAX} signed changes in ten minutes is reached: try again later"))
+            }
+            _ => None,
+        })
+    }
+
+    fn forget_before_us(&self) -> u64 {
+        self.now_us().saturating_sub(micros(REMEMBERED))
     }
 
     /// The operator who signed something a moment ago.
     pub(crate) fn signer(&self, signed: &v1::SignedOrder) -> Option<String> {
         let state = Arc::clone(&self.consensus.machine().subscribe().borrow().fleet);
         self.read_order(&state, signed).ok().map(|order| order.who)
+    }
+
+    /// Whether an operator has signed the end of this node's drain `drain_id`. The id makes the signature single-use.
+    pub(crate) fn is_undrain_ordered(&self, signed: &v1::SignedOrder, drain_id: u64) -> bool {
+        let state = Arc::clone(&self.consensus.machine().subscribe().borrow().fleet);
+        let cas: Vec<&Bytes> = state.operator_cas().collect();
+        signer(signed, &cas, (self.clock.0)()).is_ok()
+            && v1::UndrainOrder::decode(signed.order.as_ref()) == Ok(v1::UndrainOrder { node_id: self.own.id().0, drain_id })
     }
 
     /// Whether an operator has signed that this node be drained just so. Without a lease nobody would see to it that it happens once.

@@ -9,7 +9,7 @@ use causeway_rpc::v1::fleet_server::{Fleet as FleetApi, FleetServer};
 use causeway_rpc::{convert, v1};
 use tonic::{Code, Request, Response, Status};
 
-use super::change::{Proposed, is_for_voters, told};
+use super::change::{Proposed, is_for_voters};
 use super::join::clock_difference;
 use super::proposer::BATCH_BYTES_MAX;
 use super::{Fleet, Incarnation, now};
@@ -246,7 +246,7 @@ impl FleetApi for FleetService {
             let status = Status::permission_denied("only voters pass changes on");
             return Err(self.refused.count(CallRefused::NotAllowed, status));
         }
-        let (details, by) = (told(&change), peer.node_id);
+        let (details, by) = (self.fleet.describe_change(&change), peer.node_id);
         tracing::info!(change = details, %by, "a node passes a change on");
         let who = order.as_ref().map(|order| format!("certificate {:?} through node {by}", order.who));
         let done = match self.fleet.propose_change(change, order).await {

@@ -1,9 +1,13 @@
 //! The gRPC schema of Causeway and its generated types; its own package so that `causeway-proto` stays free of an async runtime.
 
+#[doc(hidden)]
+pub mod audit;
 pub mod convert;
 #[doc(hidden)]
 pub mod eviction;
 mod listeners;
+#[doc(hidden)]
+pub mod maintenance;
 pub mod naming;
 pub mod order;
 mod words;

@@ -47,7 +47,7 @@ async fn drain(cluster: &Cluster, clients: &[NodePublic]) -> anyhow::Result<()> 
 
     let refused = cluster.causeway("a-2", &["node", "drain", "a-3"]).await?;
     let why = String::from_utf8_lossy(&refused.stderr).into_owned();
-    ensure!(refused.status.code() == Some(1) && why.contains("at most one node of a region may be away"), "{why}");
+    ensure!(refused.status.code() == Some(1) && why.contains("at most one node of a region may be out of service"), "{why}");
     for _ in 0..2 {
         let drained = cluster.causeway_json("a-3", &drain).await?;
         ensure!(drained["stage"] == "drained" && drained["clients"] == 0, "{drained}");

@@ -80,10 +80,10 @@ async fn any_node_passes_on_what_an_operator_signed_and_nothing_else_is_believed
     let mut forged = sign(b1, &alice, map_of(60), now);
     forged.order = sign(b1, &stranger, map_of(61), now).order;
     for (signed, change, why) in [
-        (signed, map(60), "is done once"),
-        (sign(b1, &alice, map_of(60), now), map(61), "another change"),
-        (sign(b1, &alice, map_of(60), now), Change::EvictNode(a1.id().0), "another change"),
-        (sign(b1, &alice, map_of(60), minutes(20)), map(60), "by the clock of node `a1` this was signed 1200 s ago"),
+        (signed, map(60), "has already been used"),
+        (sign(b1, &alice, map_of(60), now), map(61), "a different change"),
+        (sign(b1, &alice, map_of(60), now), Change::EvictNode(a1.id().0), "a different change"),
+        (sign(b1, &alice, map_of(60), minutes(20)), map(60), "by the clock of node `a1` the request was signed 1200 s ago"),
         (sign(b1, &viewer, map_of(60), now), map(60), "has not the role `operator`"),
         (sign(b1, &stranger, map_of(60), now), map(60), "another operators' CA"),
         (alice.sign(&other_fleet), map(60), "another fleet"),
@@ -98,8 +98,8 @@ async fn any_node_passes_on_what_an_operator_signed_and_nothing_else_is_believed
     // By the name that was typed, whoever the node that passes it on takes for it.
     let evict =
         |even_if_alive| Wish::EvictNode(v1::EvictNodeRequest { node: "c1".to_owned(), even_if_alive, ..Default::default() });
-    refused(b1.handles.admin.signed(Some(sign(b1, &alice, evict(false), now))).evict("c1").await, "another change");
-    refused(b1.handles.admin.signed(Some(sign(b1, &alice, evict(true), now))).evict("a1").await, "another change");
+    refused(b1.handles.admin.signed(Some(sign(b1, &alice, evict(false), now))).evict("c1").await, "a different change");
+    refused(b1.handles.admin.signed(Some(sign(b1, &alice, evict(true), now))).evict("a1").await, "a different change");
     assert_eq!(a1.cluster().nodes.len(), 3);
     b1.handles.admin.signed(Some(sign(b1, &alice, evict(true), now))).evict("c1").await.unwrap();
     eventually("the eviction", async || a1.cluster().nodes.len() == 2).await;

@@ -240,7 +240,7 @@ async fn of_two_evictions_at_once_that_together_cost_the_majority_one_is_refused
     let evict = async |node: &TestNode| leader[0].handles.admin.clone().evict_accepting(&node.name, alive).await;
     let (one, other) = tokio::join!(evict(others[0]), evict(others[1]));
     let refusal = refused(if one.is_ok() { other } else { one.and(other) });
-    assert!(refusal.contains("has no majority of its voters"), "{refusal}");
+    assert!(refusal.contains("would leave the fleet without a quorum"), "{refusal}");
     eventually("two voters that decide", async || voters(leader[0]).len() == 2 && leader[0].cluster().quorum).await;
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
