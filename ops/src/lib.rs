@@ -9,6 +9,7 @@ pub mod command;
 pub mod connect;
 pub mod demo;
 pub mod derper;
+mod drain;
 pub mod failure;
 pub mod fleet;
 pub mod guard;

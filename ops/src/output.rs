@@ -99,6 +99,27 @@ impl<'a> Output<'a> {
     }
 }
 
+/// Tells people something beside the result, on standard error.
+pub(crate) fn note(text: &str) {
+    drop(writeln!(io::stderr(), "causeway: {text}"));
+}
+
+/// Tells people what has changed, once.
+#[derive(Default)]
+pub(crate) struct News(String);
+
+impl News {
+    /// Returns whether it is new.
+    pub(crate) fn tell(&mut self, news: String) -> bool {
+        let is_new = self.0 != news;
+        if is_new {
+            note(&news);
+            self.0 = news;
+        }
+        is_new
+    }
+}
+
 /// Rows in aligned columns.
 #[derive(Debug, Clone, Default)]
 pub struct Table {

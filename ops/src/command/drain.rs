@@ -7,21 +7,13 @@ use std::time::Duration;
 use causeway_rpc::v1;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
-use tonic::Code;
 
-use super::{Names, node_id_text, note};
+use super::{Names, node_id_text};
 use crate::cli::{DrainArgs, GoArgs, LeaveArgs, Unreachable};
 use crate::connect::{DEFAULT_TIMEOUT, Operator, Settings, Target};
+use crate::drain::{ASK_INTERVAL, TURN_INTERVAL, begin, follow, whole_ms};
 use crate::failure::Failure;
-use crate::output::{Output, count};
-
-/// Between questions how far the node is.
-const ASK_INTERVAL: Duration = Duration::from_millis(500);
-/// Between tries while it is not its turn.
-const TURN_INTERVAL: Duration = Duration::from_secs(2);
-/// A successor that is not there by then does not come. Whoever waits for it gives up before the fleet does, or an apply that cannot make machines
-/// would take one after the other away.
-const SUCCESSOR_OVERDUE: Duration = v1::Lease::SUCCESSOR_MAX.saturating_sub(Duration::from_secs(60));
+use crate::output::{News, Output};
 
 /// With `1`, nobody needs to leave: the whole fleet goes.
 const TEARDOWN_VARIABLE: &str = "CAUSEWAY_TEARDOWN";
@@ -41,67 +33,6 @@ impl DrainView {
         let stage = status.stage().as_str_name().trim_start_matches("DRAIN_STAGE_").to_ascii_lowercase();
         Self { name: name.to_owned(), node_id: node_id_text(status.node_id), stage, clients: status.clients }
     }
-}
-
-/// Tells people what has changed, once.
-#[derive(Default)]
-pub(super) struct News(String);
-
-impl News {
-    /// Returns whether it is new.
-    pub(super) fn tell(&mut self, news: String) -> bool {
-        let is_new = self.0 != news;
-        if is_new {
-            note(&news);
-            self.0 = news;
-        }
-        is_new
-    }
-}
-
-/// In milliseconds, as requests have it.
-pub(super) fn whole_ms(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Begins to empty the node of that name and id, once its turn has come.
-pub(crate) async fn begin(
-    operator: &mut Operator,
-    name: &str,
-    node: &str,
-    drain: v1::Drain,
-    deadline: Instant,
-) -> Result<v1::DrainStatus, tonic::Status> {
-    let request = v1::DrainNodeRequest { node: node.to_owned(), drain: Some(drain) };
-    let (mut news, mut since) = (News::default(), Instant::now());
-    loop {
-        match operator.drain_node(request.clone()).await {
-            Ok(status) => return Ok(status.into_inner()),
-            Err(refused) if refused.code() == Code::FailedPrecondition && Instant::now() < deadline => {
-                if news.tell(format!("{name} waits: {}", refused.message())) {
-                    since = Instant::now();
-                } else if refused.message().contains(v1::Lease::IS_REPLACED) && since.elapsed() >= SUCCESSOR_OVERDUE {
-                    return Err(refused);
-                }
-                sleep(TURN_INTERVAL).await;
-            }
-            Err(refused) => return Err(refused),
-        }
-    }
-}
-
-/// Returns when nobody is left.
-pub(crate) async fn follow(operator: &mut Operator, name: &str, begun: v1::DrainStatus) -> Result<v1::DrainStatus, Failure> {
-    let (mut status, mut news) = (begun, News::default());
-    while status.stage() != v1::DrainStage::Drained {
-        if status.stage() == v1::DrainStage::Serving {
-            return Err(Failure::Failed(anyhow::anyhow!("{name} takes clients again: somebody undrained or restarted it")));
-        }
-        news.tell(format!("{name}: {} clients are left", count(status.clients)));
-        sleep(ASK_INTERVAL).await;
-        status = operator.get_drain(v1::GetDrainRequest { node: node_id_text(status.node_id) }).await?.into_inner();
-    }
-    Ok(status)
 }
 
 /// Empties a node, and returns when nobody is left.

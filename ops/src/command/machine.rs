@@ -9,13 +9,13 @@ use tokio::time::{Instant, sleep};
 
 use super::byte_stream::standard_input;
 use super::derpmap::settings::MapSettings;
-use super::drain::News;
 use super::enrol::{Secrets, enrol};
 use super::fleet_status::{self, FleetStatus};
 use super::local::{Named, tell_mesh_key, text_or_file};
 use super::{drain, note, rollout};
 use crate::cli::{GoArgs, HereCommand, MachineCommand};
 use crate::connect::{DEFAULT_SOCKET, Settings};
+use crate::drain::whole_ms;
 use crate::failure::Failure;
 use crate::fleet::health::{self, Init};
 use crate::fleet::layout::make_private_dir;
@@ -24,7 +24,7 @@ use crate::machine::fleet::{Fleet, Status};
 use crate::machine::spec::{Machine, NodeWanted, Settled, Wanted, parse};
 use crate::machine::ssh::Ssh;
 use crate::machine::{host, service};
-use crate::output::{Output, Table, yes_no};
+use crate::output::{News, Output, Table, yes_no};
 use crate::text;
 
 /// What a machine is told is no longer.
@@ -144,7 +144,7 @@ fn wanted(machine: &Machine, node: &NodeWanted, wait: Duration) -> anyhow::Resul
         birth: Some(format!("{} {}\n", machine.name, node.generation)),
         config: Some(node.config_toml()?),
         seeds: node.seeds.clone(),
-        wait_ms: drain::whole_ms(wait),
+        wait_ms: whole_ms(wait),
         ..Wanted::default()
     })
 }

@@ -6,7 +6,7 @@ pub mod completion;
 pub mod demo;
 pub mod derpmap;
 pub mod dev;
-pub(crate) mod drain;
+mod drain;
 pub mod enrol;
 mod fleet_status;
 pub mod import;
@@ -35,7 +35,7 @@ use tokio_util::task::TaskTracker;
 use crate::cli::{AnyNodeCommand, Cli, Command, DerpmapCommand};
 use crate::connect::Settings;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::{Output, note};
 
 /// Does what was typed; results go to `out`.
 ///
@@ -81,11 +81,6 @@ impl From<std::io::Error> for Failure {
     fn from(error: std::io::Error) -> Self {
         Self::Failed(anyhow::Error::new(error).context("the result cannot be printed"))
     }
-}
-
-/// Tells people something beside the result, on standard error.
-fn note(text: &str) {
-    drop(writeln!(std::io::stderr(), "causeway: {text}"));
 }
 
 /// A token cancelled by Ctrl-C, SIGTERM or a terminal that goes away. Its tasks live as long as the process.

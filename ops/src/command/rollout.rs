@@ -17,17 +17,17 @@ use tonic::Code;
 
 pub(super) use self::order::runs;
 use self::order::{Next, Rollout};
-use super::drain::{self, News};
 use super::{Names, node_id_text, note};
 use crate::VERSION;
 use crate::cli::{ReleaseArgs, RolloutArgs};
 use crate::connect::{Operator, Settings, Target};
+use crate::drain;
 use crate::failure::Failure;
 use crate::fleet::health::Asked;
 use crate::fleet::members;
 use crate::fleet::release::Release;
 use crate::machine::spec::parse;
-use crate::output::{Output, Table};
+use crate::output::{News, Output, Table};
 
 /// Stands for a node's name in the command.
 const PLACE: &str = "{node}";

@@ -9,27 +9,15 @@ use anyhow::{Context, bail, ensure};
 use causeway_rpc::v1;
 use tokio::time::{Instant, sleep};
 
+pub use super::paths::{CONFIG, DATA, MESH_KEY, NONCE, PROGRAM, SEEDS};
 use super::service::Service;
 use super::spec::Wanted;
 use super::voucher::Voucher;
-use crate::command::drain::{self, begin};
 use crate::connect::{DEFAULT_SOCKET, DEFAULT_TIMEOUT, Operator, Target, connect};
+use crate::drain::{self, begin};
 use crate::failure::Failure;
 use crate::fleet::layout::{FileLock, make_private_dir, remove_dir, remove_file, write_atomically};
 use crate::fleet::mesh_key;
-
-/// The node's program.
-pub const PROGRAM: &str = "/usr/bin/causewayd";
-/// Its configuration.
-pub const CONFIG: &str = "/etc/causeway/causewayd.toml";
-/// The fleet's mesh key.
-pub const MESH_KEY: &str = "/etc/causeway/mesh.key";
-/// What a machine of a cloud has in its place, until it is enrolled.
-pub const NONCE: &str = "/etc/causeway/nonce";
-/// Mesh ports of the others.
-pub const SEEDS: &str = "/etc/causeway/seeds.json";
-/// Its data.
-pub const DATA: &str = "/var/lib/causeway";
 
 const FILES: &str = "/etc/causeway";
 /// Where a node keeps the mesh key that it was enrolled with.

@@ -4,6 +4,7 @@
 
 pub mod fleet;
 pub mod host;
+mod paths;
 pub mod service;
 pub mod spec;
 pub mod ssh;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use tokio::process::Command;
 
-use super::host::{CONFIG, PROGRAM};
+use super::paths::{CONFIG, PROGRAM};
 use crate::fleet::layout::{make_private_dir, remove_dir, remove_file, write_atomically};
 use crate::fleet::process::{Identity, STOP_GRACE, detached, launch};
 use crate::fleet::ready::NodeReady;

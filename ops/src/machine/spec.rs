@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::host;
+use super::paths;
 use crate::failure::Failure;
 use crate::fleet::layout::check_node_name;
 use crate::fleet::release::Release;
@@ -156,13 +156,13 @@ impl NodeWanted {
         let Value::Object(discovery) = config.entry("discovery").or_insert_with(|| json!({})) else {
             bail!("config.discovery: wanted a section, such as {{ dns = [\"peers.relay.example\"] }}");
         };
-        let given = discovery.insert("file".to_owned(), host::SEEDS.into());
+        let given = discovery.insert("file".to_owned(), paths::SEEDS.into());
         ensure!(given.is_none(), "config.discovery.file: has its place on every machine; leave it out");
         let secret = match self.enrol_at {
-            Some(_) => ("enrolment", json!({ "nonce_file": host::NONCE })),
-            None => ("mesh_key_file", host::MESH_KEY.into()),
+            Some(_) => ("enrolment", json!({ "nonce_file": paths::NONCE })),
+            None => ("mesh_key_file", paths::MESH_KEY.into()),
         };
-        for (field, place) in [("data_dir", host::DATA.into()), secret] {
+        for (field, place) in [("data_dir", paths::DATA.into()), secret] {
             ensure!(
                 config.insert(field.to_owned(), place).is_none(),
                 "config.{field}: has its place on every machine; leave it out"
