@@ -92,7 +92,7 @@ impl Drainer {
     /// The fleet takes the lease back once it sees that the node serves.
     fn undrain(&self) {
         if self.orders.stage.send_replace((DrainStage::Serving, String::new())).0 != DrainStage::Serving {
-            tracing::info!("the node takes clients again");
+            tracing::info!("the node accepts clients again");
             self.doors.take_again();
         }
     }
@@ -106,9 +106,13 @@ impl Drainer {
         if room >= clients {
             return Ok(());
         }
+        let remedy = match self.admin.maintenance_elsewhere().as_slice() {
+            [] => "add a node, raise `limits.connections` on the others".to_owned(),
+            others => format!("{}; wait until that has ended", others.join(", and ")),
+        };
         Err(AdminError::Refused(format!(
-            "{clients} clients are here, and the nodes that they would go to take {room} more: add a node, raise `limits.connections` there, or \
-             accept that some are turned away (--even-if-crowded)"
+            "the node has {clients} clients, but the nodes that they would move to have capacity for {room}: {remedy}, or accept \
+             that some are refused (--even-if-crowded)"
         )))
     }
 }

@@ -1,18 +1,25 @@
 //! Emptying a node, and letting it serve again: this one, or another through it.
 
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+mod ownership;
 
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use causeway_control::identity::Role;
 use causeway_control::{AdminError, ChannelUse, PeerChannels, Status as ControlStatus};
 use causeway_proto::id::NodeId;
-use causeway_rpc::v1;
 use causeway_rpc::v1::drain_call::Wish;
 use causeway_rpc::v1::maintenance_client::MaintenanceClient;
+use causeway_rpc::v1::maintenance_options::Action;
 use causeway_rpc::v1::maintenance_server::{Maintenance, MaintenanceServer};
+use causeway_rpc::{maintenance, v1};
+use futures::future::join_all;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::{Request, Response, Status};
 
-use super::{OperatorParts, audit, passed_on};
+use self::ownership::Ownership;
+use super::{OperatorParts, WHO_LEN_MAX, audit, passed_on};
 use crate::clients::Registry;
 use crate::ingress::front::Front;
 use crate::ingress::operator::Caller;
@@ -21,7 +28,12 @@ use crate::ingress::operator::Caller;
 const WAITING_MAX: usize = 4;
 
 /// How long another node may take: it asks others for room, and the leader for its lease.
-const DEADLINE: Duration = Duration::from_secs(20);
+const CHANGE_DEADLINE: Duration = Duration::from_secs(20);
+
+/// How long another node may take to report its state. A drain makes such calls, so this is far below [`CHANGE_DEADLINE`].
+const QUERY_DEADLINE: Duration = Duration::from_secs(3);
+
+type Answer = Result<(v1::DrainStatus, v1::MaintenanceDetails), Status>;
 
 /// A wish, and where to say what came of it.
 pub type Asked = (Wish, oneshot::Sender<Result<(), AdminError>>);
@@ -45,6 +57,7 @@ struct Owner {
     stage: watch::Receiver<(v1::DrainStage, String)>,
     front: Option<Arc<Front>>,
     clients: Arc<Registry>,
+    ownership: Mutex<Ownership>,
 }
 
 impl DrainDesk {
@@ -53,29 +66,52 @@ impl DrainDesk {
     pub fn open(&self, front: Option<Arc<Front>>, clients: Arc<Registry>) -> DrainOrders {
         let ((asked, asks), (stage, told)) =
             (mpsc::channel(WAITING_MAX), watch::channel((v1::DrainStage::Serving, String::new())));
-        self.0.get_or_init(|| Owner { asked, stage: told, front, clients });
+        self.0.get_or_init(|| Owner { asked, stage: told, front, clients, ownership: Mutex::new(Ownership::new()) });
         DrainOrders { asked: asks, stage }
     }
 
-    /// Has a wish done, if there is one, and tells how far the node is.
-    async fn ask(&self, own: NodeId, wish: Option<Wish>) -> Result<v1::DrainStatus, Status> {
-        let owner = self.0.get().ok_or_else(|| Status::unavailable("the node is still starting: ask again"))?;
-        if let Some(wish) = wish {
+    fn owner(&self) -> Result<&Owner, Status> {
+        self.0.get().ok_or_else(|| Status::unavailable("the node is still starting: try again"))
+    }
+
+    /// Carries out a call on this node, and reports the node's state.
+    async fn ask(&self, own: NodeId, call: v1::DrainCall, action: Option<Action>) -> Answer {
+        let owner = self.owner()?;
+        if let Some(wish) = owner.prepare(call, action) {
             let (done, answer) = oneshot::channel();
-            owner
-                .asked
-                .try_send((wish, done))
-                .map_err(|_| Status::unavailable("others ask the node at this moment: ask again"))?;
+            let busy = |_| Status::unavailable("the node is busy with other drain requests: try again");
+            owner.asked.try_send((wish, done)).map_err(busy)?;
             answer.await.map_err(|_| Status::unavailable("the node is shutting down"))??;
         }
         let (stage, why) = owner.stage.borrow().clone();
-        Ok(v1::DrainStatus {
+        let details = owner.ownership.lock().details(&why, Instant::now());
+        let status = v1::DrainStatus {
             node_id: own.0,
             stage: stage.into(),
             why,
             clients: owner.clients.key_count() as u64,
             room: owner.front.as_ref().map_or(0, |front| front.room() as u64),
-        })
+        };
+        Ok((status, details))
+    }
+}
+
+impl Owner {
+    /// Updates the ownership, and returns what is left for the drainer to do.
+    fn prepare(&self, call: v1::DrainCall, action: Option<Action>) -> Option<Wish> {
+        let (stage, why) = self.stage.borrow().clone();
+        let (mut ownership, is_serving, now) = (self.ownership.lock(), stage == v1::DrainStage::Serving, Instant::now());
+        match (&call.wish, action) {
+            (Some(Wish::Drain(drain)), _) => ownership.drain_requested(&call.who, &drain.why, is_serving, now),
+            (None, Some(Action::LockRollout(lock))) => ownership.lock(lock, now),
+            (None, Some(Action::UnlockRollout(id))) => ownership.unlock(id),
+            (None, Some(Action::EndAbandonedDrain(true))) if !is_serving && ownership.is_abandoned(&why, now) => {
+                tracing::info!(why, "ending the drain of a rollout that is no longer running");
+                return Some(Wish::Undrain(v1::Undrain {}));
+            }
+            _ => {}
+        }
+        call.wish
     }
 }
 
@@ -84,50 +120,100 @@ impl DrainDesk {
 /// # Errors
 /// Its own, or that it does not answer.
 pub async fn ask_other(peers: &PeerChannels, node: NodeId, call: v1::DrainCall) -> Result<v1::DrainStatus, Status> {
-    let channel = peers.channel(node, ChannelUse::Fleet).map_err(|error| Status::unavailable(error.to_string()))?;
+    forward(peers, node, &node.to_string(), call, None).await.map(|(status, _)| status)
+}
+
+/// Sends a call to another node, which errors call `name`.
+async fn forward(peers: &PeerChannels, node: NodeId, name: &str, call: v1::DrainCall, action: Option<Action>) -> Answer {
+    let unreachable = |why: &str| {
+        Status::unavailable(format!(
+            "node {name} is unreachable ({why}): check that it is running; a node that restarts is no longer drained"
+        ))
+    };
+    let channel = peers.channel(node, ChannelUse::Fleet).map_err(|error| unreachable(&error.to_string()))?;
+    let deadline = if call.wish.is_some() { CHANGE_DEADLINE } else { QUERY_DEADLINE };
     let mut other = MaintenanceClient::new(channel);
-    match tokio::time::timeout(DEADLINE, other.drain(call)).await {
-        Ok(Ok(answer)) => Ok(answer.into_inner()),
-        // Without the source, which would say that this node did not answer.
+    match tokio::time::timeout(deadline, other.drain(maintenance::request(call, action))).await {
+        Ok(Ok(answer)) => {
+            let details = maintenance::details(answer.metadata());
+            Ok((answer.into_inner(), details))
+        }
+        // Only a transport error has a source.
+        Ok(Err(status)) if std::error::Error::source(&status).is_some() => Err(unreachable(status.message())),
         Ok(Err(status)) => Err(Status::new(status.code(), status.message())),
-        Err(_) => Err(Status::unavailable(format!("node {node}: no answer in time"))),
+        Err(_) => Err(unreachable(&format!("no answer within {} s", deadline.as_secs()))),
     }
 }
 
-/// Asks `node`, which is this one if it has no name. What is wished goes to the audit log.
+/// Handles an operator's drain call for `node`, or for this node if that is empty. Changes go to the audit log.
 pub(super) async fn ask(
     parts: &OperatorParts,
     caller: &Caller,
     node: &str,
     wish: Option<Wish>,
-) -> Result<v1::DrainStatus, Status> {
-    let asked = async {
-        let own = parts.status.own();
-        let wanted = if node.is_empty() { own } else { parts.admin.find(node)? };
-        if wanted == own {
-            return parts.drain.ask(own, wish.clone()).await;
-        }
-        ask_other(&parts.peers, wanted, v1::DrainCall { who: caller.who.to_string(), wish: wish.clone() }).await
+    action: Option<Action>,
+) -> Result<Response<v1::DrainStatus>, Status> {
+    let call = v1::DrainCall { who: caller.who.to_string(), wish: wish.clone() };
+    let answer = match action {
+        Some(action) if wish.is_none() => ask_all(parts, caller, action).await,
+        action => ask_one(parts, node, call, action).await,
     };
-    recorded(caller, &format!("node={node:?} "), wish.as_ref(), asked.await)
+    recorded(caller, &format!("node={node:?} "), wish.as_ref(), answer)
 }
 
-fn recorded(
-    caller: &Caller,
-    details: &str,
-    wish: Option<&Wish>,
-    done: Result<v1::DrainStatus, Status>,
-) -> Result<v1::DrainStatus, Status> {
-    let told = done.as_ref().map(drop).map_err(|status| status.message().to_owned());
+async fn ask_one(parts: &OperatorParts, node: &str, call: v1::DrainCall, action: Option<Action>) -> Answer {
+    let own = parts.status.own();
+    let wanted = if node.is_empty() { own } else { find(parts, node)? };
+    if wanted == own {
+        return parts.drain.ask(own, call, action).await;
+    }
+    let name = parts.nodes.borrow().get(wanted).map_or_else(|| wanted.to_string(), |node| format!("`{}`", node.record.name));
+    forward(&parts.peers, wanted, &name, call, action).await
+}
+
+fn find(parts: &OperatorParts, node: &str) -> Result<NodeId, Status> {
+    parts.admin.find(node).map_err(|error| {
+        let never_member = matches!(error, AdminError::NotFound(_)) && !parts.admin.was_evicted(node);
+        let mut status = Status::from(error);
+        maintenance::set_details(status.metadata_mut(), &v1::MaintenanceDetails { never_member, ..Default::default() });
+        status
+    })
+}
+
+/// Applies a rollout action on this node and on all that answer. Reports the lock of another rollout if any node knows one.
+async fn ask_all(parts: &OperatorParts, caller: &Caller, mut action: Action) -> Answer {
+    // Viewers may call `GetDrain`, which carries these actions.
+    if caller.role != Role::Operator {
+        return Err(Status::permission_denied("a rollout needs a certificate with the role operator"));
+    }
+    let mut own_lock = None;
+    if let Action::LockRollout(lock) = &mut action {
+        lock.operator = caller.who.to_string();
+        own_lock = Some(lock.id);
+    }
+    let (status, mut details) = parts.drain.ask(parts.status.own(), v1::DrainCall::default(), Some(action.clone())).await?;
+    let others: Vec<NodeId> = parts.nodes.borrow().others().map(|node| node.id()).collect();
+    let ask = |node: NodeId| forward(&parts.peers, node, "", v1::DrainCall::default(), Some(action.clone()));
+    let locks = join_all(others.into_iter().map(ask)).await.into_iter().flatten().filter_map(|(_, details)| details.rollout);
+    details.rollout = details.rollout.take().into_iter().chain(locks).max_by_key(|lock| Some(lock.id) != own_lock);
+    Ok((status, details))
+}
+
+fn recorded(caller: &Caller, target: &str, wish: Option<&Wish>, answer: Answer) -> Result<Response<v1::DrainStatus>, Status> {
+    let outcome = answer.as_ref().map(drop).map_err(|status| status.message().to_owned());
     match wish {
         None => {}
-        Some(Wish::Drain(drain)) => {
-            let drain = v1::Drain { signed: None, ..drain.clone() };
-            drop(audit::record(caller, "drain_node", &format!("{details}{drain:?}"), told));
+        Some(Wish::Drain(v1::Drain { why, over_ms, without_lease, even_if_crowded, signed: _ })) => {
+            let details =
+                format!("{target}why={why:?} over_ms={over_ms} without_lease={without_lease} even_if_crowded={even_if_crowded}");
+            drop(audit::record(caller, "drain_node", &details, outcome));
         }
-        Some(Wish::Undrain(_)) => drop(audit::record(caller, "undrain_node", details, told)),
+        Some(Wish::Undrain(_)) => drop(audit::record(caller, "undrain_node", target, outcome)),
     }
-    done
+    let (status, details) = answer?;
+    let mut response = Response::new(status);
+    maintenance::set_details(response.metadata_mut(), &details);
+    Ok(response)
 }
 
 /// Takes the wishes of operators that other nodes pass on.
@@ -155,12 +241,20 @@ impl MaintenanceService {
 impl Maintenance for MaintenanceService {
     async fn drain(&self, request: Request<v1::DrainCall>) -> Result<Response<v1::DrainStatus>, Status> {
         let (caller, allowed) = passed_on(&self.status, &request, &request.get_ref().who)?;
-        let wish = request.into_inner().wish;
-        let is_ordered = || matches!(&wish, Some(Wish::Drain(drain)) if self.status.is_ordered(drain));
-        let done = match allowed {
-            Err(refused) if wish.is_some() && !is_ordered() => Err(refused),
-            Ok(()) | Err(_) => self.desk.ask(self.status.own(), wish.clone()).await,
+        let action = maintenance::action(request.metadata());
+        let call = v1::DrainCall { who: request.get_ref().who.chars().take(WHO_LEN_MAX).collect(), ..request.into_inner() };
+        let is_signed = || match (&call.wish, &action) {
+            (Some(Wish::Drain(drain)), _) => self.status.is_ordered(drain),
+            (Some(Wish::Undrain(_)), Some(Action::UndrainOrder(signed))) => {
+                let drain_id = self.desk.owner().map(|owner| owner.ownership.lock().drain_id());
+                drain_id.is_ok_and(|drain_id| self.status.is_undrain_ordered(signed, drain_id))
+            }
+            _ => false,
         };
-        recorded(&caller, "", wish.as_ref(), done).map(Response::new)
+        let answer = match allowed {
+            Err(refused) if call.wish.is_some() && !is_signed() => Err(refused),
+            Ok(()) | Err(_) => self.desk.ask(self.status.own(), call.clone(), action).await,
+        };
+        recorded(&caller, "", call.wish.as_ref(), answer)
     }
 }

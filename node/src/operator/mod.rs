@@ -229,16 +229,17 @@ impl Operator for OperatorService {
         let signed = request.get_ref().drain.as_ref().and_then(|drain| drain.signed.as_ref());
         let (caller, v1::DrainNodeRequest { node, drain }) = (asked_by(&self.parts, &request, signed), request.into_inner());
         let wish = Wish::Drain(drain.unwrap_or_default());
-        drain::ask(&self.parts, &caller, &node, Some(wish)).await.map(Response::new)
+        drain::ask(&self.parts, &caller, &node, Some(wish), None).await
     }
 
     async fn undrain_node(&self, request: Request<v1::UndrainNodeRequest>) -> Result<Response<v1::DrainStatus>, Status> {
-        let wish = Wish::Undrain(v1::Undrain {});
-        drain::ask(&self.parts, &Caller::of(&request), &request.get_ref().node, Some(wish)).await.map(Response::new)
+        let (wish, action) = (Wish::Undrain(v1::Undrain {}), causeway_rpc::maintenance::action(request.metadata()));
+        drain::ask(&self.parts, &Caller::of(&request), &request.get_ref().node, Some(wish), action).await
     }
 
     async fn get_drain(&self, request: Request<v1::GetDrainRequest>) -> Result<Response<v1::DrainStatus>, Status> {
-        drain::ask(&self.parts, &Caller::of(&request), &request.get_ref().node, None).await.map(Response::new)
+        let action = causeway_rpc::maintenance::action(request.metadata());
+        drain::ask(&self.parts, &Caller::of(&request), &request.get_ref().node, None, action).await
     }
 
     async fn recover_raft(&self, request: Request<v1::RecoverRaftRequest>) -> Result<Response<v1::RecoverRaftResponse>, Status> {
