@@ -2,10 +2,7 @@
 //!
 //! Not the fleet CA: that one is derived from the mesh key, inside the nodes.
 
-use std::fs;
-use std::io::Write;
 use std::net::IpAddr;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use anyhow::{Context, bail};
@@ -17,7 +14,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use time::{Duration, OffsetDateTime};
 
 use crate::cli::Role;
-use crate::text;
+use crate::{atomic_file, text};
 
 /// How far back certificates are valid, for machines whose clock is behind.
 const BACKDATED: Duration = Duration::hours(48);
@@ -70,9 +67,9 @@ impl Authority {
     pub fn load(certificate: &Path, key: &Path) -> anyhow::Result<Self> {
         let der = read_certificate(certificate)?;
         let key_der = read_private_key(key)?;
-        let key_pair = KeyPair::try_from(&key_der).with_context(|| format!("{}: unusable private key", key.display()))?;
-        let issuer =
-            Issuer::from_ca_cert_der(&der, key_pair).with_context(|| format!("{}: no CA certificate", certificate.display()))?;
+        let key_pair = KeyPair::try_from(&key_der).with_context(|| format!("{}: invalid private key", key.display()))?;
+        let issuer = Issuer::from_ca_cert_der(&der, key_pair)
+            .with_context(|| format!("{}: not a CA certificate", certificate.display()))?;
         Ok(Self { issuer })
     }
 
@@ -143,7 +140,7 @@ pub fn read_certificate(file: &Path) -> anyhow::Result<CertificateDer<'static>> 
 /// # Errors
 /// Naming the file.
 pub fn read_private_key(file: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
-    Ok(text::read_pem(file, "a private key that is not encrypted")?.swap_remove(0))
+    Ok(text::read_pem(file, "an unencrypted private key")?.swap_remove(0))
 }
 
 /// Writes a new file that only its owner may read.
@@ -163,21 +160,17 @@ pub fn write_public(file: &Path, text: &str) -> anyhow::Result<()> {
 }
 
 fn write_new(file: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
-    let opened = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(file);
-    let mut opened = match opened {
+    match atomic_file::create(file, text.as_bytes(), mode) {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
-            bail!("{}: exists already and is not overwritten; remove it first if it is not needed", file.display())
+            bail!("{} already exists and was not overwritten; remove it first if you no longer need it", file.display())
         }
-        other => other.with_context(|| format!("{}: cannot be created", file.display()))?,
-    };
-    opened
-        .write_all(text.as_bytes())
-        .and_then(|()| opened.sync_all())
-        .with_context(|| format!("{}: cannot be written", file.display()))
+        written => written.with_context(|| format!("failed to write {}", file.display())),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::PermissionsExt;
     use std::sync::Arc;
 

@@ -103,7 +103,7 @@ impl Settings {
     /// [`Failure::Usage`] if he names none and has no home.
     pub fn own_file(&self, named: Option<&Path>, name: &str, what: &str, flag: &str) -> Result<PathBuf, Failure> {
         let file = named.map(Path::to_owned).or_else(|| Some(self.config_dir.as_ref()?.join(name)));
-        file.ok_or_else(|| Failure::Usage(format!("there is no home directory to keep your {what} in: name a file with {flag}")))
+        file.ok_or_else(|| Failure::Usage(format!("no home directory in which to store your {what}: specify a file with {flag}")))
     }
 
     /// Decides by flag, else environment variable, else configuration file, else default.
@@ -174,20 +174,20 @@ fn resolve_target(
     environment: &dyn Fn(&str) -> Option<OsString>,
 ) -> Result<Target, String> {
     let sources = [
-        (global.socket.clone(), global.endpoint.clone(), "the flags name"),
+        (global.socket.clone(), global.endpoint.clone(), "the flags specify"),
         (
             variable_path(environment, "CAUSEWAY_SOCKET"),
             variable_text(environment, "CAUSEWAY_ENDPOINT")?,
-            "CAUSEWAY_SOCKET and CAUSEWAY_ENDPOINT name",
+            "CAUSEWAY_SOCKET and CAUSEWAY_ENDPOINT specify",
         ),
-        (file.socket.clone(), file.endpoint.clone(), "the configuration file names"),
+        (file.socket.clone(), file.endpoint.clone(), "the configuration file specifies"),
     ];
     let credential = |from_flag: &Option<PathBuf>, from_file: &Option<PathBuf>, flag: &str, variable: &str| {
         let path = from_flag.clone().or_else(|| variable_path(environment, variable)).or_else(|| from_file.clone());
         path.ok_or_else(|| format!("an endpoint needs operator credentials: --{flag} FILE (or {variable}) is missing"))
     };
     match sources.into_iter().find(|(socket, endpoint, _)| socket.is_some() || endpoint.is_some()) {
-        Some((Some(_), Some(_), source)) => Err(format!("{source} both a socket and an endpoint: name one of them")),
+        Some((Some(_), Some(_), source)) => Err(format!("{source} both a socket and an endpoint: use only one")),
         Some((Some(socket), None, _)) => Ok(Target::Socket(socket)),
         Some((None, Some(address), _)) => Ok(Target::Endpoint {
             address,
@@ -219,6 +219,8 @@ fn read_file(environment: &dyn Fn(&str) -> Option<OsString>) -> Result<FileSetti
 }
 
 /// Connects to the operator API at `target`; each call may take `timeout`.
+///
+/// At a socket, `CAUSEWAY_CERT` and `CAUSEWAY_KEY` sign changes if the fleet requires signatures.
 ///
 /// # Errors
 /// [`Failure::Unreachable`] if nothing answers there, [`Failure::Usage`] for unusable credentials.
@@ -257,14 +259,34 @@ pub async fn connect(target: &Target, timeout: Duration) -> Result<Operator, Fai
         }
     };
     match channel {
-        Ok(channel) => Ok(Operator::new(OperatorClient::new(channel).max_decoding_message_size(ANSWER_LEN_MAX), signs)),
+        Ok(channel) => {
+            let client = OperatorClient::new(channel).max_decoding_message_size(ANSWER_LEN_MAX);
+            Ok(Operator::new(client, signs).signing_if_required(credentials_from_environment()))
+        }
+        Err(error) if is_untrusted(innermost(&error)) => Err(Failure::Unreachable(format!(
+            "the certificate of {place} was not issued by the CA in --ca ({}): the fleet CA changes with the mesh key, so after a \
+             key rotation export it again with `causeway cluster ca` on a node; otherwise the node belongs to another fleet",
+            innermost(&error)
+        ))),
         Err(error) if matches!(target, Target::Socket(_)) && is_denied(innermost(&error)) => Err(Failure::Unreachable(format!(
-            "you may not use {place} (permission denied): run this as root or as the node's own user, or name an operator port \
-             (--endpoint) and your certificate"
+            "permission denied for {place}: run this as root or as the node's user, or use --endpoint with an operator \
+             certificate"
         ))),
         Err(error) if is_broken(innermost(&error)) => Err(Failure::broken_connection(&error)),
-        Err(error) => Err(Failure::Unreachable(format!("no node answers at {place}: {}", innermost(&error)))),
+        Err(error) => Err(Failure::Unreachable(format!("failed to connect to {place}: {}", innermost(&error)))),
     }
+}
+
+/// They may be meant for another fleet than the one behind a socket, so they sign there only if an unsigned change would be refused.
+fn credentials_from_environment() -> Option<(PathBuf, PathBuf)> {
+    let path = |variable| variable_path(&|name| std::env::var_os(name), variable);
+    path("CAUSEWAY_CERT").zip(path("CAUSEWAY_KEY"))
+}
+
+/// Whether the node's certificate does not chain to the given CA.
+fn is_untrusted(error: &(dyn std::error::Error + 'static)) -> bool {
+    let tls = error.downcast_ref::<std::io::Error>().and_then(|error| error.get_ref()?.downcast_ref::<rustls::Error>());
+    matches!(tls, Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)))
 }
 
 fn is_denied(error: &(dyn std::error::Error + 'static)) -> bool {
@@ -282,7 +304,9 @@ fn is_broken(error: &(dyn std::error::Error + 'static)) -> bool {
 fn client_config(identity: CertifiedKey, ca: &Path) -> anyhow::Result<ClientConfig> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut roots = RootCertStore::empty();
-    roots.add(ca::read_certificate(ca).context("--ca")?).with_context(|| format!("--ca {}: no CA certificate", ca.display()))?;
+    roots
+        .add(ca::read_certificate(ca).context("--ca")?)
+        .with_context(|| format!("--ca {}: not a CA certificate", ca.display()))?;
     let verifier = FleetVerifier::new(roots, Arc::clone(&provider))?;
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?

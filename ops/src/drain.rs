@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
+use causeway_rpc::maintenance::{self, ROLLOUT_LOCK_TTL, is_rollout_reason};
+use causeway_rpc::order::is_unauthorised;
 use causeway_rpc::v1;
+use causeway_rpc::v1::maintenance_options::Action;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
@@ -24,7 +27,7 @@ pub(crate) fn whole_ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Begins to empty the node of that name and id, once its turn has come.
+/// Starts to drain the node with that name and id. Until `deadline`, waits for the lease and for another operator's drain of the node to end.
 pub(crate) async fn begin(
     operator: &mut Operator,
     name: &str,
@@ -32,21 +35,60 @@ pub(crate) async fn begin(
     drain: v1::Drain,
     deadline: Instant,
 ) -> Result<v1::DrainStatus, tonic::Status> {
+    let why = drain.why.clone();
     let request = v1::DrainNodeRequest { node: node.to_owned(), drain: Some(drain) };
     let (mut news, mut since) = (News::default(), Instant::now());
     loop {
-        match operator.drain_node(request.clone()).await {
-            Ok(status) => return Ok(status.into_inner()),
-            Err(refused) if refused.code() == Code::FailedPrecondition && Instant::now() < deadline => {
-                if news.tell(format!("{name} waits: {}", refused.message())) {
-                    since = Instant::now();
-                } else if refused.message().contains(v1::Lease::IS_REPLACED) && since.elapsed() >= SUCCESSOR_OVERDUE {
-                    return Err(refused);
-                }
-                sleep(TURN_INTERVAL).await;
-            }
-            Err(refused) => return Err(refused),
+        let refused = match operator.drain_node(request.clone()).await {
+            Ok(answer) if may_continue(&answer.get_ref().why, &why) => return Ok(answer.into_inner()),
+            Ok(answer) => owned_by_another(name, &answer),
+            Err(refused) => refused,
+        };
+        if refused.code() != Code::FailedPrecondition || is_unauthorised(refused.message()) || Instant::now() >= deadline {
+            return Err(refused);
         }
+        if news.tell(format!("{name} is waiting: {}", refused.message())) {
+            since = Instant::now();
+        } else if refused.message().contains(v1::Lease::IS_REPLACED) && since.elapsed() >= SUCCESSOR_OVERDUE {
+            return Err(refused);
+        }
+        sleep(TURN_INTERVAL).await;
+    }
+}
+
+/// Whether a command whose reason is `wanted` may continue a drain whose reason is `current`.
+///
+/// The reason identifies a drain, so that a command can be rerun at any node. A rollout holds the rollout lock, so an earlier one has stopped.
+fn may_continue(current: &str, wanted: &str) -> bool {
+    current.is_empty()
+        || current == wanted
+        || v1::Lease::is_for_good(wanted)
+        || (is_rollout_reason(current) && is_rollout_reason(wanted))
+}
+
+fn owned_by_another(name: &str, answer: &tonic::Response<v1::DrainStatus>) -> tonic::Status {
+    let who = maintenance::details(answer.metadata()).drained_by;
+    let who = if who.is_empty() { "another operator" } else { &who };
+    tonic::Status::failed_precondition(format!(
+        "{name} is already in maintenance ({}), started by {who}: wait until that has ended, or end it with \
+         `causeway node undrain {name}`",
+        answer.get_ref().why
+    ))
+}
+
+/// Returns a node to service that an interrupted rollout left drained. Provisioning commands call this first: they would wait for that node,
+/// and the rollout resumes only after them.
+pub(crate) async fn end_abandoned(operator: &mut Operator) {
+    // The lock of a rollout that was interrupted a moment ago has yet to expire.
+    let deadline = Instant::now() + ROLLOUT_LOCK_TTL;
+    loop {
+        let is_last_try = Instant::now() >= deadline;
+        // After an error, the caller's own requests report what is wrong.
+        let is_locked = matches!(operator.coordinate_rollout(Action::EndAbandonedDrain(true)).await, Ok(Some(_)));
+        if !is_locked || is_last_try {
+            return;
+        }
+        sleep(ASK_INTERVAL).await;
     }
 }
 
@@ -55,9 +97,9 @@ pub(crate) async fn follow(operator: &mut Operator, name: &str, begun: v1::Drain
     let (mut status, mut news) = (begun, News::default());
     while status.stage() != v1::DrainStage::Drained {
         if status.stage() == v1::DrainStage::Serving {
-            return Err(Failure::Failed(anyhow::anyhow!("{name} takes clients again: somebody undrained or restarted it")));
+            return Err(Failure::Failed(anyhow::anyhow!("{name} accepts clients again: it was undrained or restarted")));
         }
-        news.tell(format!("{name}: {} clients are left", count(status.clients)));
+        news.tell(format!("{name}: {} clients remaining", count(status.clients)));
         sleep(ASK_INTERVAL).await;
         status = operator.get_drain(v1::GetDrainRequest { node: NodeId(status.node_id).to_string() }).await?.into_inner();
     }

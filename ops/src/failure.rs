@@ -81,7 +81,14 @@ impl Failure {
     /// The node asked passed over what it does not know, and changed nothing.
     #[must_use]
     pub fn older_release() -> Self {
-        Self::Failed(anyhow::anyhow!("nothing was changed: the node asked is of an older release; upgrade it, or ask another"))
+        Self::Failed(anyhow::anyhow!(
+            "nothing was changed: this node runs an older release; upgrade it, or connect to another node"
+        ))
+    }
+
+    /// Whether a change was refused for a missing or invalid signature, so that retrying cannot help.
+    pub(crate) fn is_unauthorised(&self) -> bool {
+        causeway_rpc::order::is_unauthorised(&self.to_string())
     }
 
     /// The connection to a node ended before the answer: the node ended, or refuses our certificate, which it does after the
@@ -89,8 +96,8 @@ impl Failure {
     #[must_use]
     pub fn broken_connection(error: &(dyn Error + 'static)) -> Self {
         // Its alert is lost where the node's end was reset before we read it, so say what it may be.
-        let hint = "over --endpoint, a node that refuses the certificate ends it like this";
-        Self::Unreachable(format!("the connection broke ({hint}): {}", innermost(error)))
+        let hint = "with --endpoint, this also happens if the node refuses the certificate";
+        Self::Unreachable(format!("connection lost ({hint}): {}", innermost(error)))
     }
 }
 
@@ -107,11 +114,13 @@ impl From<tonic::Status> for Failure {
             tonic::Code::NotFound => Self::NotFound(message),
             tonic::Code::InvalidArgument => Self::Usage(message),
             tonic::Code::Unavailable => Self::Unreachable(message),
-            tonic::Code::DeadlineExceeded | tonic::Code::Cancelled => {
-                Self::Unreachable("no answer in time: raise --timeout, or look whether the node is overloaded".to_owned())
-            }
+            // The node's own deadline expired, and it says what it was waiting for.
+            tonic::Code::DeadlineExceeded if status.source().is_none() && !message.is_empty() => Self::Unreachable(message),
+            tonic::Code::DeadlineExceeded | tonic::Code::Cancelled => Self::Unreachable(
+                "the node did not respond in time: increase --timeout, or check whether the node is overloaded".to_owned(),
+            ),
             tonic::Code::FailedPrecondition => Self::Failed(anyhow::anyhow!("{message}")),
-            code => Self::Failed(anyhow::anyhow!("the node refused: {message} ({code:?})")),
+            code => Self::Failed(anyhow::anyhow!("the request failed: {message} ({code:?})")),
         }
     }
 }
@@ -132,6 +141,13 @@ mod tests {
         ] {
             assert_eq!(Failure::from(status.clone()).code(), code, "{status}");
         }
+    }
+
+    #[test]
+    fn the_node_explains_its_own_timeout_and_ours_gets_advice() {
+        assert_eq!(Failure::from(tonic::Status::deadline_exceeded("1 of 3 nodes seen")).to_string(), "1 of 3 nodes seen");
+        let ours = Failure::from(tonic::Status::from_error(Box::new(tonic::TimeoutExpired(()))));
+        assert!(ours.code() == 4 && ours.to_string().contains("--timeout"), "{ours}");
     }
 
     #[test]

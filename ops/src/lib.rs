@@ -3,6 +3,7 @@
 //! `cli` is what can be typed, `command` does it, `derper` knows how stock derpers are run, `connect` reaches a node's operator API, `text` reads files that people wrote, `guard` judges plans of Terraform, `output` prints, and `fleet`
 //! lays out, starts, watches and stops nodes as processes (shared by `causeway dev`, `causeway local` and `causeway demo`). `machine` does so on machines reached by SSH.
 
+mod atomic_file;
 pub mod ca;
 pub mod cli;
 pub mod command;

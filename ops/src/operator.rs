@@ -1,15 +1,17 @@
 //! A client of the operator API. For an operator who has a certificate it signs what changes the fleet, so that any node may be asked.
 
 use std::ops::{Deref, DerefMut};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
+use causeway_proto::id::NodeId;
 use causeway_rpc::order::signed_bytes;
+use causeway_rpc::v1::maintenance_options::Action;
 use causeway_rpc::v1::operator_client::OperatorClient;
 use causeway_rpc::v1::order::Wish;
-use causeway_rpc::{eviction, v1};
+use causeway_rpc::{eviction, maintenance, v1};
 use prost::Message;
 use rustls::SignatureScheme;
 use rustls::crypto::aws_lc_rs;
@@ -35,6 +37,8 @@ type Answer<T> = Result<Response<T>, Status>;
 pub struct Operator {
     client: OperatorClient<Channel>,
     identity: Option<Arc<CertifiedKey>>,
+    /// Certificate and key files that are read only if the fleet requires signatures.
+    if_required: Option<(PathBuf, PathBuf)>,
 }
 
 impl std::fmt::Debug for Operator {
@@ -65,14 +69,14 @@ pub fn identity(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
     let chain = text::read_pem(cert, "a certificate").context("--cert")?;
     let key_der = ca::read_private_key(key).context("--key")?;
     CertifiedKey::from_der(chain, key_der, &aws_lc_rs::default_provider())
-        .with_context(|| format!("--cert {} and --key {} do not belong together", cert.display(), key.display()))
+        .with_context(|| format!("--cert {} and --key {} do not match", cert.display(), key.display()))
 }
 
 impl Operator {
     /// A client that signs if there is an `identity`.
     #[must_use]
     pub const fn new(client: OperatorClient<Channel>, identity: Option<Arc<CertifiedKey>>) -> Self {
-        Self { client, identity }
+        Self { client, identity, if_required: None }
     }
 
     /// The same client, which signs from now on.
@@ -132,17 +136,55 @@ impl Operator {
         self.client.change_tx3_certificates(v1::ChangeTx3CertificatesRequest { signed, ..request }).await
     }
 
-    /// The order for this; `None` for who has no certificate.
+    /// Undrains a node. With a certificate the request is signed, so that any node may forward it.
+    pub(crate) async fn undrain(&mut self, node: NodeId) -> Answer<v1::DrainStatus> {
+        let mut order = None;
+        if let Some(identity) = self.signer(false).await? {
+            let drain = self.client.get_drain(v1::GetDrainRequest { node: node.to_string() }).await?;
+            let undrain = v1::UndrainOrder { node_id: node.0, drain_id: maintenance::details(drain.metadata()).drain_id };
+            order = Some(Action::UndrainOrder(signed(&identity, undrain.encode_to_vec())?));
+        }
+        self.client.undrain_node(maintenance::request(v1::UndrainNodeRequest { node: node.to_string() }, order)).await
+    }
+
+    /// Applies a rollout action on all nodes, and returns the rollout lock that is held afterwards.
+    pub(crate) async fn coordinate_rollout(&mut self, action: Action) -> Result<Option<v1::RolloutLock>, Status> {
+        let answer = self.client.get_drain(maintenance::request(v1::GetDrainRequest::default(), Some(action))).await?;
+        Ok(maintenance::details(answer.metadata()).rollout)
+    }
+
+    /// The same client, which signs with these certificate and key files if the fleet requires signatures.
+    pub(crate) fn signing_if_required(self, files: Option<(PathBuf, PathBuf)>) -> Self {
+        Self { if_required: files, ..self }
+    }
+
+    /// The identity to sign with, if any. `is_required` says that the request needs a signature on any fleet.
+    pub(crate) async fn signer(&mut self, is_required: bool) -> Result<Option<Arc<CertifiedKey>>, Status> {
+        if self.identity.is_none()
+            && let Some((cert, key)) = &self.if_required
+            && (is_required || self.client.get_cluster_status(v1::GetClusterStatusRequest {}).await?.get_ref().signed_changes)
+        {
+            let unusable = |error| Status::invalid_argument(format!("CAUSEWAY_CERT and CAUSEWAY_KEY: {error:#}"));
+            self.identity = Some(Arc::new(identity(cert, key).map_err(unusable)?));
+        }
+        Ok(self.identity.clone())
+    }
+
+    /// The signed order for `wish`; `None` without a certificate.
     async fn sign(&mut self, wish: Wish) -> Result<Option<v1::SignedOrder>, Status> {
-        let Some(identity) = self.identity.clone() else { return Ok(None) };
+        let is_required = matches!(&wish, Wish::InitCluster(request) if request.signed_changes == Some(true));
+        let Some(identity) = self.signer(is_required).await? else { return Ok(None) };
         let fleet_id = self.client.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().fleet_id;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let signed_at_us = u64::try_from(now.as_micros()).unwrap_or(u64::MAX);
-        let order = v1::Order { fleet_id, signed_at_us, wish: Some(wish) }.encode_to_vec();
-        let signer = identity.key.choose_scheme(&SCHEMES);
-        let signer = signer.ok_or_else(|| Status::invalid_argument("--key: a key of this kind signs nothing for a fleet"))?;
-        let signature = signer.sign(&signed_bytes(&order)).map_err(|error| Status::internal(format!("--key: {error}")))?;
-        let certificates = identity.cert.iter().map(|der| der.to_vec().into()).collect();
-        Ok(Some(v1::SignedOrder { order: order.into(), signature: signature.into(), certificates }))
+        signed(&identity, v1::Order { fleet_id, signed_at_us, wish: Some(wish) }.encode_to_vec()).map(Some)
     }
+}
+
+fn signed(identity: &CertifiedKey, order: Vec<u8>) -> Result<v1::SignedOrder, Status> {
+    let signer = identity.key.choose_scheme(&SCHEMES);
+    let signer = signer.ok_or_else(|| Status::invalid_argument("--key: unsupported key type; use ECDSA, Ed25519 or RSA"))?;
+    let signature = signer.sign(&signed_bytes(&order)).map_err(|error| Status::internal(format!("--key: {error}")))?;
+    let certificates = identity.cert.iter().map(|der| der.to_vec().into()).collect();
+    Ok(v1::SignedOrder { order: order.into(), signature: signature.into(), certificates })
 }

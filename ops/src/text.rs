@@ -36,8 +36,8 @@ fn text_of(bytes: &[u8]) -> io::Result<String> {
 pub fn read_pem<T: PemObject>(file: &Path, what: &str) -> anyhow::Result<Vec<T>> {
     let bytes = std::fs::read(file).map(pem).with_context(|| file.display().to_string())?;
     let found: Result<Vec<T>, _> = T::pem_slice_iter(&bytes).collect();
-    let found = found.with_context(|| format!("{}: wanted {what} as PEM", file.display()))?;
-    anyhow::ensure!(!found.is_empty(), "{}: wanted {what} as PEM", file.display());
+    let found = found.with_context(|| format!("{}: expected {what} in PEM format", file.display()))?;
+    anyhow::ensure!(!found.is_empty(), "{}: expected {what} in PEM format", file.display());
     Ok(found)
 }
 

@@ -33,7 +33,7 @@ pub async fn run(command: DerpmapCommand, settings: &Settings, output: &mut Outp
         DerpmapCommand::Settings => {
             let made = settings.connect().await?.get_derp_map_settings(v1::GetDerpMapSettingsRequest {}).await?.into_inner();
             let made = MapSettings::from_message(made);
-            let text = toml::to_string(&made).context("the settings cannot be written as TOML")?;
+            let text = toml::to_string(&made).context("failed to encode the settings as TOML")?;
             Ok(output.one(&made, || text)?)
         }
         DerpmapCommand::Apply { file, dry_run } => apply(&file, dry_run, settings, output).await,
@@ -45,7 +45,7 @@ async fn show(yaml: bool, settings: &Settings, output: &mut Output<'_>) -> Resul
     let mut operator = settings.connect().await?;
     let document = operator.get_derp_map(v1::GetDerpMapRequest {}).await?.into_inner();
     let map: serde_json::Value = serde_json::from_str(&document.json)
-        .map_err(|error| Failure::Failed(anyhow::anyhow!("the node's DERP map is no JSON: {error}")))?;
+        .map_err(|error| Failure::Failed(anyhow::anyhow!("the node returned a DERP map that is not valid JSON: {error}")))?;
     if yaml {
         return Ok(output.raw(for_headscale(&map).as_bytes())?);
     }
@@ -94,7 +94,7 @@ impl Applied {
     fn text(&self) -> String {
         let mut table = Table::properties();
         let ids = |ids: &[u64]| ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
-        table.property("settings", if self.dry_run { "not changed (dry run)" } else { "in force" });
+        table.property("settings", if self.dry_run { "not changed (dry run)" } else { "applied" });
         table.property("regions edited", ids(&self.edited_regions));
         table.property("regions added", ids(&self.added_regions));
         table.property("regions retired", ids(&self.retired_regions));
@@ -106,10 +106,10 @@ impl Applied {
 async fn apply(file: &Path, dry_run: bool, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let name = file.display();
     let text = if file.as_os_str() == STDIN {
-        text::read_stdin(DERP_MAP_LEN_MAX).context("standard input cannot be read")?
+        text::read_stdin(DERP_MAP_LEN_MAX).context("failed to read standard input")?
     } else {
         text::read(file).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => Failure::NotFound(format!("{name}: there is no such file")),
+            io::ErrorKind::NotFound => Failure::NotFound(format!("{name}: no such file")),
             _ => Failure::Failed(anyhow::anyhow!("{name}: {error}")),
         })?
     };
@@ -155,7 +155,7 @@ async fn check(source: &str, tls_ca: Option<&Path>, output: &mut Output<'_>) -> 
         let mut text = Vec::new();
         // One byte more than allowed is enough to see that it is too long.
         let limit = DERP_MAP_LEN_MAX as u64 + 1;
-        io::stdin().take(limit).read_to_end(&mut text).context("standard input cannot be read")?;
+        io::stdin().take(limit).read_to_end(&mut text).context("failed to read standard input")?;
         text
     } else {
         load_map_json(source, trust.as_ref()).await.map_err(|error| not_loaded(&error))?

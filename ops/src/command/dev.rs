@@ -53,8 +53,9 @@ fn summary(ready: &FleetReady, fleet: &DevFleet) -> String {
     let has_quicpipe = ready.nodes.first().is_some_and(|node| !node.quicpipe.is_empty());
     let send = if has_quicpipe { format!("           causeway send FILE --tls-ca {trust}\n") } else { String::new() };
     format!(
-        "DERP map   {}   (trust {trust})\nnext       export CAUSEWAY_SOCKET={}\n           causeway cluster status\n           \
-         causeway presence ls\n{send}           causeway dev kill {} --dir {dir}\nCtrl-C takes the fleet down.\n",
+        "DERP map   {}   (CA certificate: {trust})\nnext       export CAUSEWAY_SOCKET={}\n           causeway cluster \
+         status\n           causeway presence ls\n{send}           causeway dev kill {} --dir {dir}\n\
+         Press Ctrl-C to stop the fleet.\n",
         ready.derpmap_url,
         ready.operator_socket.display(),
         ready.nodes.last().map_or("a-1", |node| node.name.as_str()),
@@ -73,9 +74,9 @@ async fn stop(args: &DevNode, output: &mut Output<'_>) -> Result<(), Failure> {
     let stopped = node::stop(&found).await?;
     let acted = Acted { node: &args.node, ran: stopped != Stopped::WasGone };
     let how = match stopped {
-        Stopped::WasGone => "did not run",
+        Stopped::WasGone => "was not running",
         Stopped::Orderly => "is stopped",
-        Stopped::Killed => "did not end in time and was killed",
+        Stopped::Killed => "did not exit in time and was killed",
     };
     Ok(output.one(&acted, || format!("{} {how}", args.node))?)
 }
@@ -83,12 +84,12 @@ async fn stop(args: &DevNode, output: &mut Output<'_>) -> Result<(), Failure> {
 async fn kill(args: &DevNode, output: &mut Output<'_>) -> Result<(), Failure> {
     let (_, found) = dev::find(&args.dir, &args.node)?;
     let ran = node::kill(&found).await?;
-    let how = if ran { "is killed" } else { "did not run" };
+    let how = if ran { "was killed" } else { "was not running" };
     Ok(output.one(&Acted { node: &args.node, ran }, || format!("{} {how}", args.node))?)
 }
 
 async fn start(args: &DevNode, output: &mut Output<'_>) -> Result<(), Failure> {
     let (fleet, found) = dev::find(&args.dir, &args.node)?;
     let started = dev::start_again(&fleet, &found).await?;
-    Ok(output.one(&started, || format!("{} serves: DERP {}, process {}", started.name, started.listeners.derp, started.pid))?)
+    Ok(output.one(&started, || format!("{} is running: DERP {}, pid {}", started.name, started.listeners.derp, started.pid))?)
 }

@@ -4,16 +4,21 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use causeway_rpc::v1;
+use causeway_proto::id::NodeId;
+use causeway_rpc::{maintenance, v1};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::{Names, node_id_text};
 use crate::cli::{DrainArgs, GoArgs, LeaveArgs, Unreachable};
 use crate::connect::{DEFAULT_TIMEOUT, Operator, Settings, Target};
-use crate::drain::{ASK_INTERVAL, TURN_INTERVAL, begin, follow, whole_ms};
+use crate::drain::{ASK_INTERVAL, TURN_INTERVAL, begin, end_abandoned, follow, whole_ms};
 use crate::failure::Failure;
-use crate::output::{News, Output};
+use crate::fleet::members;
+use crate::output::{News, Output, note};
+
+/// The feature level from which any node forwards a signed change.
+const SIGNED_CHANGES_LEVEL: u32 = 6;
 
 /// With `1`, nobody needs to leave: the whole fleet goes.
 const TEARDOWN_VARIABLE: &str = "CAUSEWAY_TEARDOWN";
@@ -52,8 +57,10 @@ pub(super) async fn drain(operator: &mut Operator, record: &v1::NodeRecord, how:
 pub(super) fn print(name: &str, status: &v1::DrainStatus, output: &mut Output<'_>) -> Result<(), Failure> {
     let view = DrainView::new(name, status);
     Ok(output.one(&view, || match status.stage() {
-        v1::DrainStage::Drained => format!("{name} is drained: stop it, or let it serve again (`causeway node undrain {name}`)"),
-        _ => format!("{name} takes clients"),
+        v1::DrainStage::Drained => {
+            format!("{name} is drained: stop it, or return it to service with `causeway node undrain {name}`")
+        }
+        _ => format!("{name} accepts clients"),
     })?)
 }
 
@@ -75,7 +82,7 @@ impl fmt::Display for Left {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Now => "has left the fleet",
-            Self::Emptied => "is drained: end it, and the fleet removes it",
+            Self::Emptied => "is drained: stop it, and the fleet will remove it",
             Self::Already => "is not in the fleet",
             Self::NoFleet => "has no fleet to leave",
         })
@@ -120,7 +127,7 @@ pub(super) async fn leave(node: &str, how: DrainArgs, machine: &LeaveArgs, setti
     match settings.limit {
         None => leaving.await,
         Some(limit) => tokio::time::timeout(limit, leaving).await.unwrap_or_else(|_| {
-            Err(Failure::Late(format!("{node} has not left within {} s; repeat the command", limit.as_secs())))
+            Err(Failure::Late(format!("{node} did not leave within {} s; run the command again", limit.as_secs())))
         }),
     }
 }
@@ -140,39 +147,86 @@ async fn try_to_leave(
         return Ok(Left::Already);
     }
     let names = Names::fetch(&mut operator).await?;
-    let summary = match names.find(machine.id.as_deref().unwrap_or(node)) {
+    let wanted = machine.id.as_deref().unwrap_or(node);
+    let summary = match names.find(wanted) {
         Ok(summary) => summary,
-        // Whoever repeats the command wants no more than that.
-        Err(Failure::NotFound(_)) => return Ok(Left::Already),
+        // A script that passes --unreachable also removes machines that never joined.
+        Err(unknown @ Failure::NotFound(_)) => {
+            let is_typo = machine.unreachable.is_none() && was_never_member(&mut operator, wanted).await;
+            return if is_typo { Err(unknown) } else { Ok(Left::Already) };
+        }
         Err(other) => return Err(other),
     };
     let record = summary.node.clone().unwrap_or_default();
-    if summary.heard {
-        let why = match machine {
-            LeaveArgs { successor: true, .. } => v1::Lease::IS_REPLACED,
-            LeaveArgs { ends: true, .. } => v1::Lease::LEAVES,
-            _ => &how.why,
-        };
-        // The clients of the last node have nowhere to go, however long one waits.
-        let even_if_crowded = how.even_if_crowded || (v1::Lease::is_for_good(why) && names.0.len() == 1);
-        let drained = drain(&mut operator, &record, DrainArgs { why: why.to_owned(), even_if_crowded, ..how.clone() }).await;
+    let why = match machine {
+        LeaveArgs { successor: true, .. } => v1::Lease::IS_REPLACED,
+        LeaveArgs { ends: true, .. } => v1::Lease::LEAVES,
+        _ => &how.why,
+    };
+    // The clients of the last node have nowhere to go, however long one waits.
+    let even_if_crowded = how.even_if_crowded || (v1::Lease::is_for_good(why) && names.0.len() == 1);
+    let how = DrainArgs { why: why.to_owned(), even_if_crowded, ..how.clone() };
+    let fleet = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
+    if machine.successor && members::is_closed(&fleet) {
+        return Err(members::kept_out(&format!("the successor of {}", record.name)).into());
+    }
+    if summary.heard && (machine.successor || machine.ends) {
+        end_abandoned(&mut operator).await;
+        let drained = drain(&mut operator, &record, how.clone()).await;
         *answered = Instant::now();
         drained?;
-        if machine.successor || machine.ends {
-            wait_dispensable(&mut operator, &record, how.wait.max(DEFAULT_TIMEOUT)).await?;
-            return Ok(Left::Emptied);
+        wait_dispensable(&mut operator, &record, how.wait.max(DEFAULT_TIMEOUT)).await?;
+        return Ok(Left::Emptied);
+    }
+    check_may_evict(&mut operator, &fleet, asked.node.unwrap_or_default().node_id, &names).await?;
+    let mut started_drain = false;
+    if summary.heard {
+        let before = operator.get_drain(v1::GetDrainRequest { node: node_id_text(record.node_id) }).await?.into_inner();
+        started_drain = before.stage() == v1::DrainStage::Serving;
+        // Draining a node and then letting it leave is one piece of work, whatever reason the drain was given.
+        let how = if started_drain { how } else { DrainArgs { why: before.why, ..how } };
+        let drained = drain(&mut operator, &record, how).await;
+        *answered = Instant::now();
+        drained?;
+    }
+    let evict = v1::EvictNodeRequest { node: node_id_text(record.node_id), even_if_alive: summary.heard, ..Default::default() };
+    let evicted = operator.evict_node(evict).await;
+    if started_drain && evicted.as_ref().is_err_and(|refused| refused.code() == tonic::Code::FailedPrecondition) {
+        match operator.undrain(NodeId(record.node_id)).await {
+            Ok(_) => note(&format!("{} stays in the fleet and accepts clients again", record.name)),
+            Err(error) => note(&format!("{} is still drained: {}", record.name, error.message())),
         }
     }
-    let node = node_id_text(record.node_id);
-    operator.evict_node(v1::EvictNodeRequest { node, even_if_alive: summary.heard, ..Default::default() }).await?;
-    Ok(Left::Now)
+    Ok(evicted.map(|_| Left::Now)?)
+}
+
+/// Whether the fleet says that no node ever had this name or id. Older releases do not say.
+async fn was_never_member(operator: &mut Operator, node: &str) -> bool {
+    let answer = operator.get_drain(v1::GetDrainRequest { node: node.to_owned() }).await;
+    answer.is_err_and(|unknown| maintenance::details(unknown.metadata()).never_member)
+}
+
+/// Fails if the node `asked` would not forward an eviction.
+async fn check_may_evict(operator: &mut Operator, fleet: &v1::ClusterStatus, asked: u64, names: &Names) -> Result<(), Failure> {
+    if fleet.voters.contains(&asked) || (fleet.feature_level >= SIGNED_CHANGES_LEVEL && operator.signer(false).await?.is_some()) {
+        return Ok(());
+    }
+    let voters: Vec<String> = fleet.voters.iter().map(|voter| names.of(*voter)).collect();
+    let text = format!(
+        "nothing was changed: {} does not vote, so it cannot remove a node; run the command at {}, or pass --ends and then stop \
+         the leaving node",
+        names.of(asked),
+        voters.join(" or ")
+    );
+    // The exit code of the node's own refusal. As `Unreachable`, --unreachable would take the fleet for gone.
+    Err(Failure::Other { code: 4, text })
 }
 
 /// Returns when the node may end without taking the fleet's majority with it.
 async fn wait_dispensable(operator: &mut Operator, record: &v1::NodeRecord, wait: Duration) -> Result<(), Failure> {
     let (deadline, mut news) = (Instant::now() + wait, News::default());
     let needed =
-        format!("{} waits: the fleet has no majority without its vote, and no other node has taken that yet", record.name);
+        format!("{} is waiting: the fleet needs its vote for a quorum, and no other node has taken it over yet", record.name);
     while is_needed(&operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner(), record.node_id) {
         if Instant::now() >= deadline {
             return Err(Failure::Late(needed));

@@ -72,7 +72,7 @@ pub async fn run(args: &EnrolArgs, output: &mut Output<'_>) -> Result<(), Failur
     let already = enrol(name, &args.internal, &secrets(args)?, args.wait).await?;
     let enrolled = Enrolled { name, incarnation: wanted.to_string(), already };
     Ok(output.one(&enrolled, || {
-        let how = if already { "had the mesh key already" } else { "has the mesh key" };
+        let how = if already { "was already enrolled" } else { "is enrolled" };
         format!("{name} ({wanted}) {how}")
     })?)
 }
@@ -87,23 +87,29 @@ pub(super) async fn enrol(name: &str, place: &str, secrets: &Secrets, wait: Dura
             Outcome::Now => return Ok(false),
             Outcome::Since(incarnation) if incarnation == wanted => return Ok(true),
             Outcome::Since(Incarnation([0, 0, 0, 0, 0, 0, 0, 0])) => {
-                return end(OTHER_INCARNATION, format!("{name} at {place} has its mesh key from a file, and was never enrolled"));
+                return end(
+                    OTHER_INCARNATION,
+                    format!("{name} at {place} reads its mesh key from a file and was never enrolled"),
+                );
             }
             Outcome::Since(other) => {
-                let text =
-                    format!("{name} at {place} was enrolled as incarnation {other}, not {wanted}: is this the old machine?");
+                let text = format!(
+                    "{name} at {place} was enrolled as incarnation {other}, not {wanted}: check that this is not the old \
+                         machine"
+                );
                 return end(OTHER_INCARNATION, text);
             }
             Outcome::Unproven => {
                 let text = format!(
-                    "whoever answers at {place} does not know the nonce of {wanted}, has another mesh key, or is not called `{name}`: nothing was told to it"
+                    "the server at {place} does not know the nonce of {wanted}, has a different mesh key, or is not named \
+                     `{name}`; no secret was sent to it"
                 );
                 return end(UNPROVEN, text);
             }
             Outcome::NotYet(why) => why,
         };
         if Instant::now() + RETRY >= deadline {
-            let text = format!("{name} at {place} could not be enrolled within {} s: {why}", wait.as_secs());
+            let text = format!("failed to enrol {name} at {place} within {} s: {why}", wait.as_secs());
             return Err(Failure::Late(text));
         }
         sleep(RETRY).await;
@@ -127,7 +133,7 @@ async fn exchange(name: &str, place: &str, Secrets { nonce, key, next }: &Secret
             machine.send(&Message::Keys(key.clone(), next.clone())).await?;
             match machine.receive().await? {
                 Message::Kept => Outcome::Now,
-                _ => Outcome::NotYet("the machine could not keep the mesh key: its log says why".to_owned()),
+                _ => Outcome::NotYet("the machine failed to store the mesh key: see its log".to_owned()),
             }
         }
         Message::Enrolled { incarnation, proof } if proof == prover.enrolled(key, incarnation) => Outcome::Since(incarnation),
@@ -144,7 +150,10 @@ fn secrets(args: &EnrolArgs) -> Result<Secrets, Failure> {
         nonce.and_then(|text| Ok(Nonce::from_typed(&text)?)).with_context(|| format!("--nonce-file {file}")).map_err(usage)?;
     let is = nonce.incarnation();
     if is != args.incarnation {
-        return Err(Failure::Usage(format!("--nonce-file {file}: is the nonce of incarnation {is}, not {}", args.incarnation)));
+        return Err(Failure::Usage(format!(
+            "--nonce-file {file}: contains the nonce of incarnation {is}, not {}",
+            args.incarnation
+        )));
     }
     let (key, next) = match (&args.mesh_key_file, std::env::var(MESH_KEY_VARIABLE)) {
         (Some(file), _) => {
@@ -157,7 +166,7 @@ fn secrets(args: &EnrolArgs) -> Result<Secrets, Failure> {
         (None, Ok(text)) => (MeshKey::from_typed(&text).context(MESH_KEY_VARIABLE).map_err(usage)?, None),
         (None, Err(_)) => {
             return Err(Failure::Usage(format!(
-                "--mesh-key-file FILE is missing: the fleet's mesh key (or {MESH_KEY_VARIABLE})"
+                "the fleet's mesh key is required: pass --mesh-key-file FILE or set {MESH_KEY_VARIABLE}"
             )));
         }
     };

@@ -43,7 +43,7 @@ pub fn run(command: ImportCommand, output: &mut Output<'_>) -> Result<(), Failur
     let imported = into(&out)?;
     let config_file = if args.check {
         // What is looked at lies in a directory that goes away; what is printed speaks of the one where it would lie.
-        let temporary = tempfile::tempdir().context("no temporary directory")?;
+        let temporary = tempfile::tempdir().context("failed to create a temporary directory")?;
         let _written = write(&into(temporary.path())?, temporary.path())?;
         check(&temporary.path().join(CONFIG))?;
         String::new()
@@ -86,12 +86,12 @@ impl Drop for Written {
 fn write(imported: &Imported, out: &Path) -> Result<Written, Failure> {
     let mut written = Written::default();
     if !out.exists() {
-        std::fs::create_dir_all(out).with_context(|| format!("--out {}: cannot be made", out.display()))?;
+        std::fs::create_dir_all(out).with_context(|| format!("--out {}: failed to create the directory", out.display()))?;
         written.0.push(out.to_owned());
     }
     let config = out.join(CONFIG);
     if config.exists() {
-        return Err(Failure::Failed(anyhow::anyhow!("{}: exists already and is not overwritten", config.display())));
+        return Err(Failure::Failed(anyhow::anyhow!("{} already exists and was not overwritten", config.display())));
     }
     for secret in &imported.secrets {
         let file = out.join(secret.file_name);
@@ -112,16 +112,16 @@ fn check(config: &Path) -> anyhow::Result<()> {
     let program: PathBuf = causewayd()?;
     let mut command = Command::new(&program);
     command.arg("--check").arg("--config").arg(config).stdin(Stdio::null());
-    let checked = command.output().with_context(|| format!("{}: cannot be started", program.display()))?;
+    let checked = command.output().with_context(|| format!("failed to run {}", program.display()))?;
     if !checked.status.success() {
-        anyhow::bail!("causewayd does not take it: {}", String::from_utf8_lossy(&checked.stderr).trim_end());
+        anyhow::bail!("causewayd rejects the configuration: {}", String::from_utf8_lossy(&checked.stderr).trim_end());
     }
     Ok(())
 }
 
 fn table(report: &Report<'_>) -> String {
     let mut text = format!("{}\n", report.config_file);
-    report.secret_files.iter().for_each(|file| text.push_str(&format!("{file} (for its owner only)\n")));
+    report.secret_files.iter().for_each(|file| text.push_str(&format!("{file} (readable by its owner only)\n")));
     text.push_str(&format!("\n{}", notes(report.notes)));
     text
 }
@@ -130,7 +130,7 @@ fn table(report: &Report<'_>) -> String {
 fn commented(report: &Report<'_>) -> String {
     let mut text = format!("{}\n", report.config);
     for file in &report.secret_files {
-        text.push_str(&format!("# {file} comes from the derper, too: --out writes it.\n"));
+        text.push_str(&format!("# {file} is also imported from derper: pass --out to write it.\n"));
     }
     for line in notes(report.notes).lines() {
         text.push_str(&format!("# {}\n", line.trim_end()));
@@ -139,7 +139,7 @@ fn commented(report: &Report<'_>) -> String {
 }
 
 fn notes(notes: &[Note]) -> String {
-    let mut table = Table::new(["DERPER", "", "HERE"]);
+    let mut table = Table::new(["DERPER", "", "CAUSEWAY"]);
     for note in notes {
         let fate = if note.fate == Fate::Kept { "" } else { "differs" };
         table.row([note.subject.clone(), fate.to_owned(), note.text.clone()]);

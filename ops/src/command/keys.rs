@@ -29,7 +29,7 @@ pub fn mesh_key(command: MeshKeyCommand, output: &mut Output<'_>) -> Result<(), 
     let MeshKeyCommand::New { file } = command;
     write_secret(&file, &format!("{}\n", MeshKey::generate().expose_hex()))?;
     Ok(output.one(&Written { certificate_file: None, key_file: &file }, || {
-        format!("{}: a new mesh key; whoever can read it can run a node of the fleet", file.display())
+        format!("{}: new mesh key written; keep it secret, since it lets a node join the fleet", file.display())
     })?)
 }
 
@@ -40,19 +40,20 @@ pub fn mesh_key(command: MeshKeyCommand, output: &mut Output<'_>) -> Result<(), 
 pub fn operator_ca(command: OperatorCaCommand, output: &mut Output<'_>) -> Result<(), Failure> {
     let (issued, certificate_file, key_file) = match command {
         OperatorCaCommand::New { dir, days } => {
-            std::fs::create_dir_all(&dir).with_context(|| format!("--dir {}: cannot be made", dir.display()))?;
+            std::fs::create_dir_all(&dir).with_context(|| format!("--dir {}: failed to create the directory", dir.display()))?;
             (Authority::new("causeway operators", days)?.1, dir.join(CA_CERTIFICATE), dir.join(CA_KEY))
         }
         OperatorCaCommand::Issue { name, role, dir, out, days } => {
             check_operator_name(&name)?;
             let (certificate, key) = (dir.join(CA_CERTIFICATE), dir.join(CA_KEY));
             if !certificate.is_file() {
-                let why = format!("--dir {}: there is no {CA_CERTIFICATE}; `causeway operator-ca new` makes it", dir.display());
+                let why =
+                    format!("--dir {}: {CA_CERTIFICATE} not found; create it with `causeway operator-ca new`", dir.display());
                 return Err(Failure::NotFound(why));
             }
             let issued = Authority::load(&certificate, &key)?.issue_operator(&name, role, days)?;
             let out = out.unwrap_or(dir);
-            std::fs::create_dir_all(&out).with_context(|| format!("--out {}: cannot be made", out.display()))?;
+            std::fs::create_dir_all(&out).with_context(|| format!("--out {}: failed to create the directory", out.display()))?;
             (issued, out.join(format!("{name}.pem")), out.join(format!("{name}-key.pem")))
         }
     };
@@ -72,5 +73,5 @@ fn check_operator_name(name: &str) -> Result<(), Failure> {
     if (1..=63).contains(&name.len()) && name.bytes().all(legal) && !name.starts_with(['.', '-']) {
         return Ok(());
     }
-    Err(Failure::Usage(format!("operator name {name:?}: use 1 to 63 letters, digits, '.', '-' or '_', such as alice")))
+    Err(Failure::Usage(format!("invalid operator name {name:?}: use 1 to 63 letters, digits, '.', '-' or '_', such as alice")))
 }

@@ -47,22 +47,22 @@ pub(super) async fn run_with(command: LocalCommand, settings: &Settings, output:
             let node = local::start(&fleet, spec, leash.as_deref(), wait).await?;
             let serving = &node.node;
             Ok(output
-                .one(&node, || format!("{} serves: DERP {}, process {}", serving.name, serving.listeners.derp, serving.pid))?)
+                .one(&node, || format!("{} is running: DERP {}, pid {}", serving.name, serving.listeners.derp, serving.pid))?)
         }
         LocalCommand::Region { state, config } => {
             let spec = read_config(&config)?;
             let fleet = FleetDir::new(&state.state_dir)?;
             local::describe_region(&fleet, &spec).await?;
-            Ok(output.one(&spec.region, || format!("{} calls its region {:?}", spec.name, spec.region.name))?)
+            Ok(output.one(&spec.region, || format!("{}: the region name is now {:?}", spec.name, spec.region.name))?)
         }
         LocalCommand::Stop { state, node, remove } => {
             let fleet = FleetDir::new(&state.state_dir)?;
             local::leave(&fleet, &node, remove).await?;
-            Ok(output.one(&Named { node: &node }, || format!("{node} does not run"))?)
+            Ok(output.one(&Named { node: &node }, || format!("{node} is stopped"))?)
         }
         LocalCommand::Leave { state, node, how } => {
             leave(&FleetDir::new(&state.state_dir)?, &node, &how, settings).await?;
-            Ok(output.one(&Named { node: &node }, || format!("{node} is gone"))?)
+            Ok(output.one(&Named { node: &node }, || format!("{node} is removed"))?)
         }
         LocalCommand::Teardown { state } => {
             let fleet = FleetDir::new(&state.state_dir)?;
@@ -70,7 +70,8 @@ pub(super) async fn run_with(command: LocalCommand, settings: &Settings, output:
             if nodes > 0 {
                 write_atomically(&fleet.teardown(), "", 0o600)?;
             }
-            Ok(output.one(&serde_json::json!({ "nodes": nodes }), || format!("{nodes} nodes may go at once"))?)
+            Ok(output
+                .one(&serde_json::json!({ "nodes": nodes }), || format!("{nodes} nodes can now be removed without draining"))?)
         }
         LocalCommand::Rollout { state, how } => {
             let fleet = FleetDir::new(&state.state_dir)?;
@@ -79,7 +80,7 @@ pub(super) async fn run_with(command: LocalCommand, settings: &Settings, output:
         }
         LocalCommand::Upgrade { state, node, release } => {
             local::upgrade(&FleetDir::new(&state.state_dir)?.node(&node)?, &parse("--release", &release)?).await?;
-            Ok(output.one(&Named { node: &node }, || format!("{node} starts anew"))?)
+            Ok(output.one(&Named { node: &node }, || format!("{node} is restarting"))?)
         }
         LocalCommand::MeshKey { state, key } => {
             let fleet = FleetDir::new(&state.state_dir)?;
@@ -100,7 +101,7 @@ pub(super) async fn run_with(command: LocalCommand, settings: &Settings, output:
             let settings = MapSettings::parse_json(&text).map_err(|why| Failure::Usage(format!("--settings: {why}")))?;
             let fleet = FleetDir::new(&state.state_dir)?;
             let edited = health::set_derp_map(&local::asked(&fleet)?, settings.to_message(), wait).await?;
-            Ok(output.one(&edited, || format!("the settings are in force; regions edited: {}", edited.regions.len()))?)
+            Ok(output.one(&edited, || format!("settings applied; regions edited: {}", edited.regions.len()))?)
         }
         LocalCommand::Status { state, asked } => {
             let fleet = FleetDir::new(&state.state_dir)?;
@@ -124,7 +125,7 @@ pub(super) struct Named<'a> {
 
 /// Tells that all nodes have the mesh key that was asked for.
 pub(super) fn tell_mesh_key(changed: bool, output: &mut Output<'_>) -> Result<(), Failure> {
-    let said = if changed { "every node has the new mesh key" } else { "every node has this mesh key already" };
+    let said = if changed { "every node has the new mesh key" } else { "every node already has this mesh key" };
     Ok(output.one(&serde_json::json!({ "changed": changed }), || said.to_owned())?)
 }
 
@@ -169,7 +170,7 @@ async fn init(
     }
     let voters = if voters.is_empty() { health::default_voters(&specs) } else { voters };
     let first = nodes.iter().find(|node| voters.iter().any(|voter| voter == node.name()));
-    let first = first.ok_or_else(|| Failure::NotFound(format!("{}: there is no node to ask", fleet.path().display())))?;
+    let first = first.ok_or_else(|| Failure::NotFound(format!("{}: no voter found", fleet.path().display())))?;
     let members = Members::of(fleet, &voters)?;
     members::form(&local::asked(fleet)?, &members, Init { voters, nodes: specs.len(), operator_ca_der, wait }).await?;
     health::export_fleet_ca(fleet, first.socket()).await?;
@@ -178,7 +179,7 @@ async fn init(
 }
 
 fn table(nodes: &[LocalNode]) -> Table {
-    let mut table = Table::new(["NODE", "REGION", "RUNS", "PID", "DERP", "MESH", "OPERATOR SOCKET"]);
+    let mut table = Table::new(["NODE", "REGION", "RUNNING", "PID", "DERP", "MESH", "OPERATOR SOCKET"]);
     for node in nodes {
         table.row([
             node.node.name.clone(),

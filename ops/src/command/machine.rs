@@ -48,7 +48,7 @@ pub async fn run(command: MachineCommand, settings: &Settings, output: &mut Outp
         MachineCommand::Install { machine, node, wait } => {
             let machine: Machine = parse("--machine", &machine.machine)?;
             install(&machine, &parse("--node", &node)?, wait).await?;
-            Ok(output.one(&Named { node: &machine.name }, || format!("{} serves", machine.name))?)
+            Ok(output.one(&Named { node: &machine.name }, || format!("{} is running", machine.name))?)
         }
         MachineCommand::Configure { machine, node, wait } => {
             let machine: Machine = parse("--machine", &machine.machine)?;
@@ -59,7 +59,7 @@ pub async fn run(command: MachineCommand, settings: &Settings, output: &mut Outp
         MachineCommand::Remove { machine, how } => {
             let machine: Machine = parse("--machine", &machine.machine)?;
             remove(&machine, how).await?;
-            Ok(output.one(&Named { node: &machine.name }, || format!("{} is gone", machine.name))?)
+            Ok(output.one(&Named { node: &machine.name }, || format!("{} is removed", machine.name))?)
         }
         MachineCommand::Init { machines, voters, wait } => {
             let machines: Vec<Machine> = parse("--machines", &machines.machines)?;
@@ -79,7 +79,7 @@ pub async fn run(command: MachineCommand, settings: &Settings, output: &mut Outp
             let machines: Vec<Machine> = parse("--machines", &machines.machines)?;
             let fleet = Fleet::reach(&machines).await?;
             let edited = health::set_derp_map(&fleet.asked, settings.to_message(), wait).await?;
-            Ok(output.one(&edited, || format!("the settings are in force; regions edited: {}", edited.regions.len()))?)
+            Ok(output.one(&edited, || format!("settings applied; regions edited: {}", edited.regions.len()))?)
         }
         MachineCommand::Rollout { machines, how } => {
             let parsed: Vec<Machine> = parse("--machines", &machines.machines)?;
@@ -94,7 +94,7 @@ pub async fn run(command: MachineCommand, settings: &Settings, output: &mut Outp
             let ssh = Ssh::to(machine).await?;
             ssh.install(&parse("--release", &release)?).await?;
             ssh.causeway(&["machine", "here", "restart"]).await?;
-            Ok(output.one(&Named { node: &name }, || format!("{name} serves"))?)
+            Ok(output.one(&Named { node: &name }, || format!("{name} is running"))?)
         }
         MachineCommand::MeshKey { machines, key } => {
             let machines: Vec<Machine> = parse("--machines", &machines.machines)?;
@@ -118,7 +118,7 @@ async fn here(command: HereCommand, settings: &Settings, output: &mut Output<'_>
             let text = text::read_stdin(WANTED_LEN_MAX).context("standard input")?;
             // Without what was read: it holds the mesh key.
             let wanted: Wanted = serde_json::from_str(&text).map_err(|error| {
-                anyhow!("what this machine is told is not understood (line {}, column {})", error.line(), error.column())
+                anyhow!("invalid machine specification on standard input (line {}, column {})", error.line(), error.column())
             })?;
             let settled = Settled { has_next_mesh_key: host::settle(&wanted).await? };
             Ok(output.raw(&serde_json::to_vec(&settled)?)?)
@@ -130,7 +130,7 @@ async fn here(command: HereCommand, settings: &Settings, output: &mut Output<'_>
             let mut input = standard_input()?;
             tokio::select! {
                 left = drain::go(&name, DEFAULT_SOCKET.into(), &how, settings) => Ok(left?),
-                None = input.recv() => Err(anyhow!("whoever asked is gone")),
+                None = input.recv() => Err(anyhow!("cancelled: the SSH session has closed")),
             }
         }
         HereCommand::Remove => host::remove().await,
@@ -155,7 +155,7 @@ async fn install(machine: &Machine, node: &NodeWanted, wait: Duration) -> Result
         if let Some(release) = &node.release
             && !rollout::runs(&ssh.installed().await?, &release.version)
         {
-            note(&format!("{} gets release {}", machine.name, release.version));
+            note(&format!("{}: installing release {}", machine.name, release.version));
             ssh.install(release).await?;
         }
         ssh.settle(wanted).await.map(drop)
@@ -164,7 +164,7 @@ async fn install(machine: &Machine, node: &NodeWanted, wait: Duration) -> Result
         return equip(&Ssh::to(machine).await?, &Wanted { mesh_key: Some(key.expose_hex()), ..wanted }).await;
     };
     let nonce = Nonce::from_typed(&std::env::var(NONCE_VARIABLE).unwrap_or_default());
-    let nonce = nonce.map_err(|error| Failure::Usage(format!("{NONCE_VARIABLE}: wanted the machine's nonce: {error}")))?;
+    let nonce = nonce.map_err(|error| Failure::Usage(format!("{NONCE_VARIABLE}: expected the machine's nonce: {error}")))?;
     let ssh = booted(machine, &nonce, wait).await?;
     // The mesh key comes last, so that the node joins as what it shall be.
     equip(&ssh, &wanted).await?;
@@ -208,7 +208,7 @@ async fn remove(machine: &Machine, GoArgs { successor, wait, after }: GoArgs) ->
         match gone.await {
             // From the first silence on: a way that breaks after a long wait for its turn says nothing of the machine.
             Err(Failure::Unreachable(why)) if teardown || silent_since.get_or_insert_with(Instant::now).elapsed() >= after => {
-                note(&format!("{why}; it is taken for gone"));
+                note(&format!("{why}; assuming that the machine no longer exists"));
                 return Ok(());
             }
             Err(Failure::Unreachable(_)) => sleep(REACH_INTERVAL).await,

@@ -79,7 +79,7 @@ pub async fn run(cli: Cli, out: &mut dyn Write) -> Result<(), Failure> {
 
 impl From<std::io::Error> for Failure {
     fn from(error: std::io::Error) -> Self {
-        Self::Failed(anyhow::Error::new(error).context("the result cannot be printed"))
+        Self::Failed(anyhow::Error::new(error).context("failed to write the output"))
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 
 use anyhow::Context;
+use causeway_proto::id::NodeId;
 use causeway_rpc::v1;
 use serde::Serialize;
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -74,7 +75,7 @@ impl NodeView {
             .property("id", &*self.node_id)
             .property("region", format!("{} ({})", self.region, self.region_id))
             .property("Raft", &*self.raft_role)
-            .property("heard", yes_no(self.heard))
+            .property("reachable", yes_no(self.heard))
             .property("fenced", yes_no(self.fenced))
             .property("epoch", self.epoch.to_string())
             .property("claims", count(self.claims))
@@ -84,7 +85,7 @@ impl NodeView {
             .property("version", &*self.version)
             .property(
                 "feature level",
-                if self.feature_level == 0 { "not told".to_owned() } else { self.feature_level.to_string() },
+                if self.feature_level == 0 { "unknown".to_owned() } else { self.feature_level.to_string() },
             );
         properties.to_string()
     }
@@ -95,22 +96,22 @@ impl NodeView {
     }
 }
 
-/// The feature levels that nodes know, each with its nodes: `2 is known to a-1, a-2; 1 is known to b-1`.
+/// The feature levels that nodes know, each with its nodes: `2 is supported by a-1, a-2; 1 is supported by b-1`.
 pub(super) fn known_levels(nodes: &[NodeView]) -> String {
     let mut by_level: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
     for node in nodes {
         by_level.entry(node.feature_level).or_default().push(&node.name);
     }
     let of = |(level, names): (&u32, &Vec<&str>)| match (level, by_level.len()) {
-        (0, _) => format!("not told by {}", names.join(", ")),
-        (level, 1) => format!("every node knows {level}"),
-        (level, _) => format!("{level} is known to {}", names.join(", ")),
+        (0, _) => format!("unknown for {}", names.join(", ")),
+        (level, 1) => format!("every node supports {level}"),
+        (level, _) => format!("{level} is supported by {}", names.join(", ")),
     };
     by_level.iter().rev().map(of).collect::<Vec<_>>().join("; ")
 }
 
 pub(super) fn node_table(nodes: &[NodeView]) -> Table {
-    let mut table = Table::new(["NODE", "ID", "REGION", "RAFT", "HEARD", "FENCED", "EPOCH", "CLAIMS", "MESH", "VERSION"]);
+    let mut table = Table::new(["NODE", "ID", "REGION", "RAFT", "REACHABLE", "FENCED", "EPOCH", "CLAIMS", "MESH", "VERSION"]);
     for node in nodes {
         table.row([
             node.name.clone(),
@@ -190,7 +191,7 @@ impl OwnView {
             .property("ready", yes_no(self.ready))
             .property("process", format!("{}, up {}", self.pid, milliseconds(self.uptime_ms)))
             .property("fleet", &*self.fleet_id)
-            .property("clients", format!("{} ({} at home here)", count(self.clients), count(self.clients_home)));
+            .property("clients", format!("{} ({} use this node as their home)", count(self.clients), count(self.clients_home)));
         for why in &self.not_ready_because {
             properties.property("not ready", &**why);
         }
@@ -198,18 +199,32 @@ impl OwnView {
         for (name, address) in &self.listeners {
             listeners.row([name.clone(), address.clone()]);
         }
-        let mut peers = Table::new(["PEER", "WATCH", "LINK", "HEARD", "LOG", "LAST ERROR"]);
+        let mut peers = Table::new(["PEER", "WATCH", "LINK", "LAST SEEN", "SEQUENCE", "LAST ERROR"]);
         for peer in &self.peers {
             peers.row([
                 peer.name.clone(),
                 if peer.watch_live { "live" } else { "silent" }.to_owned(),
                 if peer.link_up { "up" } else { "down" }.to_owned(),
-                format!("{} ago", milliseconds(peer.last_heard_ms)),
+                last_seen(peer.last_heard_ms),
                 peer.known_seq.to_string(),
-                peer.last_error.clone(),
+                link_error(&peer.last_error),
             ]);
         }
         format!("{}{properties}\n{listeners}\n{peers}", self.node.text())
+    }
+}
+
+/// Nodes report `u64::MAX` for a peer that they have had no message from.
+fn last_seen(ms: u64) -> String {
+    if ms == u64::MAX { "not since startup".to_owned() } else { format!("{} ago", milliseconds(ms)) }
+}
+
+/// Explains the TLS alert with which a peer refuses an evicted node.
+fn link_error(error: &str) -> String {
+    if error.ends_with("received fatal alert: CertificateRevoked") {
+        "the peer has evicted this node, which can rejoin only with an empty data directory".to_owned()
+    } else {
+        error.to_owned()
     }
 }
 
@@ -261,13 +276,17 @@ impl ReloadView {
         let name = &self.name;
         match (self.problems.as_slice(), self.changed.as_slice()) {
             ([], []) => format!("{name}: the configuration has not changed\n"),
-            ([], changed) => format!("{name} took up {}\n", changed.join(", ")),
+            ([], changed) if changed.iter().any(|field| field == "mesh_key_file") => format!(
+                "{name} reloaded {}\n`causeway cluster status` shows the progress of the mesh key rotation\n",
+                changed.join(", ")
+            ),
+            ([], changed) => format!("{name} reloaded {}\n", changed.join(", ")),
             (problems, _) => {
                 let lines = problems.iter().map(|problem| match problem.field.as_str() {
                     "" => format!("{}: {}\n", self.file, problem.message),
                     field => format!("{}: {field}: {}\n", self.file, problem.message),
                 });
-                format!("{}{name} takes up nothing: the configuration in force goes on\n", lines.collect::<String>())
+                format!("{}{name} reloaded nothing and keeps its current configuration\n", lines.collect::<String>())
             }
         }
     }
@@ -311,7 +330,7 @@ pub async fn run(command: NodeCommand, settings: &Settings, output: &mut Output<
             output.one(&view, || view.text())?;
             match view.problems.as_slice() {
                 [] => Ok(()),
-                _ => Err(Failure::Failed(anyhow::anyhow!("{} refuses its configuration", view.name))),
+                _ => Err(Failure::Failed(anyhow::anyhow!("{} rejected the new configuration", view.name))),
             }
         }
         NodeCommand::Drain { node, how } => {
@@ -321,8 +340,7 @@ pub async fn run(command: NodeCommand, settings: &Settings, output: &mut Output<
         }
         NodeCommand::Undrain { node } => {
             let record = names.find(&node)?.node.clone().unwrap_or_default();
-            let asked = v1::UndrainNodeRequest { node: node_id_text(record.node_id) };
-            drain::print(&record.name, operator.undrain_node(asked).await?.get_ref(), output)
+            drain::print(&record.name, operator.undrain(NodeId(record.node_id)).await?.get_ref(), output)
         }
         NodeCommand::Evict { node, even_if_alive, lose_quorum } => {
             let summary = names.find(&node)?;
@@ -399,7 +417,7 @@ pub async fn run_region(command: RegionCommand, settings: &Settings, output: &mu
     };
     let regions: Vec<RegionView> = regions.into_iter().map(view).collect();
     Ok(output.list(&regions, |regions| {
-        let mut table = Table::new(["REGION", "ID", "NAME", "NODES", "HEARD", "CLAIMS"]);
+        let mut table = Table::new(["REGION", "ID", "NAME", "NODES", "REACHABLE", "CLAIMS"]);
         for region in regions {
             table.row([
                 region.code.clone(),
@@ -412,4 +430,17 @@ pub async fn run_region(command: RegionCommand, settings: &Settings, output: &mu
         }
         table
     })?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_that_was_never_seen_or_has_evicted_this_node_is_explained() {
+        assert_eq!([last_seen(850), last_seen(u64::MAX)], ["850 ms ago", "not since startup"]);
+        let alert = rustls::Error::AlertReceived(rustls::AlertDescription::CertificateRevoked);
+        assert!(link_error(&alert.to_string()).contains("has evicted this node"));
+        assert_eq!(link_error("connection refused"), "connection refused");
+    }
 }

@@ -123,7 +123,7 @@ fn check_space(asked: Space, told: i32) -> Result<(), Failure> {
     if told == number(asked) {
         return Ok(());
     }
-    Err(anyhow::anyhow!("the node asked runs an older release, which knows DERP clients only: ask another one").into())
+    Err(anyhow::anyhow!("this node runs an older release that tracks only DERP clients: connect to another node").into())
 }
 
 fn text_of(space: Space, key: &[u8]) -> String {
@@ -245,7 +245,7 @@ async fn list(
     }
     if output.format() != Format::Jsonl {
         output.list(&entries, |entries| {
-            let mut table = Table::new(["KEY", "PREFERRED", "ALSO AT"]);
+            let mut table = Table::new(["KEY", "PREFERRED", "OTHER NODES"]);
             for entry in entries {
                 table.row(entry.summary());
             }
@@ -253,7 +253,7 @@ async fn list(
         })?;
     }
     if more {
-        super::note(&format!("there are more than these {} keys: `--limit 0` lists all", count(limit.into())));
+        super::note(&format!("only the first {} keys are shown: `--limit 0` lists all", count(limit.into())));
     }
     Ok(())
 }
@@ -276,11 +276,11 @@ async fn find_region(operator: &mut Operator, region: Option<String>) -> Result<
         [id] => Ok(*id),
         [] => {
             let codes: Vec<&str> = known.iter().map(|region| region.code.as_str()).collect();
-            Err(Failure::NotFound(format!("there is no region {code_or_id:?}; there are {}", codes.join(", "))))
+            Err(Failure::NotFound(format!("unknown region {code_or_id:?}; the regions are {}", codes.join(", "))))
         }
         several => {
             let ids: Vec<String> = several.iter().map(u64::to_string).collect();
-            Err(Failure::Usage(format!("{code_or_id:?} stands for the regions {}: type the number of one", ids.join(" and "))))
+            Err(Failure::Usage(format!("{code_or_id:?} matches the regions {}: use the region id", ids.join(" and "))))
         }
     }
 }
@@ -299,7 +299,7 @@ async fn watch(
         operator.watch_presence(v1::WatchPresenceRequest { key, changes_only, space: number(space) }).await?.into_inner();
     while let Some(message) = stop.run_until_cancelled(stream.message()).await {
         let Some(change) = message? else {
-            return Err(Failure::Unreachable("the node ended the stream".to_owned()));
+            return Err(Failure::Unreachable("the node closed the stream".to_owned()));
         };
         check_space(space, change.space)?;
         let rank = change.rank.unwrap_or_default();

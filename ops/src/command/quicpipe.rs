@@ -118,7 +118,7 @@ async fn stats(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failu
     let stats = Stats { registrations, forwarded_bytes, datagrams: datagrams.into_iter().collect() };
     Ok(output.one(&stats, || {
         let mut table = Table::properties();
-        table.property("registrations", count(stats.registrations)).property("bytes passed on", count(stats.forwarded_bytes));
+        table.property("registrations", count(stats.registrations)).property("bytes forwarded", count(stats.forwarded_bytes));
         for (outcome, datagrams) in &stats.datagrams {
             table.property(&format!("datagrams: {outcome}"), count(*datagrams));
         }
@@ -129,11 +129,11 @@ async fn stats(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failu
 async fn xdp_status(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let request = v1::GetQuicpipeStatusRequest::default();
     let status = settings.connect().await?.get_quicpipe_status(request).await?.into_inner();
-    let xdp = status.xdp.ok_or_else(|| Failure::NotFound("the node asked is of a release without XDP".to_owned()))?;
+    let xdp = status.xdp.ok_or_else(|| Failure::NotFound("this node runs a release without XDP support".to_owned()))?;
     let status = XdpStatus { state: xdp.state, ways: xdp.ways, counts: xdp.counts.into_iter().collect() };
     Ok(output.one(&status, || {
         let mut table = Table::properties();
-        table.property("state", &status.state).property("ways", count(status.ways));
+        table.property("state", &status.state).property("flow entries", count(status.ways));
         for (name, counted) in &status.counts {
             table.property(&name.replace('_', " "), count(*counted));
         }

@@ -3,6 +3,7 @@
 //! What is done is seen in the fleet itself: each node says which release it runs, and its lease says why it is away. So a rollout that was
 //! killed goes on where it stopped.
 
+mod lock;
 mod order;
 
 use std::os::fd::AsFd;
@@ -10,11 +11,13 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use causeway_rpc::maintenance::is_rollout_reason;
 use causeway_rpc::v1;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
+use self::lock::Lock;
 pub(super) use self::order::runs;
 use self::order::{Next, Rollout};
 use super::{Names, node_id_text, note};
@@ -47,15 +50,16 @@ struct Rolled {
 /// See [`Failure`]; it names the node at which the rollout stopped.
 pub async fn run(args: RolloutArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     if !args.dry_run && !args.command.iter().any(|part| part.contains(PLACE)) {
-        return Err(Failure::Usage(format!("COMMAND names no node: write {PLACE} where the node's name belongs")));
+        return Err(Failure::Usage(format!("COMMAND must contain {PLACE}, which is replaced by the name of each node")));
     }
     let mut operator = settings.connect().await?;
     let names = Names::fetch(&mut operator).await?;
     let only = args.only.iter().map(|node| names.find(node).map(|found| found.node.as_ref().map_or(0, |node| node.node_id)));
     let rollout = Rollout { to: args.to.clone().unwrap_or_else(|| VERSION.to_owned()), only: only.collect::<Result<_, _>>()? };
     if args.dry_run {
-        let nodes = rollout.order(&status(&mut operator).await?);
-        return Ok(output.list(&nodes, |nodes| {
+        let status = status(&mut operator).await?;
+        rollout.check_names(&status)?;
+        return Ok(output.list(&rollout.order(&status), |nodes| {
             let mut table = Table::new(["NODE", "REGION", "RAFT", "VERSION"]);
             for node in nodes {
                 table.row([&node.name, &node.region, &node.raft_role, &node.version].map(Clone::clone));
@@ -63,24 +67,23 @@ pub async fn run(args: RolloutArgs, settings: &Settings, output: &mut Output<'_>
             table
         })?);
     }
-    let mut at_work = AtWork { operator, rollout, args };
-    let mut replaced = Vec::new();
-    while let Some(next) = at_work.next().await? {
-        let stopped = |failure: Failure| {
-            let mend = "mend it and repeat the command, which goes on there";
-            Failure::Failed(anyhow!(
-                "the rollout stopped at {}, and the others are left as they are: {failure}; {mend}",
-                next.name
-            ))
-        };
-        at_work.replace(&next).await.map_err(stopped)?;
-        replaced.push(next.name);
-    }
-    let rolled = Rolled { to: at_work.rollout.to, replaced };
-    Ok(output.one(&rolled, || match rolled.replaced.as_slice() {
-        [] => format!("every node runs {} already", rolled.to),
-        [node] => format!("{node} runs {} now", rolled.to),
-        nodes => format!("{} run {} now", nodes.join(", "), rolled.to),
+    let mut lock = Lock::new(operator.clone(), &rollout.to);
+    lock.acquire().await?;
+    let mut at_work = AtWork { operator, rollout, args, lock: lock.clone(), replaced: Vec::new() };
+    let done = tokio::select! {
+        done = at_work.replace_all() => done,
+        never = lock.clone().keep() => match never {},
+    };
+    lock.release().await;
+    done?;
+    let selected: Vec<String> = at_work.rollout.only.iter().map(|id| names.of(*id)).collect();
+    let rolled = Rolled { to: at_work.rollout.to, replaced: at_work.replaced };
+    Ok(output.one(&rolled, || match (rolled.replaced.as_slice(), selected.as_slice()) {
+        ([], []) => format!("every node already runs {}", rolled.to),
+        ([], [node]) => format!("{node} already runs {}", rolled.to),
+        ([], nodes) => format!("{} already run {}", nodes.join(", "), rolled.to),
+        ([node], _) => format!("{node} now runs {}", rolled.to),
+        (nodes, _) => format!("{} now run {}", nodes.join(", "), rolled.to),
     })?)
 }
 
@@ -93,7 +96,7 @@ pub(super) async fn run_own(
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let release: Release = parse("--release", &how.release)?;
-    let own = std::env::current_exe().context("this program's own path is unknown")?.display().to_string();
+    let own = std::env::current_exe().context("failed to find the path of this executable")?.display().to_string();
     let command = [&[&*own], upgrade, &[PLACE, "--release", &how.release]].concat().into_iter().map(str::to_owned).collect();
     let args = RolloutArgs { to: Some(release.version), wait: how.wait, watch: how.watch, command, ..RolloutArgs::default() };
     let voter = Target::Socket(members::voter(nodes).await?.socket.clone());
@@ -108,23 +111,42 @@ struct AtWork {
     operator: Operator,
     rollout: Rollout,
     args: RolloutArgs,
+    lock: Lock,
+    /// Names of the nodes that are done, in order.
+    replaced: Vec<String>,
 }
 
 impl AtWork {
+    async fn replace_all(&mut self) -> Result<(), Failure> {
+        while let Some(next) = self.next().await? {
+            self.lock.acquire().await?;
+            self.replace(&next).await.map_err(|failure| {
+                Failure::Failed(anyhow!(
+                    "the rollout stopped at {}, and the remaining nodes are unchanged: {failure}; fix the cause and run the \
+                     command again to resume, or roll back with --to",
+                    next.name
+                ))
+            })?;
+            self.replaced.push(next.name);
+        }
+        Ok(())
+    }
+
     /// The node whose turn it is, once nobody else is away.
     async fn next(&mut self) -> Result<Option<Next>, Failure> {
         let deadline = Instant::now() + self.args.wait;
         loop {
             let status = status(&mut self.operator).await?;
-            let order = self.rollout.order(&status);
-            let emptied = if status.healthy { None } else { self.emptied(&order).await };
-            match emptied.or_else(|| order.into_iter().next()) {
-                Some(next) if status.healthy || next.is_away => return Ok(Some(next)),
+            self.rollout.check_names(&status)?;
+            let emptied = if status.healthy { None } else { self.emptied(&status).await };
+            match emptied.or_else(|| self.rollout.order(&status).into_iter().next()) {
+                // A node that fails after its upgrade stops the rollout, and is not upgraded over and over.
+                Some(next) if status.healthy || (next.is_away && !self.replaced.contains(&next.name)) => return Ok(Some(next)),
                 None if status.healthy || !self.rollout.only.is_empty() => return Ok(None),
                 _ if Instant::now() < deadline => sleep(LOOK_INTERVAL).await,
                 _ => {
                     return Err(Failure::Failed(anyhow!(
-                        "the fleet is not whole, and no node is touched: {}",
+                        "the rollout cannot continue while the fleet is unhealthy: {}",
                         status.problems.join("; ")
                     )));
                 }
@@ -132,27 +154,27 @@ impl AtWork {
         }
     }
 
-    /// The node that a rollout has emptied without a lease before it was ended: only the node itself knows why it is away.
-    async fn emptied(&mut self, order: &[Next]) -> Option<Next> {
-        for node in order.iter().filter(|node| node.is_heard && !node.takes_lease) {
+    /// The node that an earlier rollout, to any version, has left drained.
+    async fn emptied(&mut self, status: &v1::ClusterStatus) -> Option<Next> {
+        for node in self.rollout.selected(status).into_iter().filter(|node| node.is_heard && node.may_be_drained) {
             // Whoever does not answer, or cannot be drained, was not.
             let Ok(told) = self.operator.get_drain(v1::GetDrainRequest { node: node.id.clone() }).await else { continue };
             let told = told.into_inner();
-            if told.stage() != v1::DrainStage::Serving && told.why == self.rollout.why() {
-                return Some(Next { is_away: true, ..node.clone() });
+            if told.stage() != v1::DrainStage::Serving && is_rollout_reason(&told.why) {
+                return Some(Next { is_away: true, ..node });
             }
         }
         None
     }
 
     async fn replace(&mut self, node: &Next) -> Result<(), Failure> {
-        note(&format!("{} runs {}", node.name, node.version));
+        note(&format!("{}: installing {} (last reported version: {})", node.name, self.rollout.to, node.version));
         if node.is_heard {
             self.empty(node).await?;
         }
         let ended = self.install(&node.name).await?;
         if !ended.success() {
-            return Err(Failure::Failed(anyhow!("the command for it failed ({ended})")));
+            return Err(Failure::Failed(anyhow!("COMMAND failed ({ended})")));
         }
         self.wait_whole(node).await
     }
@@ -172,7 +194,8 @@ impl AtWork {
             Ok(status) => drain::follow(&mut self.operator, &node.name, status).await.map(drop),
             Err(refused) if refused.code() == Code::Unimplemented => {
                 note(&format!(
-                    "{} lets its clients go when it ends: it, or the node asked, is of a release that cannot be drained",
+                    "{} is not drained, so its clients move when it stops: it, or the connected node, runs a release without \
+                     drain support",
                     node.name
                 ));
                 Ok(())
@@ -187,7 +210,7 @@ impl AtWork {
         let program = parts.next().unwrap_or_default();
         let said = Stdio::from(std::io::stderr().as_fd().try_clone_to_owned()?);
         let ended = tokio::process::Command::new(&program).args(parts).stdout(said).status().await;
-        ended.with_context(|| format!("COMMAND: {program} cannot be run"))
+        ended.with_context(|| format!("failed to run {program}"))
     }
 
     /// Until the node runs the release, and the fleet has been whole for long enough.
@@ -202,14 +225,14 @@ impl AtWork {
             };
             match missing {
                 None if whole_since.get_or_insert_with(Instant::now).elapsed() >= self.args.watch => {
-                    note(&format!("{} runs {}, and the fleet is whole", node.name, self.rollout.to));
+                    note(&format!("{} runs {}, and the fleet is healthy", node.name, self.rollout.to));
                     return Ok(());
                 }
                 None => {}
                 Some(why) if Instant::now() >= deadline => return Err(Failure::Failed(anyhow!("{why}"))),
                 Some(why) => {
                     whole_since = None;
-                    news.tell(format!("{} waits: {why}", node.name));
+                    news.tell(format!("{} is waiting: {why}", node.name));
                 }
             }
             sleep(LOOK_INTERVAL).await;
@@ -221,12 +244,9 @@ impl AtWork {
         let mut records = status.nodes.iter().filter_map(|summary| summary.node.as_ref());
         let version = records.find(|record| node_id_text(record.node_id) == node.id).map_or("", |record| &record.version);
         if !status.healthy {
-            Some(format!("the fleet is not whole: {}", status.problems.join("; ")))
+            Some(format!("the fleet is unhealthy: {}", status.problems.join("; ")))
         } else if !runs(version, &self.rollout.to) {
-            Some(format!(
-                "after the command it still runs {version}: was {} installed, and causewayd restarted?",
-                self.rollout.to
-            ))
+            Some(format!("the node still runs {version}: check that COMMAND installs {} and restarts causewayd", self.rollout.to))
         } else {
             None
         }

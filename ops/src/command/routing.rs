@@ -109,7 +109,7 @@ impl Trace {
         match &self.unanswered {
             Some(Unanswered { node, why, .. }) => {
                 let path: String = self.hops.iter().map(|hop| format!("{} -> ", hop.node)).collect();
-                format!("{table}not known further: {path}{node} cannot be asked: {why}\n")
+                format!("{table}trace incomplete: {path}{node} is unreachable: {why}\n")
             }
             None if self.delivered => format!("{table}delivered: {}\n", self.path()),
             None => format!("{table}not delivered: {}\n", self.path()),

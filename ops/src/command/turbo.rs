@@ -24,7 +24,7 @@ use crate::output::{Output, Table, timestamp};
 const FAREWELL_TIME: Duration = Duration::from_secs(6);
 
 /// Stock programs say nothing to whom they do not understand.
-const NOTHING_SAID: &str = "the stream broke off before anything came";
+const NOTHING_SAID: &str = "the stream closed before any data arrived";
 
 #[derive(Serialize)]
 struct OwnId {
@@ -41,7 +41,7 @@ struct Known {
 }
 
 fn table(sessions: &[Known]) -> Table {
-    let mut table = Table::new(["SESSION", "NODE", "REGION", "THERE SINCE (UTC)"]);
+    let mut table = Table::new(["SESSION", "NODE", "REGION", "SINCE (UTC)"]);
     for Known { session, place } in sessions {
         table.row([session.clone(), place.node.clone(), place.region.clone(), timestamp(place.registered_us)]);
     }
@@ -138,7 +138,7 @@ impl Way {
             Ok(connected) => connected.map_err(failed),
             Err(_) => {
                 let why = self.tunnel.failure().map(|failure| format!(": {}", with_causes(&*failure))).unwrap_or_default();
-                Err(Failure::Unreachable(format!("no answer of {} in time{why}", self.node)))
+                Err(Failure::Unreachable(format!("timed out connecting to {}{why}", self.node)))
             }
         }
     }
@@ -158,7 +158,8 @@ fn failed(error: TunnelError) -> Failure {
     match error {
         TunnelError::Name(_) => Failure::Usage(text),
         TunnelError::Unknown(_) => Failure::NotFound(format!(
-            "{text}: whoever runs it must have the service in turbo.services, and in turbo.clients your id, which `causeway turbo id` prints"
+            "{text}: the node must list the service in turbo.services and your id in turbo.clients; `causeway turbo id` \
+             prints your id"
         )),
         TunnelError::Connect(error) if matches!(*error, ConnectError::Tls { .. }) => Failure::Failed(anyhow::anyhow!(text)),
         TunnelError::Connect(error) if matches!(*error, ConnectError::Config(ConfigError::NoSystemRoots(_))) => {

@@ -39,14 +39,16 @@ impl DemoFleet {
                 Err(Failure::NotFound("--by terraform: neither terraform nor tofu is on the PATH".to_owned()).into())
             }
             (DemoBy::Terraform, _, None) => Err(Failure::NotFound(
-                "--by terraform: no terraform/fleets/local here or above; name it with --terraform-dir".to_owned(),
+                "--by terraform: terraform/fleets/local not found in this directory or its parents; specify it with \
+                 --terraform-dir"
+                    .to_owned(),
             )
             .into()),
             (DemoBy::Auto | DemoBy::Terraform, Some(program), Some(source)) => {
                 Ok(Self::Terraform(TerraformFleet::prepare(program, &source, progress)?))
             }
             (DemoBy::Auto, None, _) => {
-                progress.say("neither terraform nor tofu is on the PATH: the fleet is brought up without");
+                progress.say("neither terraform nor tofu is on the PATH: starting the fleet without Terraform");
                 Self::dev(progress)
             }
             (DemoBy::Auto | DemoBy::Dev, ..) => Self::dev(progress),
@@ -118,7 +120,7 @@ impl TerraformFleet {
         node::causewayd()?;
         // Kept by name, because it is removed by whoever outlives the other: this process or the sweeper.
         let base =
-            tempfile::Builder::new().prefix("causeway-demo-").tempdir().context("no temporary directory can be made")?.keep();
+            tempfile::Builder::new().prefix("causeway-demo-").tempdir().context("failed to create a temporary directory")?.keep();
         let dir = FleetDir::new(&base.join("fleet"))?;
         let leash_file = base.join("leash");
         let leash = leash::hold(&leash_file)?;
@@ -173,5 +175,5 @@ fn free_network() -> anyhow::Result<String> {
         .map(|step| 64 + (start + step) % 128)
         .find(|octet| TcpListener::bind(format!("127.{octet}.1.11:{PROBED_PORT}")).is_ok())
         .map(|octet| format!("127.{octet}.0.0/16"))
-        .context("every loopback network from 127.64 to 127.191 is in use; end other demos, or use --by dev")
+        .context("every loopback network from 127.64 to 127.191 is in use; stop other demos, or use --by dev")
 }

@@ -113,10 +113,10 @@ impl Guest {
     pub async fn connected_elsewhere(&mut self, before: Option<NodePublic>) -> anyhow::Result<NodePublic> {
         let elsewhere = self.place.wait_for(|place| place.node.is_some() && place.node != before);
         if let Ok(Ok(place)) = timeout(CONNECT_WAIT, elsewhere).await {
-            return place.node.context("the client has no node");
+            return place.node.context("the client is not connected to a node");
         }
         let (wait, failure) = (CONNECT_WAIT.as_secs(), &self.place.borrow().failure);
-        bail!("the client of region {} is not connected after {wait} s: {failure}", self.region)
+        bail!("the client in region {} did not connect within {wait} s: {failure}", self.region)
     }
 
     /// Sends one packet to `dst` and waits for it there; returns how long it took, or `None` if it was lost.

@@ -125,9 +125,9 @@ impl Terraform {
         command.stdin(Stdio::null()).process_group(0);
         let mut child = tokio::process::Command::from(command)
             .spawn()
-            .with_context(|| format!("{}: cannot be started", self.program.display()))?;
+            .with_context(|| format!("failed to run {}", self.program.display()))?;
         self.running = child.id().and_then(|pid| Identity::of(pid).ok());
-        let status = child.wait().await.with_context(|| format!("{}: cannot be waited for", self.program.display()))?;
+        let status = child.wait().await.with_context(|| format!("failed to wait for {}", self.program.display()))?;
         self.running = None;
         if !status.success() {
             bail!("{} {} failed ({status}):\n{}", self.name(), arguments[0], self.tail()?);
@@ -148,8 +148,8 @@ impl Terraform {
 }
 
 fn copy_tree(from: &Path, to: &Path) -> anyhow::Result<()> {
-    std::fs::create_dir(to).with_context(|| format!("{}: cannot be made", to.display()))?;
-    for entry in std::fs::read_dir(from).with_context(|| format!("{}: cannot be listed", from.display()))? {
+    std::fs::create_dir(to).with_context(|| format!("failed to create {}", to.display()))?;
+    for entry in std::fs::read_dir(from).with_context(|| format!("failed to list {}", from.display()))? {
         let entry = entry?;
         let name = entry.file_name();
         if name.to_str().is_some_and(|name| NOT_COPIED.iter().any(|left_out| name.starts_with(left_out))) {
@@ -159,7 +159,7 @@ fn copy_tree(from: &Path, to: &Path) -> anyhow::Result<()> {
         if entry.file_type()?.is_dir() {
             copy_tree(&source, &target)?;
         } else {
-            std::fs::copy(&source, &target).with_context(|| format!("{}: cannot be copied", source.display()))?;
+            std::fs::copy(&source, &target).with_context(|| format!("failed to copy {}", source.display()))?;
         }
     }
     Ok(())

@@ -60,7 +60,7 @@ impl Tour<'_, '_> {
     fn node_of(&self, guest: &Guest) -> anyhow::Result<&FleetNode> {
         let key = guest.node().map(|key| key.to_untyped_hex()).unwrap_or_default();
         let found = self.ready.nodes.iter().find(|node| node.derp_public_key == key);
-        found.ok_or_else(|| anyhow::anyhow!("the client of region {} is at none of the fleet's nodes", guest.region))
+        found.ok_or_else(|| anyhow::anyhow!("the client in region {} is not connected to any node of the fleet", guest.region))
     }
 
     async fn operator_of(&self, guest: &Guest) -> anyhow::Result<Operator> {
@@ -69,8 +69,8 @@ impl Tour<'_, '_> {
 
     async fn connect(&mut self) -> Result<Guests, Failure> {
         let (map, guests) = arrive(&self.ready.derpmap_url, &self.ready.ca_file).await?;
-        self.say(&format!("\n1. The DERP map names {} regions; a client connects to each:", map.regions.len()))?;
-        let mut table = Table::new(["  REGION", "CLIENT", "AT NODE"]);
+        self.say(&format!("\n1. The DERP map lists {} regions; one client connects to each:", map.regions.len()))?;
+        let mut table = Table::new(["  REGION", "CLIENT", "NODE"]);
         for guest in &guests.all {
             table.row([format!("  {}", guest.region), guest.key.to_text(), self.node_of(guest)?.name.clone()]);
         }
@@ -83,12 +83,12 @@ impl Tour<'_, '_> {
             }
         }
         let took = microseconds(u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX));
-        self.say(&format!("   Every node knows all of them: asking all {} took {took}.\n", self.ready.nodes.len()))?;
+        self.say(&format!("   Every node can locate every client: querying all {} took {took}.\n", self.ready.nodes.len()))?;
         Ok(guests)
     }
 
     async fn send_across(&mut self, guests: &mut Guests) -> Result<(), Failure> {
-        self.say(&format!("2. {PACKETS} packets from each region to each other one:"))?;
+        self.say(&format!("2. Sending {PACKETS} packets between each pair of regions:"))?;
         let mut table = Table::new(["  FROM", "TO", "PATH", "ARRIVED", "MEDIAN", "SLOWEST"]);
         for (from, to) in pairs(guests.all.len()) {
             let mut operator = self.operator_of(&guests.all[from]).await?;
@@ -124,7 +124,8 @@ impl Tour<'_, '_> {
         let node = self.node_of(first)?.clone();
         let mut operator = operator(&node).await?;
         self.say(&format!(
-            "3. Who holds the client of region {}? Asked of {}, in region {}:\n   $ causeway --socket {} presence get {}",
+            "3. Where is the client in region {} connected? Asking {}, in region {}:\n   $ causeway --socket {} presence get \
+             {}",
             last.region,
             node.name,
             node.region,
@@ -134,13 +135,16 @@ impl Tour<'_, '_> {
         let entry = Entry::ask(&mut operator, KeyArg(last.key), Space::Derp, false).await?;
         self.say(&indented(&entry.text()))?;
         let counts = operator.count_presence(v1::CountPresenceRequest::default()).await?.into_inner();
-        self.say(&format!("   {} clients are present in the whole fleet.\n", counts.keys))
+        self.say(&format!("   {} clients are connected to the fleet.\n", counts.keys))
     }
 
     async fn lose_a_node(&mut self, fleet: &DemoFleet, guests: &mut Guests) -> Result<(), Failure> {
         let last = guests.all.len() - 1;
         let victim = self.node_of(&guests.all[last])?.clone();
-        self.say(&format!("4. Node {} is killed (SIGKILL), with the client of region {} on it:", victim.name, victim.region))?;
+        self.say(&format!(
+            "4. Killing node {} (SIGKILL), to which the client in region {} is connected:",
+            victim.name, victim.region
+        ))?;
         let before = guests.all[last].node();
         let (others, hit) = guests.all.split_at_mut(last);
         let hit = &mut hit[0];
@@ -161,10 +165,14 @@ impl Tour<'_, '_> {
             PACKET_INTERVAL.as_millis()
         ))?;
         if arrived != PACKETS_DURING_KILL {
-            return Err(anyhow::anyhow!("packets between untouched nodes were lost while {} was killed", victim.name).into());
+            return Err(anyhow::anyhow!("packets between unaffected nodes were lost when {} was killed", victim.name).into());
         }
         let now_at = self.node_of(&guests.all[last])?.name.clone();
-        self.say(&format!("   The client of region {} is on {now_at} after {} ms.", victim.region, back_after.as_millis()))?;
+        self.say(&format!(
+            "   The client in region {} reconnected to {now_at} after {} ms.",
+            victim.region,
+            back_after.as_millis()
+        ))?;
         self.reach_again(guests, last).await?;
         self.notice(&victim).await
     }
@@ -185,7 +193,9 @@ impl Tour<'_, '_> {
                 }
                 number += 1;
                 if began.elapsed() > NOTICED_WAIT {
-                    return Err(anyhow::anyhow!("{} does not reach the client of {} that moved", src.region, dst.region).into());
+                    return Err(
+                        anyhow::anyhow!("{} cannot reach the client in {} after it reconnected", src.region, dst.region).into()
+                    );
                 }
             };
             let trace = Trace::ask(&mut operator, KeyArg(src.key), KeyArg(dst.key)).await?;
@@ -197,7 +207,7 @@ impl Tour<'_, '_> {
 
     async fn notice(&mut self, victim: &FleetNode) -> Result<(), Failure> {
         let alive = self.ready.nodes.iter().find(|node| node.region != victim.region).cloned();
-        let alive = alive.ok_or_else(|| anyhow::anyhow!("the fleet has one region only"))?;
+        let alive = alive.ok_or_else(|| anyhow::anyhow!("the fleet has only one region"))?;
         let mut operator = operator(&alive).await?;
         let began = Instant::now();
         let status = loop {
@@ -217,8 +227,9 @@ impl Tour<'_, '_> {
     fn say_what_next(&mut self, hold: bool) -> Result<(), Failure> {
         let Some(node) = self.ready.nodes.first() else { return Ok(()) };
         let text = format!(
-            "DERP map  {}  (trust {})\nTry       export CAUSEWAY_SOCKET={}\n          causeway cluster status\n          causeway node ls\n          \
-             causeway presence ls\n          causeway presence watch\n          causeway raft status\n          curl --cacert {} {}",
+            "DERP map  {}  (CA certificate: {})\nTry       export CAUSEWAY_SOCKET={}\n          causeway cluster \
+             status\n          causeway node ls\n          causeway presence ls\n          causeway presence \
+             watch\n          causeway raft status\n          curl --cacert {} {}",
             self.ready.derpmap_url,
             self.ready.ca_file.display(),
             node.listeners.operator_socket,
@@ -226,7 +237,7 @@ impl Tour<'_, '_> {
             self.ready.derpmap_url,
         );
         self.say(&text)?;
-        if hold { self.say("\nCtrl-C takes everything down.") } else { Ok(()) }
+        if hold { self.say("\nPress Ctrl-C to stop the demo and remove the fleet.") } else { Ok(()) }
     }
 }
 
@@ -243,7 +254,7 @@ async fn until_known(operator: &mut Operator, guest: &Guest, node: &FleetNode) -
             Ok(_) | Err(Failure::NotFound(_)) if began.elapsed() < KNOWN_WAIT => {}
             Ok(_) | Err(Failure::NotFound(_)) => {
                 anyhow::bail!(
-                    "{} does not know the client of region {} after {} s",
+                    "{} has not located the client in region {} after {} s",
                     node.name,
                     guest.region,
                     KNOWN_WAIT.as_secs()

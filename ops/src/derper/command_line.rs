@@ -111,8 +111,11 @@ impl Pasted {
         // The image.
         words.drain(..words.len().min(1));
         if words.is_empty() {
-            return Err("the container's image sets the derper's flags: give those it runs with; `docker top CONTAINER -o args` prints them"
-                .to_owned());
+            return Err(
+                "derper's flags are set by the container image: pass the flags that it runs with; `docker top CONTAINER -o \
+                 args` prints them"
+                    .to_owned(),
+            );
         }
         Ok(())
     }

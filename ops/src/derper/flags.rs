@@ -109,8 +109,8 @@ impl Flags {
             let named = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'));
             let Some(named) = named.filter(|named| !named.is_empty() && !named.starts_with(['-', '='])) else {
                 return Err(format!(
-                    "{argument:?} is no flag: derper takes flags only, such as -hostname derp.example.com; `ps -o args= -C derper` prints \
-                     those of one that runs"
+                    "{argument:?} is not a flag: derper accepts only flags, such as -hostname derp.example.com; `ps -o args= \
+                     -C derper` prints those of a running derper"
                 ));
             };
             let (name, value) = named.split_once('=').map_or((named, None), |(name, value)| (name, Some(value.to_owned())));
@@ -120,7 +120,7 @@ impl Flags {
             let value = match (value, flag.kind) {
                 (Some(value), _) => value,
                 (None, Kind::Bool) => "true".to_owned(),
-                (None, _) => arguments.next().cloned().ok_or_else(|| format!("-{name}: its value is missing"))?,
+                (None, _) => arguments.next().cloned().ok_or_else(|| format!("-{name}: missing value"))?,
             };
             if value.starts_with('$') || value.contains("${") {
                 return Err(format!("-{name}: {}", unknown_variable(&value)));
@@ -168,7 +168,7 @@ impl Flags {
 }
 
 fn unknown_variable(text: &str) -> String {
-    format!("{text:?} has a variable, which only the shell or the unit file knows: give its value")
+    format!("{text:?} contains a variable that only the shell or the unit file can expand: pass its value")
 }
 
 fn fits(kind: Kind, value: &str) -> bool {
@@ -185,9 +185,9 @@ const fn wanted(kind: Kind) -> &'static str {
     match kind {
         Kind::Text => "text",
         Kind::Bool => "true or false (with -flag=false, not -flag false)",
-        Kind::Int => "a whole number",
+        Kind::Int => "an integer",
         Kind::Float => "a number",
-        Kind::Duration => "a time, such as 15s or 10m0s",
+        Kind::Duration => "a duration, such as 15s or 10m0s",
     }
 }
 
@@ -285,7 +285,7 @@ mod tests {
             (&["-tcp-user-timeout=15"], "15s"),
             (&["---a"], "---a"),
             (&["-=x"], "-=x"),
-            (&["-hostname", "${HOST}"], "give its value"),
+            (&["-hostname", "${HOST}"], "pass its value"),
         ] {
             let error = parse(arguments).expect_err("refused");
             assert!(error.contains(named), "{arguments:?}: {error}");

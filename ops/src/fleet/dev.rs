@@ -95,7 +95,7 @@ pub fn specs(args: &DevRunArgs) -> anyhow::Result<Vec<NodeSpec>> {
     }
     if specs.len() > NODES_MAX {
         return Err(Failure::Usage(format!(
-            "--regions x --nodes-per-region: {} nodes are too many, at most {NODES_MAX}",
+            "--regions x --nodes-per-region: {} nodes exceed the limit of {NODES_MAX}",
             specs.len()
         ))
         .into());
@@ -115,7 +115,7 @@ impl DevFleet {
         if let Some(file) = &args.derp_mesh_key_file
             && !file.is_file()
         {
-            return Err(Failure::NotFound(format!("--derp-mesh-key-file {}: there is no such file", file.display())).into());
+            return Err(Failure::NotFound(format!("--derp-mesh-key-file {}: no such file", file.display())).into());
         }
         let specs = specs(args)?;
         let causewayd = node::causewayd()?;
@@ -158,7 +158,7 @@ impl DevFleet {
     /// May be dropped at any point; [`DevFleet::down`] then ends what was started.
     pub async fn bring_up(&mut self) -> anyhow::Result<FleetReady> {
         let program = read_state(&self.dir)?.causewayd;
-        self.progress.say(&format!("{} nodes start in {}", self.nodes.len(), self.dir.path().display()));
+        self.progress.say(&format!("starting {} nodes in {}", self.nodes.len(), self.dir.path().display()));
         let mut processes = Vec::new();
         for (node, spec) in &self.nodes {
             processes.push(node::spawn(&program, node, spec, &self.dir.leash())?);
@@ -167,7 +167,7 @@ impl DevFleet {
         let starts = self.nodes.iter().zip(&processes).map(|((node, _), process)| async move {
             let ready = node::await_ready(node, process, SERVE_WAIT).await?;
             prepare::pin(dir, node, &ready)?;
-            progress.say(&format!("{} serves: DERP {}, process {}", ready.name, ready.listeners.derp, ready.pid));
+            progress.say(&format!("{} is running: DERP {}, pid {}", ready.name, ready.listeners.derp, ready.pid));
             anyhow::Ok(())
         });
         futures::future::try_join_all(starts).await?;
@@ -187,13 +187,13 @@ impl DevFleet {
             await_addresses(node).await;
         }
         let ready = self.publish()?;
-        self.progress.say("healthy: every node sees a leader and has a watch stream and a link to every other");
+        self.progress.say("healthy: every node sees a leader and is connected to every other node");
         self.watch_nodes();
         Ok(ready)
     }
 
     fn first(&self) -> anyhow::Result<&(NodeDir, NodeSpec)> {
-        self.nodes.first().context("a fleet has at least one node")
+        self.nodes.first().context("a fleet needs at least one node")
     }
 
     /// Where everything is now.
@@ -275,7 +275,7 @@ impl NodeWatch {
                     self.dir.path().display()
                 ));
             } else {
-                let why = node::failed(&self.node, "ended by itself");
+                let why = node::failed(&self.node, "exited unexpectedly");
                 self.progress.say(&format!(
                     "{why}\n{name} stays down; `causeway dev start {name} --dir {}` starts it",
                     self.dir.path().display()
@@ -297,7 +297,7 @@ impl NodeWatch {
             tokio::time::sleep(RESTART_LOOK_INTERVAL).await;
         }
         await_addresses(&self.node).await;
-        self.progress.say(&format!("{} serves again", self.node.name()));
+        self.progress.say(&format!("{} is running again", self.node.name()));
         if let Some(file) = &self.ready_file
             && let Ok(ready) = describe(&self.dir, &self.all, self.derp_mesh_key_file.clone())
             && let Ok(text) = serde_json::to_string(&ready)
@@ -325,7 +325,7 @@ fn describe(dir: &FleetDir, nodes: &[(NodeDir, NodeSpec)], derp_mesh_key_file: P
             ready.push(FleetNode::new(file, node, &spec.region.code, spec.region.id));
         }
     }
-    let first = ready.first().context("no node serves")?;
+    let first = ready.first().context("no node is running")?;
     Ok(FleetReady {
         version: VERSION,
         derpmap_url: format!("https://{}/derpmap", first.listeners.derp),
@@ -342,14 +342,15 @@ fn choose_dir(asked: Option<&Path>) -> anyhow::Result<(FleetDir, bool)> {
     let Some(path) = asked else {
         // Kept by name, because it is removed by whoever outlives the other: this process or the sweeper.
         let made =
-            tempfile::Builder::new().prefix("causeway-dev-").tempdir().context("no temporary directory can be made")?.keep();
+            tempfile::Builder::new().prefix("causeway-dev-").tempdir().context("failed to create a temporary directory")?.keep();
         return Ok((FleetDir::new(&made)?, true));
     };
     let existed = path.exists();
     if existed {
-        let mut entries = std::fs::read_dir(path).with_context(|| format!("--dir {}: cannot be listed", path.display()))?;
+        let mut entries =
+            std::fs::read_dir(path).with_context(|| format!("--dir {}: failed to list the directory", path.display()))?;
         if entries.next().is_some() {
-            let why = format!("--dir {}: is not empty; name a new directory, or remove what is in it", path.display());
+            let why = format!("--dir {}: is not empty; choose a new directory, or empty this one", path.display());
             return Err(Failure::Usage(why).into());
         }
     }
@@ -358,8 +359,9 @@ fn choose_dir(asked: Option<&Path>) -> anyhow::Result<(FleetDir, bool)> {
 
 fn read_state(dir: &FleetDir) -> anyhow::Result<DevState> {
     let path = dir.dev_state();
-    let text = std::fs::read_to_string(&path)
-        .map_err(|error| Failure::NotFound(format!("--dir {}: no `causeway dev` runs here ({error})", dir.path().display())))?;
+    let text = std::fs::read_to_string(&path).map_err(|error| {
+        Failure::NotFound(format!("--dir {}: no `causeway dev` is running in this directory ({error})", dir.path().display()))
+    })?;
     ready::parse(&path, &text)
 }
 
@@ -375,7 +377,7 @@ pub fn find(dir: &Path, name: &str) -> anyhow::Result<(FleetDir, NodeDir)> {
         Some(node) => Ok((fleet, node.clone())),
         None => {
             let names: Vec<&str> = nodes.iter().map(NodeDir::name).collect();
-            Err(Failure::NotFound(format!("there is no node {name:?} in {}; there are {}", dir.display(), names.join(", ")))
+            Err(Failure::NotFound(format!("there is no node {name:?} in {}; the nodes are {}", dir.display(), names.join(", ")))
                 .into())
         }
     }
@@ -388,7 +390,7 @@ pub fn find(dir: &Path, name: &str) -> anyhow::Result<(FleetDir, NodeDir)> {
 pub async fn start_again(fleet: &FleetDir, node: &NodeDir) -> anyhow::Result<FleetNode> {
     let state = read_state(fleet)?;
     if leash::is_free(&fleet.leash()) {
-        bail!("the `causeway dev` of {} has ended; start a new one", fleet.path().display());
+        bail!("the `causeway dev` in {} has exited; start a new one", fleet.path().display());
     }
     let spec = prepare::read_spec(node)?;
     let process = match node::running(node) {

@@ -50,7 +50,7 @@ pub struct Init {
     pub wait: Duration,
 }
 
-/// Forms the fleet; one that exists is fine.
+/// Forms the fleet, open to new nodes. An existing fleet keeps its join policy.
 ///
 /// # Errors
 /// What the node said, or that it does not answer.
@@ -58,8 +58,6 @@ pub async fn init(socket: PathBuf, init: Init) -> anyhow::Result<v1::InitCluster
     let mut operator = connect(&Target::Socket(socket), init.wait + QUESTION_TIMEOUT).await?;
     let request = v1::InitClusterRequest {
         voters: init.voters,
-        join_policy: v1::JoinPolicy::Open.word(),
-        joining: v1::JoinPolicy::Open.into(),
         operator_ca_der: init.operator_ca_der.into(),
         expected_nodes: u32::try_from(init.nodes)?,
         wait_ms: u64::try_from(init.wait.as_millis())?,
@@ -68,7 +66,7 @@ pub async fn init(socket: PathBuf, init: Init) -> anyhow::Result<v1::InitCluster
     let response = operator
         .init_cluster(request)
         .await
-        .map_err(|status| anyhow::anyhow!("the fleet cannot be formed: {} ({:?})", status.message(), status.code()))?;
+        .map_err(|status| anyhow::anyhow!("failed to form the fleet: {}", Failure::from(status)))?;
     Ok(response.into_inner())
 }
 
@@ -114,7 +112,7 @@ async fn ask_one(node: &Asked, expected: usize) -> anyhow::Result<(v1::ClusterSt
 }
 
 fn said(status: tonic::Status) -> anyhow::Error {
-    anyhow::anyhow!("{} ({:?})", status.message(), status.code())
+    anyhow::anyhow!("{}", status.message())
 }
 
 fn problems(cluster: &v1::ClusterStatus, status: &v1::NodeStatus, expected: usize) -> Vec<String> {
@@ -136,7 +134,7 @@ fn problems(cluster: &v1::ClusterStatus, status: &v1::NodeStatus, expected: usiz
         problems.push(format!("{} of {} peers are known", status.peers.len(), expected - 1));
     }
     if problems.is_empty() && !(cluster.healthy && status.ready) {
-        problems.push("not healthy, without a reason given".to_owned());
+        problems.push("not healthy, but no reason was reported".to_owned());
     }
     problems
 }
@@ -180,11 +178,12 @@ pub async fn set_derp_map(nodes: &[Asked], settings: v1::DerpMapSettings, wait: 
             match set_derp_map_at(node, settings.clone()).await {
                 Ok(edited) => return Ok(edited),
                 Err(refused @ Failure::Usage(_)) => return Err(refused.into()),
+                Err(refused) if refused.is_unauthorised() => return Err(refused.into()),
                 Err(other) => problems.push(format!("{}: {other}", node.name)),
             }
         }
         if Instant::now() >= deadline {
-            bail!("no node took the settings of the DERP map within {} s:\n  {}", wait.as_secs(), problems.join("\n  "));
+            bail!("no node accepted the DERP map settings within {} s:\n  {}", wait.as_secs(), problems.join("\n  "));
         }
         tokio::time::sleep(ASK_INTERVAL).await;
     }
@@ -203,7 +202,7 @@ async fn set_derp_map_at(node: &Asked, settings: v1::DerpMapSettings) -> Result<
 /// If the node has none or the file cannot be written.
 pub async fn export_fleet_ca(fleet: &FleetDir, socket: PathBuf) -> anyhow::Result<()> {
     let mut operator = connect(&Target::Socket(socket), QUESTION_TIMEOUT).await?;
-    let pem = fleet_ca_pem(&mut operator).await.context("the fleet CA's certificate")?;
+    let pem = fleet_ca_pem(&mut operator).await.context("failed to fetch the fleet CA certificate")?;
     write_atomically(&fleet.fleet_ca(), &pem, 0o644)
 }
 
@@ -214,7 +213,7 @@ pub async fn export_fleet_ca(fleet: &FleetDir, socket: PathBuf) -> anyhow::Resul
 pub async fn fleet_ca_pem(operator: &mut Operator) -> anyhow::Result<String> {
     let status = operator.get_node_status(v1::GetNodeStatusRequest {}).await.map_err(Failure::from)?.into_inner();
     if status.fleet_ca_der.is_empty() {
-        bail!("the node names none: it runs standalone, without a mesh key");
+        bail!("the node has no fleet CA: it runs standalone, without a mesh key");
     }
     Ok(ca::certificate_pem(&status.fleet_ca_der))
 }

@@ -10,7 +10,7 @@ else
     cat >"$dir/$name"
 fi
 if ! echo "$sha256  $dir/$name" | sha256sum --status -c -; then
-    echo "$name has the SHA-256 $(sha256sum "$dir/$name" | cut -d' ' -f1), and $sha256 was wanted" >&2
+    echo "$name has the SHA-256 $(sha256sum "$dir/$name" | cut -d' ' -f1), expected $sha256" >&2
     exit 1
 fi
 case $bin:$name in
@@ -23,7 +23,7 @@ case $bin:$name in
 esac
 for program in causeway causewayd; do
     found=$(find "$dir" -type f -perm -u+x -name "$program" | head -n 1)
-    [ -n "$found" ] || { echo "$name holds no program $program" >&2; exit 1; }
+    [ -n "$found" ] || { echo "$name does not contain the program $program" >&2; exit 1; }
     install -D -m 755 "$found" "$bin/.$program.$$"
     mv -f "$bin/.$program.$$" "$bin/$program"
 done

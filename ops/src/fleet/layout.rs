@@ -1,11 +1,13 @@
 //! Where the files of a fleet on this machine are, and how they are written.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+
+use crate::atomic_file;
 
 /// Longest path a Unix socket may have (`sun_path` without its final zero).
 const SOCKET_PATH_LEN_MAX: usize = 107;
@@ -20,7 +22,7 @@ impl FleetDir {
     /// # Errors
     /// If the current directory is unknown.
     pub fn new(path: &Path) -> anyhow::Result<Self> {
-        Ok(Self(std::path::absolute(path).with_context(|| format!("{}: no usable path", path.display()))?))
+        Ok(Self(std::path::absolute(path).with_context(|| format!("{}: invalid path", path.display()))?))
     }
 
     /// The directory itself.
@@ -122,11 +124,11 @@ impl FleetDir {
     pub fn nodes(&self) -> anyhow::Result<Vec<NodeDir>> {
         let entries = match fs::read_dir(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            other => other.with_context(|| format!("{}: cannot be listed", self.0.display()))?,
+            other => other.with_context(|| format!("failed to list {}", self.0.display()))?,
         };
         let mut nodes = Vec::new();
         for entry in entries {
-            let entry = entry.with_context(|| format!("{}: cannot be listed", self.0.display()))?;
+            let entry = entry.with_context(|| format!("failed to list {}", self.0.display()))?;
             let Some(name) = entry.file_name().to_str().map(str::to_owned) else { continue };
             if let Ok(node) = self.node(&name)
                 && node.spec().exists()
@@ -156,7 +158,10 @@ pub fn check_node_name(name: &str) -> anyhow::Result<()> {
         && !name.ends_with('-')
         && name.bytes().all(legal);
     if !good {
-        bail!("node name {name:?}: use 1 to 63 lower-case letters, digits and hyphens, first a letter, such as a-1");
+        bail!(
+            "invalid node name {name:?}: use 1 to 63 lower-case letters, digits and hyphens, starting with a letter, such as \
+             a-1"
+        );
     }
     Ok(())
 }
@@ -304,7 +309,7 @@ pub fn make_private_dir(path: &Path) -> anyhow::Result<()> {
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .with_context(|| format!("{}: the directory cannot be made", path.display()))
+        .with_context(|| format!("failed to create the directory {}", path.display()))
 }
 
 /// Replaces a file in one step: readers see the old text or the new, also after a kill at any point.
@@ -312,16 +317,7 @@ pub fn make_private_dir(path: &Path) -> anyhow::Result<()> {
 /// # Errors
 /// Naming the file.
 pub fn write_atomically(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(format!(".{}.tmp", std::process::id()));
-    let temporary = PathBuf::from(temporary);
-    let write = || -> io::Result<()> {
-        let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)
-    };
-    write().with_context(|| format!("{}: cannot be written", path.display()))
+    atomic_file::replace(path, text.as_bytes(), mode).with_context(|| format!("failed to write {}", path.display()))
 }
 
 /// Removes a file; a missing one is fine.
@@ -331,7 +327,7 @@ pub fn write_atomically(path: &Path, text: &str, mode: u32) -> anyhow::Result<()
 pub fn remove_file(path: &Path) -> anyhow::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("{}: cannot be removed", path.display()))
+            Err(error).with_context(|| format!("failed to remove {}", path.display()))
         }
         _ => Ok(()),
     }
@@ -344,7 +340,7 @@ pub fn remove_file(path: &Path) -> anyhow::Result<()> {
 pub fn remove_dir(path: &Path) -> anyhow::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("{}: cannot be removed", path.display()))
+            Err(error).with_context(|| format!("failed to remove {}", path.display()))
         }
         _ => Ok(()),
     }
@@ -378,10 +374,10 @@ impl FileLock {
             .truncate(false)
             .mode(0o600)
             .open(path)
-            .with_context(|| format!("{}: cannot be opened", path.display()))?;
+            .with_context(|| format!("failed to open {}", path.display()))?;
         rustix::io::retry_on_intr(|| rustix::fs::flock(&file, operation)).map_err(|error| match error {
-            rustix::io::Errno::WOULDBLOCK => anyhow::anyhow!("{}: another process runs this fleet", path.display()),
-            error => anyhow::Error::new(error).context(format!("{}: cannot be locked", path.display())),
+            rustix::io::Errno::WOULDBLOCK => anyhow::anyhow!("{}: another process is running this fleet", path.display()),
+            error => anyhow::Error::new(error).context(format!("failed to lock {}", path.display())),
         })?;
         Ok(Self(file))
     }

@@ -37,7 +37,7 @@ pub fn watch(path: &Path) -> anyhow::Result<CancellationToken> {
             freed.cancel();
             return Ok(freed);
         }
-        other => other.with_context(|| format!("leash {}: cannot be opened", path.display()))?,
+        other => other.with_context(|| format!("failed to open the leash file {}", path.display()))?,
     };
     let cancel = freed.clone();
     std::thread::Builder::new()
@@ -47,7 +47,7 @@ pub fn watch(path: &Path) -> anyhow::Result<CancellationToken> {
             let _result = rustix::io::retry_on_intr(|| rustix::fs::flock(&file, FlockOperation::LockShared));
             cancel.cancel();
         })
-        .context("the leash's thread cannot be started")?;
+        .context("failed to start the thread that watches the leash file")?;
     Ok(freed)
 }
 

@@ -112,7 +112,8 @@ pub async fn change_mesh_key(fleet: &FleetDir, key: &MeshKey, wait: Duration) ->
         write_atomically(&fleet.next_mesh_key(), &format!("{}\n", key.expose_hex()), 0o600)?;
         try_join_all(nodes.iter().map(reload)).await?;
         mesh_key::wait_next_in_use(asked(fleet)?.iter().collect(), deadline).await?;
-        std::fs::rename(fleet.next_mesh_key(), fleet.mesh_key()).with_context(|| fleet.mesh_key().display().to_string())?;
+        crate::atomic_file::rename(&fleet.next_mesh_key(), &fleet.mesh_key())
+            .with_context(|| fleet.mesh_key().display().to_string())?;
     }
     // In any case: an earlier attempt may have been killed here.
     try_join_all(nodes.iter().map(reload)).await?;
@@ -129,7 +130,7 @@ pub async fn change_mesh_key(fleet: &FleetDir, key: &MeshKey, wait: Duration) ->
 pub async fn start(fleet: &FleetDir, mut spec: NodeSpec, leash: Option<&Path>, wait: Duration) -> anyhow::Result<LocalNode> {
     node::causewayd()?;
     if let Some(leash) = leash.filter(|leash| leash::is_free(leash)) {
-        anyhow::bail!("--leash {}: nobody holds a lock on it, so the node would end at once", leash.display());
+        anyhow::bail!("--leash {}: no process holds a lock on this file, so the node would exit immediately", leash.display());
     }
     prepare::fleet(fleet)?;
     let dir = fleet.node(&spec.name)?;
@@ -144,7 +145,7 @@ pub async fn start(fleet: &FleetDir, mut spec: NodeSpec, leash: Option<&Path>, w
             }
         }
     }
-    anyhow::bail!("node {}: others keep starting it at the same time", spec.name)
+    anyhow::bail!("node {}: other processes keep starting it at the same time", spec.name)
 }
 
 /// Returns false if an earlier attempt, whose caller was killed, was still at it and came first.
@@ -167,7 +168,7 @@ async fn attempt_start(
     if let Some(leash) = leash {
         command.arg("--leash").arg(std::path::absolute(leash)?);
     }
-    let child = command.spawn().context("the supervisor cannot be started")?;
+    let child = command.spawn().context("failed to start the supervisor")?;
     let own = Identity::of(child.id())?;
     let served = await_served(dir, &own, wait).await;
     if supervisor_of(dir).is_some_and(|other| other != own) {
@@ -196,7 +197,7 @@ async fn await_served(dir: &NodeDir, supervisor: &Identity, wait: Duration) -> a
     };
     tokio::select! {
         ready = tokio::time::timeout(wait, serving) => {
-            ready.map_err(|_| node::failed(dir, &format!("does not serve after {} s", wait.as_secs())))?
+            ready.map_err(|_| node::failed(dir, &format!("is not ready after {} s", wait.as_secs())))?
         }
         () = supervisor.ended() => Err(node::failed(dir, "did not start")),
     }
@@ -246,11 +247,14 @@ async fn reload(dir: &NodeDir) -> anyhow::Result<()> {
 /// If a process cannot be ended.
 pub async fn stop(dir: &NodeDir) -> anyhow::Result<()> {
     if let Some(supervisor) = Identity::read(&dir.supervisor()) {
-        supervisor.stop(SUPERVISOR_GRACE).await.with_context(|| format!("supervisor of node {}", dir.name()))?;
+        supervisor
+            .stop(SUPERVISOR_GRACE)
+            .await
+            .with_context(|| format!("failed to stop the supervisor of node {}", dir.name()))?;
     }
     // Normally gone by now: a supervisor that was killed leaves its node to the leash.
     if let Some(process) = Identity::read(&dir.process()) {
-        process.stop(STOP_GRACE).await.with_context(|| format!("node {}", dir.name()))?;
+        process.stop(STOP_GRACE).await.with_context(|| format!("failed to stop node {}", dir.name()))?;
     }
     Ok(())
 }
@@ -316,7 +320,7 @@ pub async fn status(fleet: &FleetDir) -> anyhow::Result<LocalStatus> {
     let nodes: Vec<LocalNode> = fleet.nodes()?.iter().map(describe).collect::<anyhow::Result<_>>()?;
     let mut report = health::ask(&asked(fleet)?).await;
     if nodes.is_empty() {
-        report.problems.push(format!("{}: there is no node here", fleet.path().display()));
+        report.problems.push(format!("{}: no node in this directory", fleet.path().display()));
     }
     let cluster = report.cluster.unwrap_or_default();
     let leader = cluster.nodes.iter().filter_map(|summary| summary.node.as_ref()).find(|record| record.node_id == cluster.leader);

@@ -12,6 +12,7 @@ use super::health::{self, ASK_INTERVAL, Asked, Init, QUESTION_TIMEOUT};
 use super::layout::FleetDir;
 use super::local;
 use crate::connect::{DEFAULT_TIMEOUT, Operator, Target, connect};
+use crate::drain;
 use crate::failure::Failure;
 
 /// A node that was removed may be heard for so long after its end; one that is heard longer runs elsewhere, and stays.
@@ -28,12 +29,30 @@ pub struct Members {
 
 /// Whether any of the nodes is in a fleet.
 pub async fn is_formed(nodes: &[Asked]) -> bool {
+    statuses(nodes).await.iter().any(|(_, status)| !status.fleet_id.is_empty())
+}
+
+/// The fleet as each node that answers sees it.
+async fn statuses(nodes: &[Asked]) -> Vec<(&Asked, v1::ClusterStatus)> {
     let ask = async |node: &Asked| {
         let mut operator = connect(&Target::Socket(node.socket.clone()), QUESTION_TIMEOUT).await.ok()?;
-        Some(operator.get_cluster_status(v1::GetClusterStatusRequest {}).await.ok()?.into_inner().fleet_id)
+        Some(operator.get_cluster_status(v1::GetClusterStatusRequest {}).await.ok()?.into_inner())
     };
     let answers = futures::future::join_all(nodes.iter().map(ask)).await;
-    answers.into_iter().flatten().any(|fleet_id| !fleet_id.is_empty())
+    nodes.iter().zip(answers).filter_map(|(node, status)| Some((node, status?))).collect()
+}
+
+/// Whether the fleet admits no new nodes.
+pub(crate) fn is_closed(fleet: &v1::ClusterStatus) -> bool {
+    v1::JoinPolicy::told(fleet.joining, &fleet.join_policy) == v1::JoinPolicy::Closed.word()
+}
+
+/// The error for `nodes` that a closed fleet would not admit.
+pub(crate) fn kept_out(nodes: &str) -> anyhow::Error {
+    anyhow::anyhow!(
+        "the fleet's join policy is `closed`, so {nodes} cannot join: run `causeway cluster access --join open`, try again, \
+         and close it afterwards"
+    )
 }
 
 /// A node that votes: it can be asked for everything.
@@ -49,7 +68,7 @@ pub async fn voter(nodes: &[Asked]) -> Result<&Asked, Failure> {
         }
     }
     Err(Failure::Failed(anyhow::anyhow!(
-        "none of the nodes votes in the fleet: `causeway cluster status` on one of them says who does"
+        "none of these nodes is a voter: `causeway cluster status` on any of them lists the voters"
     )))
 }
 
@@ -59,8 +78,15 @@ pub async fn voter(nodes: &[Asked]) -> Result<&Asked, Failure> {
 /// What is in the way when the time is over.
 pub async fn form(nodes: &[Asked], members: &Members, request: Init) -> anyhow::Result<()> {
     let deadline = Instant::now() + request.wait;
-    let first = nodes.iter().find(|node| request.voters.contains(&node.name)).context("there is no node to ask")?;
-    if is_formed(nodes).await {
+    let first = nodes.iter().find(|node| request.voters.contains(&node.name)).context("none of the nodes is among the voters")?;
+    let (inside, outside): (Vec<_>, Vec<_>) =
+        statuses(nodes).await.into_iter().partition(|(_, status)| !status.fleet_id.is_empty());
+    if let Some((member, fleet)) = inside.first() {
+        // Initialising opens a fleet of one, such as that of a node that was standalone.
+        if is_closed(fleet) && inside.len() > 1 && !outside.is_empty() {
+            return Err(kept_out(&outside.iter().map(|(node, _)| &*node.name).collect::<Vec<_>>().join(", ")));
+        }
+        drain::end_abandoned(&mut connect(&Target::Socket(member.socket.clone()), DEFAULT_TIMEOUT).await?).await;
         members.settle(nodes, request.wait).await?;
     }
     health::init(first.socket.clone(), request).await?;
@@ -111,11 +137,12 @@ impl Members {
             for node in nodes {
                 match self.settle_at(node, began.elapsed() < SILENCE_WAIT).await {
                     Ok(()) => return Ok(()),
+                    Err(refused) if refused.is_unauthorised() => return Err(refused.into()),
                     Err(problem) => problems.push(format!("{}: {problem}", node.name)),
                 }
             }
             if began.elapsed() >= wait {
-                bail!("the fleet's members are not as wanted after {} s:\n  {}", wait.as_secs(), problems.join("\n  "));
+                bail!("failed to update the fleet's membership within {} s:\n  {}", wait.as_secs(), problems.join("\n  "));
             }
             tokio::time::sleep(ASK_INTERVAL).await;
         }
@@ -133,7 +160,7 @@ impl Members {
             if !summary.heard {
                 operator.evict_node(v1::EvictNodeRequest { node: id.to_string(), ..Default::default() }).await?;
             } else if may_fall_silent {
-                return Err(Failure::Failed(anyhow::anyhow!("{} was removed and is still heard", record.name)));
+                return Err(Failure::Failed(anyhow::anyhow!("{} was removed but is still reachable", record.name)));
             }
         }
         let voters: BTreeSet<NodeId> = cluster.voters.iter().copied().map(NodeId).collect();

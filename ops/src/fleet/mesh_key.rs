@@ -23,11 +23,11 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 pub fn read(file: &Path) -> anyhow::Result<MeshKey> {
     let text = match text::read(file) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            bail!("{}: there is no such file; `causeway mesh-key new {0}` makes a mesh key", file.display())
+            bail!("{}: no such file; create a mesh key with `causeway mesh-key new {0}`", file.display())
         }
         read => read.with_context(|| file.display().to_string())?,
     };
-    MeshKey::from_typed(&text).with_context(|| format!("{}: no mesh key", file.display()))
+    MeshKey::from_typed(&text).with_context(|| format!("{}: invalid mesh key", file.display()))
 }
 
 /// Waits until these nodes, which have been given a next key, say that all nodes use it.
@@ -43,14 +43,14 @@ pub async fn wait_next_in_use(mut behind: Vec<&Asked>, deadline: Instant) -> any
             let told = cluster.warnings.iter().find(|warning| warning.contains("next mesh key"));
             if !cluster.fleet_id.is_empty() && !told.is_some_and(|told| told.starts_with(v1::ClusterStatus::NEXT_MESH_KEY_IN_USE))
             {
-                why.push(format!("{}: {}", node.name, told.map_or("has just learnt of it", String::as_str)));
+                why.push(format!("{}: {}", node.name, told.map_or("has only just loaded the next key", String::as_str)));
                 behind.push(node);
             }
         }
         if behind.is_empty() {
             return Ok(());
         }
-        ensure!(Instant::now() < deadline, "the mesh key is not changed yet: {}; repeat the command", why.join("; "));
+        ensure!(Instant::now() < deadline, "the mesh key rotation is incomplete: {}; run the command again", why.join("; "));
         sleep(LOOK_INTERVAL).await;
     }
 }

@@ -25,7 +25,7 @@ pub fn named_causewayd() -> anyhow::Result<Option<PathBuf>> {
     let Some(named) = std::env::var_os(CAUSEWAYD_VARIABLE).filter(|value| !value.is_empty()) else { return Ok(None) };
     let path = std::path::absolute(&named)?;
     if !path.is_file() {
-        bail!("{CAUSEWAYD_VARIABLE}={}: there is no such program", path.display());
+        bail!("{CAUSEWAYD_VARIABLE}={}: no such file", path.display());
     }
     Ok(Some(path))
 }
@@ -38,7 +38,7 @@ pub fn causewayd() -> anyhow::Result<PathBuf> {
     if let Some(named) = named_causewayd()? {
         return Ok(named);
     }
-    let own = std::env::current_exe().context("this program's own path is unknown")?;
+    let own = std::env::current_exe().context("failed to find the path of this executable")?;
     // Test binaries live one folder deeper than the programs built with them.
     let folders = own.parent().into_iter().chain(own.parent().and_then(Path::parent));
     for folder in folders {
@@ -47,7 +47,7 @@ pub fn causewayd() -> anyhow::Result<PathBuf> {
             return Ok(path);
         }
     }
-    bail!("causewayd is not beside {}: build it (cargo build), or name it in {CAUSEWAYD_VARIABLE}", own.display())
+    bail!("causewayd not found next to {}: build it (cargo build), or set {CAUSEWAYD_VARIABLE} to its path", own.display())
 }
 
 /// Finds the `causeway` program, to run parts of it as processes of their own: this one, or the one a test was built with.
@@ -55,7 +55,7 @@ pub fn causewayd() -> anyhow::Result<PathBuf> {
 /// # Errors
 /// If this program's own path is unknown.
 pub fn causeway() -> anyhow::Result<PathBuf> {
-    let own = std::env::current_exe().context("this program's own path is unknown")?;
+    let own = std::env::current_exe().context("failed to find the path of this executable")?;
     if own.file_name().is_some_and(|name| name == "causeway") {
         return Ok(own);
     }
@@ -98,16 +98,16 @@ pub async fn await_ready(node: &NodeDir, process: &Identity, wait: Duration) -> 
     };
     tokio::select! {
         ready = tokio::time::timeout(wait, serving) => {
-            ready.map_err(|_| failed(node, &format!("does not serve after {} s", wait.as_secs())))?
+            ready.map_err(|_| failed(node, &format!("is not ready after {} s", wait.as_secs())))?
         }
-        () = process.ended() => Err(failed(node, "ended while starting")),
+        () = process.ended() => Err(failed(node, "exited during startup")),
     }
 }
 
 /// An error that names the node, what happened, its log and the end of it.
 #[must_use]
 pub fn failed(node: &NodeDir, what: &str) -> anyhow::Error {
-    anyhow::anyhow!("node {} {what}; the end of {}:\n{}", node.name(), node.log().display(), node.log_tail(LOG_TAIL_LINES))
+    anyhow::anyhow!("node {} {what}; last lines of {}:\n{}", node.name(), node.log().display(), node.log_tail(LOG_TAIL_LINES))
 }
 
 /// Which process the node is, if it runs.

@@ -60,7 +60,7 @@ pub fn node(fleet: &FleetDir, spec: &NodeSpec) -> anyhow::Result<NodeDir> {
         let addresses = [spec.bind, Ipv4Addr::LOCALHOST.into()];
         let certificate = authority
             .issue_server(&names, &addresses, CERTIFICATE_DAYS)
-            .with_context(|| format!("host_name {:?}: no certificate can be made for it", spec.host_name))?;
+            .with_context(|| format!("host_name {:?}: failed to issue a certificate for this name", spec.host_name))?;
         write_atomically(&node.key(), &certificate.key_pem, 0o600)?;
         write_atomically(&node.cert(), &certificate.certificate_pem, 0o644)?;
     }
@@ -89,7 +89,7 @@ pub fn describe_region(node: &NodeDir, region: &RegionSpec) -> anyhow::Result<()
     let mut spec = read_spec(node)?;
     (spec.region.name, spec.region.latitude, spec.region.longitude) = (region.name.clone(), region.latitude, region.longitude);
     let path = node.config();
-    let text = std::fs::read_to_string(&path).with_context(|| format!("{}: cannot be read", path.display()))?;
+    let text = std::fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
     let mut config: toml::Table = toml::from_str(&text).with_context(|| path.display().to_string())?;
     config.insert("region".to_owned(), toml::Value::try_from(&spec.region)?);
     write_atomically(&path, &toml::to_string(&config)?, 0o600)?;
@@ -102,7 +102,7 @@ pub fn describe_region(node: &NodeDir, region: &RegionSpec) -> anyhow::Result<()
 /// Naming the file.
 pub fn read_spec(node: &NodeDir) -> anyhow::Result<NodeSpec> {
     let path = node.spec();
-    let text = std::fs::read_to_string(&path).with_context(|| format!("{}: cannot be read", path.display()))?;
+    let text = std::fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
     NodeSpec::parse_kept(&text).with_context(|| path.display().to_string())
 }
 

@@ -59,8 +59,8 @@ impl Identity {
     /// # Errors
     /// If there is none.
     pub fn of(pid: u32) -> anyhow::Result<Self> {
-        let stat = stat(pid).with_context(|| format!("process {pid}: ended already"))?;
-        Ok(Self { pid, start_time: stat.start_time, boot_id: boot_id().context("the machine's boot id cannot be read")? })
+        let stat = stat(pid).with_context(|| format!("process {pid} has already exited"))?;
+        Ok(Self { pid, start_time: stat.start_time, boot_id: boot_id().context("failed to read the machine's boot id")? })
     }
 
     /// This process.
@@ -145,7 +145,7 @@ impl Identity {
         let was_there = self.signal(Signal::KILL);
         tokio::time::timeout(KILL_GRACE, self.ended())
             .await
-            .with_context(|| format!("process {} does not end although it was killed", self.pid))?;
+            .with_context(|| format!("process {} is still running after SIGKILL", self.pid))?;
         Ok(was_there)
     }
 }
@@ -171,7 +171,7 @@ pub fn detached(program: &Path, log: &Path) -> anyhow::Result<Command> {
         let err = out.try_clone()?;
         Ok((out, err))
     };
-    let (out, err) = open().with_context(|| format!("{}: cannot be opened for writing", log.display()))?;
+    let (out, err) = open().with_context(|| format!("failed to open {} for writing", log.display()))?;
     let mut command = Command::new(program);
     command.stdin(Stdio::null()).stdout(out).stderr(err);
     Ok(command)
@@ -186,9 +186,8 @@ pub fn launch(mut command: Command, record: &Path) -> anyhow::Result<Identity> {
     // A group of its own: Ctrl-C in a terminal reaches only this program, which then ends the nodes in good order.
     command.process_group(0);
     // Tokio reaps the child whenever it ends, although nobody waits for it here.
-    let child =
-        tokio::process::Command::from(command).spawn().with_context(|| format!("{}: cannot be started", program.display()))?;
-    let pid = child.id().context("the node ended before its number was known")?;
+    let child = tokio::process::Command::from(command).spawn().with_context(|| format!("failed to run {}", program.display()))?;
+    let pid = child.id().context("the node exited before its pid was known")?;
     let identity = Identity::of(pid)?;
     identity.write(record)?;
     Ok(identity)

@@ -18,13 +18,12 @@ const TX3: &str = "tx3";
 /// # Errors
 /// Naming the file: it is none, or of a format that does not fit.
 pub fn parse<T: DeserializeOwned>(path: &Path, text: &str) -> anyhow::Result<T> {
-    let not_understood = |error| anyhow::anyhow!("{}: not understood: {error}", path.display());
+    let not_understood = |error| anyhow::anyhow!("{}: invalid content: {error}", path.display());
     let mut value: Value = serde_json::from_str(text).map_err(not_understood)?;
-    let version = value.get_mut("version").ok_or_else(|| anyhow::anyhow!("{}: has no version", path.display()))?;
+    let version = value.get_mut("version").ok_or_else(|| anyhow::anyhow!("{}: missing version field", path.display()))?;
     if major(version) != Some(VERSION.into()) {
         anyhow::bail!(
-            "{}: format {version} is not known, only {VERSION}: causeway and causewayd are of different releases \
-             that do not fit together",
+            "{}: unsupported format {version}, expected {VERSION}: causeway and causewayd are from incompatible releases",
             path.display()
         );
     }
@@ -226,7 +225,7 @@ mod tests {
         for incompatible in [NODE.replace("\"version\":1", "\"version\":2"), "{\"version\":\"2.0\",\"derp\":[]}".to_owned()] {
             std::fs::write(&path, incompatible).expect("written");
             let refused = NodeReady::read(&path).expect_err("another version").to_string();
-            assert!(refused.contains("ready.json: format ") && refused.contains("different releases"), "{refused}");
+            assert!(refused.contains("ready.json: format ") && refused.contains("incompatible releases"), "{refused}");
         }
     }
 }

@@ -49,7 +49,7 @@ impl Release {
         let (command, input) = self.installation(&folder)?;
         let input = input.map_or_else(Stdio::null, Stdio::from);
         let ended = tokio::process::Command::new(command[0]).args(&command[1..]).stdin(input).output().await;
-        let ended = ended.context("sh cannot be run")?;
+        let ended = ended.context("failed to run sh")?;
         ensure!(ended.status.success(), "release: {}", String::from_utf8_lossy(&ended.stderr).trim());
         Ok(())
     }

@@ -199,8 +199,8 @@ impl NodeSpec {
         if let Some(field) = unknown {
             bail!("--config: unknown field `{field}`; docs/operations/cli.md has the fields of a node");
         }
-        let mut spec: Self = spec.context("--config: no valid node")?;
-        json.end().context("--config: no valid node")?;
+        let mut spec: Self = spec.context("--config: invalid node specification")?;
+        json.end().context("--config: invalid node specification")?;
         spec.complete()?;
         Ok(spec)
     }
@@ -210,7 +210,7 @@ impl NodeSpec {
     /// # Errors
     /// Naming the field and what would be right.
     pub fn parse_kept(text: &str) -> anyhow::Result<Self> {
-        let mut spec: Self = serde_json::from_str(text).context("not understood")?;
+        let mut spec: Self = serde_json::from_str(text).context("invalid JSON")?;
         spec.complete()?;
         Ok(spec)
     }
@@ -222,16 +222,16 @@ impl NodeSpec {
     pub fn complete(&mut self) -> anyhow::Result<()> {
         check_node_name(&self.name).context("name")?;
         if self.region.code.is_empty() {
-            bail!("region.code: is empty; give a short name such as fra");
+            bail!("region.code: is empty; use a short name such as fra");
         }
         if self.region.id == 0 {
-            bail!("region.id: is 0; give the region's number in the DERP map, such as 901");
+            bail!("region.id: is 0; use the region's id in the DERP map, such as 901");
         }
         if self.bind.is_unspecified() {
-            bail!("bind: {} is no address others can reach; give the node's own", self.bind);
+            bail!("bind: other nodes cannot connect to {}; use the node's own address", self.bind);
         }
         if !matches!(self.raft_profile.as_str(), "lan" | "wan") {
-            bail!("raft_profile: {:?} is not known; use lan or wan", self.raft_profile);
+            bail!("raft_profile: invalid value {:?}; use lan or wan", self.raft_profile);
         }
         if self.region.name.is_empty() {
             self.region.name.clone_from(&self.region.code);
@@ -268,7 +268,7 @@ impl NodeSpec {
             operator: OperatorApi { socket: node.socket(), listen: self.ports.operator.map(at) },
             metrics: Listen { listen: at(self.ports.metrics) },
         };
-        toml::to_string(&config).context("the configuration cannot be rendered")
+        toml::to_string(&config).context("failed to encode the configuration")
     }
 
     /// Overrides of the configuration, the later ones win: ports that are known, `set`, and what `set` left open and the kernel chose at an

@@ -48,7 +48,7 @@ pub async fn supervise(
     // which this process is when typed into a shell.
     let _result = rustix::process::setsid();
     let name = post.node;
-    let _held = leash::hold(post.lock).with_context(|| format!("node {name} has a supervisor already"))?;
+    let _held = leash::hold(post.lock).with_context(|| format!("node {name} already has a supervisor"))?;
     Identity::own()?.write(post.identity)?;
     // The tasks wait for signals as long as the process lives: there is nothing to join them with.
     let ending = ending(post.leash, &TaskTracker::new())?;
@@ -75,16 +75,12 @@ pub async fn supervise(
         }
         served |= has_served(&process);
         if !served {
-            anyhow::bail!("node {name} ended before it served; it is not started again");
+            anyhow::bail!("node {name} exited before it was ready and will not be restarted");
         }
         if started.elapsed() > STEADY_RUN {
             pause = RESTART_PAUSE;
         }
-        eprint_line(&format!(
-            "supervisor: node {name} (process {}) ended, starts again in {} ms",
-            process.pid,
-            pause.as_millis()
-        ));
+        eprint_line(&format!("supervisor: node {name} (pid {}) exited; restarting in {} ms", process.pid, pause.as_millis()));
         if ending.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
             return Ok(());
         }
@@ -104,7 +100,7 @@ fn ending(leash: Option<&Path>, tasks: &TaskTracker) -> anyhow::Result<Cancellat
         None => CancellationToken::new(),
     };
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
-        let mut stream = signal(kind).context("signals cannot be waited for")?;
+        let mut stream = signal(kind).context("failed to install signal handlers")?;
         let ending = ending.clone();
         tasks.spawn(async move {
             stream.recv().await;

@@ -21,8 +21,8 @@ pub fn start(leash: &Path, dir: &FleetDir, remove: Option<&Path>) -> anyhow::Res
         command.arg("--remove").arg(remove);
     }
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).current_dir("/");
-    let child = tokio::process::Command::from(command).spawn().context("the sweeper cannot be started")?;
-    Identity::of(child.id().context("the sweeper ended at once")?)
+    let child = tokio::process::Command::from(command).spawn().context("failed to start the cleanup process")?;
+    Identity::of(child.id().context("the cleanup process exited immediately")?)
 }
 
 /// What that process does.

@@ -64,13 +64,13 @@ pub(super) struct Change {
 #[derive(Debug, thiserror::Error)]
 pub enum NoPlan {
     /// Not one JSON value.
-    #[error("no JSON: {0}; `terraform show -json PLAN` prints it, and `terraform plan -out=PLAN` makes the plan")]
+    #[error("invalid JSON: {0}; create a plan with `terraform plan -out=PLAN`, and print it with `terraform show -json PLAN`")]
     Json(serde_json::Error),
     /// That of `terraform show -json` without a plan.
-    #[error("this is a state and no plan: name the plan, `terraform show -json PLAN`")]
+    #[error("this is a Terraform state, not a plan: pass the plan file to `terraform show -json PLAN`")]
     State,
     /// Anything else.
-    #[error("no plan as `terraform show -json PLAN` prints it: {0}")]
+    #[error("not a plan as printed by `terraform show -json PLAN`: {0}")]
     Other(serde_json::Error),
 }
 

@@ -34,7 +34,8 @@ pub(super) fn voters(plan: &Plan) -> Vec<String> {
         return Vec::new();
     }
     vec![format!(
-        "{} of the {} voters go at once ({}), without leaving in good order, and the fleet can lose {bearable}: change one after the other",
+        "{} of the {} voters would be removed at once ({}) without leaving gracefully, and the fleet can lose {bearable}: \
+         change them one at a time",
         lost.len(),
         voters.len(),
         lost.join(", ")
@@ -50,14 +51,12 @@ pub(super) fn region_ids(plan: &Plan) -> Vec<String> {
     let changed = wished.iter().filter_map(|(code, wished)| {
         let before = is.get(*code).filter(|before| *before != wished)?;
         Some(format!(
-            "region {code} has the number {before}, and would get {wished}: clients keep a region's number, so never change it"
+            "the id of region {code} would change from {before} to {wished}: clients store region ids, so never change one"
         ))
     });
     let moved = wished.iter().filter_map(|(code, number)| {
         let (other, _) = is.iter().find(|(other, before)| *before == number && other != code)?;
-        Some(format!(
-            "number {number} is that of region {other}, and would become that of {code}: give a new region a number of its own"
-        ))
+        Some(format!("id {number} belongs to region {other} and would be reused for {code}: give a new region an unused id"))
     });
     changed.chain(moved).collect()
 }
@@ -77,7 +76,9 @@ pub(super) fn addresses(plan: &Plan) -> Vec<String> {
     let given_back =
         plan.resource_changes.iter().filter(|resource| ADDRESS_TYPES.contains(&&*resource.kind) && resource.change.deletes());
     given_back
-        .map(|address| format!("{} is given back: DERP maps and firewalls that name it reach nobody", address.address))
+        .map(|address| {
+            format!("{} would be released, which breaks DERP maps and firewall rules that contain this address", address.address)
+        })
         .collect()
 }
 
@@ -89,7 +90,10 @@ pub(super) fn rolling(plan: &Plan) -> Vec<String> {
     let names = replaced.keys().copied().collect::<Vec<_>>().join(", ");
     let mut reasons = Vec::new();
     if plan.variable("fleet")["join"] == "operator" {
-        reasons.push(format!("{names} are replaced, and with `join = \"operator\"` none is enrolled before all are there: replace one after the other"));
+        reasons.push(format!(
+            "{names} would be replaced, and with `join = \"operator\"` none is enrolled until all exist: replace them one at \
+             a time"
+        ));
     }
     let rolls = |machine: &ResourceChange| {
         let [_, region] = machine.modules();
@@ -98,14 +102,15 @@ pub(super) fn rolling(plan: &Plan) -> Vec<String> {
     let stuck: Vec<&str> = replaced.iter().filter(|(_, machine)| !rolls(machine)).map(|(node, _)| *node).collect();
     if stuck.len() > 1 {
         reasons.push(format!(
-            "{} are replaced together, and their target cannot do that one by one: change one after the other",
+            "{} would be replaced together, and their target does not support rolling replacement: change them one at a time",
             stuck.join(", ")
         ));
     }
     let in_the_way: BTreeSet<&str> = replaced.values().flat_map(|machine| altered_below(plan, machine)).collect();
     for resource in in_the_way {
         reasons.push(format!(
-            "{resource} changes, and the machines {names} refer to it: each would wait for all to go; apply that change alone"
+            "{resource} changes, and the machines {names} depend on it, so each would wait until all are destroyed: apply \
+             that change separately"
         ));
     }
     reasons
@@ -159,7 +164,9 @@ pub(super) fn regions(plan: &Plan) -> Vec<String> {
     }
     let emptied = lost.into_iter().filter(|(code, lost)| lost.len() * 2 > all[code].len());
     emptied
-        .map(|(code, lost)| format!("{} of the {} machines of region {code} go at once", lost.len(), all[&code].len()))
+        .map(|(code, lost)| {
+            format!("{} of the {} machines in region {code} would be removed at once", lost.len(), all[&code].len())
+        })
         .collect()
 }
 
@@ -168,7 +175,10 @@ pub(super) fn mesh_key(plan: &Plan) -> Vec<String> {
     let is_key = |resource: &&ResourceChange| resource.kind == "terraform_data" && resource.name == "mesh_key";
     let changes = plan.resource_changes.iter().filter(is_key).any(|key| key.change.deletes() && key.change.creates());
     let new = plan.machines().filter(|(_, machine)| changes && machine.change.creates());
-    new.map(|(node, _)| format!("{node} is made while the mesh key changes, and could not join: change the key alone")).collect()
+    new.map(|(node, _)| {
+        format!("{node} would be created during a mesh key rotation and could not join: rotate the key separately")
+    })
+    .collect()
 }
 
 pub(super) fn authorities(plan: &Plan) -> Vec<String> {
@@ -184,7 +194,9 @@ pub(super) fn authorities(plan: &Plan) -> Vec<String> {
     reasons.extend(outputs.map(|(name, _)| format!("output {name}")));
     reasons
         .iter()
-        .map(|place| format!("{place}: another certificate authority; who trusts the old one only is locked out"))
+        .map(|place| {
+            format!("{place}: the certificate authority would change, which locks out clients that trust only the old one")
+        })
         .collect()
 }
 

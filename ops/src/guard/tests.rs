@@ -68,8 +68,11 @@ fn one_change_after_the_other_is_acceptable() {
 fn a_majority_of_the_voters_does_not_go_at_once() {
     let reasons = judged(TWO);
     let [(Rule::Voters, voters), (Rule::Rolling, rolling)] = reasons.as_slice() else { panic!("{reasons:?}") };
-    assert!(voters.starts_with("2 of the 3 voters go at once (fra-1, nyc-1)") && voters.contains("can lose 1"), "{voters}");
-    assert!(rolling.starts_with("fra-1, nyc-1 are replaced together"), "{rolling}");
+    assert!(
+        voters.starts_with("2 of the 3 voters would be removed at once (fra-1, nyc-1)") && voters.contains("can lose 1"),
+        "{voters}"
+    );
+    assert!(rolling.starts_with("fra-1, nyc-1 would be replaced together"), "{rolling}");
     assert_eq!(rules(&cloud("fleet", &["fra-1", "nyc-1"], false, &[])), [Rule::Voters], "no hook");
 }
 
@@ -77,11 +80,11 @@ fn a_majority_of_the_voters_does_not_go_at_once() {
 fn a_region_keeps_its_number_for_ever() {
     let renumbered = judged(RENUMBERED);
     let id = renumbered.iter().find(|(rule, _)| *rule == Rule::RegionId).expect("refused");
-    assert!(id.1.starts_with("region nyc has the number 902, and would get 904"), "{}", id.1);
-    assert!(renumbered.iter().any(|(rule, text)| *rule == Rule::Region && text.contains("2 of the 2 machines of region nyc")));
+    assert!(id.1.starts_with("the id of region nyc would change from 902 to 904"), "{}", id.1);
+    assert!(renumbered.iter().any(|(rule, text)| *rule == Rule::Region && text.contains("2 of the 2 machines in region nyc")));
     let moved = judged(MOVED);
     let id = moved.iter().find(|(rule, _)| *rule == Rule::RegionId).expect("refused");
-    assert!(id.1.starts_with("number 901 is that of region fra, and would become that of ams"), "{}", id.1);
+    assert!(id.1.starts_with("id 901 belongs to region fra and would be reused for ams"), "{}", id.1);
 }
 
 #[test]
@@ -131,10 +134,10 @@ fn addresses_and_authorities_are_kept() {
 #[test]
 fn what_is_no_plan_is_named() {
     let why = |text: &str| Plan::read(text).expect_err("no plan").to_string();
-    assert!(why("").starts_with("no JSON") && why("{}\n{}").contains("terraform show -json PLAN"));
-    assert!(why(r#"{"format_version":"1.0","values":{}}"#).contains("a state and no plan"));
-    assert!(why("[1]").starts_with("no plan") && why("{}").contains("planned_values"), "{}", why("{}"));
-    assert!(why(r#"{"planned_values":{},"resource_changes":[{"address":7}]}"#).starts_with("no plan"));
+    assert!(why("").starts_with("invalid JSON") && why("{}\n{}").contains("terraform show -json PLAN"));
+    assert!(why(r#"{"format_version":"1.0","values":{}}"#).contains("state, not a plan"));
+    assert!(why("[1]").starts_with("not a plan") && why("{}").contains("planned_values"), "{}", why("{}"));
+    assert!(why(r#"{"planned_values":{},"resource_changes":[{"address":7}]}"#).starts_with("not a plan"));
 }
 
 /// Any JSON, made of the words that the guard looks for.

@@ -52,7 +52,7 @@ fn is_enrolled() -> bool {
 /// # Errors
 /// While its first boot is not over.
 pub fn vouch(name: &str) -> anyhow::Result<Voucher> {
-    ensure!(Path::new(CONFIG).exists(), "its first boot is not over");
+    ensure!(Path::new(CONFIG).exists(), "the machine has not finished its first boot");
     let born = std::fs::read_to_string(BIRTH).context(BIRTH)?;
     ensure!(born.split(' ').next() == Some(name), "this machine is {}", born.trim());
     // A nonce is written as a mesh key is.
@@ -72,7 +72,7 @@ pub async fn settle(wanted: &Wanted) -> anyhow::Result<bool> {
     let born = std::fs::read_to_string(BIRTH).unwrap_or_default();
     if let Some(birth) = wanted.birth.as_ref().filter(|birth| **birth != born) {
         if born.is_empty() && Path::new(CONFIG).exists() {
-            bail!("{CONFIG}: there is a node on this machine already, which was not made by `causeway machine`: remove it first");
+            bail!("{CONFIG}: this machine already has a node that `causeway machine` did not install: remove it first");
         }
         service.stop().await?;
         remove_contents(Path::new(DATA))?;
@@ -118,8 +118,8 @@ async fn check(config: &str) -> anyhow::Result<()> {
     let checked =
         tokio::process::Command::new(PROGRAM).args(["--config", &candidate, "--check"]).stdin(Stdio::null()).output().await;
     remove_file(Path::new(&candidate))?;
-    let checked = checked.with_context(|| format!("{PROGRAM} cannot be run"))?;
-    ensure!(checked.status.success(), "the configuration is refused: {}", String::from_utf8_lossy(&checked.stderr).trim());
+    let checked = checked.with_context(|| format!("failed to run {PROGRAM}"))?;
+    ensure!(checked.status.success(), "causewayd rejects the configuration: {}", String::from_utf8_lossy(&checked.stderr).trim());
     Ok(())
 }
 
@@ -134,6 +134,7 @@ async fn take_up(service: Service, wait: Duration) -> anyhow::Result<()> {
     let status = operator.get_node_status(v1::GetNodeStatusRequest {}).await.map_err(Failure::from)?.into_inner();
     if !status.fleet_id.is_empty() {
         let name = status.node.map(|record| record.name).unwrap_or_default();
+        drain::end_abandoned(&mut operator).await;
         let begun = begin(&mut operator, &name, "", v1::Drain { why: WHY.to_owned(), ..Default::default() }, deadline).await;
         drain::follow(&mut operator, &name, begun.map_err(Failure::from)?).await?;
     }
@@ -164,14 +165,14 @@ async fn wait_serving(service: Service, wait: Duration) -> anyhow::Result<Operat
             return Ok(operator);
         }
         if !runs {
-            break "has ended".to_owned();
+            break "has exited".to_owned();
         }
         if Instant::now() >= deadline {
-            break format!("does not serve after {} s", wait.as_secs());
+            break format!("is not ready after {} s", wait.as_secs());
         }
         sleep(ASK_INTERVAL).await;
     };
-    bail!("the node {why}; the end of its log:\n{}", service.last_words().await)
+    bail!("the node {why}; last lines of its log:\n{}", service.last_words().await)
 }
 
 /// Ends the node and removes all that belongs to it, the programs too.

@@ -40,7 +40,7 @@ pub enum Service {
 
 async fn run(program: &str, arguments: &[&str]) -> anyhow::Result<Output> {
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).output().await;
-    output.with_context(|| format!("{program} cannot be run"))
+    output.with_context(|| format!("failed to run {program}"))
 }
 
 async fn succeed(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
@@ -92,7 +92,7 @@ impl Service {
         make_private_dir(Path::new(RUN))?;
         let mut command = detached(Path::new("/usr/bin/causeway"), Path::new(LOG))?;
         command.args(["machine", "here", "supervise"]).current_dir("/");
-        let started = Identity::of(command.spawn().context("the supervisor cannot be started")?.id())?;
+        let started = Identity::of(command.spawn().context("failed to start the supervisor")?.id())?;
         while supervisor().as_ref() != Some(&started) && started.is_alive() {
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
@@ -108,10 +108,10 @@ impl Service {
             return if self.runs().await { succeed("systemctl", &["stop", NAME]).await } else { Ok(()) };
         }
         if let Some(supervisor) = supervisor() {
-            supervisor.stop(SUPERVISOR_GRACE).await.context("the node's supervisor")?;
+            supervisor.stop(SUPERVISOR_GRACE).await.context("failed to stop the node's supervisor")?;
         }
         if let Some(node) = Identity::read(&Path::new(RUN).join("node.json")) {
-            node.stop(STOP_GRACE).await.context("the node")?;
+            node.stop(STOP_GRACE).await.context("failed to stop the node")?;
         }
         Ok(())
     }

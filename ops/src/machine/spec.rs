@@ -43,7 +43,7 @@ pub struct Access {
 
 /// By which key a machine is known.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged, expecting = "ssh.host_key is a public key, or has the fields kept_in and mesh_key_file")]
+#[serde(untagged, expecting = "ssh.host_key must be a public key, or have the fields kept_in and mesh_key_file")]
 pub enum HostKey {
     /// As its `/etc/ssh/ssh_host_ed25519_key.pub` has it.
     Given(String),
@@ -137,7 +137,7 @@ impl Machine {
         let words: Vec<&str> = key.split_whitespace().collect();
         ensure!(
             words.len() >= 2 && !key.trim().contains('\n') && !words[0].starts_with(['@', '#', '|']),
-            "ssh.host_key of {}: give a public key in one line, such as `ssh-ed25519 AAAA…`; `ssh-keyscan HOST` shows it",
+            "ssh.host_key of {}: expected a public key on one line, such as `ssh-ed25519 AAAA…`; `ssh-keyscan HOST` prints it",
             self.name
         );
         Ok(())
@@ -151,13 +151,13 @@ impl NodeWanted {
     /// If it is no table, or names these places itself.
     pub fn config_toml(&self) -> anyhow::Result<String> {
         let Value::Object(mut config) = without_null(self.config.clone()) else {
-            bail!("config: wanted the sections of a configuration file, such as {{ region = {{ id = 901 }} }}");
+            bail!("config: expected the sections of a configuration file, such as {{ region = {{ id = 901 }} }}");
         };
         let Value::Object(discovery) = config.entry("discovery").or_insert_with(|| json!({})) else {
-            bail!("config.discovery: wanted a section, such as {{ dns = [\"peers.relay.example\"] }}");
+            bail!("config.discovery: expected a section, such as {{ dns = [\"peers.relay.example\"] }}");
         };
         let given = discovery.insert("file".to_owned(), paths::SEEDS.into());
-        ensure!(given.is_none(), "config.discovery.file: has its place on every machine; leave it out");
+        ensure!(given.is_none(), "config.discovery.file: is set automatically on every machine; remove it");
         let secret = match self.enrol_at {
             Some(_) => ("enrolment", json!({ "nonce_file": paths::NONCE })),
             None => ("mesh_key_file", paths::MESH_KEY.into()),
@@ -165,10 +165,10 @@ impl NodeWanted {
         for (field, place) in [("data_dir", paths::DATA.into()), secret] {
             ensure!(
                 config.insert(field.to_owned(), place).is_none(),
-                "config.{field}: has its place on every machine; leave it out"
+                "config.{field}: is set automatically on every machine; remove it"
             );
         }
-        toml::to_string(&config).context("config: cannot be written as TOML")
+        toml::to_string(&config).context("config: failed to encode it as TOML")
     }
 }
 

@@ -78,17 +78,18 @@ impl<'a> Ssh<'a> {
         let mesh_key = mesh_key::read(mesh_key_file).context("mesh_key_file")?;
         let said = Self::with_key(machine, None)?.causeway(&["machine", "here", "vouch", name]).await;
         let said = said.map_err(|failure| Failure::Unreachable(failure.to_string()))?.ok_or_else(|| {
-            Failure::Unreachable(format!("{name}: {host} has no release; /var/log/cloud-init-output.log there says why"))
+            Failure::Unreachable(format!("{name}: no release is installed on {host}; see /var/log/cloud-init-output.log there"))
         })?;
         let secrets = nonce.map(Nonce::expose_bytes).into_iter().chain([mesh_key.expose_bytes()]);
-        let key = serde_json::from_str(&said).ok().and_then(|voucher: Voucher| voucher.proven(name, secrets)).with_context(|| {
-            format!(
-                "{name}: whoever answers at {host} knows neither its nonce nor the mesh key in {}, and was told nothing. If that key is a new one, \
-                 apply once with the old one first, or put the machine's public SSH key into {}",
-                mesh_key_file.display(),
-                kept.display()
-            )
-        })?;
+        let key =
+            serde_json::from_str(&said).ok().and_then(|voucher: Voucher| voucher.proven(name, secrets)).with_context(|| {
+                format!(
+                    "{name}: the server at {host} knows neither this machine's nonce nor the mesh key in {}, so no secret was \
+                 sent to it. If that key is new, apply once with the old one first, or save the machine's public SSH key as {}",
+                    mesh_key_file.display(),
+                    kept.display()
+                )
+            })?;
         make_private_dir(kept_in)?;
         write_atomically(&kept, &format!("{key}\n"), 0o644)?;
         Ok(Self::with_key(machine, Some(&key))?)
@@ -142,7 +143,8 @@ impl<'a> Ssh<'a> {
             Input::Text(text) => (Stdio::piped(), Some(text)),
             Input::File(file) => (file.into(), None),
         };
-        let mut running = command.stdin(stdin).spawn().context("ssh cannot be run: is the OpenSSH client installed?")?;
+        let mut running =
+            command.stdin(stdin).spawn().context("failed to run ssh: check that the OpenSSH client is installed")?;
         let mut open = running.stdin.take();
         let write = text.and_then(|text| Some((open.take()?, text)));
         let writing = async {
@@ -158,7 +160,7 @@ impl<'a> Ssh<'a> {
         match ended.status.code() {
             Some(0) => Ok(Some(String::from_utf8_lossy(&ended.stdout).into_owned())),
             Some(NO_PROGRAM) => Ok(None),
-            Some(NO_WAY) => Err(Failure::Unreachable(format!("{name}: there is no way to {host} by SSH: {said}"))),
+            Some(NO_WAY) => Err(Failure::Unreachable(format!("{name}: SSH connection to {host} failed: {said}"))),
             _ => Err(Failure::Failed(anyhow!("{name}: {}", said.trim_start_matches("causeway: ")))),
         }
     }
@@ -176,10 +178,10 @@ impl<'a> Ssh<'a> {
     /// # Errors
     /// As [`Self::causeway`].
     pub async fn settle(&self, wanted: &Wanted) -> Result<Settled, Failure> {
-        let text = serde_json::to_string(wanted).context("what the machine is told")?;
+        let text = serde_json::to_string(wanted).context("failed to encode the machine specification")?;
         let done = self.run(&["/usr/bin/causeway", "machine", "here", "settle"], Input::Text(&text)).await?;
-        let gone = || anyhow!("{}: there is no /usr/bin/causeway any more", self.machine.name);
-        Ok(serde_json::from_str(&done.ok_or_else(gone)?).with_context(|| format!("{}: its answer", self.machine.name))?)
+        let gone = || anyhow!("{}: /usr/bin/causeway no longer exists", self.machine.name);
+        Ok(serde_json::from_str(&done.ok_or_else(gone)?).with_context(|| format!("{}: invalid response", self.machine.name))?)
     }
 
     /// The release that is installed there; empty if there is none.
@@ -198,7 +200,7 @@ impl<'a> Ssh<'a> {
     pub async fn install(&self, release: &Release) -> Result<(), Failure> {
         let (command, file) = release.installation("/usr/bin")?;
         let done = self.run(&command, file.map_or(Input::Nothing, Input::File)).await?;
-        let lacks = || Failure::Failed(anyhow!("{}: lacks tar, sha256sum or, for a URL, curl", self.machine.name));
+        let lacks = || Failure::Failed(anyhow!("{}: tar, sha256sum or (for a URL) curl is not installed", self.machine.name));
         done.map(drop).ok_or_else(lacks)
     }
 
@@ -212,12 +214,12 @@ impl<'a> Ssh<'a> {
         command.args(["-o", "ExitOnForwardFailure=yes", "-L", &format!("{}:{DEFAULT_SOCKET}", socket.display())]);
         // It ends with its standard input, so also if this program is killed.
         let mut ssh =
-            command.args(["--", &self.machine.ssh.host, "cat"]).stdin(Stdio::piped()).spawn().context("ssh cannot be run")?;
+            command.args(["--", &self.machine.ssh.host, "cat"]).stdin(Stdio::piped()).spawn().context("failed to run ssh")?;
         while !socket.exists() {
             if ssh.try_wait().context("ssh")?.is_some() {
                 let said = ssh.wait_with_output().await.context("ssh")?.stderr;
                 let said = String::from_utf8_lossy(&said).trim().to_owned();
-                return Err(Failure::Unreachable(format!("{}: there is no way to it by SSH: {said}", self.machine.name)));
+                return Err(Failure::Unreachable(format!("{}: SSH connection failed: {said}", self.machine.name)));
             }
             sleep(LOOK_INTERVAL).await;
         }

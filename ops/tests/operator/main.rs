@@ -22,18 +22,18 @@ async fn tables_are_aligned_and_complete() {
     let cases: &[(&[&str], &str)] = &[
         (
             &["node", "ls"],
-            "NODE  ID                REGION   RAFT     HEARD  FENCED  EPOCH  CLAIMS  MESH            VERSION\n\
-             a-1   0000000000000a01  a (901)  leader   yes    no      3      0       127.0.0.1:7001  0.1.0\n\
-             b-1   0000000000000b01  b (902)  learner  yes    no      3      1,234   127.0.0.1:7001  0.1.0\n",
+            "NODE  ID                REGION   RAFT     REACHABLE  FENCED  EPOCH  CLAIMS  MESH            VERSION\n\
+             a-1   0000000000000a01  a (901)  leader   yes        no      3      0       127.0.0.1:7001  0.1.0\n\
+             b-1   0000000000000b01  b (902)  learner  yes        no      3      1,234   127.0.0.1:7001  0.1.0\n",
         ),
-        (&["node", "reload"], "a-1 took up admission.fail_open, log.filter\n"),
+        (&["node", "reload"], "a-1 reloaded admission.fail_open, log.filter\n"),
         (&["node", "reload", "a-1"], "a-1: the configuration has not changed\n"),
         (&["node", "evict", "b-1"], "b-1 (0000000000000b01) is evicted\n"),
         (
             &["region", "ls"],
-            "REGION  ID   NAME      NODES  HEARD  CLAIMS\n\
-             a       901  Region a  1      1      0\n\
-             b       902  Region b  1      1      1,234\n",
+            "REGION  ID   NAME      NODES  REACHABLE  CLAIMS\n\
+             a       901  Region a  1      1          0\n\
+             b       902  Region b  1      1          1,234\n",
         ),
         (
             &["presence", "get", &key],
@@ -66,7 +66,7 @@ async fn tables_are_aligned_and_complete() {
             &["trace", &key, &unanswered],
             "NODE  ROLE    ACTION          WHY\n\
              a-1   origin  forward to b-1  the only claim\n\
-             not known further: a-1 -> b-1 cannot be asked: no answer in time\n",
+             trace incomplete: a-1 -> b-1 is unreachable: no answer in time\n",
         ),
         (&["ping", "b-1"], "b-1 (0000000000000b01) answered in 1.25 ms\n"),
         (&["cluster", "init", "--voters", "a-1"], "fleet f1 existed already, voters a-1\n"),
@@ -87,7 +87,7 @@ async fn tables_are_aligned_and_complete() {
     let cluster = at(&socket, &["cluster", "status"]).await;
     assert!(stdout(&cluster).contains("problem  b-1 is not heard: its clients are unreachable"), "{}", stdout(&cluster));
     assert!(stdout(&cluster).contains("warning  `a-1` is the only voter"), "{}", stdout(&cluster));
-    assert!(stdout(&cluster).contains("level    1 (every node knows 2)"), "{}", stdout(&cluster));
+    assert!(stdout(&cluster).contains("level    1 (every node supports 2)"), "{}", stdout(&cluster));
     let ca = at(&socket, &["cluster", "ca"]).await;
     assert_eq!(stdout(&ca), "-----BEGIN CERTIFICATE-----\nY2VydGlmaWNhdGU=\n-----END CERTIFICATE-----\n");
 }
@@ -156,23 +156,23 @@ async fn every_failure_has_its_exit_code_and_says_why() {
     let file = file.to_str().expect("text");
     let cases: &[(&[&str], i32, &str)] = &[
         (&["presence", "get", &other], 3, "nobody claims this key"),
-        (&["presence", "get", "--space", "session", &known], 1, "knows DERP clients only"),
-        (&["presence", "ls", "--space", "session"], 1, "knows DERP clients only"),
-        (&["presence", "watch", "--space", "session"], 1, "knows DERP clients only"),
-        (&["presence", "count", "--space", "session"], 1, "knows DERP clients only"),
+        (&["presence", "get", "--space", "session", &known], 1, "tracks only DERP clients"),
+        (&["presence", "ls", "--space", "session"], 1, "tracks only DERP clients"),
+        (&["presence", "watch", "--space", "session"], 1, "tracks only DERP clients"),
+        (&["presence", "count", "--space", "session"], 1, "tracks only DERP clients"),
         (&["node", "get", "c-1"], 3, "there are a-1, b-1"),
         (&["node", "evict", "c-1"], 3, "there are a-1, b-1"),
         (&["node", "evict", "a-1"], 4, "ask node `b-1`"),
         (&["node", "reload", "c-1"], 3, "node `c-1` is not known"),
-        (&["node", "reload", "b-1"], 1, "b-1 refuses its configuration"),
-        (&["presence", "ls", "--region", "z"], 3, "there are a, b"),
+        (&["node", "reload", "b-1"], 1, "b-1 rejected the new configuration"),
+        (&["presence", "ls", "--region", "z"], 3, "the regions are a, b"),
         (&["ping", "nowhere"], 3, "nowhere"),
         (&["ping", "cut"], 4, "no connection to cut"),
         (&["cluster", "init", "--voters", "a-1,b-1"], 2, "even number"),
         (&["cluster", "access"], 2, "--join"),
-        (&["cluster", "access", "--join", "closed"], 1, "nothing was changed: the node asked is of an older release"),
+        (&["cluster", "access", "--join", "closed"], 1, "nothing was changed: this node runs an older release"),
         (&["cluster", "status", "--wait", "healthy=1ms"], 1, "b-1 is not heard"),
-        (&["mesh-key", "new", file], 1, "exists already"),
+        (&["mesh-key", "new", file], 1, "already exists"),
         (&["presence", "get", "12"], 2, "64 hex digits"),
         (&["operator-ca", "issue", "alice", "--role", "viewer", "--dir", "/nonexistent"], 3, "operator-ca new"),
     ];
@@ -196,7 +196,7 @@ async fn a_node_leaves_once_and_a_fleet_that_is_gone_holds_up_nobody() {
     let taken_for_gone = ["node", "leave", "b-1", "--unreachable=continue", "--after"];
     let cases = [
         (&socket, vec!["node", "leave", "b-1"], 0, "b-1 has left the fleet\n"),
-        (&socket, vec!["node", "leave", "b-1", "--successor"], 0, "b-1 is drained: end it, and the fleet removes it\n"),
+        (&socket, vec!["node", "leave", "b-1", "--successor"], 0, "b-1 is drained: stop it, and the fleet will remove it\n"),
         (&socket, vec!["node", "leave", "c-1"], 0, "c-1 is not in the fleet\n"),
         (&socket, vec!["node", "leave", "b-1", "--id", "00000000000000ff"], 0, "b-1 is not in the fleet\n"),
         (&absent, vec!["node", "leave", "b-1"], 4, ""),
@@ -214,7 +214,7 @@ async fn what_a_command_leaves_out_or_risks_is_said_beside_its_result() {
     let (_served, socket) = Served::on_socket();
     let keys = at(&socket, &["presence", "ls", "--node", "b-1", "--limit", "2"]).await;
     assert_eq!(stdout(&keys).lines().count(), 3, "a header and two keys: {}", stdout(&keys));
-    assert!(stderr(&keys).contains("more than these 2 keys: `--limit 0` lists all"), "{}", stderr(&keys));
+    assert!(stderr(&keys).contains("only the first 2 keys are shown: `--limit 0` lists all"), "{}", stderr(&keys));
     let all = at(&socket, &["presence", "ls", "--limit", "2"]).await;
     assert_eq!((stdout(&all).lines().count(), stderr(&all)), (2, ""));
     let formed = at(&socket, &["cluster", "init", "--voters", "a-1"]).await;
@@ -240,7 +240,7 @@ async fn a_socket_without_permission_is_no_silent_node() {
     match command.output().await {
         Ok(denied) => {
             assert_eq!(denied.status.code(), Some(4));
-            assert!(stderr(&denied).contains("you may not use the operator socket"), "{}", stderr(&denied));
+            assert!(stderr(&denied).contains("permission denied for the operator socket"), "{}", stderr(&denied));
         }
         Err(error) => skip(format!("another user cannot run the program here: {error}")),
     }

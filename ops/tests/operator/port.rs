@@ -100,6 +100,7 @@ async fn operators_reach_a_port_with_certificates_of_both_sides_only() {
     let other_fleet = ask(&write("other-ca.pem", &strange_ca), &cert, &key).await;
     assert_eq!(other_fleet.status.code(), Some(4), "a node of another fleet is not believed");
     assert!(stderr(&other_fleet).contains("certificate"), "{}", stderr(&other_fleet));
+    assert!(stderr(&other_fleet).contains("the fleet CA changes with the mesh key"), "{}", stderr(&other_fleet));
 
     let stranger = Authority::new("others", 1).expect("ca").0.issue_operator("mallory", Role::Operator, 1).expect("certificate");
     let (strange_cert, strange_key) = (write("m.pem", &stranger.certificate_pem), write("m-key.pem", &stranger.key_pem));
@@ -108,5 +109,5 @@ async fn operators_reach_a_port_with_certificates_of_both_sides_only() {
     assert!(stderr(&refused).contains("refuses the certificate"), "{}", stderr(&refused));
     let mixed = ask(&ca, &cert, &strange_key).await;
     assert_eq!(mixed.status.code(), Some(2));
-    assert!(stderr(&mixed).contains("do not belong together"), "{}", stderr(&mixed));
+    assert!(stderr(&mixed).contains("do not match"), "{}", stderr(&mixed));
 }

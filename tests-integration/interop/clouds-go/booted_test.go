@@ -104,7 +104,7 @@ func TestBootedMachinesBecomeAFleetByOneApplyAndStayOne(t *testing.T) {
 	next := strings.Repeat("cd", 32)
 	shell(t, `rm -r "$1/.fleet"`, w.root)
 	write(t, w.root+"/mesh.key", next)
-	if code, said := w.run("apply", "-auto-approve"); code == 0 || !strings.Contains(said, "was told nothing") {
+	if code, said := w.run("apply", "-auto-approve"); code == 0 || !strings.Contains(said, "no secret was sent") {
 		t.Fatalf("the apply ended with %d:\n%s", code, said)
 	}
 	write(t, w.root+"/mesh.key", meshKey)

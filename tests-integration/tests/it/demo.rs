@@ -20,7 +20,7 @@ fn tour(by: &str) -> anyhow::Result<()> {
     ensure!(output.status.success(), "{}\n{shown}\n{said}", output.status);
     ensure!(shown.matches("20 of 20").count() == 6, "every ordered pair of regions: {shown}");
     ensure!(shown.contains("200 of 200 packets arrived"), "the others carry on: {shown}");
-    ensure!(shown.contains("is killed") && shown.contains("problem: "), "the loss is told: {shown}");
+    ensure!(shown.contains("Killing node") && shown.contains("problem: "), "the loss is told: {shown}");
     let left: Vec<_> = std::fs::read_dir(temporary.path())?.collect();
     ensure!(left.is_empty(), "files are left: {left:?}");
     Ok(())

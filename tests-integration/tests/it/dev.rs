@@ -123,7 +123,7 @@ async fn nodes_are_stopped_killed_and_started_and_the_ready_file_follows() -> an
     let first = u32::try_from(dev.pids()[0])?;
     let pid = rustix::process::Pid::from_raw(first.cast_signed()).context("pid")?;
     rustix::process::kill_process(pid, rustix::process::Signal::KILL)?;
-    wait_for("the report", END, async || Ok(dev.said().contains("node a-1 ended by itself").then_some(()))).await?;
+    wait_for("the report", END, async || Ok(dev.said().contains("node a-1 exited unexpectedly").then_some(()))).await?;
     ensure!(dev.process.try_wait()?.is_none(), "dev goes on: {}", dev.said());
     Ok(())
 }

@@ -124,7 +124,7 @@ async fn machines_without_a_secret_are_enrolled_and_form_a_fleet() -> anyhow::Re
     let mut sockets = Vec::new();
     for (machine, address) in machines.iter().zip(&addresses) {
         let (code, said) = machine.enrolled(address, &machine.nonce, &key, "20s").await?;
-        ensure!(code == Some(0) && said.contains("has the mesh key"), "{code:?}: {said}");
+        ensure!(code == Some(0) && said.contains("is enrolled"), "{code:?}: {said}");
         let ready = machine.serves().await?;
         ensure!(ready.listeners.mesh == *address, "peers were told {address}, and it is {}", ready.listeners.mesh);
         sockets.push(ready.listeners.operator_socket);
@@ -141,7 +141,7 @@ async fn machines_without_a_secret_are_enrolled_and_form_a_fleet() -> anyhow::Re
     // Again, as another machine of that name, and by somebody with another mesh key.
     let (machine, address) = (&machines[1], &addresses[1]);
     let (code, said) = machine.enrolled(address, &machine.nonce, &key, "20s").await?;
-    ensure!(code == Some(0) && said.contains("had the mesh key already"), "{code:?}: {said}");
+    ensure!(code == Some(0) && said.contains("was already enrolled"), "{code:?}: {said}");
     let (code, said) = machine.enrolled(address, &Nonce::from_bytes([1; 32]), &key, "20s").await?;
     ensure!(code == Some(2) && said.contains(&machine.nonce.incarnation().to_string()), "{code:?}: {said}");
     let (code, said) = machine.enrolled(address, &machine.nonce, &MeshKey::generate(), "20s").await?;

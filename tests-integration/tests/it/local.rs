@@ -156,3 +156,22 @@ async fn a_node_on_a_leash_ends_with_its_holder() -> anyhow::Result<()> {
     .await?;
     Ok(())
 }
+
+#[test]
+fn forming_a_fleet_says_which_nodes_are_missing_or_kept_out() -> anyhow::Result<()> {
+    let local = Local::new()?;
+    let first = local.start("a-1", 901)?;
+    let socket = first["operator_socket"].as_str().context("a socket")?;
+    let ask = |arguments: &[&str]| Command::new(local.programs.causeway()).args(["--socket", socket]).args(arguments).output();
+    let alone = ask(&["cluster", "init", "--expect", "3", "--timeout", "5s"])?;
+    ensure!(alone.status.code() == Some(4) && said(&alone).contains("1 of 3 nodes"), "{}", said(&alone));
+
+    local.start("b-1", 902)?;
+    local.run("init", &[])?;
+    let closed = ask(&["cluster", "access", "--join", "closed"])?;
+    ensure!(closed.status.success(), "{}", said(&closed));
+    local.start("c-1", 903)?;
+    let kept_out = local.command("init", &[]).output()?;
+    ensure!(said(&kept_out).contains("join policy is `closed`, so c-1 cannot join"), "{}", said(&kept_out));
+    Ok(())
+}

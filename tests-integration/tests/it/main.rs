@@ -37,6 +37,7 @@ mod quicpipe;
 mod report;
 mod rollout;
 mod rotation;
+mod runbooks;
 mod scripts;
 mod self_signed;
 mod signed;

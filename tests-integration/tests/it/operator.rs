@@ -121,7 +121,7 @@ async fn a_voter_reloads_the_configuration_of_another_node() -> anyhow::Result<(
 
     std::fs::write(&file, format!("{good}\n[otlp]\nsample_ratio = 0.5\n"))?;
     let refused = cluster.causeway("a-1", &["node", "reload", "a-2"]).await?;
-    failed_with(&refused, 1, "a-2 refuses its configuration");
+    failed_with(&refused, 1, "a-2 rejected the new configuration");
     let said = String::from_utf8_lossy(&refused.stdout);
     assert!(said.contains("node.toml: otlp.sample_ratio: has changed, which needs a restart"), "{said}");
     failed_with(&cluster.causeway("a-2", &["node", "reload", "a-1"]).await?, 1, "only voters pass");

@@ -66,10 +66,9 @@ impl Rollout<'_> {
     }
 
     fn note(&mut self, line: &str) {
-        let Some((node, news)) = line.split_once(" runs ") else { return };
-        if news == format!("{}, and the fleet is whole", self.to) {
+        if let Some(node) = line.strip_suffix(&format!(" runs {}, and the fleet is healthy", self.to)) {
             self.away.entry(node.to_owned()).and_modify(|(_, back)| *back = Some(Instant::now()));
-        } else if NODES.contains(&node) {
+        } else if let Some((node, _)) = line.split_once(": installing ").filter(|(node, _)| NODES.contains(node)) {
             self.away.entry(node.to_owned()).or_insert((Instant::now(), None));
         }
     }
@@ -103,11 +102,16 @@ pub(crate) async fn roll_out(old: Programs, new: &Path) -> anyhow::Result<()> {
     // It goes on there, and is killed while the next one's clients go.
     let install = format!(r#"{stop} && "$CAUSEWAY" dev start {{node}} --dir "$FLEET""#);
     let killed = rollout.run(&install, Some(2)).await?;
-    ensure!(killed.said.starts_with(&format!("causeway: {first} runs ")) && rollout.away.len() == 2, "{}", killed.said);
+    ensure!(killed.said.starts_with(&format!("causeway: {first}: installing ")) && rollout.away.len() == 2, "{}", killed.said);
 
     // Whoever repeats it later finds a fleet that is not whole, and goes on all the same. Older releases cannot be drained.
     let second = rollout.away.keys().find(|node| **node != first).context("a second node")?;
-    if cluster.causeway(ASKED, &["node", "drain", second, "--without-lease"]).await?.status.success() {
+    if cluster
+        .causeway(ASKED, &["node", "drain", second, "--without-lease", "--why", &format!("rollout of {to}")])
+        .await?
+        .status
+        .success()
+    {
         let is_told = async || {
             let status = cluster.causeway(ASKED, &["-o", "json", "cluster", "status"]).await?;
             let status: Value = serde_json::from_slice(&status.stdout)?;

@@ -210,7 +210,7 @@ async fn a_local_fleet_is_applied_unchanged_by_a_second_plan_and_destroyed_witho
 
     // As people type it: local nodes need not be told that all of them go.
     let destroyed = workspace.succeed(&["destroy", "-auto-approve"])?;
-    ensure!(!destroyed.contains(" waits: "), "{destroyed}");
+    ensure!(!destroyed.contains(" is waiting: "), "{destroyed}");
     for pid in restarted.values() {
         // Ended, but perhaps not yet collected by its parent.
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();

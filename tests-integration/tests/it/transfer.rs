@@ -119,7 +119,7 @@ async fn a_file_goes_through_two_nodes_and_takes_no_other_ones_place() -> anyhow
         std::fs::write(inbox.join(arrives_as), "mine")?;
         let (sender, code) = End::send(causeway(&cluster, program(&cluster)), &here, &sent).await?;
         let (output, said) = receive(&cluster, &[&code, "--to", to]).await?;
-        ensure!(output.status.code() == Some(2) && said.contains("there already") && said.contains("--overwrite"), "{said}");
+        ensure!(output.status.code() == Some(2) && said.contains("already exists") && said.contains("--overwrite"), "{said}");
         ensure!(std::fs::read(inbox.join(arrives_as))? == b"mine", "it is left alone");
         let (output, said) = receive(&cluster, &[&code, "--to", to, "--overwrite"]).await?;
         ensure!(output.status.success(), "{said}");
@@ -196,7 +196,7 @@ async fn what_is_missing_or_wrong_is_named() -> anyhow::Result<()> {
     ensure!(output.status.success(), "{said}");
     sender.done().await?;
     let (output, said) = receive(&cluster, &[code, "--token-file", token]).await?;
-    ensure!(output.status.code() == Some(3) && said.contains("nobody sends with this code"), "{said}");
+    ensure!(output.status.code() == Some(3) && said.contains("no sender found for this code"), "{said}");
 
     let sent = sent.to_str().context("a path")?;
     let nonsense = keys.path().join("nonsense");

@@ -115,15 +115,15 @@ impl MapSettings {
     fn checked(self) -> Result<Self, String> {
         for (field, value) in [("cross_listed_per_region", self.cross_listed_per_region), ("grace_seconds", self.grace_seconds)] {
             if value == Some(0) {
-                return Err(format!("{field}: 0 is too small: wanted at least 1"));
+                return Err(format!("{field}: must be at least 1"));
             }
         }
         for (id, region) in &self.regions {
             if id.parse::<u64>().map(|id| id.to_string()).as_ref() != Ok(id) {
-                return Err(format!("regions.{id}: wanted the region's id, such as [regions.901]"));
+                return Err(format!("regions.{id}: expected a region id, such as [regions.901]"));
             }
             if region.balancer.as_ref().is_some_and(|balancer| !(-1..=65_535).contains(&balancer.stun_port)) {
-                return Err(format!("regions.{id}.balancer.stun_port: wanted a port, 0 for 3478, or -1 for no STUN"));
+                return Err(format!("regions.{id}.balancer.stun_port: expected a port, 0 for 3478, or -1 to disable STUN"));
             }
         }
         Ok(self)

@@ -2,10 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use causeway_rpc::maintenance::{is_rollout_reason, rollout_reason};
+use causeway_rpc::naming::Named;
 use causeway_rpc::v1;
 use serde::Serialize;
 
 use super::super::node_id_text;
+use crate::failure::Failure;
 
 /// The fleet's feature level that brought leases (`docs/protocols/versions.md`).
 const LEASES_LEVEL: u32 = 5;
@@ -18,7 +21,7 @@ pub(super) struct Rollout {
     pub(super) only: BTreeSet<u64>,
 }
 
-/// A node that does not run the release yet.
+/// A node that the rollout applies to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Next {
     pub(super) name: String,
@@ -34,6 +37,9 @@ pub(super) struct Next {
     /// The fleet gives leases. Asking for the first one would raise its level, and with that end the way back to an older release.
     #[serde(skip)]
     pub(super) takes_lease: bool,
+    /// The leases do not rule out that a rollout has left it drained.
+    #[serde(skip)]
+    pub(super) may_be_drained: bool,
 }
 
 /// Whether `version` is the release asked for. What follows a `+` tells builds of one release apart.
@@ -42,22 +48,30 @@ pub(in crate::command) fn runs(version: &str, wanted: &str) -> bool {
 }
 
 impl Rollout {
-    /// What other operators are told, and a later rollout knows it by.
+    /// The reason of its drains and leases.
     pub(super) fn why(&self) -> String {
-        format!("rollout of {}", self.to)
+        rollout_reason(&self.to)
     }
 
-    /// The nodes that are left, as they come.
+    /// The nodes that are left, in order. An unreachable node is always among them: the version that it last reported says nothing about
+    /// what is installed there now.
     pub(super) fn order(&self, status: &v1::ClusterStatus) -> Vec<Next> {
+        self.selected(status).into_iter().filter(|node| !node.is_heard || !runs(&node.version, &self.to)).collect()
+    }
+
+    /// All nodes that the rollout applies to, in order.
+    pub(super) fn selected(&self, status: &v1::ClusterStatus) -> Vec<Next> {
         let leases: BTreeMap<u64, &str> = status.leases.iter().map(|lease| (lease.node_id, &*lease.why)).collect();
         let mut left = Vec::new();
         for summary in &status.nodes {
-            let Some(record) = &summary.node else { continue };
-            if runs(&record.version, &self.to) || !(self.only.is_empty() || self.only.contains(&record.node_id)) {
-                continue;
-            }
+            let Some(record) = summary.node.as_ref().filter(|record| self.selects(record)) else { continue };
             let lease = leases.get(&record.node_id).copied();
-            let is_away = !summary.heard && lease.is_none() || lease == Some(&*self.why());
+            let is_away = match lease {
+                Some(why) if summary.heard => why == self.why(),
+                Some(why) => is_rollout_reason(why),
+                // A node that seems up to date is touched only if the leader cannot reach it either.
+                None => !summary.heard && (summary.fenced || !runs(&record.version, &self.to)),
+            };
             // Whoever is away for somebody else's work comes when that is done, or last.
             let turn = (!is_away, lease.is_some(), status.voters.contains(&record.node_id), record.node_id == status.leader);
             let next = Next {
@@ -69,11 +83,34 @@ impl Rollout {
                 is_heard: summary.heard,
                 is_away,
                 takes_lease: status.feature_level >= LEASES_LEVEL,
+                may_be_drained: status.feature_level < LEASES_LEVEL || lease.is_some_and(is_rollout_reason),
             };
             left.push((turn, next));
         }
         left.sort_by(|(one, a), (other, b)| one.cmp(other).then_with(|| a.name.cmp(&b.name)));
         left.into_iter().map(|(_, next)| next).collect()
+    }
+
+    /// Fails if a selected node shares its name: COMMAND receives a name, and could restart the wrong node.
+    pub(super) fn check_names(&self, status: &v1::ClusterStatus) -> Result<(), Failure> {
+        let nodes: Vec<Named<'_>> = status.nodes.iter().filter_map(Named::of).collect();
+        for record in status.nodes.iter().filter_map(|summary| summary.node.as_ref()).filter(|record| self.selects(record)) {
+            let namesakes: Vec<_> = nodes.iter().filter(|node| node.name == record.name).collect();
+            if namesakes.len() > 1 {
+                let stale = namesakes.iter().find(|node| !node.heard).map_or_else(|| "ID".to_owned(), |node| node.id.to_string());
+                return Err(Failure::Usage(format!(
+                    "{} nodes have the name {:?}, so COMMAND could restart the wrong one: evict the one that was replaced \
+                     (`causeway node evict {stale}`), then run the rollout again",
+                    namesakes.len(),
+                    record.name
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn selects(&self, record: &v1::NodeRecord) -> bool {
+        self.only.is_empty() || self.only.contains(&record.node_id)
     }
 }
 
@@ -136,5 +173,21 @@ mod tests {
         let order = rollout.order(&fleet);
         assert_eq!(names(&order), ["n1", "n4", "n5", "n2", "n3"]);
         assert!(order[0].is_away && !order[0].is_heard);
+    }
+
+    #[test]
+    fn a_rollback_starts_at_the_node_that_a_rollout_left_down() {
+        let (mut fleet, back) = (fleet(), Rollout { to: "1.0.0".to_owned(), only: BTreeSet::new() });
+        let turn = |fleet: &v1::ClusterStatus| back.order(fleet).into_iter().map(|node| node.is_away).collect::<Vec<_>>();
+        let lease = |why: &str| vec![v1::Lease { node_id: 4, why: why.to_owned(), ..Default::default() }];
+        fleet.nodes[3].heard = false;
+        assert_eq!(turn(&fleet), [false], "only this node may have lost contact with it");
+        fleet.leases = lease(&rollout(&[]).why());
+        assert_eq!(turn(&fleet), [true]);
+        fleet.nodes[3].fenced = true;
+        fleet.leases = lease("a new disk");
+        assert_eq!(turn(&fleet), [false], "another operator has stopped it");
+        fleet.leases.clear();
+        assert_eq!(turn(&fleet), [true], "the lease has expired");
     }
 }

@@ -64,7 +64,7 @@ impl End {
 
         let places = relays.iter().map(|relay| Endpoint::new(&relay.at(relay.port)));
         let mut places = places.collect::<Result<Vec<_>, _>>().map_err(|error| Failure::Usage(error.to_string()))?.into_iter();
-        let first = places.next().ok_or_else(|| Failure::Usage("the code names no relay".to_owned()))?;
+        let first = places.next().ok_or_else(|| Failure::Usage("the transfer code contains no relay".to_owned()))?;
         let mut peer = places.fold(Peer::at(first), PeerBuilder::or_at).trust(trust.clone());
         if let Some(token) = token(args, settings)? {
             peer = peer.token(token);
@@ -79,7 +79,7 @@ impl End {
                 Some(ClientEvent::Connected { .. }) => return Ok(Self { peer, derp, tasks, cancel }),
                 Some(ClientEvent::ConnectFailed { error, .. }) => return Err(no_derp(&error)),
                 Some(_) => {}
-                None => return Err(Failure::Unreachable("the connection to the relay ended".to_owned())),
+                None => return Err(Failure::Unreachable("the connection to the relay was closed".to_owned())),
             }
         }
     }
@@ -115,7 +115,7 @@ fn token(args: &EndArgs, settings: &Settings) -> Result<Option<String>, Failure>
     let text = text::read(&file).map_err(|error| Failure::Usage(format!("--token-file {}: {error}", file.display())))?;
     let token = text.trim();
     if token.is_empty() || token.contains(char::is_whitespace) {
-        let wrong = "wanted one token, as `causeway quicpipe token` prints it";
+        let wrong = "expected one token, as printed by `causeway quicpipe token`";
         return Err(Failure::Usage(format!("--token-file {}: {wrong}", file.display())));
     }
     Ok(Some(token.to_owned()))
@@ -125,25 +125,26 @@ fn not_registered(error: RegisterError) -> Failure {
     let text = with_causes(&error);
     match error {
         RegisterError::Refused { status: 401, .. } => Failure::Usage(format!(
-            "{text}: --token-file names a file with your token, which `causeway quicpipe token` makes there"
+            "{text}: pass a token with --token-file; the relay's operator issues one with `causeway quicpipe token`"
         )),
         RegisterError::Refused { .. } => Failure::Failed(anyhow::anyhow!(text)),
         RegisterError::Config(_) => Failure::Usage(text),
         _ if text.contains("certificate") => distrusted(&text),
         _ => Failure::Unreachable(format!(
-            "{text}: is quicpipe on there, and does UDP get through? --relay of `causeway send` names it"
+            "{text}: check that quicpipe is enabled on the relay and that UDP is not blocked; `causeway send --relay` \
+             selects the relay"
         )),
     }
 }
 
 fn no_derp(error: &ConnectError) -> Failure {
-    let text = format!("DERP at the relay: {}", with_causes(error));
+    let text = format!("DERP connection to the relay failed: {}", with_causes(error));
     if matches!(error, ConnectError::Tls { .. }) { distrusted(&text) } else { Failure::Unreachable(text) }
 }
 
 fn distrusted(text: &str) -> Failure {
     Failure::Failed(anyhow::anyhow!(
-        "{text}: --tls-ca names the certificates by which the relay is known, if it has none of the usual"
+        "{text}: if the relay's certificate is not from a public CA, pass its CA certificate with --tls-ca"
     ))
 }
 

@@ -64,7 +64,7 @@ impl Counted {
     fn path(&self) -> (&'static str, &'static str) {
         match *self.direct.lock().unwrap_or_else(PoisonError::into_inner) {
             Some(_) => ("direct", "directly"),
-            None => ("relay", "by the relay"),
+            None => ("relay", "via the relay"),
         }
     }
 
@@ -103,7 +103,7 @@ impl<'a, 'out> Meter<'a, 'out> {
     /// The other end may come: `command` is typed there.
     pub(super) fn ready(&mut self, code: &str, offer: &Offer, command: &str) -> io::Result<()> {
         if self.output.format() == Format::Table {
-            self.note("ready; whoever types this gets the file:");
+            self.note("ready; anyone who runs this command receives the file:");
         }
         self.output.event(&Said::Ready { code, file: &offer.name, bytes: offer.bytes }, || command.to_owned())
     }
@@ -144,8 +144,8 @@ impl<'a, 'out> Meter<'a, 'out> {
         let ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         let sha256 = data_encoding::HEXLOWER.encode(&hash);
         self.output.event(&Said::Done { file, bytes: of, sha256: &sha256, ms, path }, || {
-            let kept = if before > 0 { format!(", {} of them earlier", bytes(before)) } else { String::new() };
-            format!("{file} is {did}: {}{kept}, in {}, {by}", bytes(of), milliseconds(ms))
+            let kept = if before > 0 { format!(", resumed at {}", bytes(before)) } else { String::new() };
+            format!("{file} {did}: {}{kept}, in {}, {by}", bytes(of), milliseconds(ms))
         })
     }
 

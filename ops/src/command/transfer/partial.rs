@@ -38,9 +38,7 @@ impl Place {
             return Ok(());
         }
         let path = path.display();
-        Err(Failure::Usage(format!(
-            "{path} is there already: --to names another place, --overwrite lets the new file take its place"
-        )))
+        Err(Failure::Usage(format!("{path} already exists: choose another path with --to, or replace it with --overwrite")))
     }
 
     /// Goes on with what an earlier attempt with the same code (`tag`) has left, or begins.
@@ -50,9 +48,9 @@ impl Place {
         let unfinished = path.with_added_extension(format!("{tag}.part"));
         let wrong = |why: String| Failure::Failed(anyhow::anyhow!("{}: {why}", unfinished.display()));
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&unfinished);
-        let file = file.map_err(|error| wrong(format!("{error}; --to names another place")))?;
+        let file = file.map_err(|error| wrong(format!("{error}; choose another path with --to")))?;
         if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
-            return Err(wrong("another `causeway receive` writes it".to_owned()));
+            return Err(wrong("another `causeway receive` is writing this file".to_owned()));
         }
         let mut kept = file.metadata().map_err(|error| wrong(error.to_string()))?.len();
         if kept > offer.bytes {
@@ -67,7 +65,7 @@ impl Place {
                 drop(std::fs::remove_file(&unfinished));
             }
             return Err(wrong(format!(
-                "{} are missing, and {} are free there; --to names another place",
+                "not enough disk space: {} needed, {} free; choose another path with --to",
                 bytes(missing),
                 bytes(free)
             )));

@@ -56,7 +56,7 @@ pub async fn receive(args: ReceiveArgs, settings: &Settings, output: &mut Output
     let place = Place { to: args.to, overwrite: args.overwrite };
     if let Some(path) = place.to.as_ref().filter(|path| !path.is_dir()) {
         if path.as_os_str().as_encoded_bytes().ends_with(b"/") {
-            return Err(Failure::NotFound(format!("--to {}: there is no such directory", path.display())));
+            return Err(Failure::NotFound(format!("--to {}: no such directory", path.display())));
         }
         place.check(path)?;
     }
@@ -65,7 +65,7 @@ pub async fn receive(args: ReceiveArgs, settings: &Settings, output: &mut Output
     let interrupted = interrupted()?;
     let mut meter = Meter::new(output);
     let stopped = || {
-        let again = "what has come is kept, and the same command goes on from there while `causeway send` waits";
+        let again = "the partial file is kept: run the same command to resume while `causeway send` is still running";
         Failure::Failed(anyhow::anyhow!("stopped; {again}"))
     };
     let end = interrupted.run_until_cancelled(End::open(relays, NodePrivate::generate(), &args.end, settings)).await;
@@ -74,14 +74,14 @@ pub async fn receive(args: ReceiveArgs, settings: &Settings, output: &mut Output
     let received = interrupted.run_until_cancelled(fetch.run(&mut end, &mut meter)).await;
     end.close().await;
     let (path, hash) = received.ok_or_else(stopped)??;
-    Ok(meter.done(&path, "here", hash)?)
+    Ok(meter.done(&path, "received", hash)?)
 }
 
 /// A line, as it is pasted.
 fn read_code() -> io::Result<String> {
     let (mut stdin, mut line) = (io::stdin().lock(), String::new());
     if stdin.is_terminal() {
-        note("the code:");
+        note("enter the transfer code:");
     }
     stdin.by_ref().take(CODE_LEN_MAX as u64).read_line(&mut line)?;
     Ok(line)
@@ -128,10 +128,10 @@ impl Fetch<'_> {
                 (Err(_), Some(why @ ConnectionError::ApplicationClosed(_))) => {
                     return Err(Failure::Failed(anyhow::anyhow!("{}", gone(&why))));
                 }
-                (Err(_), Some(why)) => meter.interrupted(&gone(&why), "going on as soon as the other end is there again")?,
+                (Err(_), Some(why)) => meter.interrupted(&gone(&why), "resuming as soon as the sender is reachable")?,
                 (Err(failure), None) => {
                     let why = match &failure {
-                        Failure::Usage(_) => "a file of that name is there already".to_owned(),
+                        Failure::Usage(_) => "a file with that name already exists".to_owned(),
                         other => other.to_string(),
                     };
                     connection.close(GIVEN_UP.into(), why.as_bytes());
@@ -162,13 +162,13 @@ impl Fetch<'_> {
                     event = end.derp.recv() => {
                         if is_unknown(event.as_ref(), &to) && unknown_since.get_or_insert_with(Instant::now).elapsed() > unknown_max {
                             return Err(Failure::NotFound(
-                                "nobody sends with this code: `causeway send` must run there until the file has arrived".to_owned(),
+                                "no sender found for this code: `causeway send` must keep running until the file has arrived".to_owned(),
                             ));
                         }
                     }
                     () = sleep_until(deadline) => {
                         return Err(Failure::Unreachable(
-                            "the other end does not answer: does `causeway send` still run there, and does it reach the relay?".to_owned(),
+                            "the sender does not respond: check that `causeway send` is still running and can reach the relay".to_owned(),
                         ));
                     }
                 }
@@ -199,16 +199,16 @@ async fn take(
     counted: Arc<Counted>,
     tasks: &TaskTracker,
 ) -> Result<(String, Hash), Failure> {
-    let broken = |error: anyhow::Error| Failure::Failed(error.context("the other end does not send as it should"));
+    let broken = |error: anyhow::Error| Failure::Failed(error.context("protocol error from the sender"));
     let (mut send, mut receive) = connection.accept_bi().await.map_err(|error| broken(error.into()))?;
     let offer = async {
         let mut len = [0; 2];
         receive.read_exact(&mut len).await?;
         let len = usize::from(u16::from_be_bytes(len));
-        ensure!(len <= OFFER_LEN_MAX, "it tells too much of the file");
+        ensure!(len <= OFFER_LEN_MAX, "the file offer is too large");
         let mut offer = vec![0; len];
         receive.read_exact(&mut offer).await?;
-        Offer::from_json(&offer).context("it does not tell of a file")
+        Offer::from_json(&offer).context("invalid file offer")
     };
     let offer = offer.await.map_err(broken)?;
     let partial = Arc::new(place.open(&offer, &code.tag())?);
@@ -223,7 +223,7 @@ async fn take(
         let mut missing = offer.bytes - from;
         while missing > 0 {
             let mut chunk = vec![0; CHUNK_LEN.min(usize::try_from(missing).unwrap_or(CHUNK_LEN))];
-            let len = receive.read(&mut chunk).await?.context("it ends before the file does")?;
+            let len = receive.read(&mut chunk).await?.context("the stream ended before the end of the file")?;
             chunk.truncate(len);
             missing -= len as u64;
             // The writer says why it has ended.
@@ -252,10 +252,10 @@ async fn take(
             return Err(broken(error));
         }
     };
-    let partial: Partial = Arc::into_inner(partial).context("the writer has ended")?;
+    let partial: Partial = Arc::into_inner(partial).context("the file writer is still running")?;
     if hash != theirs {
         partial.discard();
-        let why = "what has come is not the file that is there, which may have changed meanwhile; it is removed: try again";
+        let why = "checksum mismatch: the file may have changed during the transfer; the received copy was deleted, so try again";
         return Err(Failure::Failed(anyhow::anyhow!(why)));
     }
     let path = partial.complete(place)?;

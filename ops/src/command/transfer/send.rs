@@ -44,7 +44,7 @@ const LISTENER: &str = "quicpipe";
 pub async fn send(args: SendArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let source = Arc::new(Source::open(&args.file)?);
     let code = Code::new(relays(&args.relay, settings).await?);
-    let code = code.ok_or_else(|| Failure::Usage("--relay names no relay".to_owned()))?;
+    let code = code.ok_or_else(|| Failure::Usage("--relay: expected at least one relay".to_owned()))?;
     let (_, server) = proven(&code)?;
     let interrupted = interrupted()?;
     let end = interrupted.run_until_cancelled(End::open(code.relays(), code.called(), &args.end, settings)).await;
@@ -64,7 +64,7 @@ pub async fn send(args: SendArgs, settings: &Settings, output: &mut Output<'_>) 
 }
 
 fn stopped() -> Failure {
-    Failure::Failed(anyhow::anyhow!("stopped; nobody has got the file"))
+    Failure::Failed(anyhow::anyhow!("stopped; the file was not delivered"))
 }
 
 async fn serve(
@@ -87,14 +87,14 @@ async fn serve(
             return Err(stopped());
         }
         tokio::select! {
-            () = interrupted.cancelled(), if current.is_some() => end_transfer(current.take(), "`causeway send` was stopped there"),
+            () = interrupted.cancelled(), if current.is_some() => end_transfer(current.take(), "`causeway send` was stopped"),
             () = interrupted.cancelled(), if transfers.is_empty() => {}
             event = derp.recv() => match event {
                 Some(ClientEvent::Received { event: Event::Packet { payload, .. }, .. }) => {
                     peer.take_first_of_derp(&payload);
                 }
                 Some(_) => {}
-                None => return Err(Failure::Unreachable("the connection to the relay ended".to_owned())),
+                None => return Err(Failure::Unreachable("the connection to the relay was closed".to_owned())),
             },
             // Whom there is no room for is refused.
             Some(caller) = peer.accept() => if callers.len() < CALLERS_MAX {
@@ -103,7 +103,7 @@ async fn serve(
             Some(caller) = callers.next() => if let Ok(connection) = caller {
                 let (stop, stopped) = oneshot::channel();
                 let before = current.replace((connection.stable_id(), stop));
-                end_transfer(before, "somebody else gets the file now");
+                end_transfer(before, "another receiver took over the transfer");
                 let (source, counted) = (Arc::clone(source), meter.counted());
                 transfers.push(transfer(peer, connection, source, relay_only, counted, tasks, stopped));
             },
@@ -112,7 +112,7 @@ async fn serve(
                 match ended {
                     Ended::Done(hash) => return Ok(hash),
                     Ended::Lost(why) if is_current => {
-                        meter.interrupted(&gone(&why), "waiting for `causeway receive` to come again")?;
+                        meter.interrupted(&gone(&why), "waiting for `causeway receive` to reconnect")?;
                     }
                     Ended::Failed(error) if is_current => return Err(Failure::Failed(error)),
                     Ended::Lost(_) | Ended::Failed(_) => {}
@@ -180,10 +180,10 @@ async fn transfer(
 pub(super) fn gone(why: &ConnectionError) -> String {
     match why {
         ConnectionError::ApplicationClosed(closed) if !closed.reason.is_empty() => {
-            format!("the other end says: {}", String::from_utf8_lossy(&closed.reason))
+            format!("the peer closed the connection: {}", String::from_utf8_lossy(&closed.reason))
         }
-        ConnectionError::ApplicationClosed(_) => "the other end has stopped".to_owned(),
-        other => format!("the connection broke ({other})"),
+        ConnectionError::ApplicationClosed(_) => "the peer has stopped".to_owned(),
+        other => format!("connection lost ({other})"),
     }
 }
 
@@ -201,7 +201,7 @@ async fn give(
     let mut from = [0; 8];
     receive.read_exact(&mut from).await?;
     let from = u64::from_be_bytes(from);
-    ensure!(from <= source.bytes(), "the other end wants more than there is");
+    ensure!(from <= source.bytes(), "the receiver asked for an offset beyond the end of the file");
     counted.begin(from, source.bytes());
 
     let (parts, mut ready) = mpsc::channel(CHUNKS_MAX);
@@ -222,7 +222,7 @@ async fn give(
             }
         }
     }
-    bail!("the file was not read to its end")
+    bail!("failed to read the whole file")
 }
 
 /// Those named by the flag, else by the settings, else that of the node asked.
@@ -231,11 +231,12 @@ async fn relays(typed: &[Relay], settings: &Settings) -> Result<Vec<Relay>, Fail
         _ if !typed.is_empty() => Ok(typed.to_vec()),
         Some(text) => {
             let relays = text.split(',').map(|relay| relay.trim().parse()).collect::<Result<_, _>>();
-            relays.map_err(|error| Failure::Usage(format!("CAUSEWAY_RELAY, or `relay` of the configuration file: {error}")))
+            relays
+                .map_err(|error| Failure::Usage(format!("invalid CAUSEWAY_RELAY, or `relay` in the configuration file: {error}")))
         }
         None => relay_of_node(settings).await.map(|relay| vec![relay]).map_err(|failure| match failure {
             Failure::Unreachable(why) | Failure::NotFound(why) | Failure::Usage(why) => {
-                Failure::Usage(format!("name a relay that both ends reach: --relay HOST ({why})"))
+                Failure::Usage(format!("specify a relay that both peers can reach: --relay HOST ({why})"))
             }
             other => other,
         }),
@@ -246,8 +247,7 @@ async fn relay_of_node(settings: &Settings) -> Result<Relay, Failure> {
     let status = settings.connect().await?.get_node_status(GetNodeStatusRequest {}).await?.into_inner();
     let listener = status.listeners.unwrap_or_default().by_name.remove(LISTENER).unwrap_or_default();
     let relay = listener.parse::<Relay>();
-    let relay =
-        relay.map_err(|_| Failure::NotFound("the node asked has no such relay: quicpipe.listen is not set".to_owned()))?;
+    let relay = relay.map_err(|_| Failure::NotFound("the node has no quicpipe relay: quicpipe.listen is not set".to_owned()))?;
     let listed = status.node.and_then(|node| node.relay).unwrap_or_default();
     let is_everywhere = relay.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
     let host = if is_everywhere { listed.host_name } else { relay.host };

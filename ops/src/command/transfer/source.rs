@@ -38,10 +38,12 @@ impl Source {
         // Before it is opened: whoever opens a pipe may wait for ever.
         let metadata = path.metadata().map_err(unreadable)?;
         if metadata.is_dir() {
-            return Err(Failure::Usage(format!("{shown} is a directory: send an archive of it, such as `tar czf` makes")));
+            return Err(Failure::Usage(format!(
+                "{shown} is a directory: create an archive, for example with `tar czf`, and send that"
+            )));
         }
         if !metadata.is_file() {
-            return Err(Failure::Usage(format!("{shown} is no file: save what it has as one first")));
+            return Err(Failure::Usage(format!("{shown} is not a regular file: save its content to a file first")));
         }
         let file = File::open(path).map_err(unreadable)?;
         let metadata = file.metadata().map_err(unreadable)?;
@@ -63,7 +65,7 @@ impl Source {
         if now.len() == self.bytes && changed(&now) == self.changed {
             Ok(())
         } else {
-            Err(self.wrong("it has changed meanwhile: send it again"))
+            Err(self.wrong("the file has changed: send it again"))
         }
     }
 
@@ -83,7 +85,7 @@ impl Source {
             let left = usize::try_from(self.bytes - at).unwrap_or(usize::MAX);
             let len = self.file.read_at(&mut chunk[..left.min(CHUNK_LEN)], at).map_err(|error| self.wrong(&error.to_string()))?;
             if len == 0 {
-                return Err(self.wrong("it became shorter while it was sent"));
+                return Err(self.wrong("the file was truncated during the transfer"));
             }
             chunk.truncate(len);
             hash.update(&chunk);

@@ -13,8 +13,8 @@ use crate::connect::Settings;
 use crate::failure::Failure;
 
 /// A target says so only when the connection stands already, and often cannot make itself heard then.
-const NOTHING_SAID: &str = "the other side ended the connection before it said anything; perhaps it does not let you in: whoever runs it \
-                            must --allow your digest, which `causeway tx3 digest` prints";
+const NOTHING_SAID: &str = "the target closed the connection without sending data; it may not allow you: its operator must pass your digest to \
+     --allow, and `causeway tx3 digest` prints it";
 
 /// Connects, and passes on what comes until both sides have ended.
 ///

@@ -40,7 +40,9 @@ pub(super) async fn run(args: ExposeArgs, settings: &Settings, output: &mut Outp
     let services = named(&args.services)?;
     let relay = match (args.relay, &settings.tx3_relay) {
         (Some(relay), _) => relay,
-        (None, Some(text)) => text.parse::<Address>().map_err(|error| Failure::Usage(format!("the relay `{text}`: {error}")))?,
+        (None, Some(text)) => {
+            text.parse::<Address>().map_err(|error| Failure::Usage(format!("invalid relay `{text}`: {error}")))?
+        }
         (None, None) => relay_of_node(settings, PLACES_MAX).await.map_err(unnamed_relay)?,
     };
     let names = args.services.iter().map(|service| service.name.as_str()).filter(|name| !name.is_empty());
@@ -71,7 +73,7 @@ async fn serve(
         match inbound.recv().await {
             Event::Incoming(caller) => {
                 let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
-                    note("somebody was not let in: there are too many streams");
+                    note("refused a connection: too many open streams");
                     continue;
                 };
                 let services = Arc::clone(&services);
@@ -83,11 +85,11 @@ async fn serve(
             // Told once for each time, not for each attempt.
             Event::Lost { why, retry_in } if !lost => {
                 let pause = milliseconds(u64::try_from(retry_in.as_millis()).unwrap_or(u64::MAX));
-                note(&format!("nobody reaches {address} now: {}; trying again in {pause}", with_causes(&why)));
+                note(&format!("{address} is unreachable: {}; retrying in {pause}", with_causes(&why)));
                 lost = true;
             }
             Event::Regained => {
-                note(&format!("{address} is reached again"));
+                note(&format!("{address} is reachable again"));
                 lost = false;
             }
             _ => {}
@@ -107,10 +109,10 @@ impl Services {
             Ok(stream) => {
                 let place = stream.service().and_then(|name| self.by_name.get(name)).unwrap_or(&self.first);
                 if let Err(error) = pass_on(stream, place).await {
-                    note(&format!("{from} does not reach {place}: {error}"));
+                    note(&format!("failed to forward {from} to {place}: {error}"));
                 }
             }
-            Err(error) => note(&format!("{from} was not let in: {}", with_causes(&error))),
+            Err(error) => note(&format!("refused {from}: {}", with_causes(&error))),
         }
     }
 }
@@ -135,11 +137,11 @@ fn named(services: &[Service]) -> Result<BTreeMap<String, String>, Failure> {
     let mut by_name = BTreeMap::new();
     for (service, at) in services.iter().zip(0..) {
         if service.name.is_empty() && at > 0 {
-            let why = format!("{}: give it a name, as in web={0}: only the first service is reached without one", service.place);
+            let why = format!("{}: needs a name, as in web={0}; only the first service may be unnamed", service.place);
             return Err(Failure::Usage(why));
         }
         if by_name.insert(service.name.clone(), service.place.clone()).is_some() {
-            return Err(Failure::Usage(format!("two services are called {}", service.name)));
+            return Err(Failure::Usage(format!("two services are named {}", service.name)));
         }
     }
     Ok(by_name)
@@ -147,9 +149,9 @@ fn named(services: &[Service]) -> Result<BTreeMap<String, String>, Failure> {
 
 fn unnamed_relay(failure: Failure) -> Failure {
     match failure {
-        Failure::Unreachable(why) | Failure::NotFound(why) | Failure::Usage(why) => {
-            Failure::Usage(format!("name a relay: --relay ADDRESS, as `causeway tx3 relay-address` prints it at a node ({why})"))
-        }
+        Failure::Unreachable(why) | Failure::NotFound(why) | Failure::Usage(why) => Failure::Usage(format!(
+            "specify a relay: --relay ADDRESS, as printed by `causeway tx3 relay-address` on a node ({why})"
+        )),
         other => other,
     }
 }

@@ -32,7 +32,7 @@ pub(super) fn run(file: &Path, out: &Path, output: &mut Output<'_>) -> Result<()
     let metadata = std::fs::metadata(file).map_err(|error| Failure::NotFound(format!("{name}: {error}")))?;
     let mode = metadata.permissions().mode() & 0o777;
     if !matches!(mode, 0o400 | 0o600) {
-        let why = format!("{name}: holds a private key and has mode {mode:03o}: wanted 400 or 600");
+        let why = format!("{name}: contains a private key but has mode {mode:03o}: expected 400 or 600");
         return Err(Failure::Failed(anyhow::anyhow!(why)));
     }
     let bytes = std::fs::read(file).with_context(|| name.to_string())?;
@@ -41,9 +41,9 @@ pub(super) fn run(file: &Path, out: &Path, output: &mut Output<'_>) -> Result<()
     let section = section(&relay, &identity_file).map_err(|why| Failure::Usage(format!("{name}: bind: {why}")))?;
     let identity = Identity::from_der(relay.certificate.clone(), relay.key.to_vec()).with_context(|| name.to_string())?;
     identity.save_new(&identity_file).context("--out")?;
-    let config = toml::to_string(&section).context("the section cannot be written")?;
+    let config = toml::to_string(&section).context("failed to encode the section as TOML")?;
     let report = Report { config, identity_file: identity_file.display().to_string() };
-    Ok(output.one(&report, || format!("# For the node's configuration. Made of {name}.\n{}", report.config))?)
+    Ok(output.one(&report, || format!("# Add this to the node's configuration. Imported from {name}.\n{}", report.config))?)
 }
 
 /// `[tx3]` of a node that stands where the relay was.
@@ -51,9 +51,9 @@ fn section(relay: &RelayFile, identity_file: &Path) -> Result<Table, String> {
     let mut tx3 = Table::new();
     let mut set = |key: &str, value: Value| drop(tx3.insert(key.to_owned(), value));
     let place = match &relay.bind[..] {
-        [] => return Err("is empty: the relay was reached nowhere".to_owned()),
+        [] => return Err("is empty: expected one address".to_owned()),
         [address] if address.places().len() == 1 => &address.places()[0],
-        _ => return Err("names several addresses, and a node listens on one: leave that in the file, or [::] for all".to_owned()),
+        _ => return Err("lists several addresses, but a node listens on one: keep only that one, or use [::] for all".to_owned()),
     };
     match place.host().parse::<IpAddr>() {
         Ok(_) => set("listen", place.to_string().into()),
@@ -110,7 +110,7 @@ mod tests {
         );
         for mode in [0o644, 0o440, 0o700] {
             let refused = import(dir.path(), &text, mode).expect_err("others may read it").to_string();
-            assert!(refused.contains("wanted 400 or 600"), "{refused}");
+            assert!(refused.contains("expected 400 or 600"), "{refused}");
         }
         let said = import(dir.path(), &text, 0o400).expect("imported");
         let section: Table = toml::from_str(&said).expect("TOML");

@@ -94,7 +94,7 @@ async fn relay_of_node(settings: &Settings, places_max: usize) -> Result<Address
         return Err(Failure::NotFound("the node has no tx3 relay: tx3.listen is not set".to_owned()));
     }
     let not_yet =
-        |_| Failure::Unreachable("the node's tx3 relay has no certificate yet: `causeway node status` says why".to_owned());
+        |_| Failure::Unreachable("the node's tx3 relay has no certificate yet: `causeway node get` shows why".to_owned());
     let address: Address = address.parse().map_err(not_yet)?;
     let nodes = operator.list_nodes(ListNodesRequest {}).await?.into_inner().nodes;
     let own = status.node.unwrap_or_default();

@@ -24,13 +24,13 @@ impl Work<'_> {
             self.set("derp.plain_http_serves_derp", true);
             self.set("tls.self_signed", true);
             self.set("advertise.derp_port", 443);
-            self.kept("a", "derp.plain_http_listen, derp.plain_http_serves_derp: without TLS, as derper on this port");
+            self.kept("a", "derp.plain_http_listen, derp.plain_http_serves_derp: no TLS, like derper on this port");
             self.differs(
                 "-a",
-                "advertise.derp_port = 443 assumes that TLS ends in front of this node on port 443: set the real port",
+                "advertise.derp_port = 443 assumes that a proxy terminates TLS on port 443: otherwise set the actual port",
             );
             for name in ["http-port", "certmode", "certdir", "acme-email", "acme-eab-kid", "acme-eab-key"] {
-                self.unused(name, "not used without TLS, by derper neither");
+                self.unused(name, "ignored without TLS, as in derper");
             }
         }
         if self.flags.is_on("stun") {
@@ -64,16 +64,16 @@ impl Work<'_> {
             _ if ip_certs && mode != "letsencrypt" => Err("-acme-ip-certs: needs -certmode letsencrypt".into()),
             "manual" => {
                 for name in ["acme-email", "acme-eab-kid", "acme-eab-key"] {
-                    self.unused(name, "not used with -certmode manual, by derper neither");
+                    self.unused(name, "ignored with -certmode manual, as in derper");
                 }
                 self.manual_certificate(&dir, &host, is_address)
             }
             "gcp" if is_address => Err("-certmode gcp: -hostname must be a DNS name".into()),
             "letsencrypt" if is_address && !ip_certs => {
-                Err("-certmode letsencrypt: -hostname is an address, which needs -certmode manual or -acme-ip-certs".into())
+                Err("-certmode letsencrypt: -hostname is an IP address, which needs -certmode manual or -acme-ip-certs".into())
             }
             "letsencrypt" | "gcp" => self.acme(&mode, &host, ip_certs),
-            other => Err(format!("-certmode: {other:?} is none of letsencrypt, gcp, manual")),
+            other => Err(format!("-certmode: invalid value {other:?}: expected letsencrypt, gcp or manual")),
         }
     }
 
@@ -97,11 +97,11 @@ impl Work<'_> {
             }
             (false, true) => {
                 self.set("tls.self_signed", true);
-                self.kept("certmode", "tls.self_signed: a certificate of its own for the address, as derper makes one");
-                self.unused("certdir", "holds no certificate for this address; the node keeps its own in data_dir");
+                self.kept("certmode", "tls.self_signed: a self-signed certificate for the address, as in derper");
+                self.unused("certdir", "contains no certificate for this address; the node stores its own in data_dir");
             }
             (false, false) => {
-                return Err(format!("-certdir: {} and {} must both be there", cert.display(), key.display()));
+                return Err(format!("-certdir: {} and {} must both exist", cert.display(), key.display()));
             }
         }
         Ok(())
@@ -134,9 +134,9 @@ impl Work<'_> {
         self.kept("certmode", "tls.acme");
         self.kept("acme-email", "tls.acme");
         for name in ["acme-eab-kid", "acme-eab-key"] {
-            self.unused(name, if has_account { "tls.acme" } else { "not used with -certmode letsencrypt, by derper neither" });
+            self.unused(name, if has_account { "tls.acme" } else { "ignored with -certmode letsencrypt, as in derper" });
         }
-        self.unused("certdir", "another cache format: the node asks for a certificate of its own at its first start");
+        self.unused("certdir", "the cache format differs: the node requests a new certificate when it first starts");
         let is_address = host.parse::<IpAddr>().is_ok();
         if ip_certs && is_address {
             self.set("tls.acme.profile", "shortlived");
@@ -144,7 +144,7 @@ impl Work<'_> {
         } else if ip_certs {
             self.differs(
                 "-acme-ip-certs",
-                "only a certificate for -hostname is asked for: add the addresses to tls.acme.domains",
+                "a certificate is requested only for -hostname: add the addresses to tls.acme.domains",
             );
         }
         // TLS-ALPN-01 comes by port 443, and is not for addresses.
@@ -174,7 +174,7 @@ fn split_listen(text: &str) -> Result<(String, u16), String> {
         host => host,
     };
     if !host.is_empty() && host.parse::<IpAddr>().is_err() {
-        return Err(format!("-a: {host:?} is no address: give the address to listen on, or none for all"));
+        return Err(format!("-a: {host:?} is not an IP address: pass the address to listen on, or omit it to listen on all"));
     }
     Ok((host.to_owned(), port))
 }

@@ -25,12 +25,12 @@ impl Work<'_> {
             // The node writes it, which a service may do in its data directory alone.
             let kept = text_of(&absolute(&self.options.data_dir.join(SERVER_KEY)));
             self.set("derp.server_key_file", kept);
-            self.differs("-c", &format!("{} is not there: the node makes a key of its own at its first start", path.display()));
+            self.differs("-c", &format!("{} does not exist: the node generates a key when it first starts", path.display()));
             return Ok(());
         }
         // The file's text never goes into a message.
         let file: KeyFile = serde_json::from_str(&read(&path, "-c")?)
-            .map_err(|_| format!("-c: {}: wanted {{\"PrivateKey\":\"privkey:…\"}}", path.display()))?;
+            .map_err(|_| format!("-c: {}: expected {{\"PrivateKey\":\"privkey:…\"}}", path.display()))?;
         let key: NodePrivate = file.private_key.parse().map_err(|error| format!("-c: {}: {error}", path.display()))?;
         let kept = self.secret(SERVER_KEY, format!("{}\n", key.expose_text()));
         self.set("derp.server_key_file", kept);
@@ -42,11 +42,11 @@ impl Work<'_> {
         let with: Vec<String> =
             self.flags.text("mesh-with").split(',').filter(|host| !host.is_empty()).map(str::to_owned).collect();
         if let Some(host) = with.iter().find(|host| host.matches('/').count() > 1) {
-            return Err(format!("-mesh-with: {host:?} has more than one slash: wanted HOST or HOST/DIALHOST"));
+            return Err(format!("-mesh-with: {host:?} has more than one slash: expected HOST or HOST/DIALHOST"));
         }
         let Some(key) = self.mesh_key()? else {
             if !with.is_empty() {
-                return Err("-mesh-with: needs -mesh-psk-file, as with derper".into());
+                return Err("-mesh-with: needs -mesh-psk-file, as in derper".into());
             }
             return Ok(());
         };
@@ -56,7 +56,7 @@ impl Work<'_> {
         self.kept("mesh-psk-file", "derp_mesh.key_file");
         self.differs(
             "-mesh-psk-file",
-            "derp_mesh.allow takes the key from every network, as derper does: list those of your derpers",
+            "derp_mesh.allow accepts the key from any network, like derper: restrict it to the networks of your derpers",
         );
         if !with.is_empty() {
             self.set("derp_mesh.with", with);
@@ -69,12 +69,12 @@ impl Work<'_> {
         if let Some(url) = self.flags.given("secrets-url").filter(|url| !url.is_empty()) {
             let secret = format!("{}/meshkey", self.flags.text("secrets-path-prefix").trim_end_matches('/'));
             return Err(format!(
-                "-secrets-url: a node asks no setec server: save the secret {secret:?} of {url} in a file, and give that as -mesh-psk-file \
-                 instead of the -secrets flags"
+                "-secrets-url: setec is not supported: save the secret {secret:?} from {url} to a file, and pass that as \
+                 -mesh-psk-file instead of the -secrets flags"
             ));
         }
         for name in ["secrets-path-prefix", "secrets-cache-dir"] {
-            self.unused(name, "not used without -secrets-url, by derper neither");
+            self.unused(name, "ignored without -secrets-url, as in derper");
         }
         let home = (self.environment)("HOME").unwrap_or_default();
         let usual = ["/home/derp/keys/derp-mesh.key".to_owned(), format!("{home}/keys/derp-mesh.key")];

@@ -30,12 +30,13 @@ impl Work<'_> {
             self.set("admission.fail_open", open);
             if url.starts_with("http://") && !is_this_machine(url) {
                 self.set("admission.verify_url_plain", true);
-                self.differs("-verify-client-url", "is asked without TLS (admission.verify_url_plain): use https if you can");
+                self.differs("-verify-client-url", "is queried without TLS (admission.verify_url_plain): use https if you can");
             }
             if open && self.flags.given("verify-client-url-fail-open").is_none() {
                 self.differs(
                     "-verify-client-url-fail-open",
-                    "is derper's default: whoever comes while the URL is unreachable may relay; admission.fail_open = false is safer",
+                    "defaults to true in derper: any client can connect while the URL is unreachable; admission.fail_open = \
+                     false is safer",
                 );
             }
         }
@@ -67,7 +68,7 @@ impl Work<'_> {
             self.set("limits.client_rate_bytes_per_second", toml_int(config.rate.max(CLIENT_RATE_MIN)));
             self.set("limits.client_burst_bytes", toml_int(config.burst.max(CLIENT_BURST_MIN)));
             if config.rate < CLIENT_RATE_MIN {
-                self.differs("-rate-config", "the rate is raised to 8192 bytes per second, the least a node takes");
+                self.differs("-rate-config", "the rate is raised to the minimum of 8192 bytes per second");
             }
         }
         self.kept("rate-config", "limits.client_rate_bytes_per_second, limits.client_burst_bytes");
@@ -77,24 +78,32 @@ impl Work<'_> {
     fn accept_limit(&mut self) {
         let limit = parse_float(self.flags.text("accept-connection-limit")).filter(|limit| limit.is_finite());
         let Some(limit) = limit else {
-            self.unused("accept-connection-limit", "no limit: the node's own defaults hold ([limits])");
-            self.unused("accept-connection-burst", "nothing without -accept-connection-limit, in derper neither");
+            self.unused("accept-connection-limit", "unlimited in derper: the node's default limits apply ([limits])");
+            self.unused("accept-connection-burst", "ignored without -accept-connection-limit, as in derper");
             return;
         };
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         #[expect(clippy::cast_possible_truncation, reason = "clamped to the range of the field")]
         let per_core = (limit / cores as f64).ceil().clamp(1.0, 1e6) as i64;
         self.set("limits.accepts_per_second_per_core", per_core);
-        self.kept("accept-connection-limit", &format!("limits.accepts_per_second_per_core, on this machine's {cores} cores"));
+        self.kept(
+            "accept-connection-limit",
+            &format!("limits.accepts_per_second_per_core, divided among this machine's {cores} cores"),
+        );
         if self.flags.given("accept-connection-burst").is_some() {
-            self.differs("-accept-connection-burst", "a burst is twice the rate; a source has limits.accept_burst_per_source");
+            self.differs(
+                "-accept-connection-burst",
+                "the burst is always twice the rate; limits.accept_burst_per_source sets the burst per source",
+            );
         }
     }
 
     pub(super) fn pages(&mut self) -> Result<(), String> {
         let home = self.flags.text("home").to_owned();
         if !(home.is_empty() || home == "blank" || home.starts_with("http://") || home.starts_with("https://")) {
-            return Err(format!("-home: {home:?} is neither empty, nor \"blank\", nor an http:// or https:// URL"));
+            return Err(format!(
+                "-home: invalid value {home:?}: expected an empty string, \"blank\", or an http:// or https:// URL"
+            ));
         }
         if !home.is_empty() {
             self.set("http.home", home);
@@ -116,16 +125,13 @@ impl Work<'_> {
     /// What a node does not let one choose.
     pub(super) fn timeouts(&mut self) {
         for (name, ours) in [
-            (
-                "tcp-keepalive-time",
-                "kernel keep-alives are not set: every client gets a DERP keep-alive within 65 s, which finds dead ones",
-            ),
+            ("tcp-keepalive-time", "TCP keepalives are not used: a DERP keepalive at least every 65 s detects dead clients"),
             ("tcp-user-timeout", "fixed at 15 s"),
             ("tcp-write-timeout", "fixed at 2 s for clients"),
         ] {
             let default = FLAGS.iter().find(|flag| flag.name == name).map_or("", |flag| flag.default);
             if parse_duration(self.flags.text(name)) == parse_duration(default) {
-                self.unused(name, "derper's default, which a node has too");
+                self.unused(name, "derper's default, which is also the node's");
             } else {
                 self.differs(&format!("-{name}"), ours);
             }
@@ -153,20 +159,20 @@ impl Work<'_> {
                     self.note(name.to_owned(), Fate::Kept, "log.filter");
                 }
                 "TS_DEBUG_DERP_PER_CLIENT_SEND_QUEUE_DEPTH" => {
-                    self.differs(
-                        name,
-                        "a client's queue is bounded by the time packets wait in it, and by limits.client_queue_bytes",
-                    );
+                    self.differs(name, "a client's queue is limited by queueing delay and by limits.client_queue_bytes");
                 }
-                "TS_DERP_DISABLE_RTT_STATS" => self.differs(name, "not needed: one question every 10 s reads all of them"),
+                "TS_DERP_DISABLE_RTT_STATS" => {
+                    self.differs(name, "not needed: one query every 10 s reads the RTT of all connections")
+                }
                 "TS_DEBUG_VERBOSE_DROPS" => {
                     self.differs(
                         name,
-                        "no log of single drops: /debug/varz counts them by reason, `causeway trace` shows a route",
+                        "individual drops are not logged: /debug/varz counts them by reason, and `causeway trace` shows a \
+                         route",
                     );
                 }
-                "DERP_PROBER_DEBUG_LOGS" => self.differs(name, "no log of probers alone: use log.filter"),
-                _ => self.differs(name, "derper reads it with -dev only: use -mesh-psk-file"),
+                "DERP_PROBER_DEBUG_LOGS" => self.differs(name, "there is no separate log for probers: use log.filter"),
+                _ => self.differs(name, "derper reads it only with -dev: use -mesh-psk-file"),
             }
         }
     }
