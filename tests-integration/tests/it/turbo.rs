@@ -220,7 +220,7 @@ async fn a_session_waits_for_its_node_and_not_for_ever() -> anyhow::Result<()> {
         let (began, before) = (Instant::now(), proxy.connections());
         if patience < Duration::from_secs(300) {
             let error = timeout(DEADLINE, stream.read_u8()).await?.expect_err("given up").to_string();
-            ensure!(error.contains("no connection"), "{error}");
+            ensure!(error.contains("failed to connect for"), "{error}");
             continue;
         }
         wait_for("more dials", DEADLINE, async || Ok((proxy.connections() >= before + 6).then_some(()))).await?;
