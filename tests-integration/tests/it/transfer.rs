@@ -207,7 +207,7 @@ async fn what_is_missing_or_wrong_is_named() -> anyhow::Result<()> {
     let other = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaa@relay.example.com";
     for (arguments, status, said) in [
         (&["send", sent, "--relay", &at][..], 2, "--token-file"),
-        (&["send", sent, "--relay", &at, "--token-file", nonsense], 1, "refuses"),
+        (&["send", sent, "--relay", &at, "--token-file", nonsense], 1, "rejected the registration"),
         (&["send", sent, "--relay", &format!("{unused}+1")], 4, "--relay"),
         (&["send", sent, "--socket", "/nowhere"], 2, "--relay HOST"),
         (&["send", sent, "--relay", "a b"], 2, "HOST:PORT"),
