@@ -65,7 +65,7 @@ mod tests {
         assert_eq!(read_pem::<CertificateDer<'_>>(&save(&wide), "a certificate").expect("PEM").len(), 1);
         for wrong in [&b"junk"[..], b"", b"-----BEGIN CERTIFICATE-----\n"] {
             let error = format!("{:#}", read_pem::<CertificateDer<'_>>(&save(wrong), "a certificate").expect_err("no PEM"));
-            assert!(error.contains("file: wanted a certificate as PEM"), "{error}");
+            assert!(error.contains("file: expected a certificate in PEM format"), "{error}");
         }
     }
 }

@@ -122,6 +122,7 @@ async fn a_rollout_runs_alone_and_can_be_abandoned_or_rolled_back() -> anyhow::R
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_quorum_a_change_counts_the_voters_and_a_backup_warns() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, 1, &[]).await?;
+    cluster.causeway_json("a-1", &["cluster", "raise-level"]).await?;
     let status = cluster.operator("a-1").await?.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner();
     let mut records = status.nodes.into_iter().filter_map(|summary| summary.node);
     let leader = records.find(|record| record.node_id == status.leader).context("a leader")?.name;
