@@ -11,3 +11,19 @@ pub(super) fn record<T, E: std::fmt::Display>(caller: &Caller, action: &str, det
     tracing::info!(target: AUDIT_TARGET, who = %caller.who, action, details, result, "an operator's action");
     done
 }
+
+/// The action and details of an `InitCluster` request, which also changes the voters or the access settings.
+pub(super) fn init_cluster(request: &causeway_rpc::v1::InitClusterRequest) -> (&'static str, String) {
+    let voters = format!("voters={:?}", request.voters.join(","));
+    let join_policy = causeway_rpc::v1::JoinPolicy::told(request.joining, &request.join_policy);
+    let operator_ca = if request.operator_ca_der.is_empty() { "none" } else { "given" };
+    let access = format!("join_policy={join_policy:?} operator_ca={operator_ca}");
+    if request.change_voters {
+        ("change_voters", voters)
+    } else if request.change_access {
+        let signed = request.signed_changes.map_or_else(|| "unchanged".to_owned(), |signed| signed.to_string());
+        ("change_access", format!("{access} keep_operator_ca={} signed_changes={signed}", request.keep_operator_ca))
+    } else {
+        ("init_cluster", format!("{voters} {access}"))
+    }
+}

@@ -202,16 +202,8 @@ impl Operator for OperatorService {
         let caller = asked_by(&self.parts, &request, request.get_ref().signed.as_ref());
         let request = request.into_inner();
         let done = if self.parts.standalone { Err(standalone()) } else { self.parts.admin.init_cluster(request.clone()).await };
-        let operator_ca = if request.operator_ca_der.is_empty() { "none" } else { "given" };
-        let details = format!(
-            "voters={:?} join_policy={:?} operator_ca={operator_ca} change_voters={} change_access={} signed_changes={:?}",
-            request.voters,
-            v1::JoinPolicy::told(request.joining, &request.join_policy),
-            request.change_voters,
-            request.change_access,
-            request.signed_changes
-        );
-        Ok(Response::new(audit::record(&caller, "init_cluster", &details, done)?))
+        let (action, details) = audit::init_cluster(&request);
+        Ok(Response::new(audit::record(&caller, action, &details, done)?))
     }
 
     async fn evict_node(&self, request: Request<v1::EvictNodeRequest>) -> Result<Response<v1::EvictNodeResponse>, Status> {
@@ -331,7 +323,7 @@ impl Operator for OperatorService {
         let caller = asked_by(&self.parts, &request, request.get_ref().signed.as_ref());
         let v1::SetDerpMapSettingsRequest { settings, dry_run, signed } = request.into_inner();
         let settings = settings.ok_or_else(|| Status::invalid_argument("field settings: must be set"))?;
-        let details = format!("settings={settings:?}");
+        let details = causeway_rpc::audit::derp_map_settings(&settings);
         let done = self.parts.admin.signed(signed).set_derp_map(settings, dry_run).await;
         Ok(Response::new(if dry_run { done? } else { audit::record(&caller, "set_derp_map_settings", &details, done)? }))
     }

@@ -225,7 +225,10 @@ mod tests {
         for incompatible in [NODE.replace("\"version\":1", "\"version\":2"), "{\"version\":\"2.0\",\"derp\":[]}".to_owned()] {
             std::fs::write(&path, incompatible).expect("written");
             let refused = NodeReady::read(&path).expect_err("another version").to_string();
-            assert!(refused.contains("ready.json: unsupported format ") && refused.contains("incompatible releases"), "{refused}");
+            assert!(
+                refused.contains("ready.json: unsupported format ") && refused.contains("incompatible releases"),
+                "{refused}"
+            );
         }
     }
 }

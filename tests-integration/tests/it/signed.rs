@@ -120,6 +120,9 @@ async fn an_operator_changes_the_fleet_through_any_node_and_nobody_else_does() -
         Ok(())
     };
     logs("a-3", "alice", "evict_node")?;
+    logs("a-3", "change_access", "signed_changes=true")?;
+    logs("a-3", "set_derp_map_settings", "grace_seconds=77")?;
+    logs("a-1", "alice", "evict node `a-2`")?;
     logs("a-1", "alice", &format!("through node {}", cluster.node("a-3").node_id))?;
     logs("a-1", "with certificate", "set_derp_map_settings")?;
     cluster.finish(&["a-1", "a-3"], &Expected::default().line("evicted")).await
