@@ -32,8 +32,8 @@ const REMEMBERED: Duration = Duration::from_secs(600);
 const REMEMBERED_MAX: usize = 1024;
 
 /// What a signature that the fleet asks for takes.
-const HOW_TO_SIGN: &str = "this change must be signed by an operator: pass a certificate with the role `operator` and its key (--cert FILE --key \
-     FILE, or CAUSEWAY_CERT and CAUSEWAY_KEY)";
+const HOW_TO_SIGN: &str = "this change must be signed by an operator: pass a certificate with the role `operator` and its key \
+                           (--cert FILE --key FILE, or CAUSEWAY_CERT and CAUSEWAY_KEY)";
 
 const LOCKED_OUT: &str = "this change would invalidate your own certificate and lock all operators out: keep the current CA with \
                           --keep-operator-ca, then remove it using a certificate from the new CA";

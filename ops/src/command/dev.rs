@@ -53,8 +53,11 @@ fn summary(ready: &FleetReady, fleet: &DevFleet) -> String {
     let has_quicpipe = ready.nodes.first().is_some_and(|node| !node.quicpipe.is_empty());
     let send = if has_quicpipe { format!("           causeway send FILE --tls-ca {trust}\n") } else { String::new() };
     format!(
-        "DERP map   {}   (CA certificate: {trust})\nnext       export CAUSEWAY_SOCKET={}\n           causeway cluster \
-         status\n           causeway presence ls\n{send}           causeway dev kill {} --dir {dir}\n\
+        "DERP map   {}   (CA certificate: {trust})\n\
+         next       export CAUSEWAY_SOCKET={}\n\
+         \x20          causeway cluster status\n\
+         \x20          causeway presence ls\n\
+         {send}           causeway dev kill {} --dir {dir}\n\
          Press Ctrl-C to stop the fleet.\n",
         ready.derpmap_url,
         ready.operator_socket.display(),

@@ -124,8 +124,8 @@ impl Tour<'_, '_> {
         let node = self.node_of(first)?.clone();
         let mut operator = operator(&node).await?;
         self.say(&format!(
-            "3. Where is the client in region {} connected? Asking {}, in region {}:\n   $ causeway --socket {} presence get \
-             {}",
+            "3. Where is the client in region {} connected? Asking {}, in region {}:\n\
+             \x20  $ causeway --socket {} presence get {}",
             last.region,
             node.name,
             node.region,
@@ -227,9 +227,14 @@ impl Tour<'_, '_> {
     fn say_what_next(&mut self, hold: bool) -> Result<(), Failure> {
         let Some(node) = self.ready.nodes.first() else { return Ok(()) };
         let text = format!(
-            "DERP map  {}  (CA certificate: {})\nTry       export CAUSEWAY_SOCKET={}\n          causeway cluster \
-             status\n          causeway node ls\n          causeway presence ls\n          causeway presence \
-             watch\n          causeway raft status\n          curl --cacert {} {}",
+            "DERP map  {}  (CA certificate: {})\n\
+             Try       export CAUSEWAY_SOCKET={}\n\
+             \x20         causeway cluster status\n\
+             \x20         causeway node ls\n\
+             \x20         causeway presence ls\n\
+             \x20         causeway presence watch\n\
+             \x20         causeway raft status\n\
+             \x20         curl --cacert {} {}",
             self.ready.derpmap_url,
             self.ready.ca_file.display(),
             node.listeners.operator_socket,
