@@ -31,27 +31,27 @@ use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
 use crate::admission::{self, Policy};
+use crate::certificates::{Expected, ServerCertificate};
 use crate::clients::Registry;
-use crate::ingress::debug::{DebugPages, DebugParts};
-use crate::ingress::enrolment::desk::EnrolmentDesk;
-use crate::ingress::gate::Gate;
-use crate::ingress::http::bootstrap_dns::SystemResolver;
-use crate::ingress::http::{BootstrapDns, DebugDesk, DerpMapDocument, Site};
-use crate::ingress::listing::Listing;
-use crate::ingress::mesh::{MeshPort, MeshPortParts};
-use crate::ingress::metrics::IngressMetrics;
-use crate::ingress::operator::{OperatorPort, OperatorServer, OperatorSocket};
-use crate::ingress::scrape::{METRICS, MetricsPort};
-use crate::ingress::server_key::server_key;
-use crate::ingress::surroundings::Surroundings;
-use crate::ingress::tls::{Expected, ServerCertificate};
+use crate::debug::{DebugPages, DebugParts};
+use crate::http::bootstrap_dns::SystemResolver;
+use crate::http::metrics_port::{METRICS, MetricsPort};
+use crate::http::{BootstrapDns, DebugEndpoint, DerpMapDocument, Site};
+use crate::ingress::derp::server_key::server_key;
+use crate::ingress::enrolment::responder::EnrolmentResponder;
 use crate::lifecycle::clock::wall_clock;
 use crate::lifecycle::health::{Cause, Health};
 use crate::lifecycle::ready_file::{self, Ready};
 use crate::lifecycle::runtimes::Runtimes;
 use crate::lifecycle::shutdown::{SHUTDOWN_DEADLINE, Wanted};
 use crate::lifecycle::tasks::Tasks;
+use crate::listener::addresses::Listing;
+use crate::listener::gate::Gate;
+use crate::listener::metrics::IngressMetrics;
+use crate::mesh_port::{MeshPort, MeshPortParts};
+use crate::operator::server::{OperatorPort, OperatorServer, OperatorSocket};
 use crate::operator::{ConfigurationService, MaintenanceService, OperatorParts, OperatorService, ReloadHandle, Tx3Service};
+use crate::protocol::context::NodeContext;
 use crate::router::explain::RoutingService;
 use crate::telemetry::exporter::{Exporter, registry};
 use crate::telemetry::grpc::TraceLayer;
@@ -260,7 +260,7 @@ async fn start(
         home: config.http.home.clone(),
         plain_serves_derp: config.derp.plain_http_serves_derp,
         trusted_proxies: config.http.trusted_proxies.clone(),
-        debug: DebugDesk {
+        debug: DebugEndpoint {
             networks: config.http.debug_networks.clone(),
             key: config.http.debug_key.clone(),
             has_mesh_key: config.derp_mesh.is_some(),
@@ -306,8 +306,8 @@ async fn start(
         .add_service(RoutingService::new(Arc::clone(&packets.router), control.peers.clone()).server())
         .add_service(ConfigurationService::new(reload, control.status.clone()).server())
         .add_service(MaintenanceService::new(for_operators.drain.clone(), control.status.clone()).server())
-        .add_service(Tx3Service::new(for_operators.tx3.clone(), control.status.clone()).server()));
-    let mut surroundings = Surroundings {
+        .add_service(Tx3Service::new(for_operators.handles.clone(), control.status.clone()).server()));
+    let mut surroundings = NodeContext {
         control: runtime.clone(),
         packet: runtimes.packet().clone(),
         tasks: tasks.clone(),
@@ -322,14 +322,12 @@ async fn start(
         certificate: Arc::clone(&certificate),
         tls,
         site,
-        derp: None,
+        handles: for_operators.handles.clone(),
         admission: Arc::<Policy>::clone(&admission),
         claims: control.owner_log.clone(),
         view: Arc::clone(&control.view),
         protocols: packets.protocols()?,
         tx3_identities: control.tx3_identities.clone(),
-        tx3: for_operators.tx3.clone(),
-        quicpipe: for_operators.quicpipe.clone(),
         streams: packets.streams,
         clients: packets.registry,
         router: packets.router,
@@ -346,13 +344,13 @@ async fn start(
         clients: Arc::clone(&surroundings.clients),
         fleet: surroundings.fleet(),
         peers: control.peers.clone(),
-        orders: drain_desk.open(surroundings.derp.clone(), Arc::clone(&surroundings.clients)),
+        orders: drain_desk.open(surroundings.handles.get(), Arc::clone(&surroundings.clients)),
     };
     let takers = Takers {
         metrics: MetricsPort::new(surroundings.site, runtime.clone(), tasks.clone()),
         mesh: MeshPort::open(MeshPortParts {
             tls: Arc::clone(&control.mesh_tls),
-            enrolment: EnrolmentDesk::new(&config.node.name, incarnation(&config.node.data_dir), control.mesh_keys.clone())?,
+            enrolment: EnrolmentResponder::new(&config.node.name, incarnation(&config.node.data_dir), control.mesh_keys.clone())?,
             routes,
             protocols: surroundings.protocols,
             control: runtime.clone(),
@@ -370,7 +368,7 @@ async fn start(
     // An ACME directory asks at the doors: they must be open.
     tasks.spawn_on(runtime, certificate.keep(tasks.clone(), metrics, wall_clock));
     let ready = ready(config, &control, listing.now(), &derp_public_key);
-    let Surroundings { view, router, accounting, .. } = surroundings;
+    let NodeContext { view, router, accounting, .. } = surroundings;
     let serving = Serving { ready, view, router, derpers: packets.derpers, accounting };
     Ok(Node { control, admission, doors, drainer, config_metrics, listing, serving })
 }

@@ -18,75 +18,123 @@ impl FileConfig {
     }
 }
 
+/// Former submodules of `ingress`. The re-exported items are deprecated where they are defined.
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
-pub mod door {
-    pub type Balancers = crate::ingress::config::Balancers;
+pub(crate) mod ingress {
+    pub mod debug {
+        pub use crate::debug::*;
+    }
+
+    pub mod listener {
+        pub use crate::listener::tcp::*;
+    }
+
+    pub mod mesh {
+        pub use crate::mesh_port::*;
+    }
+
+    pub mod metrics {
+        pub use crate::listener::metrics::*;
+    }
+
+    pub mod operator {
+        pub use crate::operator::server::*;
+    }
+
+    pub mod round_trips {
+        pub use crate::listener::round_trips::*;
+    }
+
+    pub mod server_key {
+        pub use crate::ingress::derp::server_key::*;
+    }
+
+    pub mod tls {
+        pub use crate::certificates::*;
+    }
+
+    pub mod websocket {
+        pub use crate::transport::websocket::*;
+    }
+
+    pub mod door {
+        pub type Balancers = crate::ingress::derp::balancers::Balancers;
+    }
+
+    pub mod http {
+        pub use self::debug::DebugDesk;
+        pub use crate::http::*;
+
+        pub mod debug {
+            pub use crate::http::debug::DebugEndpoint as DebugDesk;
+        }
+    }
 }
 
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "use `causeway_node::app::config` and `causeway_node::app::cli`"))]
 pub(crate) mod config {
-    use crate::{admission, app, clients, derp_mesh, ingress, limits, mesh, operator, telemetry};
+    use crate::{admission, app, certificates, clients, derp_mesh, http, ingress, limits, listener, mesh, operator, telemetry};
 
     pub use crate::app::cli;
     #[cfg(feature = "fuzzing")]
     pub use crate::app::config::fuzz;
     pub use crate::lifecycle::shutdown::SHUTDOWN_DEADLINE;
 
-    pub type Acme = ingress::tls::acme::config::Acme;
-    pub type AcmeChallenge = ingress::tls::config::AcmeChallenge;
+    pub type Acme = certificates::acme::config::Acme;
+    pub type AcmeChallenge = certificates::config::AcmeChallenge;
     pub type Admission = admission::config::Admission;
     pub type AdmissionSource = admission::config::AdmissionSource;
-    pub type Advertise = ingress::config::Advertise;
+    pub type Advertise = listener::advertise::Advertise;
     pub type Announce = clients::Announce;
-    pub type BootstrapDns = ingress::http::bootstrap_dns::config::BootstrapDns;
+    pub type BootstrapDns = http::bootstrap_dns::config::BootstrapDns;
     pub type Config = app::config::Config;
-    pub type DebugKey = ingress::http::config::DebugKey;
+    pub type DebugKey = http::config::DebugKey;
     pub type Derp = ingress::derp::config::Derp;
     pub type DerpMesh = derp_mesh::config::DerpMesh;
     pub type Derper = derp_mesh::config::Derper;
-    pub type ExternalAccount = ingress::tls::acme::config::ExternalAccount;
+    pub type ExternalAccount = certificates::acme::config::ExternalAccount;
     pub type FileConfig = app::config::FileConfig;
-    pub type Home = ingress::http::config::Home;
-    pub type Http = ingress::http::config::Http;
+    pub type Home = http::config::Home;
+    pub type Http = http::config::Http;
     pub type Limits = limits::config::Limits;
     pub type LogFormat = telemetry::config::LogFormat;
     pub type Mesh = mesh::config::Mesh;
     pub type Operator = operator::config::Operator;
     pub type Otlp = telemetry::config::Otlp;
-    pub type ProxyProtocol = ingress::config::Balancers;
+    pub type ProxyProtocol = ingress::derp::balancers::Balancers;
     pub type RaftProfile = causeway_control::RaftProfile;
     pub type Region = app::record::config::Region;
     pub type Reloaded = operator::Reloaded;
     pub type Source = app::config::Source;
     pub type Stun = ingress::stun::config::Stun;
-    pub type Tls = ingress::tls::config::Tls;
-    pub type UnpublishedName = ingress::http::bootstrap_dns::config::UnpublishedName;
+    pub type Tls = certificates::config::Tls;
+    pub type UnpublishedName = http::bootstrap_dns::config::UnpublishedName;
 
     pub mod file {
-        use crate::{admission, app, derp_mesh, ingress, lifecycle, mesh, operator, telemetry};
+        use crate::{admission, app, certificates, derp_mesh, http, ingress, lifecycle, listener, mesh, operator, telemetry};
 
         pub use super::{AcmeChallenge, Announce, FileConfig, Limits, LogFormat, RaftProfile};
 
-        pub type Acme = ingress::tls::acme::config::AcmeSection;
+        pub type Acme = certificates::acme::config::AcmeSection;
         pub type Admission = admission::config::AdmissionSection;
         pub type AdmissionSource = admission::config::SourceName;
-        pub type Advertise = ingress::config::AdvertiseSection;
-        pub type BootstrapDns = ingress::http::bootstrap_dns::config::BootstrapDnsSection;
+        pub type Advertise = listener::advertise::AdvertiseSection;
+        pub type BootstrapDns = http::bootstrap_dns::config::BootstrapDnsSection;
         pub type Derp = ingress::derp::config::DerpSection;
         pub type DerpMesh = derp_mesh::config::DerpMeshSection;
         pub type Discovery = app::record::config::DiscoverySection;
-        pub type Http = ingress::http::config::HttpSection;
+        pub type Http = http::config::HttpSection;
         pub type Log = telemetry::config::Log;
         pub type Mesh = mesh::config::MeshSection;
         pub type Metrics = telemetry::config::MetricsSection;
         pub type Operator = operator::config::OperatorSection;
         pub type Otlp = telemetry::config::OtlpSection;
-        pub type ProxyProtocol = ingress::config::ProxyProtocolSection;
+        pub type ProxyProtocol = ingress::derp::balancers::ProxyProtocolSection;
         pub type Raft = app::record::config::Raft;
         pub type Region = app::record::config::RegionSection;
         pub type Runtime = lifecycle::config::RuntimeSection;
         pub type Stun = ingress::stun::config::StunSection;
-        pub type Tls = ingress::tls::config::TlsSection;
+        pub type Tls = certificates::config::TlsSection;
     }
 
     pub mod metrics {

@@ -8,10 +8,10 @@ use causeway_control::{Published, Usability, UsabilityBoard};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::ingress::gate::Gate;
-use crate::ingress::tls::{ServerCertificate, Standing};
+use crate::certificates::{CertificateStatus, ServerCertificate};
 use crate::lifecycle::clock::wall_clock;
 use crate::lifecycle::health::{Cause, Health};
+use crate::listener::gate::Gate;
 
 /// How often conditions are looked at: dates pass without anybody telling.
 const LOOK_PERIOD: Duration = Duration::from_millis(500);
@@ -44,7 +44,7 @@ impl StepAside {
     }
 
     /// Looks until cancelled, and at once when the certificate stands otherwise with clients.
-    pub(super) async fn keep_looking(mut self, mut standing: watch::Receiver<Standing>, cancel: CancellationToken) {
+    pub(super) async fn keep_looking(mut self, mut standing: watch::Receiver<CertificateStatus>, cancel: CancellationToken) {
         loop {
             let news = tokio::time::timeout(LOOK_PERIOD, standing.changed());
             if cancel.run_until_cancelled(news).await.is_none() {

@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use causeway_control::mesh_key_file;
 use causeway_proto::key::MeshKey;
 
+use crate::certificates::config::{AcmeChallenge, Tls};
 use crate::config::{Check, ConfigError, Files, Listening, Section, section};
-use crate::ingress::tls::config::{AcmeChallenge, Tls};
-use crate::{admission, derp_mesh, ingress, lifecycle, limits, mesh, operator, telemetry};
+use crate::{admission, certificates, derp_mesh, http, ingress, lifecycle, limits, listener, mesh, operator, telemetry};
 
 pub use source::Source;
 
@@ -84,13 +84,13 @@ sections! {
     }
     enrolment: ingress::enrolment::config::EnrolmentSection,
     region: super::record::config::RegionSection,
-    advertise: ingress::config::AdvertiseSection,
+    advertise: listener::advertise::AdvertiseSection,
     derp: ingress::derp::config::DerpSection,
     admission: admission::config::AdmissionSection,
-    http: ingress::http::config::HttpSection,
-    proxy_protocol: ingress::config::ProxyProtocolSection,
-    bootstrap_dns: ingress::http::bootstrap_dns::config::BootstrapDnsSection,
-    tls: ingress::tls::config::TlsSection,
+    http: http::config::HttpSection,
+    proxy_protocol: ingress::derp::balancers::ProxyProtocolSection,
+    bootstrap_dns: http::bootstrap_dns::config::BootstrapDnsSection,
+    tls: certificates::config::TlsSection,
     stun: ingress::stun::config::StunSection,
     tx3: ingress::tx3::config::Tx3Section,
     turbo: ingress::turbo::config::TurboSection,

@@ -13,17 +13,17 @@ use super::config::Config;
 use super::limits;
 use crate::clients::ClientLimits;
 use crate::ingress::derp::{DerpDoor, DerpSettings};
-use crate::ingress::doors::{Door, OpenDoor};
-use crate::ingress::gate::Gate;
-use crate::ingress::listener::BindError;
 #[cfg(test)]
 use crate::ingress::pigeon::PigeonLoft;
 use crate::ingress::quicpipe::{QuicpipeDoor, QuicpipeSettings};
 use crate::ingress::stun::{StunServer, StunSettings};
-use crate::ingress::surroundings::Surroundings;
 use crate::ingress::turbo::{TurboDoor, TurboSettings};
 use crate::ingress::tx3::{Tx3Door, Tx3Settings};
 use crate::limits::connections::ConnectionLimits;
+use crate::listener::gate::Gate;
+use crate::listener::tcp::BindError;
+use crate::protocol::context::NodeContext;
+use crate::protocol::contract::{Door, OpenDoor};
 
 /// Binds every door that the configuration has, or none.
 pub(super) fn bind(config: &Config) -> Result<BoundDoors, BindError> {
@@ -94,7 +94,7 @@ impl BoundDoors {
     }
 
     /// Serves clients at all of them.
-    pub(super) fn open(self, node: &mut Surroundings) -> anyhow::Result<OpenDoors> {
+    pub(super) fn open(self, node: &mut NodeContext) -> anyhow::Result<OpenDoors> {
         let doors = self.0.into_iter().map(|door| door.open(node)).collect::<Result<_, _>>()?;
         Ok(OpenDoors { doors, accepting: Arc::clone(&node.accepting), gate: Arc::clone(&node.gate) })
     }
@@ -141,7 +141,7 @@ struct Listed<D: Door, State> {
 /// [`Listed`] doors of any kind, bound.
 trait Bound {
     fn listeners(&self) -> Vec<(&'static str, SocketAddr)>;
-    fn open(self: Box<Self>, node: &mut Surroundings) -> anyhow::Result<Box<dyn Open>>;
+    fn open(self: Box<Self>, node: &mut NodeContext) -> anyhow::Result<Box<dyn Open>>;
 }
 
 /// [`Listed`] doors of any kind, open.
@@ -161,7 +161,7 @@ impl<D: Door> Bound for Listed<D, D> {
         self.state.listeners()
     }
 
-    fn open(self: Box<Self>, node: &mut Surroundings) -> anyhow::Result<Box<dyn Open>> {
+    fn open(self: Box<Self>, node: &mut NodeContext) -> anyhow::Result<Box<dyn Open>> {
         Ok(Box::new(Listed::<D, D::Open> { state: self.state.open(node)?, part: self.part }))
     }
 }

@@ -12,8 +12,8 @@ use futures::future::{BoxFuture, Fuse, join_all};
 
 use super::doors::OpenDoors;
 use crate::clients::Registry;
-use crate::ingress::fleet::Fleet;
 use crate::operator::{DrainOrders, ask_other};
+use crate::protocol::claims::Fleet;
 
 /// Clients that others take in a second beside those that come to them anyway.
 const LOGINS_PER_SECOND: u64 = 200;

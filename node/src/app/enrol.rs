@@ -7,10 +7,10 @@ use causeway_control::Newcomer;
 
 use super::config::{Config, Source};
 use crate::ingress::enrolment::waiting::Waiting;
-use crate::ingress::listener::Listener;
-use crate::ingress::metrics::IngressMetrics;
 use crate::lifecycle::runtimes::Runtimes;
 use crate::lifecycle::tasks::Tasks;
+use crate::listener::metrics::IngressMetrics;
+use crate::listener::tcp::Listener;
 
 /// The configuration of a node that has a mesh key, and its mesh port if that was open meanwhile.
 ///

@@ -9,13 +9,13 @@ use tokio::runtime::Handle;
 
 use super::config::Config;
 use super::doors::{self, BoundDoors};
-use crate::ingress::http::Port;
-use crate::ingress::listener::{BindError, Listener};
-use crate::ingress::mesh::{self, MeshPort};
-use crate::ingress::metrics::IngressMetrics;
-use crate::ingress::operator::{self, OperatorPort};
-use crate::ingress::scrape::{METRICS, MetricsPort};
+use crate::http::Port;
+use crate::http::metrics_port::{METRICS, MetricsPort};
 use crate::lifecycle::tasks::Tasks;
+use crate::listener::metrics::IngressMetrics;
+use crate::listener::tcp::{BindError, Listener};
+use crate::mesh_port::{self, MeshPort};
+use crate::operator::server::{self as operator_port, OperatorPort};
 use crate::telemetry::config::METRICS_LISTEN;
 
 /// Addresses as bound.
@@ -71,7 +71,7 @@ impl Listeners {
         let mesh = mesh.map_or_else(|| optional("mesh.listen", config.mesh.listen), |mesh| Ok(Some(mesh)))?;
         let operator = optional("operator.listen", config.operator.listen)?;
         let metrics = config.metrics.listen.map(bind_metrics).transpose()?;
-        let own = [(METRICS, &metrics), (mesh::LABEL, &mesh), (operator::LABEL, &operator)];
+        let own = [(METRICS, &metrics), (mesh_port::LABEL, &mesh), (operator_port::LABEL, &operator)];
         let own = own.into_iter().filter_map(|(name, listener)| Some((name, listener.as_ref()?.local_addr())));
         let all: BTreeMap<_, _> = doors.listeners().chain(own).collect();
         let derp = all[Port::Derp.label()];
@@ -89,8 +89,8 @@ impl OwnPorts {
         };
         let Takers { metrics, mesh, operator } = takers;
         serve(METRICS, self.metrics, Box::new(move |socket, remote| metrics.take(socket, remote)));
-        serve(mesh::LABEL, self.mesh, Box::new(move |socket, remote| mesh.take(socket, remote)));
-        serve(operator::LABEL, self.operator, Box::new(move |socket, remote| operator.take(socket, remote)));
+        serve(mesh_port::LABEL, self.mesh, Box::new(move |socket, remote| mesh.take(socket, remote)));
+        serve(operator_port::LABEL, self.operator, Box::new(move |socket, remote| operator.take(socket, remote)));
     }
 }
 

@@ -16,13 +16,13 @@ use socket2::{Protocol, Type};
 use super::config::Config;
 use super::record;
 use crate::admission::config::AdmissionSource;
+use crate::certificates::ServerCertificate;
+use crate::certificates::config::Tls;
 use crate::config::{ConfigError, Listening, Problem};
-use crate::ingress::listener::BindError;
-use crate::ingress::operator::OperatorSocket;
-use crate::ingress::socket;
-use crate::ingress::tls::ServerCertificate;
-use crate::ingress::tls::config::Tls;
 use crate::lifecycle::clock::wall_clock;
+use crate::listener::socket;
+use crate::listener::tcp::BindError;
+use crate::operator::server::OperatorSocket;
 use crate::telemetry::config::METRICS_LISTEN;
 use crate::telemetry::logs;
 

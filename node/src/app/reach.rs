@@ -6,8 +6,8 @@ use socket2::{Domain, Socket, Type};
 
 use super::config::Config;
 use super::listeners::Bound;
-use crate::ingress::config::Advertise;
 use crate::ingress::stun;
+use crate::listener::advertise::Advertise;
 
 /// What clients are told, and what is wrong with it.
 pub(super) struct Reach {

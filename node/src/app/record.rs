@@ -12,10 +12,10 @@ use causeway_rpc::v1;
 use super::config::Config;
 use super::listeners::Bound;
 use super::reach::Reach;
-use crate::ingress::config::Advertise;
 use crate::ingress::{mesh, stun};
 use crate::lifecycle::clock::wall_clock;
 use crate::lifecycle::tasks::Tasks;
+use crate::listener::advertise::Advertise;
 use crate::telemetry::traces::{inject, proposal};
 
 /// The node's record; the control plane fills in its identity. `pin` is that of a self-signed certificate.

@@ -1,35 +1,12 @@
-//! The front doors.
+//! The protocols that the node serves, one folder each. `crate::protocol` defines their interface to the node.
 
-pub(crate) mod config;
-pub mod debug;
 pub mod derp;
-pub(crate) mod doors;
 pub(crate) mod enrolment;
-pub(crate) mod fleet;
-pub(crate) mod front;
-pub(crate) mod gate;
-pub mod http;
-pub mod listener;
-pub(crate) mod listing;
-pub mod mesh;
-pub mod metrics;
-pub mod operator;
 #[cfg(test)]
 pub mod pigeon;
-mod proxy;
 pub(crate) mod quicpipe;
-pub(crate) mod refusal;
-pub mod round_trips;
-pub(crate) mod scrape;
-pub mod server_key;
-pub(crate) mod socket;
 pub mod stun;
-pub(crate) mod surroundings;
-pub mod tls;
-pub(crate) mod transport;
 pub(crate) mod turbo;
 pub(crate) mod tx3;
-mod unencrypted;
-pub mod websocket;
 
-pub use crate::compat::door;
+pub use crate::compat::ingress::*;

@@ -19,10 +19,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tonic::{Request, Response, Status};
 
 use self::ownership::Ownership;
+use super::server::Caller;
 use super::{OperatorParts, WHO_LEN_MAX, audit, passed_on};
 use crate::clients::Registry;
-use crate::ingress::front::Front;
-use crate::ingress::operator::Caller;
+use crate::ingress::derp::frontend::Frontend;
 
 /// Operators who wait for the wishes of others to be done.
 const WAITING_MAX: usize = 4;
@@ -55,7 +55,7 @@ pub struct DrainDesk(Arc<OnceLock<Owner>>);
 struct Owner {
     asked: mpsc::Sender<Asked>,
     stage: watch::Receiver<(v1::DrainStage, String)>,
-    front: Option<Arc<Front>>,
+    front: Option<Arc<Frontend>>,
     clients: Arc<Registry>,
     ownership: Mutex<Ownership>,
 }
@@ -63,7 +63,7 @@ struct Owner {
 impl DrainDesk {
     /// The doors are open. They open once.
     #[must_use]
-    pub fn open(&self, front: Option<Arc<Front>>, clients: Arc<Registry>) -> DrainOrders {
+    pub fn open(&self, front: Option<Arc<Frontend>>, clients: Arc<Registry>) -> DrainOrders {
         let ((asked, asks), (stage, told)) =
             (mpsc::channel(WAITING_MAX), watch::channel((v1::DrainStage::Serving, String::new())));
         self.0.get_or_init(|| Owner { asked, stage: told, front, clients, ownership: Mutex::new(Ownership::new()) });

@@ -5,6 +5,7 @@ pub(crate) mod config;
 mod drain;
 mod presence;
 mod reload;
+pub(crate) mod server;
 mod trace;
 mod tx3;
 
@@ -28,13 +29,13 @@ use tonic::{Request, Response, Status};
 use tonic_health::ServingStatus;
 
 use crate::clients::Registry;
-use crate::ingress::http::Site;
-use crate::ingress::listing::Listing;
-use crate::ingress::operator::{Caller, Role};
-use crate::ingress::quicpipe::QuicpipeDesk;
-use crate::ingress::tx3::Tx3Desk;
+use crate::http::Site;
+use crate::ingress::quicpipe::QuicpipeAdmin;
 use crate::lifecycle::clock::wall_clock_us;
+use crate::listener::addresses::Listing;
 use crate::mesh::{LinkStatus, Mesh};
+use crate::operator::server::{Caller, Role};
+use crate::protocol::handles::ProtocolHandles;
 use crate::router::Router;
 
 pub use drain::{DrainDesk, DrainOrders, MaintenanceService, ask_other};
@@ -78,10 +79,8 @@ pub struct OperatorParts {
     pub router: Arc<Router>,
     /// The owner of the doors here.
     pub drain: DrainDesk,
-    /// The tx3 relay here.
-    pub tx3: Tx3Desk,
-    /// The quicpipe relay here.
-    pub quicpipe: QuicpipeDesk,
+    /// Access to the protocols that run on this node.
+    pub handles: ProtocolHandles,
     /// The certificates that the relays of the fleet share.
     pub tx3_identities: Secrets,
     /// Takes up a changed configuration.
@@ -364,7 +363,8 @@ impl Operator for OperatorService {
         let registration = &request.get_ref().registration[..];
         let wrong = |_| Status::invalid_argument("field registration: a registration is 16 bytes");
         let id = (!registration.is_empty()).then(|| registration.try_into().map(RegistrationId::from_bytes)).transpose();
-        let status = self.parts.quicpipe.status(id.map_err(wrong)?.as_ref());
+        let id = id.map_err(wrong)?;
+        let status = self.parts.handles.get::<QuicpipeAdmin>().map(|relay| relay.status(id.as_ref()));
         status.map(Response::new).ok_or_else(|| Status::not_found("the node has no quicpipe relay: quicpipe.listen is not set"))
     }
 
@@ -422,8 +422,7 @@ impl OperatorParts {
             mesh: packets.mesh,
             router: packets.router,
             drain: DrainDesk::default(),
-            tx3: Tx3Desk::default(),
-            quicpipe: QuicpipeDesk::default(),
+            handles: ProtocolHandles::default(),
             tx3_identities: control.tx3_identities.clone(),
             reload,
             started: Instant::now(),

@@ -10,9 +10,9 @@ use causeway_rpc::v1::configuration_server::{Configuration, ConfigurationServer}
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Code, Request, Response, Status};
 
+use super::server::Caller;
 use super::{OperatorParts, audit, passed_on};
 use crate::config::ConfigError;
-use crate::ingress::operator::Caller;
 
 /// The fields that were taken up, or why none was.
 pub type Reloaded = Result<Vec<String>, ConfigError>;

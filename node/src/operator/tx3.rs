@@ -11,9 +11,10 @@ use causeway_rpc::v1::tx3_server::{Tx3, Tx3Server};
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
+use super::server::Caller;
 use super::{OperatorParts, audit, passed_on};
-use crate::ingress::operator::Caller;
-use crate::ingress::tx3::Tx3Desk;
+use crate::ingress::tx3::Tx3Admin;
+use crate::protocol::handles::ProtocolHandles;
 
 /// How long another node may take.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -30,11 +31,15 @@ pub(super) async fn kick(parts: &OperatorParts, caller: &Caller, bytes: &[u8]) -
     audit::record(caller, "kick_target", &format!("target={target}"), kicked)
 }
 
+fn kick_here(handles: &ProtocolHandles, target: &CertDigest) -> bool {
+    handles.get::<Tx3Admin>().is_some_and(|relay| relay.kick(target))
+}
+
 async fn kick_everywhere(parts: &OperatorParts, caller: &Caller, target: &CertDigest) -> Result<v1::KickTargetResponse, Status> {
     let mut node_ids = Vec::new();
     for claim in parts.view.claims(&ClaimKey::certificate(*target.as_bytes())).iter().filter(|claim| claim.is_usable()) {
         let was_there = if claim.node == parts.status.own() {
-            parts.tx3.kick(target)
+            kick_here(&parts.handles, target)
         } else {
             let channel = parts.peers.channel(claim.node, ChannelUse::Fleet);
             let mut other = Tx3Client::new(channel.map_err(|error| Status::unavailable(error.to_string()))?);
@@ -91,15 +96,15 @@ pub(super) async fn certificates(
 /// Takes the wishes of operators that other nodes pass on.
 #[derive(Debug, Clone)]
 pub struct Tx3Service {
-    desk: Tx3Desk,
+    handles: ProtocolHandles,
     status: ControlStatus,
 }
 
 impl Tx3Service {
-    /// For the relay behind `desk`; asks `status` who votes.
+    /// For the relay in `handles`; asks `status` who votes.
     #[must_use]
-    pub const fn new(desk: Tx3Desk, status: ControlStatus) -> Self {
-        Self { desk, status }
+    pub const fn new(handles: ProtocolHandles, status: ControlStatus) -> Self {
+        Self { handles, status }
     }
 
     /// The service, to be added to the routes of the mesh port.
@@ -114,7 +119,7 @@ impl Tx3 for Tx3Service {
     async fn kick(&self, request: Request<v1::KickRequest>) -> Result<Response<v1::KickReply>, Status> {
         let (caller, allowed) = passed_on(&self.status, &request, &request.get_ref().who)?;
         let target = digest(&request.get_ref().digest)?;
-        let done = allowed.map(|()| v1::KickReply { was_here: self.desk.kick(&target) });
+        let done = allowed.map(|()| v1::KickReply { was_here: kick_here(&self.handles, &target) });
         audit::record(&caller, "kick_target", &format!("target={target}"), done).map(Response::new)
     }
 }

@@ -4,9 +4,9 @@
 //! control lane closes the connection.
 
 mod budget;
+mod codel;
 mod flows;
 mod pause;
-mod standing;
 mod waiting;
 
 use std::collections::VecDeque;

@@ -16,14 +16,14 @@ use tonic::service::Routes;
 
 use super::{EPOCH, LoneNode};
 use crate::clients::Registry;
-use crate::ingress::enrolment::desk::EnrolmentDesk;
-use crate::ingress::listener::Listener;
-use crate::ingress::mesh::{LABEL, MeshPort, MeshPortParts};
-use crate::ingress::metrics::IngressMetrics;
+use crate::ingress::enrolment::responder::EnrolmentResponder;
 use crate::lifecycle::tasks::Tasks;
+use crate::listener::metrics::IngressMetrics;
+use crate::listener::tcp::Listener;
 use crate::mesh::protocols::Protocols;
 use crate::mesh::streams::{StreamParts, Streams};
 use crate::mesh::{Mesh, MeshParts};
+use crate::mesh_port::{LABEL, MeshPort, MeshPortParts};
 use crate::pump::PacketSpawner;
 use crate::pump::lanes::PumpShared;
 use crate::router::Router;
@@ -87,7 +87,7 @@ impl LinkedNode {
         let take_link = move |connection, peer: causeway_control::PeerIdentity| links.accept(connection, peer.node_id);
         protocols.add_connections(Alpn::LINK, take_link).expect("it is the first");
         add(&mut protocols);
-        let enrolment = EnrolmentDesk::new("linked", Incarnation::default(), MeshKeys::new(mesh_key.clone(), None));
+        let enrolment = EnrolmentResponder::new("linked", Incarnation::default(), MeshKeys::new(mesh_key.clone(), None));
         let enrolment = enrolment.expect("a certificate of the moment");
         let port = MeshPort::open(MeshPortParts {
             tls: Arc::clone(&tls),

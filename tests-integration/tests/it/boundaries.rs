@@ -182,13 +182,10 @@ fn the_root_holds_only_what_belongs_there() {
 fn every_protocol_with_a_front_door_has_its_four_places() {
     let root = repository();
     let doors = std::fs::read_dir(root.join("node/src/ingress")).expect("node/src/ingress");
-    // A folder without mod.rs only holds parts of the file beside it; pigeons fly in tests alone.
-    let doors = doors.map(|entry| entry.expect("entry")).filter(|entry| entry.path().join("mod.rs").is_file());
+    let doors = doors.map(|entry| entry.expect("entry").file_name().into_string().expect("UTF-8"));
     let mut checked = 0;
-    for door in doors
-        .map(|entry| entry.file_name().into_string().expect("UTF-8"))
-        .filter(|door| !["debug", "http", "pigeon"].contains(&door.as_str()))
-    {
+    // Every entry must be a protocol. `pigeon` exists only in tests.
+    for door in doors.filter(|door| !["mod.rs", "pigeon"].contains(&door.as_str())) {
         let places =
             [format!("proto/src/{door}"), format!("docs/protocols/{door}.md"), format!("tests-integration/tests/it/{door}.rs")];
         for place in places {

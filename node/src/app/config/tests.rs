@@ -9,9 +9,9 @@ use std::path::Path;
 
 use super::{Config, FileConfig};
 use crate::admission::config::AdmissionSource;
+use crate::certificates::config::{AcmeChallenge, Tls};
 use crate::config::example::example;
 use crate::config::{Declared, parse};
-use crate::ingress::tls::config::{AcmeChallenge, Tls};
 
 /// A directory with a good key file beside the configuration; the text it starts from.
 fn good(dir: &Path) -> String {

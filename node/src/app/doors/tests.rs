@@ -13,9 +13,9 @@ use crate::app::config::{Config, FileConfig};
 use crate::app::listeners::Listeners;
 use crate::app::{Node, start};
 use crate::config::parse;
-use crate::ingress::metrics::IngressMetrics;
 use crate::lifecycle::runtimes::Runtimes;
 use crate::lifecycle::tasks::Tasks;
+use crate::listener::metrics::IngressMetrics;
 use crate::operator::ReloadHandle;
 
 const KEY: [u8; 32] = [7; 32];

@@ -17,11 +17,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::{DerpServer, connection};
 use crate::admission::{Applicant, Decision};
 use crate::clients::{ClientFacts, RegisterError, Registration};
-use crate::ingress::round_trips;
-use crate::ingress::transport::Transport;
 use crate::limits::bucket::{Rate, TokenBucket};
 use crate::limits::connections::{Permit, Refusal};
+use crate::listener::round_trips;
 use crate::pump::distance;
+use crate::transport::Transport;
 
 /// How DERP begins on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

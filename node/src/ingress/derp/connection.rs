@@ -18,12 +18,12 @@ use super::{DerpMetrics, DerpServer};
 use crate::clients::peer_gone::TrackedPeers;
 use crate::clients::{ClientConnection, CloseReason, Delivery, Registration, TooManyWatchers};
 use crate::forward::DropReason;
-use crate::ingress::transport::{Reading, Transport, Writing};
 use crate::limits::bucket::{Rate, TokenBucket};
 use crate::limits::connections::Permit;
 use crate::pump::reader::{self, FrameHandler, ReaderEnd};
 use crate::pump::writer::{self, Encode, WriterEnd, WriterLimits};
 use crate::router::decide::Arrival;
+use crate::transport::{Reading, Transport, Writing};
 
 /// PeerGone (not here) answers to one connection (`derp.md` section 5.5).
 const NOT_HERE_RATE: Rate = Rate { per_second: 1, burst: 3 };

@@ -8,18 +8,18 @@ use std::time::Duration;
 use causeway_proto::derp::handshake::server::{MeshKeys, ServerIdentity};
 use futures::future::BoxFuture;
 
+use super::balancers::Balancers;
+use super::frontend::{Frontend, FrontendParts};
 use super::{DerpParts, DerpServer, KEEP_ALIVE};
 use crate::clients::{ClientLimits, Registry};
 use crate::config::Cidr;
-use crate::ingress::config::Balancers;
-use crate::ingress::doors::{Door, OpenDoor};
-use crate::ingress::front::{Front, FrontParts};
-use crate::ingress::http;
-use crate::ingress::listener::{BindError, Listener};
-use crate::ingress::round_trips;
-use crate::ingress::surroundings::Surroundings;
+use crate::http;
 use crate::lifecycle::health::Cause;
 use crate::limits::connections::{ConnectionGate, ConnectionLimits};
+use crate::listener::round_trips;
+use crate::listener::tcp::{BindError, Listener};
+use crate::protocol::context::NodeContext;
+use crate::protocol::contract::{Door, OpenDoor};
 
 /// How long a node that ends keeps packets for clients that have not arrived elsewhere.
 const LATE_AT_THE_END: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ pub struct DerpDoor {
 /// The door, open.
 #[derive(Debug)]
 pub struct OpenDerpDoor {
-    front: Arc<Front>,
+    front: Arc<Frontend>,
     clients: Arc<Registry>,
 }
 
@@ -77,7 +77,7 @@ impl Door for DerpDoor {
         std::iter::once((http::Port::Derp.label(), self.tls.local_addr())).chain(plain_http).collect()
     }
 
-    fn open(self, node: &mut Surroundings) -> anyhow::Result<OpenDerpDoor> {
+    fn open(self, node: &mut NodeContext) -> anyhow::Result<OpenDerpDoor> {
         let listeners = self.listeners().into_iter().map(|(_, address)| address).collect();
         let Self { tls, plain_http, settings } = self;
         node.clients.set_limits(settings.clients);
@@ -95,7 +95,7 @@ impl Door for DerpDoor {
         node.exporter.add(|registry| server.metrics().register(registry));
         let gate = ConnectionGate::new(settings.connections);
         node.health.add(Cause::Full, full(Arc::clone(&gate)));
-        let front = Front::new(FrontParts {
+        let front = Frontend::new(FrontendParts {
             tls: node.tls.clone(),
             certificate: Arc::clone(&node.certificate),
             site: Arc::clone(&node.site),
@@ -110,7 +110,7 @@ impl Door for DerpDoor {
             tasks: node.tasks.clone(),
             metrics: node.ports.clone(),
         });
-        node.derp = Some(Arc::clone(&front));
+        node.handles.register(Arc::clone(&front));
         // Only where clients verify our certificate are they refused for its sake. The plain port also answers an ACME directory.
         let ports =
             [(http::Port::Derp, Some(tls), Arc::clone(&node.gate)), (http::Port::Plain, plain_http, Arc::clone(&node.accepting))];

@@ -1,11 +1,14 @@
 //! DERP: login and the life of a client connection on the packet pump (`docs/protocols/derp.md`).
 
 mod accept;
+pub(crate) mod balancers;
 pub(crate) mod config;
 mod connection;
 mod door;
+pub(crate) mod frontend;
 mod metrics;
 mod replay;
+pub(crate) mod server_key;
 
 use std::sync::Arc;
 use std::time::Duration;

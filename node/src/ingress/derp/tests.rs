@@ -29,11 +29,11 @@ use crate::admission::{Applicant, Decision, Denial, Open};
 use crate::clients::{ClientLimits, events};
 use crate::forward::DropReason;
 use crate::forward::accounting::Books;
-use crate::ingress::transport::Transport;
 use crate::limits::config::Limits;
 use crate::limits::connections::{ConnectionGate, ConnectionLimits};
 use crate::pump::lanes::PumpShared;
 use crate::testing::{LoneNode, NoLinks};
+use crate::transport::Transport;
 
 struct DenyAll;
 

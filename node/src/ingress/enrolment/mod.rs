@@ -1,7 +1,7 @@
-//! How a machine gets the mesh key, on the mesh port (`enrolment.md`): [`waiting`] is the machine, [`desk`] a node that has the key.
+//! How a machine gets the mesh key, on the mesh port (`enrolment.md`): [`waiting`] is the machine, [`responder`] a node that has the key.
 
 pub mod config;
-pub mod desk;
+pub mod responder;
 pub mod waiting;
 
 use std::io;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use causeway_client::enrolment::Channel;
 use causeway_proto::enrolment::{Message, Refusal};
 
-use super::refusal::RefusalReason;
+use crate::listener::refusal::RefusalReason;
 
 /// All that two sides have to say, an fsync and a decision of the fleet included.
 const EXCHANGE_TIME: Duration = Duration::from_secs(10);

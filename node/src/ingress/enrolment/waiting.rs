@@ -15,12 +15,12 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::{EXCHANGES_MAX, Failed, in_time, refuse};
-use crate::ingress::listener::Listener;
-use crate::ingress::mesh::LABEL;
-use crate::ingress::metrics::IngressMetrics;
-use crate::ingress::refusal::RefusalReason;
 use crate::lifecycle::runtimes::adopt;
 use crate::lifecycle::tasks::Tasks;
+use crate::listener::MESH;
+use crate::listener::metrics::IngressMetrics;
+use crate::listener::refusal::RefusalReason;
+use crate::listener::tcp::Listener;
 
 /// The machine. The mesh port serves nothing else meanwhile.
 #[derive(Debug)]
@@ -55,15 +55,15 @@ impl Waiting {
     /// Returns once the mesh key is on this machine's disk.
     pub async fn until_enrolled(self: &Arc<Self>, listener: Listener, runtime: &Handle, tasks: &Tasks) {
         let take = |socket, remote| self.take(socket, remote, runtime, tasks);
-        listener.run(self.enrolled.clone(), self.metrics.accept(LABEL), take).await;
+        listener.run(self.enrolled.clone(), self.metrics.accept(MESH), take).await;
     }
 
     fn take(self: &Arc<Self>, socket: TcpStream, remote: SocketAddr, runtime: &Handle, tasks: &Tasks) {
         let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
-            return self.metrics.refused(LABEL, RefusalReason::HandshakeQueue);
+            return self.metrics.refused(MESH, RefusalReason::HandshakeQueue);
         };
         let Ok(socket) = adopt(runtime, socket) else {
-            return self.metrics.refused(LABEL, RefusalReason::Reactor);
+            return self.metrics.refused(MESH, RefusalReason::Reactor);
         };
         let machine = Arc::clone(self);
         tasks.spawn_on(runtime, async move {
@@ -77,7 +77,7 @@ impl Waiting {
             match in_time(exchange).await {
                 Ok(()) => tracing::info!(%remote, "enrolled: this machine has the mesh key"),
                 Err(error) => {
-                    machine.metrics.refused(LABEL, error.reason());
+                    machine.metrics.refused(MESH, error.reason());
                     log_refused(remote, &error);
                 }
             }

@@ -17,10 +17,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UdpSocket;
 use tokio_util::sync::CancellationToken;
 
-use super::doors::Door;
-use super::listener::BindError;
-use super::surroundings::Surroundings;
+use crate::listener::tcp::BindError;
 use crate::mesh::streams::Streams;
+use crate::protocol::context::NodeContext;
+use crate::protocol::contract::Door;
 
 /// How pigeons fly between nodes: one datagram, then the end.
 const FLIGHT: Alpn = Alpn("causeway-pigeon/1");
@@ -49,7 +49,7 @@ impl Door for PigeonLoft {
         self.0.local_addr().map(|address| ("pigeon", address)).into_iter().collect()
     }
 
-    fn open(self, node: &mut Surroundings) -> anyhow::Result<()> {
+    fn open(self, node: &mut NodeContext) -> anyhow::Result<()> {
         let post = Arc::new(Post {
             socket: self.0,
             holders: Mutex::default(),

@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::NAME;
+use super::admin::QuicpipeAdmin;
 use super::claims::Claims;
 use super::config::Quicpipe;
 use super::fleet::Fleet;
@@ -22,11 +23,11 @@ use super::metrics::QuicpipeMetrics;
 use super::registrations::Registrations;
 use super::tls::Tls;
 use super::xdp::Xdp;
-use crate::ingress::doors::{Door, OpenDoor};
-use crate::ingress::listener::BindError;
-use crate::ingress::listing::reached_at;
-use crate::ingress::surroundings::Surroundings;
 use crate::limits::connections::{ConnectionGate, ConnectionLimits};
+use crate::listener::addresses::reached_at;
+use crate::listener::tcp::BindError;
+use crate::protocol::context::NodeContext;
+use crate::protocol::contract::{Door, OpenDoor};
 
 /// How often registrations are looked through for those that have ended.
 const TIDY_PERIOD: Duration = Duration::from_secs(1);
@@ -74,7 +75,7 @@ impl Door for QuicpipeDoor {
         vec![(NAME, self.local_addr)]
     }
 
-    fn open(self, node: &mut Surroundings) -> anyhow::Result<OpenQuicpipeDoor> {
+    fn open(self, node: &mut NodeContext) -> anyhow::Result<OpenQuicpipeDoor> {
         let Self { sockets, local_addr, settings: QuicpipeSettings { section: settings, connections } } = self;
         let metrics = QuicpipeMetrics::default();
         node.exporter.add(|registry| metrics.register(registry));
@@ -98,7 +99,7 @@ impl Door for QuicpipeDoor {
             xdp,
             metrics: metrics.clone(),
         });
-        node.quicpipe.open(&fleet);
+        node.handles.register(QuicpipeAdmin(Arc::clone(&fleet)));
         take_datagrams(node, &fleet)?;
         let inbox = Arc::new(Inbox::new(first));
         let tls = Tls { certificate: node.certificate.clone(), client_ca_file: settings.client_ca_file.clone() };
@@ -153,7 +154,7 @@ impl Door for QuicpipeDoor {
 }
 
 /// Lets other nodes send what is for peers here.
-fn take_datagrams(node: &mut Surroundings, fleet: &Arc<Fleet>) -> anyhow::Result<()> {
+fn take_datagrams(node: &mut NodeContext, fleet: &Arc<Fleet>) -> anyhow::Result<()> {
     let (fleet, tasks, packet) = (Arc::clone(fleet), node.tasks.clone(), node.packet.clone());
     node.protocols.add_streams(MESH, move |stream, peer| {
         let fleet = Arc::clone(&fleet);

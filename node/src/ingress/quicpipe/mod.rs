@@ -11,14 +11,14 @@
 //! | `xdp`, `ways` | what the kernel passes on by itself |
 //! | `http3` | registering, on the same sockets |
 //! | `tls`, `grants`, `certificate` | who may register |
-//! | `desk` | what operators ask |
+//! | `admin` | what operators ask |
 //! | `metrics` | what is counted |
 
+mod admin;
 mod budget;
 mod certificate;
 mod claims;
 pub mod config;
-mod desk;
 mod door;
 mod fleet;
 mod forwarder;
@@ -35,7 +35,7 @@ mod verdict;
 mod ways;
 mod xdp;
 
-pub use desk::QuicpipeDesk;
+pub use admin::QuicpipeAdmin;
 pub use door::{QuicpipeDoor, QuicpipeSettings};
 
 /// The listener's name.

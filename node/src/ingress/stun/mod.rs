@@ -16,12 +16,12 @@ use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio_util::sync::CancellationToken;
 
-use super::doors::Door;
-use super::gate::Gate;
-use super::listener::BindError;
-use super::socket;
-use super::surroundings::Surroundings;
 use crate::limits::bucket::{Rate, TokenBucket};
+use crate::listener::gate::Gate;
+use crate::listener::socket;
+use crate::listener::tcp::BindError;
+use crate::protocol::context::NodeContext;
+use crate::protocol::contract::Door;
 use config::Stun;
 use metrics::StunMetrics;
 use sources::Sources;
@@ -98,7 +98,7 @@ impl Door for StunServer {
         vec![(NAME, self.local_addr)]
     }
 
-    fn open(self, node: &mut Surroundings) -> anyhow::Result<()> {
+    fn open(self, node: &mut NodeContext) -> anyhow::Result<()> {
         node.exporter.add(|registry| self.metrics.register(registry));
         node.health.add_warning(self.sources.hidden_clients(&node.advertise));
         let run = self.run(node.tasks.cancel.clone(), Arc::clone(&node.gate), Instant::now);

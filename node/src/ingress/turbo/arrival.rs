@@ -22,12 +22,12 @@ use super::elsewhere::pass_on;
 use super::metrics::Refused;
 use super::sessions::Sessions;
 use super::websocket;
-use crate::ingress::http::Site;
-use crate::ingress::transport::Transport;
+use crate::http::Site;
 use crate::lifecycle::runtimes::adopt;
 use crate::lifecycle::tasks::Tasks;
 use crate::limits::connections::{ConnectionGate, Permit};
 use crate::limits::turn::Turn;
+use crate::transport::Transport;
 
 /// How long TLS and the first bytes may take together.
 const OPENING_DEADLINE: Duration = Duration::from_secs(5);

@@ -13,12 +13,12 @@ use super::config::{Dialect, Turbo};
 use super::elsewhere::CARRIER;
 use super::moving::{SESSION, STREAM};
 use super::sessions::{Sessions, SessionsParts};
-use crate::ingress::doors::{Door, OpenDoor};
-use crate::ingress::gate::Gate;
-use crate::ingress::listener::{BindError, Listener};
-use crate::ingress::listing::reached_at;
-use crate::ingress::surroundings::Surroundings;
 use crate::limits::connections::{ConnectionGate, ConnectionLimits};
+use crate::listener::addresses::reached_at;
+use crate::listener::gate::Gate;
+use crate::listener::tcp::{BindError, Listener};
+use crate::protocol::context::NodeContext;
+use crate::protocol::contract::{Door, OpenDoor};
 
 /// What the door needs of the configuration.
 #[derive(Debug)]
@@ -57,14 +57,14 @@ impl Door for TurboDoor {
         vec![(NAME, self.listener.local_addr())]
     }
 
-    fn open(self, node: &mut Surroundings) -> anyhow::Result<OpenTurboDoor> {
+    fn open(self, node: &mut NodeContext) -> anyhow::Result<OpenTurboDoor> {
         let Self { listener, settings: TurboSettings { section, connections } } = self;
         let gate = ConnectionGate::new(connections);
         let sessions = Sessions::new(SessionsParts {
             dialect: section.dialect,
             live: section.live,
             buffer_bytes_total: section.buffer_bytes_total,
-            derp: node.derp.clone(),
+            derp: node.handles.get(),
             accepting: node.accepting.clone(),
             packet: node.packet.clone(),
             tasks: node.tasks.clone(),

@@ -7,14 +7,14 @@ use bytes::BytesMut;
 use causeway_client::turbo::{Io, SessionEnd};
 use causeway_control::presence::PresenceEvent;
 use causeway_control::{Alpn, PeerStream};
-use causeway_proto::presence::{ClaimKey, KeySpace};
+use causeway_proto::presence::KeySpace;
 use causeway_proto::turbo::mesh::{Answer, Hello, SessionName};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, split};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{interval, timeout};
 
 use super::metrics::Refused;
-use super::sessions::Sessions;
+use super::sessions::{Sessions, key};
 
 /// The protocol of the mesh port by which carriers are passed on.
 pub(super) const CARRIER: Alpn = Alpn("causeway-turbo-carrier/1");
@@ -24,11 +24,6 @@ pub(super) const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Between attempts to tell the fleet of sessions that it takes no claims on yet.
 const CLAIM_PAUSE: Duration = Duration::from_millis(500);
-
-/// What a session is claimed by.
-pub(super) const fn key(session: &SessionName) -> ClaimKey {
-    ClaimKey::new(KeySpace::Session, *session.as_bytes())
-}
 
 impl Sessions {
     /// A way to the session at the node that has it: what is written there, the session hears. `None`: no node that answers has it.

@@ -14,10 +14,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, copy, copy_bidirectio
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::config::Dialect;
-use super::elsewhere::{ANSWER_DEADLINE, ask, key, listen, say};
+use super::elsewhere::{ANSWER_DEADLINE, ask, listen, say};
 use super::metrics::Refused;
 use super::services::join_stock;
-use super::sessions::Sessions;
+use super::sessions::{Sessions, key};
 use crate::mesh::streams::STREAMS_PER_NODE_MAX;
 
 /// The protocols of the mesh port by which sessions move, and by which their streams reach who is left behind.

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::config::{Dialect, ECHO, Live};
 use super::metrics::Outcome;
 use super::sessions::Sessions;
-use crate::ingress::transport::Transport;
+use crate::transport::Transport;
 
 /// How long a stream may take to name its service: it may lie behind others.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(30);

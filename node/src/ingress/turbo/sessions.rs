@@ -8,7 +8,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytes::BytesMut;
 use causeway_client::turbo::{Away, Carriers, Driver, Io, Memory, Session, SessionConfig, SessionEnd};
-use causeway_proto::presence::Rank;
+use causeway_proto::presence::{ClaimKey, KeySpace, Rank};
 use causeway_proto::turbo::carrier::peek;
 use causeway_proto::turbo::dialect::ClientId;
 use causeway_proto::turbo::kcp::opens_session;
@@ -21,13 +21,17 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::config::{Dialect, Live};
-use super::elsewhere::key;
 use super::metrics::{Refused, TurboMetrics};
-use crate::ingress::fleet::Fleet;
-use crate::ingress::front::Front;
-use crate::ingress::gate::Gate;
+use crate::ingress::derp::frontend::Frontend;
 use crate::lifecycle::tasks::Tasks;
 use crate::limits::places::{Place, Places, source_of};
+use crate::listener::gate::Gate;
+use crate::protocol::claims::Fleet;
+
+/// The key under which a session is claimed.
+pub(super) const fn key(session: &SessionName) -> ClaimKey {
+    ClaimKey::new(KeySpace::Session, *session.as_bytes())
+}
 
 /// How long clients have to take the last that they are told, and services to say it.
 const FAREWELL_TIME: Duration = Duration::from_secs(1);
@@ -41,7 +45,7 @@ pub(super) struct SessionsParts {
     pub(super) live: Live,
     pub(super) buffer_bytes_total: usize,
     /// Where streams to the DERP door go.
-    pub(super) derp: Option<Arc<Front>>,
+    pub(super) derp: Option<Arc<Frontend>>,
     /// Whether new sessions are taken.
     pub(super) accepting: Arc<Gate>,
     /// Where sessions run.
@@ -77,7 +81,7 @@ pub(super) struct Sessions {
     live: ArcSwap<Live>,
     metrics: TurboMetrics,
     pub(super) dialect: Dialect,
-    pub(super) derp: Option<Arc<Front>>,
+    pub(super) derp: Option<Arc<Frontend>>,
     accepting: Arc<Gate>,
     pub(super) packet: Handle,
     pub(super) tasks: Tasks,

@@ -23,15 +23,15 @@ use super::arrival::{Arrival, ArrivalParts, carry};
 use super::config::{Dialect, Live, TurboSection};
 use super::metrics::Refused;
 use super::sessions::{Sessions, SessionsParts};
-use crate::ingress::fleet::Fleet;
-use crate::ingress::gate::Gate;
-use crate::ingress::http::testing::site;
-use crate::ingress::listener::Listener;
-use crate::ingress::metrics::IngressMetrics;
+use crate::http::testing::site;
 use crate::lifecycle::tasks::Tasks;
 use crate::limits::bucket::Rate;
 use crate::limits::config::Limits;
 use crate::limits::connections::{ConnectionGate, ConnectionLimits, Refusal};
+use crate::listener::gate::Gate;
+use crate::listener::metrics::IngressMetrics;
+use crate::listener::tcp::Listener;
+use crate::protocol::claims::Fleet;
 
 const PIPE_LEN: usize = 64 * 1024;
 

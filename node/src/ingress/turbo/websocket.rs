@@ -9,10 +9,10 @@ use causeway_proto::websocket::Handshake;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::metrics::Refused;
-use crate::ingress::http::Site;
-use crate::ingress::http::response::Response;
-use crate::ingress::transport::Transport;
-use crate::ingress::websocket::{WebSocketStream, switching_protocols};
+use crate::http::Site;
+use crate::http::response::Response;
+use crate::transport::Transport;
+use crate::transport::websocket::{WebSocketStream, switching_protocols};
 
 /// How a request begins. No identifier of a session does.
 const GET: &[u8] = b"GET ";

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::server::TlsStream;
 
-use super::teller::{Listening, Word};
+use super::mailbox::{Farewell, MailboxReceiver, Outgoing};
 
 /// A target that takes nothing for so long is given up.
 const STALL_MAX: Duration = Duration::from_secs(10);
@@ -21,33 +21,6 @@ const QUIET_MAX: Duration = Duration::from_secs(20);
 
 /// Bytes read at once. Nobody has much to say here.
 const READ_LEN: usize = 256;
-
-/// Why the relay ends a control stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Farewell {
-    /// The target has registered anew.
-    Replaced,
-    /// Its certificate may not register any more.
-    NotAllowed,
-    /// An operator sent the target away.
-    Kicked,
-    /// The relay ends; streams may go on for so long.
-    GoAway(Duration),
-}
-
-impl Farewell {
-    fn record(self) -> Record {
-        match self {
-            Self::Replaced => Record::Refused(RefusalCode::REPLACED),
-            Self::NotAllowed => Record::Refused(RefusalCode::NOT_ALLOWED),
-            Self::Kicked => Record::GoAway { grace_ms: 0, reason: "an operator sends this target away".to_owned() },
-            Self::GoAway(grace) => Record::GoAway {
-                grace_ms: u32::try_from(grace.as_millis()).unwrap_or(u32::MAX),
-                reason: "the relay is being shut down".to_owned(),
-            },
-        }
-    }
-}
 
 /// How a control stream ended; each is a value of a metric's label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,10 +81,10 @@ impl Control {
     }
 
     /// Gives the all-clear, tells of those who wait already, and then of whoever comes.
-    pub(super) async fn run(mut self, missed: Vec<Notice>, listening: Listening) -> ControlEnd {
+    pub(super) async fn run(mut self, missed: Vec<Notice>, mailbox: MailboxReceiver) -> ControlEnd {
         self.output.put_u8(ALL_CLEAR);
         missed.into_iter().for_each(|notice| self.say(&Record::Notice(notice)));
-        match self.keep(&listening).await {
+        match self.keep(&mailbox).await {
             Ok(farewell) => {
                 self.say(&farewell.record());
                 drop(end(&mut self.tls, &mut self.output).await);
@@ -121,7 +94,7 @@ impl Control {
         }
     }
 
-    async fn keep(&mut self, listening: &Listening) -> Result<Farewell, ControlEnd> {
+    async fn keep(&mut self, mailbox: &MailboxReceiver) -> Result<Farewell, ControlEnd> {
         let (mut heard_at, mut asked) = (Instant::now(), false);
         loop {
             if !self.output.is_empty() {
@@ -132,14 +105,14 @@ impl Control {
             self.input.reserve(READ_LEN);
             tokio::select! {
                 biased;
-                word = listening.next() => {
+                word = mailbox.next() => {
                     let mut next = Some(word);
                     while let Some(word) = next {
                         match word {
-                            Word::Notice(notice) => self.say(&Record::Notice(notice)),
-                            Word::Farewell(farewell) => return Ok(farewell),
+                            Outgoing::Notice(notice) => self.say(&Record::Notice(notice)),
+                            Outgoing::Farewell(farewell) => return Ok(farewell),
                         }
-                        next = listening.try_next();
+                        next = mailbox.try_next();
                     }
                 }
                 read = self.tls.read_buf(&mut self.input) => {

@@ -10,16 +10,17 @@ use causeway_proto::tx3::AddressError;
 use futures::future::BoxFuture;
 
 use super::NAME;
+use super::admin::Tx3Admin;
 use super::config::Tx3;
 use super::fleet::HANDOVER;
 use super::identities::{Identities, Missing};
 use super::relay::{Relay, RelayParts};
 use super::served::Served;
-use crate::ingress::doors::{Door, OpenDoor};
-use crate::ingress::listener::{BindError, Listener};
-use crate::ingress::listing::host_of;
-use crate::ingress::surroundings::Surroundings;
 use crate::limits::connections::ConnectionLimits;
+use crate::listener::addresses::host_of;
+use crate::listener::tcp::{BindError, Listener};
+use crate::protocol::context::NodeContext;
+use crate::protocol::contract::{Door, OpenDoor};
 
 /// What the door needs of the configuration.
 #[derive(Debug)]
@@ -67,7 +68,7 @@ impl Door for Tx3Door {
         vec![(NAME, self.listener.local_addr())]
     }
 
-    fn open(self, node: &mut Surroundings) -> anyhow::Result<OpenTx3Door> {
+    fn open(self, node: &mut NodeContext) -> anyhow::Result<OpenTx3Door> {
         let Self { listener, own, settings } = self;
         let place = settings.place(listener.local_addr())?;
         let relay = Relay::new(RelayParts {
@@ -79,7 +80,7 @@ impl Door for Tx3Door {
             tasks: node.tasks.clone(),
             fleet: node.fleet(),
         });
-        node.tx3.open(&relay);
+        node.handles.register(Tx3Admin(Arc::clone(&relay)));
         // Asks for it, so that it is allowed before the first target comes.
         if let Err(why) = node.claims.may_claim(KeySpace::Certificate) {
             tracing::debug!(%why, "targets are reached at this node only, for now");

@@ -6,19 +6,20 @@
 //! | `door` | the listener, and letting everybody go |
 //! | `relay` | from an accepted socket to what it is for |
 //! | `rules` | who is registered, waits, and may be joined: pure |
-//! | `desk` | what operators do |
+//! | `admin` | what operators do |
 //! | `identities` | the relay's certificates |
 //! | `fleet` | targets and callers at other nodes |
-//! | `control`, `teller` | one target's control stream, and what it is to say |
+//! | `control`, `mailbox` | one target's control stream, and what it is to say |
 //! | `splice`, `pipe`, `pace` | two connections joined, by the kernel where it can, and how fast |
 //! | `metrics` | what is counted |
 
+mod admin;
 pub mod config;
 mod control;
-mod desk;
 mod door;
 mod fleet;
 mod identities;
+mod mailbox;
 mod metrics;
 mod pace;
 mod pipe;
@@ -26,11 +27,10 @@ mod relay;
 mod rules;
 mod served;
 mod splice;
-mod teller;
 #[cfg(test)]
 mod tests;
 
-pub use desk::Tx3Desk;
+pub use admin::Tx3Admin;
 pub use door::{Tx3Door, Tx3Settings};
 
 /// The listener's name.

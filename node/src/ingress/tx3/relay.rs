@@ -29,19 +29,19 @@ use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::config::Live;
-use super::control::{Control, Farewell, refuse};
+use super::control::{Control, refuse};
 use super::fleet::{HandoverError, answer, hand_over, key};
+use super::mailbox::{Farewell, MailboxReceiver, MailboxSender};
 use super::metrics::{Refused, Tx3Metrics, Waited};
 use super::pace::Pace;
 use super::rules::{Refusal, Rules};
 use super::served::Served;
 use super::splice::{Flow, Parted, join, splice};
-use super::teller::{Listening, Teller};
-use crate::ingress::fleet::Fleet;
 use crate::lifecycle::runtimes::adopt;
 use crate::lifecycle::tasks::Tasks;
 use crate::limits::connections::{ConnectionGate, ConnectionLimits, Permit};
 use crate::limits::turn::Turn;
+use crate::protocol::claims::Fleet;
 
 /// How long the first bytes and the TLS handshake of a target may take together.
 const OPENING_DEADLINE: Duration = Duration::from_secs(5);
@@ -106,7 +106,7 @@ pub(super) struct Relay {
     /// Its certificates. A few at most.
     served: ArcSwap<Vec<Served>>,
     gate: Arc<ConnectionGate>,
-    rules: Mutex<Rules<Teller, Caller>>,
+    rules: Mutex<Rules<MailboxSender, Caller>>,
     live: ArcSwap<Live>,
     /// The next deadline may have changed.
     called: Notify,
@@ -175,12 +175,12 @@ impl Relay {
         let mut rules = self.rules.lock();
         rules.set_limits(live.limits);
         let unwanted = rules.registered().filter(|(digest, _)| !live.allow.has(digest));
-        unwanted.for_each(|(_, teller)| teller.say(Farewell::NotAllowed));
+        unwanted.for_each(|(_, mailbox)| mailbox.close(Farewell::NotAllowed));
     }
 
     /// Ends a target's registration and its streams. Whether it was registered.
     pub(super) fn kick(&self, target: &CertDigest) -> bool {
-        self.rules.lock().kick(target).inspect(|teller| teller.say(Farewell::Kicked)).is_some()
+        self.rules.lock().kick(target).inspect(|mailbox| mailbox.close(Farewell::Kicked)).is_some()
     }
 
     /// Takes a socket that was accepted.
@@ -298,10 +298,10 @@ impl Relay {
             Refused::TlsFailed
         })?;
         let (code, why) = match self.register(target, remote, &mut permit) {
-            Ok((mut registered, missed, listening)) => {
+            Ok((mut registered, missed, receiver)) => {
                 tracing::debug!(%target, %remote, ?dialect, "tx3 target registered");
                 let end = tokio::select! {
-                    end = Control::new(tls, dialect).run(missed, listening) => end,
+                    end = Control::new(tls, dialect).run(missed, receiver) => end,
                     never = registered.tell_fleet() => match never {},
                 };
                 drop(registered);
@@ -338,9 +338,9 @@ impl Relay {
         target: CertDigest,
         remote: SocketAddr,
         permit: &mut Permit,
-    ) -> Result<(Registered, Vec<Notice>, Listening), Refused> {
+    ) -> Result<(Registered, Vec<Notice>, MailboxReceiver), Refused> {
         permit.authenticate().map_err(Refused::Limit)?;
-        let (teller, listening) = Teller::new();
+        let (mailbox, receiver) = MailboxSender::new();
         let mut rules = self.rules.lock();
         if self.controls.is_closed() {
             return Err(Refused::Ending);
@@ -348,18 +348,18 @@ impl Relay {
         if !self.live.load().allow.has(&target) {
             return Err(Refused::NotAllowed);
         }
-        let registration = rules.register(target, remote.ip(), teller).map_err(Refused::Rule)?;
+        let registration = rules.register(target, remote.ip(), mailbox).map_err(Refused::Rule)?;
         // Under the lock, so that the newest registration has the newest claim.
         let claim = self.fleet.claim(key(&target));
         self.count(&rules);
         drop(rules);
         self.metrics.registrations.inc();
         if let Some(before) = registration.replaced {
-            before.say(Farewell::Replaced);
+            before.close(Farewell::Replaced);
         }
         let (relay, counted) = (Arc::clone(self), self.controls.token());
         let registered = Registered { relay, target, generation: registration.generation, claim, _counted: counted };
-        Ok((registered, registration.missed, listening))
+        Ok((registered, registration.missed, receiver))
     }
 
     /// Lets a caller wait for a target that is here. No task stays with him.
@@ -368,7 +368,7 @@ impl Relay {
         let mut rules = self.rules.lock();
         let token = rules.call(call.target, call.origin, caller, until.into_std()).map_err(Refused::Rule)?;
         let notice = Notice { token: token.clone(), origin: Some(call.origin) };
-        let told = rules.told(&call.target).is_some_and(|teller| teller.tell(notice));
+        let told = rules.told(&call.target).is_some_and(|mailbox| mailbox.send(notice));
         let deaf = if told { None } else { rules.give_up(&token) };
         self.count(&rules);
         drop(rules);
@@ -444,10 +444,10 @@ impl Relay {
         let left = || by.saturating_duration_since(Instant::now());
         self.controls.close();
         self.splices.close();
-        let tellers: Vec<Teller> = self.rules.lock().registered().map(|(_, teller)| teller.clone()).collect();
-        let apart = over.div_f64(tellers.len().max(1) as f64);
-        for teller in tellers {
-            teller.say(Farewell::GoAway(left()));
+        let mailboxes: Vec<MailboxSender> = self.rules.lock().registered().map(|(_, mailbox)| mailbox.clone()).collect();
+        let apart = over.div_f64(mailboxes.len().max(1) as f64);
+        for mailbox in mailboxes {
+            mailbox.close(Farewell::GoAway(left()));
             if !apart.is_zero() {
                 sleep(apart).await;
             }
@@ -466,7 +466,7 @@ impl Relay {
         self.controls.reopen();
     }
 
-    fn count(&self, rules: &Rules<Teller, Caller>) {
+    fn count(&self, rules: &Rules<MailboxSender, Caller>) {
         let (targets, waiting) = rules.counts();
         self.metrics.targets.set(targets as i64);
         self.metrics.waiting.set(waiting as i64);

@@ -23,12 +23,12 @@ use super::config::Tx3Section;
 use super::metrics::Refused;
 use super::relay::{KEEPALIVE_IDLE, KEEPALIVE_PROBES, Relay, RelayParts, prepare};
 use super::served::Served;
-use crate::ingress::fleet::Fleet;
-use crate::ingress::listener::Listener;
-use crate::ingress::metrics::IngressMetrics;
 use crate::lifecycle::tasks::Tasks;
 use crate::limits::config::Limits;
 use crate::limits::connections::ConnectionLimits;
+use crate::listener::metrics::IngressMetrics;
+use crate::listener::tcp::Listener;
+use crate::protocol::claims::Fleet;
 
 /// On a busy machine anything may take this long.
 const DEADLINE: Duration = Duration::from_secs(60);

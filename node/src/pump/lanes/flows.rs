@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use super::standing::Standing;
+use super::codel::Codel;
 use super::waiting::{Parcel, Waiting};
 use crate::pump::pacer::slots;
 
@@ -22,7 +22,7 @@ struct Flow<P> {
     bytes: usize,
     /// What is left of its turn.
     credit: isize,
-    standing: Standing,
+    codel: Codel,
 }
 
 /// Packets that wait, and the turns of their flows.
@@ -65,7 +65,7 @@ impl<P: Parcel> Flows<P> {
             return;
         }
         let packets = VecDeque::from([waiting]);
-        self.turns.push_back(Flow { number, packets, bytes: cost, credit: TURN_BYTES, standing: Standing::default() });
+        self.turns.push_back(Flow { number, packets, bytes: cost, credit: TURN_BYTES, codel: Codel::default() });
     }
 
     /// The packet whose turn it is, and whether it is to be dropped because its queue stands.
@@ -77,7 +77,7 @@ impl<P: Parcel> Flows<P> {
         let flow = &mut self.turns[0];
         let first = flow.packets.front()?;
         let (waited, len) = (now.saturating_duration_since(first.since), first.packet.payload().len());
-        let drops = flow.standing.drops(waited, len, flow.packets.len(), round_trip, now);
+        let drops = flow.codel.drops(waited, len, flow.packets.len(), round_trip, now);
         if !drops {
             flow.credit -= first.cost().cast_signed();
         }

@@ -1,0 +1,223 @@
+//! What a certificate says of itself: whom it is for, when, and who vouches for it.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::{Duration, SystemTime};
+
+use rustls_pki_types::CertificateDer;
+use sha2::{Digest, Sha256};
+use x509_parser::extensions::{GeneralName, ParsedExtension};
+use x509_parser::prelude::X509Certificate;
+
+/// From when to when a certificate counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Validity {
+    pub(super) not_before: SystemTime,
+    pub(super) not_after: SystemTime,
+}
+
+impl Validity {
+    pub(super) fn lifetime(&self) -> Duration {
+        self.not_after.duration_since(self.not_before).unwrap_or_default()
+    }
+}
+
+/// The facts of a server's own certificate that its clients check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Leaf {
+    pub(super) validity: Validity,
+    /// Names that clients look at; wildcards among them.
+    pub(super) dns_names: Vec<String>,
+    pub(super) addresses: Vec<IpAddr>,
+    /// Its extended key usage allows servers, or says nothing.
+    pub(super) is_for_servers: bool,
+    /// SHA-256 of all of it, in lower-case hex: what a pin names.
+    pub(super) digest: String,
+    /// Why stock clients cannot even read it.
+    pub(super) malformed: Option<&'static str>,
+    /// `None` if it is its own.
+    pub(super) issuer: Option<Issuer>,
+}
+
+/// Who signed a server's own certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Issuer {
+    pub(super) name: String,
+    /// From when to when its certificate counts that the server shows; `None` if it shows none.
+    pub(super) shown: Option<Validity>,
+    /// It stands below another authority for certain, so clients know it by what the server shows alone.
+    pub(super) is_intermediate: bool,
+    /// The signature, or that on the issuer's own certificate, is of a kind that clients have stopped believing.
+    pub(super) is_outdated: bool,
+}
+
+impl Leaf {
+    /// Of the first in a chain; `None` if it cannot be read.
+    pub(super) fn of(chain: &[CertificateDer<'_>]) -> Option<Self> {
+        let (der, others) = chain.split_first()?;
+        let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+        let (mut dns_names, mut addresses, mut malformed) = (Vec::new(), Vec::new(), None);
+        for name in certificate.subject_alternative_name().ok()?.into_iter().flat_map(|names| &names.value.general_names) {
+            match name {
+                GeneralName::DNSName(text) | GeneralName::RFC822Name(text) | GeneralName::URI(text) if !text.is_ascii() => {
+                    malformed = Some("a name in it is not ASCII: wanted names as DNS has them, `xn--...`");
+                }
+                GeneralName::DNSName(name) => dns_names.push((*name).to_owned()),
+                GeneralName::IPAddress(octets) => addresses.extend(address(octets)),
+                _ => {}
+            }
+        }
+        if certificate.raw_serial().first().is_some_and(|byte| byte & 0x80 != 0) {
+            malformed = Some("its serial number is negative");
+        }
+        let usage = certificate.extended_key_usage().ok()?;
+        Some(Self {
+            validity: validity(&certificate)?,
+            dns_names,
+            addresses,
+            is_for_servers: usage.is_none_or(|usage| usage.value.any || usage.value.server_auth),
+            digest: data_encoding::HEXLOWER.encode(&Sha256::digest(der)),
+            malformed,
+            issuer: Issuer::of(&certificate, others),
+        })
+    }
+
+    /// All names and addresses, as people write them.
+    pub(super) fn names(&self) -> BTreeSet<String> {
+        self.dns_names.iter().cloned().chain(self.addresses.iter().map(ToString::to_string)).collect()
+    }
+
+    /// Whether a client that dials `host` takes it, by the rules of Go's verifier, which stock clients use: letter case and a trailing
+    /// dot do not count, `*` stands for one whole first label, an address needs to be named as such.
+    pub(super) fn is_for(&self, host: &str) -> bool {
+        let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+        if let Ok(address) = bare.parse::<IpAddr>() {
+            return self.addresses.iter().any(|own| own.to_canonical() == address.to_canonical());
+        }
+        self.dns_names.iter().any(|pattern| matches(pattern, host))
+    }
+}
+
+/// Algorithms with SHA-1 or MD5, by which Go and browsers verify nothing any more.
+const OUTDATED: [&str; 5] =
+    ["1.2.840.113549.1.1.4", "1.2.840.113549.1.1.5", "1.2.840.10040.4.3", "1.2.840.10045.4.1", "1.3.14.3.2.29"];
+
+/// Receipts of the public logs, which only authorities that are publicly trusted put into certificates. Their roots sign no servers.
+const LOG_RECEIPTS: &str = "1.3.6.1.4.1.11129.2.4.2";
+
+impl Issuer {
+    /// Looks for it among the other certificates that the server shows.
+    fn of(certificate: &X509Certificate<'_>, others: &[CertificateDer<'_>]) -> Option<Self> {
+        if certificate.issuer().as_raw() == certificate.subject().as_raw() {
+            return None;
+        }
+        let others: Vec<_> = others.iter().filter_map(|der| Some(x509_parser::parse_x509_certificate(der).ok()?.1)).collect();
+        // Where several have the name and the key, clients take the one that counts.
+        let shown = others.iter().filter(|other| is_signed_by(certificate, other)).max_by_key(|other| other.validity().not_after);
+        let is_outdated = |certificate: &X509Certificate<'_>| {
+            let is_own_root = certificate.issuer().as_raw() == certificate.subject().as_raw();
+            !is_own_root && OUTDATED.contains(&certificate.signature_algorithm.algorithm.to_id_string().as_str())
+        };
+        Some(Self {
+            name: certificate.issuer().to_string(),
+            shown: shown.and_then(validity),
+            is_intermediate: certificate.extensions().iter().any(|extension| match extension.parsed_extension() {
+                ParsedExtension::AuthorityKeyIdentifier(key) => key.authority_cert_issuer.iter().flatten().any(
+                    |above| matches!(above, GeneralName::DirectoryName(above) if above.as_raw() != certificate.issuer().as_raw()),
+                ),
+                _ => extension.oid.to_id_string() == LOG_RECEIPTS,
+            }),
+            is_outdated: is_outdated(certificate) || shown.is_some_and(is_outdated),
+        })
+    }
+}
+
+/// By name and, where both tell it, by key.
+fn is_signed_by(certificate: &X509Certificate<'_>, issuer: &X509Certificate<'_>) -> bool {
+    let key_id = |certificate: &X509Certificate<'_>, find: fn(&ParsedExtension<'_>) -> Option<Vec<u8>>| {
+        certificate.extensions().iter().find_map(|extension| find(extension.parsed_extension()))
+    };
+    let wanted = key_id(certificate, |extension| match extension {
+        ParsedExtension::AuthorityKeyIdentifier(key) => Some(key.key_identifier.as_ref()?.0.to_vec()),
+        _ => None,
+    });
+    let own = key_id(issuer, |extension| match extension {
+        ParsedExtension::SubjectKeyIdentifier(key) => Some(key.0.to_vec()),
+        _ => None,
+    });
+    certificate.issuer().as_raw() == issuer.subject().as_raw() && (wanted.is_none() || own.is_none() || wanted == own)
+}
+
+fn validity(certificate: &X509Certificate<'_>) -> Option<Validity> {
+    // A date before 1970 says no more than 1970 does.
+    let at = |seconds: i64| SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)));
+    let validity = certificate.validity();
+    Some(Validity { not_before: at(validity.not_before.timestamp())?, not_after: at(validity.not_after.timestamp())? })
+}
+
+fn address(octets: &[u8]) -> Option<IpAddr> {
+    let v4 = <[u8; 4]>::try_from(octets).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from)).ok()
+}
+
+fn matches(pattern: &str, host: &str) -> bool {
+    if pattern == "*" {
+        return false;
+    }
+    if pattern.eq_ignore_ascii_case(host) {
+        return !matches!(host, "" | ".");
+    }
+    let host = host.strip_suffix('.').unwrap_or(host);
+    let labels = |name: &str| -> Vec<String> { name.split('.').map(str::to_ascii_lowercase).collect() };
+    let (pattern, host) = (labels(pattern), labels(host));
+    let same = |(place, (wanted, label)): (usize, (&String, &String))| {
+        !label.is_empty() && (wanted == label || (place == 0 && wanted == "*"))
+    };
+    pattern.len() == host.len() && pattern.iter().zip(&host).enumerate().all(same)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn leaf(names: &[&str]) -> Leaf {
+        let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+        let minted = super::super::generate::self_signed(&names).expect("a certificate");
+        Leaf::of(std::slice::from_ref(minted.certificate.der())).expect("readable")
+    }
+
+    #[test]
+    fn names_are_compared_as_stock_clients_do() {
+        let leaf = leaf(&["relay.example", "*.Fleet.example", "192.0.2.7", "2001:db8::7", "*.lan", "*"]);
+        for host in [
+            "relay.example",
+            "RELAY.example",
+            "relay.example.",
+            "a-1.fleet.example",
+            "a-1.FLEET.example.",
+            "box.lan",
+            "192.0.2.7",
+            "2001:DB8:0::7",
+            "[2001:db8::7]",
+            "::ffff:192.0.2.7",
+        ] {
+            assert!(leaf.is_for(host), "{host}");
+        }
+        for host in [
+            "",
+            ".",
+            "example",
+            "www.relay.example",
+            "fleet.example",
+            ".fleet.example",
+            "b.a-1.fleet.example",
+            "relay.example..",
+            "lan",
+            "192.0.2.8",
+            "2001:db8::8",
+            "xrelay.example",
+        ] {
+            assert!(!leaf.is_for(host), "{host}");
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! The self-signed certificate: made once, kept in a file, and changed as seldom as can be, because clients know it by its pin.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use super::files::{self, Files};
+use super::leaf::{Leaf, Validity};
+use super::{CertificateError, Pair, generate};
+
+const FIELD: &str = "tls.self_signed";
+
+/// A certificate that is left less than this at start is made anew. Only those of earlier releases end at all.
+pub(super) const LEFT_MIN: Duration = Duration::from_secs(90 * 24 * 3600);
+
+/// The start of 2026: a clock that shows less has not been set yet, as on machines without a battery while they boot.
+const CLOCK_MIN: Duration = Duration::from_secs(1_767_225_600);
+
+/// The certificate in `file`, made if there is none for these names that lasts. One that is replaced stays beside it.
+pub(super) fn kept(file: &Path, names: &[String], now: SystemTime) -> Result<Pair, CertificateError> {
+    if file.exists() {
+        let pair = Files::of_ours(FIELD, file.to_owned()).load()?;
+        let canonical = |name: &String| name.parse::<IpAddr>().map_or_else(|_| name.clone(), |address| address.to_string());
+        let wanted: BTreeSet<String> = names.iter().map(canonical).collect();
+        if Leaf::of(&pair.chain).is_some_and(|leaf| leaf.names() == wanted && lasts(&leaf.validity, now)) {
+            return Ok(pair);
+        }
+        let aside = file.with_added_extension("old");
+        tracing::warn!(
+            file = %file.display(), old = %aside.display(),
+            "the self-signed certificate is replaced, and so is its pin: it is for other names, or not valid for long"
+        );
+        let old = fs::read_to_string(file);
+        let old = old.map_err(|source| CertificateError::Read { field: FIELD, path: file.to_owned(), source })?;
+        files::write_private(FIELD, &aside, &old)?;
+    }
+    let minted = generate::self_signed(names)?;
+    files::write_private(FIELD, file, &minted.to_pem())?;
+    Ok(minted.into_pair())
+}
+
+/// Whether it is valid and stays so. A clock that cannot be right says nothing against a certificate.
+fn lasts(validity: &Validity, now: SystemTime) -> bool {
+    let clock_min = SystemTime::UNIX_EPOCH + CLOCK_MIN;
+    validity.not_after > now.max(clock_min) + LEFT_MIN && (now < clock_min || validity.not_before <= now)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_dates_that_are_wrong_by_any_clock_cost_a_certificate() {
+        let day = |day: u64| SystemTime::UNIX_EPOCH + CLOCK_MIN + Duration::from_secs(day * 24 * 3600);
+        let of = |not_before, not_after| Validity { not_before, not_after };
+        let booting = SystemTime::UNIX_EPOCH + Duration::from_secs(100);
+        let (made_right, made_while_booting, made_ahead) =
+            (of(day(300), day(3950)), of(booting, booting + Duration::from_secs(3650 * 24 * 3600)), of(day(9000), day(12650)));
+        for (what, validity, now, expected) in [
+            ("in its time", made_right, day(301), true),
+            ("before the clock is set", made_right, booting, true),
+            ("near its end", made_right, day(3900), false),
+            ("made while booting, clock not set yet", made_while_booting, booting, false),
+            ("made while booting, clock set", made_while_booting, day(301), false),
+            ("made by a clock that was ahead", made_ahead, day(301), false),
+        ] {
+            assert_eq!(lasts(&validity, now), expected, "{what}");
+        }
+    }
+}

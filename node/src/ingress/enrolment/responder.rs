@@ -1,0 +1,67 @@
+//! A node that has the mesh key: tells operators who know it, too, by which nonce it came.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use causeway_client::enrolment::{Channel, server_config};
+use causeway_control::MeshKeys;
+use causeway_proto::enrolment::{Incarnation, Message, Prover, Refusal};
+use rustls::ServerConfig;
+use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+use tokio_rustls::StartHandshake;
+
+use super::{EXCHANGES_MAX, Failed, in_time, refuse};
+use crate::listener::refusal::RefusalReason;
+
+/// What such a node answers from.
+#[derive(Debug)]
+pub struct EnrolmentResponder {
+    /// The node's.
+    name: String,
+    /// By which nonce it was enrolled; zero if by none.
+    incarnation: Incarnation,
+    keys: MeshKeys,
+    tls: Arc<ServerConfig>,
+    places: Semaphore,
+}
+
+impl EnrolmentResponder {
+    /// The desk of the node called `name`.
+    ///
+    /// # Errors
+    /// It cannot make a certificate of the moment.
+    pub fn new(name: &str, incarnation: Incarnation, keys: MeshKeys) -> std::io::Result<Self> {
+        let places = Semaphore::new(EXCHANGES_MAX);
+        Ok(Self { name: name.to_owned(), incarnation, keys, tls: server_config()?, places })
+    }
+
+    /// Answers somebody who has no certificate of the fleet.
+    ///
+    /// # Errors
+    /// Why it came to nothing.
+    pub async fn serve(&self, begun: StartHandshake<TcpStream>, remote: SocketAddr) -> Result<(), RefusalReason> {
+        let Ok(_place) = self.places.try_acquire() else { return Err(RefusalReason::HandshakeQueue) };
+        let exchange = async {
+            let mut channel = Channel::new(begun.into_stream(Arc::clone(&self.tls)).await?)?;
+            self.answer(&mut channel).await?;
+            channel.close().await;
+            Ok(())
+        };
+        in_time(exchange).await.map_err(|error| {
+            tracing::debug!(%remote, %error, "a question about enrolment");
+            error.reason()
+        })
+    }
+
+    async fn answer(&self, channel: &mut Channel) -> Result<(), Failed> {
+        let prover = Prover { binding: channel.binding(), name: &self.name };
+        let Message::Offer { key: proof, .. } = channel.receive().await? else { return Err(Failed::OutOfTurn) };
+        let (key, next) = self.keys.given();
+        let Some(key) = std::iter::once(key).chain(next).find(|key| prover.holder(key) == proof) else {
+            return refuse(channel, Refusal::Unproven).await;
+        };
+        let (incarnation, proof) = (self.incarnation, prover.enrolled(&key, self.incarnation));
+        Ok(channel.send(&Message::Enrolled { incarnation, proof }).await?)
+    }
+}

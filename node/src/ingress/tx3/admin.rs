@@ -1,0 +1,19 @@
+//! The operator API's access to the relay.
+
+use std::sync::Arc;
+
+use causeway_client::tx3::CertDigest;
+
+use super::relay::Relay;
+
+/// A handle to the running relay. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Tx3Admin(pub(super) Arc<Relay>);
+
+impl Tx3Admin {
+    /// Closes a target's registration and streams on this node. Returns whether it was registered.
+    #[must_use]
+    pub fn kick(&self, target: &CertDigest) -> bool {
+        self.0.kick(target)
+    }
+}
