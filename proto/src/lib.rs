@@ -9,6 +9,7 @@
 //! | [`packet`] | what the router moves: packet, class, route header |
 //! | [`limits`] | every wire-level maximum |
 //! | [`codec`] | reading fixed layouts |
+//! | [`backoff`], [`token_bucket`] | retry delays and rate limits |
 //! | [`derp`] | frames, login, HTTP upgrade of the DERP protocol |
 //! | [`derpmap`] | the DERP map and its JSON |
 //! | [`enrolment`] | how a machine is given the mesh key |
@@ -25,6 +26,7 @@
 
 #![warn(missing_docs)]
 
+pub mod backoff;
 pub mod codec;
 pub mod derp;
 pub mod derpmap;
@@ -44,6 +46,7 @@ pub mod stun;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod text;
+pub mod token_bucket;
 pub mod transfer;
 pub mod turbo;
 pub mod tx3;

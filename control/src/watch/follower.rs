@@ -4,8 +4,10 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use causeway_proto::backoff::Backoff;
 use causeway_proto::id::{Epoch, NodeId};
 use causeway_proto::presence::{LogOp, PACKED_OP_LEN, UnpackError};
+use causeway_proto::token_bucket::{Rate, TokenBucket};
 use causeway_rpc::convert;
 use causeway_rpc::v1;
 use causeway_rpc::v1::watch_client::WatchClient;
@@ -16,7 +18,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
-use super::backoff::Backoff;
 use super::{
     RefusedReason, WATCH_LATE_AFTER, WATCH_MESSAGE_SIZE_MAX, WATCH_OPS_BYTES_MAX, WATCH_SILENCE_MAX, WatchMetrics, micros,
 };
@@ -33,8 +34,10 @@ const LASTED: Duration = Duration::from_secs(1);
 /// Wait after a peer broke the rules in a way that the next stream will not mend.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 /// Operations a peer may send: 2,000 a second, 20,000 at once (`threat-model.md` section 4.4). Reading slows down beyond.
-const OPS_PER_SECOND: f64 = 2_000.0;
-const OPS_BURST: f64 = 20_000.0;
+const OPS_RATE: Rate = Rate { per_second: 2_000, burst: 20_000 };
+
+/// Delay before a peer is dialled again.
+const REDIAL: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 /// Where a follower gets its connection.
 pub trait ChannelSource: Send + Sync + 'static {
@@ -151,7 +154,7 @@ impl Follower {
 
     /// Follows `peer` until `cancel` fires; `wake` makes it dial at once (its address changed, a drill is over).
     pub async fn run(self: Arc<Self>, peer: NodeId, wake: Arc<Notify>, cancel: CancellationToken) {
-        let mut task = Task { follower: &self, peer, live: None, backoff: Backoff::default() };
+        let mut task = Task { follower: &self, peer, live: None, backoff: REDIAL };
         // Everything inside may be dropped at any await: what was taken in is in the view already.
         cancel.run_until_cancelled(task.follow(&wake)).await;
         task.down();
@@ -195,7 +198,7 @@ impl Task<'_> {
             if lasted && end.pause().is_zero() {
                 continue;
             }
-            let wait = self.backoff.wait(rand::random()).max(end.pause());
+            let wait = redial_delay(&mut self.backoff, rand::random()).max(end.pause());
             tokio::select! {
                 () = wake.notified() => self.backoff.reset(),
                 () = tokio::time::sleep(wait) => {}
@@ -418,21 +421,35 @@ impl Task<'_> {
 
 /// A token bucket of operations that may run into debt: a message is taken whole, and the wait after it pays.
 #[derive(Debug)]
-pub(crate) struct OpsBucket {
-    tokens: f64,
-    at: Instant,
-}
+pub(crate) struct OpsBucket(TokenBucket);
 
 impl OpsBucket {
-    pub(crate) const fn new(now: Instant) -> Self {
-        Self { tokens: OPS_BURST, at: now }
+    pub(crate) fn new(now: Instant) -> Self {
+        Self(TokenBucket::new(OPS_RATE, now.into_std()))
     }
 
     /// How long to wait after these operations.
     pub(crate) fn take(&mut self, ops: usize, now: Instant) -> Option<Duration> {
-        let earned = now.duration_since(self.at).as_secs_f64() * OPS_PER_SECOND;
-        self.tokens = (self.tokens + earned).min(OPS_BURST) - ops as f64;
-        self.at = now;
-        (self.tokens < 0.0).then(|| Duration::from_secs_f64(-self.tokens / OPS_PER_SECOND))
+        Some(self.0.spend(ops as u64, now.into_std())).filter(|wait| !wait.is_zero())
+    }
+}
+
+/// Between half of the next delay and all of it; `jitter` is in 0..1.
+fn redial_delay(backoff: &mut Backoff, jitter: f64) -> Duration {
+    backoff.next_delay().mul_f64(0.5 + 0.5 * jitter)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_double_from_50_ms_to_1_s_and_start_over() {
+        let mut backoff = REDIAL;
+        let waits: Vec<_> = (0..7).map(|_| redial_delay(&mut backoff, 1.0).as_millis()).collect();
+        assert_eq!(waits, [50, 100, 200, 400, 800, 1000, 1000]);
+        assert_eq!(redial_delay(&mut backoff, 0.0).as_millis(), 500);
+        backoff.reset();
+        assert_eq!(redial_delay(&mut backoff, 0.0).as_millis(), 25);
     }
 }

@@ -2,7 +2,6 @@
 //!
 //! [`WatchService`] serves this node's log; one [`Follower`] task per peer feeds the [`PresenceView`](crate::presence::PresenceView).
 
-mod backoff;
 mod follower;
 mod metrics;
 mod publisher;

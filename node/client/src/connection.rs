@@ -15,6 +15,7 @@ use causeway_proto::derp::frame::{Frame, PeerGoneReason, PingData, PresentFlags}
 use causeway_proto::derp::handshake::client::ClientSession;
 use causeway_proto::derp::info::ServerInfo;
 use causeway_proto::key::NodePublic;
+use causeway_proto::token_bucket::{Rate, TokenBucket};
 use tokio::io::{AsyncReadExt, ReadHalf};
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::CancellationToken;
@@ -24,7 +25,6 @@ use crate::endpoint::Endpoint;
 use crate::error::{ConnectError, ConnectionError};
 use crate::login::{LoggedIn, Login, is_hang_up, log_in};
 use crate::outbox::Outbox;
-use crate::rate::TokenBucket;
 use crate::sender::{Sender, stall_max, write_batches};
 use crate::shared::{ConnectionInfo, Shared};
 use crate::transport::Transport;
@@ -180,10 +180,11 @@ impl Connection {
     }
 }
 
+/// The rate limit that the server announced (`derp.md` section 4.6). A rate of 0 means no limit.
 fn limit_of(info: &ServerInfo) -> Option<TokenBucket> {
-    let rate = u64::try_from(info.token_bucket_bytes_per_second).unwrap_or(0);
+    let per_second = u64::try_from(info.token_bucket_bytes_per_second).unwrap_or(0);
     let burst = u64::try_from(info.token_bucket_bytes_burst).unwrap_or(0);
-    TokenBucket::new(rate, burst, Instant::now().into_std())
+    (per_second > 0).then(|| TokenBucket::new(Rate { per_second, burst }, Instant::now().into_std()))
 }
 
 /// The receiving half of a [`Connection`]. Dropping it closes the connection.
@@ -316,5 +317,15 @@ impl Receiver {
 impl Drop for Receiver {
     fn drop(&mut self) {
         self.shared.end(ConnectionError::ClosedByUs);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rate_zero_means_no_limit() {
+        assert!(limit_of(&ServerInfo { token_bucket_bytes_burst: 5, ..ServerInfo::default() }).is_none());
     }
 }

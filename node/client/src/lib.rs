@@ -67,7 +67,6 @@ mod private_file;
 mod proxy;
 #[cfg(feature = "quicpipe")]
 pub mod quicpipe;
-mod rate;
 mod reconnect;
 mod region;
 mod sender;

@@ -6,10 +6,10 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::BytesMut;
+use causeway_proto::token_bucket::TokenBucket;
 use tokio::sync::Notify;
 
 use crate::error::ConnectionError;
-use crate::rate::TokenBucket;
 
 /// Most bytes of packets that wait for the writer. Several of the largest packets fit, and a stalled socket holds little that is stale.
 pub(crate) const OUTBOX_LEN_MAX: usize = 256 * 1024;
@@ -62,7 +62,7 @@ impl Outbox {
             return Err(Refused::Full);
         }
         if let (Some(cost), Some(limit)) = (cost, state.limit.as_mut())
-            && !limit.take(cost, tokio::time::Instant::now().into_std())
+            && !limit.take(cost as u64, tokio::time::Instant::now().into_std())
         {
             return Err(Refused::OverRate);
         }
@@ -145,6 +145,8 @@ impl Outbox {
 
 #[cfg(test)]
 mod tests {
+    use causeway_proto::token_bucket::Rate;
+
     use super::*;
 
     fn over() -> Arc<ConnectionError> {
@@ -198,7 +200,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_announced_rate_drops_what_does_not_fit_and_can_be_lifted() {
         let outbox = Outbox::default();
-        outbox.set_limit(TokenBucket::new(100, 100, tokio::time::Instant::now().into_std()));
+        outbox.set_limit(Some(TokenBucket::new(Rate { per_second: 100, burst: 100 }, tokio::time::Instant::now().into_std())));
         assert_eq!(outbox.push_packet(&[], &[0; 60], Some(60)), Ok(()));
         assert_eq!(outbox.push_packet(&[], &[0; 60], Some(60)), Err(Refused::OverRate));
         assert_eq!(outbox.push_packet(&[], &[0; 60], None), Ok(()), "forwarded packets are not limited");

@@ -1,9 +1,10 @@
 //! Limits of connections and rates: who may still connect, who may still send.
 
-pub mod bucket;
 pub(crate) mod buckets;
 pub(crate) mod config;
 pub mod connections;
 pub(crate) mod places;
 mod queue;
 pub(crate) mod turn;
+
+pub use causeway_proto::token_bucket as bucket;

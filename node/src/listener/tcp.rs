@@ -5,6 +5,7 @@ use std::io;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
+use causeway_proto::backoff::Backoff;
 use rustix::io::Errno;
 use socket2::{Protocol, SockRef, TcpKeepalive, Type};
 use tokio::io::Interest;
@@ -141,12 +142,12 @@ impl Listener {
 
     /// Never ends.
     async fn accept_all(&mut self, metrics: &AcceptMetrics, accepted: &mut impl FnMut(TcpStream, SocketAddr)) {
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
             let result = self.socket.async_io(Interest::READABLE, TcpListener::accept).await.and_then(prepare);
             let error = match result {
                 Ok((socket, remote)) => {
-                    pause = PAUSE_MIN;
+                    backoff.reset();
                     metrics.accepted();
                     accepted(socket, remote);
                     continue;
@@ -158,12 +159,12 @@ impl Listener {
             {
                 continue;
             }
+            let pause = backoff.next_delay();
             tracing::warn!(local_addr = %self.local_addr, %error, pause_ms = pause.as_millis(), "cannot accept connections");
             if is_starved(&error) {
                 self.shed(metrics);
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
         }
     }
 

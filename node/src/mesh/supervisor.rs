@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_control::Alpn;
+use causeway_proto::backoff::Backoff;
 use causeway_proto::id::NodeId;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -79,7 +80,7 @@ async fn keep_stripe(
     spawner: PacketSpawner,
     cancel: CancellationToken,
 ) {
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     loop {
         let attempt = async {
             let (io, _) = dial(&mesh.parts.tls, node, &addr, Alpn::LINK).await.map_err(|error| error.to_string())?;
@@ -93,7 +94,7 @@ async fn keep_stripe(
         let error = match outcome {
             Ok((was_up, end)) => {
                 if was_up {
-                    backoff = BACKOFF_MIN;
+                    backoff.reset();
                 }
                 end.to_string()
             }
@@ -108,8 +109,8 @@ async fn keep_stripe(
         }
         tokio::select! {
             () = cancel.cancelled() => return,
-            () = sleep(backoff.mul_f64(rand::random_range(0.5..1.5))) => backoff = (2 * backoff).min(BACKOFF_MAX),
-            () = link.retry.notified() => backoff = BACKOFF_MIN,
+            () = sleep(backoff.delay().mul_f64(rand::random_range(0.5..1.5))) => backoff.advance(),
+            () = link.retry.notified() => backoff.reset(),
         }
     }
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
+use causeway_proto::backoff::Backoff;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -52,7 +53,7 @@ pub async fn supervise(
     Identity::own()?.write(post.identity)?;
     // The tasks wait for signals as long as the process lives: there is nothing to join them with.
     let ending = ending(post.leash, &TaskTracker::new())?;
-    let mut pause = RESTART_PAUSE;
+    let mut backoff = Backoff::new(RESTART_PAUSE, RESTART_PAUSE_MAX);
     let mut served = false;
     loop {
         let started = tokio::time::Instant::now();
@@ -78,13 +79,13 @@ pub async fn supervise(
             anyhow::bail!("node {name} exited before it was ready and will not be restarted");
         }
         if started.elapsed() > STEADY_RUN {
-            pause = RESTART_PAUSE;
+            backoff.reset();
         }
+        let pause = backoff.next_delay();
         eprint_line(&format!("supervisor: node {name} (pid {}) exited; restarting in {} ms", process.pid, pause.as_millis()));
         if ending.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
             return Ok(());
         }
-        pause = (pause * 2).min(RESTART_PAUSE_MAX);
     }
 }
 

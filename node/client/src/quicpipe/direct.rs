@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use causeway_proto::backoff::Backoff;
 use causeway_proto::quicpipe::ConnectionId;
 use causeway_proto::quicpipe::direct::{ADDRESSES_MAX, Probe, ProbeKey, REACH_LEN_MAX, Reach, may_be_peer};
 use causeway_proto::quicpipe::registration::Registered;
@@ -72,13 +73,12 @@ impl<'a, Told: FnMut(Option<SocketAddr>)> Search<'a, Told> {
 
     /// Until the stream ends. The peer that `leads` begins, and again after a while without a path; the other one answers.
     pub(super) async fn run(&mut self, leads: bool, mut send: SendStream, mut receive: RecvStream) -> Option<()> {
-        let mut patience = SEARCH_MIN;
+        let mut backoff = Backoff::new(SEARCH_MIN, SEARCH_MAX);
         if leads {
             loop {
                 self.tell(&mut send).await?;
                 let theirs = read(&mut receive).await?;
-                self.follow(&theirs, patience).await;
-                patience = (patience * 2).min(SEARCH_MAX);
+                self.follow(&theirs, backoff.next_delay()).await;
             }
         }
         let mut theirs = read(&mut receive).await?;

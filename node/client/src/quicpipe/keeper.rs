@@ -5,6 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use causeway_proto::backoff::Backoff;
 use causeway_proto::quicpipe::registration::{ANONYMOUS_IDS_MAX, IDS_MAX, Registered, Registration};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -79,11 +80,12 @@ impl Keeper {
     /// Registers again when that is due, and at once when it seems to be needed.
     pub(super) async fn keep(&mut self, way: &Way, told: watch::Sender<Registered>) -> Infallible {
         let half_life = |told: &Registered| Duration::from_secs(told.ttl.into()) / 2;
-        let (mut last, mut pause, mut due) = (Instant::now(), PAUSE_MIN, half_life(&told.borrow()));
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+        let (mut last, mut due) = (Instant::now(), half_life(&told.borrow()));
         loop {
             sleep(LOOK).await;
             let is_silent = way.is_silent();
-            if last.elapsed() < if is_silent { pause } else { due } {
+            if last.elapsed() < if is_silent { backoff.delay() } else { due } {
                 continue;
             }
             match self.register().await {
@@ -94,12 +96,16 @@ impl Keeper {
                 }
                 Err(error) => {
                     tracing::debug!(%error, "failed to renew the registration; retrying");
-                    due = pause;
+                    due = backoff.delay();
                 }
             }
             last = Instant::now();
             // The other peer may be gone for good.
-            pause = if way.is_silent() { (pause * 2).min(PAUSE_MAX) } else { PAUSE_MIN };
+            if way.is_silent() {
+                backoff.advance();
+            } else {
+                backoff.reset();
+            }
         }
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use causeway_proto::backoff::Backoff;
 use causeway_proto::turbo::carrier::SessionId;
 use causeway_proto::turbo::dialect::{Answer, ClientKey, service_request};
 use causeway_proto::turbo::smux::{OpenError, Version};
@@ -309,7 +310,7 @@ async fn carry_once(
 
 /// After so many failures in a row.
 fn pause(failures: u32, jitter: f64) -> Duration {
-    PAUSE_MIN.saturating_mul(1 << (failures - 1).min(10)).min(PAUSE_MAX).mul_f64(jitter)
+    Backoff::new(PAUSE_MIN, PAUSE_MAX).delay_after(failures - 1).mul_f64(jitter)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Token bucket: pure, `now` comes in as an argument.
+//! A token bucket. The caller passes in the time.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ pub struct Rate {
 #[derive(Clone, Copy, Debug)]
 pub struct TokenBucket {
     rate: Rate,
-    /// Tokens in billionths, so that slow rates do not lose what accrues between two looks. Negative: what was spent in advance.
+    /// Tokens in billionths, so that slow rates do not lose what accrues between two calls. Negative after an overdraft.
     nano_tokens: i128,
     filled_at: Instant,
 }
@@ -40,7 +40,7 @@ impl TokenBucket {
         true
     }
 
-    /// Takes `tokens` whether they are there or not, and says how long nothing more may be taken.
+    /// Takes `tokens` even if that overdraws the bucket, and returns the time until the debt is repaid.
     pub fn spend(&mut self, tokens: u64, now: Instant) -> Duration {
         self.fill(now);
         self.nano_tokens = self.nano_tokens.saturating_sub(i128::from(tokens) * NANOS);
@@ -52,7 +52,7 @@ impl TokenBucket {
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
-    /// Goes on at another rate; what is in the bucket stays, up to the new burst.
+    /// Changes the rate. Tokens in the bucket are kept, up to the new burst.
     pub fn set_rate(&mut self, rate: Rate, now: Instant) {
         if rate != self.rate {
             self.fill(now);
@@ -61,7 +61,7 @@ impl TokenBucket {
         }
     }
 
-    /// Whether the bucket holds all it can: then forgetting it changes nothing.
+    /// Whether the bucket is full, and so equivalent to a new one.
     pub fn is_full(&mut self, now: Instant) -> bool {
         self.fill(now);
         self.nano_tokens == self.capacity()
@@ -98,6 +98,19 @@ mod tests {
     }
 
     #[test]
+    fn a_bucket_gives_its_burst_then_its_rate_and_never_more_than_the_burst() {
+        let start = Instant::now();
+        let mut bucket = TokenBucket::new(Rate { per_second: 1000, burst: 300 }, start);
+        assert!(bucket.take(300, start) && !bucket.take(1, start));
+        assert!(!bucket.take(101, start + Duration::from_millis(100)));
+        assert!(bucket.take(100, start + Duration::from_millis(100)));
+        assert!(!bucket.take(301, start + Duration::from_secs(60)), "more than the burst never fits");
+        assert!(bucket.take(300, start + Duration::from_secs(60)));
+        // A clock that steps back neither adds nor panics.
+        assert!(!bucket.take(1, start));
+    }
+
+    #[test]
     fn a_clock_that_goes_back_gives_nothing() {
         let start = Instant::now() + Duration::from_secs(10);
         let mut bucket = TokenBucket::new(Rate { per_second: 1, burst: 1 }, start);
@@ -128,6 +141,17 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn an_overdraft_is_repaid_after_exactly_the_returned_wait(
+            per_second in 1u64..1_000_000, burst in 0u64..1_000_000, excess in 1u64..1_000_000,
+        ) {
+            let start = Instant::now();
+            let mut bucket = TokenBucket::new(Rate { per_second, burst }, start);
+            let wait = bucket.spend(burst + excess, start);
+            prop_assert!(!bucket.take(0, start + wait - Duration::from_nanos(1)));
+            prop_assert!(bucket.take(0, start + wait));
+        }
+
         #[test]
         fn never_more_than_burst_plus_rate_times_time(
             per_second in 0u64..1_000, burst in 0u64..1_000, steps in prop::collection::vec((0u64..500, 0u64..50), 1..100),
