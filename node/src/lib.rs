@@ -11,6 +11,7 @@
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod admission;
 pub mod app;
+mod atomic_file;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 mod certificates;
 #[doc(hidden)]

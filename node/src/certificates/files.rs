@@ -1,8 +1,7 @@
 //! A certificate and its key in PEM files: two of the operator's, or one of our own that is replaced as a whole.
 
-use std::fs::{self, DirBuilder, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use causeway_proto::text;
@@ -11,6 +10,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{X509Certificate, X509Version};
 
 use super::{CertificateError, Pair, provider};
+use crate::atomic_file;
 use crate::lifecycle::file_stamp::FileStamp;
 
 /// Most certificates in a chain, and largest file worth reading.
@@ -115,17 +115,7 @@ pub(super) fn write_private(field: &'static str, path: &Path, content: &str) -> 
     let write = || {
         let dir = path.parent().unwrap_or(Path::new("."));
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-        let aside = path.with_added_extension("tmp");
-        // What an earlier process may have left could have another mode.
-        match fs::remove_file(&aside) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => {}
-        }
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&aside)?;
-        file.write_all(content.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&aside, path)?;
-        fs::File::open(dir)?.sync_all()
+        atomic_file::write(path, content.as_bytes(), 0o600)
     };
     write().map_err(|source| CertificateError::Write { field, path: path.to_owned(), source })
 }

@@ -1,11 +1,13 @@
 //! The ready file: written once clients are served, so that scripts and the fleet tools can wait for it and learn the ports.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use causeway_rpc::v1;
 use serde::{Deserialize, Serialize};
+
+use crate::atomic_file;
 
 /// Version of the format.
 pub const VERSION: u32 = 1;
@@ -73,11 +75,9 @@ impl ReadyFile {
     pub fn replace(&self, ready: &Ready) -> Result<(), ReadyFileError> {
         let path = &self.path;
         let failed = |source| ReadyFileError { path: path.clone(), source };
-        let temporary = path.with_added_extension(format!("{}.tmp", ready.pid));
         let mut text = serde_json::to_vec_pretty(ready).map_err(|error| failed(error.into()))?;
         text.push(b'\n');
-        fs::File::create(&temporary).and_then(|mut file| file.write_all(&text)).map_err(failed)?;
-        fs::rename(&temporary, path).map_err(failed)
+        atomic_file::write(path, &text, 0o666).map_err(failed)
     }
 }
 
