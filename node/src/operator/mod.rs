@@ -35,6 +35,7 @@ use crate::lifecycle::clock::wall_clock_us;
 use crate::listener::addresses::Listing;
 use crate::mesh::{LinkStatus, Mesh};
 use crate::operator::server::{Caller, Role};
+use crate::protocol::context::NodeContext;
 use crate::protocol::handles::ProtocolHandles;
 use crate::router::Router;
 
@@ -401,10 +402,9 @@ impl OperatorParts {
     pub fn new(
         control: &Handles,
         packets: PacketParts,
-        site: Arc<Site>,
+        node: &NodeContext,
         listeners: Listing,
         reload: ReloadHandle,
-        tasks: &crate::lifecycle::tasks::Tasks,
         standalone: bool,
     ) -> Self {
         Self {
@@ -417,18 +417,18 @@ impl OperatorParts {
             epoch: control.epoch.0,
             boot_id: format!("{:?}", control.boot_id),
             listeners,
-            site,
+            site: Arc::clone(&node.site),
             registry: packets.registry,
             mesh: packets.mesh,
             router: packets.router,
             drain: DrainDesk::default(),
-            handles: ProtocolHandles::default(),
+            handles: node.handles.clone(),
             tx3_identities: control.tx3_identities.clone(),
             reload,
             started: Instant::now(),
             standalone,
-            tracker: tasks.tracker.clone(),
-            cancel: tasks.cancel.clone(),
+            tracker: node.tasks.tracker.clone(),
+            cancel: node.tasks.cancel.clone(),
         }
     }
 }

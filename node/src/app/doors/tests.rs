@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::app::config::{Config, FileConfig};
 use crate::app::listeners::Listeners;
-use crate::app::{Node, start};
+use crate::app::startup::{Node, Startup};
 use crate::config::parse;
 use crate::lifecycle::runtimes::Runtimes;
 use crate::lifecycle::tasks::Tasks;
@@ -41,7 +41,8 @@ async fn node(dir: &Path, name: &str, seeds: &[String], runtimes: &Runtimes, tas
     let listeners = Listeners::bind(&config, None).expect("free ports");
     let pigeons = listeners.bound.get("pigeon").expect("the door is bound");
     let (reload, _asked) = ReloadHandle::new();
-    let node = start(&config, listeners, IngressMetrics::default(), reload, runtimes, tasks).await.expect("started");
+    let startup = Startup { config: &config, runtimes, tasks, metrics: IngressMetrics::default() };
+    let node = startup.run(listeners, reload).await.expect("started");
     (node, pigeons)
 }
 

@@ -1,0 +1,368 @@
+//! Builds a node's parts and connects them, in stages.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use causeway_control::{ControlPlane, Handles, Published, incarnation};
+use causeway_proto::key::{NodePrivate, NodePublic};
+use causeway_rpc::v1;
+use prometheus_client::registry::Registry as MetricsRegistry;
+use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
+use tonic::service::Routes;
+
+use super::aside::{self, StepAside};
+use super::config::Config;
+use super::doors::OpenDoors;
+use super::drain::Drainer;
+use super::host::Serving;
+use super::listeners::{Bound, Listeners, Takers};
+use super::packets::PacketPath;
+use super::reach::{self, Reach};
+use super::record;
+use super::reload::metrics::ConfigMetrics;
+use super::reload::warn_if_open;
+use crate::admission::{self, Policy};
+use crate::certificates::{Expected, ServerCertificate};
+use crate::clients::Registry;
+use crate::debug::{DebugPages, DebugParts};
+use crate::http::bootstrap_dns::SystemResolver;
+use crate::http::metrics_port::{METRICS, MetricsPort};
+use crate::http::{BootstrapDns, DebugEndpoint, DerpMapDocument, Site};
+use crate::ingress::derp::server_key::server_key;
+use crate::ingress::enrolment::responder::EnrolmentResponder;
+use crate::lifecycle::clock::wall_clock;
+use crate::lifecycle::health::{Cause, Health};
+use crate::lifecycle::ready_file::{self, Ready};
+use crate::lifecycle::runtimes::Runtimes;
+use crate::lifecycle::tasks::Tasks;
+use crate::listener::addresses::Listing;
+use crate::listener::gate::Gate;
+use crate::listener::metrics::IngressMetrics;
+use crate::mesh::protocols::Protocols;
+use crate::mesh_port::{MeshPort, MeshPortParts};
+use crate::operator::server::{OperatorPort, OperatorServer, OperatorSocket};
+use crate::operator::{ConfigurationService, MaintenanceService, OperatorParts, OperatorService, ReloadHandle, Tx3Service};
+use crate::protocol::context::NodeContext;
+use crate::protocol::handles::ProtocolHandles;
+use crate::router::explain::RoutingService;
+use crate::telemetry::exporter::{Exporter, registry};
+use crate::telemetry::grpc::TraceLayer;
+
+/// What must be kept while the node runs.
+pub(super) struct Node {
+    pub(super) control: Handles,
+    pub(super) admission: Arc<Policy>,
+    pub(super) doors: Arc<OpenDoors>,
+    pub(super) drainer: Drainer,
+    pub(super) config_metrics: ConfigMetrics,
+    pub(super) listing: Listing,
+    pub(super) serving: Serving,
+}
+
+/// What every stage needs.
+pub(super) struct Startup<'a> {
+    pub(super) config: &'a Config,
+    pub(super) runtimes: &'a Runtimes,
+    pub(super) tasks: &'a Tasks,
+    pub(super) metrics: IngressMetrics,
+}
+
+/// How the node authenticates itself to clients.
+struct Identity {
+    server_key: NodePrivate,
+    certificate: Arc<ServerCertificate>,
+    tls: TlsAcceptor,
+}
+
+/// The parts that run before any listener is served.
+struct Core {
+    identity: Identity,
+    control: Handles,
+    packets: PacketPath,
+    admission: Arc<Policy>,
+    health: Health,
+    exporter: Exporter,
+    config_metrics: ConfigMetrics,
+}
+
+impl Startup<'_> {
+    /// Starts the node and serves `listeners`.
+    pub(super) async fn run(self, listeners: Listeners, reload: ReloadHandle) -> anyhow::Result<Node> {
+        let core = self.core(&listeners.bound).await?;
+        let mut context = self.context(&core, self.site(&core, &listeners.bound))?;
+        let usability = Arc::clone(&core.control.usability);
+        let step_aside = StepAside::new(core.health.clone(), usability, Arc::clone(&context.gate), context.published.subscribe());
+        let listing = Listing::new(addresses(self.config, &listeners), context.published.subscribe());
+
+        // The operator socket can fail to bind, so it comes before the first client.
+        let (packets, standalone) = (core.packets.for_operators(), self.config.node.standalone);
+        let operator_parts = OperatorParts::new(&core.control, packets, &context, listing.clone(), reload, standalone);
+        let routes = mesh_routes(&core, &operator_parts);
+        let drain = operator_parts.drain.clone();
+        let operator = self.operator_server(operator_parts, &core.control).await?;
+
+        let doors = Arc::new(listeners.doors.open(&mut context)?);
+        let drainer = Drainer {
+            doors: Arc::clone(&doors),
+            admin: core.control.admin.clone(),
+            clients: Arc::clone(&context.clients),
+            fleet: context.fleet(),
+            peers: core.control.peers.clone(),
+            orders: drain.open(context.handles.get(), Arc::clone(&context.clients)),
+        };
+        let runtime = self.runtimes.control();
+        let metrics = MetricsPort::new(context.site, runtime.clone(), self.tasks.clone());
+        let mesh = self.mesh_port(&core.control, routes, context.protocols)?;
+        listeners.own.serve(self.tasks, runtime, &self.metrics, Takers { metrics, mesh, operator });
+        self.maintain_certificate(&core, step_aside);
+
+        let Core { identity, control, packets, admission, config_metrics, .. } = core;
+        let serving = Serving {
+            ready: ready(self.config, &control, listing.now(), &identity.server_key.public()),
+            view: Arc::clone(&control.view),
+            router: packets.router,
+            derpers: packets.derpers,
+            accounting: packets.pump.accounting,
+        };
+        Ok(Node { control, admission, doors, drainer, config_metrics, listing, serving })
+    }
+
+    async fn core(&self, bound: &Bound) -> anyhow::Result<Core> {
+        let identity = self.identity()?;
+        let reach = Reach::new(self.config, bound);
+        let control = self.control_plane(bound, &reach, &identity).await?;
+        let packets = PacketPath::start(self.config, &control, self.runtimes, self.tasks);
+        packets.dial_derpers(self.config, &identity.server_key, &control, self.tasks);
+        let admission = self.admission(&packets.registry);
+        let health = health(&control, &identity.certificate, reach, &admission);
+        let config_metrics = ConfigMetrics::default();
+        let exporter = Exporter::new(metrics_registry(&self.metrics, &control, &packets, &admission, &config_metrics));
+        Ok(Core { identity, control, packets, admission, health, exporter, config_metrics })
+    }
+
+    fn identity(&self) -> anyhow::Result<Identity> {
+        let server_key = server_key(&self.config.derp)?;
+        let names = record::certificate_names(&self.config.advertise);
+        let certificate = ServerCertificate::load(&self.config.tls, &names, &server_key.public(), wall_clock())?;
+        let tls = TlsAcceptor::from(certificate.server_config()?);
+        Ok(Identity { server_key, certificate, tls })
+    }
+
+    /// Starts the control plane. From then on the certificate is checked against the DERP map.
+    async fn control_plane(&self, bound: &Bound, reach: &Reach, identity: &Identity) -> anyhow::Result<Handles> {
+        let config = self.config;
+        let record = record::node_record(config, bound, reach, &identity.server_key.public(), identity.certificate.pin());
+        let control = ControlPlane::start(record::control_config(config, record), record::control_deps(self.tasks)).await?;
+        let proxied = reach::ends_tls_elsewhere(config);
+        let expected = Expected::new(config.region.id, &config.advertise, bound.derp.port(), proxied, control.derp_map.clone());
+        identity.certificate.expect(expected, wall_clock());
+        Ok(control)
+    }
+
+    /// Starts the admission policy, and the tasks that reload its lists and recheck connected clients.
+    fn admission(&self, clients: &Arc<Registry>) -> Arc<Policy> {
+        let (runtime, tasks) = (self.runtimes.control(), self.tasks);
+        let policy = Policy::new(&self.config.admission, runtime.clone(), tasks.clone());
+        warn_if_open(&policy);
+        tasks.spawn_on(runtime, admission::watch::lists(Arc::clone(&policy), tasks.cancel.clone()));
+        let recheck = admission::watch::clients(Arc::clone(&policy), Arc::clone(clients), tasks.cancel.clone());
+        tasks.spawn_on(runtime, recheck);
+        policy
+    }
+
+    /// The state behind the HTTP endpoints.
+    fn site(&self, core: &Core, bound: &Bound) -> Arc<Site> {
+        let config = self.config;
+        let status = core.control.status.clone();
+        Arc::new(Site {
+            node_name: config.node.name.clone(),
+            host_name: config.advertise.host_name.clone(),
+            https_port: config.advertise.derp_port.unwrap_or(bound.derp.port()),
+            home: config.http.home.clone(),
+            plain_serves_derp: config.derp.plain_http_serves_derp,
+            trusted_proxies: config.http.trusted_proxies.clone(),
+            debug: self.debug_endpoint(core),
+            bootstrap_dns: self.bootstrap_dns(),
+            derp_map: DerpMapDocument::new(core.control.derp_map.clone(), move || status.doors()),
+            challenges: core.identity.certificate.challenges(),
+            clock: wall_clock,
+            health: core.health.clone(),
+            exporter: core.exporter.clone(),
+            metrics: self.metrics.clone(),
+        })
+    }
+
+    fn debug_endpoint(&self, core: &Core) -> DebugEndpoint {
+        let pages = DebugPages::new(DebugParts {
+            exporter: core.exporter.clone(),
+            registry: Arc::clone(&core.packets.registry),
+            view: Arc::clone(&core.control.view),
+            admission: Arc::<Policy>::clone(&core.admission),
+            server_key: core.identity.server_key.public(),
+            started: wall_clock(),
+            clock: wall_clock,
+        });
+        DebugEndpoint {
+            networks: self.config.http.debug_networks.clone(),
+            key: self.config.http.debug_key.clone(),
+            has_mesh_key: self.config.derp_mesh.is_some(),
+            started: tokio::time::Instant::now(),
+            pages,
+        }
+    }
+
+    /// Starts resolving the configured names for clients without DNS.
+    fn bootstrap_dns(&self) -> Arc<BootstrapDns> {
+        let dns = BootstrapDns::new(self.metrics.bootstrap_dns().clone());
+        if let Some(names) = &self.config.bootstrap_dns {
+            let resolver = SystemResolver::new(&names.servers);
+            let refresh = Arc::clone(&dns).keep_fresh(names.clone(), resolver, self.tasks.cancel.clone());
+            self.tasks.spawn_on(self.runtimes.control(), refresh);
+        }
+        dns
+    }
+
+    /// What the protocols receive when they start.
+    fn context(&self, core: &Core, site: Arc<Site>) -> anyhow::Result<NodeContext> {
+        let Core { identity, control, packets, .. } = core;
+        Ok(NodeContext {
+            control: self.runtimes.control().clone(),
+            packet: self.runtimes.packet().clone(),
+            tasks: self.tasks.clone(),
+            accepting: drain_gate(&core.health),
+            gate: identity.certificate.challenges().gate(),
+            health: core.health.clone(),
+            exporter: core.exporter.clone(),
+            ports: self.metrics.clone(),
+            published: watch::Sender::new(Published::new()),
+            advertise: self.config.advertise.clone(),
+            server_key: identity.server_key.clone(),
+            certificate: Arc::clone(&identity.certificate),
+            tls: identity.tls.clone(),
+            site,
+            handles: ProtocolHandles::default(),
+            admission: Arc::<Policy>::clone(&core.admission),
+            claims: control.owner_log.clone(),
+            view: Arc::clone(&control.view),
+            protocols: packets.protocols()?,
+            tx3_identities: control.tx3_identities.clone(),
+            streams: Arc::clone(&packets.streams),
+            clients: Arc::clone(&packets.registry),
+            router: Arc::clone(&packets.router),
+            accounting: Arc::clone(&packets.pump.accounting),
+            spawner: packets.spawner.clone(),
+        })
+    }
+
+    /// Serves the operator API on its Unix socket, and returns the handler for its TCP port.
+    async fn operator_server(&self, parts: OperatorParts, control: &Handles) -> anyhow::Result<OperatorPort> {
+        let (runtime, tasks) = (self.runtimes.control(), self.tasks);
+        let routes = OperatorService::routes(parts).await?;
+        let (server, serve) = OperatorServer::new(routes, self.metrics.clone(), tasks.cancel.clone());
+        tasks.spawn_on(runtime, serve);
+        let socket = OperatorSocket::bind(&self.config.operator.socket)?;
+        tasks.spawn_on(runtime, socket.run(Arc::clone(&server), tasks.cancel.clone()));
+        let (tls, status) = (Arc::clone(&control.mesh_tls), control.status.clone());
+        Ok(OperatorPort { server, tls, status, runtime: runtime.clone(), tasks: tasks.clone() })
+    }
+
+    fn mesh_port(&self, control: &Handles, routes: Routes, protocols: Protocols) -> anyhow::Result<Arc<MeshPort>> {
+        let node = &self.config.node;
+        Ok(MeshPort::open(MeshPortParts {
+            tls: Arc::clone(&control.mesh_tls),
+            enrolment: EnrolmentResponder::new(&node.name, incarnation(&node.data_dir), control.mesh_keys.clone())?,
+            routes,
+            protocols,
+            control: self.runtimes.control().clone(),
+            packet: self.runtimes.packet().clone(),
+            tasks: self.tasks.clone(),
+            metrics: self.metrics.clone(),
+        })?)
+    }
+
+    /// Watches and renews the certificate. The listeners must be open, because an ACME server validates through them.
+    fn maintain_certificate(&self, core: &Core, step_aside: StepAside) {
+        let (runtime, tasks) = (self.runtimes.control(), self.tasks);
+        let certificate = Arc::clone(&core.identity.certificate);
+        tasks.spawn_on(runtime, step_aside.keep_looking(certificate.standing(), tasks.cancel.clone()));
+        if let Some(pin) = certificate.pin() {
+            record::tell_map_entry(&pin, &core.control.nodes.borrow());
+        }
+        tasks.spawn_on(runtime, certificate.keep(tasks.clone(), self.metrics.clone(), wall_clock));
+    }
+}
+
+fn health(control: &Handles, certificate: &Arc<ServerCertificate>, reach: Reach, admission: &Arc<Policy>) -> Health {
+    let health = Health::default();
+    let status = control.status.clone();
+    health.add(Cause::Fleet, move || status.not_ready_because());
+    aside::add_certificate(&health, certificate);
+    health.add_warning(move || reach.warnings.clone());
+    let admission = Arc::clone(admission);
+    health.add_warning(move || admission.warnings());
+    health
+}
+
+/// The gate that a drain closes. The node is not ready while it is closed.
+fn drain_gate(health: &Health) -> Arc<Gate> {
+    let gate = Arc::<Gate>::default();
+    let accepting = Arc::clone(&gate);
+    health.add(Cause::Drained, move || {
+        if accepting.is_for_clients() { Vec::new() } else { vec!["it is drained (`causeway node undrain` ends that)".to_owned()] }
+    });
+    gate
+}
+
+/// The gRPC services for other nodes.
+fn mesh_routes(core: &Core, operator: &OperatorParts) -> Routes {
+    let Core { control, packets, .. } = core;
+    let routes = control
+        .routes
+        .clone()
+        .add_service(RoutingService::new(Arc::clone(&packets.router), control.peers.clone()).server())
+        .add_service(ConfigurationService::new(operator.reload.clone(), control.status.clone()).server())
+        .add_service(MaintenanceService::new(operator.drain.clone(), control.status.clone()).server())
+        .add_service(Tx3Service::new(operator.handles.clone(), control.status.clone()).server());
+    TraceLayer::CONTINUES.on(routes)
+}
+
+fn metrics_registry(
+    ingress: &IngressMetrics,
+    control: &Handles,
+    packets: &PacketPath,
+    admission: &Policy,
+    config: &ConfigMetrics,
+) -> MetricsRegistry {
+    let mut registry = registry();
+    config.register(&mut registry);
+    admission.metrics().register(&mut registry);
+    ingress.register(&mut registry);
+    control.metrics.register(&mut registry);
+    packets.register(&mut registry);
+    registry
+}
+
+/// Where the node listens, by the names that operators and programs find in every listing. What is
+/// off has none.
+fn addresses(config: &Config, listeners: &Listeners) -> BTreeMap<String, String> {
+    let as_shown = |(name, address): (&&str, &SocketAddr)| match *name {
+        METRICS => (METRICS.to_owned(), format!("http://{address}/metrics")),
+        name => (name.to_owned(), address.to_string()),
+    };
+    let socket = ("operator_socket".to_owned(), config.operator.socket.display().to_string());
+    listeners.bound.all.iter().map(as_shown).chain([socket]).collect()
+}
+
+fn ready(config: &Config, control: &Handles, listeners: v1::Listeners, derp_public_key: &NodePublic) -> Ready {
+    Ready {
+        version: ready_file::VERSION,
+        name: config.node.name.clone(),
+        node_id: control.identity.node_id.to_string(),
+        pid: std::process::id(),
+        epoch: control.epoch.0,
+        listeners,
+        derp_public_key: derp_public_key.to_untyped_hex(),
+    }
+}
