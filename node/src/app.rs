@@ -54,7 +54,7 @@ pub struct Options {
 /// It cannot start, or must stop; nothing is left half started.
 pub fn run(config: Config, source: Source, options: &Options) -> anyhow::Result<()> {
     let runtimes =
-        Runtimes::start(config.runtime.control, config.runtime.packet).context("cannot start the runtimes' threads")?;
+        Runtimes::start(config.runtime.control, config.runtime.packet).context("failed to start the runtime threads")?;
     let ended = runtimes.block_on(supervise(config, source, options, &runtimes));
     runtimes.stop();
     ended
@@ -69,7 +69,7 @@ async fn supervise(config: Config, source: Source, options: &Options, runtimes: 
 
     let ended = run_in(Process::new(options)?, config, (source, Some(log_filter)), runtimes).await;
     if let Some(Err(error)) = traces.map(|traces| traces.flush()) {
-        tracing::warn!(%error, "the last traces were not exported");
+        tracing::warn!(%error, "failed to export the remaining traces");
     }
     ended
 }
@@ -85,7 +85,7 @@ pub(crate) async fn run_in(
     let tasks = Tasks::default();
     let ended = live(host, config, reloadable, runtimes, &tasks).await;
     if let Err(left) = tasks.end(SHUTDOWN_DEADLINE).await {
-        tracing::warn!(%left, "shutdown was cut short");
+        tracing::warn!(%left, "graceful shutdown timed out");
     }
     ended
 }
@@ -103,7 +103,7 @@ async fn live<H: Host>(
         biased;
         completed = enrol::with_mesh_key(config, &source, &metrics, runtimes, tasks, H::awaiting_enrolment) => completed?,
         signal = host.stop_requested() => {
-            tracing::info!(signal, "ending without a mesh key");
+            tracing::info!(signal, "exiting before enrolment");
             return Ok(());
         }
     };

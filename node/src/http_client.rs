@@ -77,7 +77,7 @@ pub(crate) enum AskError {
     #[error("{}", chain(.0))]
     Request(hyper_util::client::legacy::Error),
     /// The answer broke off.
-    #[error("the answer broke off: {}", chain(.0))]
+    #[error("failed to read the response: {}", chain(.0))]
     Body(hyper::Error),
 }
 

@@ -36,7 +36,7 @@ fn main() -> ExitCode {
     if cli.check {
         return match preflight::check(&cli.config, &config) {
             Ok(doubts) => {
-                doubts.iter().for_each(|doubt| say(&format_args!("to be looked at: {doubt}")));
+                doubts.iter().for_each(|doubt| say(&format_args!("warning: {doubt}")));
                 ExitCode::from(EXIT_OK)
             }
             Err(error) => fail(EXIT_USAGE, &error),

@@ -99,7 +99,7 @@ impl MeshPort {
             };
             tokio::select! {
                 ended = server => if let Err(error) = ended {
-                    tracing::error!(%error, "the gRPC server of the mesh port ended");
+                    tracing::error!(%error, "the gRPC server on the mesh port stopped");
                 },
                 () = cut => {}
             }

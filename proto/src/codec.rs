@@ -23,7 +23,7 @@ pub(crate) fn address_bytes(address: Option<SocketAddr>) -> [u8; ADDRESS_LEN] {
 
 /// The slice ends before the value does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the input ends too early")]
+#[error("unexpected end of input")]
 pub struct UnexpectedEnd;
 
 /// Takes values off the front of a slice.

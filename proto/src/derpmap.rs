@@ -204,13 +204,13 @@ deserialize_folded!(Node, "a DERP node object", {
 #[non_exhaustive]
 pub enum DerpMapError {
     /// Longer than [`DERP_MAP_LEN_MAX`].
-    #[error("a DERP map is at most {DERP_MAP_LEN_MAX} bytes, this one has {0}")]
+    #[error("the DERP map has {0} bytes; the limit is {DERP_MAP_LEN_MAX}")]
     TooLong(usize),
     /// Arrays and objects nest too deep.
     #[error("the JSON nests deeper than {JSON_DEPTH_MAX}")]
     Depth,
     /// Not JSON, or a field of the wrong type; the text names the field.
-    #[error("not a DERP map: {0}")]
+    #[error("invalid DERP map: {0}")]
     Json(String),
     /// A field's value is wrong.
     #[error("`{field}` is {is}; it must be {must}")]
@@ -273,7 +273,7 @@ impl Region {
     fn validate<'a>(&'a self, key: RegionId, names: &mut BTreeSet<&'a str>) -> Result<(), DerpMapError> {
         let at = |field: &str| format!("Regions[{key}].{field}");
         if self.region_id != key {
-            return Err(wrong(at("RegionID"), self.region_id.to_string(), "the key it stands under"));
+            return Err(wrong(at("RegionID"), self.region_id.to_string(), "equal to the region's key in `Regions`"));
         }
         if key.0 == 0 || key.0 > REGION_ID_MAX {
             return Err(wrong(at("RegionID"), key.to_string(), "from 1 to 2^53 - 1"));
@@ -301,13 +301,13 @@ impl Node {
     fn validate<'a>(&'a self, region: RegionId, path: &str, names: &mut BTreeSet<&'a str>) -> Result<(), DerpMapError> {
         let at = |field: &str| format!("{path}.{field}");
         if self.name.is_empty() {
-            return Err(wrong(at("Name"), "empty", "a name that no other node has, e.g. `900a`"));
+            return Err(wrong(at("Name"), "empty", "a unique node name, e.g. `900a`"));
         }
         if !names.insert(&self.name) {
-            return Err(wrong(at("Name"), quoted(&self.name), "a name that no other node has"));
+            return Err(wrong(at("Name"), quoted(&self.name), "a unique node name"));
         }
         if self.region_id != region {
-            return Err(wrong(at("RegionID"), self.region_id.to_string(), "the id of the region it stands in"));
+            return Err(wrong(at("RegionID"), self.region_id.to_string(), "the id of the enclosing region"));
         }
         if !is_host_name(&self.host_name) {
             return Err(wrong(at("HostName"), quoted(&self.host_name), "a DNS name or an IP address"));

@@ -37,7 +37,7 @@ impl fmt::Debug for NodeId {
 
 /// The text is not 16 hex digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a node id is 16 hex digits")]
+#[error("invalid node id: expected 16 hex digits")]
 pub struct ParseNodeIdError;
 
 impl FromStr for NodeId {

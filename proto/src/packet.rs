@@ -68,7 +68,7 @@ pub struct Path {
 
 /// The path holds [`PATH_LEN_MAX`] nodes already.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the path holds {PATH_LEN_MAX} nodes already")]
+#[error("the path has reached its limit of {PATH_LEN_MAX} nodes")]
 pub struct PathFull;
 
 impl Path {

@@ -52,7 +52,7 @@ pub enum ProxyError {
     #[error("malformed PROXY header")]
     Malformed,
     /// Another transport than TCP over IP.
-    #[error("PROXY header of another transport than TCP")]
+    #[error("PROXY header for a transport other than TCP")]
     NotTcp,
 }
 

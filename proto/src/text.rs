@@ -14,10 +14,10 @@ pub enum NotText {
         line: usize,
     },
     /// Marked as UTF-16, or it looks like that, but does not decode.
-    #[error("this is broken UTF-16: save the file as UTF-8")]
+    #[error("invalid UTF-16: save the file as UTF-8")]
     BrokenUtf16,
     /// Nothing that an editor would save.
-    #[error("this is no text file")]
+    #[error("not a text file")]
     Binary,
 }
 

@@ -40,19 +40,19 @@ const PONG: u8 = 0xA;
 #[non_exhaustive]
 pub enum HandshakeError {
     /// HTTP/1.0.
-    #[error("a WebSocket needs HTTP/1.1")]
+    #[error("WebSocket requires HTTP/1.1")]
     Version,
     /// `Connection` does not name the upgrade.
-    #[error("a WebSocket needs `Connection: Upgrade`")]
+    #[error("WebSocket requires `Connection: Upgrade`")]
     Connection,
     /// Another method than GET.
-    #[error("a WebSocket needs GET")]
+    #[error("WebSocket requires GET")]
     Method,
     /// Another version of the protocol.
-    #[error("only version 13 of WebSocket is spoken here")]
+    #[error("only WebSocket version 13 is supported")]
     ProtocolVersion,
     /// `Sec-WebSocket-Key` is missing, doubled, or not 16 bytes in base64.
-    #[error("a WebSocket needs one Sec-WebSocket-Key of 16 bytes in base64")]
+    #[error("WebSocket requires one Sec-WebSocket-Key of 16 bytes in base64")]
     Key,
 }
 
@@ -134,10 +134,10 @@ impl CloseCode {
 #[non_exhaustive]
 pub enum FrameError {
     /// A text message.
-    #[error("a WebSocket text message where binary ones are spoken")]
+    #[error("unexpected WebSocket text message: only binary messages are supported")]
     Text,
     /// A frame that RFC 6455 section 5 forbids.
-    #[error("a WebSocket frame that the protocol forbids")]
+    #[error("invalid WebSocket frame")]
     Protocol,
 }
 

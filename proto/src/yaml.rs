@@ -34,9 +34,9 @@ impl Yaml {
     pub(crate) const fn name(&self) -> &'static str {
         match self {
             Self::Scalar(Scalar::Null, _) => "null",
-            Self::Scalar(Scalar::Bool(_), _) => "a truth value",
+            Self::Scalar(Scalar::Bool(_), _) => "a boolean",
             Self::Scalar(Scalar::Integer(_) | Scalar::Float(_), _) => "a number",
-            Self::Scalar(Scalar::Text, _) => "a text",
+            Self::Scalar(Scalar::Text, _) => "a string",
             Self::List(_) => "a list",
             Self::Map(_) => "a mapping",
         }
@@ -87,7 +87,7 @@ impl<'a> Reader<'a> {
     fn next(&mut self) -> Result<Event<'a>, String> {
         match self.events.next_event() {
             Some(Ok((event, _))) => Ok(event),
-            Some(Err(error)) => Err(format!("is not YAML: {} in line {}", error.info(), error.marker().line())),
+            Some(Err(error)) => Err(format!("is not YAML: {} on line {}", error.info(), error.marker().line())),
             None => Ok(Event::StreamEnd),
         }
     }
@@ -95,7 +95,7 @@ impl<'a> Reader<'a> {
     /// The value that begins with `first`, and how many values it is made of.
     fn value(&mut self, first: Event<'a>, depth: usize) -> Result<(Yaml, usize), String> {
         if depth > JSON_DEPTH_MAX {
-            return Err(format!("is nested too deep: {JSON_DEPTH_MAX} levels are the most that is read"));
+            return Err(format!("is nested too deeply: the limit is {JSON_DEPTH_MAX} levels"));
         }
         let (value, size, anchor) = match first {
             Event::Scalar(text, style, anchor, tag) => {
@@ -114,7 +114,7 @@ impl<'a> Reader<'a> {
             }
             Event::Alias(anchor) => {
                 let known = self.anchors.get(&anchor).cloned();
-                let (value, size) = known.ok_or("has an alias inside of what it stands for")?;
+                let (value, size) = known.ok_or("has a recursive alias")?;
                 self.count(size)?;
                 return Ok((value, size));
             }
@@ -167,7 +167,7 @@ impl<'a> Reader<'a> {
 
     fn count(&mut self, more: usize) -> Result<(), String> {
         self.values = self.values.saturating_add(more);
-        if self.values > VALUES_MAX { Err("is too large once its aliases are followed".to_owned()) } else { Ok(()) }
+        if self.values > VALUES_MAX { Err("is too large after alias expansion".to_owned()) } else { Ok(()) }
     }
 }
 
@@ -253,7 +253,7 @@ mod tests {
         for level in 1..30 {
             bomb.push_str(&format!("a{level}: &a{level} [{0}, {0}, {0}, {0}]\n", format_args!("*a{}", level - 1)));
         }
-        assert_eq!(read(&bomb), Err("is too large once its aliases are followed".to_owned()));
+        assert_eq!(read(&bomb), Err("is too large after alias expansion".to_owned()));
         assert!(read(&"[".repeat(40)).is_err_and(|why| why.contains("nested too deep")));
         assert!(read("a: [").is_err_and(|why| why.contains("is not YAML") && why.contains("line")));
         assert_eq!(read(""), Ok(None));

@@ -151,7 +151,7 @@ impl<S: Source> Inner<S> {
             self.source.ask(applicant).await
         };
         timeout(self.source.deadline(), answered).await.unwrap_or_else(|_| {
-            let why = format!("no answer within {} s", self.source.deadline().as_secs());
+            let why = format!("no response within {} s", self.source.deadline().as_secs());
             Err(Failure { otherwise: self.source.unreachable(), why })
         })
     }
@@ -183,11 +183,11 @@ impl<S: Source> Inner<S> {
         outage.is_away = is_away;
         match answer {
             Err(Failure { why, otherwise }) => {
-                let strangers = if *otherwise == Decision::Allow { "let in" } else { "refused" };
+                let strangers = if *otherwise == Decision::Allow { "admitted" } else { "refused" };
                 let stale = self.lifetimes.stale;
-                tracing::warn!(source, %why, ?stale, strangers, "admission cannot be asked: whoever it let in lately may log in");
+                tracing::warn!(source, %why, ?stale, strangers, "admission service unavailable; recently admitted clients can still log in");
             }
-            Ok(_) => tracing::info!(source, "admission answers again"),
+            Ok(_) => tracing::info!(source, "admission service is available again"),
         }
     }
 }

@@ -18,35 +18,33 @@ const SECONDS_MAX: u64 = 30 * 24 * 3600;
 
 section! {
     pub struct AdmissionSection {
-        /// Who may log in: these sources in this order, and all of them must admit. "allow_file",
-        /// "deny_file", "verify_url", "tailscaled". Empty: whoever connects may relay. Stock mesh
-        /// peers are not asked about. See docs/operations/admission.md.
+        /// Admission checks, run in this order; a client must pass all of them. One or more of
+        /// "allow_file", "deny_file", "verify_url" and "tailscaled". Empty: any client may log in. Meshing
+        /// derpers are not checked. See docs/operations/admission.md.
         sources: Vec<SourceName>, live: true;
-        /// Files with one public key (`nodekey:` and 64 hex digits) per line; text after # is a
-        /// comment. They are read again when they change; a bad one is reported and its last good
-        /// version stands.
+        /// Files with one public key (`nodekey:` and 64 hex digits) per line; # starts a comment. They are
+        /// reloaded when they change. Errors in a file are reported, and its valid lines still apply.
         allow_file: String, live: true;
         deny_file: String, live: true;
-        /// Asked by POST about each client, as stock relays do, such as
-        /// "https://headscale.example.com/verify". https, unless it is this machine.
+        /// URL that receives a POST request for each client, like derper's --verify-client-url, such as
+        /// "https://headscale.example.com/verify". Must use https unless it is on this machine.
         verify_url: String, live: true;
-        /// PEM file with the CA of verify_url. Empty: the roots of the system.
+        /// PEM file with the CA of verify_url. Empty: the system's root certificates.
         verify_url_ca_file: String, live: true;
-        /// Lets verify_url be plain http to another machine: whoever is on the way can then let
-        /// anybody in.
+        /// Allow plain HTTP to a verify_url on another machine. An on-path attacker can then admit any
+        /// client.
         verify_url_plain: bool = false, live: true;
-        /// What a verify_url means that cannot be reached: false refuses, true admits. (Stock
-        /// relays admit unless told otherwise.)
+        /// Admit clients when verify_url is unreachable. (derper does so by default.)
         fail_open: bool = false, live: true;
-        /// Unix socket of this machine's Tailscale daemon.
+        /// Unix socket of the local Tailscale daemon.
         tailscaled_socket: String = "/var/run/tailscale/tailscaled.sock".into(), live: true;
-        /// How long a yes and a no of verify_url and tailscaled are remembered, and how old a yes
-        /// may be while they cannot be asked.
+        /// How long to cache an allow decision of verify_url or tailscaled.
         allow_seconds: u64 = 300, range: 0..=SECONDS_MAX, live: true;
+        /// How long to cache a deny decision.
         deny_seconds: u64 = 30, range: 0..=SECONDS_MAX, live: true;
+        /// Maximum age of an allow decision that is reused while the service is unavailable.
         stale_seconds: u64 = 3_600, range: 0..=SECONDS_MAX, live: true;
-        /// How often connected clients are decided on again; whoever is not admitted any more is
-        /// closed.
+        /// How often to recheck connected clients. Clients that are no longer admitted are disconnected.
         recheck_seconds: u64 = 300, range: 1..=SECONDS_MAX, live: true;
     }
 }
@@ -104,7 +102,7 @@ impl Section for AdmissionSection {
         let mut sources = Vec::new();
         for (index, named) in self.sources.iter().enumerate() {
             if self.sources[..index].contains(named) {
-                check.wrong("admission.sources", "names a source twice");
+                check.wrong("admission.sources", "lists a source twice");
             }
             sources.extend(self.source(*named, check));
         }
@@ -134,13 +132,13 @@ impl AdmissionSection {
             ("admission.verify_url", &self.verify_url, SourceName::VerifyUrl, "verify_url"),
         ] {
             match (value.is_empty(), self.sources.contains(&named)) {
-                (true, true) => check.wrong(field, format!("is missing: admission.sources names \"{name}\"")),
-                (false, false) => check.wrong(field, format!("is not used: add \"{name}\" to admission.sources")),
+                (true, true) => check.wrong(field, format!("is missing: admission.sources includes \"{name}\"")),
+                (false, false) => check.wrong(field, format!("is set but unused: add \"{name}\" to admission.sources")),
                 (true, false) | (false, true) => {}
             }
         }
         if self.tailscaled_socket.is_empty() && self.sources.contains(&SourceName::Tailscaled) {
-            check.wrong("admission.tailscaled_socket", "is missing: admission.sources names \"tailscaled\"");
+            check.wrong("admission.tailscaled_socket", "is missing: admission.sources includes \"tailscaled\"");
         }
     }
 
@@ -169,17 +167,19 @@ impl AdmissionSection {
         let url: Option<Uri> = text.parse().ok().filter(|_| has_authority(text));
         // The text may hold a credential, so it never goes into a message.
         let problem = match &url {
-            None => "is not a URL such as https://headscale.example.com/verify",
+            None => "invalid URL: expected one such as https://headscale.example.com/verify",
             Some(url) if url.authority().is_some_and(|authority| authority.as_str().contains('@')) => {
-                "holds a user name or password, which are not sent: put a token into the URL's query if the server takes one there"
+                "contains a user name or password, which would not be sent: put a token in the URL's query instead, if the \
+                 server supports that"
             }
             Some(url) => match url.scheme_str() {
                 Some("https") => return Some(url.clone()),
                 Some("http") if self.verify_url_plain || url.host().is_some_and(is_loopback) => return Some(url.clone()),
                 Some("http") => {
-                    "is plain http to another machine, so that whoever is on the way can let anybody in: wanted https, or verify_url_plain = true"
+                    "uses plain HTTP to another host, so an on-path attacker could admit any client: use https, or set \
+                     verify_url_plain = true"
                 }
-                _ => "wanted https://",
+                _ => "expected https://",
             },
         };
         check.wrong("admission.verify_url", problem);

@@ -38,7 +38,7 @@ pub enum ListError {
     },
     /// A line is no key.
     #[error(
-        "{}, line {line}: wanted a client's public key, `nodekey:` and 64 hex digits, or a comment after `#`{}",
+        "{}, line {line}: expected a client's public key (`nodekey:` and 64 hex digits) or a comment starting with `#`{}",
         path.display(),
         hint(*.why, *.more)
     )]
@@ -67,7 +67,7 @@ pub enum ListError {
         path: PathBuf,
     },
     /// The file or the list is too long.
-    #[error("{}: wanted at most {LIST_KEYS_MAX} keys and {FILE_LEN_MAX} bytes", path.display())]
+    #[error("{}: too large: the limit is {LIST_KEYS_MAX} keys and {FILE_LEN_MAX} bytes", path.display())]
     TooLong {
         /// The file.
         path: PathBuf,
@@ -77,8 +77,8 @@ pub enum ListError {
 fn hint(why: TypedKeyError, more: usize) -> String {
     let what = match why {
         TypedKeyError::NoKey => String::new(),
-        TypedKeyError::Private => "; this is a private key, which nobody else may see".to_owned(),
-        TypedKeyError::OtherKind(prefix) => format!("; this is another of a device's keys, `{prefix}`"),
+        TypedKeyError::Private => "; this is a private key, which must be kept secret".to_owned(),
+        TypedKeyError::OtherKind(prefix) => format!("; this is a different kind of device key, `{prefix}`"),
     };
     if more == 0 { what } else { format!("{what} (and {more} more such lines)") }
 }

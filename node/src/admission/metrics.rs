@@ -83,17 +83,17 @@ impl Default for AdmissionMetrics {
 impl AdmissionMetrics {
     /// Declares everything under `causeway_admission_`.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("causeway_admission_refused", "Logins that were not admitted", self.refused.clone());
+        registry.register("causeway_admission_refused", "Logins denied by admission control", self.refused.clone());
         registry.register(
             "causeway_admission_questions",
-            "Decisions of sources that are asked over a connection, and how they came about",
+            "Decisions of the admission URL and tailscaled, by how they were obtained",
             self.questions.clone(),
         );
-        registry.register("causeway_admission_list_reloads", "Changed list files read again", self.reloads.clone());
-        registry.register("causeway_admission_rechecks", "Connected clients decided on again", self.rechecked.clone());
+        registry.register("causeway_admission_list_reloads", "Reloads of changed admission lists", self.reloads.clone());
+        registry.register("causeway_admission_rechecks", "Admission rechecks of connected clients", self.rechecked.clone());
         registry.register(
             "causeway_admission_evicted",
-            "Connected clients closed because they are not admitted any more",
+            "Clients disconnected because they are no longer admitted",
             self.evicted.clone(),
         );
     }

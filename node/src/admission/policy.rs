@@ -217,7 +217,7 @@ impl Admission for Policy {
             let decision = self.judge(applicant).await;
             if let Decision::Deny(denial) = decision {
                 self.metrics.refused(denial);
-                self.say(&applicant, denial, "login not admitted");
+                self.say(&applicant, denial, "login denied");
             }
             decision
         })

@@ -74,7 +74,7 @@ impl Tailscaled {
         let status = response.status();
         if status != StatusCode::OK {
             drain(response.into_body()).await;
-            return Ok(Err(Failure::unclear(Denial::DaemonStatus, format!("status {status} where it is asked for its state"))));
+            return Ok(Err(Failure::unclear(Denial::DaemonStatus, format!("status request returned HTTP {status}"))));
         }
         let body = read_body(response.into_body(), STATUS_LEN_MAX, |_| false).await?;
         Ok(match serde_json::from_slice::<DaemonStatus>(&body) {
@@ -83,10 +83,10 @@ impl Tailscaled {
                 let state = backend_state.escape_debug();
                 Err(Failure::unclear(
                     Denial::DaemonNotRunning,
-                    format!("it is in state \"{state}\", not \"Running\", and knows nobody"),
+                    format!("the daemon is in state \"{state}\", not \"Running\", and cannot identify clients"),
                 ))
             }
-            Err(_) => Err(Failure::unclear(Denial::DaemonStatus, "it does not tell its state".to_owned())),
+            Err(_) => Err(Failure::unclear(Denial::DaemonStatus, "the daemon did not report its state".to_owned())),
         })
     }
 }

@@ -45,7 +45,7 @@ impl VerifyUrl {
             return Ok(Err(if status.is_server_error() {
                 Failure::unclear(Denial::UrlFailing, format!("status {status}"))
             } else {
-                Failure::unclear(Denial::UrlStatus, format!("an answer of another status than 200: {status}"))
+                Failure::unclear(Denial::UrlStatus, format!("unexpected HTTP status {status}"))
             }));
         }
         let enough = |read: &[u8]| read_admit_answer(read) != AdmitAnswer::Incomplete;
@@ -54,7 +54,7 @@ impl VerifyUrl {
             AdmitAnswer::Allow => Ok(Decision::Allow),
             AdmitAnswer::Deny if is_clear_no(&body) => Ok(Decision::Deny(Denial::UrlDenied)),
             AdmitAnswer::Deny | AdmitAnswer::Incomplete | AdmitAnswer::Malformed => {
-                Err(Failure::unclear(Denial::UrlAnswer, "an answer that says neither yes nor no".to_owned()))
+                Err(Failure::unclear(Denial::UrlAnswer, "the response neither allows nor denies the client".to_owned()))
             }
         })
     }

@@ -55,7 +55,7 @@ async fn read_again(policy: &Policy, kind: ListKind, list: &Arc<KeyList>) -> Opt
     policy.metrics().reloaded(read.is_ok());
     // A failure is logged and reported as a warning of the node's health.
     if read.is_ok() {
-        tracing::info!(file = %list.path().display(), keys = list.len(), "took up the changed list");
+        tracing::info!(file = %list.path().display(), keys = list.len(), "reloaded the admission list");
     }
     if has_changed {
         policy.changed();
@@ -100,7 +100,7 @@ async fn recheck(policy: &Policy, connection: &ClientConnection) {
         // Whoever is connected stays while nobody can be asked.
         Decision::Deny(denial) if !denial.is_outage() => {
             policy.metrics().evicted.inc();
-            policy.say(&applicant, denial, "a connected client is not admitted any more");
+            policy.say(&applicant, denial, "disconnecting a client that is no longer admitted");
             connection.close(CloseReason::NotAdmitted);
         }
         Decision::Allow | Decision::Deny(_) => {}

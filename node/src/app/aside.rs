@@ -36,7 +36,7 @@ impl StepAside {
         let door = Arc::clone(&gate);
         health.add(Cause::Door, move || {
             let is_open = door.is_for_clients() && door.is_listening();
-            if is_open { Vec::new() } else { vec!["the DERP door is about to open".to_owned()] }
+            if is_open { Vec::new() } else { vec!["the DERP listener is not open yet".to_owned()] }
         });
         let mut this = Self { health, board, gate, published, said: Usability::default() };
         this.look();
@@ -71,7 +71,11 @@ impl StepAside {
                 tracing::info!("clients can use this node again");
             } else {
                 let why = now.aside_because.join("; ");
-                tracing::info!(why, "clients cannot use this node: until that is mended it refuses new ones and answers no STUN");
+                tracing::info!(
+                    why,
+                    "clients cannot use this node; it refuses new connections and ignores STUN requests until the cause is \
+                     fixed"
+                );
             }
         }
         // Doubts are logged where they arise.

@@ -61,25 +61,24 @@ macro_rules! sections {
 }
 
 sections! {
-    /// Configuration of a Causeway node (`causewayd --config FILE`). An unknown key is an error. Each
-    /// field stands with its default, unless a comment says that it has none.
-    /// `--set section.field=VALUE` on the command line overrides the file; `--print-config` shows what
-    /// is in force, `--check` only checks.
+    /// Configuration of a Causeway node (`causewayd --config FILE`). Unknown keys are errors. Each
+    /// field shows its default unless it is marked as required or shows an example. `--set
+    /// section.field=VALUE` overrides a field, `--print-config` prints the effective configuration, and
+    /// `--check` validates it without starting the node.
     {
-        /// Unique in the fleet: 1 to 63 characters of a-z, 0-9, `-` and `.`. No default.
+        /// Node name, unique in the fleet: 1 to 63 characters of a-z, 0-9, `-` and `.`. Required.
         name: String, example: "fra-1";
-        /// Where the node keeps its identity, its epoch and its Raft log. One directory belongs to
-        /// one node; copying it to a second running node is detected and refused. No default.
+        /// Directory for the node's identity, epoch and Raft log. Each node needs its own; a second node
+        /// started from a copy is detected and refused. Required.
         data_dir: String, example: "/var/lib/causeway";
-        /// File with the fleet's mesh key, 64 hex digits, readable by its owner only (mode 600) or
-        /// a systemd credential. Every node of the fleet has the same. No default; a standalone node
-        /// needs none, nor does one with enrolment.nonce_file, which is given it.
+        /// File with the fleet's mesh key: 64 hex digits, mode 600 or a systemd credential. All nodes use
+        /// the same key. Required, unless the node is standalone or has enrolment.nonce_file.
         mesh_key_file: String, live: true, example: "/etc/causeway/mesh.key";
-        /// The mesh key that is being rotated in (docs/operations/rotation.md). Empty: the file that has
-        /// the name of mesh_key_file and `.next` behind it, once there is one.
+        /// File with the next mesh key during a rotation (docs/operations/rotation.md). Empty:
+        /// mesh_key_file with `.next` appended, if that file exists.
         mesh_key_next_file: String, live: true;
-        /// A fleet of one that forms itself, and may grow later (docs/operations/standalone.md).
-        /// Otherwise a fleet is formed once, by `causeway cluster init`.
+        /// Form a single-node fleet automatically; it can grow later (docs/operations/standalone.md).
+        /// Otherwise run `causeway cluster init` once to form the fleet.
         standalone: bool = false;
     }
     enrolment: ingress::enrolment::config::EnrolmentSection,
@@ -137,7 +136,7 @@ impl FileConfig {
     fn data_dir(&self, check: &mut Check) -> PathBuf {
         let path = PathBuf::from(&self.data_dir);
         if self.data_dir.is_empty() {
-            check.wrong("data_dir", "is missing: name the directory where the node keeps its identity and its Raft log");
+            check.wrong("data_dir", "is missing: set the directory for the node's identity and Raft log");
         } else if check.files.exists(&path) && !check.files.is_dir(&path) {
             check.wrong("data_dir", format!("{} is not a directory", self.data_dir));
         }
@@ -156,13 +155,13 @@ impl FileConfig {
     fn mesh_key(&self, check: &mut Check) -> MeshKey {
         let (place, waits) = (self.mesh_key_place(), !self.enrolment.nonce_file.is_empty());
         if place.is_empty() && !self.standalone {
-            let message = "is missing: name the file that holds the fleet's mesh key (64 hex digits), or set `standalone = true`";
+            let message = "is missing: set the path of the fleet's mesh key (64 hex digits), or set `standalone = true`";
             check.wrong("mesh_key_file", message);
         }
         if waits && !self.mesh_key_file.is_empty() {
             check.wrong(
                 "mesh_key_file",
-                "is of no use beside enrolment.nonce_file, by which the machine is given a key: leave one of them out",
+                "conflicts with enrolment.nonce_file, since enrolment supplies the key: remove one of them",
             );
         }
         if waits && !check.files.exists(Path::new(&place)) {
@@ -234,7 +233,7 @@ impl Config {
 fn check_challenge(config: &Config, check: &mut Check) {
     let asks_on_port80 = matches!(&config.tls, Tls::Acme(acme) if acme.challenge == AcmeChallenge::Http01);
     if asks_on_port80 && config.derp.plain_http_listen.is_none() {
-        check.wrong("tls.acme.challenge", "`http-01` needs derp.plain_http_listen: the directory asks on port 80");
+        check.wrong("tls.acme.challenge", "`http-01` requires derp.plain_http_listen: the ACME server validates on port 80");
     }
 }
 
@@ -243,7 +242,7 @@ fn check_ports(listeners: &[Listening], check: &mut Check) {
     for (index, Listening { field, address, kind }) in listeners.iter().enumerate() {
         let in_the_way = |other: &&Listening| other.kind == *kind && are_in_each_others_way(*address, other.address);
         if let Some(other) = listeners[..index].iter().find(in_the_way) {
-            check.wrong(field, format!("{address} is taken by {} ({}): wanted another port", other.field, other.address));
+            check.wrong(field, format!("{address} is already used by {} ({}): choose another port", other.field, other.address));
         }
     }
 }

@@ -30,13 +30,13 @@ pub(super) async fn with_mesh_key(
         return Ok((config, None));
     };
     let name = &config.node.name;
-    let address = config.mesh.listen.context("mesh.listen: a machine that waits to be enrolled needs this port")?;
+    let address = config.mesh.listen.context("mesh.listen: must be set for enrolment")?;
     let port = Listener::bind("mesh.listen", address)?;
     let newcomer = Newcomer::open(&config.node.data_dir, name)?;
     tracing::info!(
         mesh = %port.local_addr(),
         incarnation = %nonce.incarnation(),
-        "waiting for the mesh key: `causeway node enrol {name}` hands it over"
+        "waiting for the mesh key; run `causeway node enrol {name}` to deliver it"
     );
     let waiting = Waiting::new(name, nonce, newcomer, metrics.clone())?;
     on_wait();
@@ -53,6 +53,6 @@ fn forget(nonce_file: &Path) {
         return;
     }
     if let Err(error) = std::fs::remove_file(nonce_file) {
-        tracing::warn!(file = %nonce_file.display(), %error, "the nonce is spent, and its file cannot be removed: remove it");
+        tracing::warn!(file = %nonce_file.display(), %error, "failed to remove the used nonce file; remove it manually");
     }
 }

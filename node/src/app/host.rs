@@ -63,7 +63,7 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn new(options: &Options) -> anyhow::Result<Self> {
-        let signals = Signals::catch().context("cannot catch signals")?;
+        let signals = Signals::catch().context("failed to install signal handlers")?;
         let leash_released = options.leash.as_deref().map(leash::watch).transpose()?.unwrap_or_default();
         if let Some(path) = &options.ready_file {
             ReadyFile::clear(path)?;
@@ -75,11 +75,11 @@ impl Process {
 impl Host for Process {
     async fn next_request(&mut self) -> Wanted {
         let signal = self.leash_released.run_until_cancelled(self.signals.next()).await;
-        signal.unwrap_or(Wanted::End("nobody holds the leash any more"))
+        signal.unwrap_or(Wanted::End("the lock on the --leash file was released"))
     }
 
     fn awaiting_enrolment() {
-        service_manager::waiting("waits for the mesh key");
+        service_manager::waiting("waiting for the mesh key");
     }
 
     fn serving(&mut self, node: &Serving) -> anyhow::Result<()> {

@@ -45,7 +45,7 @@ fn bind_metrics(wanted: SocketAddr) -> Result<Listener, BindError> {
         bound => return bound,
     };
     let other = METRICS_PORTS_ELSE.into_iter().find_map(|port| bind(port).ok()).ok_or(taken)?;
-    tracing::warn!(%wanted, instead = %other.local_addr(), "another program has the default port for metrics: choose one in metrics.listen");
+    tracing::warn!(%wanted, instead = %other.local_addr(), "the default metrics port is in use, so another port was chosen; set metrics.listen to select one");
     Ok(other)
 }
 

@@ -82,7 +82,7 @@ impl Findings {
         }
         if let Some(file) = config.derp.server_key_file.as_ref().filter(|file| !file.exists()) {
             if file.is_symlink() {
-                let problem = format!("{}: links to a file that is not there", file.display());
+                let problem = format!("{}: dangling symbolic link", file.display());
                 self.problems.push(Problem::new("derp.server_key_file", problem));
             }
             self.directory("derp.server_key_file", file.parent().unwrap_or(file));
@@ -100,7 +100,7 @@ impl Findings {
     fn directory(&mut self, field: &str, dir: &Path) -> bool {
         let Err(error) = can_be_used(dir) else { return true };
         let by_this_user = error.kind() == io::ErrorKind::PermissionDenied;
-        let problem = Problem::new(field, format!("{}: cannot be made or written: {error}", dir.display()));
+        let problem = Problem::new(field, format!("{}: cannot be created or written: {error}", dir.display()));
         if by_this_user {
             self.doubts.push(problem)
         } else {
@@ -112,7 +112,8 @@ impl Findings {
     fn lists(&mut self, config: &Config) {
         for source in &config.admission.sources {
             if let AdmissionSource::AllowFile(list) = source {
-                let nobody = || list.is_empty().then(|| format!("{}: lists nobody, so nobody may log in", list.path().display()));
+                let nobody =
+                    || list.is_empty().then(|| format!("{}: lists no keys, so no client can log in", list.path().display()));
                 let fault = nobody().or_else(|| list.warning());
                 self.doubts.extend(fault.map(|fault| Problem::new("admission.allow_file", fault)));
             }
@@ -122,7 +123,8 @@ impl Findings {
     /// One key is shown to every derper that answers, the other one opens the whole fleet.
     fn keys(&mut self, config: &Config) {
         if config.derp_mesh.as_ref().is_some_and(|mesh| mesh.key == config.node.mesh_key) {
-            let problem = "is the fleet's mesh key, which every derper would then know: make another one";
+            let problem =
+                "is the same as the fleet's mesh key, which this would disclose to every derper: generate a separate key";
             self.doubts.push(Problem::new("derp_mesh.key_file", problem));
         }
     }

@@ -39,15 +39,16 @@ impl Reach {
             return;
         }
         let mend =
-            format!("let derp.listen be [::]:{}, which takes both families, or set advertise.ipv6 = \"none\"", door.port());
+            format!("set derp.listen to [::]:{} to accept both IPv4 and IPv6, or set advertise.ipv6 = \"none\"", door.port());
         if nobody_listens(address, door.port()) {
             "none".clone_into(&mut self.listed.ipv6);
             self.warnings.push(format!(
-                "advertise.ipv6: the DERP map leaves {address} out, for nobody listens there: derp.listen is {door}; {mend}"
+                "advertise.ipv6: {address} is omitted from the DERP map because nothing listens on it: derp.listen is \
+                 {door}; {mend}"
             ));
         } else {
             self.warnings.push(format!(
-                "advertise.ipv6: the DERP map lists {address}, but derp.listen is {door} and takes no IPv6: {mend}"
+                "advertise.ipv6: the DERP map lists {address}, but derp.listen is {door} and does not accept IPv6: {mend}"
             ));
         }
     }
@@ -59,14 +60,15 @@ impl Reach {
         if stun.ip().is_loopback() && addresses.iter().any(|address| !address.is_loopback()) {
             self.lists_stun = false;
             self.warnings.push(format!(
-                "stun.listen is {stun}: a proxy that reaches it hides every client's address, which STUN is there to tell; the DERP map \
-                 says that there is no STUN: listen where clients are, or set stun.listen = \"\""
+                "stun.listen is {stun}, which clients can only reach through a proxy that hides their addresses, so STUN \
+                 is omitted from the DERP map: listen on an address that clients reach directly, or set stun.listen = \"\""
             ));
         } else if let Some(address) = addresses.iter().find(|address| address.is_ipv6() && stun.is_ipv4())
             && config.advertise.stun_port.is_none_or(|port| port == stun.port())
         {
             self.warnings.push(format!(
-                "stun.listen is {stun} and takes no IPv6, but the DERP map lists {address}: listen on [::]:{}, which takes both",
+                "stun.listen is {stun} and does not accept IPv6, but the DERP map lists {address}: listen on [::]:{} to \
+                 accept both IPv4 and IPv6",
                 stun.port()
             ));
         }

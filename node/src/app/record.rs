@@ -80,7 +80,7 @@ pub(super) fn certificate_names(advertise: &Advertise) -> Vec<String> {
 pub(super) fn tell_map_entry(pin: &str, nodes: &NodeSet) {
     let own = nodes.get(nodes.own()).and_then(|own| derp_map_entry(&own.record));
     let entry = own.and_then(|entry| serde_json::to_string(&entry).ok()).unwrap_or_default();
-    tracing::info!(pin, %entry, "the certificate is self-signed: clients need its pin in the DERP map, which /derpmap has");
+    tracing::info!(pin, %entry, "the certificate is self-signed; clients need its pin in their DERP map, as served at /derpmap");
 }
 
 /// The control plane's part of the configuration.

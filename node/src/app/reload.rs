@@ -45,11 +45,11 @@ impl Reloader {
             }
             Ok((config, changed)) => {
                 self.take_up(&config, &changed);
-                tracing::info!(?changed, "took up the changed configuration");
+                tracing::info!(?changed, "reloaded the configuration");
                 Ok(changed)
             }
             Err(error) => {
-                tracing::warn!(%error, "the changed configuration is not taken up; the one in force stays");
+                tracing::warn!(%error, "failed to reload the configuration; keeping the current one");
                 Err(error)
             }
         }
@@ -64,7 +64,7 @@ impl Reloader {
             warn_if_open(&self.admission);
         }
         if let Some(Err(error)) = self.log_filter.as_ref().map(|filter| filter.set(&config.log.filter)) {
-            tracing::warn!(%error, "the changed log filter cannot be used; the one in force stays");
+            tracing::warn!(%error, "invalid log filter; keeping the current one");
         }
     }
 }
@@ -73,7 +73,8 @@ impl Reloader {
 pub(super) fn warn_if_open(admission: &Policy) {
     if admission.is_open() {
         tracing::warn!(
-            "admission is open: whoever connects may relay; [admission] names who may, limits.key_rate_bits_per_second bounds each key"
+            "admission is open: any client can relay through this node; restrict access in [admission], or limit each key \
+             with limits.key_rate_bits_per_second"
         );
     }
 }

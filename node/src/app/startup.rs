@@ -310,7 +310,11 @@ fn drain_gate(health: &Health) -> Arc<Gate> {
     let gate = Arc::<Gate>::default();
     let accepting = Arc::clone(&gate);
     health.add(Cause::Drained, move || {
-        if accepting.is_for_clients() { Vec::new() } else { vec!["it is drained (`causeway node undrain` ends that)".to_owned()] }
+        if accepting.is_for_clients() {
+            Vec::new()
+        } else {
+            vec!["the node is drained (run `causeway node undrain` to accept clients again)".to_owned()]
+        }
     });
     gate
 }

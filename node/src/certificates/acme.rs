@@ -96,7 +96,7 @@ impl AcmeClient {
             return None;
         }
         let loaded = self.certificate.load().and_then(|pair| certified(&pair).map(|_| pair));
-        loaded.inspect_err(|error| tracing::warn!(%error, "the kept certificate cannot be used; another one is asked for")).ok()
+        loaded.inspect_err(|error| tracing::warn!(%error, "the cached certificate is unusable; ordering a new one")).ok()
     }
 
     /// Gets a certificate and keeps it; `tasks` carry the connections. `challenges` is what the doors answer with meanwhile; the caller clears it, whatever happens.
@@ -140,7 +140,7 @@ impl AcmeClient {
                 self.tell_contact(&account, kept).await?;
                 return ordered.map_err(|error| self.refused(error));
             }
-            tracing::info!("the ACME directory does not know the kept account any more; a new one is made");
+            tracing::info!("the ACME server no longer recognises the cached account; creating a new one");
         }
         let account = self.create_account(https).await?;
         with_fresh_nonce!(account.new_order(&wanted)).map_err(|error| self.refused(error))
@@ -169,7 +169,7 @@ impl AcmeClient {
             }
             Err(error) => {
                 let error = error::refused(&self.settings, &error, false);
-                tracing::warn!(%error, "the ACME directory keeps the old contact");
+                tracing::warn!(%error, "failed to update the ACME account's contact address");
                 Ok(())
             }
         }
@@ -208,7 +208,7 @@ impl AcmeClient {
             Ok(text) => text,
             Err(error) => {
                 if error.kind() != io::ErrorKind::NotFound {
-                    tracing::warn!(file = %self.account_file.display(), %error, "the kept ACME account cannot be read");
+                    tracing::warn!(file = %self.account_file.display(), %error, "failed to read the cached ACME account");
                 }
                 return None;
             }
@@ -232,7 +232,9 @@ impl AcmeClient {
                 AuthorizationStatus::Pending => self.answer(authorization, challenges, now).await?,
                 // Proven for an earlier order.
                 AuthorizationStatus::Valid => {}
-                status => return Err(self.failed(authorization.identifier().to_string(), format!("it is {status:?}"))),
+                status => {
+                    return Err(self.failed(authorization.identifier().to_string(), format!("the authorization is {status:?}")));
+                }
             }
         }
         let proven = poll_until_done!(order.poll_ready);
@@ -256,7 +258,7 @@ impl AcmeClient {
             AcmeChallenge::TlsAlpn01 => ChallengeType::TlsAlpn01,
         };
         let Some(mut challenge) = authorization.challenge(kind) else {
-            return Err(self.failed(domain, "the directory does not offer it".to_owned()));
+            return Err(self.failed(domain, "the ACME server does not offer this challenge type".to_owned()));
         };
         let proof = challenge.key_authorization();
         match self.settings.challenge {

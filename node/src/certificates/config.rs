@@ -6,16 +6,16 @@ pub use super::acme::config::{Acme, AcmeChallenge, AcmeSection};
 use crate::config::{Check, Section, section};
 
 section! {
-    /// Where the DERP door's certificate comes from. No default: these two files, or self_signed,
-    /// or [tls.acme].
+    /// The certificate that clients verify. One source is required: cert_file and key_file,
+    /// self_signed, or [tls.acme].
     pub struct TlsSection {
-        /// PEM files, leaf first. They are reloaded when they change; a bad new pair is reported and
-        /// the old one kept.
+        /// PEM files with the certificate chain (leaf first) and its private key. They are reloaded when
+        /// they change; if the new pair is invalid, the node reports it and keeps the current one.
         cert_file: String, example: "/etc/causeway/tls.crt";
         key_file: String, example: "/etc/causeway/tls.key";
-        /// A certificate made at the first start, kept in data_dir/tls and valid for good. Clients
-        /// take it by its pin (`sha256-raw:`), which stands in the DERP map, unless
-        /// advertise.cert_name says otherwise. For servers without a DNS name.
+        /// Generate a certificate that does not expire on the first start, and store it in data_dir/tls.
+        /// Clients verify it by its pin (`sha256-raw:`), which is published in the DERP map unless
+        /// advertise.cert_name is set. For servers without a DNS name.
         self_signed: bool = false;
         [acme]: Option<AcmeSection>;
     }
@@ -50,13 +50,13 @@ impl Section for TlsSection {
                 let file = format!("{}.pem", check.host_name);
                 return Tls::SelfSigned { file: check.data_dir.join("tls").join(file) };
             }
-            (Some(_), ..) => check.wrong("tls", "[tls.acme] excludes self_signed, cert_file and key_file"),
-            (None, true, ..) => check.wrong("tls", "`self_signed = true` excludes cert_file and key_file"),
+            (Some(_), ..) => check.wrong("tls", "[tls.acme] cannot be combined with self_signed, cert_file or key_file"),
+            (None, true, ..) => check.wrong("tls", "`self_signed = true` cannot be combined with cert_file or key_file"),
             (None, false, "", "") => {
                 check.wrong("tls", "is missing: set cert_file and key_file, or add [tls.acme], or set `self_signed = true`")
             }
-            (None, false, "", _) => check.wrong("tls.cert_file", "is missing beside key_file"),
-            (None, false, _, "") => check.wrong("tls.key_file", "is missing beside cert_file"),
+            (None, false, "", _) => check.wrong("tls.cert_file", "is required when key_file is set"),
+            (None, false, _, "") => check.wrong("tls.key_file", "is required when cert_file is set"),
             (None, false, ..) => {}
         }
         Tls::Files { cert: PathBuf::from(&self.cert_file), key: PathBuf::from(&self.key_file) }

@@ -32,7 +32,7 @@ impl ExpiryAlarm {
         let threshold = ALARM_DAYS.into_iter().filter(|days| left_days < *days).min();
         if threshold.is_some() && threshold != self.said_days {
             self.said_days = threshold;
-            tracing::warn!(left_days, "the DERP certificate expires soon: it must be renewed");
+            tracing::warn!(left_days, "the DERP certificate expires soon; renew it");
         }
     }
 }

@@ -58,14 +58,19 @@ fn parse_key(pem: &[u8]) -> Result<(PrivateKeyDer<'static>, Vec<u8>), &'static s
     let has = |label: &[u8]| pem.windows(label.len()).any(|part| part == label);
     let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| match () {
         () if has(b"ENCRYPTED") => {
-            "a private key as PEM, not encrypted: `openssl pkey -in FILE -out NEW_FILE` asks for the passphrase and takes it off"
+            "an unencrypted PEM private key: remove the passphrase with `openssl pkey -in FILE -out NEW_FILE`"
         }
-        () if has(b"BEGIN CERTIFICATE") => "a private key as PEM, and this is a certificate: the two files may be swapped",
-        () => "a private key as PEM, not encrypted",
+        () if has(b"BEGIN CERTIFICATE") => "a PEM private key, but found a certificate: the two files may be swapped",
+        () => "an unencrypted PEM private key",
     })?;
     let loaded = provider().key_provider.load_private_key(key.clone_key()).ok();
     let public = loaded.and_then(|key| Some(key.public_key()?.to_vec()));
-    Ok((key, public.ok_or("a whole private key: RSA of 2048 to 8192 bits, ECDSA on P-256, P-384 or P-521, or Ed25519")?))
+    Ok((
+        key,
+        public.ok_or(
+            "a complete private key of a supported type: RSA with 2048 to 8192 bits, ECDSA on P-256, P-384 or P-521, or Ed25519",
+        )?,
+    ))
 }
 
 /// Servers show their own certificate first, and some authorities hand it out last.
@@ -76,10 +81,10 @@ fn own_first(mut chain: Vec<CertificateDer<'static>>, public: &[u8]) -> Result<V
         is_own(&certificate).then_some((place, certificate.version()))
     });
     match own {
-        None => Err("a certificate with its own private key, and these two belong to different ones"),
-        Some((_, version)) if version != X509Version::V3 => Err(
-            "a certificate of version 3 with a subject alternative name; this one is older and has none, and clients refuse it",
-        ),
+        None => Err("a certificate that matches the private key"),
+        Some((_, version)) if version != X509Version::V3 => {
+            Err("an X.509 version 3 certificate with a subject alternative name; clients reject older versions")
+        }
         Some((place, _)) => {
             chain[..=place].rotate_right(1);
             Ok(chain)
@@ -91,11 +96,11 @@ fn own_first(mut chain: Vec<CertificateDer<'static>>, public: &[u8]) -> Result<V
 pub(super) fn parse_chain(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, &'static str> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).take(CHAIN_LEN_MAX + 1).collect();
     match chain {
-        Err(_) => Err("certificates as PEM"),
+        Err(_) => Err("PEM certificates"),
         Ok(chain) if chain.is_empty() => Err(if pem.starts_with(&[0x30]) {
-            "certificates as PEM, and this is DER: `openssl x509 -inform der -in FILE -out NEW_FILE` makes PEM of it"
+            "PEM certificates, but found DER: convert it with `openssl x509 -inform der -in FILE -out NEW_FILE`"
         } else {
-            "at least one certificate as PEM, the leaf first"
+            "at least one PEM certificate, leaf first"
         }),
         Ok(chain) if chain.len() > CHAIN_LEN_MAX => Err("at most 16 certificates"),
         Ok(chain) => Ok(chain),

@@ -60,7 +60,7 @@ impl Leaf {
         for name in certificate.subject_alternative_name().ok()?.into_iter().flat_map(|names| &names.value.general_names) {
             match name {
                 GeneralName::DNSName(text) | GeneralName::RFC822Name(text) | GeneralName::URI(text) if !text.is_ascii() => {
-                    malformed = Some("a name in it is not ASCII: wanted names as DNS has them, `xn--...`");
+                    malformed = Some("it contains a name that is not ASCII: use Punycode (`xn--...`)");
                 }
                 GeneralName::DNSName(name) => dns_names.push((*name).to_owned()),
                 GeneralName::IPAddress(octets) => addresses.extend(address(octets)),

@@ -78,7 +78,7 @@ pub enum CertificateError {
         source: io::Error,
     },
     /// A file cannot be written.
-    #[error("{field}: {}: cannot write: {source}", path.display())]
+    #[error("{field}: {}: failed to write: {source}", path.display())]
     Write {
         /// The field that names it or its directory.
         field: &'static str,
@@ -88,7 +88,7 @@ pub enum CertificateError {
         source: io::Error,
     },
     /// A file holds something else.
-    #[error("{field}: {}: wanted {wanted}", path.display())]
+    #[error("{field}: {}: expected {wanted}", path.display())]
     Content {
         /// The field that names it.
         field: &'static str,
@@ -98,10 +98,10 @@ pub enum CertificateError {
         wanted: &'static str,
     },
     /// Certificate and key do not belong together, or are of a kind that is not supported.
-    #[error("tls.cert_file and tls.key_file: {0}: wanted a certificate that clients can read, and its own private key")]
+    #[error("tls.cert_file and tls.key_file: {0}: expected a valid certificate and its matching private key")]
     Pair(#[from] rustls::Error),
     /// A certificate could not be made.
-    #[error("cannot make a certificate: {0}")]
+    #[error("failed to generate a certificate: {0}")]
     Make(#[from] rcgen::Error),
     /// Nobody is trusted to be the ACME directory.
     #[error("tls.acme.ca_file: {0}")]
@@ -264,15 +264,14 @@ impl ServerCertificate {
         let is_refused = self.shown.lock().said == Said::Refused && *self.standing.borrow() == CertificateStatus::Usable;
         let Some(leaf) = self.leaf().filter(|_| is_refused) else { return Vec::new() };
         let why = match leaf.issuer {
-            None => "nobody has signed it but itself, so they must have it in their trust store, or its pin in the DERP map"
-                .to_owned(),
+            None => "because it is self-signed: add it to their trust store, or pin it in the DERP map".to_owned(),
             Some(Issuer { name, shown: None, .. }) => format!(
-                "they do not know `{name}`, who signed it: if that is an intermediate authority, put its certificate behind the node's own in the \
-                 same file; otherwise into their trust store"
+                "because they do not know its issuer `{name}`: if that is an intermediate CA, append its certificate to \
+                 the node's certificate file; otherwise add it to their trust store"
             ),
-            Some(Issuer { name, .. }) => format!("they do not trust the authority above `{name}`, who signed it"),
+            Some(Issuer { name, .. }) => format!("because they do not trust the root CA above its issuer `{name}`"),
         };
-        vec![format!("clients refuse the DERP certificate, and none has taken it yet: most likely {why}")]
+        vec![format!("clients reject the DERP certificate and none has accepted it yet, most likely {why}")]
     }
 
     /// How the certificate stands with clients, now and whenever that changes: files, dates, orders, another name in the DERP map.
@@ -398,11 +397,11 @@ impl ServerCertificate {
     fn tell(&self, fault: Option<&Fault>) {
         let place = self.place();
         match fault {
-            None => tracing::info!(%place, "clients can verify this node by its certificate again"),
+            None => tracing::info!(%place, "clients can verify this node's certificate again"),
             // Each order that fails is told by itself.
-            Some(Fault::Pending { .. }) => tracing::info!(%place, "clients cannot verify this node before it has a certificate"),
+            Some(Fault::Pending { .. }) => tracing::info!(%place, "clients cannot verify this node until it has a certificate"),
             Some(fault) if *self.standing.borrow() == CertificateStatus::Usable => {
-                tracing::warn!(%place, %fault, "clients take this certificate, or that of a proxy in front, by another name than the DERP map has");
+                tracing::warn!(%place, %fault, "clients accept this certificate, or a proxy's, under a name that differs from the DERP map");
             }
             Some(fault) => tracing::error!(%place, %fault, "no client can verify this node"),
         }
@@ -432,7 +431,7 @@ impl ServerCertificate {
         if stamp == seen.stamp {
             if let Some(pair) = seen.refused.take_if(|pair| self.worse(pair, now).is_none()) {
                 self.take_up(pair, now);
-                tracing::info!(%file, "took up the certificate that was refused before: by now it is as good as the one in use");
+                tracing::info!(%file, "loaded the previously rejected certificate, which is now no worse than the current one");
             }
             return;
         }
@@ -442,18 +441,18 @@ impl ServerCertificate {
             Err(error) => {
                 // One of the two may not have been written yet; the next change is looked at again.
                 metrics.certificate_reloaded("refused");
-                tracing::warn!(%error, "the changed certificate cannot be used; the one in use stays");
+                tracing::warn!(%error, "failed to reload the certificate; keeping the current one");
                 return;
             }
         };
         if let Some(fault) = self.worse(&pair, now) {
             metrics.certificate_reloaded("refused");
-            tracing::error!(%file, %fault, "the changed certificate is worse than the one in use, which stays");
+            tracing::error!(%file, %fault, "the changed certificate is worse than the current one; keeping the current one");
             seen.refused = Some(pair);
         } else {
             metrics.certificate_reloaded("ok");
             self.take_up(pair, now);
-            tracing::info!(%file, "took up the changed certificate");
+            tracing::info!(%file, "reloaded the certificate");
         }
     }
 
@@ -496,14 +495,14 @@ impl ServerCertificate {
                 self.take_up(pair, clock());
                 renewal.succeeded(clock(), self.leaf().map(|leaf| leaf.validity));
                 metrics.certificate_renewed("ok");
-                tracing::info!(directory = client.directory(), domains = ?client.domains(), "took up a new certificate");
+                tracing::info!(directory = client.directory(), domains = ?client.domains(), "installed a new certificate");
             }
             Err(error) => {
                 renewal.failed(clock());
                 let wait = renewal.leave_alone(client.wants_to_be_left_alone());
                 *self.problem.lock() = Some(error.to_string());
                 metrics.certificate_renewed("failed");
-                tracing::warn!(%error, retry_s = wait.as_secs(), "there is no new certificate; the one in use stays");
+                tracing::warn!(%error, retry_s = wait.as_secs(), "failed to obtain a new certificate; keeping the current one");
             }
         }
     }

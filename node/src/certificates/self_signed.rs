@@ -30,7 +30,7 @@ pub(super) fn kept(file: &Path, names: &[String], now: SystemTime) -> Result<Pai
         let aside = file.with_added_extension("old");
         tracing::warn!(
             file = %file.display(), old = %aside.display(),
-            "the self-signed certificate is replaced, and so is its pin: it is for other names, or not valid for long"
+            "replacing the self-signed certificate because its names differ or its validity is too short; its pin changes"
         );
         let old = fs::read_to_string(file);
         let old = old.map_err(|source| CertificateError::Read { field: FIELD, path: file.to_owned(), source })?;

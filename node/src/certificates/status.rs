@@ -146,48 +146,52 @@ impl fmt::Display for Fault {
         let because = |problem: &Option<String>| problem.as_ref().map(|problem| format!(": {problem}")).unwrap_or_default();
         let date = |at: &SystemTime| fmt_http_date(*at);
         match self {
-            Self::Pending { problem } => write!(f, "there is no certificate from the ACME directory yet{}", because(problem)),
+            Self::Pending { problem } => write!(f, "the ACME server has not issued a certificate yet{}", because(problem)),
             Self::Expired { at, problem } => {
-                write!(f, "the DERP certificate has expired ({}), wanted one that is valid now{}", date(at), because(problem))
+                write!(f, "the DERP certificate has expired ({}) and must be renewed{}", date(at), because(problem))
             }
             Self::NotValidYet { from } => write!(
                 f,
-                "the DERP certificate is not valid before {}: wait until then, install one that is valid now, or set this machine's clock",
+                "the DERP certificate is not valid before {}: wait until then, install a currently valid one, or correct \
+                 the system clock",
                 date(from)
             ),
             Self::OtherName { wanted, names } => write!(
                 f,
-                "the DERP certificate is for {}, and clients check it for `{wanted}`: wanted a certificate for that name, or another \
-                 advertise.host_name",
+                "the DERP certificate is for {}, but clients expect `{wanted}`: install a certificate for that name, or \
+                 change advertise.host_name",
                 names.join(", ")
             ),
             Self::CommonNameAlone { wanted } => write!(
                 f,
-                "the DERP certificate names nobody but in its common name, at which clients do not look: wanted one with the subject \
+                "the DERP certificate has only a common name, which clients ignore: install one with the subject \
                  alternative name `{wanted}`"
             ),
             Self::OtherPin { digest } => write!(
                 f,
-                "the DERP certificate is not the one that advertise.cert_name pins: wanted that one, or the pin `sha256-raw:{digest}`"
+                "the DERP certificate does not match the pin in advertise.cert_name: install the pinned certificate, or \
+                 change the pin to `sha256-raw:{digest}`"
             ),
             Self::NotForServers => f.write_str(
-                "the DERP certificate is not for servers: wanted one with the extended key usage serverAuth, or without any",
+                "the DERP certificate is not valid for servers: install one with the extended key usage serverAuth, or \
+                 with no extended key usage",
             ),
-            Self::Malformed { why } => write!(f, "clients cannot read the DERP certificate: {why}"),
+            Self::Malformed { why } => write!(f, "clients cannot parse the DERP certificate: {why}"),
             Self::IssuerMissing { issuer } => write!(
                 f,
-                "clients do not know who signed the DERP certificate, `{issuer}`: wanted the certificate of that authority behind the node's own \
-                 in the same file (`fullchain.pem`)"
+                "clients do not know the DERP certificate's issuer, `{issuer}`: append the issuer's certificate to the \
+                 node's certificate file (`fullchain.pem`)"
             ),
             Self::IssuerOutOfDate { issuer, from, to } => write!(
                 f,
-                "the certificate of `{issuer}`, which signed the DERP certificate, is valid from {} to {} alone: wanted its present one behind the \
-                 node's own in the same file",
+                "the certificate of `{issuer}`, the DERP certificate's issuer, is only valid from {} to {}: replace it in \
+                 the node's certificate file with the issuer's current one",
                 date(from),
                 date(to)
             ),
             Self::OutdatedSignature => f.write_str(
-                "the DERP certificate, or that of the authority behind it, is signed by way of SHA-1 or MD5, which clients refuse: wanted SHA-256",
+                "the DERP certificate or its issuer's certificate is signed with SHA-1 or MD5, which clients reject: \
+                 install one signed with SHA-256",
             ),
         }
     }

@@ -355,12 +355,16 @@ fn a_pair_is_read_in_whatever_form_it_was_saved_or_named_with_what_to_do() {
         (bytes(&(issuer.clone() + &cert)), bytes(&key), Ok(2)),
         (bytes(&(issuer.clone() + &issuer + &cert + &issuer)), bytes(&(cert.clone() + &key)), Ok(4)),
         (bytes(&issuer), bytes(&key), Err("tls.cert_file: ")),
-        (bytes(&issuer), bytes(&key), Err("its own private key")),
+        (bytes(&issuer), bytes(&key), Err("matches the private key")),
         (own.certificate.der().to_vec(), bytes(&key), Err("openssl x509 -inform der")),
-        (bytes(&key), bytes(&cert), Err("at least one certificate")),
+        (bytes(&key), bytes(&cert), Err("at least one PEM certificate")),
         (bytes(&cert), bytes(&cert), Err("swapped")),
         (bytes(&cert), bytes(&key.replace("PRIVATE", "ENCRYPTED PRIVATE")), Err("openssl pkey")),
-        (bytes(&cert), bytes("-----BEGIN PRIVATE KEY-----\nMAA=\n-----END PRIVATE KEY-----\n"), Err("RSA of 2048 to 8192 bits")),
+        (
+            bytes(&cert),
+            bytes("-----BEGIN PRIVATE KEY-----\nMAA=\n-----END PRIVATE KEY-----\n"),
+            Err("RSA with 2048 to 8192 bits"),
+        ),
     ] {
         fs::write(dir.path().join("cert.pem"), cert_file).unwrap();
         fs::write(dir.path().join("key.pem"), key_file).unwrap();
@@ -425,11 +429,11 @@ fn files_that_cannot_be_used_are_named() {
     assert!(error().contains("tls.cert_file: ") && error().contains("cert.pem"), "{}", error());
     write_pair(dir.path(), "one.example");
     fs::write(dir.path().join("key.pem"), "").unwrap();
-    assert!(error().contains("tls.key_file: ") && error().contains("private key as PEM"), "{}", error());
+    assert!(error().contains("tls.key_file: ") && error().contains("PEM private key"), "{}", error());
     let own = fs::read(dir.path().join("cert.pem")).unwrap();
     write_pair(dir.path(), "other.example");
     fs::write(dir.path().join("cert.pem"), own).unwrap();
-    assert!(error().contains("its own private key"), "{}", error());
+    assert!(error().contains("matches the private key"), "{}", error());
 }
 
 #[tokio::test]
@@ -498,7 +502,7 @@ async fn an_acme_handshake_gets_through_only_while_its_challenge_is_under_way() 
     let dir = tempfile::tempdir().unwrap();
     let certificate = load(&acme(dir.path()), &["node.example"]).unwrap();
     let config = certificate.server_config().unwrap();
-    assert!(certificate.not_ready_because(wall_clock())[0].contains("no certificate from the ACME directory yet"));
+    assert!(certificate.not_ready_because(wall_clock())[0].contains("has not issued a certificate yet"));
     assert!(handshake(&config, &[ACME_TLS], false).await.is_err());
 
     let minted = generate::challenge("node.example", &[7; 32], wall_clock()).unwrap().into_pair();

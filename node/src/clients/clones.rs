@@ -18,7 +18,7 @@ use super::registry::Registry;
 const RECHECK: Duration = Duration::from_secs(5);
 
 /// Shown by the client to its user.
-const PROBLEM: &str = "this machine's relay key is in use on another machine too: one of them is a copy of the other";
+const PROBLEM: &str = "this machine's relay key is also in use on another machine: one of them is a clone of the other";
 
 /// Watches the keys that are home both here and elsewhere.
 pub(super) struct CloneWatch {

@@ -28,19 +28,19 @@ impl ClientMetrics {
     /// Declares everything under `causeway_clients_`.
     pub fn register(&self, registry: &mut Registry) {
         let mut gauge = |name: &str, help: &str, gauge: &Gauge| registry.register(name, help, gauge.clone());
-        gauge("causeway_clients_connections", "DERP connections logged in", &self.connections);
-        gauge("causeway_clients_home_connections", "Connections that are their client's home", &self.home_connections);
+        gauge("causeway_clients_connections", "Logged-in DERP connections", &self.connections);
+        gauge("causeway_clients_home_connections", "Connections that the client has marked as its home", &self.home_connections);
         gauge("causeway_clients_not_ideal_connections", "Connections with an Ideal-Node header", &self.not_ideal_connections);
-        gauge("causeway_clients_mesh_peers", "Stock derpers meshing with this node", &self.derpers);
+        gauge("causeway_clients_mesh_peers", "Upstream derpers meshing with this node", &self.derpers);
         gauge(
             "causeway_clients_clone_alarms",
-            "Keys that are home here and elsewhere, both proven, for 30 s",
+            "Keys with a live home connection both here and on another node for 30 s",
             &self.clone_alarms,
         );
         let mut counter = |name: &str, help: &str, counter: &Counter| registry.register(name, help, counter.clone());
         counter(
             "causeway_clients_duplicate_connections",
-            "Connections whose key was connected already",
+            "Connections whose key was already connected",
             &self.duplicate_connections,
         );
         counter("causeway_clients_home_moves_in", "Changes to home more than 5 s after login", &self.home_moves_in);
@@ -48,12 +48,16 @@ impl ClientMetrics {
         counter("causeway_clients_clone_alarms_raised", "Clone alarms raised", &self.clone_alarms_raised);
         counter(
             "causeway_clients_left_behind",
-            "Connections that did not answer when their key was claimed elsewhere too",
+            "Connections that failed a liveness check after their key was also claimed on another node",
             &self.left_behind,
         );
-        counter("causeway_clients_not_announced", "Clients of siblings too many to tell stock derpers of", &self.not_announced);
-        counter("causeway_clients_evicted", "Connections closed because their key had too many", &self.evicted);
-        counter("causeway_clients_rate_pauses", "Times a client that sends too fast was not read from", &self.rate_pauses);
+        counter(
+            "causeway_clients_not_announced",
+            "Clients of other nodes not announced to upstream derpers because of the limit",
+            &self.not_announced,
+        );
+        counter("causeway_clients_evicted", "Connections closed by the per-key connection limit", &self.evicted);
+        counter("causeway_clients_rate_pauses", "Times that reading from a client was paused by a rate limit", &self.rate_pauses);
     }
 
     /// How often a client that sends too fast was not read from.

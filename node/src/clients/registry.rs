@@ -51,7 +51,7 @@ const HOME_MOVE_AFTER: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RegisterError {
     /// The node claims as many keys as it may.
-    #[error("this node claims as many keys as it may")]
+    #[error("this node has reached its limit of claimed keys")]
     OwnerLogFull,
 }
 

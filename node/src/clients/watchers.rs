@@ -25,7 +25,7 @@ pub const WATCHERS_MAX: usize = 64;
 
 /// There are [`WATCHERS_MAX`] watchers already.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{WATCHERS_MAX} connections watch already")]
+#[error("the limit of {WATCHERS_MAX} watching connections is reached")]
 pub struct TooManyWatchers;
 
 /// Whose clients stock derpers are told of.

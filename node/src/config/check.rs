@@ -55,9 +55,9 @@ impl Check {
     pub(crate) fn name(&mut self, field: &str, text: &str) -> String {
         let good = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.';
         if text.is_empty() {
-            self.wrong(field, "is missing: give the node a name that is unique in the fleet, such as fra-1");
+            self.wrong(field, "is missing: set a node name that is unique in the fleet, such as fra-1");
         } else if text.len() > NAME_LEN_MAX || !text.chars().all(good) {
-            self.wrong(field, format!("`{text}` is not 1 to {NAME_LEN_MAX} characters of a-z, 0-9, `-` and `.`"));
+            self.wrong(field, format!("invalid name `{text}`: expected 1 to {NAME_LEN_MAX} characters of a-z, 0-9, `-` and `.`"));
         }
         text.to_owned()
     }
@@ -95,13 +95,13 @@ impl Check {
 
     pub(crate) fn list_len(&mut self, field: &str, len: usize) {
         if len > LIST_LEN_MAX {
-            self.wrong(field, format!("has {len} entries, at most {LIST_LEN_MAX} are taken"));
+            self.wrong(field, format!("has {len} entries; the limit is {LIST_LEN_MAX}"));
         }
     }
 
     pub(crate) fn address(&mut self, field: &str, text: &str) -> SocketAddr {
         text.parse().unwrap_or_else(|_| {
-            self.wrong(field, format!("`{text}` is not ADDRESS:PORT, such as 0.0.0.0:443 or [::]:443"));
+            self.wrong(field, format!("invalid address `{text}`: expected ADDRESS:PORT, such as 0.0.0.0:443 or [::]:443"));
             SocketAddr::from(([0, 0, 0, 0], 0))
         })
     }
@@ -127,7 +127,7 @@ impl Check {
         let good =
             text.rsplit_once(':').is_some_and(|(host, port)| is_host(host) && port.parse().is_ok_and(|port: u16| port != 0));
         if !good {
-            self.wrong(field, format!("`{text}` is not HOST:PORT"));
+            self.wrong(field, format!("invalid address `{text}`: expected HOST:PORT"));
         }
     }
 }

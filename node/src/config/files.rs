@@ -40,10 +40,10 @@ impl Files {
         let credential = std::env::var_os("CREDENTIALS_DIRECTORY").is_some_and(|directory| path.starts_with(directory));
         let mode = metadata.permissions().mode() & 0o777;
         if mode & 0o077 != 0 && !credential {
-            return Err(format!("may be read by others (mode {mode:03o}): wanted mode 600"));
+            return Err(format!("is accessible to other users (mode {mode:03o}): restrict it with `chmod 600`"));
         }
         if metadata.len() > KEY_FILE_LEN_MAX {
-            return Err(format!("is longer than {KEY_FILE_LEN_MAX} bytes: wanted a key of 64 hex digits"));
+            return Err(format!("is longer than {KEY_FILE_LEN_MAX} bytes: expected a key of 64 hex digits"));
         }
         let bytes = Zeroizing::new(std::fs::read(path).map_err(|error| format!("cannot read: {error}"))?);
         decode(&bytes).map(|text| Zeroizing::new(text.into_owned())).map_err(text)
@@ -62,7 +62,7 @@ impl Files {
     }
 
     fn there(self) -> Result<(), String> {
-        if self == Self::Here { Ok(()) } else { Err("is not there".to_owned()) }
+        if self == Self::Here { Ok(()) } else { Err("does not exist".to_owned()) }
     }
 }
 

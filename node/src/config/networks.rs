@@ -36,7 +36,7 @@ impl std::str::FromStr for Cidr {
 
     /// Parses `ADDRESS/BITS`; an address alone is a network of one.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const WANTED: &str = "a network is ADDRESS/BITS, such as 10.0.0.0/8 or fd00::/8";
+        const WANTED: &str = "invalid network: expected ADDRESS/BITS, such as 10.0.0.0/8 or fd00::/8";
         let (address, bits) = text.split_once('/').map_or((text, None), |(address, bits)| (address, Some(bits)));
         let address: IpAddr = address.parse().map_err(|_| WANTED)?;
         let width = if address.is_ipv4() { 32 } else { 128 };

@@ -147,7 +147,7 @@ impl Check {
         for Field { name, range, .. } in fields {
             let number = values.get(*name).and_then(toml::Value::as_integer).and_then(|number| u64::try_from(number).ok());
             if let Some(number) = number.filter(|number| !range.contains(number)) {
-                let message = format!("{number} is out of range: wanted {} to {}", range.start(), range.end());
+                let message = format!("{number} is out of range: expected {} to {}", range.start(), range.end());
                 self.wrong(&format!("{section}.{name}"), message);
             }
         }

@@ -41,7 +41,7 @@ pub fn parse<T: DeserializeOwned>(path: &Path, text: &str, sets: &[String]) -> R
 
 /// With one `KEY=VALUE` more: the first meaning of VALUE that the field can have.
 fn overridden<T: DeserializeOwned>(table: &toml::Table, set: &str) -> Result<(toml::Table, T), String> {
-    let (key, value) = set.split_once('=').ok_or("wanted KEY=VALUE, such as region.id=901")?;
+    let (key, value) = set.split_once('=').ok_or("expected KEY=VALUE, such as region.id=901")?;
     let mut first_error = None;
     for value in meanings(value.trim()) {
         let mut table = table.clone();
@@ -73,7 +73,7 @@ fn no_plain_character(text: &str, at: usize) -> Option<String> {
         _ => None,
     });
     found.map(|(c, kind, wanted)| {
-        format!("\nthe line has another {kind} (U+{:04X}) than TOML knows: wanted {wanted}", u32::from(c))
+        format!("\nthe line contains a non-ASCII {kind} (U+{:04X}): replace it with {wanted}", u32::from(c))
     })
 }
 

@@ -15,25 +15,24 @@ const DERPERS_MAX: usize = 64;
 const DERPER_KEYS_MAX: u64 = (CLIENTS_PER_OWNER_MAX / 2) as u64;
 
 section! {
-    /// Meshes this node with stock derpers on the DERP port, in both directions.
+    /// Mesh with upstream derpers on the DERP port, in both directions.
     pub struct DerpMeshSection {
-        /// The key is another than the fleet's mesh key, because it is sent to whoever answers. File
-        /// with 64 hex digits, mode 600: the derpers' --mesh-psk-file. Empty: off.
+        /// The derpers' --mesh-psk-file: 64 hex digits, mode 600. Do not reuse the fleet's mesh key,
+        /// because this key is sent to every server that the node dials. Empty: off.
         key_file: String;
-        /// Networks that derpers dial this node from, such as ["192.0.2.0/24"]. key_file needs
-        /// this, `with`, or both.
+        /// Networks that derpers connect from, such as ["192.0.2.0/24"]. key_file requires `allow`, `with`,
+        /// or both.
         allow: Vec<String>;
-        /// Derpers that this node dials, as in their --mesh-with: "derp1.example.com",
-        /// "derp1.example.com:8443", or with the host that TCP goes to,
-        /// "derp1.example.com/10.0.0.1". Their clients are then reachable from the whole fleet. A
-        /// list that names this node, or other nodes of the fleet, does no harm. At most 64.
+        /// Derpers to dial, in the format of --mesh-with: "derp1.example.com", "derp1.example.com:8443", or
+        /// "derp1.example.com/10.0.0.1" to dial a different host. Their clients become reachable from the
+        /// whole fleet. The list may safely include nodes of this fleet. At most 64 entries.
         with: Vec<String>;
-        /// PEM file with the roots that verify those derpers' certificates. Empty: the system's.
+        /// PEM file with the root certificates that verify those derpers. Empty: the system's.
         ca_file: String;
-        /// Whose clients the derpers that dial this node are told of, beside its own: all of its
-        /// "region", or of the "fleet".
+        /// Which clients to announce to derpers that connect to this node, in addition to its own: those of
+        /// the "region" or of the whole "fleet".
         announce: Announce = Announce::Region;
-        /// Most keys of derpers' clients that this node makes reachable, {range}.
+        /// Maximum number of derpers' clients that this node makes reachable, {range}.
         keys_max: usize = 10_000, range: 1..=DERPER_KEYS_MAX;
     }
 }
@@ -69,7 +68,8 @@ impl std::str::FromStr for Derper {
 
     /// Parses `HOST[:PORT][/DIAL_HOST]`, as stock derpers do (`docs/operations/mixing-derpers.md`).
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const WANTED: &str = "wanted HOST, HOST:PORT or HOST/DIAL_HOST, such as derp1.example.com or derp1.example.com/10.0.0.1";
+        const WANTED: &str =
+            "expected HOST, HOST:PORT or HOST/DIAL_HOST, such as derp1.example.com or derp1.example.com/10.0.0.1";
         let (host, dial_host) = text.split_once('/').map_or((text, None), |(host, dial)| (host, Some(dial)));
         if dial_host.is_some_and(|dial| dial.is_empty() || dial.contains(['/', ' '])) || host.contains(' ') {
             return Err(WANTED);
@@ -92,13 +92,13 @@ impl Section for DerpMeshSection {
         let has_derpers = !(self.allow.is_empty() && self.with.is_empty());
         if self.key_file.is_empty() {
             if has_derpers {
-                check.wrong("derp_mesh.key_file", "is missing beside derp_mesh.allow or derp_mesh.with");
+                check.wrong("derp_mesh.key_file", "is required when derp_mesh.allow or derp_mesh.with is set");
             }
             return None;
         }
         if !has_derpers {
-            let message = "is missing: list the networks stock derpers mesh from, such as [\"192.0.2.0/24\"], or derpers to \
-                           dial in derp_mesh.with";
+            let message = "is missing: list the networks that derpers connect from, such as [\"192.0.2.0/24\"], or list derpers to \
+                 dial in derp_mesh.with";
             check.wrong("derp_mesh.allow", message);
         }
         let key = check.secret("derp_mesh.key_file", &self.key_file, MeshKey::from_typed)?;
@@ -110,12 +110,12 @@ impl DerpMeshSection {
     fn derpers(&self, check: &mut Check) -> Vec<Derper> {
         const FIELD: &str = "derp_mesh.with";
         if self.with.len() > DERPERS_MAX {
-            check.wrong(FIELD, format!("has {} entries, at most {DERPERS_MAX} are taken", self.with.len()));
+            check.wrong(FIELD, format!("has {} entries; the limit is {DERPERS_MAX}", self.with.len()));
         }
         let mut derpers: Vec<Derper> = Vec::new();
         for text in &self.with {
             match text.parse() {
-                Ok(derper) if derpers.contains(&derper) => check.wrong(FIELD, format!("`{text}` is named twice")),
+                Ok(derper) if derpers.contains(&derper) => check.wrong(FIELD, format!("`{text}` is listed twice")),
                 Ok(derper) => derpers.push(derper),
                 Err(why) => check.wrong(FIELD, format!("`{text}`: {why}")),
             }

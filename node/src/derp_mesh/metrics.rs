@@ -31,28 +31,28 @@ impl DerpMeshMetrics {
     /// Declares everything under `causeway_derp_mesh_`.
     pub fn register(&self, registry: &mut Registry) {
         let mut gauge = |name: &str, help: &str, gauge: &Gauge| registry.register(name, help, gauge.clone());
-        gauge("causeway_derp_mesh_links_up", "Stock derpers that this node is linked to", &self.up);
-        gauge("causeway_derp_mesh_keys", "Keys that linked stock derpers hold", &self.keys);
-        gauge("causeway_derp_mesh_shared_keys", "Keys that several linked stock derpers hold", &self.shared_keys);
+        gauge("causeway_derp_mesh_links_up", "Upstream derpers that this node is linked to", &self.up);
+        gauge("causeway_derp_mesh_keys", "Keys connected to linked derpers", &self.keys);
+        gauge("causeway_derp_mesh_shared_keys", "Keys connected to more than one linked derper", &self.shared_keys);
         let mut counter = |name: &str, help: &str, counter: &Counter| registry.register(name, help, counter.clone());
-        counter("causeway_derp_mesh_dial_failures", "Stock derpers that could not be linked to", &self.dials_failed);
-        counter("causeway_derp_mesh_keys_refused", "Keys that were too many to make reachable", &self.keys_refused);
+        counter("causeway_derp_mesh_dial_failures", "Failed attempts to link to a derper", &self.dials_failed);
+        counter("causeway_derp_mesh_keys_refused", "Keys of derpers' clients ignored because of the limit", &self.keys_refused);
         counter(
             "causeway_derp_mesh_multi_forwarders_created",
-            "Keys that a second stock derper announced",
+            "Times that a second derper announced a key",
             &self.multi_forwarders_created,
         );
         counter(
             "causeway_derp_mesh_multi_forwarders_deleted",
-            "Keys that all stock derpers but one lost",
+            "Times that a key went from several derpers to one",
             &self.multi_forwarders_deleted,
         );
         counter(
             "causeway_derp_mesh_strange_departures",
-            "Departures told by a stock derper that had not announced the key",
+            "Departures reported by a derper that had not announced the key",
             &self.strange_departures,
         );
-        registry.register("causeway_derp_mesh_links_ended", "Links to stock derpers that ended", self.ended.clone());
+        registry.register("causeway_derp_mesh_links_ended", "Links to derpers that closed", self.ended.clone());
     }
 
     /// `reason` is one of the fixed labels of [`super::connection::LinkEnd`].

@@ -27,10 +27,10 @@ pub(super) async fn keep(parts: DerpMeshParts, derper: Derper) {
         };
         let (why, retry) = match linked {
             Ok(LinkEnd::Own) => {
-                tracing::info!(derper = %name, "not linked: this derper is this node itself");
+                tracing::info!(derper = %name, "skipping a derper address that points to this node");
                 return;
             }
-            Ok(LinkEnd::Sibling) => ("it is a node of this fleet".to_owned(), SIBLING_RETRY),
+            Ok(LinkEnd::Sibling) => ("the address belongs to a node of this fleet".to_owned(), SIBLING_RETRY),
             Ok(end) => (end.to_string(), WATCH_RETRY),
             Err(error) => {
                 parts.derpers.metrics().dials_failed.inc();
@@ -38,7 +38,7 @@ pub(super) async fn keep(parts: DerpMeshParts, derper: Derper) {
             }
         };
         if why != last {
-            tracing::info!(derper = %name, %why, "not linked to a stock derper");
+            tracing::info!(derper = %name, %why, "not linked to a derper");
             last = why;
         }
         tokio::select! {
@@ -60,7 +60,7 @@ async fn link(parts: &DerpMeshParts, derper: &Derper) -> Result<LinkEnd, Connect
         return Ok(LinkEnd::Sibling);
     }
     let metrics = parts.derpers.metrics();
-    tracing::info!(derper = %derper.endpoint.name, remote = %logged_in.info().remote_addr, key = %server_key, "linked to a stock derper");
+    tracing::info!(derper = %derper.endpoint.name, remote = %logged_in.info().remote_addr, key = %server_key, "linked to a derper");
     metrics.up.inc();
     let sibling = async {
         while nodes.changed().await.is_ok() {
@@ -113,7 +113,7 @@ async fn elsewhere(endpoint: &Endpoint, dial_host: &str) -> Result<Endpoint, Con
         }
     }
     if found.is_empty() {
-        return Err(resolve(io::Error::new(io::ErrorKind::NotFound, "it has no address")));
+        return Err(resolve(io::Error::new(io::ErrorKind::NotFound, "the host name has no address")));
     }
     Ok(endpoint)
 }

@@ -32,7 +32,7 @@ type Links = Vec<Arc<dyn ExternalLink>>;
 
 /// This node claims as many keys of stock derpers' clients as it may.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this node claims as many keys of stock derpers' clients as it may")]
+#[error("this node has reached its limit of keys for derpers' clients")]
 pub struct KeysFull;
 
 /// The clients of all stock derpers that this node has a link to.

@@ -239,7 +239,7 @@ impl BootstrapDns {
         };
         if timeout(REFRESH_DEADLINE, round).await.is_err() {
             self.metrics.failures.inc();
-            tracing::warn!("bootstrap DNS was not resolved in time; what is missing keeps its last answer");
+            tracing::warn!("bootstrap DNS refresh timed out; unresolved names keep their previous addresses");
         }
         let document = if published.is_empty() { Bytes::new() } else { document(&published) };
         self.answers.store(Arc::new(Answers { published, document, unpublished }));
@@ -257,7 +257,7 @@ impl BootstrapDns {
         answer
             .inspect_err(|error| {
                 self.metrics.failures.inc();
-                tracing::warn!(name, error, "bootstrap DNS: not resolved");
+                tracing::warn!(name, error, "failed to resolve a bootstrap DNS name");
             })
             .ok()
     }

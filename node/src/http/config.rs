@@ -6,18 +6,18 @@ use crate::config::{Check, Cidr, Section, has_authority, section};
 
 section! {
     pub struct HttpSection {
-        /// The root page. Empty: a page that names the service. "blank": nothing. An http:// or
+        /// The root page. Empty: a page that describes the service. "blank": an empty page. An http:// or
         /// https:// URL: a redirect.
         home: String;
-        /// HTTP proxies in front (networks, such as ["10.0.0.0/24"]): their X-Forwarded-For is
-        /// believed, and over plain HTTP they may pass DERP on. Never list networks in which
-        /// clients are.
+        /// Networks of trusted reverse proxies, such as ["10.0.0.0/24"]. The node uses their
+        /// X-Forwarded-For header and accepts DERP from them over plain HTTP. Never list a network that
+        /// contains clients.
         trusted_proxies: Vec<String>;
-        /// The debug pages (/debug/) on `metrics.listen` open for this machine and for Tailscale
-        /// addresses; these networks may open them too, and on `derp.listen` as well.
+        /// Networks that may access the debug pages (/debug/) on both `metrics.listen` and `derp.listen`.
+        /// This machine and Tailscale addresses can always access them on `metrics.listen`.
         debug_networks: Vec<String>;
-        /// File with a key of at least 16 printable characters, mode 600: `?debugkey=KEY` opens the
-        /// debug pages from anywhere. Empty: none.
+        /// File (mode 600) with a key of at least 16 printable characters. `?debugkey=KEY` grants access to
+        /// the debug pages from any address. Empty: none.
         debug_key_file: String;
     }
 }
@@ -69,7 +69,7 @@ impl std::str::FromStr for DebugKey {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let good = text.len() >= DEBUG_KEY_LEN_MIN && text.bytes().all(|byte| byte.is_ascii_graphic());
-        if good { Ok(Self(text.to_owned())) } else { Err("wanted at least 16 printable characters without spaces") }
+        if good { Ok(Self(text.to_owned())) } else { Err("expected at least 16 printable characters without spaces") }
     }
 }
 
@@ -85,14 +85,17 @@ impl Section for HttpSection {
             "blank" => Home::Blank,
             url if url.starts_with("https://") || url.starts_with("http://") => {
                 if !has_authority(url) {
-                    check.wrong("http.home", format!("`{url}` names no host that one could be sent to"));
+                    check.wrong("http.home", format!("`{url}` has no valid host to redirect to"));
                 } else if !url.bytes().all(|byte| byte.is_ascii_graphic()) {
-                    check.wrong("http.home", "a URL holds no spaces, control characters or letters beyond ASCII");
+                    check.wrong("http.home", "the URL must not contain spaces, control characters or non-ASCII characters");
                 }
                 Home::Redirect(url.to_owned())
             }
             other => {
-                check.wrong("http.home", format!("`{other}` is neither empty, nor `blank`, nor an http:// or https:// URL"));
+                check.wrong(
+                    "http.home",
+                    format!("invalid value `{other}`: expected an empty string, `blank`, or an http:// or https:// URL"),
+                );
                 Home::Page
             }
         };

@@ -81,7 +81,7 @@ async fn answer(port: Port, site: &Site, remote: SocketAddr, head: &RequestHead)
         Reply::UpgradeToDerp | Reply::UpgradeToWebSocket(_) => {
             ("derp", Response::error(500, "HTTP/2 does not support taking over the connection"))
         }
-        Reply::Traffic(_) => ("debug", Response::error(501, "an endless page: ask for it by HTTP/1.1")),
+        Reply::Traffic(_) => ("debug", Response::error(501, "this streaming page requires HTTP/1.1")),
     };
     site.metrics.request(name, response.status);
     written(response, head.method == "HEAD")

@@ -25,7 +25,7 @@ pub enum Reply {
 pub(super) fn page(text: Result<String, std::fmt::Error>, content_type: &'static str) -> Response {
     match text {
         Ok(text) => Response::new(200, content_type, text),
-        Err(_) => Response::error(500, "a metric cannot be written"),
+        Err(_) => Response::error(500, "failed to encode the metrics"),
     }
 }
 

@@ -19,7 +19,7 @@ pub(super) fn path_of(head: &RequestHead) -> Result<String, Response> {
         return Err(if head.method == "OPTIONS" { Response::empty(200) } else { Response::empty(400).closing() });
     }
     let decoded = decoded(&head.path).filter(|path| path.starts_with('/'));
-    let decoded = decoded.ok_or_else(|| Response::error(400, "the target is no path").closing())?;
+    let decoded = decoded.ok_or_else(|| Response::error(400, "the request target is not a path").closing())?;
     let clean = clean(&head.path);
     if clean == head.path {
         return Ok(decoded);

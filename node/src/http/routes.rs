@@ -94,7 +94,7 @@ fn metrics_port(site: &Site, path: &str) -> (&'static str, Response) {
         "/metrics" => ("metrics", page(site.exporter.text(), exporter::CONTENT_TYPE)),
         "/healthz" => ("healthz", Response::new(200, TEXT, "ok\n")),
         "/readyz" => ("readyz", ready(site, true)),
-        _ => ("unknown", Response::error(404, "not found: there are /metrics, /healthz, /readyz and /debug/")),
+        _ => ("unknown", Response::error(404, "not found: this port serves /metrics, /healthz, /readyz and /debug/")),
     }
 }
 
@@ -123,19 +123,19 @@ fn acme_challenge(site: &Site, path: &str) -> Response {
     let token = path.strip_prefix(CHALLENGE_PATH).unwrap_or_default();
     match site.challenges.answer(token) {
         Some(answer) => Response::new(200, "application/octet-stream", answer),
-        None => Response::error(404, "no such challenge is under way"),
+        None => Response::error(404, "no such challenge is pending"),
     }
 }
 
 fn derp_map(site: &Site, head: &RequestHead) -> Response {
     if !matches!(head.method.as_str(), "GET" | "HEAD") {
-        return Response::error(405, "wanted GET or HEAD").with("Allow", "GET, HEAD");
+        return Response::error(405, "method not allowed: use GET or HEAD").with("Allow", "GET, HEAD");
     }
     let document = match site.derp_map.current() {
         Ok(Some(document)) => document,
         // An empty map would take every relay from who believes it.
-        Ok(None) => return Response::error(503, "no DERP map yet: ask again, or another node").with("Retry-After", "5"),
-        Err(_) => return Response::error(500, "the DERP map cannot be written"),
+        Ok(None) => return Response::error(503, "no DERP map yet: retry later, or try another node").with("Retry-After", "5"),
+        Err(_) => return Response::error(500, "failed to encode the DERP map"),
     };
     let known = head.header_values("If-None-Match").flat_map(|value| value.split(','));
     let unchanged = known.map(|tag| tag.trim().trim_start_matches("W/")).any(|tag| tag == "*" || tag == document.etag);
@@ -171,9 +171,9 @@ fn home(port: Port, site: &Site, head: &RequestHead, visitor: &Visitor) -> Respo
 fn root_page(node_name: &str, may_debug: bool) -> String {
     let debug = if may_debug { "<p><a href=\"/debug/\">Debug pages</a></p>\n" } else { "" };
     format!(
-        "<!DOCTYPE html>\n<html><head><title>Causeway</title></head><body><h1>Causeway</h1>\n\
-         <p>This is {node_name}, a relay of a Causeway fleet. It speaks DERP to clients whose packets cannot go direct; what it \
-         relays is encrypted end to end.</p>\n<p><a href=\"/derpmap\">DERP map</a></p>\n{debug}</body></html>\n"
+        "<!DOCTYPE html>\n<html><head><title>Causeway</title></head><body><h1>Causeway</h1>\n<p>This is {node_name}, a \
+         DERP relay in a Causeway fleet. It forwards end-to-end encrypted packets between clients that cannot connect \
+         directly.</p>\n<p><a href=\"/derpmap\">DERP map</a></p>\n{debug}</body></html>\n"
     )
 }
 

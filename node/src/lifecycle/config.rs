@@ -3,7 +3,7 @@
 use crate::config::{Check, Section, section};
 
 section! {
-    /// Threads. 0: chosen from the number of cores.
+    /// Worker threads for packet forwarding and for the control plane. 0: based on the number of cores.
     pub struct RuntimeSection {
         packet_threads: usize = 0, range: 0..=1024;
         control_threads: usize = 0, range: 0..=1024;

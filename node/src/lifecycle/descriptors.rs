@@ -16,7 +16,7 @@ pub fn clients_max(wanted: usize) -> usize {
     };
     let fit = fit(wanted, current);
     if fit < wanted {
-        tracing::info!(wanted, limit = fit, "limits.connections is lowered to fit the limit on open files (ulimit -n)");
+        tracing::info!(wanted, limit = fit, "lowered limits.connections to fit the limit on open files (ulimit -n)");
     }
     fit
 }

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The leash file cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("--leash {}: {source}: wanted a file on which the caller holds an exclusive lock", path.display())]
+#[error("--leash {}: {source}: expected a file on which the parent process holds an exclusive lock", path.display())]
 pub struct LeashError {
     path: PathBuf,
     source: io::Error,

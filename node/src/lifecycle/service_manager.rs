@@ -4,7 +4,7 @@ use sd_notify::NotifyState;
 
 /// Clients are served.
 pub fn ready() {
-    tell(&[NotifyState::Ready, NotifyState::Status("serves clients")]);
+    tell(&[NotifyState::Ready, NotifyState::Status("serving clients")]);
 }
 
 /// It is up to somebody else how long it takes until clients are served.
@@ -19,6 +19,6 @@ pub fn stopping() {
 
 fn tell(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        tracing::warn!(%error, ?states, "cannot tell the service manager, which may end the node for that");
+        tracing::warn!(%error, ?states, "failed to notify the service manager, which may stop the node as a result");
     }
 }

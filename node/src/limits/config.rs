@@ -25,46 +25,47 @@ const GIB: u64 = 1 << 30;
 
 section! {
     pub struct Limits {
-        /// Connections on the DERP door, all together. Lowered at start to fit the limit on open
-        /// files. The last eighth is for sources (IPv4 address or IPv6 /64) that have few.
+        /// Maximum DERP connections. Lowered at startup to fit the limit on open files. The last eighth is
+        /// reserved for sources (IPv4 address or IPv6 /64) with few connections.
         connections: usize = 50_000, range: 1..=1_000_000, live: true;
-        /// Connections that are logging in: all together, and per source. Further ones wait for up
-        /// to 8 s.
+        /// Maximum concurrent logins, in total and per source. Further connections are queued for up to 8
+        /// s.
         unauthenticated: usize = 2_048, range: 1..=1_000_000, live: true;
         unauthenticated_per_source: usize = 1_024, range: 1..=1_000_000, live: true;
-        /// New connections: per source and second, burst of a source, and per second and core for
-        /// everybody (burst: twice that; further ones wait for up to 8 s).
+        /// Rate and burst of new connections per source.
         accepts_per_second_per_source: u64 = 200, range: 1..=1_000_000, live: true;
         accept_burst_per_source: u64 = 10_000, range: 1..=1_000_000, live: true;
+        /// Rate of new connections from all sources, per core. The burst is twice the rate; further
+        /// connections are queued for up to 8 s.
         accepts_per_second_per_core: u64 = 500, range: 1..=1_000_000, live: true;
         // Stock clients hold a connection to the home region of each peer they talk to.
-        /// Logged-in connections of one source.
+        /// Maximum logged-in connections per source.
         authenticated_per_ipv4: usize = 25_000, range: 1..=1_000_000, live: true;
         authenticated_per_ipv6: usize = 25_000, range: 1..=1_000_000, live: true;
-        /// TLS handshakes at the same time, per core.
+        /// Maximum concurrent TLS handshakes per core.
         tls_handshakes_per_core: usize = 256, range: 1..=10_000, live: true;
-        /// Memory of everything that waits for clients and links together.
+        /// Memory limit for all packets queued for clients and links.
         queue_bytes_total: usize = MEMORY_BUDGET_BYTES, range: MIB..=1024 * GIB;
-        /// Bytes that may wait for one client: by default 32 packets of 64 KiB, which stock probers
-        /// keep under way. It shrinks to 64 KiB while more than 75 % of queue_bytes_total is in
-        /// use, and to 16 KiB above 90 %.
+        /// Queue size per client. The default holds 32 packets of 64 KiB, which the upstream prober keeps
+        /// in flight. It shrinks to 64 KiB while more than 75 % of queue_bytes_total is in use, and to 16
+        /// KiB above 90 %.
         client_queue_bytes: usize = CLIENT_QUEUE_BYTES, range: PACKET_ROOM..=GIB;
         // `stock-clients.md` section 2.
-        /// Connections of one key at this node. One more ends the one that has been inactive
-        /// longest. A stock client that reaches one region only has one for each home region of its
-        /// peers (cross-listed DERP map), so: at least as many as the fleet has regions.
+        /// Maximum connections per key on this node; a further one closes the least recently active. Set it
+        /// to at least the number of regions: with a cross-listed DERP map, a Tailscale client that reaches
+        /// only one region opens a connection for each home region of its peers.
         connections_per_key: usize = CONNECTIONS_PER_KEY, range: 1..=1_024, live: true;
-        /// Ingress of one key, over all its connections at this node. 0: no limit, otherwise at
-        /// least 65536. Whoever sends faster is not read from for a while; nothing is dropped.
+        /// Ingress rate limit and burst per key, across all of its connections on this node. 0: no limit;
+        /// otherwise at least 65536. The node pauses reading from a faster sender and drops nothing.
         key_rate_bits_per_second: u64 = 0, range: 0..=1_000_000_000_000, live: true;
         // What a prober keeps under way passes at once.
         key_burst_bytes: u64 = CLIENT_QUEUE_BYTES as u64, range: PACKET_ROOM..=GIB, live: true;
-        /// Ingress of one connection, bytes of frames without their headers. 0: no limit, otherwise
-        /// at least 8192. Clients are told at login, and stock ones then drop what does not fit. A
-        /// burst below 65568 is raised to it.
+        /// Ingress rate limit and burst per connection, in frame bytes without headers. 0: no limit;
+        /// otherwise at least 8192. The limit is advertised at login, and Tailscale clients drop packets
+        /// that exceed it. A burst below 65568 is raised to that value.
         client_rate_bytes_per_second: u64 = 0, range: 0..=125_000_000_000, live: true;
         client_burst_bytes: u64 = CLIENT_QUEUE_BYTES as u64, range: 0..=GIB, live: true;
-        /// STUN answers per second.
+        /// Maximum STUN responses per second.
         stun_answers_per_second: u64 = 100_000, range: 1..=100_000_000;
     }
 }
@@ -78,7 +79,7 @@ impl Section for Limits {
             ("limits.client_rate_bytes_per_second", self.client_rate_bytes_per_second, RATE_MIN),
         ] {
             if rate > 0 && rate < least {
-                check.wrong(field, format!("{rate} is too slow: wanted 0 (no limit) or at least {least}"));
+                check.wrong(field, format!("{rate} is too low: expected 0 (no limit) or at least {least}"));
             }
         }
         self.clone()

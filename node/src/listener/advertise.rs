@@ -7,27 +7,27 @@ use causeway_proto::derpmap::{is_cert_name, is_host_name};
 use crate::config::{Check, Section, as_dialled, section};
 
 section! {
-    /// What the DERP map and the other nodes are told about this node.
+    /// How this node appears in the DERP map and to other nodes.
     pub struct AdvertiseSection {
-        /// DNS name (or address) that clients dial and whose certificate they check. No default.
+        /// DNS name or IP address that clients dial and verify the certificate against. Required.
         host_name: String, example: "fra-1.relay.example";
-        /// Fixed addresses. Empty: clients ask DNS. `none`: this family is not offered.
+        /// Fixed IP addresses. Empty: clients use DNS. `none`: disable this address family.
         ipv4: String;
         ipv6: String;
-        /// Ports as clients see them. 0: the bound ones.
+        /// Ports that clients dial. 0: the bound port.
         derp_port: u16 = 0;
         stun_port: u16 = 0;
-        /// Port 80 reaches `derp.plain_http_listen`: clients then check for captive portals there.
+        /// Set this if port 80 reaches `derp.plain_http_listen`. Clients then use it to detect captive
+        /// portals.
         can_port80: bool = false;
-        /// The DERP map lists this node for STUN alone, not as a relay. It still relays for whoever
-        /// connects.
+        /// List this node in the DERP map for STUN only. It still relays for clients that connect to it.
         stun_only: bool = false;
-        /// Certificate name to expect instead of host_name, or `sha256-raw:` and the digest of the
-        /// certificate. Empty: host_name.
+        /// Certificate name that clients verify, or `sha256-raw:` and the certificate's digest. Empty:
+        /// host_name.
         cert_name: String;
-        /// Tells clients to skip certificate checks. For tests only.
+        /// Make clients skip certificate verification. For tests only.
         insecure_for_tests: bool = false;
-        /// HOST:PORT that other nodes dial. Empty: host_name (ipv4 if set) and the bound mesh port.
+        /// HOST:PORT that other nodes dial. Empty: host_name (or ipv4, if set) and the bound mesh port.
         mesh: String;
     }
 }
@@ -62,12 +62,15 @@ impl Section for AdvertiseSection {
 
     fn settings(&self, check: &mut Check) -> Advertise {
         if self.host_name.is_empty() {
-            check.wrong("advertise.host_name", "is missing: the DNS name (or address) by which clients reach this node");
+            check.wrong("advertise.host_name", "is missing: set the DNS name or IP address that clients use to reach this node");
         } else if !is_host_name(&as_dialled(&self.host_name)) {
-            check.wrong("advertise.host_name", format!("`{}` is not a host name without port", self.host_name));
+            check.wrong(
+                "advertise.host_name",
+                format!("invalid host name `{}`: expected a DNS name or IP address without a port", self.host_name),
+            );
         }
         if !is_cert_name(&self.cert_name) {
-            let message = format!("`{}` is neither a DNS name nor `sha256-raw:` and 64 hex digits", self.cert_name);
+            let message = format!("invalid value `{}`: expected a DNS name, or `sha256-raw:` and 64 hex digits", self.cert_name);
             check.wrong("advertise.cert_name", message);
         }
         family(check, "advertise.ipv4", &self.ipv4, IpAddr::is_ipv4);
@@ -92,6 +95,9 @@ impl Section for AdvertiseSection {
 
 fn family(check: &mut Check, field: &str, text: &str, right: fn(&IpAddr) -> bool) {
     if !matches!(text, "" | "none") && !text.parse().is_ok_and(|address| right(&address)) {
-        check.wrong(field, format!("`{text}` is neither such an address, nor `none`, nor empty"));
+        check.wrong(
+            field,
+            format!("invalid address `{text}`: expected an address of this IP version, `none`, or an empty string"),
+        );
     }
 }

@@ -71,7 +71,11 @@ impl IngressMetrics {
         let ingress = registry.sub_registry_with_prefix("causeway_ingress");
         ingress.register("accepted_connections", "Connections accepted", self.accepted.clone());
         ingress.register("accept_errors", "Failures to accept a connection", self.accept_errors.clone());
-        ingress.register("shed_connections", "Connections closed for want of descriptors", self.shed.clone());
+        ingress.register(
+            "shed_connections",
+            "Connections closed because the node ran out of file descriptors",
+            self.shed.clone(),
+        );
         ingress.register(
             "refused_connections",
             "Connections closed on arrival or before they were upgraded",
@@ -80,21 +84,25 @@ impl IngressMetrics {
         ingress.register("tls_handshakes", "TLS handshakes with clients", self.tls_handshakes.clone());
         ingress.register(
             "certificate_expiry_timestamp_seconds",
-            "When the DERP certificate expires",
+            "Expiry time of the DERP certificate",
             self.certificate_expiry.clone(),
         );
         ingress.register("certificate_reloads", "Attempts to load a changed DERP certificate", self.certificate_reloads.clone());
         ingress.register(
             "certificate_renewals",
-            "Orders of a DERP certificate at the ACME directory",
+            "Attempts to obtain a DERP certificate through ACME",
             self.certificate_renewals.clone(),
         );
         ingress.register("http_requests", "HTTP requests answered", self.requests.clone());
-        ingress.register("tls_connections", "TLS handshakes done, by version", self.tls_connections.clone());
-        let help = "Connections of clients over TLS that have not logged in, by version";
+        ingress.register("tls_connections", "Completed TLS handshakes, by version", self.tls_connections.clone());
+        let help = "TLS client connections that have not logged in yet, by version";
         ingress.register("tls_active_connections", help, self.tls_active.clone());
-        ingress.register("waiting_connections", "Connections that wait for their turn to log in", self.waiting.clone());
-        ingress.register("proxied_connections", "Connections whose client a trusted proxy named", self.proxied.clone());
+        ingress.register("waiting_connections", "Connections queued for login", self.waiting.clone());
+        ingress.register(
+            "proxied_connections",
+            "Connections whose client address came from a trusted proxy",
+            self.proxied.clone(),
+        );
         self.round_trips.register(ingress);
         self.bootstrap_dns.register(registry.sub_registry_with_prefix("causeway_bootstrap_dns"));
     }
@@ -213,18 +221,18 @@ pub struct BootstrapDnsMetrics {
 
 impl BootstrapDnsMetrics {
     fn register(&self, area: &mut Registry) {
-        area.register("requests", "Requests for bootstrap DNS", self.requests.clone());
-        area.register("published_hits", "Published names asked for", self.published_hits.clone());
-        area.register("published_misses", "Published names without address asked for", self.published_misses.clone());
-        area.register("unpublished_hits", "Unpublished names asked for", self.unpublished_hits.clone());
-        area.register("unpublished_misses", "Names asked for that are in neither list", self.unpublished_misses.clone());
+        area.register("requests", "Bootstrap DNS requests", self.requests.clone());
+        area.register("published_hits", "Queries for published names", self.published_hits.clone());
+        area.register("published_misses", "Queries for published names that have no address", self.published_misses.clone());
+        area.register("unpublished_hits", "Queries for unpublished names", self.unpublished_hits.clone());
+        area.register("unpublished_misses", "Queries for names in neither list", self.unpublished_misses.clone());
         area.register(
             "unpublished_percent_misses",
-            "Unpublished names asked for by clients they are not rolled out to",
+            "Queries for unpublished names from clients outside the rollout percentage",
             self.unpublished_percent_misses.clone(),
         );
-        area.register("queried_domains", "Different names asked for, up to 500", self.queried_domains.clone());
-        area.register("failures", "Names that could not be resolved, and rounds cut short", self.failures.clone());
+        area.register("queried_domains", "Distinct names queried, up to 500", self.queried_domains.clone());
+        area.register("failures", "Failed name lookups and timed-out refreshes", self.failures.clone());
     }
 }
 

@@ -26,7 +26,7 @@ const TELLING_LEN: usize = 6;
 pub enum ProxiedError {
     #[error(transparent)]
     Header(#[from] ProxyError),
-    #[error("no PROXY header came in time")]
+    #[error("timed out waiting for the PROXY header")]
     Timeout,
     #[error(transparent)]
     Io(#[from] io::Error),

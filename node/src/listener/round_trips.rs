@@ -45,9 +45,9 @@ impl Default for RoundTripMetrics {
 
 impl RoundTripMetrics {
     pub(super) fn register(&self, area: &mut MetricsRegistry) {
-        let help = "Round trips to clients as TCP measures them, each read every 10 s";
+        let help = "TCP round-trip time (RTT) to clients, sampled every 10 s per connection";
         area.register_with_unit("tcp_round_trip", help, Unit::Seconds, self.seconds.clone());
-        area.register("tcp_round_trips_unread", "Round trips to clients that the kernel did not tell", self.unread.clone());
+        area.register("tcp_round_trips_unread", "Client RTT samples that the kernel did not report", self.unread.clone());
     }
 }
 
@@ -72,7 +72,7 @@ pub async fn keep_reading(
         if let Err(error) = &read
             && std::mem::take(&mut says_why)
         {
-            tracing::info!(%error, "round trip times of clients cannot be read");
+            tracing::info!(%error, "failed to read the TCP round-trip times of clients");
         }
         count(&registry, &read.unwrap_or_default(), &metrics);
     }

@@ -45,7 +45,7 @@ impl BindError {
         let hint = match source.kind() {
             io::ErrorKind::AddrInUse => " (stop the program that uses it, or choose another port)",
             io::ErrorKind::PermissionDenied => " (ports below 1024 need CAP_NET_BIND_SERVICE)",
-            io::ErrorKind::AddrNotAvailable => " (the address is not one of this machine's)",
+            io::ErrorKind::AddrNotAvailable => " (the address is not assigned to this machine)",
             _ => "",
         };
         Self { field, address, source, hint }
@@ -131,11 +131,11 @@ impl Listener {
         let Self { socket, local_addr, reserve } = self;
         // Out of the reactor, for which a socket that was shut down is readable for ever.
         let socket = socket.into_inner();
-        retried(local_addr, "cannot refuse connections", || stop_listening(&socket)).await;
+        retried(local_addr, "failed to pause the listener", || stop_listening(&socket)).await;
         gate.listens(false);
         gate.until(true).await;
         let listen = || listen(&socket).and_then(|()| register(socket.try_clone()?));
-        let socket = retried(local_addr, "cannot take connections again", listen).await;
+        let socket = retried(local_addr, "failed to resume the listener", listen).await;
         gate.listens(true);
         Self { socket, local_addr, reserve }
     }
@@ -160,7 +160,7 @@ impl Listener {
                 continue;
             }
             let pause = backoff.next_delay();
-            tracing::warn!(local_addr = %self.local_addr, %error, pause_ms = pause.as_millis(), "cannot accept connections");
+            tracing::warn!(local_addr = %self.local_addr, %error, pause_ms = pause.as_millis(), "failed to accept a connection");
             if is_starved(&error) {
                 self.shed(metrics);
             }
@@ -214,7 +214,7 @@ async fn retried<T>(local_addr: SocketAddr, failed: &str, attempt: impl Fn() -> 
     loop {
         match attempt() {
             Ok(done) => return done,
-            Err(error) => tracing::warn!(%local_addr, %error, "{failed}; trying again"),
+            Err(error) => tracing::warn!(%local_addr, %error, "{failed}; retrying"),
         }
         tokio::time::sleep(PAUSE_MAX).await;
     }

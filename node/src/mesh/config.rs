@@ -8,10 +8,10 @@ use crate::config::{Check, Section, section};
 
 section! {
     pub struct MeshSection {
-        /// Where other nodes connect (mutual TLS). May be empty in a standalone node; one without
-        /// mesh_key_file never opens it.
+        /// TCP address for connections from other nodes (mutual TLS). May be empty on a standalone node. A
+        /// standalone node without mesh_key_file does not open it.
         listen: String = "0.0.0.0:7443".into();
-        /// Connections of a packet link between two nodes, {range}.
+        /// TCP connections per packet link between two nodes, {range}.
         stripes: u8 = 2, range: 1..=16;
     }
 }
@@ -31,7 +31,7 @@ impl Section for MeshSection {
     fn settings(&self, check: &mut Check) -> Mesh {
         const FIELD: &str = "mesh.listen";
         if self.listen.is_empty() && !check.standalone {
-            check.wrong(FIELD, "may only be empty in a standalone node: wanted ADDRESS:PORT");
+            check.wrong(FIELD, "may only be empty on a standalone node: expected ADDRESS:PORT");
         }
         // Without a mesh key nobody can come in: a standalone node needs no port for it.
         let alone = check.standalone && !check.has_mesh_key;

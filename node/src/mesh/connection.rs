@@ -38,11 +38,11 @@ const WATCH_PERIOD: Duration = Duration::from_millis(500);
 pub(super) enum LinkRefusal {
     #[error(transparent)]
     Frame(#[from] LinkError),
-    #[error("the first frame is no hello")]
+    #[error("the first frame is not a hello")]
     NoHello,
-    #[error("hello of {said}, but the certificate is of {certified}")]
+    #[error("the hello is from node {said}, but the certificate belongs to {certified}")]
     WrongNode { said: NodeId, certified: NodeId },
-    #[error("a second hello")]
+    #[error("duplicate hello")]
     SecondHello,
 }
 
@@ -72,7 +72,7 @@ pub(super) async fn serve<Io>(
     let connection = Connection { mesh: Arc::clone(&mesh), peer, direction: Direction::Incoming(router), hello };
     let end = run(io, connection, spawner, cancel).await;
     mesh.metrics.ended(&end);
-    tracing::debug!(%peer, ?end, "incoming link ended");
+    tracing::debug!(%peer, ?end, "incoming link closed");
 }
 
 /// Runs a connection that this node dialled, as `stripe` of `link`, until it ends. True if it was up.

@@ -45,20 +45,12 @@ impl Default for MeshMetrics {
 impl MeshMetrics {
     /// Declares everything under `causeway_mesh_`.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register(
-            "causeway_mesh_connections_up",
-            "Connections of links that this node dialled and that are up",
-            self.up.clone(),
-        );
-        registry.register("causeway_mesh_dial_failures", "Links that could not be connected", self.dial_failures.clone());
+        registry.register("causeway_mesh_connections_up", "Established link connections that this node dialled", self.up.clone());
+        registry.register("causeway_mesh_dial_failures", "Failed link connection attempts", self.dial_failures.clone());
         registry.register("causeway_mesh_links_refused", "Incoming links refused", self.refused.clone());
-        registry.register("causeway_mesh_links_ended", "Links that ended", self.ended.clone());
-        registry.register(
-            "causeway_mesh_stale_notices_received",
-            "Stale claims this node was told of",
-            self.stale_received.clone(),
-        );
-        let help = "Round trips of pings on links";
+        registry.register("causeway_mesh_links_ended", "Links closed", self.ended.clone());
+        registry.register("causeway_mesh_stale_notices_received", "Stale-claim notices received", self.stale_received.clone());
+        let help = "Round-trip time (RTT) of pings on links";
         registry.register_with_unit("causeway_mesh_round_trip", help, Unit::Seconds, self.round_trip.clone());
     }
 

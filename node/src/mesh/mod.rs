@@ -175,7 +175,7 @@ impl LinkAcceptor {
     {
         let Some(place) = self.mesh.incoming.enter(peer, INCOMING_PER_NODE_MAX) else {
             self.mesh.metrics.refused("too_many_links");
-            tracing::warn!(%peer, "refused a link: the node has too many");
+            tracing::warn!(%peer, "refused a link: the peer node has too many");
             return;
         };
         let (mesh, router) = (Arc::clone(&self.mesh), Arc::clone(&self.router));

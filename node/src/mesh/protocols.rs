@@ -25,10 +25,10 @@ impl std::fmt::Debug for Protocols {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// Somebody takes it already.
-    #[error("protocol {0} of the mesh port has two takers")]
+    #[error("mesh protocol {0} is registered twice")]
     Taken(Alpn),
     /// TLS cannot carry the name.
-    #[error("the protocol name {0:?} has not 1 to {max} bytes", max = Alpn::LEN_MAX)]
+    #[error("invalid protocol name {0:?}: expected 1 to {max} bytes", max = Alpn::LEN_MAX)]
     Length(&'static str),
 }
 

@@ -35,16 +35,16 @@ pub struct StreamParts {
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// There is no other node with this id.
-    #[error("no other node {0} is known")]
+    #[error("unknown peer node {0}")]
     UnknownNode(NodeId),
     /// There are [`STREAMS_PER_NODE_MAX`].
-    #[error("{STREAMS_PER_NODE_MAX} streams with node {0} are open already")]
+    #[error("the limit of {STREAMS_PER_NODE_MAX} streams to node {0} is reached")]
     TooMany(NodeId),
     /// It does not answer, or something else answers there.
-    #[error("node {0} cannot be reached: {1}")]
+    #[error("node {0} is unreachable: {1}")]
     Unreachable(NodeId, #[source] MeshTlsError),
     /// It answers, and does not know the protocol.
-    #[error("node {0} does not speak {1}: it is of an older release, or has that door off")]
+    #[error("node {0} does not support {1}: it runs an older release, or has that protocol disabled")]
     NotSpoken(NodeId, Alpn),
     /// This node is being shut down.
     #[error("this node is shutting down")]

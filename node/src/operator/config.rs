@@ -11,8 +11,8 @@ section! {
     pub struct OperatorSection {
         /// Unix socket of the operator API. Empty: operator.sock in data_dir.
         socket: String;
-        /// The operator API over mutual TLS, for holders of a certificate under the operators' CA.
-        /// Empty: off.
+        /// TCP address of the operator API over mutual TLS. Callers need a certificate from the operator
+        /// CA. Empty: off.
         listen: String;
     }
 }

@@ -149,7 +149,8 @@ impl OperatorService {
 }
 
 fn standalone() -> AdminError {
-    let message = "this node is `standalone`, a fleet of one that no other node joins: how it grows stands in docs/operations/standalone.md";
+    let message =
+        "this node is `standalone`, so no other node can join it: see docs/operations/standalone.md to grow it into a fleet";
     AdminError::Invalid(message.to_owned())
 }
 
@@ -272,7 +273,7 @@ impl Operator for OperatorService {
             presence::entry(key, &self.parts.view.claims(&key), &self.parts.nodes.borrow())
         };
         if entry.claims.is_empty() {
-            return Err(Status::not_found("nobody in the fleet claims this key"));
+            return Err(Status::not_found("no node in the fleet claims this key"));
         }
         Ok(Response::new(entry))
     }
@@ -304,7 +305,7 @@ impl Operator for OperatorService {
 
     async fn get_derp_map(&self, _: Request<v1::GetDerpMapRequest>) -> Result<Response<v1::DerpMapDocument>, Status> {
         let document = self.parts.site.derp_map.map_alone().map_err(|error| Status::internal(error.to_string()))?;
-        let document = document.ok_or_else(|| Status::unavailable("this node has no DERP map yet: it is in no fleet"))?;
+        let document = document.ok_or_else(|| Status::unavailable("this node has no DERP map yet: it has not joined a fleet"))?;
         let json = String::from_utf8(document.body.to_vec()).map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(v1::DerpMapDocument { json }))
     }
@@ -362,7 +363,7 @@ impl Operator for OperatorService {
         request: Request<v1::GetQuicpipeStatusRequest>,
     ) -> Result<Response<v1::QuicpipeStatus>, Status> {
         let registration = &request.get_ref().registration[..];
-        let wrong = |_| Status::invalid_argument("field registration: a registration is 16 bytes");
+        let wrong = |_| Status::invalid_argument("field registration: expected 16 bytes");
         let id = (!registration.is_empty()).then(|| registration.try_into().map(RegistrationId::from_bytes)).transpose();
         let id = id.map_err(wrong)?;
         let status = self.parts.handles.get::<QuicpipeAdmin>().map(|relay| relay.status(id.as_ref()));
@@ -392,7 +393,9 @@ fn passed_on<T>(status: &ControlStatus, request: &Request<T>, who: &str) -> Resu
     let peer = peer.ok_or_else(|| Status::unauthenticated("the connection has no peer identity"))?;
     let who: String = who.chars().take(WHO_LEN_MAX).collect();
     let caller = Caller { role: Role::Operator, local: false, who: format!("{who:?} through node {peer}").into() };
-    let refused = || Status::permission_denied("only voters pass an operator's wishes on: ask a voter, or the node itself");
+    let refused = || {
+        Status::permission_denied("only voters may forward operator requests: connect to a voter, or to the target node directly")
+    };
     Ok((caller, status.is_voter(peer).then_some(()).ok_or_else(refused)))
 }
 

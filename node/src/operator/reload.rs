@@ -37,7 +37,7 @@ impl ReloadHandle {
 
     async fn reload(&self, own: NodeId) -> Result<v1::ReloadOutcome, Status> {
         let (asked, answer) = oneshot::channel();
-        self.0.try_send(asked).map_err(|_| Status::unavailable("other reloads are under way: ask again"))?;
+        self.0.try_send(asked).map_err(|_| Status::unavailable("other reloads are in progress: try again"))?;
         let reloaded = answer.await.map_err(|_| Status::unavailable("the node is shutting down"))?;
         Ok(outcome(own, reloaded))
     }
@@ -80,10 +80,10 @@ async fn reload_node(parts: &OperatorParts, caller: &Caller, node: &str) -> Resu
         Ok(Ok(answer)) => Ok(answer.into_inner()),
         // Each without the source, which would say that this node did not answer.
         Ok(Err(status)) if status.code() == Code::Unavailable => {
-            Err(Status::unavailable(format!("node `{node}` does not answer: {}", status.message())))
+            Err(Status::unavailable(format!("node `{node}` is unreachable: {}", status.message())))
         }
         Ok(Err(status)) => Err(Status::new(status.code(), format!("node `{node}`: {}", status.message()))),
-        Err(_) => Err(Status::unavailable(format!("node `{node}`: no answer in time"))),
+        Err(_) => Err(Status::unavailable(format!("node `{node}`: timed out"))),
     }
 }
 

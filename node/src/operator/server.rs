@@ -121,10 +121,10 @@ pub enum SocketError {
     #[error("operator.socket: {} is longer than {SOCKET_PATH_LEN_MAX} bytes: choose a shorter path", .0.display())]
     PathTooLong(PathBuf),
     /// Somebody answers on it.
-    #[error("operator.socket: {}: another process serves this socket: stop it, or choose another path", .0.display())]
+    #[error("operator.socket: {}: another process is listening on this socket: stop it, or choose another path", .0.display())]
     InUse(PathBuf),
     /// Something else is there.
-    #[error("operator.socket: {} exists and is not a socket: move it away, or choose another path", .0.display())]
+    #[error("operator.socket: {} exists and is not a socket: remove it, or choose another path", .0.display())]
     NotASocket(PathBuf),
     /// The system refuses.
     #[error("operator.socket: {}: {source}", path.display())]
@@ -193,7 +193,7 @@ impl OperatorSocket {
                     server.take(Box::new(stream), Role::Operator, who).await;
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept on the operator socket");
+                    tracing::warn!(%error, "failed to accept a connection on the operator socket");
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
             }
@@ -263,7 +263,7 @@ impl OperatorServer {
             };
             tokio::select! {
                 ended = serve => if let Err(error) = ended {
-                    tracing::error!(%error, "the operator server ended");
+                    tracing::error!(%error, "the operator server stopped");
                 },
                 () = cut => {}
             }
@@ -297,7 +297,7 @@ impl OperatorServer {
                 None => self.metrics.refused(LABEL, RefusalReason::NoRole),
             },
             Ok(Err(error)) => {
-                tracing::debug!(%remote, %error, "refused an operator");
+                tracing::debug!(%remote, %error, "refused an operator connection");
                 self.metrics.refused(LABEL, RefusalReason::TlsFailed);
             }
             Err(_) => self.metrics.refused(LABEL, RefusalReason::TlsTimeout),
@@ -480,19 +480,19 @@ impl<S> Authorize<S> {
     fn refusal<B>(&self, request: &Request<B>) -> Option<Status> {
         let method = request.uri().path();
         let Some(caller) = request.extensions().get::<Caller>() else {
-            return Some(Status::internal("the connection has no caller"));
+            return Some(Status::internal("the connection has no authenticated caller"));
         };
         if caller.local {
             return None;
         }
         if !self.bucket.lock().take(1, now()) {
-            return Some(Status::resource_exhausted("too many requests of operators: at most 10 per second"));
+            return Some(Status::resource_exhausted("too many operator requests: the limit is 10 per second"));
         }
         match role_needed(method) {
             Some(needed) if caller.role >= needed => None,
             Some(_) => {
                 tracing::info!(target: AUDIT_TARGET, who = %caller.who, action = method, result = "denied", "an operator's action");
-                Some(Status::permission_denied(format!("{method} needs a certificate with the role operator")))
+                Some(Status::permission_denied(format!("{method} requires a certificate with the role operator")))
             }
             None => Some(Status::permission_denied(format!("{method} cannot be called on this port"))),
         }

@@ -20,7 +20,7 @@ use crate::protocol::handles::ProtocolHandles;
 const DEADLINE: Duration = Duration::from_secs(5);
 
 fn digest(bytes: &[u8]) -> Result<CertDigest, Status> {
-    let bytes = bytes.try_into().map_err(|_| Status::invalid_argument("field digest: a digest is 32 bytes"))?;
+    let bytes = bytes.try_into().map_err(|_| Status::invalid_argument("field digest: expected 32 bytes"))?;
     Ok(CertDigest::from_bytes(bytes))
 }
 
@@ -45,7 +45,7 @@ async fn kick_everywhere(parts: &OperatorParts, caller: &Caller, target: &CertDi
             let mut other = Tx3Client::new(channel.map_err(|error| Status::unavailable(error.to_string()))?);
             let request = v1::KickRequest { digest: target.as_bytes().to_vec().into(), who: caller.who.to_string() };
             let answer = tokio::time::timeout(DEADLINE, other.kick(request)).await;
-            answer.map_err(|_| Status::unavailable(format!("node {}: no answer in time", claim.node)))??.into_inner().was_here
+            answer.map_err(|_| Status::unavailable(format!("node {}: timed out", claim.node)))??.into_inner().was_here
         };
         node_ids.extend(was_there.then_some(claim.node.0));
     }
@@ -81,7 +81,9 @@ pub(super) async fn certificates(
             return Err(Status::not_found("the fleet has no such certificate"));
         }
         if names.len() == 1 {
-            return Err(Status::failed_precondition("it is the only one: add another one first, and give targets its address"));
+            return Err(Status::failed_precondition(
+                "cannot remove the only certificate: add another one first, and give the targets its address",
+            ));
         }
         audit::record(
             caller,

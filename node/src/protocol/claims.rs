@@ -24,7 +24,9 @@ impl Fleet {
     /// Tells the fleet that a key is held here. `None`: it cannot be told yet.
     pub fn claim(&self, key: ClaimKey) -> Option<Rank> {
         let claimed = self.claims.claim(key, false, wall_clock_us());
-        claimed.inspect_err(|why| tracing::debug!(?key, %why, "a key is known at this node only")).ok()
+        claimed
+            .inspect_err(|why| tracing::debug!(?key, %why, "failed to claim a key; it is reachable through this node only"))
+            .ok()
     }
 
     /// Ends this claim; a newer one on the same key stands.

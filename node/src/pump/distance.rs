@@ -21,11 +21,14 @@ const NOTSENT_LOWAT: u32 = 64 * 1024;
 /// Whether the kernel lets this process choose [`CONGESTION`].
 static HAS_CONGESTION: LazyLock<bool> = LazyLock::new(|| match chooses_congestion() {
     Ok(()) => {
-        tracing::info!(congestion_control = CONGESTION, "for distant nodes, and for distant clients whose line loses packets");
+        tracing::info!(
+            congestion_control = CONGESTION,
+            "selected congestion control for distant nodes, and for distant clients with packet loss"
+        );
         true
     }
     Err(error) => {
-        tracing::info!(%error, "congestion control of distant connections stays the kernel's: {CONGESTION} is not to be had");
+        tracing::info!(%error, "{CONGESTION} is unavailable; distant connections use the kernel's default congestion control");
         false
     }
 });

@@ -93,7 +93,7 @@ impl Default for PumpShared {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ControlRefused {
     /// The lane is full, which closed the connection.
-    #[error("the control lane is full")]
+    #[error("the control queue is full")]
     Full,
     /// The connection was closed before.
     #[error("the connection is closed")]

@@ -147,7 +147,7 @@ pub fn decide(own: NodeId, tables: &impl Tables, question: &Question<'_>) -> Dec
     match question.arrival {
         Arrival::Client | Arrival::Derper => decide_at_origin(own, tables, question),
         Arrival::Link(route) if route.path.contains(own) => {
-            drop_it(Role::Transit, DropReason::Loop, "this node is on its path already")
+            drop_it(Role::Transit, DropReason::Loop, "the packet has already visited this node")
         }
         Arrival::Link(route) if route.target == own => decide_at_target(own, tables, question, route),
         Arrival::Link(route) => decide_in_transit(own, tables, question, route),
@@ -158,7 +158,7 @@ fn decide_at_origin(own: NodeId, tables: &impl Tables, question: &Question<'_>) 
     let role = Role::Origin;
     let local = local(tables, question);
     if local == Some(true) {
-        return Decision { role, action: Action::Deliver, why: "a connection of the key here is proven to live" };
+        return Decision { role, action: Action::Deliver, why: "the key has a verified live connection on this node" };
     }
     let choice = choose(own, tables, question, &Path::default());
     match choice.way {
@@ -174,15 +174,15 @@ fn decide_at_origin(own: NodeId, tables: &impl Tables, question: &Question<'_>) 
         return Decision {
             role,
             action: Action::Deliver,
-            why: "the connection here is suspect, but no other claim can be reached",
+            why: "the connection on this node is suspect, but no other claim is reachable",
         };
     }
     if choice.any {
-        return drop_it(role, DropReason::LinkDown, "no link to any node that claims the key, and no transit");
+        return drop_it(role, DropReason::LinkDown, "no link to any node that claims the key, and no transit node");
     }
     match question.arrival {
         Arrival::Derper => drop_it(role, DropReason::UnknownDestOnForward, "no client of the fleet has the key"),
-        Arrival::Client | Arrival::Link(_) => drop_it(role, DropReason::UnknownDest, "nobody validly claims the key"),
+        Arrival::Client | Arrival::Link(_) => drop_it(role, DropReason::UnknownDest, "the key has no valid claim"),
     }
 }
 
@@ -190,39 +190,43 @@ fn decide_at_target(own: NodeId, tables: &impl Tables, question: &Question<'_>, 
     let role = Role::Target;
     let local = local(tables, question);
     if local == Some(true) {
-        return Decision { role, action: Action::Deliver, why: "a connection of the key here is proven to live" };
+        return Decision { role, action: Action::Deliver, why: "the key has a verified live connection on this node" };
     }
     let may_redirect = route.redirects < REDIRECTS_MAX && route.path.as_slice().len() < PATH_LEN_MAX;
     let way = if may_redirect { choose(own, tables, question, &route.path).way } else { derper(tables, question) };
     match way {
         Some(Way::Node { rank_used, next_hop }) => {
-            let why = "not proven here; redirected to the best claim whose node it has not visited";
+            let why = "no verified connection on this node; redirected to the best claim on a node not yet visited";
             return Decision { role, action: Action::Forward { next_hop, rank_used, redirects: route.redirects + 1 }, why };
         }
         Some(Way::Derper) => return to_derper(role),
         None => {}
     }
     if local.is_some() {
-        return Decision { role, action: Action::Deliver, why: "the connection here is suspect, but no other claim remains" };
+        return Decision {
+            role,
+            action: Action::Deliver,
+            why: "the connection on this node is suspect, but no other claim remains",
+        };
     }
     let action = Action::Drop { reason: DropReason::Stale, tell_origin: true };
-    Decision { role, action, why: "the key is not here and cannot be redirected; its origin is told" }
+    Decision { role, action, why: "the key is not on this node and the packet cannot be redirected; the origin node is notified" }
 }
 
 fn decide_in_transit(own: NodeId, tables: &impl Tables, question: &Question<'_>, route: &Route) -> Decision {
     let role = Role::Transit;
     if route.path.as_slice().len() >= PATH_LEN_MAX {
-        return drop_it(role, DropReason::PathFull, "it has visited as many nodes as it may");
+        return drop_it(role, DropReason::PathFull, "the packet has reached the hop limit");
     }
     if route.path.contains(route.target) {
-        return drop_it(role, DropReason::Loop, "its target is on its path already");
+        return drop_it(role, DropReason::Loop, "the packet has already visited its target node");
     }
     match next_hop(own, tables, question, route.target, &route.path) {
         Some(next_hop) => {
             let action = Action::Forward { next_hop, rank_used: route.rank_used, redirects: route.redirects };
-            Decision { role, action, why: "passed on towards its target" }
+            Decision { role, action, why: "forwarded towards its target node" }
         }
-        None => drop_it(role, DropReason::LinkDown, "no link to its target, and no transit"),
+        None => drop_it(role, DropReason::LinkDown, "no link to the target node, and no transit node"),
     }
 }
 
@@ -312,7 +316,7 @@ fn next_hop(own: NodeId, tables: &impl Tables, question: &Question<'_>, target: 
 }
 
 const fn to_derper(role: Role) -> Decision {
-    Decision { role, action: Action::ToDerper, why: "a stock derper that this node watches holds the key" }
+    Decision { role, action: Action::ToDerper, why: "the key is connected to a derper that this node watches" }
 }
 
 const fn drop_it(role: Role, reason: DropReason, why: &'static str) -> Decision {

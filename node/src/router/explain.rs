@@ -162,7 +162,7 @@ fn told_by(node: NodeId, patience: Patience, steps: Steps) -> Steps {
             Ok(Some(Err(status))) if status.message().is_empty() => silent(status.code().description()),
             Ok(Some(Err(status))) => silent(status.message()),
             Ok(None) => None,
-            Err(_) => silent("no answer in time"),
+            Err(_) => silent("timed out"),
         }
     });
     told.take(STEPS_MAX).boxed()
@@ -220,10 +220,10 @@ fn arrival_of(request: &v1::ExplainRequest) -> Result<Arrival, MalformedMessage>
     }
     let mut path = Path::default();
     for node in &request.path {
-        path.push(NodeId(*node)).map_err(|_| MalformedMessage::new("path", "a path is at most 5 nodes"))?;
+        path.push(NodeId(*node)).map_err(|_| MalformedMessage::new("path", "expected at most 5 nodes"))?;
     }
-    let rank_used = request.rank_used.ok_or(MalformedMessage::new("rank_used", "is needed beside origin"))?.into();
-    let redirects = u8::try_from(request.redirects).map_err(|_| MalformedMessage::new("redirects", "is at most 2"))?;
+    let rank_used = request.rank_used.ok_or(MalformedMessage::new("rank_used", "is required when origin is set"))?.into();
+    let redirects = u8::try_from(request.redirects).map_err(|_| MalformedMessage::new("redirects", "must be at most 2"))?;
     Ok(Arrival::Link(Route {
         origin: NodeId(request.origin),
         target: NodeId(request.target),

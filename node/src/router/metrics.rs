@@ -29,15 +29,15 @@ impl RouterMetrics {
     pub fn register(&self, registry: &mut Registry) {
         let mut counter = |name: &str, help: &str, counter: &Counter| registry.register(name, help, counter.clone());
         counter("causeway_router_forwarded_packets", "Packets queued on a link", &self.forwarded);
-        counter("causeway_router_transit_packets", "Packets passed on for others", &self.transit);
+        counter("causeway_router_transit_packets", "Packets forwarded on behalf of other nodes", &self.transit);
         counter(
             "causeway_router_detoured_packets",
-            "Packets sent to a transit because the direct link is down",
+            "Packets sent through a transit node because the direct link is down",
             &self.via_transit,
         );
-        counter("causeway_router_redirected_packets", "Packets sent on to a better claim", &self.redirected);
-        counter("causeway_router_stale_notices_sent", "Stale claims that origins were told of", &self.stale_sent);
-        counter("causeway_router_stale_notices_lost", "Stale claims whose origin could not be told", &self.stale_lost);
+        counter("causeway_router_redirected_packets", "Packets redirected to a better claim", &self.redirected);
+        counter("causeway_router_stale_notices_sent", "Stale-claim notices sent to origin nodes", &self.stale_sent);
+        counter("causeway_router_stale_notices_lost", "Stale-claim notices that could not be sent", &self.stale_lost);
     }
 
     pub(super) fn forwarded(&self, role: Role, detour: bool, redirected: bool) {
@@ -75,7 +75,7 @@ impl Collector for PacketBooks {
         family(
             out,
             "causeway_packets_accepted",
-            "Payload that came in",
+            "Payload bytes received",
             Some(&Unit::Bytes),
             "from",
             &neighbours,
@@ -85,17 +85,17 @@ impl Collector for PacketBooks {
         family(
             out,
             "causeway_packets_delivered",
-            "Payload written",
+            "Payload bytes written",
             Some(&Unit::Bytes),
             "to",
             &neighbours,
             &books.delivered_bytes,
         )?;
         dropped(out, "Packets dropped", None, |reason, kind| books.dropped_of(reason, kind).0)?;
-        dropped(out, "Payload of packets dropped", Some(&Unit::Bytes), |reason, kind| books.dropped_of(reason, kind).1)?;
+        dropped(out, "Payload bytes dropped", Some(&Unit::Bytes), |reason, kind| books.dropped_of(reason, kind).1)?;
         writes(out, &books)?;
         let waited = ConstGauge::new(books.queue_ms);
-        let help = "Time that packets of the data lanes wait to be written, a moving average";
+        let help = "Moving average of the time that data packets spend queued";
         waited.encode(out.encode_descriptor("causeway_packets_queue_milliseconds", help, None, waited.metric_type())?)?;
         let queued = ConstGauge::new(books.queued);
         queued.encode(out.encode_descriptor(
@@ -109,7 +109,7 @@ impl Collector for PacketBooks {
 
 fn accepted(out: &mut DescriptorEncoder<'_>, books: &Books) -> Result<(), std::fmt::Error> {
     let metric_type = ConstCounter::new(0u64).metric_type();
-    let mut family = out.encode_descriptor("causeway_packets_accepted", "Packets that came in", None, metric_type)?;
+    let mut family = out.encode_descriptor("causeway_packets_accepted", "Packets received", None, metric_type)?;
     for (index, from) in Neighbour::ALL.into_iter().enumerate() {
         let disco = books.accepted_disco[index];
         for (kind, packets) in [(PacketKind::Disco, disco), (PacketKind::Other, books.accepted[index].saturating_sub(disco))] {

@@ -13,9 +13,9 @@ pub const METRICS_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCA
 
 section! {
     pub struct MetricsSection {
-        /// HTTP: /metrics (Prometheus), /healthz, /readyz. Empty: off. Where another program has
-        /// the default port, 19090 is taken or any free one, and the log says so. If Headscale or
-        /// Prometheus shall have 9090 on this machine, set another one.
+        /// HTTP address for /metrics (Prometheus), /healthz and /readyz. Empty: off. If the default port is
+        /// in use, the node falls back to 19090 or any free port and logs a warning. Choose another port if
+        /// Headscale or Prometheus needs 9090 on this machine.
         listen: String = METRICS_LISTEN.to_string();
     }
 }
@@ -39,7 +39,7 @@ section! {
     pub struct OtlpSection {
         /// OTLP receiver (gRPC) for traces, such as "http://127.0.0.1:4317". Empty: off.
         endpoint: String;
-        /// Share of packets and calls that start a trace, 0.0 to 1.0.
+        /// Fraction of packets and calls that start a trace, 0.0 to 1.0.
         sample_ratio: f64 = 0.0;
     }
 }
@@ -59,13 +59,13 @@ impl Section for OtlpSection {
 
     fn settings(&self, check: &mut Check) -> Option<Otlp> {
         if !(0.0..=1.0).contains(&self.sample_ratio) {
-            check.wrong("otlp.sample_ratio", "wanted a share from 0.0 to 1.0");
+            check.wrong("otlp.sample_ratio", "expected a ratio from 0.0 to 1.0");
         }
         if self.endpoint.is_empty() {
             return None;
         }
         if !self.endpoint.starts_with("http://") || !has_authority(&self.endpoint) {
-            check.wrong("otlp.endpoint", "wanted the URL of a gRPC receiver, such as http://127.0.0.1:4317");
+            check.wrong("otlp.endpoint", "expected the URL of a gRPC receiver, such as http://127.0.0.1:4317");
         }
         Some(Otlp { endpoint: self.endpoint.clone(), sample_ratio: self.sample_ratio })
     }
@@ -77,9 +77,9 @@ impl Section for OtlpSection {
 
 section! {
     pub struct Log {
-        /// Directives of the form level or target=level, separated by commas.
+        /// Comma-separated directives of the form level or target=level.
         filter: String = "info".into(), live: true;
-        /// "text" or "json" (one object per line), on standard error.
+        /// "text" or "json" (one object per line). Logs go to standard error.
         format: LogFormat = LogFormat::Text;
     }
 }
@@ -99,7 +99,7 @@ impl Section for Log {
 
     fn settings(&self, check: &mut Check) -> Self {
         if let Err(error) = EnvFilter::builder().parse(&self.filter) {
-            let message = format!("`{}`: {error}; wanted directives such as info,causeway_node=debug", self.filter);
+            let message = format!("`{}`: {error}; expected directives such as info,causeway_node=debug", self.filter);
             check.wrong("log.filter", message);
         }
         self.clone()

@@ -29,9 +29,9 @@ impl<E: SpanExporter> SpanExporter for ToldOnce<E> {
         match exported {
             Err(error) if !was_failing => {
                 let endpoint = &self.endpoint;
-                tracing::warn!(endpoint, %error, "otlp.endpoint takes no traces; they are lost until it does");
+                tracing::warn!(endpoint, %error, "failed to export traces to otlp.endpoint; traces are dropped until it recovers");
             }
-            Ok(()) if was_failing => tracing::info!(endpoint = self.endpoint, "otlp.endpoint takes traces again"),
+            Ok(()) if was_failing => tracing::info!(endpoint = self.endpoint, "exporting traces to otlp.endpoint again"),
             Ok(()) | Err(_) => {}
         }
         // It has been told.

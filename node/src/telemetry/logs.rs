@@ -66,7 +66,8 @@ const INSTEAD: &str = "info";
 pub fn fault(filter: &str) -> Option<String> {
     let word = no_level(filter)?;
     Some(format!(
-        "`{word}` is no level, which would silence the node: wanted off, error, warn, info, debug or trace; `{INSTEAD}` is in force"
+        "invalid log level `{word}`, which would disable all logging: expected off, error, warn, info, debug or trace; \
+         using `{INSTEAD}` instead"
     ))
 }
 

@@ -29,14 +29,14 @@ pub struct ProcessMetrics;
 impl Collector for ProcessMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let cpu = ConstCounter::new(cpu_seconds().unwrap_or_default());
-        let (name, help) = ("causeway_process_cpu_seconds", "Time on processors, user and system");
+        let (name, help) = ("causeway_process_cpu_seconds", "User and system CPU time");
         cpu.encode(encoder.encode_descriptor(name, help, None, cpu.metric_type())?)?;
         let gauges = [
-            ("causeway_process_resident_memory_bytes", "Memory of the process that is in RAM", resident_bytes()),
+            ("causeway_process_resident_memory_bytes", "Resident memory size", resident_bytes()),
             ("causeway_process_open_fds", "Open file descriptors", open_fds()),
-            ("causeway_process_max_fds", "Most file descriptors the process may have open", max_fds()),
-            ("causeway_process_virtual_memory_bytes", "Address space of the process", virtual_bytes()),
-            ("causeway_process_start_time_seconds", "Start of the process, since the Unix epoch", start_time_seconds()),
+            ("causeway_process_max_fds", "Limit on open file descriptors", max_fds()),
+            ("causeway_process_virtual_memory_bytes", "Virtual memory size", virtual_bytes()),
+            ("causeway_process_start_time_seconds", "Start time of the process since the Unix epoch", start_time_seconds()),
             ("causeway_process_threads", "Threads", threads()),
         ];
         for (name, help, value) in gauges {
@@ -45,10 +45,10 @@ impl Collector for ProcessMetrics {
             gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
         }
         let panics = ConstCounter::new(PANICS.load(Ordering::Relaxed));
-        let help = "Panics of any thread since start";
+        let help = "Panics in any thread since start";
         panics.encode(encoder.encode_descriptor("causeway_process_panics", help, None, panics.metric_type())?)?;
         let lost = ConstCounter::new(stderr::lost_lines());
-        let help = "Log lines lost since start because standard error did not take them";
+        let help = "Log lines dropped since start because standard error was blocked or closed";
         lost.encode(encoder.encode_descriptor("causeway_log_lost_lines", help, None, lost.metric_type())?)
     }
 }

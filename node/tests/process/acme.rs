@@ -122,7 +122,7 @@ async fn a_certificate_proven_by_http_is_renewed_in_time_and_a_failed_renewal_ke
     node.until_sample(&renewals("failed", 1)).await;
     assert_eq!(chain(&node.ready.listeners.derp, &issued).await.unwrap()[0].as_ref(), second[0]);
     node.until_ready().await;
-    assert!(node.log().contains("there is no new certificate; the one in use stays"), "{}", node.log());
+    assert!(node.log().contains("failed to obtain a new certificate; keeping the current one"), "{}", node.log());
     until_not_ready(&node, &["the DERP certificate has expired", "tls.acme.directory", "cannot reach"]).await;
 }
 
@@ -181,7 +181,7 @@ async fn a_lost_account_is_replaced_and_a_contact_is_changed() {
 #[tokio::test]
 async fn what_keeps_a_certificate_away_is_told_by_the_field() {
     let Some(pebble) = Pebble::start(false).await else { return };
-    let none = "no certificate from the ACME directory yet";
+    let none = "has not issued a certificate yet";
     let home_of = |settings: &str| home(&pebble, &format!("challenge = 'http-01'\n{settings}"));
 
     let unhappy = async |settings: &str, sets: &[&str], said: &[&str]| {

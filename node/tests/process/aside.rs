@@ -97,9 +97,9 @@ async fn what_the_map_tells_clients_and_nobody_serves_is_told() {
     let home = Home::new();
     for (set, told) in [
         (&["advertise.ipv6='2001:db8::7'"][..], "the DERP map lists 2001:db8::7, but derp.listen is 127.0.0.1:"),
-        (&["advertise.ipv6='::1'"], "the DERP map leaves ::1 out, for nobody listens there"),
-        (&["advertise.ipv4='203.0.113.7'"], "a proxy that reaches it hides every client's address"),
-        (&["advertise.ipv4='203.0.113.7'", "stun.listen='0.0.0.0:0'"], "all requests for STUN come from 127.0.0.1"),
+        (&["advertise.ipv6='::1'"], "::1 is omitted from the DERP map because nothing listens on it"),
+        (&["advertise.ipv4='203.0.113.7'"], "can only reach through a proxy that hides their addresses"),
+        (&["advertise.ipv4='203.0.113.7'", "stun.listen='0.0.0.0:0'"], "all STUN requests come from 127.0.0.1"),
     ] {
         let arguments: Vec<&str> = set.iter().flat_map(|field| ["--set", field]).collect();
         let node = home.start(&arguments).await;

@@ -58,7 +58,7 @@ async fn leaf(node: &Node) -> Vec<u8> {
 async fn a_certificate_that_no_client_takes_is_told_and_replaces_no_good_one() {
     let home = home_with_files();
     for (names, years, told) in [
-        (&["www.test"][..], (2000, 4000), "is for www.test, and clients check it for `relay.test`"),
+        (&["www.test"][..], (2000, 4000), "is for www.test, but clients expect `relay.test`"),
         (&[], (2000, 4000), "subject alternative name `relay.test`"),
         (&["relay.test"], (4000, 4001), "is not valid before "),
         (&["relay.test"], (2000, 2001), "has expired"),
@@ -73,7 +73,7 @@ async fn a_certificate_that_no_client_takes_is_told_and_replaces_no_good_one() {
             node.until_ready().await;
             let good = leaf(&node).await;
             install(&home, &["www.test"], (2000, 4000));
-            node.until_log(&["worse than the one in use", "cert.pem", "www.test"]).await;
+            node.until_log(&["worse than the current one", "cert.pem", "www.test"]).await;
             assert_eq!(leaf(&node).await, good);
             node.until_ready().await;
         }
@@ -91,7 +91,7 @@ async fn clients_that_do_not_know_who_signed_the_certificate_are_heard() {
     let connector = TlsConnector::from(Trust::ca_file(home.path("other.pem")).unwrap().client_config());
     let tcp = TcpStream::connect(&node.ready.listeners.derp).await.unwrap();
     connector.connect(ServerName::try_from("relay.test").unwrap(), tcp).await.unwrap_err();
-    let told = "clients refuse the DERP certificate, and none has taken it yet";
+    let told = "clients reject the DERP certificate and none has accepted it yet";
     node.until_log(&["WARN", told, "trust store"]).await;
     until_warned(&node, &["node `a-1`: ", told]).await;
     node.until_ready().await;
@@ -120,7 +120,7 @@ async fn clients_that_know_the_node_by_another_name_than_its_map_are_served_for_
     // A renewal is no other certificate.
     install(&home, &["localhost"], (2001, 4001));
     node.until_sample("causeway_ingress_certificate_reloads_total{outcome=\"ok\"} 1").await;
-    node.until_log(&["took up the changed certificate"]).await;
+    node.until_log(&["reloaded the certificate"]).await;
     node.until_ready().await;
     node.kill().await;
 }

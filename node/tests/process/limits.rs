@@ -186,10 +186,10 @@ async fn a_changed_configuration_is_taken_up_and_a_bad_one_is_not() {
         .unwrap();
     node.reload().await;
     let log = node.log();
-    for wanted in ["node.toml", "log.filter", "region.code: has changed, which needs a restart", "the one in force stays"] {
+    for wanted in ["node.toml", "log.filter", "region.code: cannot be changed without a restart", "keeping the current one"] {
         assert!(log.contains(wanted), "{wanted} in:\n{log}");
     }
-    assert!(!log.contains("limits.connections: has changed"), "{log}");
+    assert!(!log.contains("limits.connections: cannot be changed"), "{log}");
 
     let admission = format!("[admission]\nsources = ['deny_file']\ndeny_file = '{}'\n", list.display());
     fs::write(&home.config, good.replace("[stun]", &format!("{admission}[log]\nfilter = 'debug'\n[stun]"))).unwrap();
@@ -202,7 +202,7 @@ async fn a_changed_configuration_is_taken_up_and_a_bad_one_is_not() {
     let (pong, _) = tokio::join!(sender.ping(), timeout(Duration::from_secs(1), stays.recv()));
     pong.expect("others are not disturbed");
     let log = node.log();
-    assert!(log.contains("took up the changed configuration") && log.contains("admission.deny_file"), "{log}");
+    assert!(log.contains("reloaded the configuration") && log.contains("admission.deny_file"), "{log}");
     assert!(log.contains("DEBUG"), "the log filter holds");
     let refused = format!("client={} reason=\"listed\"", other.public().to_text());
     assert!(log.contains(&refused), "{log}");

@@ -181,7 +181,7 @@ async fn operators_reload_the_configuration_as_a_signal_does() {
     let refused = reload(&format!("{other_region}[limits]\nconnections = 7\n"), "").await.unwrap().into_inner();
     let fields: Vec<&str> = refused.problems.iter().map(|problem| problem.field.as_str()).collect();
     assert_eq!((fields.as_slice(), refused.changed.len()), (&["region.code"][..], 0), "{refused:?}");
-    assert!(refused.problems[0].message.contains("needs a restart") && refused.file.ends_with("node.toml"), "{refused:?}");
+    assert!(refused.problems[0].message.contains("without a restart") && refused.file.ends_with("node.toml"), "{refused:?}");
     let refused = reload("nonsense", "").await.unwrap().into_inner();
     assert!(refused.problems.len() == 1 && refused.problems[0].message.contains("TOML"), "{refused:?}");
     assert_eq!(reload(&good, "z-9").await.unwrap_err().code(), Code::NotFound);

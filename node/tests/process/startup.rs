@@ -91,11 +91,11 @@ async fn what_would_end_the_start_is_found_by_check() {
     fs::write(home.path("allow"), format!("nodekey:{}\nnodekey:12\n", "5a".repeat(32))).unwrap();
     let sets = ["--set", "admission.sources=['allow_file']", "--set", &format!("admission.allow_file={}", at("allow"))];
     let (code, _, told) = home.run(&[&["--check"], &sets[..]].concat()).await;
-    assert!(code == Some(0) && told.contains("admission.allow_file: ") && told.contains("line 2: wanted"), "{told}");
+    assert!(code == Some(0) && told.contains("admission.allow_file: ") && told.contains("line 2: expected"), "{told}");
     // A list of nobody lets nobody in.
     fs::write(home.path("allow"), "").unwrap();
     let (code, _, told) = home.run(&[&["--check"], &sets[..]].concat()).await;
-    assert!(code == Some(0) && told.contains("lists nobody"), "{told}");
+    assert!(code == Some(0) && told.contains("lists no keys"), "{told}");
     // Seeds may come later, but what is there must be right.
     let (code, _, error) = home.run(&["--check", "--set", &format!("discovery.file={}", at("seeds.json"))]).await;
     assert!(code == Some(2) && error.contains("discovery.file: ") && error.contains("nowhere"), "{error}");

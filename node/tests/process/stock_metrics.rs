@@ -89,7 +89,7 @@ async fn stock_names_show_what_clients_did() {
         }
     };
     let round_trips = timeout(DEADLINE, round_trips).await.expect("round trips are counted");
-    if node.log().contains("round trip times of clients cannot be read") {
+    if node.log().contains("failed to read the TCP round-trip times") {
         skip("this machine's kernel does not tell the round trips of sockets");
     } else {
         assert_eq!(round_trips["derp_tcp_rtt{le=\"error\"}"], 0.0, "{round_trips:?}");
@@ -108,7 +108,7 @@ async fn the_consistency_check_says_when_nobody_can_be_asked_about_logins() {
     assert!(check.starts_with("HTTP/1.1 500 ") && check.contains("admission by verify_url: "), "{check}");
     node.signal(rustix::process::Signal::TERM);
     assert!(node.ended().await.success());
-    assert!(node.log().contains("admission cannot be asked"), "{}", node.log());
+    assert!(node.log().contains("admission service unavailable"), "{}", node.log());
 }
 
 /// Speaks plain HTTP where TLS is wanted.

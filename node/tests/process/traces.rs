@@ -78,7 +78,7 @@ async fn an_unreachable_receiver_changes_nothing_for_clients() {
     sender.sender().send(&b, b"x").await.unwrap();
     assert_eq!(packet(&mut receiver).await.0, a);
     // Two batches are lost, and told of once.
-    let told = |log: String| log.matches("takes no traces").count();
+    let told = |log: String| log.matches("failed to export traces").count();
     let lost = async {
         while told(node.log()) == 0 {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;

@@ -20,7 +20,7 @@ async fn derp_map_settings_are_printed_as_they_are_applied() {
     assert_eq!(
         stdout(&applied),
         "settings         not changed (dry run)\nregions edited   901, 902\nregions added    -\nregions retired  903\n\
-         error: Regions[901].Nodes[0].HostName: is missing; the DNS name of the node, which its certificate has too\n",
+         error: Regions[901].Nodes[0].HostName: is missing; set the node's DNS name, which must match its certificate\n",
         "{}",
         stderr(&applied)
     );
@@ -61,9 +61,9 @@ async fn maps_are_checked_from_files_and_standard_input_without_any_node() {
     std::fs::write(yaml, "regions:\n  900:\n    regionid: 900\n    regioncode: a\n    nodes: []\n    RegionName: A\n")
         .expect("written");
     let checked = causeway(&["derpmap", "check", yaml]).await;
-    let expected = "error: regions[900].nodes: there is no node; list one, or leave the region out: a peer that has it as its home is unreachable\n\
+    let expected = "error: regions[900].nodes: there is no node; add a node, or remove the region: a peer with this home region is unreachable\n\
                     warning: regions[900].RegionName: is not in lower case: Headscale ignores it; `regionname`\n\
-                    note: regions[900].regionname: is missing; a name that people read, such as `Frankfurt`\n";
+                    note: regions[900].regionname: is missing; set a display name, such as `Frankfurt`\n";
     assert_eq!(stdout(&checked), format!("{expected}{yaml}: 1 errors, 1 warnings, 1 notes\n"));
     assert_eq!(checked.status.code(), Some(1));
     // By its name a file is for Headscale, where JSON's names are not those it knows.

@@ -21,7 +21,7 @@ use crate::limits::{
 #[non_exhaustive]
 pub enum DecodeError {
     /// A known frame is longer or shorter than its size rule allows.
-    #[error("{frame_type:?} frame of {len} bytes")]
+    #[error("invalid length for a {frame_type:?} frame: {len} bytes")]
     Length {
         /// The frame.
         frame_type: FrameType,
@@ -29,7 +29,7 @@ pub enum DecodeError {
         len: u32,
     },
     /// An unknown frame is too long to skip, or any frame is longer than a client takes.
-    #[error("frame of type {frame_type:#04x} and {len} bytes is longer than any that is taken")]
+    #[error("frame of type {frame_type:#04x} is too long: {len} bytes")]
     TooLong {
         /// First byte.
         frame_type: u8,
@@ -37,7 +37,7 @@ pub enum DecodeError {
         len: u32,
     },
     /// Another frame than the handshake asks for at this point.
-    #[error("frame of type {frame_type:#04x} where {expected:?} has to come")]
+    #[error("unexpected frame of type {frame_type:#04x}: expected {expected:?}")]
     Unexpected {
         /// First byte.
         frame_type: u8,
@@ -45,7 +45,7 @@ pub enum DecodeError {
         expected: FrameType,
     },
     /// A greeting without the protocol's magic.
-    #[error("the greeting does not start with the protocol's magic")]
+    #[error("the greeting does not start with the DERP magic bytes")]
     Magic,
 }
 

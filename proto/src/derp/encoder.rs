@@ -111,7 +111,7 @@ fn packet_header(frame_type: FrameType, key: &NodePublic, payload_len: usize) ->
 }
 
 fn frame_header(frame_type: FrameType, payload_len: usize) -> [u8; DERP_HEADER_LEN] {
-    debug_assert!(payload_len <= DERP_CLIENT_FRAME_LEN_MAX, "no peer takes a frame of {payload_len} bytes");
+    debug_assert!(payload_len <= DERP_CLIENT_FRAME_LEN_MAX, "a frame of {payload_len} bytes exceeds the protocol's limit");
     let [b0, b1, b2, b3] = u32::try_from(payload_len).unwrap_or(u32::MAX).to_be_bytes();
     [frame_type as u8, b0, b1, b2, b3]
 }

@@ -16,7 +16,7 @@ pub enum InfoError {
     #[error("JSON nests deeper than {JSON_DEPTH_MAX}")]
     Depth,
     /// Not JSON, or a field of the wrong type.
-    #[error("not the JSON object that a login carries (line {line}, column {column})")]
+    #[error("invalid login JSON (line {line}, column {column})")]
     Json {
         /// Where, from 1.
         line: usize,
@@ -168,7 +168,7 @@ struct MeshKeyField(Option<MeshKey>);
 impl<'de> Deserialize<'de> for MeshKeyField {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        let wrong = || D::Error::custom("a mesh key is exactly 64 hex digits");
+        let wrong = || D::Error::custom("invalid mesh key: expected exactly 64 hex digits");
         if text.len() != 2 * KEY_LEN || HEXLOWER_PERMISSIVE.decode(text.as_bytes()).is_err() {
             return Err(wrong());
         }

@@ -19,7 +19,7 @@ pub type BoxNonce = [u8; NONCE_LEN];
 
 /// The box does not open: it was not sealed by the other key for ours, or was altered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the sealed box does not open")]
+#[error("failed to decrypt the sealed box")]
 pub struct OpenError;
 
 /// Seals and opens between our private and the peer's public key. Making one costs a scalar multiplication.

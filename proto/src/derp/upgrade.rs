@@ -22,7 +22,7 @@ pub enum HeadError {
     #[error("more than {HTTP_HEADERS_MAX} HTTP headers")]
     TooManyHeaders,
     /// Not HTTP.
-    #[error("not an HTTP/1 head")]
+    #[error("malformed HTTP/1 head")]
     Malformed,
     /// Two `Content-Length` that differ, one that is no number, or one beside `Transfer-Encoding`.
     #[error("the length of the HTTP body is ambiguous")]
@@ -286,7 +286,7 @@ pub struct UpgradeRequest<'a> {
 
 /// A value cannot stand in an HTTP header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{0} holds characters that cannot stand in an HTTP header")]
+#[error("{0} contains characters that are not allowed in an HTTP header")]
 pub struct HeaderValueError(&'static str);
 
 impl UpgradeRequest<'_> {

@@ -92,14 +92,14 @@ pub fn lint(json: &[u8]) -> Vec<Finding> {
         return findings.0;
     }
     if !crate::json::depth_is_bounded(json) {
-        findings.error("", "is nested too deep", format!("a DERP map nests 5 deep, {JSON_DEPTH_MAX} is the most that is read"));
+        findings.error("", "is nested too deeply", format!("a DERP map has 5 levels, and the limit is {JSON_DEPTH_MAX}"));
         return findings.0;
     }
     if shape::check(json, &mut findings) {
         match DerpMap::from_json(json) {
             Ok(map) => check_map(&map, &mut findings),
             // What the shape lets through, the map takes; should it not, its own words are better than silence.
-            Err(error) => findings.error("", error.to_string(), "mend what it names"),
+            Err(error) => findings.error("", error.to_string(), "fix the reported field"),
         }
     }
     findings.0.sort_by_key(|finding| finding.level);
@@ -112,7 +112,7 @@ fn check_map(map: &DerpMap, findings: &mut Findings) {
         return;
     }
     if map.regions.len() > DERP_MAP_REGIONS_MAX {
-        findings.error("Regions", format!("there are {}", map.regions.len()), format!("at most {DERP_MAP_REGIONS_MAX}"));
+        findings.error("Regions", format!("has {} regions", map.regions.len()), format!("the limit is {DERP_MAP_REGIONS_MAX}"));
     }
     let mut names = Names::default();
     let mut codes: BTreeMap<&str, RegionId> = BTreeMap::new();
@@ -122,8 +122,8 @@ fn check_map(map: &DerpMap, findings: &mut Findings) {
             let path = format!("Regions[{key}].RegionCode");
             findings.warning(
                 path,
-                format!("`{}` is region {other}'s too", region.region_code),
-                "give each region a code of its own",
+                format!("`{}` is also the code of region {other}", region.region_code),
+                "give each region a unique code",
             );
         }
         for (index, node) in region.nodes.iter().enumerate() {
@@ -141,45 +141,49 @@ fn check_map(map: &DerpMap, findings: &mut Findings) {
 fn check_region(key: RegionId, region: &Region, omits_default_regions: bool, findings: &mut Findings) {
     let at = |field: &str| format!("Regions[{key}].{field}");
     match region.region_id.0 {
-        0 => findings.error(at("RegionID"), "is missing", format!("must be {key}, the key the region stands under")),
+        0 => findings.error(at("RegionID"), "is missing", format!("must be {key}, the region's key in `Regions`")),
         id if id != key.0 => {
-            findings.error(at("RegionID"), format!("is {id}"), format!("must be {key}, the key it stands under"))
+            findings.error(at("RegionID"), format!("is {id}"), format!("must be {key}, the region's key in `Regions`"))
         }
         _ if key.0 > REGION_ID_MAX => {
-            findings.error(at("RegionID"), "is above 2^53 - 1", "JSON keeps no such number: take 900 to 999")
+            findings.error(at("RegionID"), "is above 2^53 - 1", "JSON cannot represent it exactly: use 900 to 999")
         }
         _ if (900..=999).contains(&key.0) => {}
         _ if key.0 < 900 && !omits_default_regions => {
             findings.warning(
                 at("RegionID"),
-                "may replace a region of the vendor's",
-                "take 900 to 999, or set `omitDefaultRegions`",
+                "may replace one of Tailscale's default regions",
+                "use 900 to 999, or set `omitDefaultRegions`",
             );
         }
         _ => findings.warning(
             at("RegionID"),
             "is outside 900 to 999",
-            "these are reserved for self-hosted regions; others may come into use",
+            "that range is reserved for self-hosted regions; Tailscale may assign other ids",
         ),
     }
     if region.region_code.is_empty() {
-        findings.error(at("RegionCode"), "is missing", "a short code, such as `fra`: clients and metrics name the region by it");
+        findings.error(
+            at("RegionCode"),
+            "is missing",
+            "set a short code, such as `fra`: clients and metrics identify the region by it",
+        );
     }
     if region.region_name.is_empty() {
-        findings.note(at("RegionName"), "is missing", "a name that people read, such as `Frankfurt`");
+        findings.note(at("RegionName"), "is missing", "set a display name, such as `Frankfurt`");
     }
     if !(-90.0..=90.0).contains(&region.latitude) {
-        findings.warning(at("Latitude"), format!("is {}", region.latitude), "degrees from -90 to 90");
+        findings.warning(at("Latitude"), format!("is {}", region.latitude), "expected degrees from -90 to 90");
     }
     if !(-180.0..=180.0).contains(&region.longitude) {
-        findings.warning(at("Longitude"), format!("is {}", region.longitude), "degrees from -180 to 180");
+        findings.warning(at("Longitude"), format!("is {}", region.longitude), "expected degrees from -180 to 180");
     }
     if region.avoid {
         let problem = "`Avoid` is deprecated: full measurements still probe the region, so it can become a home";
         findings.warning(
             at("Avoid"),
             problem,
-            "`NoMeasureNoHome` to keep it from being a home, or a score above 1 to make it a worse one",
+            "use `NoMeasureNoHome` to exclude it as a home region, or a score above 1 to make it less preferred",
         );
     }
     check_nodes_of(region, &at("Nodes"), findings);
@@ -187,27 +191,23 @@ fn check_region(key: RegionId, region: &Region, omits_default_regions: bool, fin
 
 fn check_nodes_of(region: &Region, path: &str, findings: &mut Findings) {
     if region.nodes.len() > DERP_MAP_NODES_MAX {
-        findings.error(path, format!("has {} nodes", region.nodes.len()), format!("at most {DERP_MAP_NODES_MAX}"));
+        findings.error(path, format!("has {} nodes", region.nodes.len()), format!("the limit is {DERP_MAP_NODES_MAX}"));
     }
     let Some(first) = region.nodes.first() else {
-        findings.error(
-            path,
-            "there is no node",
-            "list one, or leave the region out: a peer that has it as its home is unreachable",
-        );
+        findings.error(path, "there is no node", "add a node, or remove the region: a peer with this home region is unreachable");
         return;
     };
     if region.nodes.iter().all(|node| node.stun_only) {
-        let problem = "there is no relay: clients measure the region, take it as their home, and cannot connect";
+        let problem = "there is no relay: clients measure the region, select it as their home, and cannot connect";
         findings.error(path, problem, "add a node without `STUNOnly`");
     } else if first.stun_only {
-        let problem = "the first node is no relay, so clients report every connection as one to a substitute";
+        let problem = "the first node is not a relay, so clients report every connection as one to a non-ideal node";
         findings.warning(path, problem, "list nodes with `STUNOnly` last");
     }
     let measured = region.nodes.iter().any(|node| node.stun_port().is_some());
     if !measured && !region.no_measure_no_home {
-        let problem = "no node has STUN: the region is measured only where UDP does not work at all";
-        findings.warning(path, problem, "offer STUN on one node, or say `NoMeasureNoHome`");
+        let problem = "no node has STUN: clients measure the region only when UDP does not work at all";
+        findings.warning(path, problem, "enable STUN on one node, or set `NoMeasureNoHome`");
     }
 }
 
@@ -216,31 +216,35 @@ fn check_node(node: &Node, region: RegionId, path: &str, findings: &mut Findings
     match node.region_id.0 {
         0 => findings.error(at("RegionID"), "is missing: the node's measurements are lost", format!("must be {region}")),
         id if id != region.0 => {
-            findings.error(at("RegionID"), format!("is {id}: measurements count for that region"), format!("must be {region}"));
+            findings.error(
+                at("RegionID"),
+                format!("is {id}: measurements are attributed to that region"),
+                format!("must be {region}"),
+            );
         }
         _ => {}
     }
     if !(0..=65_535).contains(&node.derp_port) {
-        findings.error(at("DERPPort"), format!("is {}", node.derp_port), "a port, or 0 for 443");
+        findings.error(at("DERPPort"), format!("is {}", node.derp_port), "expected a port, or 0 for 443");
     }
     if !(-1..=65_535).contains(&node.stun_port) {
-        findings.error(at("STUNPort"), format!("is {}", node.stun_port), "a port, 0 for 3478, or -1 for no STUN");
+        findings.error(at("STUNPort"), format!("is {}", node.stun_port), "expected a port, 0 for 3478, or -1 for no STUN");
     }
     if node.stun_only && node.stun_port < 0 {
-        findings.warning(at("STUNOnly"), "is set although `STUNPort` is -1: the node offers nothing", "leave the node out");
+        findings.warning(at("STUNOnly"), "is set although `STUNPort` is -1: the node offers nothing", "remove the node");
     }
     if !node.stun_test_ip.is_empty() {
-        findings.warning(at("STUNTestIP"), "is for tests: STUN goes there instead of to the node", "leave it out");
+        findings.warning(at("STUNTestIP"), "is for tests: STUN requests go to this address instead of the node", "remove it");
     }
     check_host_name(node, path, findings);
     check_addresses(node, path, findings);
     reach::check(node, path, findings);
     if node.insecure_for_tests && !is_loopback_only(node) {
-        let problem = "anybody on the way can pose as this node: certificates are not verified";
+        let problem = "certificates are not verified, so an on-path attacker can impersonate this node";
         findings.warning(
             at("InsecureForTests"),
             problem,
-            "a certificate that is verified, or `CertName` with its `sha256-raw:` digest",
+            "use a verifiable certificate, or set `CertName` to its `sha256-raw:` digest",
         );
     }
 }
@@ -248,13 +252,13 @@ fn check_node(node: &Node, region: RegionId, path: &str, findings: &mut Findings
 fn check_host_name(node: &Node, path: &str, findings: &mut Findings) {
     let at = |field: &str| format!("{path}.{field}");
     if node.host_name.is_empty() {
-        findings.error(at("HostName"), "is missing", "the DNS name of the node, which its certificate has too");
+        findings.error(at("HostName"), "is missing", "set the node's DNS name, which must match its certificate");
     } else if !is_host_name(&node.host_name) {
-        let problem = format!("`{}` is no DNS name", node.host_name);
-        findings.error(at("HostName"), problem, "the name alone, without scheme and path; the port goes into `DERPPort`");
+        let problem = format!("`{}` is not a DNS name", node.host_name);
+        findings.error(at("HostName"), problem, "use the name without scheme or path, and put the port in `DERPPort`");
     } else if node.host_name.parse::<IpAddr>().is_ok() && !node.stun_only {
-        let problem = "is an IP address: the stock prober's mesh probe of this node fails, whatever the certificate";
-        let advice = "a DNS name as `HostName`, and the address as `IPv4` or `IPv6`";
+        let problem = "is an IP address: the upstream prober's mesh probe of this node fails with any certificate";
+        let advice = "use a DNS name as `HostName`, and put the address in `IPv4` or `IPv6`";
         let pinned = node.cert_name.starts_with("sha256-raw:");
         findings.add(if pinned { Level::Note } else { Level::Warning }, at("HostName"), problem, advice);
     }
@@ -263,7 +267,7 @@ fn check_host_name(node: &Node, path: &str, findings: &mut Findings) {
         findings.error(
             at("CertName"),
             problem,
-            "a DNS name, or `sha256-raw:` and the 64 hex digits of the certificate's SHA-256",
+            "expected a DNS name, or `sha256-raw:` and the 64 hex digits of the certificate's SHA-256",
         );
     }
 }
@@ -275,19 +279,19 @@ fn check_addresses(node: &Node, path: &str, findings: &mut Findings) {
         ("IPv6", &node.ipv6, address_of(node.ipv6()).map(|address| address.is_none_or(good))),
     ];
     for (field, text, state) in &families {
-        let advice = format!("an {field} address; empty for DNS; `none` to leave the family out");
+        let advice = format!("expected an {field} address, an empty string to use DNS, or `none` to disable the family");
         match state {
             Some(true) => {}
-            Some(false) => findings.error(format!("{path}.{field}"), format!("nobody can dial `{text}`"), advice),
+            Some(false) => findings.error(format!("{path}.{field}"), format!("clients cannot dial `{text}`"), advice),
             None if *text == "none" => {}
             None => {
-                let problem = format!("`{text}` is no {field} address, so clients take it for `none`");
+                let problem = format!("`{text}` is not an {field} address, so clients treat it as `none`");
                 findings.error(format!("{path}.{field}"), problem, advice);
             }
         }
     }
     if families.iter().all(|(_, _, state)| state.is_none()) {
-        findings.error(path, "has neither IPv4 nor IPv6", "give one address, or leave both empty so that DNS is asked");
+        findings.error(path, "has neither IPv4 nor IPv6", "set an address, or leave both empty to use DNS");
     }
 }
 
@@ -318,10 +322,10 @@ impl<'a> Names<'a> {
     fn check(&mut self, node: &'a Node, path: &str, findings: &mut Findings) {
         let at = format!("{path}.Name");
         if node.name.is_empty() {
-            findings.error(at, "is missing", "a name that no other node has, such as `900a`");
+            findings.error(at, "is missing", "set a unique name, such as `900a`");
         } else if let Some(other) = self.0.insert(&node.name, path.to_owned()) {
-            let problem = format!("`{}` is the name of {other} too: clients and probers mix the two up", node.name);
-            findings.error(at, problem, "a name that no other node of any region has");
+            let problem = format!("`{}` is also the name of {other}: clients and probers confuse the two", node.name);
+            findings.error(at, problem, "use a name that is unique across all regions");
         }
     }
 }
@@ -329,7 +333,7 @@ impl<'a> Names<'a> {
 fn check_homes(map: &DerpMap, findings: &mut Findings) {
     if map.regions.values().all(|region| region.no_measure_no_home) {
         let problem = "no region may be measured (`NoMeasureNoHome`), so no client has a home";
-        findings.error("Regions", problem, "leave one region at least to be a home");
+        findings.error("Regions", problem, "allow at least one region to be a home");
     }
 }
 
@@ -350,7 +354,8 @@ fn check_endpoints(map: &DerpMap, findings: &mut Findings) {
                 findings.warning(path, format!("is the same server as {other}"), "list each server once in a region");
             } else {
                 let problem = format!(
-                    "is the same server as {other}, and both answer STUN: two regions have one latency, and homes are arbitrary"
+                    "is the same server as {other}, and both answer STUN: the two regions have the same latency, so \
+                     clients choose between them arbitrarily"
                 );
                 findings.warning(path, problem, "set `STUNPort` to -1 wherever the node stands in for another region");
             }
@@ -366,16 +371,16 @@ fn check_scores(map: &DerpMap, findings: &mut Findings) {
             findings.warning(
                 path.clone(),
                 format!("{score} is ignored"),
-                "above 0: below 1 favours the region, above 1 penalises it",
+                "use a score above 0: below 1 favours the region, above 1 penalises it",
             );
         }
         if !map.regions.contains_key(region) && map.omit_default_regions {
-            findings.warning(path, "there is no such region", "leave it out");
+            findings.warning(path, "there is no such region", "remove it");
         }
     }
     if !scores.is_empty() {
-        let advice = "nothing to mend for Tailscale; with Headscale expect homes by latency alone";
-        findings.note("HomeParams", "Headscale drops it: its clients know no scores", advice);
+        let advice = "no action is needed for Tailscale; with Headscale, clients choose their home by latency only";
+        findings.note("HomeParams", "Headscale drops it, so its clients receive no scores", advice);
     }
 }
 
@@ -389,7 +394,11 @@ fn note_shuffle(map: &DerpMap, findings: &mut Findings) {
         "more than one node in {}: Headscale shuffles them at each refresh, which closes connections",
         several.join(", ")
     );
-    findings.note("Regions", problem, "nothing to mend for Tailscale; for Headscale list one node per region, behind a balancer");
+    findings.note(
+        "Regions",
+        problem,
+        "no action is needed for Tailscale; for Headscale, list one node per region, behind a load balancer",
+    );
 }
 
 #[cfg(test)]

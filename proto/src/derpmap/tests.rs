@@ -79,14 +79,14 @@ fn errors_of_the_json_name_the_field() {
 fn validation_names_the_field_what_it_is_and_what_it_must_be() {
     type Change = fn(&mut Region);
     let cases: [(Change, &str, &str); 15] = [
-        (|r| r.region_id = RegionId(901), "RegionID", "the key it stands under"),
+        (|r| r.region_id = RegionId(901), "RegionID", "the region's key"),
         (|r| r.region_code.clear(), "RegionCode", "a short code"),
         (|r| r.latitude = 90.5, "Latitude", "-90 to 90"),
         (|r| r.latitude = f64::NAN, "Latitude", "-90 to 90"),
         (|r| r.longitude = -181.0, "Longitude", "-180 to 180"),
-        (|r| r.nodes[0].name.clear(), "Nodes[0].Name", "a name"),
-        (|r| r.nodes[1].name = "900a".into(), "Nodes[1].Name", "no other node"),
-        (|r| r.nodes[1].region_id = RegionId(1), "Nodes[1].RegionID", "region it stands in"),
+        (|r| r.nodes[0].name.clear(), "Nodes[0].Name", "node name"),
+        (|r| r.nodes[1].name = "900a".into(), "Nodes[1].Name", "unique"),
+        (|r| r.nodes[1].region_id = RegionId(1), "Nodes[1].RegionID", "enclosing region"),
         (|r| r.nodes[0].host_name.clear(), "Nodes[0].HostName", "a DNS name"),
         (|r| r.nodes[0].host_name = "a b".into(), "Nodes[0].HostName", "a DNS name"),
         (|r| r.nodes[0].cert_name = "sha256-raw:12".into(), "Nodes[0].CertName", "64 hex digits"),

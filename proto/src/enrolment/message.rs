@@ -40,13 +40,13 @@ pub enum Message {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// A proof is wrong.
-    #[error("it was not proven that both sides know the same nonce or mesh key")]
+    #[error("authentication failed: the two sides do not have the same nonce or mesh key")]
     Unproven,
     /// It can be tried again.
-    #[error("not now: the machine has just been given a key, or cannot keep one")]
+    #[error("the machine cannot be enrolled now: it has just received a key, or cannot store one")]
     NotNow,
     /// Of a later release.
-    #[error("refused for reason {0}, which this release does not know")]
+    #[error("refused with reason code {0}, which this release does not recognise")]
     Other(u8),
 }
 
@@ -70,10 +70,10 @@ impl Refusal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
     /// It ends early, or is followed by more.
-    #[error("a message of the wrong length")]
+    #[error("invalid message length")]
     Length,
     /// Nothing that this release knows.
-    #[error("a message of unknown kind {0}")]
+    #[error("unknown message type {0}")]
     Kind(u8),
 }
 

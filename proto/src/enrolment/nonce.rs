@@ -62,7 +62,7 @@ impl fmt::Display for Incarnation {
 
 /// The text is no incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("an incarnation is 16 hex digits, the first of the nonce's SHA-256")]
+#[error("invalid incarnation: expected the first 16 hex digits of the nonce's SHA-256")]
 pub struct ParseIncarnationError;
 
 impl FromStr for Incarnation {

@@ -11,13 +11,13 @@ const OTHER_PREFIXES: [&str; 4] = ["mkey:", "discokey:", "tlpub:", "nlpub:"];
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TypedKeyError {
     /// A secret where a public key belongs.
-    #[error("this is a private key, which nobody else may see: wanted the public one, `nodekey:` and 64 hex digits")]
+    #[error("this is a private key, which must be kept secret: expected the public key, `nodekey:` and 64 hex digits")]
     Private,
     /// Another of a device's keys.
-    #[error("this is a `{0}` key: wanted the device's `nodekey:`")]
+    #[error("this is a `{0}` key: expected the device's `nodekey:`")]
     OtherKind(&'static str),
     /// Nothing that looks like a key, or more than one.
-    #[error("wanted one public key, `nodekey:` and 64 hex digits")]
+    #[error("expected one public key, `nodekey:` and 64 hex digits")]
     NoKey,
 }
 

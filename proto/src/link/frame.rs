@@ -152,10 +152,10 @@ impl LinkFrameType {
 #[non_exhaustive]
 pub enum LinkError {
     /// Longer than any frame.
-    #[error("link frame of {0} bytes is longer than any that is taken")]
+    #[error("link frame is too long: {0} bytes")]
     TooLong(u32),
     /// Wrong length for its type.
-    #[error("{frame_type:?} frame of {len} bytes")]
+    #[error("invalid length for a {frame_type:?} frame: {len} bytes")]
     Length {
         /// The frame.
         frame_type: LinkFrameType,
@@ -163,13 +163,13 @@ pub enum LinkError {
         len: u32,
     },
     /// A payload of more than [`PACKET_LEN_MAX`] bytes.
-    #[error("payload of {0} bytes is above {PACKET_LEN_MAX}")]
+    #[error("payload of {0} bytes exceeds the limit of {PACKET_LEN_MAX}")]
     PayloadTooLong(usize),
     /// Another protocol version.
-    #[error("link protocol version {0}, this node speaks {PROTOCOL_VERSION}")]
+    #[error("unsupported link protocol version {0}: expected {PROTOCOL_VERSION}")]
     Version(u8),
     /// Stripe number not below the count, or a count of 0.
-    #[error("stripe {stripe} of {stripes}")]
+    #[error("invalid stripe {stripe} of {stripes}")]
     Stripe {
         /// Number given.
         stripe: u8,
@@ -186,13 +186,13 @@ pub enum LinkError {
     #[error("unknown packet flags {0:#04x}")]
     Flags(u8),
     /// More redirects than [`REDIRECTS_MAX`].
-    #[error("{0} redirects are more than {REDIRECTS_MAX}")]
+    #[error("{0} redirects exceed the limit of {REDIRECTS_MAX}")]
     Redirects(u8),
     /// No node on the path, or more than [`PATH_LEN_MAX`].
-    #[error("path of {0} nodes")]
+    #[error("invalid path length: {0} nodes")]
     PathLength(u8),
     /// A node is twice on the path.
-    #[error("a node is twice on the path")]
+    #[error("a node appears twice in the path")]
     PathLoop,
     /// Trace context with an all-zero trace id.
     #[error("trace context without a trace id")]
@@ -417,7 +417,7 @@ fn read_trace(reader: &mut Reader<'_>) -> Result<TraceContext, UnexpectedEnd> {
 
 /// A packet without a route cannot travel on a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a packet needs a route to travel on a link")]
+#[error("a packet sent on a link must have a route")]
 pub struct MissingRoute;
 
 /// Appends a frame, a packet with its payload included.

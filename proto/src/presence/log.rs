@@ -45,7 +45,7 @@ pub enum LogOp {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum UnpackError {
     /// The length is no multiple of [`PACKED_OP_LEN`].
-    #[error("{0} bytes are no whole number of packed operations")]
+    #[error("invalid length for packed operations: {0} bytes")]
     Length(usize),
     /// Unknown bits in an operation's tag.
     #[error("unknown operation tag {0:#04x}")]

@@ -61,7 +61,7 @@ impl fmt::Debug for ConnectionId {
 
 /// A key has another length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a key has {PEER_KEY_LEN} to {PEER_KEY_LEN_MAX} bytes, not {0}")]
+#[error("invalid key of {0} bytes: expected {PEER_KEY_LEN} to {PEER_KEY_LEN_MAX}")]
 pub struct KeyLengthError(pub usize);
 
 /// What a peer's connection ids are made of. Whoever has it is sent that peer's packets. Zeroed on drop; `Debug` is redacted.
@@ -163,7 +163,7 @@ impl fmt::Debug for RegistrationId {
 
 /// A text is no registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a registration is named by 32 hex digits")]
+#[error("invalid registration id: expected 32 hex digits")]
 pub struct ParseRegistrationError;
 
 impl FromStr for RegistrationId {

@@ -75,7 +75,7 @@ pub enum Record {
 
 /// A peer node says what no node says: its stream ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a record of kind {0} is malformed")]
+#[error("malformed record of type {0}")]
 pub struct RecordError(pub u8);
 
 /// Most bytes of datagrams in one record, of `each` bytes; 0 for those that are longer than any of UDP.

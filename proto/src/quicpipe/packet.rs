@@ -32,10 +32,10 @@ pub enum Destination {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Unroutable {
     /// It is no QUIC, or cut off.
-    #[error("it is no packet of QUIC")]
+    #[error("not a QUIC packet")]
     Malformed,
     /// Its connection ids are not of the form that quicpipe needs: other HTTP/3 clients have such.
-    #[error("its connection ids are none of quicpipe")]
+    #[error("the packet has no quicpipe connection id")]
     OtherIds,
 }
 

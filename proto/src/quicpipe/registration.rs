@@ -38,30 +38,30 @@ pub struct Registration {
 #[non_exhaustive]
 pub enum RegistrationError {
     /// It is longer than [`REQUEST_LEN_MAX`].
-    #[error("the body has more than {REQUEST_LEN_MAX} bytes")]
+    #[error("the request body exceeds {REQUEST_LEN_MAX} bytes")]
     TooLong,
     /// It is no JSON, or a field is missing or of another type.
-    #[error("the body is not as expected: line {line}, column {column}")]
+    #[error("invalid request body at line {line}, column {column}")]
     Json {
         /// From 1.
         line: usize,
         /// From 1.
         column: usize,
     },
-    /// `key` is no base64.
-    #[error("`key` is no base64")]
+    /// `key` is not valid base64.
+    #[error("`key` is not valid base64")]
     Encoding,
     /// `key` is too short or too long.
     #[error("`key`: {0}")]
     Key(#[from] KeyLengthError),
     /// `num` is out of range.
-    #[error("`num` is {0}: 1 to {IDS_MAX} are possible")]
+    #[error("`num` is {0}: expected 1 to {IDS_MAX}")]
     Ids(u64),
     /// `first` is out of range.
-    #[error("`first` is 0: ids are counted from 1")]
+    #[error("`first` is 0: ids start at 1")]
     First,
     /// `peer` names no registration.
-    #[error("`peer` is no registration: 32 hex digits name one")]
+    #[error("`peer` is not a registration id: expected 32 hex digits")]
     Peer,
 }
 
@@ -184,16 +184,16 @@ mod tests {
         let of = |key: &str, rest: &str| format!("{{\"key\":\"{key}\",{rest}}}");
         let good = BASE64.encode(&[1; 16]);
         for (body, said) in [
-            (of(&good, "\"num\":257"), "`num` is 257: 1 to 256 are possible"),
+            (of(&good, "\"num\":257"), "`num` is 257: expected 1 to 256"),
             (of(&good, "\"num\":0"), "`num` is 0"),
             (of(&good, "\"num\":\"many\""), "line 1, column"),
             (of(&good, "\"num\":10,\"first\":0"), "`first` is 0"),
             (of(&good, "\"num\":10,\"peer\":\"me\""), "`peer`"),
-            (of(&BASE64.encode(&[1; 15]), "\"num\":10"), "16 to 64 bytes, not 15"),
-            (of(&BASE64.encode(&[1; 65]), "\"num\":10"), "not 65"),
-            (of("secret!", "\"num\":10"), "`key` is no base64"),
-            ("{}".to_owned(), "not as expected"),
-            (" ".repeat(REQUEST_LEN_MAX + 1), "more than 4096 bytes"),
+            (of(&BASE64.encode(&[1; 15]), "\"num\":10"), "15 bytes: expected 16 to 64"),
+            (of(&BASE64.encode(&[1; 65]), "\"num\":10"), "key of 65 bytes"),
+            (of("secret!", "\"num\":10"), "`key` is not valid base64"),
+            ("{}".to_owned(), "invalid request body"),
+            (" ".repeat(REQUEST_LEN_MAX + 1), "exceeds 4096 bytes"),
         ] {
             let error = Registration::from_json(body.as_bytes()).expect_err(&body).to_string();
             assert!(error.contains(said) && !error.contains("secret"), "{body}: {error}");

@@ -61,13 +61,13 @@ impl Claims {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// Not three parts of base64, or too long.
-    #[error("this is no JSON Web Token")]
+    #[error("invalid token: expected a JSON Web Token")]
     Form,
     /// Signed in another way.
     #[error("the token is not signed with Ed25519 (`alg` must be `EdDSA`)")]
     Algorithm,
     /// A claim is missing or of another type.
-    #[error("the token lacks a claim, or it is of another type: `sub` and `exp` are needed")]
+    #[error("a token claim is missing or has the wrong type: `sub` and `exp` are required")]
     Claims,
 }
 

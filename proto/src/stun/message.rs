@@ -38,7 +38,7 @@ pub enum StunError {
     #[error("not a STUN message")]
     NotStun,
     /// STUN of another type.
-    #[error("STUN message of type {0:#06x}")]
+    #[error("unexpected STUN message type {0:#06x}")]
     Type(u16),
     /// The attributes do not fit into the datagram.
     #[error("malformed STUN attributes")]
@@ -50,7 +50,7 @@ pub enum StunError {
     #[error("FINGERPRINT is missing, not last, or wrong")]
     Fingerprint,
     /// An answer without a usable address.
-    #[error("no mapped address in the answer")]
+    #[error("no mapped address in the response")]
     NoAddress,
 }
 

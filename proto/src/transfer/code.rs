@@ -36,7 +36,7 @@ pub struct Relay {
 
 /// A text names no relay.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no relay: HOST, HOST:PORT or HOST:PORT+PORT is one, with the port of quicpipe first and then that of DERP")]
+#[error("invalid relay {0:?}: expected HOST, HOST:PORT or HOST:PORT+PORT (the quicpipe port, then the DERP port)")]
 pub struct RelayError(String);
 
 impl FromStr for Relay {
@@ -85,10 +85,10 @@ impl fmt::Display for Relay {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CodeError {
     /// It has another form.
-    #[error("that is no code: one has the form SECRET@RELAY, as `causeway send` prints it")]
+    #[error("invalid code: expected SECRET@RELAY, as printed by `causeway send`")]
     Form,
     /// Some of it is wrong or missing.
-    #[error("the code is mistyped or cut off: copy all of it, as `causeway send` prints it")]
+    #[error("the code is mistyped or truncated: copy all of it, as printed by `causeway send`")]
     Mistyped,
 }
 

@@ -70,7 +70,7 @@ impl fmt::Debug for SessionId {
 
 /// The text is not 16 hex digits. Never echoes the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a session identifier is 16 hex digits")]
+#[error("invalid session id: expected 16 hex digits")]
 pub struct ParseSessionIdError;
 
 impl FromStr for SessionId {
@@ -88,7 +88,7 @@ impl FromStr for SessionId {
 
 /// A packet that nobody sends: the connection is of another protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a packet of {0} bytes")]
+#[error("invalid packet length: {0} bytes")]
 pub struct TooLong(pub usize);
 
 /// The packet at the start of `buf`, which stays there behind its [`PREFIX_LEN`] bytes; `None` if more bytes are needed. For whoever must

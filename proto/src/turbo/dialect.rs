@@ -31,12 +31,12 @@ pub const SERVICE_LEN_MAX: usize = 63;
 
 /// The text is no key. Never echoes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a key has 64 hex digits")]
+#[error("invalid key: expected 64 hex digits")]
 pub struct ParseKeyError;
 
 /// The text is no id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("an id has 43 letters, digits, `-` and `_`")]
+#[error("invalid id: expected 43 letters, digits, `-` and `_`")]
 pub struct ParseIdError;
 
 /// By which a client is known on every carrier. Zeroed on drop; `Debug` is redacted.

@@ -84,13 +84,13 @@ pub struct Counters {
 #[non_exhaustive]
 pub enum PacketError {
     /// Too short for a segment.
-    #[error("{0} bytes are no segment")]
+    #[error("invalid segment length: {0} bytes")]
     Short(usize),
     /// Not one of the four commands. Packets with error correction look like this.
     #[error("unknown command {0}")]
     Command(u8),
     /// A payload that is longer than the packet, or than any that is sent.
-    #[error("payload of {0} bytes")]
+    #[error("invalid payload length: {0} bytes")]
     Length(u32),
     /// Of another conversation.
     #[error("the segment belongs to conversation {0}")]

@@ -72,7 +72,7 @@ impl fmt::Debug for SessionName {
 
 /// The text is no name of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a session is called `{PREFIX}` and 64 hex digits")]
+#[error("invalid session name: expected `{PREFIX}` and 64 hex digits")]
 pub struct ParseNameError;
 
 impl FromStr for SessionName {

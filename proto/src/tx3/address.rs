@@ -193,25 +193,25 @@ impl fmt::Display for Address {
 #[non_exhaustive]
 pub enum AddressError {
     /// It begins as neither dialect does.
-    #[error("wanted an address such as tx3-rst://relay.example.com:7000/DIGEST")]
+    #[error("expected an address such as tx3-rst://relay.example.com:7000/DIGEST")]
     Scheme,
     /// A way to connect that does not exist.
-    #[error("wanted `st` (direct) or `rst` (through a relay), as in tx3-rst://HOST:PORT/DIGEST")]
+    #[error("expected `st` (direct) or `rst` (through a relay), as in tx3-rst://HOST:PORT/DIGEST")]
     Stack,
     /// Neither a name nor an address.
-    #[error("the host is no name and no address; an IPv6 address stands in brackets")]
+    #[error("invalid host: expected a DNS name, an IPv4 address, or an IPv6 address in brackets")]
     Host,
     /// There is none, or it is no number.
-    #[error("the port is missing: wanted HOST:PORT")]
+    #[error("the port is missing: expected HOST:PORT")]
     Port,
     /// Nobody could be recognised by it.
     #[error(transparent)]
     Digest(#[from] ParseDigestError),
     /// It says who, and not where.
-    #[error("it names no place: wanted tx3:DIGEST/rst/HOST:PORT/")]
+    #[error("the address has no endpoint: expected tx3:DIGEST/rst/HOST:PORT/")]
     NoPlace,
     /// More than anybody needs.
-    #[error("longer than {TX3_ADDRESS_LEN_MAX} bytes, or more than {TX3_PLACES_MAX} places")]
+    #[error("the address exceeds {TX3_ADDRESS_LEN_MAX} bytes or {TX3_PLACES_MAX} endpoints")]
     TooLong,
 }
 

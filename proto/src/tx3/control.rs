@@ -67,11 +67,11 @@ impl RefusalCode {
 impl std::fmt::Display for RefusalCode {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match *self {
-            Self::SOURCE => "there are too many targets at this address",
+            Self::SOURCE => "too many targets are registered from this address",
             Self::FULL => "the relay has too many targets",
-            Self::NOT_ALLOWED => "this certificate may not register there",
-            Self::ENDING => "the relay is being shut down",
-            Self::REPLACED => "somebody else has registered with the same certificate",
+            Self::NOT_ALLOWED => "this certificate is not allowed to register at the relay",
+            Self::ENDING => "the relay is shutting down",
+            Self::REPLACED => "another target has registered with the same certificate",
             Self(code) => return write!(f, "reason {code}"),
         })
     }
@@ -147,7 +147,7 @@ pub enum ControlError {
     #[error("a record of type {0} is too long")]
     Long(u8),
     /// A text that is none.
-    #[error("the reason to go away is no text")]
+    #[error("the go-away reason is not valid UTF-8")]
     Text,
 }
 

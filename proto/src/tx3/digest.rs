@@ -53,7 +53,7 @@ impl fmt::Debug for CertDigest {
 
 /// A text is no digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a digest is 43 characters of A-Z, a-z, 0-9, `-` and `_`")]
+#[error("invalid digest: expected 43 characters of A-Z, a-z, 0-9, `-` and `_`")]
 pub struct ParseDigestError;
 
 impl FromStr for CertDigest {

@@ -70,7 +70,7 @@ impl RelayFile {
         let text = Zeroizing::new(text::decode(bytes).map_err(|error| RelayFileError::file(error.to_string()))?.into_owned());
         let document = yaml::read(&text).map_err(RelayFileError::file)?.document;
         let Some(Yaml::Map(entries)) = document else {
-            return Err(RelayFileError::file("is no configuration of a tx3 relay: wanted `tlsCertDer` and other keys"));
+            return Err(RelayFileError::file("is not a tx3 relay configuration: expected `tlsCertDer` and other keys"));
         };
         let keys = Keys(&entries);
         let (bind, dialect) = keys.bind()?;
@@ -99,10 +99,9 @@ impl<'a> Keys<'a> {
     fn number(&self, key: &str, default: u32) -> Result<u32, RelayFileError> {
         match self.get(key) {
             None => Ok(default),
-            Some(Yaml::Scalar(Scalar::Integer(number), _)) => {
-                u32::try_from(*number).map_err(|_| RelayFileError::key(key, format!("{number} is not 0 to {}", u32::MAX)))
-            }
-            Some(other) => Err(RelayFileError::key(key, format!("is {}, wanted a number", other.name()))),
+            Some(Yaml::Scalar(Scalar::Integer(number), _)) => u32::try_from(*number)
+                .map_err(|_| RelayFileError::key(key, format!("{number} is out of range: expected 0 to {}", u32::MAX))),
+            Some(other) => Err(RelayFileError::key(key, format!("is {}, expected a number", other.name()))),
         }
     }
 
@@ -112,7 +111,7 @@ impl<'a> Keys<'a> {
             Some(Yaml::Scalar(_, text)) => {
                 BASE64.decode(text.as_bytes()).map(Zeroizing::new).map_err(|_| RelayFileError::key(key, "is not base64"))
             }
-            Some(other) => Err(RelayFileError::key(key, format!("is {}, wanted base64", other.name()))),
+            Some(other) => Err(RelayFileError::key(key, format!("is {}, expected base64", other.name()))),
         }
     }
 
@@ -121,14 +120,14 @@ impl<'a> Keys<'a> {
         let list = match self.get("bind") {
             None => return Ok((Vec::new(), Dialect::A)),
             Some(Yaml::List(list)) => list,
-            Some(other) => return Err(wrong(&format!("is {}, wanted a list of addresses", other.name()))),
+            Some(other) => return Err(wrong(&format!("is {}, expected a list of addresses", other.name()))),
         };
         let (mut bind, mut dialect) = (Vec::new(), Dialect::A);
         for entry in list {
-            let Yaml::Scalar(_, text) = entry else { return Err(wrong(&format!("holds {}", entry.name()))) };
+            let Yaml::Scalar(_, text) = entry else { return Err(wrong(&format!("contains {}", entry.name()))) };
             let address: Address = text.parse().map_err(|error| wrong(&format!("`{text}`: {error}")))?;
             if address.places().iter().any(|place| place.stack != Stack::Relay) {
-                return Err(wrong(&format!("`{text}` is no address of a relay")));
+                return Err(wrong(&format!("`{text}` is not a relay address")));
             }
             if address.dialect() == Dialect::B {
                 dialect = Dialect::B;
@@ -166,11 +165,11 @@ mod tests {
         for (from, to, wanted) in [
             ("tlsCertPkDer: AwQ=\n", "", "tlsCertPkDer: is missing"),
             ("AwQ=", "AwQ", "tlsCertPkDer: is not base64"),
-            ("AwQ=", "[]", "tlsCertPkDer: is a list, wanted base64"),
-            ("12", "-1", "maxControlStreams: -1 is not 0 to 4294967295"),
-            ("12", "many", "maxControlStreams: is a text, wanted a number"),
-            ("tx3-rst", "tx3-st", "bind: `tx3-st://0.0.0.0:0` is no address of a relay"),
-            ("tx3-rst", "https", "bind: `https://0.0.0.0:0`: wanted an address"),
+            ("AwQ=", "[]", "tlsCertPkDer: is a list, expected base64"),
+            ("12", "-1", "maxControlStreams: -1 is out of range: expected 0 to 4294967295"),
+            ("12", "many", "maxControlStreams: is a string, expected a number"),
+            ("tx3-rst", "tx3-st", "bind: `tx3-st://0.0.0.0:0` is not a relay address"),
+            ("tx3-rst", "https", "bind: `https://0.0.0.0:0`: expected an address"),
             ("bind:", "bind: 7 #", "is not YAML"),
         ] {
             let error = RelayFile::parse(FILE.replacen(from, to, 1).as_bytes()).expect_err(to).to_string();

@@ -205,7 +205,7 @@ async fn a_list_that_names_the_node_itself_or_its_siblings_does_no_harm() -> any
     let Some(mixed) = Mixed::start(&[]).await? else { return Ok(()) };
     let with = [mixed.mesh_name("a-1")?, mixed.mesh_name("a-2")?];
     mixed.dial_from("a-1", &with, &mixed.cluster.ready().ca_file).await?;
-    for said in ["this derper is this node itself", "it is a node of this fleet"] {
+    for said in ["a derper address that points to this node", "belongs to a node of this fleet"] {
         wait_for(said, RELINK, async || {
             Ok(std::fs::read_to_string(&mixed.cluster.node("a-1").log)?.contains(said).then_some(()))
         })

@@ -123,11 +123,11 @@ async fn a_voter_reloads_the_configuration_of_another_node() -> anyhow::Result<(
     let refused = cluster.causeway("a-1", &["node", "reload", "a-2"]).await?;
     failed_with(&refused, 1, "a-2 rejected the new configuration");
     let said = String::from_utf8_lossy(&refused.stdout);
-    assert!(said.contains("node.toml: otlp.sample_ratio: has changed, which needs a restart"), "{said}");
-    failed_with(&cluster.causeway("a-2", &["node", "reload", "a-1"]).await?, 1, "only voters pass");
+    assert!(said.contains("node.toml: otlp.sample_ratio: cannot be changed without a restart"), "{said}");
+    failed_with(&cluster.causeway("a-2", &["node", "reload", "a-1"]).await?, 1, "only voters may forward");
     failed_with(&cluster.causeway("a-1", &["node", "reload", "z-9"]).await?, 3, "z-9");
     std::fs::write(&file, good)?;
-    cluster.finish(&["a-1", "a-2"], &Expected::default().line("the one in force stays")).await
+    cluster.finish(&["a-1", "a-2"], &Expected::default().line("failed to reload the configuration")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -151,5 +151,5 @@ async fn keys_and_certificates_are_changed_and_no_client_notices() -> anyhow::Re
     cluster.start_node("b-1").await?;
     cluster.wait_healthy("a-1", DEADLINE).await?;
     // Those who do not know the next mesh key yet say so, and files that are replaced one after the other do not fit together for a moment.
-    cluster.finish(&NODES, &Expected::default().line("wrong mesh key").line("the changed certificate cannot be used")).await
+    cluster.finish(&NODES, &Expected::default().line("wrong mesh key").line("failed to reload the certificate")).await
 }

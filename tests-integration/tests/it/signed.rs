@@ -85,7 +85,7 @@ async fn an_operator_changes_the_fleet_through_any_node_and_nobody_else_does() -
     refused(&cluster.causeway("a-3", &apply).await?, "does not vote")?;
     alice.does("a-3", &apply).await?;
     let victor = Operator { name: "victor", dir: alice.dir.clone(), ..alice };
-    refused(&victor.ask("a-3", &apply).await?, "needs a certificate with the role operator")?;
+    refused(&victor.ask("a-3", &apply).await?, "requires a certificate with the role operator")?;
     alice.does("a-3", &["cluster", "access", "--changes", "signed"]).await?;
 
     // From now on a voter's word is not enough, nor that of root on its machine.

@@ -26,7 +26,7 @@ fn keys_and_comments_are_read_and_a_bad_line_is_named_but_not_shown() {
     for bad in ["privkey:5a5b5c", &one.to_untyped_hex()[1..], "nodekey:12", "\u{fe}"] {
         fs::write(&path, format!("{text}\n{bad}\n")).unwrap();
         let error = KeyList::load(&path).unwrap_err().to_string();
-        assert!(error.contains("allow, line 5: wanted") && !error.contains(bad), "{error}");
+        assert!(error.contains("allow, line 5: expected") && !error.contains(bad), "{error}");
         assert_eq!(error.contains("private key"), bad.starts_with("privkey"), "{error}");
     }
     let error = KeyList::load(&dir.path().join("none")).unwrap_err().to_string();
@@ -59,7 +59,7 @@ fn a_list_reads_the_same_however_it_was_saved_and_typed() {
     }
     fs::write(&path, b"\x7fELF\0\0").unwrap();
     let error = KeyList::load(&path).unwrap_err().to_string();
-    assert!(error.contains("deny: this is no text file"), "{error}");
+    assert!(error.contains("deny: not a text file"), "{error}");
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn beside_a_bad_line_what_is_new_holds_and_nobody_is_struck_off_by_accident() {
             fs::write(&path, lines(&[stays, new]) + &bad).unwrap();
             let (has_changed, result) = list.reload(kind);
             let error = result.unwrap_err().to_string();
-            assert!(has_changed && error.contains("keys, line 3: wanted"), "{error}");
+            assert!(has_changed && error.contains("keys, line 3: expected"), "{error}");
             assert!([stays, slips, new].iter().all(|key| list.contains(key)), "{bad}");
             assert_eq!(list.contains(&goes), !shows, "{bad}");
             // Mended: what it says is what counts.
@@ -127,13 +127,13 @@ fn a_start_takes_an_allow_list_without_its_bad_line_but_lets_nobody_in_that_a_de
     let list = KeyList::load_as(&path, ListKind::Allow).unwrap();
     assert!(list.contains(&one) && list.contains(&two));
     let warning = list.warning().unwrap();
-    assert!(warning.contains("keys, line 2: wanted"), "{warning}");
+    assert!(warning.contains("keys, line 2: expected"), "{warning}");
     assert!(list.fault().is_some_and(|fault| warning.starts_with(&fault.to_string())));
     assert!(KeyList::load_as(&path, ListKind::Deny).is_err());
     // Another file altogether.
     fs::write(&path, "<html>\nnot found\n</html>").unwrap();
     let error = KeyList::load_as(&path, ListKind::Allow).unwrap_err().to_string();
-    assert!(error.contains("line 1: wanted") && error.contains("(and 2 more such lines)"), "{error}");
+    assert!(error.contains("line 1: expected") && error.contains("(and 2 more such lines)"), "{error}");
 }
 
 #[test]

@@ -205,8 +205,8 @@ async fn sources_that_cannot_decide_are_named_and_nothing_is_remembered_of_it() 
     fs::write(&path, "nonsense").unwrap();
     daemon.behave(Behaviour::Answer(500, String::new()));
     for (behaviour, why) in [
-        (Behaviour::Answer(404, String::new()), "admission by verify_url: an answer of another status than 200"),
-        (Behaviour::Answer(200, "yes".into()), "admission by verify_url: an answer that says neither yes nor no"),
+        (Behaviour::Answer(404, String::new()), "admission by verify_url: unexpected HTTP status"),
+        (Behaviour::Answer(200, "yes".into()), "admission by verify_url: the response neither allows nor denies the client"),
         (Behaviour::Answer(503, String::new()), "admission by verify_url: status 503"),
         (Behaviour::Close, "admission by verify_url: "),
     ] {
@@ -217,7 +217,7 @@ async fn sources_that_cannot_decide_are_named_and_nothing_is_remembered_of_it() 
     }
     daemon.behave(Behaviour::Daemon("Stopped", 404));
     let faults = admission.faults(nobodys).await;
-    assert!(faults[2].starts_with("admission by tailscaled: it is in state \"Stopped\""), "{faults:?}");
+    assert!(faults[2].starts_with("admission by tailscaled: the daemon is in state \"Stopped\""), "{faults:?}");
     assert_eq!(policy(vec![], false, FORGETFUL).faults(nobodys).await, [""; 0]);
 }
 

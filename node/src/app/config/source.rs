@@ -27,7 +27,9 @@ impl Source {
         let changed = changed_fields(&self.file, &file);
         let fixed = changed.iter().filter(|field| !is_live(field));
         let problems: Vec<Problem> = fixed
-            .map(|field| Problem::new(field.as_str(), "has changed, which needs a restart: restart the node, or put it back"))
+            .map(|field| {
+                Problem::new(field.as_str(), "cannot be changed without a restart: restart the node, or revert the change")
+            })
             .collect();
         if !problems.is_empty() {
             return Err(ConfigError::new(&self.path, problems));

@@ -58,8 +58,8 @@ fn a_machine_without_the_mesh_key_waits_with_its_nonce_until_it_has_one() {
     let waits = validate(&text, &sets).unwrap().enrolment.unwrap();
     assert!(waits.nonce_file == nonce && waits.nonce.unwrap().expose_bytes() == &[0x6b; 32]);
     let refused = |sets: &[&str]| validate(&text, sets).unwrap_err();
-    assert!(refused(&sets[1..]).contains("mesh_key_file: is of no use beside enrolment.nonce_file"));
-    assert!(refused(&[&sets[..], &["standalone=true"]].concat()).contains("enrolment.nonce_file: is of no use beside"));
+    assert!(refused(&sets[1..]).contains("mesh_key_file: conflicts with enrolment.nonce_file"));
+    assert!(refused(&[&sets[..], &["standalone=true"]].concat()).contains("enrolment.nonce_file: conflicts with"));
 
     // It was enrolled, and then killed before the nonce was removed.
     fs::create_dir(&data).unwrap();
@@ -100,7 +100,7 @@ fn each_mistake_names_file_field_and_what_would_be_right() {
         (vec![format!("data_dir={}", at("mesh.key"))], "data_dir", "not a directory"),
         (vec!["mesh_key_file=".into()], "mesh_key_file", "64 hex digits"),
         (vec![format!("mesh_key_file={}", at("none.key"))], "mesh_key_file", "cannot read"),
-        (vec![format!("mesh_key_file={}", at("open.key"))], "mesh_key_file", "mode 600"),
+        (vec![format!("mesh_key_file={}", at("open.key"))], "mesh_key_file", "chmod 600"),
         (vec![format!("mesh_key_file={}", at("short.key"))], "mesh_key_file", "64 hex digits"),
         (vec![format!("mesh_key_file={}", at("zero.key"))], "mesh_key_file", "all zero"),
         (vec![format!("mesh_key_file={}", at("long.key"))], "mesh_key_file", "longer than"),
@@ -109,11 +109,11 @@ fn each_mistake_names_file_field_and_what_would_be_right() {
         (vec!["region.id=9007199254740992".into()], "region.id", "from 1"),
         (vec!["region.latitude=91".into()], "region.latitude", "degrees"),
         (vec!["advertise.host_name=".into()], "advertise.host_name", "DNS name"),
-        (vec!["advertise.host_name=h:443".into()], "advertise.host_name", "without port"),
-        (vec!["advertise.host_name=a..b".into()], "advertise.host_name", "not a host name"),
+        (vec!["advertise.host_name=h:443".into()], "advertise.host_name", "without a port"),
+        (vec!["advertise.host_name=a..b".into()], "advertise.host_name", "invalid host name"),
         (vec!["advertise.cert_name=sha256-raw:12".into()], "advertise.cert_name", "64 hex digits"),
         (vec!["advertise.mesh=[::1:7443".into()], "advertise.mesh", "HOST:PORT"),
-        (vec!["http.home=https://".into()], "http.home", "no host"),
+        (vec!["http.home=https://".into()], "http.home", "no valid host"),
         (vec!["otlp.endpoint=http://a b:4317".into()], "otlp.endpoint", "http://"),
         (vec!["advertise.ipv4=::1".into()], "advertise.ipv4", "none"),
         (vec!["advertise.mesh=host".into()], "advertise.mesh", "HOST:PORT"),
@@ -129,18 +129,18 @@ fn each_mistake_names_file_field_and_what_would_be_right() {
         (vec!["bootstrap_dns.unpublished_names=['a.b/']".into()], "bootstrap_dns.unpublished_names", "DNS name"),
         (vec!["bootstrap_dns.servers=['9.9.9.9']".into()], "bootstrap_dns.servers", "ADDRESS:PORT"),
         (vec!["tls.cert_file=c".into(), "tls.self_signed=false".into()], "tls.key_file", "cert_file"),
-        (vec!["tls.cert_file=c".into()], "tls", "excludes"),
+        (vec!["tls.cert_file=c".into()], "tls", "cannot be combined"),
         (vec!["tls.self_signed=false".into()], "tls", "self_signed = true"),
         (vec!["mesh.listen=".into()], "mesh.listen", "standalone"),
         (vec!["mesh.stripes=0".into()], "mesh.stripes", "1 to 16"),
         (vec!["derp_mesh.allow=['10.0.0.0/33']".into()], "derp_mesh.allow", "ADDRESS/BITS"),
-        (vec!["derp_mesh.allow=['10.0.0.0/8']".into()], "derp_mesh.key_file", "missing"),
+        (vec!["derp_mesh.allow=['10.0.0.0/8']".into()], "derp_mesh.key_file", "is required"),
         (vec![format!("derp_mesh.key_file={}", at("mesh.key"))], "derp_mesh.allow", "networks"),
-        (vec!["derp_mesh.with=['derp1']".into()], "derp_mesh.key_file", "missing"),
+        (vec!["derp_mesh.with=['derp1']".into()], "derp_mesh.key_file", "is required"),
         (vec!["derp_mesh.with=['https://derp1/derp']".into()], "derp_mesh.with", "HOST/DIAL_HOST"),
         (vec!["derp_mesh.with=['a/b/c']".into()], "derp_mesh.with", "HOST/DIAL_HOST"),
         (vec!["derp_mesh.with=['a:x']".into()], "derp_mesh.with", "HOST:PORT"),
-        (vec!["derp_mesh.with=['a','a:443']".into()], "derp_mesh.with", "named twice"),
+        (vec!["derp_mesh.with=['a','a:443']".into()], "derp_mesh.with", "listed twice"),
         (vec!["derp_mesh.announce=world".into()], "--set derp_mesh.announce=world", "region"),
         (vec!["derp_mesh.keys_max=0".into()], "derp_mesh.keys_max", "1 to 30000"),
         (vec![format!("derp_mesh.ca_file={}", at("none.pem"))], "derp_mesh.ca_file", "none.pem"),
@@ -149,7 +149,7 @@ fn each_mistake_names_file_field_and_what_would_be_right() {
         (vec!["turbo.services=['ssh']".into()], "turbo.services", "NAME=HOST:PORT"),
         (vec!["turbo.services=['ssh=here']".into()], "turbo.services", "HOST:PORT"),
         (vec!["turbo.services=['derp=127.0.0.1:22']".into()], "turbo.services", "another name"),
-        (vec!["turbo.services=['a=b:1', 'a=b:2']".into()], "turbo.services", "two services"),
+        (vec!["turbo.services=['a=b:1', 'a=b:2']".into()], "turbo.services", "duplicate service"),
         (vec!["turbo.services=['ssh=127.0.0.1:22']".into()], "turbo.clients", "causeway turbo id"),
         (vec!["turbo.clients=['me']".into()], "turbo.clients", "43 letters"),
         (vec!["turbo.dialect=stock".into(), "turbo.clients=['everybody']".into()], "turbo.services", "exactly one"),
@@ -178,7 +178,7 @@ fn each_mistake_names_file_field_and_what_would_be_right() {
         (vec!["discovery.dns=['mesh.example', '192.0.2.1']".into()], "discovery.dns", "discovery.static"),
         (vec!["discovery.dns=['_mesh._tcp.example:1']".into()], "discovery.dns", "leave it out"),
         (vec!["discovery.dns=['h']".into(), "discovery.dns_servers=['h']".into()], "discovery.dns_servers", "ADDRESS:PORT"),
-        (vec!["discovery.dns_servers=['127.0.0.1:53']".into()], "discovery.dns", "missing"),
+        (vec!["discovery.dns_servers=['127.0.0.1:53']".into()], "discovery.dns", "is required"),
         (vec!["otlp.endpoint=host:4317".into()], "otlp.endpoint", "http://"),
         (vec!["otlp.sample_ratio=1.5".into()], "otlp.sample_ratio", "0.0 to 1.0"),
         (vec!["limits.connections=0".into()], "limits.connections", "1 to 1000000"),
@@ -196,7 +196,7 @@ fn each_mistake_names_file_field_and_what_would_be_right() {
         (
             vec!["admission.sources=['deny_file']".into(), format!("admission.deny_file={}", at("bad.keys"))],
             "admission.deny_file",
-            "bad.keys, line 2: wanted",
+            "bad.keys, line 2: expected",
         ),
         (vec!["admission.sources=['tailscaled','tailscaled']".into()], "admission.sources", "twice"),
         (
@@ -206,8 +206,8 @@ fn each_mistake_names_file_field_and_what_would_be_right() {
         ),
         (vec!["admission.recheck_seconds=0".into()], "admission.recheck_seconds", "1 to"),
         (url("verify"), "admission.verify_url", "https://"),
-        (url("https://"), "admission.verify_url", "not a URL"),
-        (url("https://host:99999/verify"), "admission.verify_url", "not a URL"),
+        (url("https://"), "admission.verify_url", "invalid URL"),
+        (url("https://host:99999/verify"), "admission.verify_url", "invalid URL"),
         (url("ftp://host/verify"), "admission.verify_url", "https"),
         (url("https://user:secret@host/verify"), "admission.verify_url", "user name"),
         (url("http://192.0.2.1/verify"), "admission.verify_url", "verify_url_plain"),
@@ -277,16 +277,16 @@ fn certificates_by_acme_need_little_and_say_what_is_wrong() {
     let bad_key = format!("tls.acme.eab_key_file={}", dir.path().join("bad.key").display());
     let cases: [(&[&str], &str, &str); 11] = [
         (&["tls.acme.directory=http://h/dir"], "tls.acme.directory", "https URL"),
-        (&["tls.acme.contact=ops"], "tls.acme.contact", "e-mail"),
+        (&["tls.acme.contact=ops"], "tls.acme.contact", "email"),
         (&["tls.acme.challenge=http-01"], "tls.acme.challenge", "derp.plain_http_listen"),
         (&["tls.acme.domains=['*.example']"], "tls.acme.domains", "without wildcard"),
         (&["tls.acme.domains=['a.example:443']"], "tls.acme.domains", "port"),
         (&["tls.acme.domains=['192.0.2.1']"], "tls.acme.domains", "http-01"),
-        (&["tls.acme.eab_kid=kid-1"], "tls.acme.eab_key_file", "missing"),
-        (&["tls.acme.eab_key_file=/none"], "tls.acme.eab_kid", "missing"),
+        (&["tls.acme.eab_kid=kid-1"], "tls.acme.eab_key_file", "is required"),
+        (&["tls.acme.eab_key_file=/none"], "tls.acme.eab_kid", "is required"),
         (&["tls.acme.eab_kid=kid-1", &bad_key], "tls.acme.eab_key_file", "base64"),
-        (&["tls.self_signed=true"], "tls", "excludes"),
-        (&["tls.cert_file=c"], "tls", "excludes"),
+        (&["tls.self_signed=true"], "tls", "cannot be combined"),
+        (&["tls.cert_file=c"], "tls", "cannot be combined"),
     ];
     for (sets, field, wanted) in cases {
         let error = validate(&text, sets).expect_err(sets[0]);

@@ -10,15 +10,15 @@ use crate::config::{Check, Section, optional_path, section};
 const REGION_ID_MAX: u64 = (1 << 53) - 1;
 
 section! {
-    /// The region as the DERP map names it.
+    /// This node's region in the DERP map.
     pub struct RegionSection {
-        /// 900 to 999 are reserved for self-hosted regions. No default.
+        /// Region id. 900 to 999 are reserved for self-hosted regions. Required.
         id: u64 = 0, example: "901";
-        /// Short code. No default.
+        /// Short code. Required.
         code: String, example: "fra";
-        /// Long name. Empty: the code.
+        /// Display name. Empty: the code.
         name: String, example: "Frankfurt", live: true;
-        /// Degrees, both optional.
+        /// Location in degrees. Both are optional.
         latitude: Option<f64>, example: "50.1", live: true;
         longitude: Option<f64>, example: "8.7", live: true;
     }
@@ -47,18 +47,18 @@ impl Section for RegionSection {
             check.wrong("region", "is missing: add a [region] section with id, code and name");
         } else {
             if self.id == 0 || self.id > REGION_ID_MAX {
-                let message = format!("wanted a number from 1 to {REGION_ID_MAX} (900 to 999 are for self-hosted regions)");
+                let message = format!("expected a number from 1 to {REGION_ID_MAX} (900 to 999 are for self-hosted regions)");
                 check.wrong("region.id", message);
             }
             if self.code.is_empty() {
-                check.wrong("region.code", "is missing: give the region a short code, such as fra");
+                check.wrong("region.code", "is missing: set a short region code, such as fra");
             } else {
                 check.name("region.code", &self.code);
             }
         }
         for (field, degrees, most) in [("region.latitude", self.latitude, 90.0), ("region.longitude", self.longitude, 180.0)] {
             if degrees.is_some_and(|degrees| !(-most..=most).contains(&degrees)) {
-                check.wrong(field, format!("wanted degrees from -{most} to {most}"));
+                check.wrong(field, format!("expected degrees from -{most} to {most}"));
             }
         }
         Region {
@@ -73,14 +73,15 @@ impl Section for RegionSection {
 
 section! {
     pub struct DiscoverySection {
-        /// Seeds, HOST:PORT of mesh ports. Once a node is in the fleet, seeds no longer matter.
+        /// Seeds: the HOST:PORT of other nodes' mesh ports. They are only needed until the node has joined
+        /// the fleet.
         r#static: Vec<String>;
-        /// JSON list of HOST:PORT that is re-read when it changes. Empty: none.
+        /// File with a JSON list of seeds (HOST:PORT), reloaded when it changes. Empty: none.
         file: String;
-        /// DNS names of mesh ports, looked up again as their TTL says: NAME (port 7443) or
-        /// NAME:PORT for A and AAAA records, _SERVICE._PROTOCOL.NAME for SRV records.
+        /// DNS names of seeds, resolved again when their TTL expires: NAME (port 7443) or NAME:PORT for A
+        /// and AAAA records, _SERVICE._PROTOCOL.NAME for SRV records.
         dns: Vec<String>;
-        /// ADDRESS:PORT of the DNS servers to ask. Empty: as the system is configured.
+        /// DNS servers to query, as ADDRESS:PORT. Empty: the system's resolvers.
         dns_servers: Vec<String>;
     }
 }
@@ -94,11 +95,11 @@ impl Section for DiscoverySection {
             check.host_port("discovery.static", seed);
         }
         if self.dns.len() > DNS_NAMES_MAX {
-            check.wrong("discovery.dns", format!("has {} names, at most {DNS_NAMES_MAX} are taken", self.dns.len()));
+            check.wrong("discovery.dns", format!("has {} names; the limit is {DNS_NAMES_MAX}", self.dns.len()));
         }
         check.list_len("discovery.dns_servers", self.dns_servers.len());
         if self.dns.is_empty() && !self.dns_servers.is_empty() {
-            check.wrong("discovery.dns", "is missing beside discovery.dns_servers");
+            check.wrong("discovery.dns", "is required when discovery.dns_servers is set");
         }
         Seeds {
             static_list: self.r#static.clone(),
@@ -111,11 +112,13 @@ impl Section for DiscoverySection {
 
 section! {
     pub struct Raft {
-        /// "lan": one machine or site, a new leader within 3 s. "wan": regions up to 200 ms apart.
+        /// Raft timeouts. "lan": a single machine or site; a new leader is elected within 3 s. "wan":
+        /// regions up to 200 ms apart.
         profile: RaftProfile = RaftProfile::Wan;
         /// Whether this node may become a voter.
         voter_eligible: bool = true;
-        /// Votes pass from nodes that have been lost for so long, and without need only to nodes that have been up to date for so long.
+        /// How long a voter must be unreachable before its vote moves to another node. Unless the move is
+        /// urgent, that node must have been up to date for the same time.
         settle_seconds: u64 = 60, range: 5..=86_400;
     }
 }

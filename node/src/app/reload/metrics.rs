@@ -19,7 +19,7 @@ pub struct ConfigMetrics {
 impl ConfigMetrics {
     /// Declares everything under `causeway_config_`.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("causeway_config_reloads", "Times the configuration was to be read again", self.reloads.clone());
+        registry.register("causeway_config_reloads", "Configuration reload attempts", self.reloads.clone());
     }
 
     pub(crate) fn reloaded(&self, good: bool) {

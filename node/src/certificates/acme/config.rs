@@ -16,26 +16,26 @@ const DOMAINS_MAX: usize = 32;
 const DOMAIN_LEN_MAX: usize = 253;
 
 section! {
-    /// Certificates from an ACME directory such as Let's Encrypt, renewed by the node. Whoever adds
-    /// this section agrees to the directory's terms of service. All fields have defaults.
+    /// Obtain and renew the certificate from an ACME CA such as Let's Encrypt. By adding this section
+    /// you agree to the CA's terms of service. All fields have defaults.
     pub struct AcmeSection {
+        /// URL of the ACME directory.
         directory: String = "https://acme-v02.api.letsencrypt.org/directory".into();
-        /// E-mail address for the directory's operator. Empty: none.
+        /// Contact email address for the ACME account. Empty: none.
         contact: String;
-        /// Names of the certificate, and addresses (http-01 only) where the directory gives
-        /// certificates for these. Empty: advertise.host_name.
+        /// DNS names for the certificate. IP addresses require "http-01" and a CA that issues certificates
+        /// for them. Empty: advertise.host_name.
         domains: Vec<String>;
-        /// How the directory checks them: "tls-alpn-01" on port 443, which must reach derp.listen,
-        /// or "http-01" on port 80, which must reach derp.plain_http_listen.
+        /// Challenge type: "tls-alpn-01" (port 443 must reach derp.listen) or "http-01" (port 80 must reach
+        /// derp.plain_http_listen).
         challenge: AcmeChallenge = AcmeChallenge::TlsAlpn01;
-        /// The directory's profile to ask for, such as "shortlived". Empty: its default.
+        /// Certificate profile to request, such as "shortlived". Empty: the CA's default.
         profile: String;
-        /// Where the account and the certificate are kept, with their keys. Empty: acme in
-        /// data_dir.
+        /// Directory for the account, the certificate and their keys. Empty: acme in data_dir.
         cache_dir: String;
-        /// PEM file with the roots to trust for the directory's own HTTPS. Empty: the system's.
+        /// PEM file with the root certificates that verify the ACME server. Empty: the system's.
         ca_file: String;
-        /// External account, where the directory wants one: its key id, and a file (mode 600) with
+        /// External account binding (EAB), if the CA requires it: the key id, and a file (mode 600) with
         /// the key in base64.
         eab_kid: String;
         eab_key_file: String;
@@ -105,7 +105,7 @@ impl Section for AcmeSection {
 
     fn settings(&self, check: &mut Check) -> Acme {
         if !self.directory.starts_with("https://") || !has_authority(&self.directory) {
-            check.wrong("tls.acme.directory", format!("`{}` is not the https URL of an ACME directory", self.directory));
+            check.wrong("tls.acme.directory", format!("invalid ACME directory `{}`: expected an https URL", self.directory));
         }
         Acme {
             directory: self.directory.clone(),
@@ -125,7 +125,7 @@ impl AcmeSection {
         let address = self.contact.strip_prefix("mailto:").unwrap_or(&self.contact);
         let good = address.split_once('@').is_some_and(|(user, host)| !user.is_empty() && !host.is_empty());
         if !address.is_empty() && (!good || address.contains(char::is_whitespace)) {
-            check.wrong("tls.acme.contact", format!("`{}` is not an e-mail address", self.contact));
+            check.wrong("tls.acme.contact", format!("invalid email address `{}`", self.contact));
         }
         address.to_owned()
     }
@@ -135,18 +135,21 @@ impl AcmeSection {
         let host_name = [check.host_name.clone()];
         let domains = if self.domains.is_empty() { &host_name[..] } else { &self.domains };
         if domains.len() > DOMAINS_MAX {
-            check.wrong(FIELD, format!("has {} entries, at most {DOMAINS_MAX} are taken", domains.len()));
+            check.wrong(FIELD, format!("has {} entries; the limit is {DOMAINS_MAX}", domains.len()));
         }
         let mut canonical = Vec::new();
         for domain in domains.iter().map(|domain| as_dialled(domain)) {
             if let Ok(address) = domain.parse::<IpAddr>() {
                 if self.challenge != AcmeChallenge::Http01 {
-                    check.wrong(FIELD, format!("{address}: addresses are proven with `challenge = \"http-01\"` only"));
+                    check.wrong(FIELD, format!("{address}: IP addresses can only be validated with `challenge = \"http-01\"`"));
                 }
                 canonical.push(address.to_string());
             } else {
                 if !is_domain(&domain) {
-                    check.wrong(FIELD, format!("`{domain}` is neither a DNS name (without wildcard and port) nor an address"));
+                    check.wrong(
+                        FIELD,
+                        format!("invalid domain `{domain}`: expected an IP address, or a DNS name without wildcard or port"),
+                    );
                 }
                 canonical.push(domain.to_ascii_lowercase());
             }
@@ -157,8 +160,8 @@ impl AcmeSection {
     fn external_account(&self, check: &mut Check) -> Option<ExternalAccount> {
         const FIELD: &str = "tls.acme.eab_key_file";
         match (self.eab_kid.is_empty(), self.eab_key_file.is_empty()) {
-            (true, false) => check.wrong("tls.acme.eab_kid", "is missing beside eab_key_file"),
-            (false, true) => check.wrong(FIELD, "is missing beside eab_kid"),
+            (true, false) => check.wrong("tls.acme.eab_kid", "is required when eab_key_file is set"),
+            (false, true) => check.wrong(FIELD, "is required when eab_kid is set"),
             (true, true) => {}
             (false, false) => {
                 let key = check.secret(FIELD, &self.eab_key_file, decode_key)?;
@@ -172,7 +175,7 @@ impl AcmeSection {
 fn decode_key(text: &str) -> Result<Zeroizing<Vec<u8>>, &'static str> {
     let text = text.trim().as_bytes();
     let decoded = [BASE64URL_NOPAD, BASE64URL, BASE64, BASE64_NOPAD].iter().find_map(|base| base.decode(text).ok());
-    decoded.filter(|key| !key.is_empty()).map(Zeroizing::new).ok_or("wanted the key as base64")
+    decoded.filter(|key| !key.is_empty()).map(Zeroizing::new).ok_or("expected a base64-encoded key")
 }
 
 fn is_domain(text: &str) -> bool {

@@ -27,7 +27,7 @@ pub(in crate::certificates) enum AcmeError {
         why: String,
     },
     /// The directory's answer is not what it should be.
-    #[error("tls.acme.directory: the answer is not {wanted}")]
+    #[error("tls.acme.directory: invalid response: expected {wanted}")]
     Chain {
         /// What would be right.
         wanted: &'static str,
@@ -65,9 +65,10 @@ pub(super) fn refused(settings: &Acme, error: &Error, registering: bool) -> Acme
     let binding = registering && settings.external_account.is_some();
     let (field, hint) = match type_of(error) {
         Some("invalidContact" | "unsupportedContact") => ("tls.acme.contact", ""),
-        Some("externalAccountRequired") => {
-            ("tls.acme.eab_kid", "; the directory wants an external account: set eab_kid and eab_key_file to what it gave you")
-        }
+        Some("externalAccountRequired") => (
+            "tls.acme.eab_kid",
+            "; the CA requires an external account binding: set eab_kid and eab_key_file to the credentials it issued",
+        ),
         // What a wrong binding is called differs between directories.
         Some("unauthorized" | "malformed" | "badPublicKey") if binding => ("tls.acme.eab_kid and eab_key_file", ""),
         Some("rejectedIdentifier" | "unsupportedIdentifier") => ("tls.acme.domains", ""),

@@ -68,7 +68,7 @@ impl instant_acme::HttpClient for Https {
         Box::pin(async move {
             let host = request.uri().host().unwrap_or_default().to_owned();
             let answered = timeout(REQUEST_DEADLINE, client.exchange(request)).await;
-            let answered = answered.unwrap_or_else(|_| Err(format!("no answer within {REQUEST_DEADLINE:?}").into()));
+            let answered = answered.unwrap_or_else(|_| Err(format!("no response within {REQUEST_DEADLINE:?}").into()));
             answered
                 .map(BytesResponse::from)
                 .map_err(|why| instant_acme::Error::Other(format!("cannot reach {host}: {why}").into()))

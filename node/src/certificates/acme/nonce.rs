@@ -20,7 +20,7 @@ macro_rules! with_fresh_nonce {
         loop {
             match $step.await {
                 Err(error) if tries < nonce::TRIES_MAX && nonce::is_refused(&error) => {
-                    tracing::debug!(%error, "the ACME directory refuses a nonce");
+                    tracing::debug!(%error, "the ACME server rejected a nonce");
                     tries += 1;
                 }
                 done => break done,

@@ -14,7 +14,7 @@ pub(super) const SLOW: RetryPolicy =
 
 /// Waits until the directory wants to be asked again, if it said when.
 pub(super) async fn until(next: Option<Instant>) {
-    tracing::info!("the ACME directory takes its time; the order stays under way");
+    tracing::info!("the ACME order is still pending; continuing to poll");
     if let Some(next) = next {
         tokio::time::sleep_until(next.into()).await;
     }

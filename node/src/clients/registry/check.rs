@@ -26,10 +26,10 @@ impl Registry {
         let active = self.active.pin();
         for (key, state) in states() {
             if active.get(key) != state.connections.active() {
-                found.push(format!("{key}: packets do not go to its active connection"));
+                found.push(format!("{key}: packets are not routed to its active connection"));
             }
             if state.rank != self.parts.owner_log.rank_of(&(*key).into()) {
-                found.push(format!("{key}: connected here, but not what the owner log claims"));
+                found.push(format!("{key}: the connection on this node does not match the claim in the owner log"));
             }
         }
         let connected = states().count();
@@ -44,7 +44,7 @@ impl Registry {
         let connections: usize = states().map(|(_, state)| state.connections.len()).sum();
         let gauge = self.metrics.connections.get();
         if i64::try_from(connections) != Ok(gauge) {
-            found.push(format!("{connections} connections, but the gauge says {gauge}"));
+            found.push(format!("{connections} connections, but the gauge reports {gauge}"));
         }
         found
     }

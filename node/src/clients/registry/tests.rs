@@ -252,7 +252,11 @@ fn duplicates_are_counted_and_contradict_nothing_but_faults_are_named() {
     registry.parts.owner_log.release(key(5).into(), rank, true);
     registry.metrics.connections.inc();
     let found = registry.contradictions().join(", ");
-    for fault in ["not what the owner log claims", "claims 0 keys, but 1 are connected", "2 connections, but the gauge says 3"] {
+    for fault in [
+        "does not match the claim in the owner log",
+        "claims 0 keys, but 1 are connected",
+        "2 connections, but the gauge reports 3",
+    ] {
         assert!(found.contains(fault), "{found}");
     }
     drop((lonely, watcher));

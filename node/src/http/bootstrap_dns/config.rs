@@ -6,13 +6,12 @@ use crate::config::{Check, Section, section};
 
 section! {
     pub struct BootstrapDnsSection {
-        /// Names that are resolved for clients whose DNS does not work (/bootstrap-dns), every 10
-        /// minutes.
+        /// Names to resolve every 10 minutes and serve at /bootstrap-dns, for clients without working DNS.
         names: Vec<String>;
-        /// Told only to those who ask for one of them by name. "NAME/TXTNAME": the TXT record of
-        /// TXTNAME holds the share of clients, 0 to 100.
+        /// Names that are returned only to clients that request one of them. With "NAME/TXTNAME", the TXT
+        /// record of TXTNAME holds the percentage of clients that get an answer, 0 to 100.
         unpublished_names: Vec<String>;
-        /// DNS servers to ask, ADDRESS:PORT. Empty: those of the system.
+        /// DNS servers to query, as ADDRESS:PORT. Empty: the system's resolvers.
         servers: Vec<String>;
     }
 }
@@ -66,6 +65,6 @@ fn dns_name(check: &mut Check, field: &str, name: &str) {
     };
     let name = name.strip_suffix('.').unwrap_or(name);
     if name.len() > 253 || !name.split('.').all(good) {
-        check.wrong(field, format!("`{name}` is not a DNS name, such as derp.example.com"));
+        check.wrong(field, format!("invalid DNS name `{name}`: expected one such as derp.example.com"));
     }
 }

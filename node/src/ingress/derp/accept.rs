@@ -57,17 +57,17 @@ pub struct UpgradedStream {
 /// Why a connection was closed before its login was answered.
 #[derive(Debug, thiserror::Error)]
 enum AcceptError {
-    #[error("login took too long")]
+    #[error("login timed out")]
     Timeout,
-    #[error("closed to make room for others")]
+    #[error("closed to make room for other connections")]
     Evicted,
-    #[error("the client closed before login")]
+    #[error("the client closed the connection before login")]
     Eof,
     #[error(transparent)]
     Login(#[from] LoginError),
-    #[error("the login was seen before")]
+    #[error("replayed login")]
     Replay,
-    #[error("too many wrong mesh keys of this source")]
+    #[error("too many wrong mesh keys from this source")]
     MeshTries,
     #[error("admission denied")]
     Denied,

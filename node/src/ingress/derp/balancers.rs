@@ -4,13 +4,13 @@ use crate::config::{Check, Cidr, Section, section};
 use crate::http::Port;
 
 section! {
-    /// Load balancers in front (networks): what connects from there to this listener must begin with
-    /// a PROXY header, version 1 or 2, and counts as a connection of the client that it names. From
-    /// elsewhere a PROXY header is refused. Empty: off.
+    /// Networks of TCP load balancers, per listener. Connections from these networks must start with a
+    /// PROXY protocol header (version 1 or 2), which supplies the client's address. A PROXY header from
+    /// any other address is refused. Empty: off.
     pub struct ProxyProtocolSection {
-        /// `derp.listen`:
+        /// For `derp.listen`.
         derp: Vec<String>;
-        /// `derp.plain_http_listen`:
+        /// For `derp.plain_http_listen`.
         plain_http: Vec<String>;
     }
 }

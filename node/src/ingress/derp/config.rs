@@ -10,17 +10,17 @@ use crate::config::{Check, Section, optional_path, section};
 
 section! {
     pub struct DerpSection {
-        /// DERP over TLS, and the HTTP endpoints for clients.
+        /// TCP address for DERP over TLS and the HTTP endpoints for clients.
         listen: String = "0.0.0.0:443".into();
-        /// Plain HTTP: captive-portal check, redirects to HTTPS; DERP for loopback addresses and
-        /// trusted proxies only. Empty: off.
+        /// TCP address for plain HTTP: the captive portal check and redirects to HTTPS. It serves DERP only
+        /// to loopback addresses and trusted proxies. Empty: off.
         plain_http_listen: String;
-        /// Serve everything there to everybody, DERP included. Only behind something that ends TLS:
-        /// clients without TLS cannot be protected.
+        /// Serve DERP and all other endpoints to any address on plain_http_listen. Use this only behind a
+        /// proxy that terminates TLS: connections without TLS are unprotected.
         plain_http_serves_derp: bool = false;
-        /// File that keeps the DERP server key over restarts (made if missing, mode 600). Empty: a
-        /// fresh key per process, which is safer: a captured login cannot be replayed to a later
-        /// process.
+        /// File that preserves the DERP server key across restarts (created if missing, mode 600). Empty: a
+        /// new key for each process, which is safer because a captured login cannot be replayed after a
+        /// restart.
         server_key_file: String;
     }
 }

@@ -42,11 +42,11 @@ const LAST_WORDS: Duration = Duration::from_secs(1);
 pub(super) enum Violation {
     #[error(transparent)]
     Frame(#[from] DecodeError),
-    #[error("{0:?} needs the mesh key")]
+    #[error("{0:?} requires the mesh key")]
     Privilege(FrameType),
     #[error(transparent)]
     Watchers(#[from] TooManyWatchers),
-    #[error("the control lane is full")]
+    #[error("the control queue is full")]
     ControlLane,
 }
 
@@ -135,7 +135,7 @@ async fn read(server: Arc<DerpServer>, io: Reading, buffered: BytesMut, mut hand
         ReaderEnd::Cancelled => connection.closed_because().map_or("closed", CloseReason::label),
     };
     server.metrics.ended(reason);
-    tracing::debug!(client = %connection.facts().key, remote = %connection.facts().remote, ?end, "connection ended");
+    tracing::debug!(client = %connection.facts().key, remote = %connection.facts().remote, ?end, "connection closed");
     drop(handler);
     drop(permit);
 }
@@ -296,7 +296,7 @@ impl ConnectionHandler {
             Frame::ClosePeer { peer } => {
                 self.need_mesh_key(FrameType::ClosePeer)?;
                 let found = self.server.parts.registry.close_peer(&peer);
-                tracing::info!(client = %peer, found, "a derper asked to close a client");
+                tracing::info!(client = %peer, found, "a derper requested that a client be disconnected");
                 Ok(())
             }
             // A server decodes nothing else.

@@ -275,7 +275,7 @@ impl Frontend {
         remote: SocketAddr,
     ) -> Result<SocketAddr, RefusalReason> {
         let client = proxy_header::client_of(socket).await.map_err(|error| {
-            tracing::debug!(%remote, %error, "connection of a load balancer refused");
+            tracing::debug!(%remote, %error, "refused a connection from a load balancer");
             error.reason()
         })?;
         if client.is_some() {
@@ -381,7 +381,7 @@ impl Frontend {
 
 async fn refuse_unencrypted(socket: TcpStream) -> io::Error {
     let told = plaintext::refuse(socket).await;
-    told.err().unwrap_or_else(|| io::Error::other("it speaks HTTP without TLS"))
+    told.err().unwrap_or_else(|| io::Error::other("the client sent plain HTTP to the TLS port"))
 }
 
 const fn version_label(version: Option<ProtocolVersion>) -> &'static str {

@@ -58,20 +58,24 @@ impl DerpMetrics {
         counter("causeway_derp_accepts", "Upgraded connections", &self.accepts);
         counter("causeway_derp_fast_starts", "Upgraded connections without an HTTP response", &self.fast_starts);
         counter("causeway_derp_websocket_accepts", "Upgraded connections inside a WebSocket", &self.websockets);
-        counter("causeway_derp_logins", "Logins answered", &self.logins);
+        counter("causeway_derp_logins", "Completed logins", &self.logins);
         counter("causeway_derp_pings", "Pings received", &self.pings);
         counter("causeway_derp_pongs", "Pongs queued", &self.pongs);
-        counter("causeway_derp_pings_ignored", "Pings above the rate or while a pong waited", &self.pings_ignored);
-        counter("causeway_derp_not_here_notices", "Senders told that a peer is not here", &self.not_here);
+        counter("causeway_derp_pings_ignored", "Pings ignored because of the rate limit or a pending pong", &self.pings_ignored);
+        counter("causeway_derp_not_here_notices", "Senders notified that a peer is not connected", &self.not_here);
         counter("causeway_derp_unknown_frames", "Frames of unknown type skipped", &self.unknown_frames);
-        counter("causeway_derp_mesh_key_refusals", "Mesh keys not taken: wrong, or from elsewhere", &self.mesh_tries_refused);
-        let help = "PeerGone frames written that say the peer left";
+        counter(
+            "causeway_derp_mesh_key_refusals",
+            "Mesh keys rejected as wrong or sent from a network that is not allowed",
+            &self.mesh_tries_refused,
+        );
+        let help = "PeerGone frames sent with the reason Disconnected";
         counter("causeway_derp_peer_gone_disconnected_frames", help, &self.peer_gone_disconnected);
-        let help = "PeerGone frames written that say the peer is not here";
+        let help = "PeerGone frames sent with the reason NotHere";
         counter("causeway_derp_peer_gone_not_here_frames", help, &self.peer_gone_not_here);
-        let help = "Changes in one write to a stock derper that watches";
+        let help = "Peer updates per write to a watching derper";
         registry.register("causeway_derp_mesh_update_batch_changes", help, self.mesh_updates.batch_changes.clone());
-        let help = "Such writes one after the other, until nothing was left to tell";
+        let help = "Consecutive writes needed to send all pending updates to a watching derper";
         registry.register("causeway_derp_mesh_update_batches", help, self.mesh_updates.batches.clone());
         registry.register("causeway_derp_logins_refused", "Connections closed before login", self.refused.clone());
         registry.register("causeway_derp_connections_ended", "Connections closed after login", self.ended.clone());

@@ -11,7 +11,7 @@ use super::config::Derp;
 
 /// The key cannot be kept.
 #[derive(Debug, thiserror::Error)]
-#[error("derp.server_key_file: {}: cannot write a fresh key: {source}", path.display())]
+#[error("derp.server_key_file: {}: failed to write a new key: {source}", path.display())]
 pub struct ServerKeyError {
     path: PathBuf,
     source: io::Error,

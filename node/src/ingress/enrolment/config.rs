@@ -8,11 +8,10 @@ use causeway_proto::enrolment::Nonce;
 use crate::config::{Check, Section, optional_path, section};
 
 section! {
-    /// For a machine that is given the mesh key later, in place of mesh_key_file
-    /// (docs/operations/enrolment.md).
+    /// Receive the mesh key through enrolment instead of mesh_key_file (docs/operations/enrolment.md).
     pub struct EnrolmentSection {
-        /// File with the machine's nonce, 64 hex digits, mode 600 or a systemd credential. It is
-        /// removed once the machine has the mesh key.
+        /// File with this machine's single-use nonce: 64 hex digits, mode 600 or a systemd credential. It
+        /// is removed once the machine has the mesh key.
         nonce_file: String;
     }
 }
@@ -33,7 +32,7 @@ impl Section for EnrolmentSection {
         const FIELD: &str = "enrolment.nonce_file";
         let nonce_file = optional_path(&self.nonce_file)?;
         if check.standalone {
-            check.wrong(FIELD, "is of no use beside `standalone = true`: such a node is in no fleet that has a mesh key for it");
+            check.wrong(FIELD, "conflicts with `standalone = true`: a standalone node has no fleet to enrol in");
             return None;
         }
         let has_key = check.files.exists(&mesh_key_file(&check.data_dir));

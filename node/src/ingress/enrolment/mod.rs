@@ -25,9 +25,9 @@ enum Failed {
     Io(#[from] io::Error),
     #[error("{0}")]
     Refused(Refusal),
-    #[error("a message that does not belong here")]
+    #[error("unexpected message")]
     OutOfTurn,
-    #[error("nothing came for {} s", EXCHANGE_TIME.as_secs())]
+    #[error("timed out after {} s", EXCHANGE_TIME.as_secs())]
     Timeout,
 }
 

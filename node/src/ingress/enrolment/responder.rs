@@ -49,7 +49,7 @@ impl EnrolmentResponder {
             Ok(())
         };
         in_time(exchange).await.map_err(|error| {
-            tracing::debug!(%remote, %error, "a question about enrolment");
+            tracing::debug!(%remote, %error, "enrolment status request failed");
             error.reason()
         })
     }

@@ -75,7 +75,7 @@ impl Waiting {
                 Ok(())
             };
             match in_time(exchange).await {
-                Ok(()) => tracing::info!(%remote, "enrolled: this machine has the mesh key"),
+                Ok(()) => tracing::info!(%remote, "enrolled: received the mesh key"),
                 Err(error) => {
                     machine.metrics.refused(MESH, error.reason());
                     log_refused(remote, &error);
@@ -105,7 +105,7 @@ impl Waiting {
         let mut waiting = self.newcomer.lock();
         let Some(newcomer) = waiting.as_ref() else { return false };
         if let Err(error) = newcomer.keep(self.nonce.incarnation(), key, next) {
-            tracing::error!(%error, "the mesh key cannot be kept");
+            tracing::error!(%error, "failed to store the mesh key");
             return false;
         }
         *waiting = None;
@@ -117,7 +117,7 @@ impl Waiting {
 /// A wrong nonce is an operator's mistake, or worse; anybody may knock with anything else.
 fn log_refused(remote: SocketAddr, error: &Failed) {
     match error {
-        Failed::Refused(_) => tracing::warn!(%remote, %error, "refused to be enrolled"),
-        _ => tracing::debug!(%remote, %error, "a connection that enrolled nobody"),
+        Failed::Refused(_) => tracing::warn!(%remote, %error, "refused an enrolment attempt"),
+        _ => tracing::debug!(%remote, %error, "connection closed without enrolment"),
     }
 }

@@ -10,11 +10,11 @@ const SCHEME: &str = "quicpipe:";
 /// A certificate that was verified, and says too little or too much.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum CertificateError {
-    #[error("the certificate must name you by one common name (CN), and your tenant by one organization (O) if it has one")]
-    Names,
     #[error(
-        "the certificate's URI `quicpipe:` has a claim of another type than in a token: wanted such as `quicpipe:max_pps=1000`"
+        "the certificate must have exactly one common name (CN) for the peer, and at most one organization (O) for its tenant"
     )]
+    Names,
+    #[error("a claim in the certificate's `quicpipe:` URI has the wrong type: expected a form such as `quicpipe:max_pps=1000`")]
     Claims,
 }
 

@@ -38,7 +38,7 @@ impl Claims {
             (true, Some(_)) if self.elsewhere(id).is_none() => {}
             (true, _) => {
                 if let Err(why) = self.log.claim(key(id), false, wall_clock_us()) {
-                    tracing::debug!(%id, %why, "a quicpipe peer is reached at this node only");
+                    tracing::debug!(%id, %why, "failed to claim a quicpipe peer; it is reachable through this node only");
                     self.is_behind.store(true, Ordering::Relaxed);
                 }
             }

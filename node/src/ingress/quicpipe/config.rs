@@ -18,30 +18,31 @@ const INTERFACE_LEN_MAX: usize = 15;
 const TOKEN_KEY_LEN: usize = 32;
 
 section! {
-    /// Relay for QUIC between peers that know each other's key, which it cannot read
+    /// Relay for end-to-end encrypted QUIC between peers that know each other's key
     /// (docs/protocols/quicpipe.md).
     pub struct QuicpipeSection {
         /// UDP address, such as "0.0.0.0:7443". Empty: off.
         listen: String;
-        /// Ed25519 public keys in base64: who has a token that is signed with one of them may register.
-        /// `causeway quicpipe token NAME` prints such a token, with `--public-key` the key.
+        /// Ed25519 public keys in base64. A peer may register with a token signed by one of them. `causeway
+        /// quicpipe token NAME` prints a token, or with `--public-key` the key.
         token_keys: Vec<String>;
-        /// PEM file with authorities: who has a certificate of theirs may register without a token. Read again when it
-        /// changes.
+        /// PEM file with CA certificates. A peer with a client certificate from one of them may register
+        /// without a token. Reloaded when it changes.
         client_ca_file: String;
-        /// Whoever comes may register, four times from one address. For tests.
+        /// Allow registration without a token or certificate, up to four per address. For tests.
         allow_anonymous: bool;
-        /// Peers may have private and loopback addresses. For tests, and for relays inside a network.
+        /// Allow peers with private and loopback addresses. For tests, and for relays inside a private
+        /// network.
         allow_private: bool;
-        /// Registrations, all together.
+        /// Maximum number of registrations.
         registrations: usize = 100_000, range: 1..=10_000_000;
-        /// How long a peer may send nothing.
+        /// A registration expires when its peer has sent nothing for this long.
         idle_seconds: u64 = 120, range: 30..=600;
-        /// Network interfaces where the kernel passes on by itself what it can (XDP), such as "eth0" or "eth0, eth1".
-        /// `causeway quicpipe xdp status` says what became of it. "off": none.
+        /// Network interfaces on which an XDP (eBPF) program forwards packets in the kernel, such as "eth0"
+        /// or "eth0, eth1", or "off". `causeway quicpipe xdp status` shows whether it is attached.
         xdp: String = "off".into();
-        /// Who does that there: the driver ("native"), the kernel for any driver ("generic"), or the driver where it
-        /// can ("auto").
+        /// XDP attach mode: "native" (in the driver), "generic" (works with any driver), or "auto" (native
+        /// if supported).
         xdp_mode: String = "auto".into();
     }
 }
@@ -67,7 +68,7 @@ impl QuicpipeSection {
             "native" => Mode::Native,
             "generic" => Mode::Generic,
             other => {
-                check.wrong("quicpipe.xdp_mode", format!("`{other}` is none of auto, native and generic"));
+                check.wrong("quicpipe.xdp_mode", format!("invalid mode `{other}`: expected auto, native or generic"));
                 Mode::Auto
             }
         };
@@ -78,7 +79,7 @@ impl QuicpipeSection {
             (1..=INTERFACE_LEN_MAX).contains(&name.len()) && name.chars().all(good)
         };
         if let Some(name) = interfaces.iter().find(|name| !is_name(name)) {
-            let message = format!("`{name}` is no network interface: name some, such as \"eth0, eth1\", or say \"off\"");
+            let message = format!("invalid network interface `{name}`: expected names such as \"eth0, eth1\", or \"off\"");
             check.wrong("quicpipe.xdp", message);
         }
         XdpSettings { interfaces, mode }
@@ -95,7 +96,9 @@ impl Section for QuicpipeSection {
         for text in &self.token_keys {
             match BASE64.decode(text.trim().as_bytes()).ok().and_then(|key| key.try_into().ok()) {
                 Some(key) => token_keys.push(key),
-                None => check.wrong("quicpipe.token_keys", format!("`{text}` is no public key: 44 characters of base64")),
+                None => {
+                    check.wrong("quicpipe.token_keys", format!("invalid public key `{text}`: expected 44 characters of base64"))
+                }
             }
         }
         let listen = check.optional_listener("quicpipe.listen", Type::DGRAM, &self.listen)?;
@@ -106,7 +109,7 @@ impl Section for QuicpipeSection {
             check.wrong("quicpipe.client_ca_file", why);
         }
         if token_keys.is_empty() && client_ca_file.is_none() && !self.allow_anonymous {
-            let message = "nobody could register: name a key, or quicpipe.client_ca_file, or set quicpipe.allow_anonymous";
+            let message = "no peer could register: add a key, or set quicpipe.client_ca_file or quicpipe.allow_anonymous";
             check.wrong("quicpipe.token_keys", message);
         }
         Some(Quicpipe {

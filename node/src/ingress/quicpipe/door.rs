@@ -84,10 +84,10 @@ impl Door for QuicpipeDoor {
             let _in_runtime = node.packet.enter();
             sockets.into_iter().map(|socket| Port::new(socket).map(Arc::new)).collect::<io::Result<_>>()?
         };
-        let Some(first) = ports.first().cloned() else { anyhow::bail!("the door has no socket") };
+        let Some(first) = ports.first().cloned() else { anyhow::bail!("the quicpipe listener has no socket") };
         // Asks for it, so that it is allowed before the first peer comes.
         if let Err(why) = node.claims.may_claim(KeySpace::ConnectionId) {
-            tracing::debug!(%why, "quicpipe peers are reached at this node only, for now");
+            tracing::debug!(%why, "cannot claim quicpipe peers yet; they are reachable through this node only");
         }
         let (xdp, ways) = Xdp::start(&settings.xdp, local_addr.port(), settings.registrations);
         let fleet = Arc::new(Fleet {
@@ -160,7 +160,7 @@ fn take_datagrams(node: &mut NodeContext, fleet: &Arc<Fleet>) -> anyhow::Result<
         let fleet = Arc::clone(&fleet);
         tasks.spawn_on(&packet, async move {
             let ended = fleet.serve(stream, peer.node_id).await;
-            tracing::debug!(node = %peer.node_id, ?ended, "a quicpipe link has ended");
+            tracing::debug!(node = %peer.node_id, ?ended, "incoming quicpipe link closed");
         });
     })?;
     Ok(())

@@ -89,7 +89,7 @@ impl Fleet {
             Ok(Ok(Record::Taken { newest: 0 })) => self.claims.hide(&registration, holder),
             Ok(Ok(Record::Taken { newest })) => self.registrations.learn(key.clone(), newest, Instant::now()),
             // The newest registration counts.
-            _ => tracing::debug!(node = %holder.node, "a quicpipe peer comes from a node that does not answer"),
+            _ => tracing::debug!(node = %holder.node, "the previous node of a quicpipe peer did not respond"),
         }
         Ok(())
     }

@@ -66,7 +66,7 @@ impl Forwarder {
         let mut batch = Batch::default();
         while let Some(read) = cancel.run_until_cancelled(self.port.receive(&mut batch)).await {
             if let Err(error) = read {
-                tracing::warn!(%error, "cannot read from a quicpipe socket");
+                tracing::warn!(%error, "failed to read from a quicpipe socket");
                 tokio::time::sleep(ERROR_PAUSE).await;
                 continue;
             }

@@ -30,17 +30,17 @@ const REQUESTS: Rate = Rate { per_second: 10, burst: 20 };
 /// Why somebody may not register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Denied {
-    #[error("a token is needed (`Authorization: Bearer …`), or a certificate of an authority that is known here")]
+    #[error("authentication required: send a token (`Authorization: Bearer …`) or a client certificate from a trusted CA")]
     NoToken,
     #[error(transparent)]
     Token(#[from] TokenError),
-    #[error("the token is signed by nobody who is known here")]
+    #[error("the token's signature matches no key in `quicpipe.token_keys`")]
     Forged,
     #[error(transparent)]
     Certificate(#[from] CertificateError),
     #[error("the token or certificate has expired")]
     Expired,
-    #[error("you ask more than {} times in a second", REQUESTS.per_second)]
+    #[error("rate limit exceeded: at most {} requests per second", REQUESTS.per_second)]
     TooOften,
 }
 

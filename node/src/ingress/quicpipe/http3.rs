@@ -78,7 +78,7 @@ impl Registrar {
             // Nothing is kept about anybody before he has proven his address.
             if incoming.may_retry() && !incoming.remote_address_validated() {
                 if let Err(error) = incoming.retry() {
-                    tracing::debug!(%error, "a quicpipe client cannot be asked for its address");
+                    tracing::debug!(%error, "failed to request address validation from a quicpipe client");
                 }
                 continue;
             }
@@ -133,10 +133,10 @@ impl Registrar {
         date: SystemTime,
     ) -> Response<String> {
         if request.uri().path() != PATH {
-            return refuse(StatusCode::NOT_FOUND, format!("peers register at {PATH}"));
+            return refuse(StatusCode::NOT_FOUND, format!("not found: peers register at {PATH}"));
         }
         if !matches!(*request.method(), Method::POST | Method::DELETE) {
-            return refuse(StatusCode::METHOD_NOT_ALLOWED, "POST registers, DELETE ends a registration");
+            return refuse(StatusCode::METHOD_NOT_ALLOWED, "method not allowed: use POST to register or DELETE to unregister");
         }
         let text = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
         let place = visitor.place;
@@ -160,17 +160,17 @@ impl Registrar {
             return if was_there {
                 Response::new("OK".to_owned())
             } else {
-                refuse(StatusCode::NOT_FOUND, "there is no such registration of yours")
+                refuse(StatusCode::NOT_FOUND, "no such registration for this client")
             };
         }
         if is_anonymous && asked.ids > ANONYMOUS_IDS_MAX {
-            return refuse(StatusCode::FORBIDDEN, format!("`num`: without a token {ANONYMOUS_IDS_MAX} at most"));
+            return refuse(StatusCode::FORBIDDEN, format!("`num` must be at most {ANONYMOUS_IDS_MAX} without a token"));
         }
         if !self.accepting.is_for_clients() {
-            return later(StatusCode::SERVICE_UNAVAILABLE, "this node takes nobody now: go to another one");
+            return later(StatusCode::SERVICE_UNAVAILABLE, "this node is not accepting registrations: try another node");
         }
         if !is_reachable(place, self.port, self.allow_private) {
-            return refuse(StatusCode::FORBIDDEN, format!("peers at {} are not served", place.address));
+            return refuse(StatusCode::FORBIDDEN, format!("peers at {} are not allowed", place.address));
         }
         let idle = asked.idle.map_or(self.idle, |idle| idle.clamp(IDLE_MIN, IDLE_MAX));
         let registered = match self.fleet.fetch(&asked.key, &grant.subject).await {

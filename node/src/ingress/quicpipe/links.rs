@@ -62,10 +62,10 @@ async fn carry(streams: Arc<Streams>, node: NodeId, mut waiting: mpsc::Receiver<
         match streams.open(node, MESH).await {
             Ok(stream) => {
                 let ended = write(BufWriter::with_capacity(WRITE_LEN, stream), first, &mut waiting).await;
-                tracing::debug!(%node, ?ended, "a quicpipe link has ended");
+                tracing::debug!(%node, ?ended, "outgoing quicpipe link closed");
             }
             Err(error) => {
-                tracing::debug!(%error, "no quicpipe link");
+                tracing::debug!(%error, "failed to open a quicpipe link");
                 sleep(PAUSE).await;
                 while waiting.try_recv().is_ok() {}
             }

@@ -164,10 +164,10 @@ impl QuicpipeMetrics {
 
     pub(super) fn register(&self, registry: &mut Registry) {
         let area = registry.sub_registry_with_prefix("causeway_quicpipe");
-        area.register("datagrams", "Datagrams by what became of them", self.datagrams.clone());
-        area.register("forwarded_bytes", "Bytes passed on between peers", self.bytes.clone());
-        area.register("registrations", "Peers registered", self.registrations.clone());
-        area.register("refused_connections", "Connections to register that were refused", self.refused.clone());
-        area.register("answers", "Requests to register by the status of their answer", self.answers.clone());
+        area.register("datagrams", "Datagrams by outcome", self.datagrams.clone());
+        area.register("forwarded_bytes", "Bytes forwarded between peers", self.bytes.clone());
+        area.register("registrations", "Registered peers", self.registrations.clone());
+        area.register("refused_connections", "Registration connections refused", self.refused.clone());
+        area.register("answers", "Registration requests by response status", self.answers.clone());
     }
 }

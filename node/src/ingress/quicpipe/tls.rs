@@ -63,11 +63,11 @@ impl Tls {
             match self.config() {
                 Ok(config) => {
                     endpoint.set_server_config(Some(config));
-                    tracing::info!("took up the changed quicpipe.client_ca_file");
+                    tracing::info!("reloaded quicpipe.client_ca_file");
                 }
                 Err(error) => {
                     let error = format!("{error:#}");
-                    tracing::warn!(error, "quicpipe.client_ca_file cannot be used; the authorities in force stay");
+                    tracing::warn!(error, "failed to reload quicpipe.client_ca_file; keeping the current CAs");
                 }
             }
         }
@@ -81,7 +81,7 @@ impl Tls {
 
 /// Takes certificates under the authorities in this file, and whoever shows none.
 pub(super) fn clients(file: &Path) -> anyhow::Result<Arc<dyn ClientCertVerifier>> {
-    const WANTED: &str = "wanted certificates of authorities as PEM";
+    const WANTED: &str = "expected PEM CA certificates";
     let pem = fs::read(file).map(text::pem).with_context(|| format!("{}: cannot read", file.display()))?;
     let verifier = || {
         let mut roots = RootCertStore::empty();

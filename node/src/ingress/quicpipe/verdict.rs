@@ -3,13 +3,13 @@
 /// Why somebody is not registered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
-    #[error("this key belongs to somebody else")]
+    #[error("this key is registered by another client")]
     Owned,
-    #[error("you have as many registrations as you may")]
+    #[error("this client has reached its registration limit")]
     TooMany,
-    #[error("your tenant has as many registrations at this node as it may")]
+    #[error("this tenant has reached its registration limit on this node")]
     TenantFull,
-    #[error("this node has as many registrations as it can take")]
+    #[error("this node has reached its registration limit")]
     Full,
 }
 

@@ -88,7 +88,7 @@ impl Ways {
                 self.senders.insert(to, from);
                 self.ids.entry(from).or_default().push(to);
             }
-            Err(error) => tracing::debug!(%error, "the kernel does not take a way"),
+            Err(error) => tracing::debug!(%error, "failed to add an XDP flow entry"),
         }
     }
 
@@ -122,7 +122,7 @@ impl Ways {
 
     fn forget(&mut self, to: &ConnectionId) {
         if let Some(Err(error)) = self.kernel.as_mut().map(|kernel| kernel.ways.remove(to.as_bytes())) {
-            tracing::warn!(%error, "the kernel keeps a way that has ended");
+            tracing::warn!(%error, "failed to remove an XDP flow entry");
         }
     }
 

@@ -77,16 +77,19 @@ impl Xdp {
     /// Lets the kernel take part if it is to and can, for a relay at `port` that takes so many registrations.
     pub(super) fn start(settings: &XdpSettings, port: u16, registrations: usize) -> (Self, Ways) {
         if settings.interfaces.is_empty() {
-            return (Self::Off("quicpipe.xdp names no network interface".to_owned()), Ways::default());
+            return (Self::Off("quicpipe.xdp lists no network interface".to_owned()), Ways::default());
         }
         match attach(settings, port, registrations.saturating_mul(WAYS_EACH)) {
             Ok((attached, ways)) => {
                 let xdp = Self::On(attached);
-                tracing::info!(state = xdp.state(), "quicpipe in the kernel");
+                tracing::info!(state = xdp.state(), "attached the quicpipe XDP program");
                 (xdp, ways)
             }
             Err(why) => {
-                tracing::warn!(why = format!("{why:#}"), "quicpipe.xdp: the kernel takes no part, the node passes on everything");
+                tracing::warn!(
+                    why = format!("{why:#}"),
+                    "quicpipe.xdp: failed to attach the XDP program; forwarding in user space"
+                );
                 (Self::Off(format!("quicpipe.xdp: {why:#}")), Ways::default())
             }
         }
@@ -98,13 +101,13 @@ impl Xdp {
             Self::Off(why) => return format!("off: {why}"),
             Self::On(attached) => attached,
         };
-        let by = if *is_native { "their drivers" } else { "the kernel for any driver (generic mode)" };
-        let mut state = format!("on at {}, run by {by}", interfaces.join(", "));
+        let by = if *is_native { "native mode" } else { "generic mode" };
+        let mut state = format!("on at {} in {by}", interfaces.join(", "));
         for (family, name) in [("ipv4", "IPv4"), ("ipv6", "IPv6")] {
             let closed = interfaces.iter().filter(|interface| !may_forward(family, interface));
             let closed: Vec<_> = closed.map(|interface| format!("net.{family}.conf.{interface}.forwarding=1")).collect();
             if !closed.is_empty() {
-                state.push_str(&format!("; {name} goes through the node until you set {}", closed.join(" and ")));
+                state.push_str(&format!("; {name} is forwarded in user space until you set {}", closed.join(" and ")));
             }
         }
         state
@@ -149,17 +152,18 @@ fn load(object: &[u8], port: u16, ways: usize) -> anyhow::Result<Ebpf> {
 }
 
 fn program(ebpf: &mut Ebpf) -> anyhow::Result<&mut programs::Xdp> {
-    Ok(ebpf.program_mut("forward").context("no program `forward`")?.try_into()?)
+    Ok(ebpf.program_mut("forward").context("the eBPF object has no program `forward`")?.try_into()?)
 }
 
 fn attach(settings: &XdpSettings, port: u16, ways_max: usize) -> anyhow::Result<(Attached, Ways)> {
-    ensure!(KernelVersion::current().is_ok_and(|kernel| kernel >= LINUX), "it needs Linux 5.9");
+    ensure!(KernelVersion::current().is_ok_and(|kernel| kernel >= LINUX), "XDP forwarding requires Linux 5.9 or later");
     let names = &settings.interfaces;
     let interfaces =
         names.iter().map(|name| if_nametoindex(name.as_str()).with_context(|| format!("network interface `{name}`")));
     let interfaces = interfaces.collect::<anyhow::Result<Vec<_>>>()?;
-    let mut ebpf = load(PROGRAM, port, ways_max).context("the program needs root, or CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN")?;
-    let mut map = |name| ebpf.take_map(name).with_context(|| format!("no map `{name}`"));
+    let mut ebpf = load(PROGRAM, port, ways_max)
+        .context("loading the XDP program requires root, or CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN")?;
+    let mut map = |name| ebpf.take_map(name).with_context(|| format!("the eBPF object has no map `{name}`"));
     let ways: KernelWays = map("ways")?.try_into()?;
     let counts = map("counts")?.try_into()?;
     let mut exits: KernelMap<_, u32, [u32; 2]> = map("exits")?.try_into()?;
@@ -190,7 +194,7 @@ fn attach_at(program: &mut programs::Xdp, names: &[String], mode: Mode) -> anyho
         Mode::Native => return Ok((at_all(XdpMode::Driver)?, true)),
         Mode::Auto if names.iter().all(is_device) => match at_all(XdpMode::Driver) {
             Ok(links) => return Ok((links, true)),
-            Err(why) => tracing::debug!(%why, "not every driver runs a program"),
+            Err(why) => tracing::debug!(%why, "native XDP is not available on every interface"),
         },
         Mode::Auto | Mode::Generic => {}
     }

@@ -10,7 +10,7 @@ section! {
     pub struct StunSection {
         /// UDP address. Empty: off.
         listen: String = "0.0.0.0:3478".into();
-        /// Answer only requests with Tailscale's SOFTWARE attribute.
+        /// Answer only requests that carry Tailscale's SOFTWARE attribute.
         require_software: bool = true;
     }
 }

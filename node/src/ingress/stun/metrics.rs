@@ -57,6 +57,6 @@ impl StunMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
         let area = registry.sub_registry_with_prefix("causeway_stun");
         area.register("requests", "Valid binding requests by address family", self.requests.clone());
-        area.register("datagrams", "Datagrams on the STUN port by what became of them", self.datagrams.clone());
+        area.register("datagrams", "Datagrams on the STUN port by outcome", self.datagrams.clone());
     }
 }

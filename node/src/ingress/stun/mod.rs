@@ -119,7 +119,7 @@ impl StunServer {
             let worked = ready.and_then(|()| self.answer_batch(&mut buffer, gate.is_for_clients(), clock()));
             if let Err(error) = worked {
                 self.metrics.errors.inc();
-                tracing::warn!(%error, "cannot read from the STUN socket");
+                tracing::warn!(%error, "failed to read from the STUN socket");
                 tokio::time::sleep(ERROR_PAUSE).await;
             }
             tokio::task::yield_now().await;

@@ -48,8 +48,8 @@ impl Sources {
             let hidden = only.lock().filter(|source| is_public && is_private(*source));
             let said = |source| {
                 format!(
-                    "all requests for STUN come from {source}: a proxy hides the addresses of clients, and they are told {source} as their own; \
-                     let UDP reach stun.listen directly, or set stun.listen = \"\""
+                    "all STUN requests come from {source}: a proxy hides the clients' addresses, so they receive {source} \
+                     as their public address; route UDP directly to stun.listen, or set stun.listen = \"\""
                 )
             };
             hidden.map(said).into_iter().collect()

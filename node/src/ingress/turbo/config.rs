@@ -23,39 +23,41 @@ const EVERYBODY: &str = "everybody";
 const MIB: u64 = 1 << 20;
 
 section! {
-    /// Turbo Tunnel: byte streams that outlive the TCP connections carrying them, for networks that
-    /// cut those: `causeway turbo connect`, and DERP inside (docs/protocols/turbo.md).
+    /// Turbo Tunnel: byte streams that survive the loss of the TCP connections carrying them. Used by
+    /// `causeway turbo connect` and for tunnelled DERP (docs/protocols/turbo.md).
     pub struct TurboSection {
         /// TCP address, such as "0.0.0.0:8443". Empty: off.
         listen: String;
-        /// Where clients may go, as NAME=HOST:PORT, such as "ssh=127.0.0.1:22". "echo" alone sends back
-        /// what it gets, to try the way. Beside these there is `derp`, the DERP door of this node, for
-        /// whoever may log in there.
+        /// Services that clients may connect to, as NAME=HOST:PORT, such as "ssh=127.0.0.1:22". "echo"
+        /// without an address is a built-in echo service for tests. The service `derp`, this node's DERP
+        /// server, is always available, subject to [admission].
         services: Vec<String>, live: true;
-        /// Who may use them: ids, as `causeway turbo id` prints them there, or "everybody".
+        /// Clients that may use these services: their ids (from `causeway turbo id`), or "everybody".
         clients: Vec<String>, live: true;
-        /// "causeway": TLS with this node's certificate, and clients that have keys. "stock": for
-        /// programs on the Go modules kcp-go and smux, with neither; only on trusted networks. All
-        /// of their streams go to the one service.
+        /// "causeway": TLS with this node's certificate, and clients identified by keys. "stock": for
+        /// programs built on the Go modules kcp-go and smux, without TLS or keys, so only for trusted
+        /// networks; all streams go to the single configured service.
         dialect: Dialect = Dialect::Causeway;
-        /// TCP connections: all together, and per source (IPv4 address or IPv6 /64). `[limits]`
-        /// holds for them as for those on the DERP door.
+        /// Maximum TCP connections, in total and per source (IPv4 address or IPv6 /64). `[limits]` applies
+        /// to them as it does to DERP connections.
         connections: usize = 20_480, range: 1..=CONNECTIONS_MAX, live: true;
         connections_per_source: usize = 256, range: 1..=CONNECTIONS_MAX, live: true;
-        /// Sessions: all together, and per client (stock: per source).
+        /// Maximum sessions, in total and per client (per source in the "stock" dialect).
         sessions: usize = 10_000, range: 1..=CONNECTIONS_MAX, live: true;
         sessions_per_client: usize = 64, range: 1..=CONNECTIONS_MAX, live: true;
-        /// Streams of one session.
+        /// Maximum streams per session.
         streams_per_session: usize = 256, range: 1..=65_536, live: true;
-        /// Bytes that wait for the readers of one session; then its client must wait.
+        /// Receive buffer per session. When it is full, the client is slowed by backpressure.
         session_buffer_bytes: usize = 4 << 20, range: MIB..=1024 * MIB, live: true;
-        /// Bytes that wait in all sessions together. Above it, those end that hold more than an
-        /// equal share.
+        /// Maximum bytes buffered in all sessions. Above this, sessions that hold more than an equal share
+        /// are closed.
         buffer_bytes_total: usize = 256 << 20, range: MIB..=1024 * 1024 * MIB;
-        /// A session ends when nothing has come from its client for so long; it may be twice that.
+        /// A session is closed when nothing has arrived from its client for this long. Detection can take
+        /// up to twice as long.
         silence_seconds: u64 = 300, range: 1..=86_400, live: true;
-        /// When the node ends, its sessions go to other nodes. So long their streams may go on to the
-        /// services that they reached from here. Whoever stops the node must wait as long.
+        /// On shutdown, sessions migrate to other nodes. Their open streams keep using this node's
+        /// connections to services for up to this long. The service manager's stop timeout must allow for
+        /// it.
         drain_seconds: u64 = 0, range: 0..=3_600, live: true;
     }
 }
@@ -125,21 +127,28 @@ impl TurboSection {
         let mut services = BTreeMap::new();
         for text in &self.services {
             match text.split_once('=') {
-                Some((DERP, _)) => {
-                    check.wrong(FIELD, format!("`{text}`: {DERP} is the DERP door of this node: wanted another name"))
-                }
+                Some((DERP, _)) => check.wrong(
+                    FIELD,
+                    format!("`{text}`: the name {DERP} is reserved for this node's DERP service: choose another name"),
+                ),
                 Some((name, place)) if is_service(name) => {
                     check.host_port(FIELD, place);
                     if services.insert(name.to_owned(), place.to_owned()).is_some() {
-                        check.wrong(FIELD, format!("two services are called {name}"));
+                        check.wrong(FIELD, format!("duplicate service name {name}"));
                     }
                 }
                 None if text == ECHO => drop(services.insert(ECHO.to_owned(), ECHO.to_owned())),
-                _ => check.wrong(FIELD, format!("`{text}` is not NAME=HOST:PORT, such as ssh=127.0.0.1:22")),
+                _ => check.wrong(FIELD, format!("invalid service `{text}`: expected NAME=HOST:PORT, such as ssh=127.0.0.1:22")),
             }
         }
         if self.dialect == Dialect::Stock && self.services.len() != 1 {
-            check.wrong(FIELD, format!("has {} entries: stock programs name none, so wanted exactly one", self.services.len()));
+            check.wrong(
+                FIELD,
+                format!(
+                    "has {} entries: expected exactly one, because clients of the \"stock\" dialect cannot select a service",
+                    self.services.len()
+                ),
+            );
         }
         services
     }
@@ -150,10 +159,10 @@ impl TurboSection {
         let is_open = self.clients.iter().any(|client| client == EVERYBODY);
         if !self.services.is_empty() && self.clients.is_empty() {
             let message =
-                "is empty, so nobody could use turbo.services: name ids, as `causeway turbo id` prints them, or \"everybody\"";
+                "is empty, so no client could use turbo.services: list client ids (from `causeway turbo id`) or \"everybody\"";
             check.wrong(FIELD, message);
         } else if self.dialect == Dialect::Stock && !is_open {
-            check.wrong(FIELD, "stock programs have no keys to be known by: wanted [\"everybody\"]");
+            check.wrong(FIELD, "clients of the \"stock\" dialect have no keys to identify them: expected [\"everybody\"]");
         } else if !is_open {
             return Some(check.parsed(FIELD, &self.clients).into_iter().collect());
         }

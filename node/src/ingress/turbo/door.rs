@@ -72,7 +72,7 @@ impl Door for TurboDoor {
         });
         // Asks for it, so that it is allowed before the first session comes.
         if let Err(why) = node.claims.may_claim(KeySpace::Session) {
-            tracing::debug!(%why, "sessions are known at this node only, for now");
+            tracing::debug!(%why, "cannot claim turbo sessions yet; they are reachable through this node only");
         }
         node.tasks.spawn_on(&node.control, Arc::clone(&sessions).follow());
         let taker = Arc::clone(&sessions);

@@ -33,7 +33,7 @@ impl Sessions {
             let mut stream = match self.fleet.streams.open(owner.node, CARRIER).await {
                 Ok(stream) => stream,
                 Err(error) => {
-                    tracing::debug!(session = ?hello.session, %error, "the node of a turbo session does not answer");
+                    tracing::debug!(session = ?hello.session, %error, "failed to reach the node that holds a turbo session");
                     return None;
                 }
             };
@@ -82,7 +82,7 @@ impl Sessions {
             let Some(claimed) = claimed else { continue };
             for session in claimed.iter().filter(|session| self.fleet.elsewhere(&key(session)).is_some()) {
                 if let Some(carriers) = self.find(session) {
-                    tracing::debug!(?session, "a turbo session was opened elsewhere");
+                    tracing::debug!(?session, "a turbo session was opened on another node");
                     carriers.abort(SessionEnd::Replaced);
                 }
             }

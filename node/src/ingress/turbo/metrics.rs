@@ -97,14 +97,14 @@ pub(super) struct TurboMetrics {
 impl TurboMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
         let turbo = registry.sub_registry_with_prefix("causeway_turbo");
-        turbo.register("sessions", "Sessions here", self.sessions.clone());
-        turbo.register("streams", "Streams that go to a service", self.streams.clone());
-        turbo.register("carriers", "Connections that were given to a session", self.carriers.clone());
+        turbo.register("sessions", "Sessions on this node", self.sessions.clone());
+        turbo.register("streams", "Open streams to services", self.streams.clone());
+        turbo.register("carriers", "Carrier connections attached to a session", self.carriers.clone());
         turbo.register("sessions_opened", "Sessions opened", self.opened.clone());
-        turbo.register("sessions_taken", "Sessions that other nodes had before", self.taken.clone());
-        turbo.register("sessions_ended", "Sessions that ended", self.ended.clone());
-        turbo.register("refused_connections", "Connections closed before they were of use", self.refused.clone());
-        turbo.register("opened_streams", "Streams that clients opened, by what became of them", self.outcomes.clone());
+        turbo.register("sessions_taken", "Sessions migrated from other nodes", self.taken.clone());
+        turbo.register("sessions_ended", "Sessions closed", self.ended.clone());
+        turbo.register("refused_connections", "Connections closed before they joined a session", self.refused.clone());
+        turbo.register("opened_streams", "Streams opened by clients, by outcome", self.outcomes.clone());
     }
 
     pub(super) fn refused(&self, why: Refused) {

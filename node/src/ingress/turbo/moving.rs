@@ -89,7 +89,7 @@ impl Sessions {
         let told = timeout(ANSWER_DEADLINE, say(stream, &[Answer::Taken as u8])).await.ok().flatten();
         self.fleet.release(key(&session), claim);
         if told.is_none() {
-            tracing::info!(%session, "a turbo session was lost on its way to another node");
+            tracing::info!(%session, "failed to migrate a turbo session to another node; the session is lost");
             self.away.lock().remove(&session);
         }
         Some(())

@@ -68,7 +68,7 @@ impl Sessions {
                         return Ok(());
                     }
                     Err(error) => {
-                        tracing::info!(service = name, place, %error, "a service of Turbo Tunnel does not answer");
+                        tracing::info!(service = name, place, %error, "failed to connect to a Turbo Tunnel service");
                         (Answer::Unreachable, Outcome::Unreachable)
                     }
                 },
@@ -89,7 +89,7 @@ impl Sessions {
         let live = self.live();
         let place = live.services.values().next().ok_or(Outcome::Unknown)?;
         let service = self.connect(place).await.map_err(|error| {
-            tracing::info!(place, %error, "the service of Turbo Tunnel does not answer");
+            tracing::info!(place, %error, "failed to connect to the Turbo Tunnel service");
             Outcome::Unreachable
         })?;
         self.metrics().stream(Outcome::Joined);

@@ -189,7 +189,7 @@ impl Sessions {
         if let Some(before) = before {
             before.carriers.abort(SessionEnd::Replaced);
         }
-        tracing::debug!(session = %hello.session, client = ?hello.client, remote = %hello.remote, "turbo session begins here");
+        tracing::debug!(session = %hello.session, client = ?hello.client, remote = %hello.remote, "turbo session started on this node");
         let run = Arc::clone(self).run(driver, hello.session, conversation, place);
         self.tasks.spawn_on(&self.packet, self.running.track_future(run));
         self.tasks.spawn_on(&self.packet, Arc::clone(self).accept(session, *hello));
@@ -255,7 +255,7 @@ impl Sessions {
         }
         drop(table);
         drop(place);
-        tracing::debug!(%session, %end, "turbo session ended");
+        tracing::debug!(%session, %end, "turbo session closed");
         self.metrics.session_ended(end);
     }
 
@@ -290,7 +290,7 @@ impl Sessions {
         if timeout(FAREWELL_TIME, self.running.wait()).await.is_err() {
             tracing::info!(
                 left = self.running.len(),
-                "turbo sessions and streams are cut whose clients or services do not answer"
+                "closing turbo sessions and streams whose clients or services did not respond in time"
             );
             all.iter().for_each(|carriers| carriers.abort(SessionEnd::Closed));
         }

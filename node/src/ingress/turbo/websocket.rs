@@ -42,7 +42,7 @@ pub(super) async fn unwrap(
         }
     };
     if head.path != WEBSOCKET_PATH || !head.lists("Upgrade", "websocket") {
-        let why = "this port is for Turbo Tunnel: there is nothing but WebSockets at /turbo";
+        let why = "this Turbo Tunnel port serves only WebSocket connections at /turbo";
         return refuse(io, site, Response::error(404, why)).await;
     }
     let handshake = match Handshake::of(&head) {

@@ -20,43 +20,43 @@ const CONNECTIONS_MAX: u64 = 1_000_000;
 const SECONDS_MAX: u64 = 30 * 24 * 3600;
 
 section! {
-    /// Relay for byte streams to services behind a NAT, which it cannot read:
-    /// `causeway tx3 expose` and programs with the crate tx3 (docs/protocols/tx3.md).
+    /// Relay for end-to-end encrypted byte streams to services (targets) behind NAT. Used by `causeway
+    /// tx3 expose` and by programs built on the tx3 crate (docs/protocols/tx3.md).
     pub struct Tx3Section {
         /// TCP address, such as "0.0.0.0:7000". Empty: off.
         listen: String;
-        /// HOST:PORT by which clients reach it. Empty: advertise.host_name, or the address if that is
-        /// on loopback, and the bound port.
+        /// HOST:PORT that clients dial. Empty: advertise.host_name (or the listen address, if that is
+        /// loopback) and the bound port.
         advertise: String;
-        /// PEM file with a certificate of this node alone and its private key, which targets may name
-        /// beside the one that all nodes of the fleet share. Made if missing, mode 600. Empty: tx3.pem
-        /// in data_dir, if it exists or there is no mesh key.
+        /// PEM file with a certificate and private key for this node only. Targets may use it instead of
+        /// the certificate that the fleet shares. Created if missing, mode 600. Empty: tx3.pem in data_dir,
+        /// if that file exists or the node has no mesh key.
         identity_file: String;
-        /// What stock targets are told by: "a", the published crate, or "b", its repository. Ours
-        /// are served either way.
+        /// Protocol variant for upstream tx3 targets: "a" (the published crate) or "b" (its Git
+        /// repository). Causeway's own targets work with either.
         dialect: StockDialect = StockDialect::A;
-        /// Digests of the certificates that may offer services. Empty: everybody may.
+        /// Certificate digests of the targets that may register. Empty: any target.
         allow: Vec<String>, live: true;
-        /// Connections, all together. `[limits]` holds for them as for those on the DERP door.
+        /// Maximum connections. `[limits]` applies to them as it does to DERP connections.
         connections: usize = 20_480, range: 1..=CONNECTIONS_MAX, live: true;
-        /// Targets that are registered: all together, and per source (IPv4 address or IPv6 /64).
+        /// Maximum registered targets, in total and per source (IPv4 address or IPv6 /64).
         targets: usize = 320, range: 1..=CONNECTIONS_MAX, live: true;
         targets_per_source: usize = 4, range: 1..=CONNECTIONS_MAX, live: true;
-        /// Streams of one target.
+        /// Maximum streams per target.
         splices_per_target: usize = 64, range: 1..=CONNECTIONS_MAX, live: true;
-        /// Callers that wait for one target; and those of one source once half of these places are
-        /// taken.
+        /// Maximum initiators waiting for one target, and the limit per source that applies once half of
+        /// those slots are in use.
         waiting_per_target: usize = 16, range: 1..=10_000, live: true;
         waiting_per_source: usize = 4, range: 1..=10_000, live: true;
-        /// How long a target may take to come for a caller.
+        /// How long an initiator waits for the target to accept its connection.
         claim_ms: u64 = 20_000, range: 100..=600_000, live: true;
-        /// Bytes per second, both ways together, of one stream and of all streams of one target.
-        /// 0: no limit.
+        /// Rate limits per stream and per target, counting both directions. 0: no limit.
         splice_bytes_per_second: u64 = 0, live: true;
         target_bytes_per_second: u64 = 0, live: true;
-        /// A stream ends when nothing moves for so long. 0: never.
+        /// Close a stream after it has been idle for this long. 0: never.
         idle_seconds: u64 = 3_600, range: 0..=SECONDS_MAX, live: true;
-        /// How long streams may go on when the node ends. Whoever stops the node must wait as long.
+        /// How long open streams may continue on shutdown. The service manager's stop timeout must allow
+        /// for it.
         drain_seconds: u64 = 2, range: 0..=3_600, live: true;
     }
 }
@@ -141,7 +141,7 @@ impl Tx3Section {
         }
         let place = Place::parse(Stack::Relay, &self.advertise).ok().filter(|place| place.port() != 0);
         if place.is_none() {
-            check.wrong("tx3.advertise", format!("`{}` is not HOST:PORT", self.advertise));
+            check.wrong("tx3.advertise", format!("invalid address `{}`: expected HOST:PORT", self.advertise));
         }
         place
     }

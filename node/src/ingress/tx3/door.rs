@@ -83,7 +83,7 @@ impl Door for Tx3Door {
         node.handles.register(Tx3Admin(Arc::clone(&relay)));
         // Asks for it, so that it is allowed before the first target comes.
         if let Err(why) = node.claims.may_claim(KeySpace::Certificate) {
-            tracing::debug!(%why, "targets are reached at this node only, for now");
+            tracing::debug!(%why, "cannot claim tx3 targets yet; they are reachable through this node only");
         }
         let taker = Arc::clone(&relay);
         node.protocols.add_streams(HANDOVER, move |stream, _| taker.take_call(stream))?;

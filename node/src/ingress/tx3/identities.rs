@@ -50,7 +50,7 @@ impl<Publish: Fn(CertDigest)> Identities<Publish> {
             let offered = if known.is_some_and(|known| known.is_empty()) { self.offer().await } else { Ok(()) };
             failures = if offered.is_err() { failures + 1 } else { 0 };
             if let (Err(why), None, FAILURES_QUIET..) = (offered, &self.own, failures) {
-                *self.missing.lock() = Some(format!("the tx3 relay has no certificate, so nobody can register: {why}"));
+                *self.missing.lock() = Some(format!("the tx3 relay has no certificate, so no target can register: {why}"));
             }
             tokio::select! {
                 () = self.fleet.changed() => {}

@@ -29,10 +29,10 @@ impl Farewell {
         match self {
             Self::Replaced => Record::Refused(RefusalCode::REPLACED),
             Self::NotAllowed => Record::Refused(RefusalCode::NOT_ALLOWED),
-            Self::Kicked => Record::GoAway { grace_ms: 0, reason: "an operator sends this target away".to_owned() },
+            Self::Kicked => Record::GoAway { grace_ms: 0, reason: "an operator disconnected this target".to_owned() },
             Self::GoAway(grace) => Record::GoAway {
                 grace_ms: u32::try_from(grace.as_millis()).unwrap_or(u32::MAX),
-                reason: "the relay is being shut down".to_owned(),
+                reason: "the relay is shutting down".to_owned(),
             },
         }
     }

@@ -109,15 +109,15 @@ pub(super) struct Tx3Metrics {
 impl Tx3Metrics {
     pub(super) fn register(&self, registry: &mut Registry) {
         let tx3 = registry.sub_registry_with_prefix("causeway_tx3");
-        tx3.register("targets", "Targets registered", self.targets.clone());
-        tx3.register("waiting_callers", "Callers that wait for their target", self.waiting.clone());
-        tx3.register("splices", "Streams open", self.splices.clone());
-        tx3.register("registrations", "Targets that registered", self.registrations.clone());
-        tx3.register("refused_connections", "Connections closed before they were of use", self.refused.clone());
-        tx3.register("callers", "Callers that waited, by what became of them", self.waited.clone());
-        tx3.register("registrations_ended", "Control streams that ended", self.controls_ended.clone());
-        tx3.register("splices_ended", "Streams that ended", self.splices_ended.clone());
-        tx3.register("splice_bytes", "Bytes passed on in streams", self.bytes.clone());
+        tx3.register("targets", "Registered targets", self.targets.clone());
+        tx3.register("waiting_callers", "Initiators waiting for their target", self.waiting.clone());
+        tx3.register("splices", "Open streams", self.splices.clone());
+        tx3.register("registrations", "Target registrations", self.registrations.clone());
+        tx3.register("refused_connections", "Connections closed before they registered or were spliced", self.refused.clone());
+        tx3.register("callers", "Initiators that waited for a target, by outcome", self.waited.clone());
+        tx3.register("registrations_ended", "Control streams closed", self.controls_ended.clone());
+        tx3.register("splices_ended", "Streams closed", self.splices_ended.clone());
+        tx3.register("splice_bytes", "Bytes forwarded in streams", self.bytes.clone());
     }
 
     pub(super) fn refused(&self, why: Refused) {

@@ -249,11 +249,11 @@ impl Relay {
                 // Perhaps another one has it.
                 Ok(Err(HandoverError::Stale)) => {}
                 Ok(Err(HandoverError::Unreachable(error))) => {
-                    tracing::debug!(target = %call.target, %error, "the node of a tx3 target does not answer");
+                    tracing::debug!(target = %call.target, %error, "failed to reach the node that holds a tx3 target");
                     return Err(Refused::Unreachable);
                 }
                 Ok(Err(HandoverError::Ended(error))) => {
-                    tracing::debug!(target = %call.target, %error, "a tx3 caller was not joined with a target at another node");
+                    tracing::debug!(target = %call.target, %error, "failed to splice a tx3 initiator to a target on another node");
                     return Err(Refused::Elsewhere);
                 }
                 Err(_) => return Err(Refused::Elsewhere),
@@ -305,7 +305,7 @@ impl Relay {
                     never = registered.tell_fleet() => match never {},
                 };
                 drop(registered);
-                tracing::debug!(%target, %remote, ?end, "tx3 target gone");
+                tracing::debug!(%target, %remote, ?end, "tx3 target disconnected");
                 self.metrics.control_ended(end);
                 return Ok(());
             }
@@ -399,7 +399,7 @@ impl Relay {
             // The connection keeps its place until the stream has ended.
             let _until_over = (counted, permit);
             let parted = cut.run_until_cancelled(kicked.run_until_cancelled(caller.join(socket, &flow))).await.flatten();
-            tracing::debug!(target = %joined.target, ?parted, "tx3 stream ended");
+            tracing::debug!(target = %joined.target, ?parted, "tx3 stream closed");
             joined.relay.metrics.parted(parted);
         });
         Ok(())
@@ -454,7 +454,7 @@ impl Relay {
         }
         let _late = timeout(FAREWELL_TIME, self.controls.wait()).await;
         if timeout(left(), self.splices.wait()).await.is_err() {
-            tracing::info!(streams = self.splices.len(), "tx3 streams are cut that did not end in time");
+            tracing::info!(streams = self.splices.len(), "closing tx3 streams that are still open at the drain deadline");
         }
         self.cut.load().cancel();
     }

@@ -67,16 +67,16 @@ impl ConnectionLimits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Refusal {
     /// Too many unauthenticated connections of this source.
-    #[error("too many connections of this source are waiting to log in")]
+    #[error("too many connections from this source are waiting to log in")]
     SourceUnauthenticated,
     /// This source connects too often.
-    #[error("this source connects too often")]
+    #[error("too many new connections from this source")]
     SourceRate,
     /// Too many authenticated connections of this source.
-    #[error("too many clients of this source")]
+    #[error("too many clients from this source")]
     SourceAuthenticated,
     /// Only the last places are left, and this source has many already.
-    #[error("the last places are for sources that have few")]
+    #[error("the remaining connection slots are reserved for sources with few connections")]
     SourceShare,
     /// Too many unauthenticated connections altogether.
     #[error("too many connections are waiting to log in")]

@@ -128,7 +128,7 @@ fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
 }
 
 fn malformed() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "the kernel's answer cannot be read")
+    io::Error::new(io::ErrorKind::InvalidData, "malformed sock_diag response from the kernel")
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ impl StreamMetrics {
     /// Declares them.
     pub fn register(&self, registry: &mut Registry) {
         registry.register("causeway_mesh_streams_open", "Byte streams with other nodes, by protocol", self.open.clone());
-        let help = "Byte streams that were to be opened with other nodes, by protocol and outcome";
+        let help = "Attempts to open byte streams with other nodes, by protocol and outcome";
         registry.register("causeway_mesh_streams", help, self.outcomes.clone());
     }
 

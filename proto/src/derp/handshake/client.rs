@@ -22,10 +22,10 @@ pub enum HandshakeError {
     #[error(transparent)]
     Frame(#[from] DecodeError),
     /// The server's key is of low order: everybody could read the login.
-    #[error("the server's key is of low order")]
+    #[error("the server's key is a low-order point")]
     LowOrderKey,
     /// The server is not the one that the login was sealed for.
-    #[error("the server has the key {shown}, not {expected}")]
+    #[error("the server's key is {shown}, but {expected} was expected")]
     OtherServerKey {
         /// Known beforehand, or from its MetaCert.
         expected: NodePublic,

@@ -27,7 +27,7 @@ pub enum LoginError {
     #[error("the client's key is all zero")]
     ZeroKey,
     /// The client's key is of low order, so its box proves nothing.
-    #[error("the client's key is of low order")]
+    #[error("the client's key is a low-order point")]
     LowOrderKey,
     /// The client's key has its unused top bit set: a second name for another key, with which its login could be replayed.
     #[error("the client's key is not in canonical form")]

@@ -16,7 +16,7 @@ const POLICY_FIELDS: [&str; 8] = ["acls", "grants", "groups", "hosts", "nodeAttr
 pub fn lint_file(file: &[u8]) -> Vec<Finding> {
     let text = match text::decode(file) {
         Ok(text) => text,
-        Err(error) => return vec![error_at("", error.to_string(), "a DERP map as text")],
+        Err(error) => return vec![error_at("", error.to_string(), "expected a DERP map as text")],
     };
     let plain = without_comments(&text);
     let whole = plain.trim().trim_end_matches(',');
@@ -28,8 +28,8 @@ pub fn lint_file(file: &[u8]) -> Vec<Finding> {
         Piece::Map(map) if map.len() == braced.len() => {
             let mut findings = lint(map.as_bytes());
             if plain != text {
-                let problem = "has comments or trailing commas: clients and Headscale refuse them";
-                let advice = "leave them out, unless this is a piece of a policy file";
+                let problem = "has comments or trailing commas: clients and Headscale reject them";
+                let advice = "remove them, unless this is part of a policy file";
                 findings.push(Finding {
                     level: Level::Warning,
                     path: String::new(),
@@ -46,13 +46,13 @@ pub fn lint_file(file: &[u8]) -> Vec<Finding> {
             findings.retain(|finding| finding.level != Level::Note || finding.path != "OmitDefaultRegions");
             if let Piece::Regions(_) = inner {
                 let problem = "has its regions outside `Regions`: clients find none";
-                findings.push(error_at("derpMap", problem.to_owned(), "put them into `\"Regions\": { }`"));
+                findings.push(error_at("derpMap", problem.to_owned(), "move them into `\"Regions\": { }`"));
             }
             findings
         }
         Piece::Regions(map) => lint(map.as_bytes()),
         Piece::PolicyWithoutMap => {
-            let problem = "is a policy file without `derpMap`: clients use the vendor's relays";
+            let problem = "is a policy file without `derpMap`: clients use Tailscale's default relays";
             vec![error_at("derpMap", problem.to_owned(), "add `derpMap` with your regions")]
         }
     };
@@ -242,7 +242,7 @@ mod tests {
         assert!(told("{\"Regions\": {}").contains("line 1 column"));
         assert!(lint_file(b"K\xe4the").first().is_some_and(|finding| finding.problem.contains("UTF-8")));
         let commented = format!("{{\"Regions\": {{\"901\": {} }} }}", REGION.replace("902", "901"));
-        assert!(told(&commented).contains("clients and Headscale refuse"), "{}", told(&commented));
+        assert!(told(&commented).contains("clients and Headscale reject"), "{}", told(&commented));
     }
 
     proptest! {

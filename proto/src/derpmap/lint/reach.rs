@@ -18,8 +18,8 @@ pub(super) fn check(node: &Node, path: &str, findings: &mut Findings) {
     let addresses = fixed.into_iter().filter_map(|(field, address)| Some((field, address??)));
     for (field, address) in addresses.chain(name.map(|address| ("HostName", address))) {
         let Some(who) = who_reaches(address) else { continue };
-        let advice = "an address that all clients reach, or nothing, so that DNS is asked";
-        findings.add(level, format!("{path}.{field}"), format!("`{address}` is reached by {who} only"), advice);
+        let advice = "use an address that all clients can reach, or leave it empty to use DNS";
+        findings.add(level, format!("{path}.{field}"), format!("`{address}` is reachable only from {who}"), advice);
     }
 }
 
@@ -27,11 +27,11 @@ pub(super) fn check(node: &Node, path: &str, findings: &mut Findings) {
 fn who_reaches(address: IpAddr) -> Option<&'static str> {
     match address.to_canonical() {
         address if address.is_loopback() => Some("the relay's own machine"),
-        IpAddr::V4(address) if address.is_private() => Some("machines of the relay's own network"),
-        IpAddr::V4(address) if address.is_link_local() => Some("machines on the relay's own link"),
-        IpAddr::V4(address) if is_shared(address) => Some("machines of its tailnet or behind its provider's NAT"),
-        IpAddr::V6(address) if address.is_unique_local() => Some("machines of the relay's own network"),
-        IpAddr::V6(address) if address.is_unicast_link_local() => Some("machines on the relay's own link"),
+        IpAddr::V4(address) if address.is_private() => Some("the relay's private network"),
+        IpAddr::V4(address) if address.is_link_local() => Some("the relay's local link"),
+        IpAddr::V4(address) if is_shared(address) => Some("its tailnet or from behind its provider's NAT"),
+        IpAddr::V6(address) if address.is_unique_local() => Some("the relay's private network"),
+        IpAddr::V6(address) if address.is_unicast_link_local() => Some("the relay's local link"),
         IpAddr::V4(_) | IpAddr::V6(_) => None,
     }
 }

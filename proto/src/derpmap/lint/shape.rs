@@ -138,11 +138,11 @@ pub(super) fn check(json: &[u8], findings: &mut Findings) -> bool {
         }
     };
     let Json::Object(entries) = &tree else {
-        findings.error("", format!("is {}", name(&tree)), "a JSON object with `Regions`");
+        findings.error("", format!("is {}", name(&tree)), "expected a JSON object with `Regions`");
         return false;
     };
     if entries.iter().any(|(name, _)| same_field(name, "derpMap")) {
-        findings.error("", "is a whole Tailscale policy file", "give the value of its `derpMap` alone");
+        findings.error("", "is a complete Tailscale policy file", "pass only the value of its `derpMap`");
         return false;
     }
     let before = findings.0.len();
@@ -156,33 +156,33 @@ fn explain(json: &[u8], error: &serde_json::Error) -> (String, &'static str) {
     let mut lines = text.lines().map(str::trim_start).filter(|line| !line.is_empty());
     let first = lines.clone().next().unwrap_or_default();
     if first.is_empty() {
-        return ("is empty".to_owned(), "a JSON object with `Regions`");
+        return ("is empty".to_owned(), "expected a JSON object with `Regions`");
     }
     if first.starts_with('<') {
-        return ("is a web page".to_owned(), "the address or file of the map itself");
+        return ("is a web page".to_owned(), "pass the URL or file of the map itself");
     }
     let line = text.lines().nth(error.line().saturating_sub(1)).unwrap_or_default();
     if line.contains(|c| matches!(c, '\u{2018}'..='\u{201f}')) {
-        return (format!("is not JSON: {error}"), "the line has typographic quotes: wanted \"");
+        return (format!("is not JSON: {error}"), "the line has typographic quotes: replace them with \"");
     }
     if super::is_yaml(json) {
         return (
-            "is YAML, as Headscale's `derp.paths` takes it".to_owned(),
-            "check the JSON; Headscale takes that by `derp.urls`",
+            "is YAML, the format of Headscale's `derp.paths`".to_owned(),
+            "check the JSON form, which Headscale reads through `derp.urls`",
         );
     }
     if lines.any(|line| line.starts_with("//") || line.starts_with("/*")) {
-        return (format!("is not JSON: {error}"), "comments and trailing commas stand in policy files only: leave them out");
+        return (format!("is not JSON: {error}"), "comments and trailing commas are only allowed in policy files: remove them");
     }
-    (format!("is not JSON: {error}"), "mend it there")
+    (format!("is not JSON: {error}"), "fix the syntax at that position")
 }
 
 fn name(value: &Json) -> &'static str {
     match value {
         Json::Null => "null",
-        Json::Bool => "a truth value",
+        Json::Bool => "a boolean",
         Json::Integer(_) | Json::Float => "a number",
-        Json::Text => "a text",
+        Json::Text => "a string",
         Json::List(_) => "a list",
         Json::Object(_) => "an object",
     }
@@ -199,15 +199,15 @@ fn check_object(entries: &[(String, Json)], fields: Fields, path: &str, findings
             let names: Vec<&str> = fields.iter().map(|(field, _)| *field).collect();
             findings.warning(
                 join(path, name),
-                "is no field of a DERP map: clients ignore it",
-                format!("there are {}", names.join(", ")),
+                "is not a DERP map field: clients ignore it",
+                format!("valid fields are {}", names.join(", ")),
             );
             continue;
         };
         if seen.contains(field) {
-            findings.warning(join(path, name), "stands there twice: the last one counts", "leave one out");
+            findings.warning(join(path, name), "appears twice: the last one is used", "remove one");
         } else if name != field {
-            let problem = format!("is written otherwise than `{field}`: Go reads it all the same, other readers do not");
+            let problem = format!("differs in case from `{field}`: Go accepts it, but other parsers do not");
             findings.note(join(path, name), problem, format!("`{field}`"));
         }
         seen.push(field);
@@ -231,7 +231,9 @@ fn check_value(value: &Json, kind: Kind, path: &str, findings: &mut Findings) {
             for (index, value) in values.iter().enumerate() {
                 let path = format!("{path}[{index}]");
                 match value {
-                    Json::Null => findings.error(path, "is null: stock clients crash on it", "a node, or nothing at all"),
+                    Json::Null => {
+                        findings.error(path, "is null: upstream clients crash on it", "replace it with a node, or remove it")
+                    }
                     value => check_value(value, Kind::Object(fields), &path, findings),
                 }
             }
@@ -239,13 +241,13 @@ fn check_value(value: &Json, kind: Kind, path: &str, findings: &mut Findings) {
         }
         (Kind::ByRegion(kind), Json::Object(entries)) => return check_by_region(entries, *kind, path, findings),
         (Kind::Bool, _) => "true or false",
-        (Kind::Integer, _) => "a whole number, without quotes and without a fraction",
+        (Kind::Integer, _) => "an integer, without quotes or a fraction",
         (Kind::Number, _) => "a number, without quotes",
-        (Kind::Text, _) => "a text in quotes",
+        (Kind::Text, _) => "a quoted string",
         (Kind::Object(_) | Kind::ByRegion(_), _) => "an object",
         (Kind::List(_), _) => "a list",
     };
-    findings.error(path, format!("is {}: clients refuse the whole map", name(value)), expected);
+    findings.error(path, format!("is {}: clients reject the whole map", name(value)), expected);
 }
 
 /// Ids are judged where the map is; here, what no reader can hold.
@@ -266,17 +268,17 @@ fn check_by_region(entries: &[(String, Json)], kind: Kind, path: &str, findings:
         if !key.parse::<i64>().is_ok_and(|id| id > 0 && id.to_string() == *key) {
             findings.error(
                 path,
-                "is no region id: clients refuse the whole map",
-                "a decimal number in quotes, such as `\"900\"`",
+                "is not a region id: clients reject the whole map",
+                "expected a quoted decimal number, such as `\"900\"`",
             );
             continue;
         }
         if seen.contains(&key.as_str()) {
-            findings.warning(path.clone(), "stands there twice: the last one counts", "leave one out");
+            findings.warning(path.clone(), "appears twice: the last one is used", "remove one");
         }
         seen.push(key);
         if matches!(value, Json::Null) {
-            findings.error(path, "is null", "a region, or nothing at all");
+            findings.error(path, "is null", "replace it with a region, or remove it");
             continue;
         }
         check_value(value, kind, &path, findings);

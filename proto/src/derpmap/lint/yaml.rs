@@ -40,31 +40,35 @@ fn read(yaml: &[u8], findings: &mut Findings) -> Option<DerpMap> {
     let text = match text::decode(yaml) {
         Ok(text) => text,
         Err(error) => {
-            findings.error("", error.to_string(), "a DERP map as text");
+            findings.error("", error.to_string(), "expected a DERP map as text");
             return None;
         }
     };
     let file = match yaml::read(&text) {
         Ok(file) => file,
         Err(problem) => {
-            findings.error("", problem, "mend it there");
+            findings.error("", problem, "fix the syntax at that position");
             return None;
         }
     };
     if file.has_more {
-        findings.warning("", "has several documents: Headscale reads the first", "one file for each, all named in `derp.paths`");
+        findings.warning(
+            "",
+            "has several documents: Headscale reads the first",
+            "put each in its own file, and list them all in `derp.paths`",
+        );
     }
     let entries = match &file.document {
         Some(Yaml::Map(entries)) => entries,
         other => {
             let what = other.as_ref().filter(|value| !value.is_null()).map_or("empty", Yaml::name);
-            findings.error("", format!("is {what}"), "a YAML mapping with `regions`");
+            findings.error("", format!("is {what}"), "expected a YAML mapping with `regions`");
             return None;
         }
     };
     let has = |field: &str| entries.iter().any(|(name, _)| matches!(name, Yaml::Scalar(_, name) if name == field));
     if has("derp") && !has("regions") {
-        let advice = "the map stands in a file of its own, which `derp.paths` names";
+        let advice = "the map belongs in a separate file, listed in `derp.paths`";
         findings.error("", "is Headscale's own configuration", advice);
         return None;
     }
@@ -75,7 +79,7 @@ fn read(yaml: &[u8], findings: &mut Findings) -> Option<DerpMap> {
         return None;
     }
     if map.remove("omitDefaultRegions").is_some() {
-        let advice = "leave it out; `urls: []` in Headscale's configuration is what keeps the vendor's regions away";
+        let advice = "remove it; to omit Tailscale's default regions, set `urls: []` in Headscale's configuration";
         findings.note("omitdefaultregions", "Headscale drops it", advice);
     }
     let map = DerpMap::from_json(Value::Object(map).to_string().as_bytes());
@@ -84,7 +88,7 @@ fn read(yaml: &[u8], findings: &mut Findings) -> Option<DerpMap> {
         // Headscale tells clients nothing of the vendor's regions but what it was told itself.
         Ok(map) => Some(DerpMap { omit_default_regions: true, ..map }),
         Err(error) => {
-            findings.error("", error.to_string(), "mend what it names");
+            findings.error("", error.to_string(), "fix the reported field");
             None
         }
     }
@@ -115,7 +119,7 @@ impl Reader<'_> {
         let mut object = serde_json::Map::new();
         for (name, value) in entries {
             let Yaml::Scalar(_, name) = name else {
-                self.refused(path, name, "names as keys");
+                self.refused(path, name, "field names as keys");
                 continue;
             };
             let at = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
@@ -125,7 +129,7 @@ impl Reader<'_> {
                 continue;
             };
             if object.contains_key(*field) {
-                self.findings.error(at, "stands there twice: Headscale refuses the file", "leave one out");
+                self.findings.error(at, "appears twice: Headscale rejects the file", "remove one");
                 continue;
             }
             if let Some(value) = self.value(value, *kind, &at) {
@@ -140,7 +144,7 @@ impl Reader<'_> {
             Some(field) => ("is not in lower case: Headscale ignores it", format!("`{}`", field.to_ascii_lowercase())),
             None => {
                 let names: Vec<String> = fields.iter().map(|(field, _)| field.to_ascii_lowercase()).collect();
-                ("is no field of a DERP map: Headscale ignores it", format!("there are {}", names.join(", ")))
+                ("is not a DERP map field: Headscale ignores it", format!("valid fields are {}", names.join(", ")))
             }
         };
         self.findings.warning(at, problem, advice);
@@ -162,7 +166,7 @@ impl Reader<'_> {
             (Kind::Number, Yaml::Scalar(Scalar::Integer(number), _)) => return Some((*number as f64).into()),
             (Kind::Number, Yaml::Scalar(Scalar::Float(number), _)) if number.is_finite() => return Some((*number).into()),
             (Kind::Number, Yaml::Scalar(Scalar::Float(_), text)) => {
-                self.findings.error(path, format!("{text} is nothing that Headscale can tell clients"), "a finite number");
+                self.findings.error(path, format!("Headscale cannot send {text} to clients"), "expected a finite number");
                 return None;
             }
             (Kind::Text, Yaml::Scalar(_, text)) => return Some(text.clone().into()),
@@ -170,9 +174,9 @@ impl Reader<'_> {
             (Kind::List(fields), Yaml::List(values)) => return Some(self.list(values, fields, path).into()),
             (Kind::ByRegion(kind), Yaml::Map(entries)) => return Some(self.by_region(entries, *kind, path).into()),
             (Kind::Bool, _) => "true or false",
-            (Kind::Integer, _) => "a whole number, without quotes",
+            (Kind::Integer, _) => "an integer, without quotes",
             (Kind::Number, _) => "a number, without quotes",
-            (Kind::Text, _) => "a text",
+            (Kind::Text, _) => "a string",
             (Kind::Object(_) | Kind::ByRegion(_), _) => "a mapping",
             (Kind::List(_), _) => "a list",
         };
@@ -185,7 +189,7 @@ impl Reader<'_> {
         for (index, value) in values.iter().enumerate() {
             let path = format!("{path}[{index}]");
             if value.is_null() {
-                self.findings.error(path, "is null: stock clients crash on it", "a node, or nothing at all");
+                self.findings.error(path, "is null: upstream clients crash on it", "replace it with a node, or remove it");
             } else {
                 list.extend(self.value(value, Kind::Object(fields), &path));
             }
@@ -204,17 +208,17 @@ impl Reader<'_> {
             };
             let Some(id) = id.filter(|id| (1..=i128::from(i64::MAX)).contains(id)) else {
                 let text = if let Yaml::Scalar(_, text) = key { text } else { key.name() };
-                let problem = "is no region id: Headscale refuses the file, or clients the map";
-                self.findings.error(format!("{path}[{text}]"), problem, "a number above 0, without quotes, such as 900");
+                let problem = "is not a region id: Headscale rejects the file, or clients reject the map";
+                self.findings.error(format!("{path}[{text}]"), problem, "expected a number above 0, without quotes, such as 900");
                 continue;
             };
             let at = format!("{path}[{id}]");
             if regions.contains_key(&id.to_string()) {
-                self.findings.error(at, "stands there twice: Headscale refuses the file", "leave one out");
+                self.findings.error(at, "appears twice: Headscale rejects the file", "remove one");
             } else if value.is_null() {
                 self.removes = true;
-                let problem = "is null: Headscale takes the region out of the maps that it read before";
-                self.findings.note(at, problem, "nothing to mend if that is meant");
+                let problem = "is null: Headscale removes the region from the maps that it read earlier";
+                self.findings.note(at, problem, "no action is needed if that is intended");
             } else if let Some(value) = self.value(value, kind, &at) {
                 regions.insert(id.to_string(), value);
             }
@@ -225,7 +229,7 @@ impl Reader<'_> {
     #[expect(clippy::cast_possible_truncation, reason = "as Go does it; the range is checked after")]
     fn integer_of_float(&mut self, number: f64, path: &str) -> Option<Value> {
         if number.fract() != 0.0 {
-            self.findings.warning(path, "has a fraction, which Headscale cuts off", "a whole number");
+            self.findings.warning(path, "has a fraction, which Headscale truncates", "expected an integer");
         }
         self.integer(number as i128, path)
     }
@@ -237,7 +241,7 @@ impl Reader<'_> {
     }
 
     fn refused(&mut self, path: &str, value: &Yaml, expected: &str) {
-        self.findings.error(path, format!("is {}: Headscale refuses the file", value.name()), expected);
+        self.findings.error(path, format!("is {}: Headscale rejects the file", value.name()), expected);
     }
 }
 

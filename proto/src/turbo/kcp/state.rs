@@ -15,10 +15,10 @@ const STATE_VERSION: u8 = 1;
 #[non_exhaustive]
 pub enum StateError {
     /// Of another release.
-    #[error("version {0} of a KCP session's state, this node knows {STATE_VERSION}")]
+    #[error("unsupported KCP session state version {0}: expected {STATE_VERSION}")]
     Version(u8),
     /// Cut off, too long, or beyond its own limits.
-    #[error("malformed state of a KCP session")]
+    #[error("malformed KCP session state")]
     Malformed,
 }
 

@@ -42,13 +42,13 @@ impl Version {
 #[non_exhaustive]
 pub enum FrameError {
     /// Neither 1 nor 2, or not that of the frames before.
-    #[error("a frame of smux version {0}")]
+    #[error("unsupported smux version {0}")]
     Version(u8),
     /// A command that this version does not have.
     #[error("unknown smux command {0}")]
     Command(u8),
     /// Wrong length for its command.
-    #[error("smux command {command} with {len} bytes")]
+    #[error("invalid length for smux command {command}: {len} bytes")]
     Length {
         /// The command.
         command: u8,

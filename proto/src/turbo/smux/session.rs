@@ -41,13 +41,13 @@ pub enum SessionError {
     #[error("the peer opened stream {0}, which only this side may open")]
     Stream(u32),
     /// The peer goes on opening streams above the limit without hearing that they are refused.
-    #[error("the peer opens streams without end")]
+    #[error("the peer opened too many streams")]
     TooManyStreams,
     /// No frame at all has come.
-    #[error("no smux frame has come; the peer may speak another version")]
+    #[error("no smux frame was received; the peer may use another smux version")]
     NoAnswer,
     /// The peer has been silent for too long.
-    #[error("the peer has been silent for too long")]
+    #[error("keepalive timed out: nothing was received from the peer")]
     Silent,
 }
 
@@ -72,13 +72,13 @@ impl SessionError {
 #[non_exhaustive]
 pub enum OpenError {
     /// As many as may be are open.
-    #[error("the session has as many streams as it may have")]
+    #[error("the session has reached its stream limit")]
     TooManyStreams,
     /// All names were used; a new session has new ones.
-    #[error("the session has no names for streams left")]
+    #[error("the session has run out of stream ids")]
     NoNames,
     /// A server does not know yet which version its client speaks.
-    #[error("the client has not said anything yet")]
+    #[error("nothing has been received from the client yet")]
     NoVersion,
 }
 

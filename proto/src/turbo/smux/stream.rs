@@ -17,7 +17,7 @@ const KEPT_CAPACITY: usize = 4096;
 
 /// The stream takes no more data: it was finished or closed here, or its peer lost count of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the stream takes no more data")]
+#[error("the stream is closed for writing")]
 pub struct Finished;
 
 /// Our end of a stream.

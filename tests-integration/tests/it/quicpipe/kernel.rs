@@ -117,5 +117,5 @@ async fn a_node_whose_kernel_takes_no_part_says_so_and_passes_on_everything() ->
     let (there, here) = peers.join(&caller, &called).await?;
     exchange(&there, &here, 100_000).await?;
     peers.end().await;
-    cluster.finish(&["a-1"], &Expected::default().line("quicpipe.xdp: the kernel takes no part")).await
+    cluster.finish(&["a-1"], &Expected::default().line("quicpipe.xdp: failed to attach the XDP program")).await
 }

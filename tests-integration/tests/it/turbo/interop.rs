@@ -110,7 +110,7 @@ async fn interop_another_version_of_smux_is_named() -> anyhow::Result<()> {
     let mut stream = Tunnel::to(endpoint).stock_dialect(Version::V2, true).start(&tasks, &cancel).connect("").await?;
     stream.write_all(b"hello").await?;
     let error = timeout(DEADLINE, stream.read_u8()).await?.expect_err("no answer").to_string();
-    ensure!(error.contains("smux version 1") || error.contains("may speak another version"), "{error}");
+    ensure!(error.contains("smux version 1") || error.contains("may use another smux version"), "{error}");
     cancel.cancel();
     Ok(())
 }

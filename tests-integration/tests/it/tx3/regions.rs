@@ -107,7 +107,7 @@ async fn operators_change_certificates_and_send_targets_away_at_any_node() -> an
     let last = cluster.causeway("a-1", &["tx3", "certificates", "--remove", &older]).await?;
     ensure!(last.status.success(), "{last:?}");
     let only = cluster.causeway("a-1", &["tx3", "certificates", "--remove", newer]).await?;
-    ensure!(!only.status.success() && said(&only).1.contains("the only one"), "{only:?}");
+    ensure!(!only.status.success() && said(&only).1.contains("the only certificate"), "{only:?}");
     cluster.finish(&REGIONS, &Expected::default()).await
 }
 

@@ -119,7 +119,7 @@ async fn a_relay_that_ends_sends_targets_away_and_lets_streams_end() {
     let talk = async {
         closed_in_silence(&mut control).await;
         match inbound.recv().await {
-            Event::Lost { why: LostReason::GoAway(reason), .. } => assert!(reason.contains("shut down"), "{reason}"),
+            Event::Lost { why: LostReason::GoAway(reason), .. } => assert!(reason.contains("shutting down"), "{reason}"),
             other => panic!("{other:?}"),
         }
         assert_eq!(started.elapsed().as_secs(), 0);

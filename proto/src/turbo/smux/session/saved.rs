@@ -28,10 +28,10 @@ const NEW: u8 = 0x10;
 #[non_exhaustive]
 pub enum SavedError {
     /// Another release wrote them.
-    #[error("a smux session in format {0}, this release reads {FORMAT}")]
+    #[error("unsupported saved smux session format {0}: expected {FORMAT}")]
     Format(u8),
     /// They contradict themselves, or are cut.
-    #[error("a smux session that is damaged")]
+    #[error("corrupt saved smux session")]
     Damaged,
 }
 
