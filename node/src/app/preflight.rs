@@ -16,8 +16,8 @@ use socket2::{Protocol, Type};
 use super::config::Config;
 use super::record;
 use crate::admission::config::AdmissionSource;
-use crate::certificates::ServerCertificate;
 use crate::certificates::config::Tls;
+use crate::certificates::{CertificateError, ServerCertificate, self_signed};
 use crate::config::{ConfigError, Listening, Problem};
 use crate::lifecycle::clock::wall_clock;
 use crate::listener::socket;
@@ -72,7 +72,12 @@ impl Findings {
                     self.wrong("tls.acme.ca_file", Trust::ca_file(file).map(drop));
                 }
             }
-            Tls::SelfSigned { .. } => {}
+            Tls::SelfSigned { file } => match self_signed::check(file) {
+                Err(CertificateError::Read { field, path, source }) if source.kind() == io::ErrorKind::PermissionDenied => {
+                    self.doubts.push(Problem::new(field, format!("{}: {source}", path.display())));
+                }
+                checked => self.wrong("", checked),
+            },
         }
     }
 

@@ -14,7 +14,7 @@ mod files;
 mod generate;
 mod leaf;
 mod renewal;
-mod self_signed;
+pub(crate) mod self_signed;
 pub(crate) mod status;
 
 use std::io;

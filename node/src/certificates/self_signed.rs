@@ -12,6 +12,10 @@ use super::{CertificateError, Pair, generate};
 
 const FIELD: &str = "tls.self_signed";
 
+/// A damaged file is not replaced automatically, because clients may have its pin.
+const DAMAGED: &str = "a PEM certificate and its private key: restore the file from a backup, or remove it to generate a new \
+                       certificate with a new pin";
+
 /// A certificate that is left less than this at start is made anew. Only those of earlier releases end at all.
 pub(super) const LEFT_MIN: Duration = Duration::from_secs(90 * 24 * 3600);
 
@@ -20,8 +24,7 @@ const CLOCK_MIN: Duration = Duration::from_secs(1_767_225_600);
 
 /// The certificate in `file`, made if there is none for these names that lasts. One that is replaced stays beside it.
 pub(super) fn kept(file: &Path, names: &[String], now: SystemTime) -> Result<Pair, CertificateError> {
-    if file.exists() {
-        let pair = Files::of_ours(FIELD, file.to_owned()).load()?;
+    if let Some(pair) = stored(file)? {
         let canonical = |name: &String| name.parse::<IpAddr>().map_or_else(|_| name.clone(), |address| address.to_string());
         let wanted: BTreeSet<String> = names.iter().map(canonical).collect();
         if Leaf::of(&pair.chain).is_some_and(|leaf| leaf.names() == wanted && lasts(&leaf.validity, now)) {
@@ -39,6 +42,22 @@ pub(super) fn kept(file: &Path, names: &[String], now: SystemTime) -> Result<Pai
     let minted = generate::self_signed(names)?;
     files::write_private(FIELD, file, &minted.to_pem())?;
     Ok(minted.into_pair())
+}
+
+/// Checks that an existing `file` can be loaded.
+pub(crate) fn check(file: &Path) -> Result<(), CertificateError> {
+    stored(file).map(drop)
+}
+
+/// The certificate in `file`, or `None` if none has been generated yet. Writes nothing.
+fn stored(file: &Path) -> Result<Option<Pair>, CertificateError> {
+    if !file.exists() {
+        return Ok(None);
+    }
+    match Files::of_ours(FIELD, file.to_owned()).load() {
+        Err(CertificateError::Content { field, path, .. }) => Err(CertificateError::Content { field, path, wanted: DAMAGED }),
+        loaded => loaded.map(Some),
+    }
 }
 
 /// Whether it is valid and stays so. A clock that cannot be right says nothing against a certificate.

@@ -102,6 +102,23 @@ async fn what_would_end_the_start_is_found_by_check() {
 }
 
 #[tokio::test]
+async fn an_empty_self_signed_certificate_fails_check_and_start_with_its_path() {
+    let home = Home::new();
+    home.start(&[]).await.stop().await;
+    let file = fs::read_dir(home.path("data/tls")).unwrap().next().unwrap().unwrap().path();
+    assert_eq!(home.run(&["--check"]).await.0, Some(0));
+    fs::write(&file, "").unwrap();
+    for (arguments, expected) in [(&["--check"][..], 2), (&[], 1)] {
+        let (code, _, error) = home.run(arguments).await;
+        assert_eq!(code, Some(expected), "{error}");
+        assert!(error.contains(&format!("tls.self_signed: {}: ", file.display())) && error.contains("remove it"), "{error}");
+    }
+    assert_eq!(fs::read(&file).unwrap(), b"", "the pin does not change without the operator");
+    fs::remove_file(&file).unwrap();
+    home.start(&[]).await.stop().await;
+}
+
+#[tokio::test]
 async fn a_running_node_does_not_make_check_fail() {
     let home = Home::new();
     let node = home.start(&[]).await;
