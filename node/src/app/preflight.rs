@@ -14,7 +14,7 @@ use rustix::fs::{Access, access};
 use socket2::{Protocol, Type};
 
 use super::config::Config;
-use super::record;
+use super::{reach, record};
 use crate::admission::config::AdmissionSource;
 use crate::certificates::config::Tls;
 use crate::certificates::{CertificateError, ServerCertificate, self_signed};
@@ -40,6 +40,7 @@ pub fn check(path: &Path, config: &Config) -> Result<Vec<Problem>, ConfigError> 
     found.listeners(config);
     found.lists(config);
     found.keys(config);
+    found.doubts.extend(reach::loopback_mesh_address(config));
     found.doubts.extend(logs::fault(&config.log.filter).map(|fault| Problem::new("log.filter", fault)));
     if let Some(file) = &config.discovery.file {
         found.wrong("discovery.file", SeedFile::check(file).map_err(|why| format!("{}: {why}", file.display())));

@@ -6,6 +6,7 @@ use socket2::{Domain, Socket, Type};
 
 use super::config::Config;
 use super::listeners::Bound;
+use crate::config::Problem;
 use crate::ingress::stun;
 use crate::listener::advertise::Advertise;
 
@@ -29,6 +30,7 @@ impl Reach {
             reach.check_ipv6(bound.derp);
         }
         reach.check_stun(config, bound);
+        reach.warnings.extend(loopback_mesh_address(config).map(|problem| problem.to_string()));
         reach
     }
 
@@ -73,6 +75,23 @@ impl Reach {
             ));
         }
     }
+}
+
+/// Warns if the node advertises a loopback mesh address although a static seed is on another machine.
+pub(super) fn loopback_mesh_address(config: &Config) -> Option<Problem> {
+    let mesh = config.advertise.mesh.as_ref().filter(|mesh| is_loopback(mesh))?;
+    let seed = config.discovery.static_list.iter().find(|seed| !is_loopback(seed))?;
+    let message = format!("{mesh} is a loopback address, but the seed {seed} is not: set an address that other nodes can reach");
+    Some(Problem::new("advertise.mesh", message))
+}
+
+/// Whether HOST:PORT is a loopback address or a name reserved for one (RFC 6761 section 6.3). Does not query DNS.
+fn is_loopback(host_port: &str) -> bool {
+    if let Ok(address) = host_port.parse::<SocketAddr>() {
+        return address.ip().to_canonical().is_loopback();
+    }
+    let host = host_port.rsplit_once(':').map_or(host_port, |(host, _)| host);
+    host.trim_end_matches('.').rsplit('.').next().is_some_and(|domain| domain.eq_ignore_ascii_case("localhost"))
 }
 
 /// Whether proxies are provided for, which may serve other addresses than the node does.
