@@ -9,6 +9,8 @@ use causeway_node::app::{self, Options, preflight};
 use causeway_node::{StandardError, config};
 use causeway_proto::text::{printable, with_causes};
 use clap::{Arg, ArgAction, CommandFactory, FromArgMatches};
+use clap_mangen::Man;
+use clap_mangen::roff::{Roff, bold, roman};
 
 #[cfg(target_env = "musl")]
 #[global_allocator]
@@ -56,9 +58,19 @@ fn main() -> ExitCode {
 
 /// Prints causewayd(8), for the packages.
 fn print_man_page() -> ExitCode {
+    let command = Cli::command().override_usage("causewayd [OPTIONS] --config <FILE>");
+    // clap_mangen would reflow the examples and tables that follow the options.
+    let mut notes = Roff::new();
+    notes.control("SH", ["NOTES"]).control("nf", []);
+    for line in command.get_after_help().unwrap_or_default().to_string().lines() {
+        notes.text([roman(line)]);
+    }
+    notes.control("fi", []).control("SH", ["SEE ALSO"]).text([bold("causeway"), roman("(1)")]);
     // The date is empty so that packages are reproducible, and quoted so that roff does not skip the field.
-    let page = clap_mangen::Man::new(Cli::command()).title("CAUSEWAYD").section("8").date("\"\"").manual("Causeway Manual");
-    page.render(&mut std::io::stdout()).map_or_else(|error| fail(EXIT_FAILED, &error), |()| ExitCode::from(EXIT_OK))
+    let page = Man::new(command.after_help(None::<&str>)).title("CAUSEWAYD").section("8").date("\"\"").manual("Causeway Manual");
+    let mut out = std::io::stdout();
+    let printed = page.render(&mut out).and_then(|()| notes.to_writer(&mut out));
+    printed.map_or_else(|error| fail(EXIT_FAILED, &error), |()| ExitCode::from(EXIT_OK))
 }
 
 fn fail(code: u8, error: &dyn std::fmt::Display) -> ExitCode {
