@@ -140,11 +140,15 @@ pub enum Command {
     ///
     /// Each node runs under a supervisor that restarts it after a crash. All subcommands are idempotent: they are safe
     /// to interrupt and rerun.
+    ///
+    /// If the fleet requires signed changes, set CAUSEWAY_CERT and CAUSEWAY_KEY.
     #[command(subcommand)]
     Local(LocalCommand),
     /// Manage nodes on remote machines over SSH (used by Terraform).
     ///
     /// All subcommands are idempotent: they are safe to interrupt and rerun.
+    ///
+    /// If the fleet requires signed changes, set CAUSEWAY_CERT and CAUSEWAY_KEY.
     #[command(subcommand)]
     Machine(MachineCommand),
     /// Form a fleet, check its health and change its settings.
@@ -156,7 +160,8 @@ pub enum Command {
     /// Upgrade the nodes one at a time.
     ///
     /// For each node: drains it, runs COMMAND, and waits until the fleet is healthy. Stops at the first node that does
-    /// not recover. Safe to interrupt and rerun; nodes that already run the release are skipped.
+    /// not recover. Safe to interrupt and rerun; nodes that already run the release are skipped. Only one
+    /// rollout runs at a time.
     Rollout(RolloutArgs),
     /// List the regions of the fleet.
     #[command(subcommand)]

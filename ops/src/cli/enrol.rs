@@ -16,11 +16,13 @@ pub enum AnyNodeCommand {
     ///
     /// The machine must be waiting for enrolment, and must prove that it knows its nonce. The command connects only to
     /// that machine. Safe to interrupt and rerun.
+    #[command(display_order = 101)]
     Enrol(EnrolArgs),
     /// Drain a node and remove it from the fleet permanently.
     ///
     /// Connect to a voter other than NODE. Safe to rerun. With --timeout, waits for the maintenance lease and limits
     /// the whole operation to that time. Does nothing if CAUSEWAY_TEARDOWN=1 is set in the environment.
+    #[command(display_order = 100)]
     Leave {
         /// Name or ID of the node.
         node: String,

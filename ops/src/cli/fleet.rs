@@ -67,7 +67,8 @@ pub enum ClusterCommand {
     },
     /// Restore the fleet's settings from a backup.
     ///
-    /// Connect to a voter.
+    /// Connect to a voter. A fleet that already has an operator CA keeps it. A backup that requires signed changes needs
+    /// --cert and --key.
     Restore {
         /// File from `causeway cluster backup`.
         file: PathBuf,

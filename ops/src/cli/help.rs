@@ -61,11 +61,11 @@ pub(super) fn exit_codes(path: &str) -> &'static [(u8, &'static str)] {
             (4, "Authentication failed: the machine has another nonce, name or mesh key"),
         ],
         "node leave" => &[
-            (0, "The node has left or was not in the fleet; with --ends, it is drained"),
+            (0, "The node has left, now or earlier; with --ends, it is drained"),
             (1, "The fleet refused the drain or the removal"),
             (2, "Invalid usage"),
-            (3, "The node did not leave within --timeout, or its vote is still needed"),
-            (4, "The connected node is unreachable or did not respond in time"),
+            (3, "The name was never in the fleet, or the node did not leave in time"),
+            (4, "The connected node is unreachable, or is not a voter"),
         ],
         "terraform guard" => {
             &[(0, "The plan is safe to apply"), (2, "Invalid usage, or FILE is not a plan"), (6, "The plan is rejected")]
@@ -128,6 +128,9 @@ fn overview(root: &Command) -> Command {
         .about(root.get_about().cloned().unwrap_or_default())
         .version(crate::VERSION)
         .disable_version_flag(true)
+        // clap's own flag would point to a longer help, which the top level does not have.
+        .disable_help_flag(true)
+        .arg(Arg::new("help").short('h').long("help").help("Print help").action(ArgAction::Help).display_order(999))
         .max_term_width(WIDTH_MAX)
         .override_usage(format!("{literal}causeway{literal:#} [OPTIONS] <COMMAND>"))
         .args(root.get_arguments().cloned())
@@ -150,12 +153,19 @@ fn footer(command: &Command, path: &str) -> String {
     sections.join("\n\n")
 }
 
+/// The subcommands that the help of `command` lists, in its order.
+pub(super) fn visible_subcommands(command: &Command) -> Vec<&Command> {
+    let mut visible: Vec<_> = command.get_subcommands().filter(|command| !command.is_hide_set()).collect();
+    visible.sort_by_key(|command| command.get_display_order());
+    visible
+}
+
 /// The visible commands below `root` with their paths: depth first, and the top level in the order of [`GROUPS`].
 pub(super) fn documented(root: &Command) -> Vec<(String, &Command)> {
     fn visit<'a>(parent: &str, command: &'a Command, found: &mut Vec<(String, &'a Command)>) {
         let path = path_of(parent, command);
         found.push((path.clone(), command));
-        command.get_subcommands().filter(|command| !command.is_hide_set()).for_each(|command| visit(&path, command, found));
+        visible_subcommands(command).into_iter().for_each(|command| visit(&path, command, found));
     }
     let mut found = Vec::new();
     let names = GROUPS.iter().flat_map(|(_, names)| *names);

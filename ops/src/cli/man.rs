@@ -52,6 +52,8 @@ fn page(path: &str, command: &Command) -> io::Result<Vec<u8>> {
     Roff::new()
         .control("TH", [&*page_name(path).to_uppercase(), "1", "\"\"", &source, "Causeway Manual"])
         .to_writer(&mut page)?;
+    // No hyphenation or justification: both garble the names of flags and variables.
+    Roff::new().control("nh", []).control("ad", ["l"]).to_writer(&mut page)?;
     man.render_name_section(&mut page)?;
     man.render_synopsis_section(&mut page)?;
     man.render_description_section(&mut page)?;

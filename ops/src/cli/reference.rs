@@ -7,7 +7,7 @@ use clap::{Arg, Command};
 
 use super::documentation;
 use super::examples::examples;
-use super::help::{CONNECTION_HEADING, EXIT_CODE_NOTE, GROUPS, NOTES, documented, exit_codes, path_of};
+use super::help::{CONNECTION_HEADING, EXIT_CODE_NOTE, GROUPS, NOTES, documented, exit_codes, path_of, visible_subcommands};
 
 const INTRODUCTION: &str = "\
 # Command-line reference
@@ -26,9 +26,10 @@ fn reference() -> String {
         let rows = names.iter().filter_map(|name| root.find_subcommand(name)).map(|command| link_row("", command));
         blocks.push(table([heading, "Description"], rows));
     }
-    let (connection, other): (Vec<_>, Vec<_>) = root.get_arguments().partition(|arg| is_connection(arg));
+    let (connection, other): (Vec<_>, Vec<_>) =
+        root.get_arguments().filter(|arg| arg.get_id() != "help").partition(|arg| is_connection(arg));
     blocks.extend(["## Global options".to_owned(), arguments(&other)]);
-    blocks.extend([format!("## {CONNECTION_HEADING}"), NOTES.join("\n\n"), arguments(&connection), shell(examples(""))]);
+    blocks.extend([format!("## {CONNECTION_HEADING}"), prose(&NOTES.join("\n\n")), arguments(&connection), shell(examples(""))]);
     blocks.extend(["## Exit codes".to_owned(), exit_code_table(""), EXIT_CODE_NOTE.to_owned()]);
     for (path, command) in commands {
         blocks.extend(section(&path, command));
@@ -47,7 +48,7 @@ fn section(path: &str, command: &Command) -> Vec<String> {
         format!("```text\n{}\n```", usage.join("\n")),
     ];
     if command.has_subcommands() {
-        let visible = command.get_subcommands().filter(|command| !command.is_hide_set());
+        let visible = visible_subcommands(command).into_iter();
         blocks.push(table(["Command", "Description"], visible.map(|command| link_row(path, command))));
     }
     let visible = || command.get_arguments().filter(|arg| !arg.is_hide_set());

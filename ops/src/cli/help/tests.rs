@@ -4,9 +4,9 @@ use clap::{CommandFactory, FromArgMatches};
 use super::*;
 use crate::cli::{Cli, definition, documentation};
 
-fn help(path: &str, flag: &str, width: usize) -> String {
+fn help(root: &mut Command, path: &str, flag: &str) -> String {
     let line = ["causeway"].into_iter().chain(path.split_whitespace()).chain([flag]);
-    let shown = definition().term_width(width).try_get_matches_from(line).expect_err("help is shown");
+    let shown = root.try_get_matches_from_mut(line).expect_err("help is shown");
     assert_eq!(shown.kind(), ErrorKind::DisplayHelp, "{path}");
     shown.to_string()
 }
@@ -44,19 +44,19 @@ fn every_visible_command_is_in_exactly_one_group() {
     visible.sort_unstable();
     grouped.sort_unstable();
     assert_eq!(grouped, visible);
-    let overview = help("", "--help", 80);
+    let overview = help(&mut definition(), "", "--help");
     assert!(visible.iter().all(|name| overview.contains(&format!("\n  {name} "))), "{overview}");
     assert!(overview.contains("\nConnection options:\n") && overview.contains("\n  6  "), "{overview}");
 }
 
 #[test]
 fn every_example_parses_and_runs_its_own_command() {
-    let mut seen = 0;
+    let (mut root, mut seen) = (definition(), 0);
     for path in paths().into_iter().chain([String::new()]) {
         let mut invoked = Vec::new();
         for words in invocations(&path) {
             assert!(!words.is_empty(), "an example of `{path}` does not run causeway");
-            let matches = definition().try_get_matches_from(&words).unwrap_or_else(|error| panic!("{words:?}: {error}"));
+            let matches = root.try_get_matches_from_mut(&words).unwrap_or_else(|error| panic!("{words:?}: {error}"));
             Cli::from_arg_matches(&matches).unwrap_or_else(|error| panic!("{words:?}: {error}"));
             let names = std::iter::successors(matches.subcommand(), |(_, matches)| matches.subcommand());
             invoked.push(names.map(|(name, _)| name).collect::<Vec<_>>().join(" "));
@@ -71,9 +71,10 @@ fn every_example_parses_and_runs_its_own_command() {
 
 #[test]
 fn help_fits_80_columns() {
+    let mut root = definition().term_width(80);
     for path in paths().into_iter().chain([String::new()]) {
         for flag in ["-h", "--help"] {
-            let help = help(&path, flag, 80);
+            let help = help(&mut root, &path, flag);
             // clap does not wrap usage lines. The overview is rendered beforehand, at the width of the real terminal.
             let wrapped = if path.is_empty() { help.split("\nOptions:").next().expect("the groups") } else { &help };
             let long = wrapped.lines().find(|line| line.chars().count() > 80 && !line.starts_with("Usage:"));
@@ -86,6 +87,7 @@ fn help_fits_80_columns() {
 
 #[test]
 fn connection_options_are_shown_only_where_they_apply() {
+    let mut root = definition();
     for (path, socket, timeout) in [
         ("node ls", true, true),
         ("quicpipe xdp status", true, true),
@@ -96,7 +98,7 @@ fn connection_options_are_shown_only_where_they_apply() {
         ("node enrol", false, false),
         ("mesh-key new", false, false),
     ] {
-        let help = help(path, "-h", 100);
+        let help = help(&mut root, path, "-h");
         let shown = ["--socket <PATH>", "--timeout <TIME>", CONNECTION_HEADING].map(|text| help.contains(text));
         assert_eq!(shown, [socket, timeout, timeout], "{help}");
     }
