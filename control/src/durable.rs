@@ -10,6 +10,7 @@ use std::path::Path;
 /// # Errors
 /// Any I/O error; the old content stands then.
 pub(crate) fn write_durably(path: &Path, content: &[u8]) -> io::Result<()> {
+    crate::platform::before_write()?;
     let aside = path.with_extension("tmp");
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&aside)?;
     file.write_all(content)?;

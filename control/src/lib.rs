@@ -32,6 +32,7 @@ pub mod metrics;
 mod newcomer;
 #[doc(hidden)]
 pub mod peers;
+mod platform;
 pub mod presence;
 #[doc(hidden)]
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use the items at the crate root"))]

@@ -29,7 +29,14 @@ pub async fn serve(
     tls: Arc<MeshTls>,
     cancel: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
-    let connections = incoming.map(move |(stream, peer)| Ok::<_, Infallible>(PeerStream::new(stream, peer, Arc::clone(&tls))));
+    serve_peers(incoming.map(move |(stream, peer)| PeerStream::new(stream, peer, Arc::clone(&tls))), routes, cancel).await
+}
+
+pub(crate) async fn serve_peers(
+    incoming: impl Stream<Item = PeerStream> + Send,
+    routes: Routes,
+    cancel: CancellationToken,
+) -> Result<(), tonic::transport::Error> {
     Server::builder()
         .max_concurrent_streams(STREAMS_MAX)
         .concurrency_limit_per_connection(STREAMS_MAX as usize)
@@ -40,6 +47,6 @@ pub async fn serve(
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .add_routes(routes)
-        .serve_with_incoming_shutdown(connections, cancel.cancelled_owned())
+        .serve_with_incoming_shutdown(incoming.map(Ok::<_, Infallible>), cancel.cancelled_owned())
         .await
 }

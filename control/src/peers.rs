@@ -17,7 +17,7 @@ use tower::Service;
 
 use crate::config::Tracing;
 use crate::discovery::NodeSet;
-use crate::identity::{Alpn, MeshTls, MeshTlsError, PeerStream, Refusal};
+use crate::identity::{MeshTls, MeshTlsError, PeerStream, Refusal};
 use crate::presence::CLAIMS_PER_OWNER_MAX;
 
 /// HTTP/2 ping while a connection is open.
@@ -173,7 +173,7 @@ impl PeerChannels {
             .connect_with_connector_lazy(tower::service_fn(move |_| {
                 let (tls, addr) = (Arc::clone(&tls), addr.clone());
                 async move {
-                    let (stream, peer) = tls.connect(&addr, expected, Alpn::GRPC).await?;
+                    let (stream, peer) = tls.connect_grpc(&addr, expected).await?;
                     Ok::<_, MeshTlsError>(TokioIo::new(PeerStream::new(stream, peer, tls)))
                 }
             }));

@@ -2,6 +2,8 @@
 //! stored.
 
 pub mod released;
+#[doc(hidden)]
+pub mod sim;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

@@ -106,7 +106,7 @@ impl ServedMap {
             let Some(kept) = self.take(&state) else { continue };
             let file = self.file.clone();
             // Only after a crash is an older file met, and then it serves until Raft answers.
-            match tokio::task::spawn_blocking(move || file.write(&kept)).await {
+            match crate::platform::blocking(move || file.write(&kept)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::warn!(%error, file = %self.file.path.display(), "the DERP map cannot be kept on disk"),
                 Err(error) => tracing::error!(%error, "keeping the DERP map on disk failed"),

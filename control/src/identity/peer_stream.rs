@@ -11,10 +11,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
 use super::{MeshStream, MeshTls, PeerIdentity};
+use crate::platform::ByteStream;
 
 /// A connection that knows its peer. Reading and writing fail once it is over.
 pub struct PeerStream {
-    stream: MeshStream,
+    stream: Box<dyn ByteStream>,
     peer: PeerIdentity,
     reading: Over,
     writing: Over,
@@ -29,8 +30,8 @@ struct Over {
 
 impl PeerStream {
     /// It is over when its peer is evicted.
-    pub(crate) fn new(stream: MeshStream, peer: PeerIdentity, tls: Arc<MeshTls>) -> Self {
-        Self::until(stream, peer, async move {
+    pub(crate) fn new(stream: impl ByteStream + 'static, peer: PeerIdentity, tls: Arc<MeshTls>) -> Self {
+        Self::boxed(Box::new(stream), peer, async move {
             tls.evicted(peer.node_id).await;
             "the peer is evicted"
         })
@@ -38,11 +39,15 @@ impl PeerStream {
 
     /// It is over when `over` says why. What `over` owns is dropped by then, or with the connection.
     pub fn until(stream: MeshStream, peer: PeerIdentity, over: impl Future<Output = &'static str> + Send + 'static) -> Self {
+        Self::boxed(Box::new(stream), peer, over)
+    }
+
+    fn boxed(stream: Box<dyn ByteStream>, peer: PeerIdentity, over: impl Future<Output = &'static str> + Send + 'static) -> Self {
         let over = Over { ends: over.boxed().shared(), because: None };
         Self { stream, peer, reading: over.clone(), writing: over }
     }
 
-    fn poll_writable(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut MeshStream>> {
+    fn poll_writable(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut Box<dyn ByteStream>>> {
         self.writing.check(cx)?;
         Ok(Pin::new(&mut self.stream))
     }

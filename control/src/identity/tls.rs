@@ -24,6 +24,7 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::certificate::{MESH_SERVER_NAME, MintedCertificate};
 use super::{FleetCa, FleetTrust, NodeKey, PeerIdentity};
+use crate::platform::{self, ByteStream};
 use crate::presence::OWNERS_MAX;
 use verifier::{MemberVerifier, NamingVerifier, SeenIssuer, issuer_of};
 
@@ -186,7 +187,7 @@ impl MeshTls {
     pub(crate) async fn is_taken_by(&self, node: NodeId, addr: &str, authority: &FleetCa) -> bool {
         let certificate = MintedCertificate::mint(authority, &self.key, SystemTime::now()).der;
         let dialled = async {
-            let socket = TcpStream::connect(addr).await?;
+            let socket = platform::connect(addr).await?;
             let (mut stream, _) = self.shake(socket, Some(node), Alpn::GRPC, certificate).await?;
             // Under TLS 1.3 a refusal comes after the handshake, where a server of gRPC speaks first otherwise.
             Ok::<_, MeshTlsError>(stream.read_u8().await?)
@@ -248,6 +249,10 @@ impl MeshTls {
     /// # Errors
     /// [`MeshTlsError`]; the socket is closed then.
     pub async fn begin(socket: TcpStream) -> Result<StartHandshake<TcpStream>, MeshTlsError> {
+        Self::begin_on(socket).await
+    }
+
+    pub(crate) async fn begin_on<S: ByteStream>(socket: S) -> Result<StartHandshake<S>, MeshTlsError> {
         Ok(within_deadline(LazyConfigAcceptor::new(Acceptor::default(), socket)).await??)
     }
 
@@ -260,6 +265,14 @@ impl MeshTls {
         begun: StartHandshake<TcpStream>,
         spoken: &[Alpn],
     ) -> Result<(MeshStream, PeerIdentity, Alpn), MeshTlsError> {
+        self.answer_on(begun, spoken).await
+    }
+
+    pub(crate) async fn answer_on<S: ByteStream>(
+        &self,
+        begun: StartHandshake<S>,
+        spoken: &[Alpn],
+    ) -> Result<(TlsStream<S>, PeerIdentity, Alpn), MeshTlsError> {
         let (issuer, evicted) = (Arc::new(OnceLock::new()), Arc::new(OnceLock::new()));
         let config = Arc::new(self.server_config(&issuer, &evicted, spoken));
         let stream = within_deadline(begun.into_stream(config)).await?.map_err(|error| match evicted.get() {
@@ -301,13 +314,24 @@ impl MeshTls {
         self.shake(socket, expected, alpn, certificate).await
     }
 
-    async fn shake(
+    /// As [`Self::connect`], for the control plane's own connections.
+    pub(crate) async fn connect_grpc(
         &self,
-        socket: TcpStream,
+        addr: &str,
+        expected: Option<NodeId>,
+    ) -> Result<(TlsStream<Box<dyn ByteStream>>, PeerIdentity), MeshTlsError> {
+        let socket = within_deadline(platform::connect(addr)).await??;
+        let certificate = self.in_force.load().certificate(&self.key);
+        self.shake(socket, expected, Alpn::GRPC, certificate).await
+    }
+
+    async fn shake<S: ByteStream>(
+        &self,
+        socket: S,
         expected: Option<NodeId>,
         alpn: Alpn,
         certificate: CertificateDer<'static>,
-    ) -> Result<(MeshStream, PeerIdentity), MeshTlsError> {
+    ) -> Result<(TlsStream<S>, PeerIdentity), MeshTlsError> {
         let issuer = Arc::new(OnceLock::new());
         let connector = TlsConnector::from(Arc::new(self.client_config(&issuer, alpn, certificate)));
         let name = ServerName::try_from(MESH_SERVER_NAME).expect("the constant is a DNS name");
@@ -325,7 +349,7 @@ impl MeshTls {
     /// Why `expected`, or whoever answers at `addr`, refuses our certificate, if it does. Under TLS 1.3 that is heard only after the
     /// handshake, where gRPC loses it.
     pub(crate) async fn refusal_at(&self, addr: &str, expected: Option<NodeId>) -> Option<Refusal> {
-        let (mut stream, _) = self.connect(addr, expected, Alpn::GRPC).await.ok()?;
+        let (mut stream, _) = self.connect_grpc(addr, expected).await.ok()?;
         let error = within_deadline(stream.read_u8()).await.ok()?.err()?;
         match self.explain(error, &SeenIssuer::default()) {
             MeshTlsError::WrongMeshKey { .. } => Some(Refusal::MeshKey),

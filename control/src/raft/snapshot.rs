@@ -79,6 +79,7 @@ impl Drop for Aside {
 
 impl Aside {
     fn create(&self) -> io::Result<File> {
+        crate::platform::before_write()?;
         File::options().read(true).write(true).create(true).truncate(true).open(&self.0)
     }
 

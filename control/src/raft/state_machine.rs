@@ -19,6 +19,7 @@ use super::fleet_state::FleetState;
 use super::snapshot::{SnapshotFile, SnapshotStore};
 use super::types::{Command, Entry, LogId, Reply, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::level::TooNew;
+use crate::platform;
 use crate::presence::fence::Member;
 use crate::presence::table::TableOwner;
 use crate::presence::{self, Outcome, PresenceView, Refusal, Table, TableEvent, TableSnapshot};
@@ -195,7 +196,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFile) -> Result<(), io::Error> {
         let (store, meta) = (self.inner.snapshots.clone(), meta.clone());
-        let content = tokio::task::spawn_blocking(move || store.install(&meta, &snapshot)).await??;
+        let content = platform::blocking(move || store.install(&meta, &snapshot)).await??;
         let table = content.table.snapshot();
         *self.inner.state.write() = Replicated {
             last_applied: content.meta.last_log_id,
@@ -232,7 +233,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<LeaderIdOf, u64, openraft::EmptyNode, SnapshotFile>, io::Error> {
         let (store, meta) = (self.snapshots.clone(), self.meta.clone());
         let (fleet, table) = (Arc::clone(&self.fleet), Arc::clone(&self.table));
-        let (meta, snapshot) = tokio::task::spawn_blocking(move || store.write(&meta, &fleet, &table)).await??;
+        let (meta, snapshot) = platform::blocking(move || store.write(&meta, &fleet, &table)).await??;
         Ok(Snapshot { meta, snapshot })
     }
 }

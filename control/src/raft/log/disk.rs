@@ -21,6 +21,7 @@ use raft_log::codeq::{Decode, Encode};
 use tokio::sync::oneshot;
 
 use crate::durable::{make_dir, sync_dir};
+use crate::platform;
 use crate::raft::codec::{payload_from, payload_to};
 use crate::raft::types::{Entry, LeaderId, LogId, TypeConfig, Vote};
 
@@ -118,7 +119,13 @@ impl DiskLog {
 
     fn write<T>(&self, work: impl FnOnce(&mut raft_log::RaftLog<LogTypes>) -> Result<T, io::Error>) -> Result<T, io::Error> {
         let mut log = self.log.write();
-        work(&mut log).map_err(|error| first_failure(&log, error))
+        platform::before_write()?;
+        let done = work(&mut log).map_err(|error| first_failure(&log, error))?;
+        // The writer thread must not race with simulated time.
+        if platform::simulator().is_some() {
+            log.wait_worker_idle()?;
+        }
+        Ok(done)
     }
 
     fn read_entries(&self, start: u64, end: u64, bytes_max: u64) -> Result<Vec<Entry>, io::Error> {
@@ -288,10 +295,14 @@ enum Flushed {
 
 impl raft_log::Callback for Flushed {
     fn send(self, result: Result<(), io::Error>) {
-        match self {
+        let acknowledge = move || match self {
             // A receiver that is gone no longer wants to know.
             Self::Alone(done) => drop(done.send(result)),
             Self::Entries(callback) => callback.io_completed(result),
+        };
+        match platform::simulator() {
+            Some(simulator) => simulator.after_sync(Box::new(acknowledge)),
+            None => acknowledge(),
         }
     }
 }

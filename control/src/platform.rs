@@ -1,0 +1,65 @@
+//! The control plane's network and disk access: the operating system's, or a simulator's in the simulation tests.
+//!
+//! Time needs no entry here, because all timers are tokio's and the wall clock is passed in.
+
+use std::io;
+
+use futures::future::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+
+/// A byte stream to another node.
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> ByteStream for T {}
+
+/// Replaces the network and injects disk faults, for every node in the process.
+pub trait Simulator: Send + Sync {
+    /// Opens a connection from the node whose runtime makes the call.
+    fn connect(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>>;
+
+    /// Called on a node's runtime before each write to its data directory.
+    ///
+    /// # Errors
+    /// The error that the write fails with.
+    fn before_write(&self) -> io::Result<()>;
+
+    /// The preceding write to the Raft log was synced. Raft learns of that when `acknowledge` is called.
+    fn after_sync(&self, acknowledge: Box<dyn FnOnce() + Send>);
+}
+
+#[cfg(any(test, feature = "testing"))]
+pub(crate) static SIMULATOR: std::sync::OnceLock<Box<dyn Simulator>> = std::sync::OnceLock::new();
+
+#[cfg(any(test, feature = "testing"))]
+pub(crate) fn simulator() -> Option<&'static dyn Simulator> {
+    SIMULATOR.get().map(Box::as_ref)
+}
+
+#[cfg(not(any(test, feature = "testing")))]
+pub(crate) const fn simulator() -> Option<&'static dyn Simulator> {
+    None
+}
+
+/// Connects to `HOST:PORT`, with Nagle's algorithm off.
+pub(crate) async fn connect(addr: &str) -> io::Result<Box<dyn ByteStream>> {
+    if let Some(simulator) = simulator() {
+        return simulator.connect(addr).await;
+    }
+    let socket = TcpStream::connect(addr).await?;
+    socket.set_nodelay(true)?;
+    Ok(Box::new(socket))
+}
+
+/// Fails if the simulator wants the next write to fail.
+pub(crate) fn before_write() -> io::Result<()> {
+    simulator().map_or(Ok(()), Simulator::before_write)
+}
+
+/// Runs work that may block on another thread. A simulation runs it inline, which keeps the order of events reproducible.
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    if simulator().is_some() {
+        return Ok(work());
+    }
+    Ok(tokio::task::spawn_blocking(work).await?)
+}

@@ -1,0 +1,62 @@
+//! What the simulation needs beyond [`Handles`].
+
+use std::sync::Arc;
+
+use prost::Message;
+use tokio::sync::mpsc;
+
+use crate::identity::PeerStream;
+pub use crate::platform::{ByteStream, Simulator};
+use crate::{Alpn, Handles, MeshTls, mesh_server};
+
+/// Installs the process's simulator, before any node starts.
+///
+/// # Panics
+/// If there is one already.
+pub fn install(simulator: impl Simulator + 'static) {
+    assert!(crate::platform::SIMULATOR.set(Box::new(simulator)).is_ok(), "one simulation per process");
+}
+
+/// Completes the TLS handshake on an accepted connection.
+pub async fn accept(tls: Arc<MeshTls>, socket: Box<dyn ByteStream>) -> Option<PeerStream> {
+    let begun = MeshTls::begin_on(socket).await.ok()?;
+    let (stream, peer, _) = tls.answer_on(begun, &[Alpn::GRPC]).await.ok()?;
+    Some(PeerStream::new(stream, peer, tls))
+}
+
+/// Serves the node's gRPC services on accepted connections, as the mesh listener does.
+///
+/// # Errors
+/// As [`mesh_server::serve`].
+pub fn serve(
+    handles: &Handles,
+    incoming: mpsc::Receiver<PeerStream>,
+) -> impl Future<Output = Result<(), tonic::transport::Error>> + use<> {
+    let incoming = tokio_stream::wrappers::ReceiverStream::new(incoming);
+    mesh_server::serve_peers(incoming, handles.routes.clone(), tokio_util::sync::CancellationToken::new())
+}
+
+/// A node's copy of the replicated state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Applied {
+    /// The index of the last applied entry.
+    pub index: u64,
+    /// The term and leader that proposed that entry.
+    pub proposer: (u64, u64),
+}
+
+/// How far the node has applied the log.
+#[must_use]
+pub fn applied(handles: &Handles) -> Applied {
+    let last = handles.status.fleet.consensus.machine().read(|state| state.last_applied);
+    last.map(|id| Applied { index: id.index, proposer: (id.leader_id.term, id.leader_id.node_id) }).unwrap_or_default()
+}
+
+/// A checksum of everything that the node has applied, except individual claims.
+#[must_use]
+pub fn state_checksum(handles: &Handles) -> u32 {
+    handles.status.fleet.consensus.machine().read(|state| {
+        let owners = format!("{:?}", state.table.owners().collect::<Vec<_>>());
+        crc32c::crc32c_append(crc32c::crc32c(&state.fleet.to_snapshot().encode_to_vec()), owners.as_bytes())
+    })
+}
