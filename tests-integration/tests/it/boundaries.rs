@@ -9,7 +9,8 @@ use causeway_tests_integration::programs::repository;
 use serde_json::Value;
 
 /// For each of our packages, those it may import (development dependencies included).
-const ARROWS: [(&str, &[&str]); 8] = [
+const ARROWS: [(&str, &[&str]); 9] = [
+    ("causeway-test-entropy", &[]),
     ("causeway-test-support", &[]),
     ("causeway-proto", &[]),
     ("causeway-rpc", &["causeway-proto"]),
@@ -26,6 +27,7 @@ const ARROWS: [(&str, &[&str]); 8] = [
             "causeway-control",
             "causeway-node",
             "causeway-ops",
+            "causeway-test-entropy",
             "causeway-test-support",
         ],
     ),

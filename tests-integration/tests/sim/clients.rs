@@ -1,0 +1,163 @@
+//! Clients that connect, move and send packets. Invariant 3: reachability.
+//!
+//! Each packet is walked through the production routing decision at every node, with that node's own presence view.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use causeway_control::presence::PresenceView;
+use causeway_node::router::decide::{Action, Arrival, Claimed, Local, Question, Tables, decide};
+use causeway_proto::id::{Epoch, NodeId};
+use causeway_proto::key::NodePublic;
+use causeway_proto::packet::{PATH_LEN_MAX, Path, Route};
+use causeway_proto::presence::Rank;
+use rand::Rng;
+use rand::seq::IndexedRandom;
+
+use crate::process::Process;
+use crate::world::{Checked, World, invariant};
+
+const CLIENTS: usize = 6;
+/// After any fault or repair, routes and status are right again within this.
+pub(crate) const BOUND: Duration = Duration::from_secs(15);
+/// In a stable network, a client that has connected is reachable within this.
+const LOGIN_BOUND: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(crate) struct Clients {
+    pub(crate) connections: [Option<Connection>; CLIENTS],
+    pub(crate) frozen: bool,
+    pub(crate) delivered: u64,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Connection {
+    pub(crate) key: NodePublic,
+    pub(crate) machine: usize,
+    node: (NodeId, Epoch),
+    pub(crate) rank: Rank,
+    since: Duration,
+}
+
+struct NodeTables<'a> {
+    view: &'a PresenceView,
+    holds_destination: bool,
+}
+
+impl Tables for NodeTables<'_> {
+    fn local(&self, _: &NodePublic) -> Option<Local> {
+        self.holds_destination.then_some(Local { proven: true, is_derper: false })
+    }
+
+    fn prefer(&self, key: &NodePublic, excluded: &dyn Fn(NodeId) -> bool) -> Option<Claimed> {
+        self.view.prefer(&(*key).into(), excluded).map(|best| Claimed { rank: best.rank, behind_derper: best.behind_derper })
+    }
+
+    fn derper_holds(&self, _: &NodePublic) -> bool {
+        false
+    }
+
+    /// A packet link is dialled in the same direction as the watch stream, and fails with it.
+    fn link_is_up(&self, node: NodeId) -> bool {
+        self.view.hears(node)
+    }
+
+    fn transits(&self, target: NodeId) -> Vec<NodeId> {
+        self.view.heard_by(target)
+    }
+}
+
+impl World {
+    /// The process that a client is connected to, unless it has exited.
+    pub(crate) fn holder(&self, connection: &Connection) -> Option<Rc<Process>> {
+        self.process(connection.machine).filter(|process| (process.id(), process.handles.epoch) == connection.node)
+    }
+
+    pub(crate) fn move_clients(&mut self) {
+        let running = self.running();
+        for client in 0..CLIENTS {
+            let old = self.clients.connections[client].and_then(|old| Some((old, self.holder(&old)?)));
+            if old.is_some() && (self.clients.frozen || !self.rng.random_ratio(1, 25)) {
+                continue;
+            }
+            if let Some((old, process)) = old {
+                process.handles.owner_log.release(old.key.into(), old.rank, true);
+            }
+            let key = NodePublic::from_bytes([client as u8 + 1; 32]);
+            self.clients.connections[client] = running.choose(&mut self.rng).map(|(machine, process)| {
+                let now = self.hardware.wall_clock(*machine)().duration_since(std::time::UNIX_EPOCH).unwrap();
+                let rank = process.handles.owner_log.claim(key.into(), true, now.as_micros() as u64).unwrap();
+                Connection { key, machine: *machine, node: (process.id(), process.handles.epoch), rank, since: self.now() }
+            });
+        }
+    }
+
+    /// Sends a packet from every node to every client.
+    pub(crate) fn send_packets(&mut self) -> Checked {
+        let members = self.undisputed_members();
+        for to in self.clients.connections.into_iter().flatten() {
+            let is_settled = self.stable_for() >= BOUND && to.since + LOGIN_BOUND <= self.now();
+            for (from, _) in self.running() {
+                let outcome = self.walk(from, &to)?;
+                self.clients.delivered += u64::from(outcome.is_ok());
+                if let Err(why) = outcome {
+                    let must_arrive = is_settled && self.has_path(&members, from, to.machine);
+                    invariant!(!must_arrive, "reachability: a packet from n{from} to a client of n{} {why}", to.machine);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The running machines whose node every running node counts as a member.
+    pub(crate) fn undisputed_members(&self) -> Vec<usize> {
+        let running = self.running();
+        let sets: Vec<_> = running.iter().map(|(_, process)| process.handles.nodes.borrow().clone()).collect();
+        let in_fleet = || sets.iter().filter(|set| set.iter().any(|node| node.admitted));
+        let is_member = |id| in_fleet().count() > 0 && in_fleet().all(|set| set.get(id).is_some_and(|node| node.admitted));
+        running.iter().filter(|(_, process)| is_member(process.id())).map(|(machine, _)| *machine).collect()
+    }
+
+    fn has_path(&self, members: &[usize], from: usize, to: usize) -> bool {
+        let hardware = self.hardware.lock();
+        let mut reached: Vec<usize> = members.iter().copied().filter(|member| *member == from).collect();
+        for _ in 1..PATH_LEN_MAX {
+            let is_reached = |next: &usize| reached.iter().any(|known| hardware.can_dial(*known, *next));
+            reached = members.iter().copied().filter(is_reached).collect();
+        }
+        reached.contains(&to)
+    }
+
+    fn walk(&self, mut machine: usize, to: &Connection) -> Checked<Result<(), String>> {
+        let src = NodePublic::from_bytes([machine as u8 + 100; 32]);
+        let (mut arrival, mut path) = (Arrival::Client, Path::default());
+        let mut process = self.process(machine).unwrap();
+        let origin = process.id();
+        loop {
+            let tables = NodeTables { view: &process.handles.view, holds_destination: machine == to.machine };
+            let decision =
+                decide(process.id(), &tables, &Question { src: &src, dst: &to.key, arrival: &arrival, ignore_local: false });
+            let Action::Forward { next_hop, rank_used, redirects } = decision.action else {
+                let delivered = decision.action == Action::Deliver;
+                invariant!(!delivered || machine == to.machine, "reachability: n{machine} misdelivers a packet");
+                return Ok(if delivered { Ok(()) } else { Err(format!("is dropped at n{machine}: {}", decision.why)) });
+            };
+            invariant!(path.push(process.id()).is_ok(), "reachability: n{machine} forwards a packet beyond the hop limit");
+            invariant!(!path.contains(next_hop), "reachability: n{machine} sends a packet into a loop");
+            let next = self.machine_of(next_hop.0).filter(|next| self.hardware.lock().can_dial(machine, *next));
+            let Some((next, receiver)) = next.and_then(|next| Some((next, self.process(next)?))) else {
+                return Ok(Err(format!("is sent from n{machine} into a dead link")));
+            };
+            arrival = Arrival::Link(Route {
+                origin,
+                target: rank_used.node,
+                rank_used,
+                redirects,
+                path,
+                from_derper: false,
+                trace: None,
+            });
+            (machine, process) = (next, receiver);
+        }
+    }
+}

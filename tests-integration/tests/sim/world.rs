@@ -1,0 +1,291 @@
+//! The simulated fleet: its machines, their supervisor, and the main loop.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use causeway_control::{Config, Seeds};
+use causeway_proto::id::NodeId;
+use causeway_proto::key::MeshKey;
+use causeway_rpc::v1;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use tempfile::TempDir;
+
+use crate::clients::Clients;
+use crate::hardware::{self, Hardware, MESH_PORT, host_name};
+use crate::history::History;
+use crate::operator::Operator;
+use crate::plan::{Plan, Target};
+use crate::process::{self, Exit, Process, Slot};
+
+const TICK: Duration = Duration::from_millis(10);
+/// Between rounds of client traffic and checks.
+const ROUND: Duration = Duration::from_millis(500);
+const RESTART_DELAY: Duration = Duration::from_secs(2);
+/// `raft.settle_seconds`, and the map's `grace_seconds`.
+pub(crate) const SETTLE_TIME: Duration = Duration::from_secs(10);
+
+/// A broken invariant.
+#[derive(Debug)]
+pub(crate) struct Violation(pub(crate) String);
+
+pub(crate) type Checked<T = ()> = Result<T, Violation>;
+
+/// Returns a [`Violation`] unless the condition holds.
+macro_rules! invariant {
+    ($holds:expr, $($message:tt)*) => {
+        let holds: bool = $holds;
+        if !holds {
+            return Err($crate::world::Violation(format!($($message)*)));
+        }
+    };
+}
+pub(crate) use invariant;
+
+pub(crate) struct Machine {
+    pub(crate) slot: Rc<RefCell<Slot>>,
+    /// The node that last ran on this disk.
+    pub(crate) id: Option<NodeId>,
+    restart_at: Option<Duration>,
+    /// Why it is down, if it exited by itself and has not started since.
+    pub(crate) last_exit: Option<String>,
+}
+
+pub(crate) struct World {
+    pub(crate) sim: turmoil::Sim<'static>,
+    pub(crate) hardware: Hardware,
+    /// The fleet's machines, then the spare one on which clones boot.
+    pub(crate) machines: Vec<Machine>,
+    pub(crate) rng: StdRng,
+    /// When a process, link, disk or clock last changed. Time bounds count from here.
+    pub(crate) disturbed_at: Duration,
+    pub(crate) clients: Clients,
+    pub(crate) history: History,
+    pub(crate) operator: Operator,
+    /// The clone's original, which must keep running.
+    pub(crate) cloned: Option<(usize, Duration)>,
+    dir: TempDir,
+}
+
+impl World {
+    pub(crate) fn new(seed: u64, plan: &Plan) -> Self {
+        // Syncs are simulated, so real ones would only cost time.
+        let prefix = format!("causeway-sim-{}-", std::process::id());
+        let dir = TempDir::with_prefix_in(&prefix, "/dev/shm").or_else(|_| TempDir::with_prefix(&prefix)).unwrap();
+        let hardware = Hardware::default();
+        causeway_control::testing::sim::install(hardware.clone());
+        let mut sim = turmoil::Builder::new()
+            .rng_seed(seed)
+            .tick_duration(TICK)
+            .max_message_latency(Duration::from_millis(20))
+            .tcp_capacity(1024)
+            .enable_random_order()
+            .build();
+        let (size, mesh_key) = (plan.regions.len(), MeshKey::generate());
+        let address = |machine| format!("{}:{MESH_PORT}", host_name(machine));
+        let mut machines = Vec::new();
+        for (machine, region) in plan.regions.iter().chain(&[1]).enumerate() {
+            let name = host_name(machine);
+            let record = v1::NodeRecord {
+                region: Some(v1::Region { id: *region, code: format!("r{region}"), ..Default::default() }),
+                mesh_addr: address(machine),
+                relay: Some(v1::RelayEndpoint { host_name: format!("{name}.test"), derp_port: 443, ..Default::default() }),
+                ..Default::default()
+            };
+            let config = Config {
+                data_dir: dir.path().join(&name),
+                name: name.clone(),
+                mesh_key: mesh_key.clone(),
+                mesh_key_next: None,
+                record,
+                seeds: Seeds { static_list: (0..size).map(address).collect(), ..Seeds::default() },
+                profile: plan.profile,
+                voter_eligible: true,
+                settle_time: SETTLE_TIME,
+                standalone: false,
+            };
+            hardware.lock().machines.push(hardware::Machine::with_dir(config.data_dir.clone()));
+            let slot = Rc::new(RefCell::new(Slot { config, enabled: machine < size, process: None, exit: None }));
+            let (hardware, shared) = (hardware.clone(), Rc::clone(&slot));
+            sim.host(name, move || process::run(machine, hardware.clone(), Rc::clone(&shared)));
+            machines.push(Machine { slot, id: None, restart_at: None, last_exit: None });
+        }
+        Self {
+            sim,
+            hardware,
+            machines,
+            rng: StdRng::seed_from_u64(!seed),
+            disturbed_at: Duration::ZERO,
+            clients: Clients::default(),
+            history: History::default(),
+            operator: Operator::default(),
+            cloned: None,
+            dir,
+        }
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.sim.elapsed()
+    }
+
+    /// Adds a line to the timeline.
+    pub(crate) fn log(&self, line: impl std::fmt::Display) {
+        println!("{:7.2}  {line}", self.now().as_secs_f64());
+    }
+
+    pub(crate) const fn size(&self) -> usize {
+        self.machines.len() - 1
+    }
+
+    pub(crate) fn process(&self, machine: usize) -> Option<Rc<Process>> {
+        self.machines[machine].slot.borrow().process.clone()
+    }
+
+    /// The fleet's running nodes, with their machines.
+    pub(crate) fn running(&self) -> Vec<(usize, Rc<Process>)> {
+        (0..self.size()).filter_map(|machine| Some((machine, self.process(machine)?))).collect()
+    }
+
+    pub(crate) fn machine_of(&self, id: u64) -> Option<usize> {
+        self.machines[..self.size()].iter().position(|machine| machine.id == Some(NodeId(id)))
+    }
+
+    /// The status at the node that has applied the most.
+    pub(crate) fn newest_status(&self) -> v1::ClusterStatus {
+        let newest = self.running().into_iter().max_by_key(|(_, process)| (process.applied().proposer, process.applied().index));
+        newest.map(|(_, process)| process.status()).unwrap_or_default()
+    }
+
+    pub(crate) fn resolve(&self, target: Target) -> usize {
+        let status = self.newest_status();
+        let (ids, number): (Vec<u64>, usize) = match target {
+            Target::Leader => (vec![status.leader], 0),
+            Target::Follower(number) => (status.voters.iter().copied().filter(|id| *id != status.leader).collect(), number),
+            Target::Running(number) => (self.running().iter().map(|(_, process)| process.id().0).collect(), number),
+            Target::Any(number) => (Vec::new(), number),
+        };
+        let machines: Vec<usize> = ids.into_iter().filter_map(|id| self.machine_of(id)).collect();
+        if machines.is_empty() { number % self.size() } else { machines[number % machines.len()] }
+    }
+
+    pub(crate) fn stable_for(&self) -> Duration {
+        self.now() - self.disturbed_at
+    }
+
+    pub(crate) fn disturb(&mut self) {
+        self.disturbed_at = self.now();
+    }
+
+    pub(crate) fn stop(&mut self, machine: usize) {
+        let mut slot = self.machines[machine].slot.borrow_mut();
+        let process = slot.process.take();
+        (slot.enabled, slot.exit) = (false, None);
+        drop(slot);
+        self.machines[machine].restart_at = None;
+        self.sim.crash(host_name(machine));
+        if process.is_some() {
+            self.disturb();
+        }
+    }
+
+    pub(crate) fn start(&mut self, machine: usize) {
+        if !std::mem::replace(&mut self.machines[machine].slot.borrow_mut().enabled, true) {
+            self.machines[machine].restart_at = None;
+            self.sim.bounce(host_name(machine));
+        }
+    }
+
+    pub(crate) fn restart(&mut self, machine: usize) {
+        self.stop(machine);
+        self.start(machine);
+    }
+
+    /// Notices starts and exits, and restarts a node that has exited, as the systemd unit does.
+    fn supervise(&mut self) -> Checked {
+        for machine in 0..self.machines.len() {
+            let name = host_name(machine);
+            if let Some(process) = self.process(machine).filter(|process| process.started_at + TICK == self.now()) {
+                self.log(format_args!("{name} runs as {}, epoch {}", process.id(), process.handles.epoch));
+                (self.machines[machine].id, self.machines[machine].last_exit) = (Some(process.id()), None);
+                self.disturb();
+            }
+            let exit: Option<Exit> = self.machines[machine].slot.borrow_mut().exit.take();
+            if let Some(exit) = exit {
+                let message = exit.to_string().replace(self.dir.path().to_str().unwrap(), "");
+                if self.machines[machine].last_exit.as_ref() != Some(&message) {
+                    self.log(format_args!("{name} exits: {message}"));
+                }
+                self.check_exit(machine, &exit)?;
+                self.stop(machine);
+                self.machines[machine].last_exit = Some(message);
+                self.machines[machine].restart_at = (machine < self.size()).then(|| self.now() + RESTART_DELAY);
+            }
+            if self.machines[machine].restart_at.is_some_and(|at| at <= self.now()) {
+                self.start(machine);
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs until `done` holds or `limit` has passed, checking the invariants throughout. Returns whether `done` holds.
+    pub(crate) fn run_until(&mut self, limit: Duration, mut done: impl FnMut(&Self) -> bool) -> Checked<bool> {
+        let deadline = self.now() + limit;
+        while self.now() < deadline {
+            self.hardware.lock().now = self.now();
+            self.sim.step().unwrap();
+            self.supervise()?;
+            self.collect_replies()?;
+            self.check_replicas()?;
+            self.continue_rotation();
+            if self.now().as_millis().is_multiple_of(ROUND.as_millis()) {
+                self.end_clone();
+                self.move_clients();
+                self.send_packets()?;
+                self.read_and_write();
+                self.check_acknowledged_writes()?;
+                self.check_status()?;
+                if done(self) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    pub(crate) fn run_for(&mut self, time: Duration) -> Checked {
+        self.run_until(time, |_| false).map(drop)
+    }
+}
+
+/// Forms the fleet, applies the plan, and checks that the fleet recovers.
+pub(crate) fn simulate(seed: u64) -> Checked {
+    let plan = Plan::new(seed);
+    let mut world = World::new(seed, &plan);
+    world.log(format_args!("seed {seed}: regions {:?}, {:?} timing", plan.regions, plan.profile));
+    let mut run = || {
+        world.form_fleet()?;
+        for (action, pause) in &plan.steps {
+            world.apply(*action);
+            world.run_for(*pause)?;
+        }
+        world.converge()
+    };
+    let result = run();
+    if let Err(Violation(violation)) = &result {
+        for (machine, process) in world.running() {
+            let (status, applied) = (process.status(), process.applied().index);
+            world.log(format_args!("n{machine}: applied {applied}, quorum {}, problems {:#?}", status.quorum, status.problems));
+        }
+        world.log(format_args!("VIOLATION {violation}"));
+    }
+    (0..world.machines.len()).for_each(|machine| world.stop(machine));
+    result
+}
+
+impl Machine {
+    /// Whether its node refuses to start until it is given an empty data directory.
+    pub(crate) fn is_out_of_fleet(&self) -> bool {
+        self.last_exit.as_ref().is_some_and(|exit| exit.contains("empty data directory"))
+    }
+}
