@@ -148,7 +148,7 @@ async fn roles_decide_on_the_tls_port_and_strangers_get_nothing() {
         ["certificate \"somebody\" from 127.0.0.1", "InitCluster", "denied", "audit"],
         ["certificate \"somebody\" from 127.0.0.1", "init_cluster", "done", "operator_ca=given"],
         ["certificate \"somebody\" from 127.0.0.1", "SetDerpMapSettings", "denied", "audit"],
-        ["certificate \"somebody\" from 127.0.0.1", "set_derp_map_settings", "done", "grace_s: 60"],
+        ["certificate \"somebody\" from 127.0.0.1", "set_derp_map_settings", "done", "grace_seconds=60"],
         ["certificate \"somebody\" from 127.0.0.1", "ReloadConfiguration", "denied", "audit"],
         ["certificate \"somebody\" from 127.0.0.1", "reload_configuration", "done", "node="],
     ];

@@ -51,7 +51,7 @@ async fn the_first_secret_is_kept_whoever_offers_it_and_further_ones_by_voters()
     }
 
     let learner = nodes[1].handles.tx3_identities.put(&secret("second"), None).await.unwrap_err().to_string();
-    assert!(learner.contains("ask node `a1`"), "{learner}");
+    assert!(learner.contains("run the command at node `a1`"), "{learner}");
     let voter = &nodes[0].handles.tx3_identities;
     voter.put(&secret("second"), None).await.unwrap();
     eventually("both, in order", async || known(&nodes[2]) == [first.as_str(), "second"]).await;

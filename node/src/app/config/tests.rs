@@ -174,7 +174,7 @@ fn each_mistake_names_file_field_and_what_would_be_right() {
         (
             vec!["tx3.listen=127.0.0.1:0".into(), format!("tx3.identity_file={}", at("mesh.key"))],
             "tx3.identity_file",
-            "no certificate",
+            "no PEM certificate",
         ),
         (vec!["discovery.static=['host']".into()], "discovery.static", "HOST:PORT"),
         (vec!["discovery.dns=['mesh.example', '192.0.2.1']".into()], "discovery.dns", "discovery.static"),

@@ -86,7 +86,7 @@ fn each_fault_is_found_where_it_is() {
             "replace one of Tailscale's default regions",
         ),
         (|m| region(m, "RegionCode", json!("")), Error, "Regions[900].RegionCode", "is missing"),
-        (|m| region(m, "RegionCode", json!("hel")), Warning, "Regions[901].RegionCode", "region 900's too"),
+        (|m| region(m, "RegionCode", json!("hel")), Warning, "Regions[901].RegionCode", "also the code of region 900"),
         (|m| region(m, "RegionName", json!("")), Note, "Regions[900].RegionName", "is missing"),
         (|m| region(m, "Latitude", json!(91)), Warning, "Regions[900].Latitude", "91"),
         (|m| region(m, "Longitude", json!(-181)), Warning, "Regions[900].Longitude", "-181"),
@@ -119,7 +119,7 @@ fn each_fault_is_found_where_it_is() {
         (|m| add_node(m, second_node()), Note, "Regions", "Headscale shuffles"),
         // Nodes.
         (|m| node(m, "Name", json!("")), Error, "Regions[900].Nodes[0].Name", "is missing"),
-        (|m| node(m, "Name", json!("901a")), Error, "Regions[901].Nodes[0].Name", "the name of Regions[900].Nodes[0] too"),
+        (|m| node(m, "Name", json!("901a")), Error, "Regions[901].Nodes[0].Name", "also the name of Regions[900].Nodes[0]"),
         (|m| node(m, "RegionID", json!(null)), Error, "Regions[900].Nodes[0].RegionID", "measurements are lost"),
         (|m| node(m, "RegionID", json!(901)), Error, "Regions[900].Nodes[0].RegionID", "is 901"),
         (|m| node(m, "HostName", json!("")), Error, "Regions[900].Nodes[0].HostName", "is missing"),
@@ -152,7 +152,7 @@ fn each_fault_is_found_where_it_is() {
         (|m| node(m, "InsecureForTests", json!(true)), Warning, "Regions[900].Nodes[0].InsecureForTests", "impersonate"),
         (|m| node(m, "IPv4", json!("192.0.2.300")), Error, "Regions[900].Nodes[0].IPv4", "treat it as `none`"),
         (|m| node(m, "IPv4", json!("0.0.0.0")), Error, "Regions[900].Nodes[0].IPv4", "clients cannot dial"),
-        (|m| node(m, "IPv4", json!("127.0.0.1")), Warning, "Regions[900].Nodes[0].IPv4", "own machine only"),
+        (|m| node(m, "IPv4", json!("127.0.0.1")), Warning, "Regions[900].Nodes[0].IPv4", "only from the relay's own machine"),
         (
             |m| node(m, "IPv4", json!("172.17.0.2")),
             Warning,
@@ -166,7 +166,7 @@ fn each_fault_is_found_where_it_is() {
             "Regions[900].Nodes[0].IPv6",
             "only from the relay's private network",
         ),
-        (|m| node(m, "IPv6", json!("fe80::1")), Warning, "Regions[900].Nodes[0].IPv6", "own link only"),
+        (|m| node(m, "IPv6", json!("fe80::1")), Warning, "Regions[900].Nodes[0].IPv6", "only from the relay's local link"),
         (
             |m| {
                 node(m, "IPv4", json!(""));
