@@ -82,7 +82,7 @@ impl EpochCounter {
             return Ok(());
         }
         if highest_seen.0 - self.epoch.0 > EPOCH_AHEAD_MAX {
-            tracing::warn!(seen = %highest_seen, own = %self.epoch, "a peer tells of an epoch of this node that cannot be");
+            tracing::warn!(seen = %highest_seen, own = %self.epoch, "ignoring an implausible epoch that a peer reports for this node");
             return Ok(());
         }
         self.store(Epoch(highest_seen.0 + 1))

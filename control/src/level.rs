@@ -70,7 +70,7 @@ pub(crate) const fn level_of(command: &Kind) -> u32 {
 /// A node was set back to a release below its fleet's level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the fleet uses feature level {fleet}, and this release knows {LEVEL_KNOWN} at most: install the release that the other nodes run, or a newer one"
+    "the fleet uses feature level {fleet}, and this release supports at most {LEVEL_KNOWN}: install the release that the other nodes run, or a newer one"
 )]
 pub struct TooNew {
     /// The fleet's level.

@@ -48,8 +48,8 @@ impl Collector for FleetCollector {
         let values: [(&str, &str, u64); 13] = [
             ("causeway_raft_term_number", "Current term", raft.term),
             ("causeway_raft_leading", "1 if this node leads", u64::from(raft.raft_state() == RaftState::Leader)),
-            ("causeway_raft_leader_known", "1 if a leader is known and heard", u64::from(cluster.leader != 0)),
-            ("causeway_raft_quorum", "1 if a majority of voters is heard and a leader is known", u64::from(cluster.quorum)),
+            ("causeway_raft_leader_known", "1 if a leader is known and reachable", u64::from(cluster.leader != 0)),
+            ("causeway_raft_quorum", "1 if a majority of voters is available and a leader is known", u64::from(cluster.quorum)),
             ("causeway_raft_stopped", "1 if this node left Raft after a failure", u64::from(!raft.stopped_because.is_empty())),
             ("causeway_raft_last_log_index_number", "Index of the last entry stored", raft.last_log_index),
             ("causeway_raft_committed_index_number", "Index of the last entry known committed", raft.committed_index),
@@ -57,8 +57,8 @@ impl Collector for FleetCollector {
             ("causeway_raft_snapshot_index_number", "Index of the last entry in the snapshot", raft.snapshot_index),
             ("causeway_raft_quorum_ack_milliseconds", "On the leader: since a quorum acknowledged it", raft.quorum_ack_ms),
             ("causeway_fleet_nodes", "Nodes known", cluster.nodes.len() as u64),
-            ("causeway_fleet_nodes_heard", "Nodes heard here", heard),
-            ("causeway_fleet_nodes_fenced", "Nodes taken for dead by the fleet", fenced),
+            ("causeway_fleet_nodes_heard", "Nodes reachable from this node", heard),
+            ("causeway_fleet_nodes_fenced", "Nodes that the leader has fenced", fenced),
         ];
         for (name, help, value) in values {
             let gauge = ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));

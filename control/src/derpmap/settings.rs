@@ -19,12 +19,15 @@ const TEXT_LEN_MAX: usize = 253;
 /// # Errors
 /// A sentence naming the field and what would be right.
 pub(crate) fn check(settings: &v1::DerpMapSettings) -> Result<(), String> {
-    let mode = v1::DerpMapMode::try_from(settings.mode).map_err(|_| "mode: not known to this release".to_owned())?;
+    let mode = v1::DerpMapMode::try_from(settings.mode).map_err(|_| "mode: not supported by this release".to_owned())?;
     if settings.cross_listed_per_region > CROSS_LISTED_MAX {
-        return Err(format!("cross_listed_per_region: {} is not 1 to {CROSS_LISTED_MAX}", settings.cross_listed_per_region));
+        return Err(format!(
+            "cross_listed_per_region: {} is out of range; expected 1 to {CROSS_LISTED_MAX}",
+            settings.cross_listed_per_region
+        ));
     }
     if settings.grace_s > GRACE_MAX_S {
-        return Err(format!("grace_seconds: {} is not 1 to {GRACE_MAX_S}", settings.grace_s));
+        return Err(format!("grace_seconds: {} is out of range; expected 1 to {GRACE_MAX_S}", settings.grace_s));
     }
     match (&settings.single_region, mode == v1::DerpMapMode::SingleRegion) {
         (Some(region), true) => check_single_region(region)?,
@@ -33,7 +36,7 @@ pub(crate) fn check(settings: &v1::DerpMapSettings) -> Result<(), String> {
         (None, false) => {}
     }
     if settings.regions.len() > REGIONS_MAX {
-        return Err(format!("regions: {} entries, at most {REGIONS_MAX} are taken", settings.regions.len()));
+        return Err(format!("regions: {} entries, the limit is {REGIONS_MAX}", settings.regions.len()));
     }
     if !settings.regions.is_sorted_by(|a, b| a.id < b.id) {
         return Err("regions: must be in ascending order of their ids, each once".to_owned());
@@ -43,14 +46,17 @@ pub(crate) fn check(settings: &v1::DerpMapSettings) -> Result<(), String> {
 
 fn check_single_region(region: &v1::Region) -> Result<(), String> {
     if region.id == 0 || region.id > REGION_ID_MAX {
-        return Err(format!("single_region.id: {} is not 1 to 2^53 - 1 (900 to 999 are for self-hosted regions)", region.id));
+        return Err(format!(
+            "single_region.id: {} is out of range; expected 1 to 2^53 - 1 (900 to 999 are for self-hosted regions)",
+            region.id
+        ));
     }
     if region.code.is_empty() || region.code.len() > TEXT_LEN_MAX || region.name.len() > TEXT_LEN_MAX {
         return Err("single_region: needs a short code, such as `all`, and a name of at most 253 bytes".to_owned());
     }
     for (field, degrees, most) in [("latitude", region.latitude, 90.0), ("longitude", region.longitude, 180.0)] {
         if degrees.is_some_and(|degrees| !(-most..=most).contains(&degrees)) {
-            return Err(format!("single_region.{field}: wanted degrees from -{most} to {most}"));
+            return Err(format!("single_region.{field}: expected degrees from -{most} to {most}"));
         }
     }
     Ok(())
@@ -66,7 +72,7 @@ fn check_region(region: &v1::DerpRegionSettings, fleet: v1::DerpMapMode) -> Resu
     }
     let mode = region.mode.map(v1::DerpMapMode::try_from);
     match mode {
-        Some(Err(_)) => return at("mode", "not known to this release"),
+        Some(Err(_)) => return at("mode", "not supported by this release"),
         Some(Ok(v1::DerpMapMode::SingleRegion)) => return at("mode", "`single-region` is a mode of the whole fleet"),
         Some(Ok(_)) if fleet == v1::DerpMapMode::SingleRegion => {
             return at("mode", "cannot differ from the fleet's while that is `single-region`");
@@ -85,7 +91,7 @@ fn check_region(region: &v1::DerpRegionSettings, fleet: v1::DerpMapMode) -> Resu
                 .iter()
                 .any(|text| text.len() > TEXT_LEN_MAX) =>
         {
-            at("balancer", "a text in it is longer than 253 bytes")
+            at("balancer", "a name or address is longer than 253 bytes")
         }
         Some(balancer) if balancer.derp_port > u32::from(u16::MAX) => at("balancer.derp_port", "is no port"),
         Some(_) | None => Ok(()),

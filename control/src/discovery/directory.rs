@@ -92,7 +92,7 @@ impl Directory {
             return Ok(id);
         }
         if known.is_none() && state.introduced.len() + state.fleet.fleet.nodes.len() >= OWNERS_MAX {
-            return Err("no more nodes can be remembered");
+            return Err("too many nodes");
         }
         state.introduced.insert(id, Introduced { record, heard_at: now, hearsay: !by_itself });
         self.publish(&state);

@@ -80,7 +80,7 @@ impl FromStr for DnsName {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const WANTED: &str = "wanted NAME, NAME:PORT, or _SERVICE._PROTOCOL.NAME, such as mesh.relay.example";
+        const WANTED: &str = "expected NAME, NAME:PORT, or _SERVICE._PROTOCOL.NAME, such as mesh.relay.example";
         let (name, port) = match text.rsplit_once(':') {
             Some((name, port)) => (name, Some(port.parse().ok().filter(|port| *port > 0).ok_or(WANTED)?)),
             None => (text, None),
@@ -97,7 +97,7 @@ impl FromStr for DnsName {
         }
         let service = name.starts_with('_');
         if service && port.is_some() {
-            return Err("the SRV records of a service give the port: leave it out");
+            return Err("the SRV records provide the port: leave it out");
         }
         Ok(Self { name: name.to_owned(), port: if service { None } else { Some(port.unwrap_or(MESH_PORT)) } })
     }
@@ -171,7 +171,7 @@ impl Watch {
             publish.send_if_modified(|current| {
                 let changed = current.as_ref() != Some(&seeds);
                 if changed {
-                    tracing::info!(seeds = seeds.len(), "DNS names other possible peers than before");
+                    tracing::info!(seeds = seeds.len(), "the seeds from DNS have changed");
                     *current = Some(seeds);
                 }
                 changed
@@ -216,14 +216,14 @@ impl Watch {
 impl Watched {
     fn answered(&mut self, addresses: BTreeSet<SocketAddr>) {
         if std::mem::take(&mut self.failing) {
-            tracing::info!(name = self.name.name, "a DNS name is resolved again");
+            tracing::info!(name = self.name.name, "a DNS name resolves again");
         }
         self.last = addresses;
     }
 
     fn failed(&mut self, failure: &Failure) {
         if !std::mem::replace(&mut self.failing, true) {
-            tracing::warn!(name = self.name.name, %failure, kept = self.last.len(), "a DNS name cannot be resolved; its last answer stands");
+            tracing::warn!(name = self.name.name, %failure, kept = self.last.len(), "failed to resolve a DNS name; keeping its last answer");
         }
     }
 }

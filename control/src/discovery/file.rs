@@ -63,7 +63,7 @@ impl Discovery for SeedFile {
             match read(&self.path) {
                 Ok(seeds) => self.seeds = seeds,
                 Err(reason) => {
-                    tracing::warn!(file = %self.path.display(), reason, "the seed file cannot be used; the last good list stands");
+                    tracing::warn!(file = %self.path.display(), reason, "failed to read the seed file; keeping the last valid list");
                 }
             }
         }

@@ -23,7 +23,7 @@ impl DiscoveryMetrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
         let discovery = registry.sub_registry_with_prefix("causeway_discovery");
         discovery.register("dns_lookups", "Lookups of the names in discovery.dns", self.dns_lookups.clone());
-        discovery.register("dns_addresses", "Addresses that the names in discovery.dns stand for", self.dns_addresses.clone());
+        discovery.register("dns_addresses", "Addresses that the names in discovery.dns resolve to", self.dns_addresses.clone());
     }
 
     /// Lookups so far that ended in `outcome`: `ok`, `empty` or `failed`.

@@ -74,7 +74,10 @@ impl Fleet {
         let feature_level = self.level_needed(&command);
         self.check_all_know(feature_level)?;
         if feature_level > self.level() {
-            tracing::info!(feature_level, "raising the fleet's feature level: releases that do not know it are let in no more");
+            tracing::info!(
+                feature_level,
+                "raising the fleet's feature level: releases that do not support it can no longer join"
+            );
             let raise = Kind::RaiseLevel(v1::RaiseLevel { feature_level });
             self.consensus.propose(Command::new(raise)).await?;
         }
@@ -111,7 +114,7 @@ impl Fleet {
         let behind = members.collect::<BTreeSet<_>>().into_iter().filter_map(|node| match self.level_of_node(node) {
             Some(known) if known >= feature_level => None,
             Some(_) => Some(format!("{} must be upgraded first", self.name_of(node))),
-            None => Some(format!("{} is not heard: start it, or evict it", self.name_of(node))),
+            None => Some(format!("{} is unreachable: start it, or evict it", self.name_of(node))),
         });
         let behind: Vec<String> = behind.collect();
         if behind.is_empty() {
@@ -128,7 +131,7 @@ impl Fleet {
         let (level, known) = (self.level(), level_told(told));
         (known < level).then(|| {
             format!(
-                "its release {} is too old, this fleet uses feature level {level} and it knows {known}: install the release that the fleet runs ({})",
+                "its release {} is too old, this fleet uses feature level {level} and it supports {known}: install the release that the fleet runs ({})",
                 record.version, self.own.record.version
             )
         })

@@ -41,7 +41,7 @@ pub(crate) fn among<'a>(alive: impl IntoIterator<Item = &'a v1::NodeRecord>) -> 
     let codes = codes.iter().filter(|(_, codes)| codes.len() > 1).map(|(id, codes)| {
         let each: Vec<String> = codes.iter().map(|(code, node)| format!("`{code}` (node `{node}`)")).collect();
         format!(
-            "region number {id} has {} codes, {}: clients take it for one region; give each region a number of its own (`region.id`)",
+            "region number {id} has {} codes, {}: clients treat them as one region; give each region a number of its own (`region.id`)",
             codes.len(),
             each.join(" and ")
         )
@@ -49,7 +49,7 @@ pub(crate) fn among<'a>(alive: impl IntoIterator<Item = &'a v1::NodeRecord>) -> 
     let numbers = numbers.iter().filter(|(_, numbers)| numbers.len() > 1).map(|(code, numbers)| {
         let each: Vec<String> = numbers.iter().map(|(id, node)| format!("{id} (node `{node}`)")).collect();
         format!(
-            "region `{code}` has {} numbers, {}: clients take them for two regions; correct `region.id` or `region.code`",
+            "region `{code}` has {} numbers, {}: clients treat them as two regions; correct `region.id` or `region.code`",
             numbers.len(),
             each.join(" and ")
         )
@@ -57,7 +57,7 @@ pub(crate) fn among<'a>(alive: impl IntoIterator<Item = &'a v1::NodeRecord>) -> 
     let names = names.iter().filter(|(_, ids)| ids.len() > 1).map(|(name, ids)| {
         let ids: Vec<String> = ids.iter().map(NodeId::to_string).collect();
         format!(
-            "{} nodes that are alive have the name `{name}` ({}), and only one of them is listed for clients: give each a name of its own",
+            "{} running nodes have the name `{name}` ({}), and only one of them is listed for clients: give each a name of its own",
             ids.len(),
             ids.join(", ")
         )

@@ -60,7 +60,7 @@ impl Fleet {
             return;
         }
         if let Err(error) = self.propose(Kind::RaiseLevel(v1::RaiseLevel { feature_level })).await {
-            tracing::debug!(%error, "the fleet's level was not raised; trying again");
+            tracing::debug!(%error, "failed to raise the feature level; retrying");
         }
     }
 }

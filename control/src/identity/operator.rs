@@ -45,17 +45,17 @@ impl Role {
 /// Why a signature is none of an operator.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SignatureError {
-    #[error("there is no certificate with the signature")]
+    #[error("the signature has no certificate")]
     NoCertificate,
-    #[error("the certificate that signed is of another operators' CA than the fleet's")]
+    #[error("the signing certificate is not from the fleet's operator CA")]
     OtherCa,
-    #[error("the certificate that signed is not valid now: let `causeway operator-ca issue` make a new one")]
+    #[error("the signing certificate is expired or not yet valid: issue a new one with `causeway operator-ca issue`")]
     Expired,
-    #[error("the certificate that signed cannot be used: {0:?}")]
+    #[error("the signing certificate is invalid: {0:?}")]
     Certificate(webpki::Error),
-    #[error("the certificate that signed has not the role `operator`")]
+    #[error("the signing certificate lacks the role `operator`")]
     Role,
-    #[error("the signature is not by the key of its certificate, or what it is for was changed")]
+    #[error("the signature does not match the certificate or the request")]
     Forged,
 }
 

@@ -29,11 +29,11 @@ const VIEW_READ_MAX: usize = 64 << 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ClaimError {
     /// It holds [`claims_max`] claims of that space.
-    #[error("this node claims {} {}, as many as it may", claims_max(*.0), .0.keys())]
+    #[error("this node claims {} {}, which is the limit", claims_max(*.0), .0.keys())]
     Full(KeySpace),
     /// A node of the fleet may not know claims of that space. This asks for them: they are taken once all nodes do.
     #[error(
-        "the fleet takes no claims on {} until every node knows them: `causeway cluster status` names the nodes that do not", .0.keys()
+        "the fleet accepts no claims on {} until every node supports them: `causeway cluster status` names the nodes that do not", .0.keys()
     )]
     NotYet(KeySpace),
 }

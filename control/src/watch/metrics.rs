@@ -79,17 +79,17 @@ impl WatchMetrics {
         registry.register("streams_served", "Watch streams to peers that are open", self.streams_served.clone());
         registry.register("streams_live", "Peers whose watch stream is live here", self.streams_live.clone());
         registry.register("snapshots_sent", "Snapshots of the owner log sent", self.snapshots_sent.clone());
-        registry.register("snapshots_received", "Snapshots of owner logs taken in", self.snapshots_received.clone());
+        registry.register("snapshots_received", "Snapshots of owner logs received", self.snapshots_received.clone());
         registry.register("operations_sent", "Operations sent in deltas", self.operations_sent.clone());
-        registry.register("operations_received", "Operations taken in from deltas", self.operations_received.clone());
+        registry.register("operations_received", "Operations received in deltas", self.operations_received.clone());
         registry.register("dials", "Attempts to follow a peer", self.dials.clone());
         registry.register("dials_failed", "Attempts that reached no hello", self.dials_failed.clone());
-        registry.register("silent", "Streams given up because they fell silent", self.silent.clone());
+        registry.register("silent", "Streams closed after a heartbeat timeout", self.silent.clone());
         registry.register("throttled", "Deltas read late because their owner sends too many operations", self.throttled.clone());
         registry.register("refused", "Streams and messages refused", self.refused.clone());
         registry.register_with_unit(
             "clock_correction",
-            "Added to the local clock because it is off from the median of the peers",
+            "Correction added to the local clock because it differs from the median of the peers",
             Unit::Other("microseconds".to_owned()),
             self.clock_correction_us.clone(),
         );

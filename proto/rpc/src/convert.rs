@@ -45,7 +45,7 @@ pub fn claim_key(field: &'static str, space: i32, bytes: &[u8]) -> Result<ClaimK
 /// [`MalformedMessage`] if there is none of that number.
 pub fn key_space(space: i32) -> Result<KeySpace, MalformedMessage> {
     let known = u8::try_from(space).ok().and_then(KeySpace::from_bits);
-    known.ok_or(MalformedMessage::new("space", "this node knows no such keys"))
+    known.ok_or(MalformedMessage::new("space", "this node does not support this key space"))
 }
 
 /// Reads a 32-byte key.

@@ -60,7 +60,7 @@ pub fn find<'a>(nodes: impl IntoIterator<Item = Named<'a>>, name_or_id: &str) ->
         several => {
             let each: Vec<String> = several.iter().map(|node| described(node)).collect();
             Err(NotOneNode::Several(format!(
-                "{} nodes have the name {name_or_id:?}: {}; type the id of the one you mean instead of the name",
+                "{} nodes have the name {name_or_id:?}: {}; use its id instead of the name",
                 several.len(),
                 each.join(", ")
             )))
@@ -69,7 +69,7 @@ pub fn find<'a>(nodes: impl IntoIterator<Item = Named<'a>>, name_or_id: &str) ->
 }
 
 fn described(node: &Named<'_>) -> String {
-    let state = if node.heard { "heard: it is alive" } else { "not heard" };
+    let state = if node.heard { "reachable" } else { "unreachable" };
     format!("{} (region {}, {state})", node.id, node.region)
 }
 
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn a_name_of_two_nodes_is_refused_with_both_ids_and_which_one_is_alive() {
         let Err(NotOneNode::Several(why)) = find(NODES, "a-1") else { panic!("two have it") };
-        assert!(why.contains("0000000000000001 (region a, not heard)"), "{why}");
-        assert!(why.contains("0000000000000002 (region a, heard: it is alive)") && why.contains("type the id"), "{why}");
+        assert!(why.contains("0000000000000001 (region a, unreachable)"), "{why}");
+        assert!(why.contains("0000000000000002 (region a, reachable)") && why.contains("use its id"), "{why}");
     }
 }

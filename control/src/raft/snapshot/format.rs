@@ -90,7 +90,7 @@ pub(super) fn read(path: &Path, file: &File) -> Result<SnapshotContent, Snapshot
     let mut magic = [0; MAGIC.len()];
     input.read_exact(&mut magic).map_err(io_error)?;
     if magic != MAGIC && magic != MAGIC_FIRST {
-        return Err(damaged("it is no snapshot of this version".to_owned()));
+        return Err(damaged("unknown format".to_owned()));
     }
     let mut blocks = Blocks { input, count: 0, failed: None };
     let header = blocks.next().and_then(|block| v1::RaftSnapshotHeader::decode(block).ok());

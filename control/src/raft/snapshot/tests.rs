@@ -3,7 +3,7 @@
 use super::*;
 use crate::presence::{Command, PresenceView};
 use crate::raft::fleet_state::sample_record;
-use crate::raft::state_machine::StateMachine;
+use crate::raft::state_machine::{Replica, StateMachine};
 use causeway_proto::id::{BootId, Epoch, NodeId, RegionId};
 use causeway_proto::presence::{ClaimKey, KeySpace, LogOp};
 use causeway_rpc::v1;
@@ -111,7 +111,7 @@ async fn a_snapshot_long_in_the_making_does_not_replace_a_newer_one_that_was_ins
     let (here, there) = (dir.path().join("here"), dir.path().join("there"));
     let store = SnapshotStore::open(here.clone()).unwrap();
     let view = PresenceView::new(NodeId(1), RegionId(1));
-    let mut machine = StateMachine::new(Arc::new(view), store.clone());
+    let mut machine = Replica::new(StateMachine::new(Arc::new(view)), store.clone(), Default::default(), None);
     let mut builder = machine.get_snapshot_builder().await;
     let (meta, fleet, table) = content();
     let (_, newer) = SnapshotStore::open(there).unwrap().write(&meta, &fleet, &table.snapshot()).unwrap();
