@@ -1,7 +1,6 @@
 //! What operators may do through a node.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use causeway_proto::id::{Epoch, NodeId};
 use causeway_proto::presence::{ClaimKey, ClaimKind, Rank};
@@ -9,12 +8,9 @@ use causeway_rpc::v1;
 use causeway_rpc::v1::change_request::Change;
 
 use crate::error::AdminError;
-use crate::fleet::{CALL_TIMEOUT, Fleet, PROPOSE_TIMEOUT, init_cluster, within};
+use crate::fleet::{CALL_TIMEOUT, Fleet, HANDOVER_TIMEOUT, PROPOSE_TIMEOUT, init_cluster, within};
 use crate::level::LEVEL_KNOWN;
 use crate::raft::NotDone;
-
-/// Whoever takes longer to take the lead is elected as if the leader had died.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Acts on the fleet for operators.
 #[derive(Debug, Clone)]
@@ -64,7 +60,19 @@ impl Admin {
     /// # Errors
     /// [`AdminError`], naming what is missing.
     pub async fn init_cluster(&self, request: v1::InitClusterRequest) -> Result<v1::InitClusterResponse, AdminError> {
-        init_cluster(&self.fleet, request).await
+        self.init_cluster_at_level(request, None).await
+    }
+
+    /// As [`Self::init_cluster`]. A new fleet starts at feature `level`, or at the highest that all its founders support.
+    ///
+    /// # Errors
+    /// [`AdminError`], naming what is missing.
+    pub async fn init_cluster_at_level(
+        &self,
+        request: v1::InitClusterRequest,
+        level: Option<u32>,
+    ) -> Result<v1::InitClusterResponse, AdminError> {
+        init_cluster(&self.fleet, request, level).await
     }
 
     /// All claims that Raft has committed on a key, by a quorum round trip, greatest rank first.
@@ -72,7 +80,7 @@ impl Admin {
     /// # Errors
     /// [`AdminError::Unavailable`] without a quorum.
     pub async fn consistent_claims(&self, key: ClaimKey) -> Result<Vec<CommittedClaim>, AdminError> {
-        let unavailable = |reason: &str| AdminError::Unavailable(format!("no consistent read: {reason}"));
+        let unavailable = |reason: &str| AdminError::Unavailable(format!("consistent read failed: {reason}"));
         let leader = match self.fleet.consensus.ensure_linearizable().await {
             Ok(()) => return Ok(self.claims_here(&key)),
             Err(NotDone::Forward(Some(leader))) => leader,
@@ -150,7 +158,7 @@ impl Admin {
     pub async fn hand_over_leadership(&self) {
         if let Some(heir) = self.fleet.heir_of_leadership() {
             let handed_over = tokio::time::timeout(HANDOVER_TIMEOUT, self.fleet.consensus.hand_over_to(heir)).await;
-            tracing::info!(%heir, in_time = handed_over.is_ok(), "this node lets another one lead the fleet");
+            tracing::info!(%heir, in_time = handed_over.is_ok(), "transferred leadership before shutting down");
         }
     }
 
@@ -209,7 +217,7 @@ impl Admin {
         let alive = sign_of_life.map(|is_alive| {
             let name = self.fleet.name_of(id);
             format!(
-                "{name} ({id}) {is_alive}: its clients would be thrown out, and it could only return with an empty data directory"
+                "{name} ({id}) {is_alive}: its clients would be disconnected, and it could return only with an empty data directory"
             )
         });
         let frozen = self.fleet.majority_without(id).filter(|_| !accepted.lose_quorum);
@@ -217,7 +225,7 @@ impl Admin {
         let flags: Vec<&str> = flags.into_iter().flatten().collect();
         if !flags.is_empty() {
             let why: Vec<String> = alive.into_iter().chain(frozen).collect();
-            return Err(AdminError::Refused(format!("{}. If you want that: {}", why.join("; and "), flags.join(" "))));
+            return Err(AdminError::Refused(format!("{}. To proceed, add {}", why.join("; and "), flags.join(" "))));
         }
         // Without need for it the old way is taken, which leaders of older releases know too.
         let at_any_cost = accepted.lose_quorum && self.fleet.majority_without(id).is_some();
@@ -225,12 +233,20 @@ impl Admin {
         self.change(change).await.map(|()| id)
     }
 
-    /// Lets this node, once it is started again, go on without the voters that nobody hears, although they are the most; answers with these.
+    /// Begins a recovery from lost quorum: this node becomes the only voter, and the voters that are down are evicted. Returns those.
     ///
     /// # Errors
     /// [`AdminError::Refused`] if that is not needed, or says what it costs unless that is `accepted`.
     pub fn recover(&self, accepted: bool) -> Result<Vec<NodeId>, AdminError> {
-        self.fleet.ask_for_recovery(accepted)
+        self.fleet.recover(accepted)
+    }
+
+    /// Waits until the recovery that [`Self::recover`] began has given the fleet a leader.
+    ///
+    /// # Errors
+    /// [`AdminError::TimedOut`], with the cause.
+    pub async fn await_recovery(&self) -> Result<(), AdminError> {
+        self.fleet.await_recovery().await
     }
 
     /// Raises the fleet's feature level to what this release knows, so that older ones are let in no more; answers with the level.

@@ -7,8 +7,10 @@
 //! DATA_DIR/identity/name        the node's name, written on first start
 //! DATA_DIR/identity/epoch       counter raised at each start
 //! DATA_DIR/identity/incarnation  of the nonce that the machine was enrolled by, if it was
+//! DATA_DIR/identity/voter       exists while the node is one of several voters
+//! DATA_DIR/identity/sealing-keys  keys for secrets that earlier mesh keys sealed, themselves sealed with the current one
 //! DATA_DIR/mesh.key             the mesh key, if the machine was enrolled; mesh.key.next as well while it is being changed
-//! DATA_DIR/raft/0/              log and snapshots of Raft group 0
+//! DATA_DIR/raft/0/              log, snapshots and history of Raft group 0
 //! DATA_DIR/derpmap.json         the last DERP map that was served
 //! ```
 
@@ -20,6 +22,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::durable::{make_dir, write_durably};
+use crate::raft::Storage;
+use crate::raft::types::GROUP_ID;
 
 /// Files below the directory.
 const VERSION_FILE: &str = "version";
@@ -27,6 +31,7 @@ const NAME_FILE: &str = "identity/name";
 pub(crate) const NODE_KEY_FILE: &str = "identity/node.key";
 pub(crate) const EPOCH_FILE: &str = "identity/epoch";
 pub(crate) const INCARNATION_FILE: &str = "identity/incarnation";
+pub(crate) const SEALING_KEYS_FILE: &str = "identity/sealing-keys";
 pub(crate) const MESH_KEY_FILE: &str = "mesh.key";
 
 /// Brings a directory from one version to the next. It may find any part missing, or its own work half done by a process that was killed.
@@ -67,7 +72,7 @@ pub enum DataDirError {
     },
     /// A newer release has changed the directory.
     #[error(
-        "data directory {path} has version {found}, and this release knows {known} at most: install the release that used it last, or a newer one"
+        "data directory {path} has version {found}, and this release supports at most {known}: install the release that used it last, or a newer one"
     )]
     Newer {
         /// The directory.
@@ -177,8 +182,17 @@ impl DataDir {
     /// The directory of a Raft group's log and snapshots.
     #[must_use]
     pub fn raft_dir(&self, group: u32) -> PathBuf {
-        self.path.join("raft").join(group.to_string())
+        raft_dir(&self.path, group)
     }
+}
+
+fn raft_dir(path: &Path, group: u32) -> PathBuf {
+    path.join("raft").join(group.to_string())
+}
+
+/// The Raft files of the data directory at `path`.
+pub(crate) fn raft_storage(path: &Path) -> Storage {
+    Storage::new(raft_dir(path, GROUP_ID), path.join("identity/voter"))
 }
 
 /// The version of a data directory, if it has one; at most `known`.
@@ -201,6 +215,10 @@ fn has_owner(path: &Path, name: &str) -> Result<bool, DataDirError> {
     let file = path.join(NAME_FILE);
     match fs::read_to_string(&file) {
         Ok(owner) if owner.trim_end() == name => Ok(true),
+        Ok(owner) if owner.trim().is_empty() => {
+            let empty = format!("the file is empty; if this is the data directory of `{name}`, write that name into it");
+            Err(DataDirError::io(&file)(io::Error::new(io::ErrorKind::InvalidData, empty)))
+        }
         Ok(owner) => {
             Err(DataDirError::OtherNode { path: path.to_owned(), owner: owner.trim_end().to_owned(), name: name.to_owned() })
         }

@@ -1,22 +1,50 @@
 //! Files and directories that a power cut does not take away again.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// Replaces a file so that after a crash it holds either the old or the new content: written aside, synced, renamed, directory synced.
+/// Replaces a file so that after a crash it holds either the old or the new content: the new file has mode 0600.
 ///
 /// # Errors
 /// Any I/O error; the old content stands then.
 pub(crate) fn write_durably(path: &Path, content: &[u8]) -> io::Result<()> {
     crate::platform::before_write()?;
-    let aside = path.with_extension("tmp");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&aside)?;
+    let mut file = tempfile::NamedTempFile::new_in(parent(path))?;
     file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&aside, path)?;
-    sync_dir(path.parent().unwrap_or(Path::new(".")))
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    sync_dir(parent(path))
+}
+
+/// Removes a file or a directory tree, if it exists. After a crash, a tree is either intact or gone.
+pub(crate) fn remove_durably(path: &Path) -> io::Result<()> {
+    if !path.exists() {
+        return Ok(());
+    }
+    if path.is_dir() {
+        let doomed = path.with_extension("deleted");
+        if doomed.exists() {
+            fs::remove_dir_all(&doomed)?;
+        }
+        fs::rename(path, &doomed)?;
+        sync_dir(parent(path))?;
+        return fs::remove_dir_all(doomed);
+    }
+    fs::remove_file(path)?;
+    sync_dir(parent(path))
+}
+
+/// Fails unless `dir` accepts a write of 256 KiB. Leaves nothing behind.
+pub(crate) fn check_space(dir: &Path) -> io::Result<()> {
+    crate::platform::before_write()?;
+    let mut file = tempfile::tempfile_in(dir)?;
+    file.write_all(&vec![0xa5; 256 << 10])?;
+    file.sync_all()
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Makes a directory, mode 0700, and what is missing above it, so that a power cut takes none of them away again.
@@ -35,8 +63,7 @@ fn make_dir_and_sync(dir: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) 
     std::os::unix::fs::DirBuilderExt::mode(builder.recursive(true), 0o700);
     builder.create(dir)?;
     for dir in made {
-        let above = dir.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        match sync(above) {
+        match sync(parent(dir)) {
             // Somebody else's, such as the parent of a data directory that was made for us: it was there before.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
             synced => synced?,

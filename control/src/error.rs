@@ -25,7 +25,9 @@ pub enum StartError {
     #[error(transparent)]
     Raft(#[from] crate::raft::OpenError),
     /// This node's clock differs from its peers'.
-    #[error("this node's clock is {by_ms} ms {direction} its peers': set it right (at most 5000 ms are allowed) and start again")]
+    #[error(
+        "this node's clock is {by_ms} ms {direction} its peers' (the limit is 5000 ms): check time synchronisation (NTP), and start again"
+    )]
     ClockOff {
         /// How far, in milliseconds.
         by_ms: u64,
@@ -42,6 +44,11 @@ pub enum StartError {
         /// Fingerprint of theirs, or why it is not known.
         theirs: String,
     },
+    /// Peers can reach another process with this node's identity.
+    #[error(
+        "this node is already running on another machine, from which its data directory was copied: stop that process first, or give this copy an empty data directory"
+    )]
+    AlreadyRunning,
     /// The fleet evicted this node while it was off.
     #[error("{}", Fatal::Evicted)]
     Evicted,
@@ -70,7 +77,7 @@ pub enum Fatal {
         theirs: Epoch,
     },
     /// The fleet has evicted this node.
-    #[error("this node was evicted from the fleet: it can only return with an empty data directory, as a new node")]
+    #[error("this node was evicted from the fleet: it can return only with an empty data directory, as a new node")]
     Evicted,
     /// The fleet uses what this release does not know.
     #[error(transparent)]

@@ -3,7 +3,9 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use futures::{Stream, StreamExt};
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{FutureExt, Stream, StreamExt};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::transport::Server;
@@ -29,14 +31,16 @@ pub async fn serve(
     tls: Arc<MeshTls>,
     cancel: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
-    serve_peers(incoming.map(move |(stream, peer)| PeerStream::new(stream, peer, Arc::clone(&tls))), routes, cancel).await
+    serve_peers(incoming.map(move |(stream, peer)| PeerStream::new(stream, peer, Arc::clone(&tls))).boxed(), routes, cancel).await
 }
 
-pub(crate) async fn serve_peers(
-    incoming: impl Stream<Item = PeerStream> + Send,
+/// Boxed, so that the HTTP/2 server is compiled once, in this crate.
+#[inline(never)]
+pub(crate) fn serve_peers(
+    incoming: BoxStream<'_, PeerStream>,
     routes: Routes,
     cancel: CancellationToken,
-) -> Result<(), tonic::transport::Error> {
+) -> BoxFuture<'_, Result<(), tonic::transport::Error>> {
     Server::builder()
         .max_concurrent_streams(STREAMS_MAX)
         .concurrency_limit_per_connection(STREAMS_MAX as usize)
@@ -48,5 +52,5 @@ pub(crate) async fn serve_peers(
         .initial_connection_window_size(CONNECTION_WINDOW)
         .add_routes(routes)
         .serve_with_incoming_shutdown(incoming.map(Ok::<_, Infallible>), cancel.cancelled_owned())
-        .await
+        .boxed()
 }

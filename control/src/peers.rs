@@ -1,6 +1,7 @@
 //! gRPC channels to other nodes: made when first used, over [`MeshTls`], kept apart by what they carry.
 
 use std::collections::HashMap;
+use std::error::Error as _;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -13,12 +14,14 @@ use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::transport::channel::ResponseFuture;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status};
 use tower::Service;
 
 use crate::config::Tracing;
 use crate::discovery::NodeSet;
-use crate::identity::{MeshTls, MeshTlsError, PeerStream, Refusal};
+use crate::identity::{MeshTls, MeshTlsError, PeerStream};
 use crate::presence::CLAIMS_PER_OWNER_MAX;
+use crate::reports::DialError;
 
 /// HTTP/2 ping while a connection is open.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -143,17 +146,23 @@ impl PeerChannels {
         self.connect_lazily(addr.to_owned(), None)
     }
 
-    /// Why a seed refuses this node's certificate although we take its own, if it does: in a change of mesh keys begun at the wrong end,
-    /// or because the fleet has evicted this node.
-    pub(crate) async fn refusal_of_seed(&self, addr: &str) -> Option<Refusal> {
-        self.inner.tls.refusal_at(addr, None).await
-    }
-
-    /// Whether `node` refuses this one because the fleet has evicted it.
-    pub(crate) async fn says_evicted(&self, node: NodeId) -> bool {
-        let addr = self.inner.nodes.borrow().get(node).map(|entry| entry.record.mesh_addr.clone());
-        let Some(addr) = addr else { return false };
-        self.inner.tls.refusal_at(&addr, Some(node)).await == Some(Refusal::Evicted)
+    /// Finds out why a call to `addr` failed. Takes one more handshake if the peer may have refused our certificate.
+    pub(crate) async fn diagnose(&self, addr: &str, expected: Option<NodeId>, status: &Status) -> DialError {
+        let classify = |error: &MeshTlsError| match error {
+            MeshTlsError::WrongMeshKey { theirs, .. } => DialError::MeshKey(theirs.clone()),
+            MeshTlsError::NotAllowed(node) if *node == self.inner.tls.identity().node_id => DialError::Evicted,
+            error => DialError::Other(error.to_string()),
+        };
+        if let Some(error) =
+            std::iter::successors(status.source(), |error| (*error).source()).find_map(|error| error.downcast_ref())
+        {
+            return classify(error);
+        }
+        if status.code() == Code::DeadlineExceeded {
+            return DialError::Other("no answer".to_owned());
+        }
+        let refusal = self.inner.tls.refusal_at(addr, expected).await;
+        refusal.as_ref().map_or_else(|| DialError::Other(status.message().to_owned()), classify)
     }
 
     /// Fingerprint of the mesh key that this node mints its certificate from.

@@ -18,6 +18,8 @@ pub(crate) enum CallRefused {
     Malformed,
     /// The peer belongs to another fleet.
     OtherFleet,
+    /// The peer is on the other side of a recovery.
+    OtherHistory,
     /// The peer's clock, or this node's, is off.
     ClockOff,
     /// The peer is not admitted.

@@ -7,25 +7,26 @@ use std::sync::Arc;
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::id::{BootId, NodeId};
 use causeway_rpc::v1;
+use futures::future::BoxFuture;
 use rand::RngCore;
 use tokio::sync::watch;
 use tonic::service::Routes;
 
 use crate::config::{Config, Deps};
-use crate::data_dir::{DataDir, EPOCH_FILE, NODE_KEY_FILE, is_of};
+use crate::data_dir::{DataDir, DataDirError, EPOCH_FILE, NODE_KEY_FILE, is_of, raft_storage};
 use crate::derpmap::keeper::keep_map_listing;
 use crate::derpmap::serve::{MapFile, ServedMap};
 use crate::discovery::{Directory, DiscoveryMetrics, sources};
+use crate::durable::check_space;
 use crate::epoch::EpochCounter;
 use crate::error::{Fatal, StartError};
-use crate::fleet::{self, Fleet, FleetService, Incarnation, MeshKeys, Own, SealingKeys, Secrets};
+use crate::fleet::{self, Fleet, FleetService, Incarnation, Own, PeerService, Secrets, Starting};
 use crate::followers::follow_all;
 use crate::identity::{FleetTrust, MeshTls, NodeKey};
 use crate::level::TooNew;
 use crate::presence::{OwnerLog, PresenceView};
 use crate::raft::Consensus;
 use crate::raft::fleet_state::check_record;
-use crate::raft::types::GROUP_ID;
 use crate::refusals::CallsRefused;
 use crate::watch::{Follower, WatchMetrics, WatchService};
 use crate::{Admin, ControlMetrics, Handles, PeerChannels, Status};
@@ -41,6 +42,13 @@ pub fn check_data_dir(path: &Path, name: &str) -> Result<(), StartError> {
             NodeKey::load_or_create(&key)?;
         }
         EpochCounter::last(&path.join(EPOCH_FILE))?;
+        raft_storage(path).check()?;
+        // A start must store its epoch. Whether this user may write there is the caller's question.
+        if let Err(source) = check_space(path)
+            && source.kind() != std::io::ErrorKind::PermissionDenied
+        {
+            return Err(DataDirError::io(path)(source).into());
+        }
     }
     Ok(())
 }
@@ -57,6 +65,16 @@ impl ControlPlane {
     /// # Errors
     /// [`StartError`]: the message says what to do.
     pub async fn start(config: Config, deps: Deps) -> Result<Handles, StartError> {
+        Self::start_boxed(config, deps).await
+    }
+
+    /// An `async fn` is compiled into each crate that awaits it, and this one brings all of Raft and gRPC along. The box keeps them here.
+    #[inline(never)]
+    fn start_boxed(config: Config, deps: Deps) -> BoxFuture<'static, Result<Handles, StartError>> {
+        Box::pin(Self::start_parts(config, deps))
+    }
+
+    async fn start_parts(config: Config, deps: Deps) -> Result<Handles, StartError> {
         let dir = DataDir::open(&config.data_dir, &config.name)?;
         let key = NodeKey::load_or_create(&dir.node_key_file())?;
         let mut counter = EpochCounter::raise(dir.epoch_file())?;
@@ -70,8 +88,23 @@ impl ControlPlane {
         let mut sources = sources(&config.seeds, &discovery, &deps.tracker, &deps.cancel).await;
         let mut seeds: BTreeSet<String> = sources.iter_mut().flat_map(|source| source.seeds()).collect();
         seeds.remove(&own.record.mesh_addr);
-        let seen = fleet::first_contact(seeds, &own, &deps.clock, &peers, &directory).await?;
-        if let Some(seen) = seen.filter(|seen| seen.boot_id != own.boot_id) {
+        let storage = raft_storage(dir.path());
+        let starting = Starting {
+            seeds: &seeds,
+            own: &own,
+            is_new: !storage.has_log(),
+            clock: &deps.clock,
+            peers: &peers,
+            directory: &directory,
+        };
+        let mut answers = starting.ask_seeds().await?;
+        // The fleet may have finished a key rotation whose last step was forgotten here.
+        if let Some(next) = config.mesh_key_next.as_ref().filter(|_| answers.refuse_our_key()) {
+            mesh_tls.set_trust(FleetTrust::new(next, Some(&config.mesh_key)));
+            answers = starting.ask_seeds().await?;
+        }
+        starting.judge(&answers)?;
+        if let Some(seen) = answers.highest.filter(|seen| seen.boot_id != own.boot_id) {
             counter.pass(seen.epoch)?;
             own.epoch = counter.epoch();
         }
@@ -79,14 +112,12 @@ impl ControlPlane {
         let (id, region) = (own.id(), own.record.region.as_ref().map_or(0, |region| region.id));
         let view = Arc::new(PresenceView::new(id, causeway_proto::id::RegionId(region)));
         let owner_log = OwnerLog::new(id, own.epoch, own.boot_id, Arc::clone(&view));
-        let raft_dir = dir.raft_dir(GROUP_ID);
         let (tracker, cancel) = (&deps.tracker, &deps.cancel);
         let sender = v1::RaftSender { epoch: own.epoch.0, boot_id: own.boot_id.0.to_vec().into() };
         let consensus =
-            Consensus::open(&raft_dir, id, sender, config.profile, Arc::clone(&view), peers.clone(), tracker, cancel).await?;
+            Consensus::open(storage, id, sender, config.profile, Arc::clone(&view), peers.clone(), tracker, cancel).await?;
         let served_map = ServedMap::new(MapFile::new(dir.derp_map_file()), &own.record, config.standalone);
-        let fleet =
-            Arc::new(Fleet::new(own, &deps, dir, consensus, Arc::clone(&directory), peers, view, owner_log, config.settle_time));
+        let fleet = Arc::new(Fleet::new(own, &deps, dir, consensus, Arc::clone(&directory), peers, view, owner_log, &config));
 
         let metrics = ControlMetrics {
             watch: WatchMetrics::default(),
@@ -94,20 +125,8 @@ impl ControlPlane {
             discovery,
             fleet: Arc::clone(&fleet),
         };
-        let keys = Arc::new(SealingKeys::new(&config.mesh_key, config.mesh_key_next.as_ref()));
-        let mesh_keys = MeshKeys::new(config.mesh_key.clone(), config.mesh_key_next.clone());
-        let change = fleet::change_mesh_keys(
-            Arc::clone(&fleet),
-            mesh_keys.clone(),
-            Arc::clone(&mesh_tls),
-            Arc::clone(&keys),
-            cancel.clone(),
-        );
-        tracker.spawn(change);
-        tracker.spawn(fleet::keep_secrets_readable(Arc::clone(&fleet), Arc::clone(&keys), cancel.clone()));
-        let tx3_identities = Secrets::new(Arc::clone(&fleet), keys, fleet::TX3);
         let derp_map = start_tasks(&fleet, &config, sources, &mesh_tls, &metrics.watch, served_map, &deps);
-        Ok(handles(fleet, mesh_tls, mesh_keys, metrics, derp_map, tx3_identities, &deps))
+        Ok(handles(fleet, mesh_tls, metrics, derp_map, &deps))
     }
 }
 
@@ -152,9 +171,11 @@ fn start_tasks(
     tracker.spawn(fleet::drive_fences(Arc::clone(fleet), cancel.clone()));
     tracker.spawn(fleet::keep_members(Arc::clone(fleet), cancel.clone()));
     tracker.spawn(fleet::keep_leases(Arc::clone(fleet), cancel.clone()));
-    tracker.spawn(fleet::notice_eviction(Arc::clone(fleet), cancel.clone()));
+    tracker.spawn(fleet::exchange_reports(Arc::clone(fleet), cancel.clone()));
     tracker.spawn(fleet::propose_own_log(Arc::clone(fleet), cancel.clone()));
-    tracker.spawn(fleet::end_recovery(Arc::clone(fleet), cancel.clone()));
+    tracker.spawn(fleet::keep_leader_connected(Arc::clone(fleet), cancel.clone()));
+    tracker.spawn(fleet::change_mesh_keys(Arc::clone(fleet), Arc::clone(mesh_tls), cancel.clone()));
+    tracker.spawn(fleet::keep_secrets_readable(Arc::clone(fleet), cancel.clone()));
     tracker.spawn(fleet::allow_all_spaces(Arc::clone(fleet), cancel.clone()));
     if config.standalone {
         tracker.spawn(fleet::keep_standalone_formed(Arc::clone(fleet), cancel.clone()));
@@ -168,10 +189,8 @@ fn start_tasks(
 fn handles(
     fleet: Arc<Fleet>,
     mesh_tls: Arc<MeshTls>,
-    mesh_keys: MeshKeys,
     metrics: ControlMetrics,
     derp_map: watch::Receiver<Option<Arc<DerpMap>>>,
-    tx3_identities: Secrets,
     deps: &Deps,
 ) -> Handles {
     let watch_service = WatchService::new(
@@ -187,6 +206,7 @@ fn handles(
     let is_newest = Arc::new(move |node, epoch, boot_id| known.is_newest(node, Incarnation { epoch, boot_id }));
     let routes = Routes::new(FleetService::new(Arc::clone(&fleet), refused.clone()).into_server())
         .add_service(fleet.consensus.service(refused, is_newest, deps.cancel.clone()).into_server())
+        .add_service(PeerService::server(Arc::clone(&fleet)))
         .add_service(watch_service.into_server());
     Handles {
         identity: fleet.own.identity,
@@ -197,13 +217,13 @@ fn handles(
         nodes: fleet.directory.subscribe(),
         derp_map,
         mesh_tls,
-        mesh_keys,
+        mesh_keys: fleet.mesh_keys.clone(),
         usability: Arc::clone(&fleet.usability),
         peers: fleet.peers.clone(),
         routes,
         status: Status { fleet: Arc::clone(&fleet) },
         admin: Admin { fleet: Arc::clone(&fleet), signed: None },
-        tx3_identities,
+        tx3_identities: Secrets::new(Arc::clone(&fleet), fleet::TX3),
         metrics,
         fatal: fleet.fatal(),
     }

@@ -1,5 +1,7 @@
 //! What operators see of the control plane: from what this node knows, without waiting for anybody.
 
+mod problems;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,14 +11,11 @@ use causeway_proto::presence::KeySpace;
 use causeway_rpc::v1;
 
 use crate::discovery::NodeEntry;
-use crate::fleet::{CALL_TIMEOUT, Fleet, choose_voters, conflicts, within};
+use crate::fleet::{CALL_TIMEOUT, Fleet, within};
 use crate::level::Feature;
 use crate::presence::view::OwnerStatus;
 use crate::raft::Group;
 use crate::usability::Published;
-
-/// A leader that no quorum acknowledged for so long has lost it, or is about to.
-const QUORUM_ACK_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Answers operators' questions about fleet and Raft from what this node knows; never waits.
 #[derive(Debug, Clone)]
@@ -29,7 +28,9 @@ struct Seen {
     group: Group,
     /// Only if it is heard: Raft itself remembers a dead leader until there is another.
     leader: Option<NodeId>,
+    /// The voters that this node cannot reach, or that do not follow the log.
     unreachable: Vec<NodeId>,
+    leased: Vec<NodeId>,
     quorum: bool,
 }
 
@@ -190,7 +191,7 @@ impl Status {
                 }
                 (status.quorum_ack_ms, status.leader_told) = (theirs.quorum_ack_ms, true);
             }
-            Err(error) => tracing::debug!(reason = error.message(), "the leader does not tell how far the members are"),
+            Err(error) => tracing::debug!(reason = error.message(), "failed to get the members' progress from the leader"),
         }
         status
     }
@@ -242,9 +243,7 @@ impl Status {
         let seen = self.group();
         let mut reasons = Vec::new();
         if self.fleet_id().is_empty() {
-            reasons.push(self.fleet.join_problem().unwrap_or_else(|| {
-                "this node is in no fleet yet: run `causeway cluster init` once, or give it seeds of a formed fleet".to_owned()
-            }));
+            reasons = self.why_in_no_fleet();
         } else {
             let nodes = self.fleet.directory.nodes();
             let own = nodes.get(nodes.own());
@@ -252,20 +251,28 @@ impl Status {
                 reasons.push(self.fleet.join_problem().unwrap_or_else(|| "the fleet has not admitted this node yet".to_owned()));
             }
             if own.is_some_and(|own| own.fenced) {
-                reasons.push("the fleet takes this node for dead: its heartbeats do not reach the leader".to_owned());
+                reasons.push("this node is fenced: the leader has had no heartbeat from it".to_owned());
             }
         }
-        reasons.extend(raft_problems(&seen));
+        reasons.extend(
+            self.fleet.raft_fault(self.own()).filter(|_| !self.fleet_id().is_empty()).map(|fault| format!("this node {fault}")),
+        );
+        reasons.extend(self.quorum_problem(&seen));
         reasons
     }
 
     fn group(&self) -> Seen {
         let group = self.fleet.consensus.group();
-        let unreachable: Vec<NodeId> = group.voters.iter().copied().filter(|voter| !self.fleet.is_heard(*voter)).collect();
+        let unreachable: Vec<NodeId> = group.voters.iter().copied().filter(|voter| !self.fleet.is_available(*voter)).collect();
         let leader = group.leader.filter(|leader| self.fleet.is_heard(*leader));
-        let majority = (group.voters.len() - unreachable.len()) * 2 > group.voters.len();
-        let acked = !group.leads || group.quorum_ack_age.is_some_and(|age| age <= QUORUM_ACK_AGE_MAX);
-        Seen { leader, quorum: majority && acked && leader.is_some(), unreachable, group }
+        let able = group.voters.iter().filter(|voter| self.fleet.is_reachable(**voter) && self.fleet.can_vote(**voter)).count();
+        let is_acknowledged = |leader| match self.fleet.report_of(leader) {
+            _ if group.leads => group.is_acknowledged(),
+            known => known.is_none_or(|known| known.condition.leads),
+        };
+        let quorum = able * 2 > group.voters.len() && leader.is_some_and(is_acknowledged);
+        let leased = self.fleet.consensus.machine().read(|state| state.fleet.leases.keys().copied().collect());
+        Seen { leader, quorum, unreachable, leased, group }
     }
 
     /// What there is of doors whose clients have no DERP keys.
@@ -278,100 +285,8 @@ impl Status {
         let counts = kinds.map(|(space, what)| (what.to_owned(), self.fleet.view.count(space).keys as u64));
         counts.into_iter().filter(|(_, count)| *count > 0).collect()
     }
-
-    /// What works today but would not survive a loss, or confuses clients; a sentence each, with what to do.
-    fn warnings(&self, group: &Group) -> Vec<String> {
-        let nodes = self.fleet.directory.nodes();
-        let alive: Vec<&NodeEntry> = nodes.iter().filter(|node| self.fleet.is_heard(node.id())).collect();
-        let mut warnings = conflicts::among(alive.iter().map(|node| &node.record));
-        for node in &alive {
-            let said = &self.fleet.usability.of(node.id()).warnings;
-            warnings.extend(said.iter().map(|warning| format!("node `{}`: {warning}", node.record.name)));
-        }
-        warnings.extend(self.fleet.doors_wait_because().map(|why| format!("a door turns its clients away: {why}")));
-        warnings.extend(self.fleet.mesh_key_change());
-        let name = |id: &NodeId| nodes.get(*id).map_or_else(|| id.to_string(), |node| node.record.name.clone());
-        let voters: Vec<String> = group.voters.iter().map(name).collect();
-        match voters.as_slice() {
-            [only] if nodes.len() > 1 => {
-                let better = choose_voters(alive.into_iter());
-                let remedy = match better.len() {
-                    0 | 1 => "add nodes until three may vote (`raft.voter_eligible`)".to_owned(),
-                    count => format!("let {count} nodes vote: `causeway cluster voters {}`", nodes.typed(better.iter())),
-                };
-                warnings.push(format!(
-                    "`{only}` is the only voter: with its disk the fleet's configuration and map freeze for good; {remedy}"
-                ));
-            }
-            several if !several.is_empty() && several.len().is_multiple_of(2) => warnings.push(format!(
-                "{} nodes vote ({}), which survives no more losses than one less: the next node that may vote and is up to date gets a vote",
-                several.len(),
-                several.join(", ")
-            )),
-            _ => {}
-        }
-        warnings
-    }
-
-    fn problems(&self, seen: &Seen, nodes: &[v1::NodeSummary]) -> Vec<String> {
-        let mut problems = Vec::new();
-        if self.fleet_id().is_empty() {
-            problems.push(
-                self.fleet.join_problem().unwrap_or_else(|| "the fleet is not formed, or this node is not in it".to_owned()),
-            );
-        }
-        problems.extend(raft_problems(seen));
-        for summary in nodes {
-            let Some(node) = &summary.node else { continue };
-            let name = &node.name;
-            if !summary.heard {
-                let vote = if seen.group.voters.contains(&NodeId(node.node_id)) { ", a voter," } else { "" };
-                let is_successor =
-                    |other: &v1::NodeSummary| other.heard && other.node.as_ref().is_some_and(|other| other.name == *name);
-                problems.push(if nodes.iter().any(is_successor) {
-                    let id = NodeId(node.node_id);
-                    format!(
-                        "node `{name}` ({id}){vote} is not heard here, but another node of that name is: if its machine was rebuilt, evict the \
-                         old one (`causeway node evict {id}`)"
-                    )
-                } else {
-                    format!("node `{name}`{vote} is not heard here: its clients must reconnect elsewhere if it is down")
-                });
-            } else if summary.fenced {
-                problems.push(format!("node `{name}` is heard here but fenced: its heartbeats do not reach the leader"));
-            } else if (1..self.fleet.level()).contains(&summary.feature_level) {
-                problems
-                    .push(format!("node `{name}` runs a release that is too old for this fleet ({}): upgrade it", node.version));
-            } else if summary.role() == v1::RaftRole::None && !seen.group.voters.is_empty() {
-                problems.push(format!("node `{name}` is not in the fleet yet"));
-            }
-            let usability = self.fleet.usability.of(NodeId(node.node_id));
-            if summary.heard && !usability.aside_because.is_empty() {
-                problems.push(format!("node `{name}` takes no new clients: {}", usability.aside_because.join("; ")));
-            }
-        }
-        problems
-    }
 }
 
 fn whole_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-fn raft_problems(seen: &Seen) -> Vec<String> {
-    let mut problems = Vec::new();
-    if let Some(reason) = &seen.group.stopped {
-        problems.push(format!("this node left raft ({reason}): it keeps relaying; mend its disk and restart it"));
-    } else if !seen.group.voters.is_empty() && !seen.quorum {
-        let (lost, all) = (seen.unreachable.len(), seen.group.voters.len());
-        problems.push(if lost * 2 >= all {
-            format!(
-                "raft has no quorum ({lost} of {all} voters are not heard): configuration and map are frozen; packets and new clients are not \
-                 affected. Start them again; if their disks are lost, docs/operations/cli.md tells how to form the fleet anew"
-            )
-        } else {
-            "raft has no leader at the moment: configuration and map are frozen; packets and new clients are not affected".to_owned()
-        });
-    }
-    problems
 }

@@ -50,6 +50,8 @@ pub use turbo::{TurboCommand, TurboConnectArgs, TurboKeyArgs};
 pub use tx3::{ConnectArgs, ExposeArgs, IdentityArgs, Service, Tx3Command};
 pub use values::{AnyKeyArg, KeyArg, parse_duration};
 
+const FEATURE_LEVEL: &str = "feature-level";
+
 /// Operate a Causeway relay fleet, and use its tunnels and file transfer.
 #[derive(Debug, Parser)]
 #[command(name = "causeway", version = crate::VERSION, propagate_version = true)]
@@ -66,18 +68,43 @@ impl Cli {
     /// Parses a command line. Exits the process after printing help, the version or a usage error.
     #[must_use]
     pub fn typed(arguments: impl Iterator<Item = OsString>) -> Self {
+        Invocation::parse(arguments).cli
+    }
+}
+
+/// A parsed command line: [`Cli`], and the options that were added after its types were released.
+#[derive(Debug)]
+pub struct Invocation {
+    pub(crate) cli: Cli,
+    pub(crate) feature_level: Option<u32>,
+}
+
+impl Invocation {
+    /// Parses a command line. Exits the process after printing help, the version or a usage error.
+    #[must_use]
+    pub fn parse(arguments: impl Iterator<Item = OsString>) -> Self {
         let matches = definition().try_get_matches_from(separated::separate(arguments.collect()));
         let matches = matches.unwrap_or_else(|error| end(&error));
         if let Some(matches) = matches.subcommand_matches(man::COMMAND) {
             man::run(&documentation(), matches)
         }
-        Self::from_arg_matches(&matches).unwrap_or_else(|error| end(&error))
+        let init = matches.subcommand_matches("cluster").and_then(|cluster| cluster.subcommand_matches("init"));
+        let feature_level = init.and_then(|init| init.get_one(FEATURE_LEVEL).copied());
+        Self { cli: Cli::from_arg_matches(&matches).unwrap_or_else(|error| end(&error)), feature_level }
     }
 }
 
 /// The complete command line: [`Cli`], the parts that are not in the public types, and the layout of the help.
 fn definition() -> clap::Command {
-    help::lay_out(Cli::command().subcommand(man::command()))
+    let feature_level =
+        clap::Arg::new(FEATURE_LEVEL).long(FEATURE_LEVEL).value_name("N").value_parser(number::<u32>(1..=1000)).help(
+            "Start at this feature level, so that nodes of older releases can join [default: the highest that all nodes support]",
+        );
+    let root = Cli::command().mut_subcommands(|command| match command.get_name() {
+        "cluster" => command.mut_subcommands(|init| if init.get_name() == "init" { init.arg(&feature_level) } else { init }),
+        _ => command,
+    });
+    help::lay_out(root.subcommand(man::command()))
 }
 
 /// [`definition`] as the man pages and the reference describe it.

@@ -3,15 +3,14 @@
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use causeway_ops::cli::Cli;
+use causeway_ops::cli::Invocation;
 use causeway_ops::command;
 use causeway_ops::failure::Failure;
 use causeway_proto::text::printable;
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> ExitCode {
-    let cli = Cli::typed(std::env::args_os());
-    match command::run(cli, &mut io::stdout()).await {
+    match command::invoke(Invocation::parse(std::env::args_os()), &mut io::stdout()).await {
         Ok(()) => ExitCode::SUCCESS,
         // Whoever reads has read enough: `causeway presence ls | head`.
         Err(Failure::Failed(error)) if is_broken_pipe(&error) => ExitCode::SUCCESS,

@@ -24,6 +24,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .message_attribute(LISTENERS, "#[derive(Eq, Hash, ::serde::Serialize, ::serde::Deserialize)] #[serde(default)]")
         .field_attribute(format!("{LISTENERS}.by_name"), "#[serde(rename = \"listeners\")]")
         .compile_fds(descriptors)?;
+    tonic_prost_build::configure().bytes(".").compile_fds(protox::compile(["causeway/peer/peer.proto"], ["schema"])?)?;
     println!("cargo::rerun-if-changed=schema");
     Ok(())
 }

@@ -96,11 +96,11 @@ pub(crate) async fn keep_map_listing(fleet: Arc<Fleet>, cancel: CancellationToke
             continue;
         }
         let view = Arc::clone(&states.borrow());
-        let away = away(&view.fleet, &view.fenced, &fleet.usability.aside());
+        let away = away(&view.fleet, &view.fenced, &(&fleet.usability.aside() | &fleet.undialable()));
         for command in keeper.due(&view.fleet, &away, now) {
             tracing::info!(?command, "changing the DERP map");
             if let Err(error) = fleet.propose(command).await {
-                tracing::debug!(%error, "a change of the DERP map was not committed; it is proposed again");
+                tracing::debug!(%error, "a change of the DERP map was not committed; retrying");
             }
         }
     }

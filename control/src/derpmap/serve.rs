@@ -17,6 +17,7 @@ use super::build::build;
 use super::state::Nodes;
 use crate::durable::write_durably;
 use crate::raft::fleet_state::FleetState;
+use crate::raft::history::HistoryId;
 use crate::raft::state_machine::FleetView;
 
 /// Room for what stands around the map in its file.
@@ -33,6 +34,9 @@ pub(crate) struct MapFile {
 struct Kept {
     /// Index of the Raft log at which the map was made.
     applied_index: u64,
+    /// The history that the index belongs to.
+    #[serde(default)]
+    history: HistoryId,
     map: DerpMap,
 }
 
@@ -43,7 +47,7 @@ impl MapFile {
 
     /// The map of before; a file that cannot be used counts as none, because Raft soon has a map.
     fn read(&self) -> Option<Kept> {
-        let unusable = |reason: String| tracing::warn!(file = %self.path.display(), reason, "the last DERP map cannot be used");
+        let unusable = |reason: String| tracing::warn!(file = %self.path.display(), reason, "ignoring the stored DERP map, which is invalid");
         let mut json = Vec::new();
         let read = File::open(&self.path)
             .and_then(|file| file.take((DERP_MAP_LEN_MAX + FILE_HEAD_LEN_MAX) as u64).read_to_end(&mut json));
@@ -78,7 +82,7 @@ pub(crate) struct ServedMap {
     own: NodeId,
     file: MapFile,
     /// What Raft applied before is history that is being replayed: showing it would be a needless edit.
-    newest_index: u64,
+    newest: (HistoryId, u64),
     served: watch::Sender<Option<Arc<DerpMap>>>,
 }
 
@@ -87,11 +91,11 @@ impl ServedMap {
     pub(crate) fn new(file: MapFile, own: &v1::NodeRecord, standalone: bool) -> Self {
         let id = NodeId(own.node_id);
         let kept = file.read();
-        let newest_index = kept.as_ref().map_or(0, |kept| kept.applied_index);
+        let newest = kept.as_ref().map(|kept| (kept.history, kept.applied_index)).unwrap_or_default();
         let alone =
             || build(&FleetState { nodes: Nodes::from([(id, own.clone())]), ..FleetState::default() }).filter(|_| standalone);
         let map = kept.map(|kept| kept.map).or_else(alone).map(Arc::new);
-        Self { own: id, file, newest_index, served: watch::Sender::new(map) }
+        Self { own: id, file, newest, served: watch::Sender::new(map) }
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Option<Arc<DerpMap>>> {
@@ -108,24 +112,27 @@ impl ServedMap {
             // Only after a crash is an older file met, and then it serves until Raft answers.
             match crate::platform::blocking(move || file.write(&kept)).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::warn!(%error, file = %self.file.path.display(), "the DERP map cannot be kept on disk"),
-                Err(error) => tracing::error!(%error, "keeping the DERP map on disk failed"),
+                Ok(Err(error)) => {
+                    tracing::warn!(%error, file = %self.file.path.display(), "failed to store the DERP map on disk")
+                }
+                Err(error) => tracing::error!(%error, "the task that stores the DERP map failed"),
             }
         }
     }
 
     /// Serves the map of a newer state; what is to be kept, if it differs from what was served.
     fn take(&mut self, state: &FleetView) -> Option<Kept> {
-        if state.applied_index < self.newest_index || !state.fleet.nodes.contains_key(&self.own) {
+        let position = (state.history?, state.applied_index);
+        if position < self.newest || !state.fleet.nodes.contains_key(&self.own) {
             return None;
         }
-        self.newest_index = state.applied_index;
+        let is_same_history = std::mem::replace(&mut self.newest, position).0 == position.0;
         let map = build(&state.fleet)?;
-        if self.served.borrow().as_deref() == Some(&map) {
+        if is_same_history && self.served.borrow().as_deref() == Some(&map) {
             return None;
         }
         self.served.send_replace(Some(Arc::new(map.clone())));
-        Some(Kept { applied_index: state.applied_index, map })
+        Some(Kept { applied_index: state.applied_index, history: position.0, map })
     }
 }
 
@@ -140,7 +147,7 @@ mod tests {
         let mut fleet = FleetState::default();
         let nodes = names.iter().map(|name| sample_record(name, 1)).collect();
         fleet.form(&v1::FormFleet { fleet_id: "f".to_owned(), nodes, ..Default::default() });
-        FleetView { fleet: Arc::new(fleet), applied_index, ..FleetView::default() }
+        FleetView { fleet: Arc::new(fleet), applied_index, history: Some((0, 0)), ..FleetView::default() }
     }
 
     fn names(served: &ServedMap) -> Option<Vec<String>> {

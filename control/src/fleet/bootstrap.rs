@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_proto::id::{NodeId, RegionId};
-use causeway_rpc::v1;
 use causeway_rpc::v1::change_request::Change;
+use causeway_rpc::{initial_level, v1};
 use data_encoding::HEXLOWER;
 use rand::RngCore;
 use tokio::sync::watch;
@@ -20,8 +20,10 @@ use super::votes::{VOTERS_MAX, count_for};
 use super::{CALL_TIMEOUT, Fleet, conflicts, within};
 use crate::discovery::{NodeEntry, NodeSet};
 use crate::error::AdminError;
+use crate::level::{LEVEL_FIRST, LEVEL_KNOWN, level_told};
 use crate::raft::fleet_state::FleetState;
 use crate::raft::state_machine::FleetView;
+use crate::raft::types::Command;
 use crate::raft::{Consensus, Happenings, NotDone};
 
 /// A node that forms a fleet gets so long: an election and a commit over the slowest links.
@@ -55,17 +57,19 @@ impl News {
 }
 
 impl Fleet {
-    /// Makes this node the first member of a fleet and states the fleet's id; on a formed fleet it only reports.
+    /// Makes this node the first member of a fleet at feature `level`, and states the fleet's id; on a formed fleet it only reports.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` for a request that names no voters or not this node; `UNAVAILABLE` if no leader is elected in time.
-    pub(crate) async fn form(&self, request: v1::FormRequest) -> Result<v1::FormResponse, Status> {
+    pub(crate) async fn form(&self, request: v1::FormRequest, level: u32) -> Result<v1::FormResponse, Status> {
         let _alone = self.forming.lock().await;
         let voters: BTreeSet<NodeId> = request.voters.iter().copied().map(NodeId).collect();
         let mut already = !self.fleet_id().is_empty();
         if !already && self.consensus.is_pristine().await {
             if !voters.contains(&self.own.id()) || voters.len() > VOTERS_MAX || request.fleet_id.is_empty() {
-                return Err(Status::invalid_argument("a fleet is formed by one of its 1 to 5 voters, with an id"));
+                return Err(Status::invalid_argument(
+                    "invalid request: expected a fleet id and 1 to 5 voters, this node among them",
+                ));
             }
             tracing::info!(fleet_id = request.fleet_id, ?voters, "forming a fleet");
             self.consensus.initialize(&voters).await.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -79,7 +83,7 @@ impl Fleet {
                 return Ok(v1::FormResponse { fleet_id, already, voters: self.voters(), ask: 0 });
             }
             match self.consensus.leader() {
-                Some(leader) if leader == self.own.id() => self.state_fleet(&request).await?,
+                Some(leader) if leader == self.own.id() => self.state_fleet(&request, level.min(LEVEL_KNOWN)).await?,
                 Some(leader) => return Ok(v1::FormResponse { ask: leader.0, ..Default::default() }),
                 None => {}
             }
@@ -90,14 +94,24 @@ impl Fleet {
         }
     }
 
-    async fn state_fleet(&self, request: &v1::FormRequest) -> Result<(), Status> {
+    async fn state_fleet(&self, request: &v1::FormRequest, feature_level: u32) -> Result<(), Status> {
         let form = v1::FormFleet {
             fleet_id: request.fleet_id.clone(),
             join_closed: request.join_closed,
             operator_ca_der: request.operator_ca_der.clone(),
             nodes: request.nodes.clone(),
         };
-        match self.propose(v1::raft_command::Command::FormFleet(form)).await {
+        let stated = async {
+            // First, so that the fleet never exists at a lower level. The node that was asked to form it has checked the founders' levels.
+            self.consensus.apply_all_appended().await?;
+            if self.fleet_id().is_empty() && self.level() < feature_level {
+                self.consensus
+                    .propose(Command::new(v1::raft_command::Command::RaiseLevel(v1::RaiseLevel { feature_level })))
+                    .await?;
+            }
+            self.propose(v1::raft_command::Command::FormFleet(form)).await
+        };
+        match stated.await {
             // Refused means that somebody else was first, which the caller sees from the id.
             Ok(_) | Err(NotDone::Forward(_) | NotDone::TimedOut) => Ok(()),
             Err(error @ (NotDone::Stopped(_) | NotDone::NotYet(_))) => Err(Status::unavailable(error.to_string())),
@@ -120,13 +134,13 @@ pub(crate) async fn keep_standalone_formed(fleet: Arc<Fleet>, cancel: Cancellati
         ..Default::default()
     };
     while fleet.fleet_id().is_empty() {
-        match cancel.run_until_cancelled(fleet.form(request.clone())).await {
+        match cancel.run_until_cancelled(fleet.form(request.clone(), LEVEL_KNOWN)).await {
             None | Some(Ok(_)) => return,
             Some(Err(status)) if cancel.is_cancelled() => {
-                tracing::debug!(reason = status.message(), "told to stop before the fleet of one was formed");
+                tracing::debug!(reason = status.message(), "shutting down before the single-node fleet was formed");
                 return;
             }
-            Some(Err(status)) => tracing::warn!(reason = status.message(), "the fleet of one is not formed yet; trying again"),
+            Some(Err(status)) => tracing::warn!(reason = status.message(), "failed to form the single-node fleet; retrying"),
         }
     }
 }
@@ -144,6 +158,7 @@ fn new_fleet_id() -> String {
 pub(crate) async fn init_cluster(
     fleet: &Fleet,
     mut request: v1::InitClusterRequest,
+    level: Option<u32>,
 ) -> Result<v1::InitClusterResponse, AdminError> {
     request.join_policy = v1::JoinPolicy::told(request.joining, &request.join_policy);
     let join_closed = match request.join_policy.as_str() {
@@ -162,7 +177,13 @@ pub(crate) async fn init_cluster(
         grow(fleet, v1::GrowFleet { join_closed, operator_ca_der, ..v1::GrowFleet::default() }).await?;
     }
     if let Some(formed) = already_formed(fleet, &request)? {
-        return Ok(formed);
+        return match level.filter(|level| *level < fleet.level()) {
+            Some(level) => Err(AdminError::Refused(format!(
+                "the fleet exists already at feature level {}, which cannot be lowered to {level}",
+                fleet.level()
+            ))),
+            None => Ok(formed),
+        };
     }
     let wait = Duration::from_millis(request.wait_ms).min(WAIT_MAX);
     let nodes = wait_for_nodes(fleet, request.expected_nodes, wait).await?;
@@ -172,6 +193,24 @@ pub(crate) async fn init_cluster(
     }
     if let Some((_, theirs)) = seen.iter().find(|(_, answer)| !answer.fleet_id.is_empty()) {
         return found_formed(fleet, &request, &theirs.fleet_id).await;
+    }
+    // A silent seed may be a node of an existing fleet, which would stay apart from this one.
+    if request.expected_nodes == 0
+        && request.voters.is_empty()
+        && let Some(silent) = fleet.seed_failures().first()
+    {
+        return Err(AdminError::Refused(format!(
+            "no fleet is formed: {silent}. To form a fleet without it, add --expect {}",
+            nodes.len()
+        )));
+    }
+    let shared = seen
+        .values()
+        .map(|answer| level_told(answer.node.as_ref().map_or(0, |node| node.feature_level)))
+        .fold(LEVEL_KNOWN, u32::min);
+    let level = level.unwrap_or(shared);
+    if !(LEVEL_FIRST..=shared).contains(&level) {
+        return Err(AdminError::Invalid(format!("invalid feature level {level}: these nodes support {LEVEL_FIRST} to {shared}")));
     }
     let reachable = |node: NodeId| node == fleet.own.id() || seen.contains_key(&node);
     let copied = conflicts::among(nodes.iter().filter(|node| reachable(node.id())).map(|node| &node.record));
@@ -200,7 +239,7 @@ pub(crate) async fn init_cluster(
     // A voter that has state already (a fleet half formed) goes on; otherwise the one with the lowest id begins, whoever asks.
     let begun = voters.iter().find(|voter| seen.get(voter).is_some_and(|answer| !answer.pristine));
     let first = begun.or_else(|| voters.first()).copied().unwrap_or(fleet.own.id());
-    let formed = ask_to_form(fleet, first, form).await?;
+    let formed = ask_to_form(fleet, first, form, level).await?;
     if formed.already { found_formed(fleet, &request, &formed.fleet_id).await } else { Ok(formed) }
 }
 
@@ -215,7 +254,7 @@ async fn found_formed(
     // Dropped at once: the guard would freeze the state.
     drop(tokio::time::timeout(FORM_TIMEOUT, joined).await);
     already_formed(fleet, request)?.ok_or_else(|| {
-        let why = fleet.join_problem().unwrap_or_else(|| "it has not let this node in yet".to_owned());
+        let why = fleet.join_problem().unwrap_or_else(|| "it has not admitted this node yet".to_owned());
         AdminError::Unavailable(format!("other nodes are in the fleet {theirs} already, and nothing was changed: {why}"))
     })
 }
@@ -275,7 +314,9 @@ async fn grow(fleet: &Fleet, settings: v1::GrowFleet) -> Result<(), AdminError> 
             Err(error @ (NotDone::Stopped(_) | NotDone::NotYet(_))) => return Err(AdminError::Unavailable(error.to_string())),
             // After a start it takes a moment until the node leads itself.
             Err(NotDone::Forward(_) | NotDone::TimedOut) if Instant::now() < deadline => news.wait(deadline).await,
-            Err(error) => return Err(AdminError::TimedOut(format!("the fleet of one was not opened in time: {error}"))),
+            Err(error) => {
+                return Err(AdminError::TimedOut(format!("timed out opening the single-node fleet to other nodes: {error}")));
+            }
         }
     }
     Ok(())
@@ -326,7 +367,7 @@ fn other_join_policy(join_closed: bool, wanted: &str) -> Option<String> {
 }
 
 fn other_operator_ca(is: &[u8], wanted: &[u8]) -> Option<String> {
-    let has = if is.is_empty() { "it has no operators' CA" } else { "its operators' CA is another one" };
+    let has = if is.is_empty() { "it has no operator CA" } else { "it has a different operator CA" };
     (!wanted.is_empty() && wanted != is).then(|| format!("{has} (`causeway cluster access --operator-ca FILE` changes it)"))
 }
 
@@ -353,15 +394,15 @@ pub(super) async fn describe_everybody(
     mut nodes: Arc<NodeSet>,
 ) -> Result<(Arc<NodeSet>, BTreeMap<NodeId, v1::DescribeResponse>), AdminError> {
     for _ in 0..DESCRIBE_ROUNDS_MAX {
-        let mut seen = describe_all(fleet, &nodes).await;
-        seen.values_mut().for_each(|answer| remember(&fleet.directory, answer));
+        let seen = describe_all(fleet, &nodes).await;
+        seen.values().for_each(|answer| remember(&fleet.directory, answer));
         let known = fleet.directory.nodes();
         if known.iter().all(|node| nodes.get(node.id()).is_some()) {
             return Ok((nodes, seen));
         }
         nodes = known;
     }
-    Err(AdminError::Unavailable("nodes keep naming further nodes: wait until all are started, and try again".to_owned()))
+    Err(AdminError::Unavailable("more nodes keep appearing: wait until all have started, and try again".to_owned()))
 }
 
 pub(super) async fn describe_all(fleet: &Fleet, nodes: &NodeSet) -> BTreeMap<NodeId, v1::DescribeResponse> {
@@ -413,14 +454,21 @@ pub(super) fn named_voters(
 }
 
 /// Lets `first` form the fleet, going on where it says that another node leads.
-async fn ask_to_form(fleet: &Fleet, first: NodeId, form: v1::FormRequest) -> Result<v1::InitClusterResponse, AdminError> {
+async fn ask_to_form(
+    fleet: &Fleet,
+    first: NodeId,
+    form: v1::FormRequest,
+    level: u32,
+) -> Result<v1::InitClusterResponse, AdminError> {
     let mut node = first;
     for _ in 0..VOTERS_MAX {
         let answer = if node == fleet.own.id() {
-            fleet.form(form.clone()).await
+            fleet.form(form.clone(), level).await
         } else {
             match fleet.client(node) {
-                Ok(mut client) => within(FORM_TIMEOUT + CALL_TIMEOUT, client.form(form.clone())).await,
+                Ok(mut client) => {
+                    within(FORM_TIMEOUT + CALL_TIMEOUT, client.form(initial_level::attach(form.clone(), Some(level)))).await
+                }
                 Err(status) => Err(status),
             }
         };

@@ -151,17 +151,18 @@ impl Fleet {
                 let (heard, lost) = self.heard_and_lost_voters();
                 heard.len() > lost.len()
             };
-            while self.consensus.leader().is_none() && comes() {
+            // Followers name a leader that has stopped until they elect the next one.
+            while self.consensus.leader().is_none_or(|leader| !self.can_vote(leader)) && comes() {
                 tokio::time::sleep(LEADER_LOOK).await;
             }
         };
-        // Whoever is not elected by then is told of below.
+        // The caller reports a leader that is still missing.
         drop(tokio::time::timeout(ELECTION_MAX, election).await);
     }
 
-    /// The voters that are heard here, and those that are not.
-    pub(super) fn heard_and_lost_voters(&self) -> (Vec<NodeId>, Vec<NodeId>) {
-        self.consensus.group().voters.iter().partition(|voter| self.is_heard(**voter))
+    /// The voters that are reachable and run Raft, and the others.
+    fn heard_and_lost_voters(&self) -> (Vec<NodeId>, Vec<NodeId>) {
+        self.consensus.group().voters.iter().partition(|voter| self.is_heard(**voter) && self.can_vote(**voter))
     }
 
     /// Whether the fleet turns out to have evicted a node: the next leader tells.
@@ -222,13 +223,13 @@ impl Fleet {
     /// Why the fleet would be frozen without a node; `None` if it would not.
     pub(crate) fn majority_without(&self, node: NodeId) -> Option<String> {
         let group = self.consensus.group();
-        let numbers = majority_without(&group, node, |voter| self.is_heard(voter))?;
+        let numbers = majority_without(&group, node, |voter| self.is_available(voter))?;
         let nodes = self.directory.nodes();
-        let heard = group.voters.iter().filter(|voter| self.is_heard(**voter)).count();
-        let others = choose_voters(nodes.iter().filter(|other| other.id() != node && self.is_heard(other.id())));
+        let heard = group.voters.iter().filter(|voter| self.is_available(**voter)).count();
+        let others = choose_voters(nodes.iter().filter(|other| other.id() != node && self.is_available(other.id())));
         let remedy = if heard * 2 <= group.voters.len() {
-            let lost = group.voters.iter().filter(|voter| **voter != node && !self.is_heard(**voter));
-            format!("start the other voters first: {}", nodes.typed(lost))
+            let lost = group.voters.iter().filter(|voter| **voter != node && !self.is_available(**voter));
+            format!("start or repair the other voters first: {}", nodes.typed(lost))
         } else if others.is_empty() {
             "first add a node that is eligible to vote (`raft.voter_eligible`)".to_owned()
         } else {
@@ -245,7 +246,7 @@ impl Fleet {
             "the fleet has no leader at the moment: try again".to_owned()
         } else {
             format!(
-                "the fleet has no quorum and cannot be changed: {} of its {} voters are reachable, and {} are needed; start \
+                "the fleet has no quorum and cannot be changed: {} of its {} voters are available, and {} are needed; start \
                  these voters first: {}",
                 heard.len(),
                 voters,
@@ -257,9 +258,9 @@ impl Fleet {
 
     pub(super) fn not_in_time(&self) -> AdminError {
         let voters = self.consensus.group().voters;
-        let heard = voters.iter().filter(|voter| self.is_heard(**voter)).count();
+        let heard = voters.iter().filter(|voter| self.is_available(**voter)).count();
         AdminError::TimedOut(format!(
-            "the change was not committed in time ({heard} of {} voters are reachable) and may still take effect; check \
+            "the change was not committed in time ({heard} of {} voters are available) and may still take effect; check \
              `causeway cluster status` before you try again",
             voters.len()
         ))

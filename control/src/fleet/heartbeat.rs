@@ -54,7 +54,7 @@ impl Fleet {
             Ok(mut client) => within(CALL_TIMEOUT, client.heartbeat(heartbeat)).await,
             Err(status) => Err(status),
         };
-        answer.inspect_err(|status| tracing::debug!(%to, reason = status.message(), "a heartbeat was not taken")).ok()
+        answer.inspect_err(|status| tracing::debug!(%to, reason = status.message(), "a heartbeat failed")).ok()
     }
 
     /// Sends one heartbeat; whether `leader` took it as the leader.
@@ -127,9 +127,9 @@ pub(crate) async fn drive_fences(fleet: Arc<Fleet>, cancel: CancellationToken) {
         }
         let commands = fleet.fences.lock().handle_timeout(now);
         for command in commands {
-            tracing::info!(?command, "proposing by silence or sign of life");
+            tracing::info!(?command, "proposing a change of a fence");
             if let Err(error) = fleet.consensus.propose(Command::presence(&command)).await {
-                tracing::debug!(%error, "a fence was not committed; it is proposed again");
+                tracing::debug!(%error, "a fence was not committed; retrying");
             }
         }
     }

@@ -47,7 +47,7 @@ fn must_stay(node: NodeId, members: &[Member], leases: &Leases) -> Option<String
             format!("{rule} may be out of service, and `{name}` is in maintenance ({}): wait until it is back", lease.why)
         }
         None => format!(
-            "{rule} may be out of service, and `{name}` is unreachable: start it, or evict it (`causeway node evict {id}`)"
+            "{rule} may be out of service, and `{name}` is unavailable: repair or start it, or evict it (`causeway node evict {id}`)"
         ),
     })
 }

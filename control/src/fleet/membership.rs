@@ -13,13 +13,11 @@ use tokio_util::sync::CancellationToken;
 use super::conflicts::other_region;
 use super::votes::{Member, next_voters};
 use super::{Fleet, now};
-use crate::error::{AdminError, Fatal};
+use crate::error::AdminError;
 use crate::raft::{Group, NotDone};
 
 /// Between looks at who is a member but should not be, or the reverse.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Between questions whether this node is evicted, while it hears no voter.
-const EVICTION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Nodes that an operator wants to vote get so long to prove that they follow.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(4);
 /// All nodes notice within this that one has fallen silent, and say so.
@@ -34,24 +32,6 @@ pub(crate) async fn keep_members(fleet: Arc<Fleet>, cancel: CancellationToken) {
             fleet.mend_members().await;
         } else {
             fleet.steadiness.lock().forget();
-        }
-    }
-}
-
-/// Notices that the fleet evicted this node while it was off: its own Raft never learns of that, because nobody speaks to it, but its
-/// clients reach nobody here and must go elsewhere.
-pub(crate) async fn notice_eviction(fleet: Arc<Fleet>, cancel: CancellationToken) {
-    let mut ticks = tokio::time::interval_at(Instant::now() + EVICTION_CHECK_INTERVAL, EVICTION_CHECK_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    while cancel.run_until_cancelled(ticks.tick()).await.is_some() {
-        let others: Vec<NodeId> = fleet.consensus.group().voters.into_iter().filter(|voter| *voter != fleet.own.id()).collect();
-        // Whoever is heard has not refused this node.
-        if others.iter().any(|voter| fleet.is_heard(*voter)) {
-            continue;
-        }
-        let asked = futures::future::join_all(others.iter().map(|voter| fleet.peers.says_evicted(*voter)));
-        if cancel.run_until_cancelled(asked).await.is_some_and(|told| told.contains(&true)) {
-            fleet.fail(Fatal::Evicted);
         }
     }
 }
@@ -76,13 +56,16 @@ impl Fleet {
     pub(super) fn look_at_members(&self) -> Vec<Member> {
         let (group, status, now) = (self.consensus.group(), self.consensus.status(), now());
         let view = Arc::clone(&self.consensus.machine().subscribe().borrow());
-        let alive = |id: NodeId| self.is_heard(id) && !view.fenced.contains(&id);
+        let alive = |id: NodeId| self.is_available(id) && !view.fenced.contains(&id);
         let followed: Vec<(NodeId, bool, u64)> = status
             .members
             .iter()
             .map(|member| (NodeId(member.node_id), alive(NodeId(member.node_id)), member.matched_index))
             .collect();
-        let is_lost = |id: &NodeId| view.fenced.contains(id) && self.is_silent(*id);
+        let undialable = self.undialable();
+        let is_lost = |id: &NodeId| {
+            (view.fenced.contains(id) && !self.is_reachable(*id)) || undialable.contains(id) || self.raft_fault(*id).is_some()
+        };
         let lost = group.members.iter().copied().filter(is_lost).collect();
         let mut steadiness = self.steadiness.lock();
         steadiness.look(status.committed_index, &followed, &lost, now);
@@ -104,15 +87,6 @@ impl Fleet {
         let evicted = view.fleet.evicted.iter().filter(|(id, _)| group.members.contains(id));
         let known = view.fleet.nodes.iter().map(|(id, record)| (id, record, false));
         known.chain(evicted.map(|(id, record)| (id, record, true))).map(member).collect()
-    }
-
-    /// The voter that should lead when this node, which does, ends: the one that is furthest.
-    pub(crate) fn heir_of_leadership(&self) -> Option<NodeId> {
-        let status = self.consensus.status();
-        let others = status.members.iter().filter(|member| member.voter && NodeId(member.node_id) != self.own.id());
-        let heard = others.filter(|member| self.is_heard(NodeId(member.node_id)));
-        let furthest = heard.max_by_key(|member| member.matched_index).map(|member| NodeId(member.node_id));
-        furthest.filter(|_| self.consensus.is_leader())
     }
 
     /// Replaces the voters at an operator's wish; only on the leader.
@@ -155,10 +129,10 @@ impl Fleet {
                 return Err(AdminError::Refused(format!("{name}: its configuration says `raft.voter_eligible = false`")));
             }
             if !member.alive {
-                return Err(AdminError::Refused(format!("{name} is not heard: start it, or name another")));
+                return Err(AdminError::Refused(format!("{name} is unavailable: start or repair it, or choose another node")));
             }
             if !member.votes && !member.steady {
-                behind = Some(format!("{name} has not been up to date for long enough yet, or is in maintenance: ask again"));
+                behind = Some(format!("{name} is in maintenance, or has only just caught up: try again"));
             }
         }
         Ok(behind)
@@ -178,26 +152,16 @@ impl Fleet {
         other_region(record, nodes.iter().filter(|(id, _)| !view.fenced.contains(id)).map(|(_, known)| known))
     }
 
-    /// Whether a node is alive, as far as this one hears.
-    pub(crate) fn is_heard(&self, node: NodeId) -> bool {
-        node == self.own.id() || self.view.hears(node)
-    }
-
-    /// Whether neither this node nor one that it hears has a sign of life of `node`: the way to it may be cut here alone.
-    fn is_silent(&self, node: NodeId) -> bool {
-        !self.is_heard(node) && self.view.heard_by(node).is_empty()
-    }
-
     /// What an operator is told who takes a living node for dead; `None` if nobody hears it. Others may name one that died a moment ago for
     /// some seconds more.
     pub(crate) async fn sign_of_life(&self, node: NodeId) -> Option<String> {
         let deadline = Instant::now() + SILENCE_AGREED;
         loop {
-            match self.view.heard_by(node).first() {
-                _ if self.is_heard(node) => return Some("is alive".to_owned()),
+            match self.view.transits(node).first() {
+                _ if self.is_heard(node) => return Some("is running".to_owned()),
                 None => return None,
                 Some(witness) if Instant::now() >= deadline => {
-                    return Some(format!("is alive (heard at {}, but not here)", self.name_of(*witness)));
+                    return Some(format!("is running (reachable through {}, but not directly)", self.name_of(*witness)));
                 }
                 Some(_) => tokio::time::sleep(CHECK_INTERVAL).await,
             }
@@ -219,7 +183,7 @@ pub(crate) fn majority_without(group: &Group, node: NodeId, is_heard: impl Fn(No
         1 => Some("it is the only voter".to_owned()),
         _ if heard >= needed => None,
         _ => Some(format!(
-            "{needed} of the {all} voters are needed, and of the others {heard} {} heard",
+            "{needed} of the {all} voters are needed, and of the others {heard} {} available",
             if heard == 1 { "is" } else { "are" }
         )),
     }
@@ -227,7 +191,7 @@ pub(crate) fn majority_without(group: &Group, node: NodeId, is_heard: impl Fn(No
 
 fn report(node: &impl std::fmt::Debug, what: &str, done: Result<(), NotDone>) {
     match done {
-        Ok(()) => tracing::info!(?node, what, "changed raft's members"),
-        Err(error) => tracing::debug!(?node, what, %error, "could not change raft's members; trying again"),
+        Ok(()) => tracing::info!(?node, what, "changed the Raft membership"),
+        Err(error) => tracing::debug!(?node, what, %error, "failed to change the Raft membership; retrying"),
     }
 }

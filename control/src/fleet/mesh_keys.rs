@@ -8,12 +8,14 @@ use causeway_proto::id::NodeId;
 use causeway_proto::key::MeshKey;
 use causeway_rpc::v1;
 use futures::future::join_all;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::Fleet;
 use super::bootstrap::describe_all;
-use super::{Fleet, SealingKeys};
 use crate::identity::{FleetCa, FleetTrust, MeshTls};
+use crate::reports::DialError;
 
 /// Between looks at how far the other nodes are.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
@@ -23,13 +25,27 @@ type Given = (MeshKey, Option<MeshKey>);
 
 /// Takes up other mesh keys while the node runs.
 #[derive(Debug, Clone)]
-pub struct MeshKeys(watch::Sender<Given>);
+pub struct MeshKeys(watch::Sender<Given>, Arc<Mutex<Fingerprints>>);
+
+/// Those of the two keys. Deriving one takes a signature, so they are kept.
+type Fingerprints = (String, Option<String>);
+
+fn fingerprints((key, next): &Given) -> Fingerprints {
+    let of = |key: &MeshKey| FleetCa::derive(key).fingerprint().to_owned();
+    (of(key), next.as_ref().map(of))
+}
 
 impl MeshKeys {
     /// What the files hold at the start.
     #[must_use]
     pub fn new(key: MeshKey, next: Option<MeshKey>) -> Self {
-        Self(watch::Sender::new((key, next)))
+        let given = (key, next);
+        let fingerprints = Arc::new(Mutex::new(fingerprints(&given)));
+        Self(watch::Sender::new(given), fingerprints)
+    }
+
+    pub(super) fn fingerprints(&self) -> Fingerprints {
+        self.1.lock().clone()
     }
 
     /// The mesh key, and the one that comes next.
@@ -44,45 +60,55 @@ impl MeshKeys {
         let given = (key.clone(), next.cloned());
         self.0.send_if_modified(|known| {
             let changed = *known != given;
+            *self.1.lock() = fingerprints(&given);
             *known = given;
             changed
         })
     }
 }
 
-/// Brings the node's mesh keys into force, the next one as soon as all nodes know it.
-pub(crate) async fn change_mesh_keys(
+/// Applies changes of the node's mesh keys, and switches to the next one as soon as all nodes know it.
+pub(crate) fn change_mesh_keys(fleet: Arc<Fleet>, tls: Arc<MeshTls>, cancel: CancellationToken) -> impl Future<Output = ()> {
+    let given = fleet.mesh_keys.0.subscribe();
+    let started_with = given.borrow().clone();
+    follow_key_files(fleet, tls, given, started_with, cancel)
+}
+
+async fn follow_key_files(
     fleet: Arc<Fleet>,
-    keys: MeshKeys,
     tls: Arc<MeshTls>,
-    sealing: Arc<SealingKeys>,
+    mut given: watch::Receiver<Given>,
+    started_with: Given,
     cancel: CancellationToken,
 ) {
-    let mut given = keys.0.subscribe();
     let bring_into_force = async |key: &MeshKey, other: Option<&MeshKey>| {
         tls.set_trust(FleetTrust::new(key, other));
-        sealing.set(key, other);
+        fleet.keyring.set(key, other);
         // Shows the others the new certificate, and learns theirs.
         fleet.peers.renew();
         describe_all(&fleet, &fleet.directory.nodes()).await;
     };
     let work = async {
+        // The files may have changed before this task first runs.
+        let (mut key, mut next) = started_with;
         loop {
-            let (key, next) = given.borrow_and_update().clone();
             if let Some(next) = &next {
                 let authority = FleetCa::derive(next);
                 let mut uses_next = false;
                 while !given.has_changed().unwrap_or(true) {
                     let ignorant = fleet.ignorant_of(&tls, &authority).await;
-                    if !uses_next && ignorant.is_empty() && !fleet.fleet_id().is_empty() {
-                        tracing::info!(
-                            fingerprint = authority.fingerprint(),
-                            "every node knows the next mesh key: this one uses it now"
-                        );
+                    // A member that refuses the old key has finished the rotation, whoever else is silent.
+                    let is_overdue = tls.fingerprint() == authority.fingerprint()
+                        || fleet
+                            .members_with_other_key()
+                            .iter()
+                            .any(|(node, error)| *error == DialError::MeshKey(None) && !ignorant.contains(node));
+                    if !uses_next && (is_overdue || ignorant.is_empty() && !fleet.fleet_id().is_empty()) {
+                        tracing::info!(fingerprint = authority.fingerprint(), "switching to the next mesh key");
                         bring_into_force(next, Some(&key)).await;
                         uses_next = true;
                     }
-                    *fleet.mesh_key_change.lock() = Some(fleet.tell_change(&tls, &authority, &ignorant));
+                    *fleet.mesh_key_change.lock() = Some(fleet.rotation_progress(&tls, next, &authority, &ignorant));
                     tokio::select! {
                         () = tokio::time::sleep(LOOK_PERIOD) => {}
                         _ = given.changed() => given.mark_changed(),
@@ -92,7 +118,7 @@ pub(crate) async fn change_mesh_keys(
             } else if given.changed().await.is_err() {
                 return;
             }
-            let (key, next) = given.borrow().clone();
+            (key, next) = given.borrow_and_update().clone();
             tracing::info!(fingerprint = FleetCa::derive(&key).fingerprint(), next = next.is_some(), "the mesh key has changed");
             bring_into_force(&key, next.as_ref()).await;
         }
@@ -112,25 +138,40 @@ impl Fleet {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// How far the change is, for operators.
-    fn tell_change(&self, tls: &MeshTls, authority: &FleetCa, ignorant: &[NodeId]) -> String {
-        let names = |nodes: &[NodeId]| {
-            let mut names: Vec<String> = nodes.iter().map(|node| self.name_of(*node)).collect();
-            names.sort();
-            names.join(", ")
+    /// How far the rotation is. It asks for the last step only when nothing needs the old key any more.
+    fn rotation_progress(&self, tls: &MeshTls, next: &MeshKey, authority: &FleetCa, ignorant: &[NodeId]) -> String {
+        let (fingerprint, nodes) = (authority.fingerprint(), self.directory.nodes());
+        let uses_next = |node: NodeId| match self.report_of(node) {
+            _ if node == self.own.id() => tls.fingerprint() == fingerprint,
+            Some(known) => known.condition.presented_key == fingerprint,
+            None => self.is_heard(node) && tls.has_shown(node, authority),
         };
-        let fingerprint = authority.fingerprint();
-        if !ignorant.is_empty() {
-            return format!("the next mesh key ({fingerprint}) is not known to {} yet, or it does not answer", names(ignorant));
-        }
-        let nodes = self.directory.nodes();
         let behind: Vec<NodeId> =
-            nodes.others().filter(|node| node.admitted && !tls.has_shown(node.id(), authority)).map(|node| node.id()).collect();
-        if behind.is_empty() {
-            let in_use = v1::ClusterStatus::NEXT_MESH_KEY_IN_USE;
-            format!("{in_use} ({fingerprint}): put it in the place of the old one (docs/operations/rotation.md)")
+            nodes.iter().filter(|node| node.admitted && !uses_next(node.id())).map(|node| node.id()).collect();
+        if !ignorant.is_empty() {
+            format!("the next mesh key ({fingerprint}) is not known to {} yet, or it does not answer", self.names_of(ignorant))
+        } else if !behind.is_empty() || self.fleet_id().is_empty() {
+            format!("the next mesh key ({fingerprint}) is known to all nodes, and not used yet by {}", self.names_of(&behind))
+        } else if self.has_secrets_to_reseal(next) {
+            format!(
+                "the leader is resealing the fleet's secrets with the next mesh key ({fingerprint}): keep the old key until it has finished"
+            )
         } else {
-            format!("the next mesh key ({fingerprint}) is known to all nodes, and not used yet by {}", names(&behind))
+            let in_use = v1::ClusterStatus::NEXT_MESH_KEY_IN_USE;
+            format!("{in_use} ({fingerprint}): replace the old key with it (docs/operations/rotation.md)")
         }
+    }
+
+    /// Names the nodes that still trust the old key, if this one has finished the rotation.
+    pub(crate) fn unfinished_rotation(&self) -> Option<String> {
+        let ((current, _), nodes) = (self.mesh_keys.fingerprints(), self.directory.nodes());
+        let trusts_old = |node: &NodeId| self.report_of(*node).is_some_and(|known| known.condition.next_mesh_key == current);
+        let behind: Vec<NodeId> = nodes.others().map(|node| node.id()).filter(trusts_old).collect();
+        (!behind.is_empty()).then(|| {
+            format!(
+                "the old mesh key is still trusted by {}: replace it with the next key there, and reload",
+                self.names_of(&behind)
+            )
+        })
     }
 }

@@ -4,16 +4,23 @@
 mod bootstrap;
 pub(crate) mod change;
 mod checked;
+mod clocks;
 pub(crate) mod conflicts;
+mod first_contact;
+mod gossip;
+mod health;
 mod heartbeat;
 mod join;
 mod key_spaces;
+mod leadership;
 mod leases;
 mod membership;
 mod mesh_keys;
 mod orders;
+mod peer_service;
 mod proposer;
 mod recovery;
+mod relay;
 mod secrets;
 mod service;
 mod votes;
@@ -23,6 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::id::{BootId, Epoch, NodeId};
+use causeway_rpc::peer::peer_client::PeerClient;
 use causeway_rpc::v1::fleet_client::FleetClient;
 use causeway_rpc::{convert, v1};
 use parking_lot::Mutex;
@@ -30,28 +38,32 @@ use tokio::sync::watch;
 use tonic::Status;
 
 pub(crate) use bootstrap::{choose_voters, init_cluster, keep_standalone_formed};
+pub(crate) use first_contact::Starting;
+pub(crate) use gossip::exchange_reports;
 pub(crate) use heartbeat::{drive_fences, send_heartbeats};
-pub(crate) use join::{first_contact, meet_and_join};
+pub(crate) use join::meet_and_join;
 pub(crate) use key_spaces::allow_all_spaces;
+pub(crate) use leadership::{HANDOVER_TIMEOUT, keep_leader_connected};
 pub(crate) use leases::keep_leases;
-pub(crate) use membership::{keep_members, majority_without, notice_eviction};
+pub(crate) use membership::{keep_members, majority_without};
 pub use mesh_keys::MeshKeys;
 pub(crate) use mesh_keys::change_mesh_keys;
+pub(crate) use peer_service::PeerService;
 pub(crate) use proposer::propose_own_log;
-pub(crate) use recovery::end_recovery;
-pub(crate) use secrets::{SealingKeys, TX3, keep_secrets_readable};
 pub use secrets::{Secret, Secrets};
+pub(crate) use secrets::{TX3, keep_secrets_readable};
 pub(crate) use service::FleetService;
 
-use crate::config::{Deps, Tracing, WallClock};
-use crate::data_dir::DataDir;
+use crate::config::{Config, Deps, Tracing, WallClock};
+use crate::data_dir::{DataDir, SEALING_KEYS_FILE};
 use crate::discovery::Directory;
 use crate::error::Fatal;
-use crate::identity::PeerIdentity;
+use crate::identity::{Keyring, PeerIdentity};
 use crate::level::{HeardLevels, LEVEL_KNOWN};
 use crate::peers::{ChannelUse, MESSAGE_SIZE_MAX, PeerChannel, PeerChannels};
 use crate::presence::{FenceMonitor, OWNERS_MAX, OwnerLog, PresenceView};
 use crate::raft::Consensus;
+use crate::reports::Reports;
 use crate::usability::UsabilityBoard;
 use crate::watch::{OpsBucket, micros};
 
@@ -124,6 +136,9 @@ pub(crate) struct Fleet {
     pub(crate) view: Arc<PresenceView>,
     pub(crate) usability: Arc<UsabilityBoard>,
     pub(crate) owner_log: OwnerLog,
+    pub(crate) mesh_keys: MeshKeys,
+    keyring: Keyring,
+    reports: Reports,
     /// The highest epoch that each node has shown, and by which process first.
     seen: Mutex<BTreeMap<NodeId, Incarnation>>,
     fences: Mutex<FenceMonitor>,
@@ -138,6 +153,9 @@ pub(crate) struct Fleet {
     changing: tokio::sync::Mutex<()>,
     /// Why joining does not get on, for operators.
     join_problem: Mutex<Option<String>>,
+    /// Each seed that does not answer while this node is in no fleet, and why.
+    seed_failures: Mutex<Vec<String>>,
+    started_at: std::time::Instant,
     /// How far a change of the mesh key is, for operators.
     mesh_key_change: Mutex<Option<String>>,
     /// Held while the voters change, so that an operator's wish and the leader's own changes come one after the other.
@@ -171,7 +189,7 @@ impl Fleet {
         peers: PeerChannels,
         view: Arc<PresenceView>,
         owner_log: OwnerLog,
-        settle_time: Duration,
+        config: &Config,
     ) -> Self {
         Self {
             usability: Arc::new(UsabilityBoard::new(own.id())),
@@ -183,6 +201,11 @@ impl Fleet {
             peers,
             view,
             owner_log,
+            mesh_keys: MeshKeys::new(config.mesh_key.clone(), config.mesh_key_next.clone()),
+            keyring: Keyring::open(dir.path().join(SEALING_KEYS_FILE), &config.mesh_key, config.mesh_key_next.as_ref()),
+            reports: Reports::default(),
+            seed_failures: Mutex::default(),
+            started_at: now(),
             seen: Mutex::default(),
             fences: Mutex::default(),
             fatal: watch::Sender::default(),
@@ -193,7 +216,7 @@ impl Fleet {
             join_problem: Mutex::default(),
             mesh_key_change: Mutex::default(),
             changing_voters: tokio::sync::Mutex::default(),
-            steadiness: Mutex::new(votes::Steadiness::new(settle_time)),
+            steadiness: Mutex::new(votes::Steadiness::new(config.settle_time)),
             proposal_rates: Mutex::default(),
             _dir: dir,
         }
@@ -229,8 +252,17 @@ impl Fleet {
         micros((self.clock.0)())
     }
 
+    /// The wall clock, corrected if most peers disagree with it.
+    fn fleet_time_us(&self) -> u64 {
+        self.view.clock().corrected(self.now_us())
+    }
+
     pub(crate) fn join_problem(&self) -> Option<String> {
         self.join_problem.lock().clone()
+    }
+
+    pub(crate) fn seed_failures(&self) -> Vec<String> {
+        self.seed_failures.lock().clone()
     }
 
     pub(crate) fn mesh_key_change(&self) -> Option<String> {
@@ -240,6 +272,13 @@ impl Fleet {
     /// A node as messages to operators call it.
     pub(crate) fn name_of(&self, node: NodeId) -> String {
         self.directory.nodes().get(node).map_or_else(|| format!("node {node}"), |entry| format!("node `{}`", entry.record.name))
+    }
+
+    /// Several nodes, in the order of their names.
+    pub(crate) fn names_of(&self, nodes: &[NodeId]) -> String {
+        let mut names: Vec<String> = nodes.iter().map(|node| self.name_of(*node)).collect();
+        names.sort();
+        names.join(", ")
     }
 
     pub(crate) fn client(&self, node: NodeId) -> Result<FleetClient<PeerChannel>, Status> {
@@ -305,7 +344,7 @@ impl Fleet {
         let group = self.consensus.group();
         let may_lead = group.voters.contains(&from) && (cut_off || group.leader == Some(from));
         if from != self.own.id() && !may_lead {
-            tracing::debug!(%from, epoch = %theirs, "a node that does not lead tells of another process under this identity");
+            tracing::debug!(%from, epoch = %theirs, "ignoring a report of another process with this identity, because it is not from the leader");
             return;
         }
         self.fail(Fatal::OwnEpochSuperseded { ours: self.own.epoch, theirs });
@@ -327,6 +366,10 @@ fn now() -> std::time::Instant {
 /// A client with the limits of node-to-node calls.
 pub(crate) fn fleet_client(channel: PeerChannel) -> FleetClient<PeerChannel> {
     FleetClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX).max_encoding_message_size(MESSAGE_SIZE_MAX)
+}
+
+fn peer_client(channel: PeerChannel) -> PeerClient<PeerChannel> {
+    PeerClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX)
 }
 
 /// Awaits a peer's answer for a bounded time.

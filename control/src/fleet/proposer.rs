@@ -27,7 +27,7 @@ const REFUSED_WAIT: Duration = Duration::from_secs(5);
 
 /// Where the proposer goes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Next {
+pub(super) enum Next {
     /// With the operation of this sequence.
     From(u64),
     /// With all claims, at this sequence or later.
@@ -45,10 +45,16 @@ async fn run(fleet: &Fleet) {
     let mut next = Next::From(1);
     // The first command may be empty: it announces the epoch, which ends the claims of the process before.
     let mut announced = false;
+    let mut history = changes.borrow().history;
     loop {
+        // A recovery may have discarded claims that were acknowledged.
+        if std::mem::replace(&mut history, changes.borrow().history) != history && announced {
+            next = Next::Reset(0);
+        }
         let last_seq = *news.borrow_and_update();
         if announced && next == Next::From(last_seq + 1) {
-            if was_dropped(fleet, &changes.borrow_and_update()) {
+            let state = Arc::clone(&changes.borrow_and_update());
+            if was_dropped(fleet, &state) || state.history != history {
                 next = Next::Reset(0);
                 continue;
             }
@@ -95,7 +101,7 @@ fn was_dropped(fleet: &Fleet, view: &FleetView) -> bool {
 }
 
 /// The next command, and the sequence after what it covers.
-fn next_command(fleet: &Fleet, next: Next) -> (PresenceCommand, u64) {
+pub(super) fn next_command(fleet: &Fleet, next: Next) -> (PresenceCommand, u64) {
     let log = fleet.owner_log.identity();
     if let Next::From(seq) = next
         && let Ok(batch) = fleet.owner_log.ops_from(seq, BATCH_BYTES_MAX)

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use causeway_proto::key::MeshKey;
 use causeway_rpc::v1;
 use causeway_rpc::v1::change_request::Change;
@@ -49,23 +48,8 @@ impl std::fmt::Debug for Secret {
 #[derive(Debug, Clone)]
 pub struct Secrets {
     fleet: Arc<Fleet>,
-    keys: Arc<SealingKeys>,
     kind: &'static str,
     changes: watch::Receiver<Arc<FleetView>>,
-}
-
-/// Of the mesh keys in force: the first one seals, and while the mesh key is being rotated another one opens as well.
-#[derive(Debug)]
-pub(crate) struct SealingKeys(ArcSwap<(SealingKey, Option<SealingKey>)>);
-
-impl SealingKeys {
-    pub(crate) fn new(current: &MeshKey, other: Option<&MeshKey>) -> Self {
-        Self(ArcSwap::from_pointee((SealingKey::derive(current), other.map(SealingKey::derive))))
-    }
-
-    pub(crate) fn set(&self, current: &MeshKey, other: Option<&MeshKey>) {
-        self.0.store(Self::new(current, other).0.into_inner());
-    }
 }
 
 fn about(secret: &v1::Secret) -> String {
@@ -89,9 +73,9 @@ pub(super) fn check(state: &Replicated, put: &v1::PutSecret) -> Result<(), Strin
 }
 
 impl Secrets {
-    pub(crate) fn new(fleet: Arc<Fleet>, keys: Arc<SealingKeys>, kind: &'static str) -> Self {
+    pub(crate) fn new(fleet: Arc<Fleet>, kind: &'static str) -> Self {
         let changes = fleet.consensus.machine().subscribe();
-        Self { fleet, keys, kind, changes }
+        Self { fleet, kind, changes }
     }
 
     /// Those that this node's mesh keys open, in the order in which they came; `None` before the node is in a fleet.
@@ -100,8 +84,7 @@ impl Secrets {
         let state = Arc::clone(&self.changes.borrow().fleet);
         let of_kind = state.secrets.iter().filter(|secret| secret.kind == self.kind);
         let opened = of_kind.filter_map(|secret| {
-            let (current, other) = &**self.keys.0.load();
-            let value = std::iter::once(current).chain(other).find_map(|key| key.open(&about(secret), &secret.sealed))?;
+            let (value, _) = self.fleet.keyring.unseal(&about(secret), &secret.sealed)?;
             Some(Secret { name: secret.name.clone(), value })
         });
         (!state.fleet_id.is_empty()).then(|| opened.collect())
@@ -165,34 +148,65 @@ impl Secrets {
 
     fn sealed(&self, Secret { name, value }: &Secret) -> v1::Secret {
         let secret = v1::Secret { kind: self.kind.to_owned(), name: name.clone(), ..v1::Secret::default() };
-        let sealed = self.keys.0.load().0.seal(&about(&secret), value).into();
+        let sealed = self.fleet.keyring.seal(&about(&secret), value).into();
         v1::Secret { sealed, ..secret }
     }
 }
 
-/// While the mesh key is being rotated, the leader seals everything by its own: every node trusts that one, and knows it therefore.
-pub(crate) async fn keep_secrets_readable(fleet: Arc<Fleet>, keys: Arc<SealingKeys>, cancel: CancellationToken) {
+/// The leader reseals whatever an earlier mesh key sealed.
+pub(crate) async fn keep_secrets_readable(fleet: Arc<Fleet>, cancel: CancellationToken) {
     let work = async {
         loop {
-            let in_force = keys.0.load_full();
-            let secrets = if in_force.1.is_some() && fleet.consensus.is_leader() {
-                fleet.consensus.machine().read(|state| state.fleet.secrets.clone())
-            } else {
-                Vec::new()
-            };
-            for secret in secrets {
-                let about = about(&secret);
-                let Some(value) = in_force.1.as_ref().and_then(|other| other.open(&about, &secret.sealed)) else { continue };
-                let sealed = in_force.0.seal(&about, &value).into();
-                let put = Kind::PutSecret(v1::PutSecret { secret: Some(v1::Secret { sealed, ..secret.clone() }) });
-                let is_there = || fleet.consensus.machine().read(|state| state.fleet.secrets.contains(&secret));
-                let gone = || (!is_there()).then(|| "it was removed or replaced".to_owned());
-                if let Err(error) = fleet.propose_unless(gone, put).await {
-                    tracing::debug!(%error, "a secret stays sealed by the other mesh key; trying again");
-                }
+            drop(fleet.keyring.store());
+            if fleet.consensus.is_leader() {
+                fleet.reseal().await;
             }
             tokio::time::sleep(LOOK_PERIOD).await;
         }
     };
     cancel.run_until_cancelled(work).await;
+}
+
+impl Fleet {
+    fn secrets(&self) -> Vec<v1::Secret> {
+        self.consensus.machine().read(|state| state.fleet.secrets.clone())
+    }
+
+    async fn reseal(&self) {
+        let next = self.mesh_keys.given().1.map(|next| SealingKey::derive(&next));
+        for secret in self.secrets() {
+            let about = about(&secret);
+            let Some((value, false)) = self.keyring.unseal(&about, &secret.sealed) else { continue };
+            // An earlier leader was further along in the rotation than this one.
+            if next.as_ref().is_some_and(|next| next.open(&about, &secret.sealed).is_some()) {
+                continue;
+            }
+            let sealed = self.keyring.seal(&about, &value).into();
+            let put = Kind::PutSecret(v1::PutSecret { secret: Some(v1::Secret { sealed, ..secret.clone() }) });
+            let gone = || (!self.secrets().contains(&secret)).then(|| "it was removed or replaced".to_owned());
+            if let Err(error) = self.propose_unless(gone, put).await {
+                tracing::debug!(%error, "failed to reseal a secret; retrying");
+            }
+        }
+    }
+
+    /// Whether a secret that this node can read still needs another mesh key than `key`.
+    pub(super) fn has_secrets_to_reseal(&self, key: &MeshKey) -> bool {
+        let key = SealingKey::derive(key);
+        let is_readable = |secret: &&v1::Secret| self.keyring.unseal(&about(secret), &secret.sealed).is_some();
+        self.secrets().iter().filter(is_readable).any(|secret| key.open(&about(secret), &secret.sealed).is_none())
+    }
+
+    /// A problem for each secret that this node cannot read.
+    pub(crate) fn unreadable_secrets(&self) -> Vec<String> {
+        let unreadable =
+            self.secrets().into_iter().filter(|secret| self.keyring.unseal(&about(secret), &secret.sealed).is_none());
+        let problem = |secret: v1::Secret| {
+            format!(
+                "this node cannot unseal the {} certificate {}, which another mesh key sealed: start the leader once with that key as `mesh_key_file` and the current key as its next key, or remove the certificate (`causeway tx3 certificates --help`)",
+                secret.kind, secret.name
+            )
+        };
+        unreadable.map(problem).collect()
+    }
 }

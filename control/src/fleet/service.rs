@@ -10,13 +10,12 @@ use causeway_rpc::{convert, v1};
 use tonic::{Code, Request, Response, Status};
 
 use super::change::{Proposed, is_for_voters};
-use super::join::clock_difference;
 use super::proposer::BATCH_BYTES_MAX;
-use super::{Fleet, Incarnation, now};
+use super::{CALL_TIMEOUT, Fleet, Incarnation, clocks, now, within};
 use crate::AUDIT_TARGET;
 use crate::discovery::Directory;
 use crate::identity::PeerIdentity;
-use crate::level::Feature;
+use crate::level::{Feature, LEVEL_FIRST};
 use crate::peers::MESSAGE_SIZE_MAX;
 use crate::presence::Command as PresenceCommand;
 use crate::raft::NotDone;
@@ -61,7 +60,7 @@ impl FleetService {
             return Err(self.not_itself("a node may introduce only itself"));
         }
         check_record(&record).map_err(|reason| malformed(Status::invalid_argument(format!("field record: {reason}"))))?;
-        let clock_off = clock_difference(&record.name, caller.clock_us, &self.fleet.own.record.name, self.fleet.now_us());
+        let clock_off = clocks::refusal(&record.name, caller.clock_us, self.fleet.fleet_time_us());
         if clock_off.is_none() {
             introduce(&self.fleet.directory, record.clone()).map_err(malformed)?;
         }
@@ -71,6 +70,22 @@ impl FleetService {
             self.fleet.saw(peer.node_id, process)
         };
         Ok(Caller { record, before, clock_off })
+    }
+
+    /// Why the leader does not admit a new node that nobody can connect to. Its clients would get no packets from other nodes.
+    async fn dial_back(&self, record: &v1::NodeRecord) -> Option<String> {
+        let (fleet, node) = (&self.fleet, NodeId(record.node_id));
+        let is_member = fleet.consensus.machine().read(|state| state.fleet.nodes.contains_key(&node));
+        if !fleet.consensus.is_leader() || is_member || fleet.is_reachable(node) {
+            return None;
+        }
+        let request = v1::DescribeRequest { caller: Some(fleet.introduction()) };
+        let status = within(CALL_TIMEOUT, fleet.client(node).ok()?.describe(request)).await.err()?;
+        let error = fleet.peers.diagnose(&record.mesh_addr, Some(node), &status).await;
+        Some(format!(
+            "the leader cannot connect to it at {} ({error}): check its firewall and `advertise.mesh`",
+            record.mesh_addr
+        ))
     }
 
     fn not_itself(&self, what: &'static str) -> Status {
@@ -90,12 +105,11 @@ impl FleetService {
             return Err(self.not_itself("a node changes only its own claims"));
         }
         let (PresenceCommand::Apply { ops, .. } | PresenceCommand::Reset { ops, .. }) = command else {
-            let status = Status::permission_denied("only the leader fences and drops");
+            let status = Status::permission_denied("only the leader may fence nodes or drop their claims");
             return Err(self.refused.count(CallRefused::NotAllowed, status));
         };
         if !self.fleet.may(Feature::KeySpaces) && ops.iter().any(|op| op.key().client().is_none()) {
-            let status =
-                Status::failed_precondition("a node of the fleet may not know claims on other keys than those of DERP clients");
+            let status = Status::failed_precondition("the fleet's feature level allows claims only on DERP client keys");
             return Err(self.refused.count(CallRefused::NotAllowed, status));
         }
         if self.fleet.view.clock().too_far_ahead(ops, self.fleet.now_us()) {
@@ -109,7 +123,7 @@ impl FleetService {
         // A reset states at most what a node may hold; it costs no more than the burst.
         let ops = ops.len().min(BATCH_BYTES_MAX / PACKED_OP_LEN);
         self.fleet.proposal_wait(peer.node_id, ops).ok_or_else(|| {
-            let status = Status::resource_exhausted("this node proposes more operations than it may");
+            let status = Status::resource_exhausted("this node exceeds the rate limit for presence changes");
             self.refused.count(CallRefused::TooFast, status)
         })
     }
@@ -157,9 +171,12 @@ impl FleetApi for FleetService {
         let caller = request.into_inner().caller;
         let known = caller.as_ref().map_or(0, |caller| caller.feature_level);
         let Caller { record, before, clock_off } = self.meet(peer, caller)?;
-        // The leader's clock decides; others only tell who leads.
+        // The leader decides; others only say who leads.
         if let Some(difference) = clock_off.filter(|_| self.fleet.consensus.is_leader()) {
             return Err(self.refused.count(CallRefused::ClockOff, Status::failed_precondition(difference)));
+        }
+        if let Some(reason) = self.dial_back(&record).await {
+            return Ok(Response::new(v1::JoinResponse { outcome: Some(Outcome::Refused(reason)) }));
         }
         let outcome = match self.fleet.admit(record, known).await {
             Ok(Reply::Refused(reason)) => Some(Outcome::Refused(reason)),
@@ -226,13 +243,14 @@ impl FleetApi for FleetService {
 
     async fn form(&self, request: Request<v1::FormRequest>) -> Result<Response<v1::FormResponse>, Status> {
         self.identity_of(&request)?;
-        self.fleet.form(request.into_inner()).await.map(Response::new)
+        let level = causeway_rpc::initial_level::of(&request)?.unwrap_or(LEVEL_FIRST);
+        self.fleet.form(request.into_inner(), level).await.map(Response::new)
     }
 
     async fn get_leader_status(&self, request: Request<v1::GetLeaderStatusRequest>) -> Result<Response<v1::RaftStatus>, Status> {
         self.identity_of(&request)?;
         let status = self.fleet.consensus.status();
-        if status.leader_told { Ok(Response::new(status)) } else { Err(Status::unavailable("it does not lead")) }
+        if status.leader_told { Ok(Response::new(status)) } else { Err(Status::unavailable("it is not the leader")) }
     }
 
     async fn change(&self, request: Request<v1::ChangeRequest>) -> Result<Response<v1::ChangeResponse>, Status> {
@@ -243,15 +261,15 @@ impl FleetApi for FleetService {
         let order = self.fleet.order_for(&change, signed.as_ref());
         let order = order.map_err(|error| self.refused.count(CallRefused::NotAllowed, error.into()))?;
         if order.is_none() && is_for_voters(&change, peer.node_id) && !self.fleet.is_voter(peer.node_id) {
-            let status = Status::permission_denied("only voters pass changes on");
+            let status = Status::permission_denied("only voters may forward unsigned changes");
             return Err(self.refused.count(CallRefused::NotAllowed, status));
         }
         let (details, by) = (self.fleet.describe_change(&change), peer.node_id);
-        tracing::info!(change = details, %by, "a node passes a change on");
+        tracing::info!(change = details, %by, "a node forwarded a change");
         let who = order.as_ref().map(|order| format!("certificate {:?} through node {by}", order.who));
         let done = match self.fleet.propose_change(change, order).await {
             Ok(Proposed::Done) => Ok(Response::new(v1::ChangeResponse {})),
-            Ok(Proposed::NotLeader(_)) => Err(Status::unavailable("it does not lead any more: ask again")),
+            Ok(Proposed::NotLeader(_)) => Err(Status::unavailable("it is no longer the leader: try again")),
             Err(error) => Err(error.into()),
         };
         if let Some(who) = who {
@@ -270,7 +288,7 @@ fn propose_outcome(outcome: Result<Reply, NotDone>) -> Result<v1::propose_respon
         Ok(Reply::NeedsReset { at_least_seq }) => Outcome::ResetSeq(at_least_seq),
         Ok(Reply::Superseded { epoch, boot_id }) => Outcome::Superseded(Incarnation { epoch, boot_id }.to_message()),
         Ok(Reply::Refused(reason)) => Outcome::Refused(reason),
-        Ok(Reply::Nothing) => return Err(Status::internal("a command was applied as nothing")),
+        Ok(Reply::Nothing) => return Err(Status::internal("a command had no result")),
         Err(NotDone::Forward(leader)) => Outcome::Leader(leader.map_or(0, |leader| leader.0)),
         Err(error) => return Err(Status::unavailable(error.to_string())),
     })

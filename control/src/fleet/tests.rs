@@ -9,6 +9,7 @@ mod leases;
 mod levels;
 mod mesh_keys;
 mod orders;
+mod recovery;
 mod refusals;
 mod released;
 mod secrets;
@@ -232,6 +233,11 @@ async fn all_healthy(nodes: &[TestNode]) {
 
 fn init(expected_nodes: u32) -> v1::InitClusterRequest {
     v1::InitClusterRequest { expected_nodes, wait_ms: 20_000, ..Default::default() }
+}
+
+/// Forms a fleet at feature level 1, as earlier releases did.
+async fn form_at_first_level(node: &TestNode, request: v1::InitClusterRequest) {
+    node.handles.admin.init_cluster_at_level(request, Some(1)).await.unwrap();
 }
 
 fn key(byte: u8) -> ClaimKey {

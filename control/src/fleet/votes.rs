@@ -28,9 +28,9 @@ pub(super) struct Member {
     pub(super) leased: bool,
     /// By its lease it does not come back.
     pub(super) leaves: bool,
-    /// Heard here, and Raft has not fenced it.
+    /// Reachable from here, following the log, and not fenced.
     pub(super) alive: bool,
-    /// Neither heard here nor by the leader before: Raft has fenced it.
+    /// Of no use as a voter: fenced, unreachable by any route, or not following the log.
     pub(super) lost: bool,
     /// Lost for the settle time.
     pub(super) gone: bool,

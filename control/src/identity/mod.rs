@@ -2,6 +2,7 @@
 
 mod certificate;
 mod fleet_ca;
+mod keyring;
 mod node_key;
 mod operator;
 mod peer_stream;
@@ -11,6 +12,7 @@ mod tls;
 use causeway_proto::id::NodeId;
 
 pub use fleet_ca::{FleetCa, FleetTrust};
+pub(crate) use keyring::Keyring;
 pub use node_key::{NodeKey, NodeKeyError};
 pub use operator::Role;
 pub(crate) use operator::signer;
@@ -18,7 +20,6 @@ pub(crate) use operator::signer;
 pub(crate) use operator::tests::{Operator, Operators};
 pub use peer_stream::PeerStream;
 pub(crate) use sealing::SealingKey;
-pub(crate) use tls::Refusal;
 pub use tls::{Alpn, HANDSHAKE_TIMEOUT, MeshStream, MeshTls, MeshTlsError};
 
 /// Who stands behind a node-to-node connection, as proven by its certificate.

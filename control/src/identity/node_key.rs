@@ -1,8 +1,8 @@
 //! This node's Ed25519 identity key: created on first start, kept in the data directory, never leaves it.
 
 use std::fs;
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use causeway_proto::id::NodeId;
@@ -69,7 +69,7 @@ impl NodeKey {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let mut seed = Zeroizing::new([0; 32]);
                 rand::rng().fill_bytes(&mut *seed);
-                Self::write(path, &seed).map_err(io_error)?;
+                crate::durable::write_durably(path, &*seed).map_err(io_error)?;
                 Ok(Self::from_seed(&seed))
             }
             Err(error) => Err(io_error(error)),
@@ -87,16 +87,6 @@ impl NodeKey {
         let seed: Zeroizing<[u8; 32]> =
             Zeroizing::new(bytes.as_slice().try_into().map_err(|_| NodeKeyError::Damaged { path: path.to_owned() })?);
         Ok(Self::from_seed(&seed))
-    }
-
-    fn write(path: &Path, seed: &[u8; 32]) -> io::Result<()> {
-        // Written aside and renamed: a crash leaves no half key behind.
-        let aside = path.with_extension("tmp");
-        let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&aside)?;
-        file.write_all(seed)?;
-        file.sync_all()?;
-        fs::rename(&aside, path)?;
-        fs::File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
     }
 
     /// A key of a known seed: for tools and tests that keep keys themselves.

@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 const HKDF_LABEL: &[u8] = b"causeway fleet secrets v1";
 
 /// What one mesh key seals and opens.
-pub(crate) struct SealingKey(LessSafeKey);
+pub(crate) struct SealingKey(LessSafeKey, Zeroizing<[u8; 32]>);
 
 impl std::fmt::Debug for SealingKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -28,7 +28,15 @@ impl SealingKey {
         Hkdf::<Sha256>::new(None, mesh_key.expose_bytes())
             .expand(HKDF_LABEL, &mut *key)
             .expect("32 bytes are within HKDF's limit");
-        Self(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &*key).expect("the cipher's keys have 32 bytes")))
+        Self::from_bytes(&key)
+    }
+
+    pub(super) fn from_bytes(key: &[u8; 32]) -> Self {
+        Self(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).expect("the cipher's keys have 32 bytes")), Zeroizing::new(*key))
+    }
+
+    pub(super) fn bytes(&self) -> &[u8; 32] {
+        &self.1
     }
 
     /// Seals `value` together with what everybody may know `about` it. A nonce comes first.

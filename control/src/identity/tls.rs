@@ -60,7 +60,7 @@ pub enum MeshTlsError {
     /// The peer's certificate is from another mesh key, or it says ours is.
     #[error(
         "wrong mesh key: the peer's key has fingerprint {theirs}, ours {ours}; give both nodes the same mesh key file",
-        theirs = theirs.as_deref().unwrap_or("not told (it refused our certificate)")
+        theirs = theirs.as_deref().unwrap_or("unknown (it refused our certificate)")
     )]
     WrongMeshKey {
         /// Fingerprint in the peer's issuer name; `None` if the peer refused us before we saw it.
@@ -80,7 +80,7 @@ pub enum MeshTlsError {
     #[error("node {0} is evicted from the fleet")]
     NotAllowed(NodeId),
     /// One side does not speak the protocol that the other asked for.
-    #[error("the two nodes have no such application protocol in common")]
+    #[error("the peer does not support this protocol (ALPN)")]
     Protocol,
     /// Not done within [`HANDSHAKE_TIMEOUT`].
     #[error("no TLS handshake within {} s", HANDSHAKE_TIMEOUT.as_secs())]
@@ -91,15 +91,6 @@ pub enum MeshTlsError {
     /// The transport failed, or the peer broke TLS.
     #[error("{0}")]
     Io(#[from] io::Error),
-}
-
-/// Why a peer refuses this node's certificate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Refusal {
-    /// It was minted from another mesh key.
-    MeshKey,
-    /// The fleet has evicted this node.
-    Evicted,
 }
 
 /// Makes and accepts node-to-node connections.
@@ -348,14 +339,10 @@ impl MeshTls {
 
     /// Why `expected`, or whoever answers at `addr`, refuses our certificate, if it does. Under TLS 1.3 that is heard only after the
     /// handshake, where gRPC loses it.
-    pub(crate) async fn refusal_at(&self, addr: &str, expected: Option<NodeId>) -> Option<Refusal> {
+    pub(crate) async fn refusal_at(&self, addr: &str, expected: Option<NodeId>) -> Option<MeshTlsError> {
         let (mut stream, _) = self.connect_grpc(addr, expected).await.ok()?;
         let error = within_deadline(stream.read_u8()).await.ok()?.err()?;
-        match self.explain(error, &SeenIssuer::default()) {
-            MeshTlsError::WrongMeshKey { .. } => Some(Refusal::MeshKey),
-            MeshTlsError::NotAllowed(_) => Some(Refusal::Evicted),
-            _ => None,
-        }
+        Some(self.explain(error, &SeenIssuer::default()))
     }
 
     fn server_config(&self, issuer: &SeenIssuer, refused: &Arc<OnceLock<NodeId>>, spoken: &[Alpn]) -> ServerConfig {
@@ -394,7 +381,7 @@ impl MeshTls {
 
     /// Turns the peer's verified certificate into an identity, refusing evicted nodes.
     fn admit(&self, certificates: Option<&[CertificateDer<'_>]>) -> Result<PeerIdentity, MeshTlsError> {
-        let malformed = || io::Error::new(io::ErrorKind::InvalidData, "the peer's certificate is no node certificate");
+        let malformed = || io::Error::new(io::ErrorKind::InvalidData, "the peer's certificate is not a node certificate");
         let certificate = certificates.and_then(<[_]>::first).ok_or_else(malformed)?;
         let peer = identity_of(certificate).ok_or_else(malformed)?;
         let issuer = issuer_of(certificate).ok_or_else(malformed)?;

@@ -16,7 +16,7 @@ pub enum Validity {
     Live,
     /// As [`Self::Live`], but a heartbeat is late: the owner may have frozen just now.
     Late,
-    /// A peer whose stream is live here hears the owner.
+    /// A peer whose stream is live here hears the owner, or has a route to it.
     Vouched(NodeId),
     /// Its stream was never live here in this epoch, and Raft has not fenced it.
     Unfenced,
@@ -54,9 +54,9 @@ impl fmt::Display for Validity {
             Self::Own => f.write_str("own client"),
             Self::Live => f.write_str("watch stream live"),
             Self::Late => f.write_str("watch stream live, its heartbeat late"),
-            Self::Vouched(peer) => write!(f, "heard by {peer}"),
-            Self::Unfenced => f.write_str("known by Raft, not fenced, not yet heard"),
-            Self::Lost => f.write_str("not valid: watch stream lost and nobody hears it"),
+            Self::Vouched(peer) => write!(f, "reachable through {peer}"),
+            Self::Unfenced => f.write_str("known from Raft, not fenced, not yet connected"),
+            Self::Lost => f.write_str("not valid: watch stream lost, and no route through another node"),
             Self::Fenced => f.write_str("not valid: fenced by Raft"),
             Self::Evicted => f.write_str("not valid: evicted from the fleet"),
         }
@@ -222,6 +222,6 @@ mod tests {
         assert!(own.preference() > other.preference());
         assert_eq!(other.why(), "watch stream live, own region, home");
         let vouched = Candidate { validity: Validity::Vouched(NodeId(0xab)), own_region: false, hidden: true, ..other };
-        assert_eq!(vouched.why(), "heard by 00000000000000ab, home, hidden by a stale notice");
+        assert_eq!(vouched.why(), "reachable through 00000000000000ab, home, hidden by a stale notice");
     }
 }

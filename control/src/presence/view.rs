@@ -8,6 +8,7 @@ mod claims;
 mod counts;
 mod entry;
 mod event;
+mod from_relay;
 mod from_table;
 mod from_watch;
 mod hidden;

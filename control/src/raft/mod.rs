@@ -3,25 +3,26 @@
 mod codec;
 mod first_rules;
 pub(crate) mod fleet_state;
+pub(crate) mod history;
+mod instance;
 mod log;
 pub(crate) mod network;
-mod recovery;
 mod snapshot;
 mod snapshot_due;
 pub(crate) mod state_machine;
+mod storage;
 pub(crate) mod types;
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::{ClaimKind, KeySpace};
+use causeway_rpc::peer::{self, History};
 use causeway_rpc::v1;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::errors::{ClientWriteError, Fatal, ForwardToLeader, InitializeError, LinearizableReadError, RaftError};
+use openraft::errors::{ClientWriteError, ForwardToLeader, InitializeError, LinearizableReadError, RaftError};
 use openraft::metrics::WaitError;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{EmptyNode, Instant as _, RaftMetrics, ReadPolicy, ServerState};
@@ -29,22 +30,21 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 pub use log::LogError;
-pub(crate) use recovery::Recovery;
 pub use snapshot::SnapshotError;
+pub(crate) use storage::Storage;
 
 use crate::config::RaftProfile;
-use crate::durable::make_dir;
 use crate::peers::PeerChannels;
 use crate::presence::PresenceView;
 use crate::refusals::CallsRefused;
-use log::DiskLog;
+use history::Branch;
+use instance::{Instance, Launcher, Supervisor};
 use network::{IsNewest, Network, RaftService};
-use snapshot::SnapshotStore;
 use snapshot_due::SnapshotDue;
-use state_machine::StateMachine;
+use state_machine::{Replica, StateMachine};
 use types::{Command, Reply, TypeConfig};
 
-pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, Replica>;
 
 /// A snapshot is due when the log behind the last one exceeds this, or that snapshot's size if it is larger.
 const SNAPSHOT_LOG_BYTES_MIN: u64 = 256 << 20;
@@ -52,6 +52,8 @@ const SNAPSHOT_LOG_BYTES_MIN: u64 = 256 << 20;
 const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A proposal that is not committed by then has an unknown outcome.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A leader that no quorum has acknowledged for so long has lost it, or is about to.
+const QUORUM_ACK_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Why the group cannot be opened. Names the file.
 #[derive(Debug, thiserror::Error)]
@@ -63,7 +65,7 @@ pub enum OpenError {
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     /// openraft refuses its settings or what it finds on disk.
-    #[error("raft cannot start: {0}")]
+    #[error("cannot start Raft: {0}")]
     Raft(String),
 }
 
@@ -71,13 +73,13 @@ pub enum OpenError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NotDone {
     /// Ask that node; `None`: no leader is known at the moment.
-    #[error("this node does not lead")]
+    #[error("this node is not the leader")]
     Forward(Option<NodeId>),
     /// Not committed in time; it may yet be.
     #[error("no quorum answered in time")]
     TimedOut,
     /// Raft does not run here any more.
-    #[error("raft does not run here: {0}")]
+    #[error("Raft is not running on this node: {0}")]
     Stopped(String),
     /// Not every node of the fleet knows what was to be proposed; says which.
     #[error("{0}")]
@@ -87,14 +89,7 @@ pub(crate) enum NotDone {
 /// A running group on this node.
 #[derive(Clone)]
 pub(crate) struct Consensus {
-    raft: Raft,
-    machine: StateMachine,
-    log: DiskLog,
-    snapshots: SnapshotStore,
-    /// From the loss of most voters.
-    pub(crate) recovery: Recovery,
-    /// Raft's main task has ended, whether it still could say so (a panic leaves its metrics as they were) or not.
-    ended: Arc<AtomicBool>,
+    supervisor: Arc<Supervisor>,
 }
 
 /// Who leads and who belongs to the group, as of a moment.
@@ -114,6 +109,13 @@ pub(crate) struct Group {
     pub(crate) stopped: Option<String>,
 }
 
+impl Group {
+    /// On the leader: whether a quorum has acknowledged it recently.
+    pub(crate) fn is_acknowledged(&self) -> bool {
+        self.quorum_ack_age.is_some_and(|age| age <= QUORUM_ACK_AGE_MAX)
+    }
+}
+
 impl std::fmt::Debug for Consensus {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Consensus").finish_non_exhaustive()
@@ -121,13 +123,13 @@ impl std::fmt::Debug for Consensus {
 }
 
 impl Consensus {
-    /// Opens log and snapshot in `dir`, restores the state and takes part in elections from then on.
+    /// Opens log and snapshot, restores the state and takes part in elections from then on.
     ///
     /// # Errors
     /// [`OpenError`], naming the file.
     #[expect(clippy::too_many_arguments, reason = "called once, where everything is wired")]
     pub(crate) async fn open(
-        dir: &Path,
+        storage: Storage,
         own: NodeId,
         sender: v1::RaftSender,
         profile: RaftProfile,
@@ -136,84 +138,118 @@ impl Consensus {
         tracker: &TaskTracker,
         cancel: &CancellationToken,
     ) -> Result<Self, OpenError> {
-        make_dir(dir).map_err(|source| LogError::Io { path: dir.to_owned(), source })?;
-        let mut log = DiskLog::open(&dir.join("log"))?;
-        let recovery = Recovery::of(dir);
-        recovery.begin(&mut log, own).await.map_err(|source| LogError::Io { path: dir.to_owned(), source })?;
-        let snapshots = SnapshotStore::open(dir.join("snapshot"))?;
-        let machine = StateMachine::new(view, snapshots.clone());
-        let settings = types::settings(profile).map_err(|error| OpenError::Raft(error.to_string()))?;
-        let heartbeat = Duration::from_millis(settings.heartbeat_interval);
-        let network = Network::new(own, sender, peers, heartbeat, tracker.clone(), cancel.clone());
-        let raft = Raft::new(own.0, settings, network, log.clone(), machine.clone())
-            .await
-            .map_err(|error| OpenError::Raft(error.to_string()))?;
-        let consensus = Self { raft, machine, log, snapshots, recovery, ended: Arc::default() };
-        tracker.spawn(consensus.clone().note_end(cancel.clone()));
+        let network = Network::new(own, sender, peers, tracker.clone(), cancel.clone());
+        let launcher = Launcher { own, storage, profile, network, machine: StateMachine::new(view) };
+        let first = launcher.launch(None).await?;
+        let consensus = Self { supervisor: Arc::new(Supervisor::new(launcher, first)) };
+        tracker.spawn(Arc::clone(&consensus.supervisor).run(cancel.clone()));
         tracker.spawn(consensus.clone().take_snapshots(SNAPSHOT_LOG_BYTES_MIN, SNAPSHOT_CHECK_INTERVAL, cancel.clone()));
-        let (raft, cancel) = (consensus.raft.clone(), cancel.clone());
-        tracker.spawn(async move {
-            cancel.cancelled().await;
-            if let Err(error) = raft.shutdown().await {
-                tracing::warn!(%error, "raft did not shut down cleanly");
-            }
-        });
         Ok(consensus)
     }
 
     /// Answers peers' Raft calls.
     pub(crate) fn service(&self, refused: CallsRefused, is_newest: IsNewest, cancel: CancellationToken) -> RaftService {
-        RaftService::new(self.raft.clone(), self.snapshots.clone(), refused, is_newest, cancel)
+        RaftService::new(self.clone(), refused, is_newest, cancel)
     }
 
     /// The replicated state.
-    pub(crate) const fn machine(&self) -> &StateMachine {
-        &self.machine
+    pub(crate) fn machine(&self) -> &StateMachine {
+        self.supervisor.machine()
     }
 
-    /// Cloned out at once: holding the guard would freeze Raft.
+    fn instance(&self) -> Arc<Instance> {
+        self.supervisor.instance()
+    }
+
+    fn raft(&self) -> Raft {
+        self.instance().raft.clone()
+    }
+
+    /// The running Raft, if its idea of the leader counts.
+    fn active(&self) -> Option<Arc<Instance>> {
+        Some(self.instance()).filter(|instance| !instance.has_ended() && instance.is_in_history() && !self.is_changing_history())
+    }
+
+    /// As [`Self::active`], for a write or a consistent read.
+    fn serving(&self) -> Result<Raft, NotDone> {
+        let refusal = || self.instance().stopped_because().map_or(NotDone::Forward(None), NotDone::Stopped);
+        self.active().map(|instance| instance.raft.clone()).ok_or_else(refusal)
+    }
+
     fn metrics(&self) -> RaftMetrics<TypeConfig> {
-        let mut metrics = self.raft.metrics().borrow_watched().clone();
-        if self.has_ended() {
-            metrics.state = ServerState::Shutdown;
-            metrics.running_state = metrics.running_state.and(Err(Fatal::Panicked));
-        }
-        metrics
+        self.instance().metrics()
     }
 
-    fn has_ended(&self) -> bool {
-        self.ended.load(Ordering::Relaxed)
+    /// The branch of the log that this node is on.
+    pub(crate) fn history(&self) -> History {
+        self.instance().history.clone()
     }
 
-    /// Waits for the end of Raft's main task, which drops its end of the metrics, and takes note of it.
-    async fn note_end(self, cancel: CancellationToken) {
-        let mut metrics = self.raft.metrics();
-        while metrics.changed().await.is_ok() {}
-        self.ended.store(true, Ordering::Relaxed);
-        if !cancel.is_cancelled() {
-            let reason = self.group().stopped.unwrap_or_default();
-            tracing::error!(reason, "raft has ended on this node; it keeps relaying");
+    /// Whether the node is about to move to another history.
+    pub(crate) fn is_changing_history(&self) -> bool {
+        self.supervisor.is_changing_history()
+    }
+
+    /// Leaves the current history if `history` is a newer one of the same fleet. The node adopts it, unless it is among its lost voters.
+    pub(crate) fn meet_history(&self, history: &History) {
+        if self.machine().read(|state| state.fleet.fleet_id.is_empty() || state.fleet.fleet_id == history.fleet_id) {
+            self.supervisor.meet(history);
         }
+    }
+
+    /// Whether a recovery that this node has met gave up on `node`.
+    pub(crate) fn was_given_up(&self, node: NodeId) -> bool {
+        self.supervisor.newest_seen().has_lost(node)
+    }
+
+    /// Begins a history in which this node is the only voter and `lost` are evicted. A crash after this returns does not undo that.
+    pub(crate) fn recover(&self, lost: &[NodeId]) -> std::io::Result<()> {
+        self.supervisor.recover(lost.iter().map(|node| node.0).collect())
+    }
+
+    /// How far log and state are, for comparison with other nodes.
+    pub(crate) fn progress(&self) -> peer::Progress {
+        let instance = self.instance();
+        let (metrics, in_history) = (instance.metrics(), instance.is_in_history());
+        let (applied, (checksum, checksum_since)) = self.machine().read(|state| (state.applied_index(), state.checksum));
+        // The state may still be that of the run before.
+        let is_current = in_history && self.machine().subscribe().borrow().history == Some(instance.history.id());
+        peer::Progress {
+            last_log: instance.log.last().map(history::log_id_message),
+            committed_index: metrics.local_committed.map_or(0, |id| id.index),
+            applied_index: if is_current { applied } else { 0 },
+            checksum,
+            checksum_since,
+            in_history,
+        }
+    }
+
+    /// Whether the node's state is still that of a log that it has discarded.
+    pub(crate) fn is_rebuilding(&self) -> bool {
+        let instance = self.instance();
+        !instance.is_in_history() && instance.metrics().last_applied != self.machine().read(|state| state.last_applied)
     }
 
     /// Leader and members, as of now.
     pub(crate) fn group(&self) -> Group {
-        let metrics = self.metrics();
-        let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().map(NodeId).collect();
+        let instance = self.instance();
+        let metrics = instance.metrics();
+        let voters: BTreeSet<NodeId> = if instance.is_in_history() {
+            metrics.membership_config.voter_ids().map(NodeId).collect()
+        } else {
+            BTreeSet::from([NodeId(instance.history.id().1)])
+        };
         // A leader that is the only voter is its own quorum; openraft notes that with each write only.
         let alone = voters.len() == 1;
         let quorum_ack_age = metrics.last_quorum_acked.map(|at| if alone { Duration::ZERO } else { at.elapsed() });
         Group {
-            leader: metrics.current_leader.map(NodeId),
-            leads: metrics.state == ServerState::Leader,
+            leader: self.leader(),
+            leads: self.is_leader(),
             term: metrics.current_term,
             voters,
             members: metrics.membership_config.nodes().map(|(id, _)| NodeId(*id)).collect(),
             quorum_ack_age,
-            stopped: metrics.running_state.err().map(|fatal| match fatal {
-                Fatal::Panicked => "its task panicked".to_owned(),
-                fatal => fatal.to_string(),
-            }),
+            stopped: instance.stopped_because(),
         }
     }
 
@@ -235,14 +271,18 @@ impl Consensus {
             node_id: id.0,
             voter: group.voters.contains(id),
             matched_index: index(&metrics.replication.as_ref().and_then(|replication| *replication.get(&id.0)?)),
-            heartbeat_ms: metrics.heartbeat.as_ref().and_then(|sent| *sent.get(&id.0)?).map_or(0, |at| whole_ms(at.elapsed())),
+            heartbeat_ms: metrics
+                .heartbeat
+                .as_ref()
+                .and_then(|sent| *sent.get(&id.0)?)
+                .map_or(0, |at| whole_ms(at.elapsed()).max(1)),
             ..Default::default()
         };
         v1::RaftStatus {
             node_id: metrics.id,
             state: state.word(),
             term: metrics.current_term,
-            leader: metrics.current_leader.unwrap_or_default(),
+            leader: group.leader.map_or(0, |leader| leader.0),
             last_log_index: metrics.last_log_index.unwrap_or_default(),
             committed_index: index(&metrics.local_committed),
             applied_index: index(&metrics.last_applied),
@@ -256,15 +296,24 @@ impl Consensus {
         }
     }
 
-    /// Returns once a leader is known that is not `was`; never if Raft has ended here.
+    /// Returns once a leader is known that is not `was`.
     pub(crate) async fn leader_other_than(&self, was: Option<NodeId>) -> NodeId {
-        let mut changes = self.raft.server_metrics();
+        let mut instances = self.supervisor.current.subscribe();
         loop {
-            let now = changes.borrow_watched().current_leader.map(NodeId);
-            match now {
-                Some(leader) if now != was => return leader,
-                _ if changes.changed().await.is_err() => return std::future::pending().await,
-                _ => {}
+            let mut changes = instances.borrow_and_update().raft.server_metrics();
+            let elected = async {
+                loop {
+                    let now = changes.borrow_watched().current_leader.map(NodeId);
+                    match now.filter(|_| now != was && self.active().is_some()) {
+                        Some(leader) => return leader,
+                        None if changes.changed().await.is_err() => return std::future::pending().await,
+                        None => {}
+                    }
+                }
+            };
+            tokio::select! {
+                leader = elected => return leader,
+                _ = instances.changed() => {}
             }
         }
     }
@@ -273,38 +322,36 @@ impl Consensus {
     pub(crate) async fn hand_over_to(&self, heir: NodeId) {
         let was = self.leader();
         // Of a task that has ended nobody expects anything.
-        if self.raft.trigger().transfer_leader(heir.0).await.is_ok() {
+        if self.raft().trigger().transfer_leader(heir.0).await.is_ok() {
             self.leader_other_than(was).await;
         }
     }
 
-    /// Notices whatever happens to the group from now on, elections above all.
+    /// Notices whatever happens to the group from now on, elections above all, until Raft restarts.
     pub(crate) fn happenings(&self) -> Happenings {
-        Happenings(self.raft.metrics())
+        Happenings(self.raft().metrics())
     }
 
     /// The leader, if one is known.
     pub(crate) fn leader(&self) -> Option<NodeId> {
-        let leader = self.raft.metrics().borrow_watched().current_leader;
-        // Of a task that has ended nothing is heard any more.
-        leader.filter(|_| !self.has_ended()).map(NodeId)
+        self.active()?.raft.metrics().borrow_watched().current_leader.map(NodeId)
     }
 
     /// Whether this node leads.
     pub(crate) fn is_leader(&self) -> bool {
-        !self.has_ended() && self.raft.metrics().borrow_watched().state == ServerState::Leader
+        self.active().is_some_and(|instance| instance.raft.metrics().borrow_watched().state == ServerState::Leader)
     }
 
     /// Lets Raft's main task panic.
     #[cfg(test)]
     pub(crate) async fn panic(&self) {
-        let ended: Result<(), _> = self.raft.with_raft_state(|_| panic!("on purpose")).await;
+        let ended: Result<(), _> = self.raft().with_raft_state(|_| panic!("on purpose")).await;
         assert!(ended.is_err());
     }
 
     /// Whether this node has never voted nor stored an entry. `false` if Raft has ended.
     pub(crate) async fn is_pristine(&self) -> bool {
-        matches!(self.raft.is_initialized().await, Ok(false))
+        matches!(self.raft().is_initialized().await, Ok(false))
     }
 
     /// Makes the group of `voters`; only on a pristine node, which must be one of them. Whether it was pristine.
@@ -313,7 +360,7 @@ impl Consensus {
     /// [`NotDone::Stopped`].
     pub(crate) async fn initialize(&self, voters: &BTreeSet<NodeId>) -> Result<bool, NotDone> {
         let members: BTreeSet<u64> = voters.iter().map(|voter| voter.0).collect();
-        match self.raft.initialize(members).await {
+        match self.raft().initialize(members).await {
             Ok(()) => Ok(true),
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(false),
             Err(error) => Err(NotDone::Stopped(error.to_string())),
@@ -325,7 +372,7 @@ impl Consensus {
     /// # Errors
     /// [`NotDone`].
     pub(crate) async fn propose(&self, command: Command) -> Result<Reply, NotDone> {
-        let written = tokio::time::timeout(PROPOSE_TIMEOUT, self.raft.client_write(command)).await;
+        let written = tokio::time::timeout(PROPOSE_TIMEOUT, self.serving()?.client_write(command)).await;
         match written.map_err(|_| NotDone::TimedOut)? {
             Ok(response) => Ok(response.data),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => Err(not_leader(&forward)),
@@ -340,7 +387,7 @@ impl Consensus {
     /// [`NotDone::TimedOut`] without a quorum; [`NotDone::Stopped`].
     pub(crate) async fn apply_all_appended(&self) -> Result<(), NotDone> {
         let appended = self.metrics().last_log_index;
-        let applied = self.raft.wait(Some(PROPOSE_TIMEOUT)).applied_index_at_least(appended, "a change is checked").await;
+        let applied = self.raft().wait(Some(PROPOSE_TIMEOUT)).applied_index_at_least(appended, "a change is checked").await;
         match applied {
             Ok(_) => Ok(()),
             Err(WaitError::Timeout(..)) => Err(NotDone::TimedOut),
@@ -353,7 +400,7 @@ impl Consensus {
     /// # Errors
     /// [`NotDone`]; another change of members being under way counts as [`NotDone::TimedOut`].
     pub(crate) async fn add_learner(&self, node: NodeId) -> Result<(), NotDone> {
-        let added = tokio::time::timeout(PROPOSE_TIMEOUT, self.raft.add_learner(node.0, EmptyNode {}, false)).await;
+        let added = tokio::time::timeout(PROPOSE_TIMEOUT, self.raft().add_learner(node.0, EmptyNode {}, false)).await;
         member_change(added.map_err(|_| NotDone::TimedOut)?)
     }
 
@@ -375,7 +422,7 @@ impl Consensus {
     }
 
     async fn change_members(&self, change: openraft::ChangeMembers<u64, EmptyNode>) -> Result<(), NotDone> {
-        let changed = tokio::time::timeout(PROPOSE_TIMEOUT, self.raft.change_membership(change, true)).await;
+        let changed = tokio::time::timeout(PROPOSE_TIMEOUT, self.raft().change_membership(change, true)).await;
         member_change(changed.map_err(|_| NotDone::TimedOut)?)
     }
 
@@ -393,7 +440,7 @@ impl Consensus {
     /// # Errors
     /// [`NotDone`].
     pub(crate) async fn ensure_linearizable(&self) -> Result<(), NotDone> {
-        let read = tokio::time::timeout(PROPOSE_TIMEOUT, self.raft.ensure_linearizable(ReadPolicy::ReadIndex)).await;
+        let read = tokio::time::timeout(PROPOSE_TIMEOUT, self.serving()?.ensure_linearizable(ReadPolicy::ReadIndex)).await;
         match read.map_err(|_| NotDone::TimedOut)? {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => Err(not_leader(&forward)),
@@ -407,30 +454,37 @@ impl Consensus {
     /// # Errors
     /// [`NotDone::Stopped`].
     pub(crate) async fn snapshot(&self) -> Result<(), NotDone> {
-        self.raft.trigger().snapshot().await.map_err(|error| NotDone::Stopped(error.to_string()))
+        self.raft().trigger().snapshot().await.map_err(|error| NotDone::Stopped(error.to_string()))
     }
 
     /// Drops everything that the snapshot holds from the log, so that a new member needs the snapshot.
     #[cfg(test)]
     pub(crate) async fn purge(&self) {
         let snapshot = self.metrics().snapshot.expect("there is a snapshot");
-        self.raft.trigger().purge_log(snapshot.index).await.expect("raft runs");
+        self.raft().trigger().purge_log(snapshot.index).await.expect("raft runs");
     }
 
     /// Takes a snapshot whenever more than `bytes_min`, or the last snapshot's size, was appended since the last one.
     pub(crate) async fn take_snapshots(self, bytes_min: u64, check_interval: Duration, cancel: CancellationToken) {
-        let mut due = SnapshotDue::default();
+        let (mut due, mut measured) = (SnapshotDue::default(), std::sync::Weak::new());
         let mut ticks = tokio::time::interval(check_interval);
         while cancel.run_until_cancelled(ticks.tick()).await.is_some() {
-            let metrics = self.metrics();
+            let instance = self.instance();
+            // Sizes and indexes are those of one run's files.
+            if !std::ptr::eq(measured.as_ptr(), Arc::as_ptr(&instance)) {
+                (due, measured) = (SnapshotDue::default(), Arc::downgrade(&instance));
+            }
+            let metrics = instance.metrics();
             let index = |id: Option<types::LogId>| id.map_or(0, |id| id.index);
             let (applied, snapshot) = (index(metrics.last_applied), index(metrics.snapshot));
-            let bytes_max = bytes_min.max(self.snapshots.size());
-            let is_due = due.is_to_be_taken(self.log.appended(), bytes_max, applied, snapshot);
+            let bytes_max = bytes_min.max(instance.snapshots.size());
+            let is_due = due.is_to_be_taken(instance.log.appended(), bytes_max, applied, snapshot);
             // A node that is set back to a release that does not know the fleet's level must find that out when it starts.
-            let level = self.machine.read(|state| state.fleet.level());
-            if (is_due || !self.snapshots.is_marked_for(level)) && self.snapshot().await.is_err() {
-                return;
+            let level = self.machine().read(|state| state.fleet.level());
+            if (is_due || !instance.snapshots.is_marked_for(level))
+                && let Err(error) = self.snapshot().await
+            {
+                tracing::debug!(%error, "no snapshot was taken");
             }
         }
     }

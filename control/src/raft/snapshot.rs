@@ -46,7 +46,7 @@ pub enum SnapshotError {
     },
     /// The content is not what was written.
     #[error(
-        "raft snapshot {path} is damaged ({what}): nothing was changed. If the voters are healthy, move the data directory away and start as a new node; otherwise restore the file"
+        "raft snapshot {path} is damaged ({what}): nothing was changed. If the voters are healthy, start this node with an empty data directory and evict its old id; otherwise restore the file"
     )]
     Damaged {
         /// The file.
@@ -154,6 +154,15 @@ impl SnapshotStore {
         Ok(Self { inner: Arc::new(inner) })
     }
 
+    /// Reads the current snapshot in `dir`, if there is one, without changing anything.
+    pub(crate) fn check(dir: &Path) -> Result<(), SnapshotError> {
+        match files(dir, SUFFIX).ok().and_then(|files| files.into_iter().max()).map(open_file) {
+            // A running node has replaced it meanwhile.
+            Some(Err(SnapshotError::Io { source, .. })) if source.kind() == io::ErrorKind::NotFound => Ok(()),
+            opened => opened.transpose().map(drop),
+        }
+    }
+
     fn aside(&self) -> Aside {
         let number = self.inner.incoming.fetch_add(1, Ordering::Relaxed);
         Aside(self.inner.dir.join(format!("{number}.{SUFFIX_ASIDE}")))
@@ -199,7 +208,7 @@ impl SnapshotStore {
         for older in files(&self.inner.dir, SUFFIX)?.into_iter().filter(|other| *other != path) {
             if let Err(error) = fs::remove_file(&older) {
                 // It takes room and does no harm: the newest counts at the next start, too.
-                tracing::warn!(path = %older.display(), %error, "an outdated raft snapshot cannot be deleted");
+                tracing::warn!(path = %older.display(), %error, "failed to delete an outdated Raft snapshot");
             }
         }
         Ok(current)

@@ -7,6 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use causeway_proto::id::NodeId;
+use causeway_rpc::peer::History;
 use causeway_rpc::v1;
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -16,6 +17,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 use super::fleet_state::FleetState;
+use super::history::{Branch, HistoryId};
 use super::snapshot::{SnapshotFile, SnapshotStore};
 use super::types::{Command, Entry, LogId, Reply, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::level::TooNew;
@@ -31,9 +33,37 @@ pub(crate) struct Replicated {
     pub(crate) membership: StoredMembership,
     pub(crate) fleet: FleetState,
     pub(crate) table: Table,
+    /// A checksum of `fleet`, and the index since which it holds.
+    pub(crate) checksum: (u32, u64),
 }
 
 impl Replicated {
+    fn update_checksum(&mut self) {
+        self.checksum = (crc32c::crc32c(&self.fleet.to_snapshot().encode_to_vec()), self.applied_index());
+    }
+
+    pub(crate) fn applied_index(&self) -> u64 {
+        self.last_applied.map_or(0, |id| id.index)
+    }
+
+    /// Applies an entry. Sets `changed` if it may have changed more than claims.
+    fn apply(&mut self, entry: Entry, events: &mut Vec<TableEvent>, changed: &mut bool) -> Reply {
+        self.last_applied = Some(entry.log_id);
+        let reply = match entry.payload {
+            EntryPayload::Blank => Reply::Nothing,
+            EntryPayload::Membership(membership) => {
+                self.membership = StoredMembership::new(Some(entry.log_id), membership);
+                *changed = true;
+                Reply::Nothing
+            }
+            EntryPayload::Normal(command) => apply_command(self, &command, events, changed),
+        };
+        if *changed {
+            self.update_checksum();
+        }
+        reply
+    }
+
     /// Whether Raft takes a node for dead.
     pub(crate) fn is_fenced(&self, node: NodeId) -> bool {
         self.table.owner(node).is_some_and(TableOwner::is_fenced)
@@ -50,9 +80,11 @@ pub(crate) struct FleetView {
     pub(crate) owners: BTreeMap<NodeId, Member>,
     /// The index of the last entry that changed any of it, or a later one.
     pub(crate) applied_index: u64,
+    /// The node's history, once the recovery that began it is applied.
+    pub(crate) history: Option<HistoryId>,
 }
 
-/// A group's state machine. Clones share it.
+/// The state that the node works with. It outlives a restart of Raft. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct StateMachine {
     inner: Arc<Inner>,
@@ -63,12 +95,11 @@ struct Inner {
     state: RwLock<Replicated>,
     changed: watch::Sender<Arc<FleetView>>,
     view: Arc<PresenceView>,
-    snapshots: SnapshotStore,
 }
 
 impl StateMachine {
-    pub(crate) fn new(view: Arc<PresenceView>, snapshots: SnapshotStore) -> Self {
-        let inner = Inner { state: RwLock::default(), changed: watch::Sender::default(), view, snapshots };
+    pub(crate) fn new(view: Arc<PresenceView>) -> Self {
+        let inner = Inner { state: RwLock::default(), changed: watch::Sender::default(), view };
         Self { inner: Arc::new(inner) }
     }
 
@@ -82,21 +113,17 @@ impl StateMachine {
         self.inner.changed.subscribe()
     }
 
-    fn apply_entry(&self, entry: Entry) -> Reply {
-        let mut events = Vec::new();
-        let mut fleet_changed = false;
-        let reply = {
-            let mut state = self.inner.state.write();
-            state.last_applied = Some(entry.log_id);
-            match entry.payload {
-                EntryPayload::Blank => Reply::Nothing,
-                EntryPayload::Membership(membership) => {
-                    state.membership = StoredMembership::new(Some(entry.log_id), membership);
-                    Reply::Nothing
-                }
-                EntryPayload::Normal(command) => apply_command(&mut state, &command, &mut events, &mut fleet_changed),
-            }
-        };
+    /// Changes the state behind Raft's back.
+    #[cfg(test)]
+    pub(crate) fn corrupt(&self) {
+        let mut state = self.inner.state.write();
+        state.fleet.join_closed ^= true;
+        state.update_checksum();
+    }
+
+    fn apply_entry(&self, entry: Entry, history: &History) -> Reply {
+        let (mut events, mut fleet_changed) = (Vec::new(), false);
+        let reply = self.inner.state.write().apply(entry, &mut events, &mut fleet_changed);
         // Applying is one at a time, so the view sees events in log order although the lock is free again.
         self.inner.view.ingest_table(&events);
         fleet_changed |= events.iter().any(|event| match event {
@@ -109,18 +136,25 @@ impl StateMachine {
             | TableEvent::Evicted { .. } => true,
         });
         if fleet_changed {
-            self.publish();
+            self.publish(history);
         }
         reply
     }
 
-    fn publish(&self) {
+    fn replace(&self, state: Replicated, history: &History) {
+        let table = state.table.snapshot();
+        *self.inner.state.write() = state;
+        self.inner.view.ingest_table_snapshot(&table);
+        self.publish(history);
+    }
+
+    fn publish(&self, history: &History) {
         let view = self.read(|state| {
             let owners: BTreeMap<_, _> =
                 state.table.owners().map(|(node, owner)| (node, Member::of_table(node, owner))).collect();
             let fenced = owners.values().filter(|owner| owner.fenced).map(|owner| owner.node).collect();
-            let applied_index = state.last_applied.map_or(0, |id| id.index);
-            FleetView { fleet: Arc::new(state.fleet.clone()), fenced, owners, applied_index }
+            let history = history.is_reached(state.last_applied).then(|| history.id());
+            FleetView { fleet: Arc::new(state.fleet.clone()), fenced, owners, applied_index: state.applied_index(), history }
         });
         self.inner.changed.send_replace(Arc::new(view));
     }
@@ -162,7 +196,39 @@ fn apply_presence(table: &mut Table, command: &presence::Command, events: &mut V
     }
 }
 
-impl RaftStateMachine<TypeConfig> for StateMachine {
+/// The state machine as one run of Raft drives it.
+///
+/// A run starts from its snapshot and log. When Raft restarts within a process, the node keeps using the earlier state until the new run has
+/// caught up, so that peers, links and the DERP map do not vanish meanwhile.
+#[derive(Debug)]
+pub(crate) struct Replica {
+    machine: StateMachine,
+    snapshots: SnapshotStore,
+    history: History,
+    /// The state being rebuilt, and the index from which it replaces the node's.
+    rebuilding: Option<(Replicated, u64)>,
+}
+
+impl Replica {
+    pub(crate) fn new(machine: StateMachine, snapshots: SnapshotStore, history: History, rebuilt_at: Option<u64>) -> Self {
+        Self { machine, snapshots, history, rebuilding: rebuilt_at.map(|index| (Replicated::default(), index)) }
+    }
+
+    fn read<T>(&self, read: impl FnOnce(&Replicated) -> T) -> T {
+        match &self.rebuilding {
+            Some((state, _)) => read(state),
+            None => self.machine.read(read),
+        }
+    }
+
+    fn finish_rebuilding(&mut self) {
+        if let Some((state, _)) = self.rebuilding.take_if(|(state, index)| state.applied_index() >= *index) {
+            self.machine.replace(state, &self.history);
+        }
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for Replica {
     type SnapshotData = SnapshotFile;
     type SnapshotBuilder = SnapshotBuilder;
 
@@ -176,7 +242,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         while let Some(entry) = entries.next().await {
             let (entry, responder) = entry?;
-            let reply = self.apply_entry(entry);
+            let reply = match &mut self.rebuilding {
+                Some((state, _)) => state.apply(entry, &mut Vec::new(), &mut false),
+                None => self.machine.apply_entry(entry, &self.history),
+            };
+            self.finish_rebuilding();
             if let Some(responder) = responder {
                 responder.send(reply);
             }
@@ -191,28 +261,27 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let meta = SnapshotMeta { last_log_id: state.last_applied, last_membership: state.membership.clone() };
             (meta, state.fleet.clone(), state.table.snapshot())
         });
-        SnapshotBuilder { meta, fleet: Arc::new(fleet), table: Arc::new(table), snapshots: self.inner.snapshots.clone() }
+        SnapshotBuilder { meta, fleet: Arc::new(fleet), table: Arc::new(table), snapshots: self.snapshots.clone() }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFile) -> Result<(), io::Error> {
-        let (store, meta) = (self.inner.snapshots.clone(), meta.clone());
+        let (store, meta) = (self.snapshots.clone(), meta.clone());
         let content = platform::blocking(move || store.install(&meta, &snapshot)).await??;
-        let table = content.table.snapshot();
-        *self.inner.state.write() = Replicated {
-            last_applied: content.meta.last_log_id,
-            membership: content.meta.last_membership,
-            fleet: content.fleet,
-            table: content.table,
-        };
-        self.inner.view.ingest_table_snapshot(&table);
-        self.publish();
+        let (last_applied, membership) = (content.meta.last_log_id, content.meta.last_membership);
+        let mut state = Replicated { last_applied, membership, fleet: content.fleet, table: content.table, checksum: (0, 0) };
+        state.update_checksum();
+        match &mut self.rebuilding {
+            Some((rebuilt, _)) => *rebuilt = state,
+            None => self.machine.replace(state, &self.history),
+        }
+        self.finish_rebuilding();
         Ok(())
     }
 
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<Snapshot<LeaderIdOf, u64, openraft::EmptyNode, SnapshotFile>>, io::Error> {
-        Ok(self.inner.snapshots.current().map(|(meta, snapshot)| Snapshot { meta, snapshot }))
+        Ok(self.snapshots.current().map(|(meta, snapshot)| Snapshot { meta, snapshot }))
     }
 }
 

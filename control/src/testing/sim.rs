@@ -33,7 +33,7 @@ pub fn serve(
     incoming: mpsc::Receiver<PeerStream>,
 ) -> impl Future<Output = Result<(), tonic::transport::Error>> + use<> {
     let incoming = tokio_stream::wrappers::ReceiverStream::new(incoming);
-    mesh_server::serve_peers(incoming, handles.routes.clone(), tokio_util::sync::CancellationToken::new())
+    mesh_server::serve_peers(Box::pin(incoming), handles.routes.clone(), tokio_util::sync::CancellationToken::new())
 }
 
 /// A node's copy of the replicated state.

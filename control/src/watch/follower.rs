@@ -82,7 +82,7 @@ enum End {
     DialTimeout,
     #[error("the peer closed the stream")]
     Closed,
-    #[error("nothing heard for {} s", WATCH_SILENCE_MAX.as_secs())]
+    #[error("no message for {} s", WATCH_SILENCE_MAX.as_secs())]
     Silent,
     #[error("{what}")]
     Refused { reason: RefusedReason, what: String },
@@ -171,7 +171,10 @@ impl Follower {
         let was_us = self.view.clock().set_correction_us(correction_us);
         self.metrics.clock_correction_us.set(correction_us);
         if (was_us == 0) != (correction_us == 0) {
-            tracing::warn!(correction_us, "the local clock is off from the median of the peers, or right again");
+            tracing::warn!(
+                correction_us,
+                "the correction of the local clock has changed; unless it is 0, check time synchronisation (NTP)"
+            );
         }
     }
 }
@@ -212,7 +215,10 @@ impl Task<'_> {
             End::Refused { reason, .. } => {
                 self.follower.metrics.refuse(*reason);
                 self.down();
-                tracing::warn!(peer = %self.peer, error = %end, "refused a watch stream");
+                // The stream of a node that is evicted while it runs always ends this way.
+                if !matches!(reason, RefusedReason::Evicted) {
+                    tracing::warn!(peer = %self.peer, error = %end, "refused a watch stream");
+                }
                 return;
             }
             End::Silent => self.follower.metrics.silent.inc(),
@@ -282,7 +288,7 @@ impl Task<'_> {
 
     fn hello(&mut self, hello: &v1::WatchHello) -> Result<Epoch, End> {
         if hello.node_id != self.peer.0 {
-            let what = format!("node {} answered in the place of {}", NodeId(hello.node_id), self.peer);
+            let what = format!("node {} answered instead of {}", NodeId(hello.node_id), self.peer);
             return Err(refused(RefusedReason::WrongNode, what));
         }
         let boot_id = convert::boot_id("boot_id", &hello.boot_id).map_err(|error| refused(RefusedReason::Malformed, error))?;
@@ -358,9 +364,7 @@ impl Task<'_> {
                 }
                 Ok(0)
             }
-            Some(Message::Hello(_) | Message::Delta(_)) | None => {
-                Err(refused(RefusedReason::Malformed, "a message that does not belong there"))
-            }
+            Some(Message::Hello(_) | Message::Delta(_)) | None => Err(refused(RefusedReason::Malformed, "unexpected message")),
         }
     }
 

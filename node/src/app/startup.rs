@@ -298,6 +298,8 @@ fn health(control: &Handles, certificate: &Arc<ServerCertificate>, reach: Reach,
     let health = Health::default();
     let status = control.status.clone();
     health.add(Cause::Fleet, move || status.not_ready_because());
+    let status = control.status.clone();
+    health.add(Cause::MeshKey, move || status.wrong_mesh_key().into_iter().collect());
     aside::add_certificate(&health, certificate);
     health.add_warning(move || reach.warnings.clone());
     let admission = Arc::clone(admission);

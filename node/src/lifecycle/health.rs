@@ -9,6 +9,8 @@ use parking_lot::RwLock;
 pub enum Cause {
     /// Raft or the fleet's membership. Packets flow and clients are served all the same.
     Fleet,
+    /// The node missed a key rotation, so its clients would reach nobody on other nodes.
+    MeshKey,
     /// Clients verify this node's certificate, and cannot.
     Certificate,
     /// The same, but a proxy in front may show them its own.
@@ -26,7 +28,7 @@ impl Cause {
     #[must_use]
     pub const fn keeps_clients_out(self) -> bool {
         match self {
-            Self::Certificate | Self::Full | Self::Drained => true,
+            Self::MeshKey | Self::Certificate | Self::Full | Self::Drained => true,
             Self::Fleet | Self::UnseenCertificate | Self::Door => false,
         }
     }

@@ -201,8 +201,9 @@ impl Operator for OperatorService {
 
     async fn init_cluster(&self, request: Request<v1::InitClusterRequest>) -> Result<Response<v1::InitClusterResponse>, Status> {
         let caller = asked_by(&self.parts, &request, request.get_ref().signed.as_ref());
-        let request = request.into_inner();
-        let done = if self.parts.standalone { Err(standalone()) } else { self.parts.admin.init_cluster(request.clone()).await };
+        let (level, request) = (causeway_rpc::initial_level::of(&request)?, request.into_inner());
+        let formed = self.parts.admin.init_cluster_at_level(request.clone(), level);
+        let done = if self.parts.standalone { Err(standalone()) } else { formed.await };
         let (action, details) = audit::init_cluster(&request);
         Ok(Response::new(audit::record(&caller, action, &details, done)?))
     }
@@ -237,7 +238,10 @@ impl Operator for OperatorService {
 
     async fn recover_raft(&self, request: Request<v1::RecoverRaftRequest>) -> Result<Response<v1::RecoverRaftResponse>, Status> {
         let (caller, accepted) = (Caller::of(&request), request.into_inner().accept_loss);
-        let done = self.parts.admin.recover(accepted);
+        let done = match self.parts.admin.recover(accepted) {
+            Ok(lost) => self.parts.admin.await_recovery().await.map(|()| lost),
+            refused => refused,
+        };
         let lost = audit::record(&caller, "recover_raft", &format!("accept_loss={accepted}"), done)?;
         Ok(Response::new(v1::RecoverRaftResponse { lost: lost.into_iter().map(|node| node.0).collect() }))
     }

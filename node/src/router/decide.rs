@@ -86,7 +86,7 @@ pub trait Tables {
     fn derper_holds(&self, key: &NodePublic) -> bool;
     /// Whether the direct link to `node` is up.
     fn link_is_up(&self, node: NodeId) -> bool;
-    /// Nodes that hear `target`, in order of their ids.
+    /// Neighbours that are one step closer to `target`, in order of their ids.
     fn transits(&self, target: NodeId) -> Vec<NodeId>;
 }
 

@@ -70,7 +70,7 @@ impl RoutingService {
         } else {
             let mut ask = origin;
             if !router.parts.links.is_up(origin) {
-                let hears_it = router.parts.view.heard_by(origin).into_iter().find(|node| router.parts.links.is_up(*node));
+                let hears_it = router.parts.view.transits(origin).into_iter().find(|node| router.parts.links.is_up(*node));
                 ask = hears_it.unwrap_or(origin);
             }
             question.at = if ask == origin { 0 } else { origin.0 };

@@ -260,7 +260,7 @@ impl Tables for Seen<'_> {
     }
 
     fn transits(&self, target: NodeId) -> Vec<NodeId> {
-        self.parts.view.heard_by(target)
+        self.parts.view.transits(target)
     }
 }
 

@@ -361,8 +361,8 @@ pub enum RaftCommand {
     Status,
     /// Recover a fleet that has permanently lost most of its voters.
     ///
-    /// The fleet continues from the state of the connected node, which must then be restarted. The lost voters are
-    /// evicted.
+    /// The connected node becomes the only voter at once, and the voters that are down are evicted. Refused if another
+    /// reachable node has a longer log.
     Recover {
         /// Perform the recovery; without this flag, the command only reports what would be lost.
         #[arg(long)]

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::v1;
+use causeway_rpc::v1::operator_client::OperatorClient;
+use causeway_rpc::{initial_level, v1};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -72,6 +73,8 @@ impl Lease {
 #[derive(Serialize)]
 struct Status {
     fleet_id: String,
+    /// The node that answered.
+    view_of: String,
     healthy: bool,
     problems: Vec<String>,
     warnings: Vec<String>,
@@ -81,6 +84,8 @@ struct Status {
     quorum: bool,
     voters: Vec<String>,
     voters_unreachable: Vec<String>,
+    /// How many more voters may fail before quorum is lost.
+    failure_tolerance: usize,
     join_policy: String,
     changes: Changes,
     clients: u64,
@@ -94,9 +99,13 @@ struct Status {
 impl Status {
     async fn ask(operator: &mut Operator) -> Result<Self, Failure> {
         let status = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
+        let asked = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().node;
         let names = Names(status.nodes);
+        let available = status.voters.len().saturating_sub(status.voters_unreachable.len());
         Ok(Self {
             fleet_id: status.fleet_id,
+            view_of: asked.map(|node| node.name).unwrap_or_default(),
+            failure_tolerance: if status.quorum { available.saturating_sub(status.voters.len() / 2 + 1) } else { 0 },
             healthy: status.healthy,
             problems: status.problems,
             warnings: status.warnings,
@@ -116,17 +125,36 @@ impl Status {
         })
     }
 
+    /// Whether every problem is about a node that is in maintenance.
+    fn is_only_in_maintenance(&self) -> bool {
+        let is_planned =
+            |problem: &String| self.maintenance.iter().any(|lease| problem.starts_with(&format!("node `{}` ", lease.name)));
+        !self.problems.is_empty() && self.problems.iter().all(is_planned)
+    }
+
     fn text(&self) -> String {
+        let quorum = match (self.quorum, self.failure_tolerance) {
+            (false, _) => "no".to_owned(),
+            (true, 0) => "yes, but no more voters may fail".to_owned(),
+            (true, 1) => "yes, 1 more voter may fail".to_owned(),
+            (true, voters) => format!("yes, {voters} more voters may fail"),
+        };
+        let can_raise = self.feature_level > 0 && self.nodes.iter().all(|node| node.feature_level > self.feature_level);
+        let hint = if can_raise { "; `causeway cluster raise-level` enables the newer features" } else { "" };
         let mut properties = Table::properties();
         properties
-            .property("fleet", if self.fleet_id.is_empty() { "not formed: `causeway cluster init`" } else { &*self.fleet_id })
-            .property("healthy", yes_no(self.healthy))
+            .property("fleet", if self.fleet_id.is_empty() { "none: this node is in no fleet" } else { &*self.fleet_id })
+            .property("view of", &*self.view_of)
+            .property(
+                "healthy",
+                if self.is_only_in_maintenance() { "no (planned maintenance)".to_owned() } else { yes_no(self.healthy) },
+            )
             .property("leader", format!("{} (term {})", if self.leader.is_empty() { "none" } else { &*self.leader }, self.term))
-            .property("quorum", yes_no(self.quorum))
+            .property("quorum", quorum)
             .property("voters", self.voters.join(", "))
             .property("joining", &*self.join_policy)
             .property("clients", count(self.clients))
-            .property("level", format!("{} ({})", self.feature_level, known_levels(&self.nodes)));
+            .property("level", format!("{} ({}{hint})", self.feature_level, known_levels(&self.nodes)));
         if self.changes == Changes::Signed {
             properties.property("changes", "signed by operators only");
         }
@@ -137,7 +165,7 @@ impl Status {
             properties.property("maintenance", format!("{name}, for {}: {why}", milliseconds(*for_ms)));
         }
         if !self.voters_unreachable.is_empty() {
-            properties.property("lost voters", self.voters_unreachable.join(", "));
+            properties.property("unavailable", self.voters_unreachable.join(", "));
         }
         for problem in &self.problems {
             properties.property("problem", &**problem);
@@ -154,6 +182,16 @@ impl Status {
 /// # Errors
 /// See [`Failure`].
 pub async fn run(command: ClusterCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    run_at_level(command, None, settings, output).await
+}
+
+/// As [`run`]; `level` is the feature level for `cluster init`.
+pub(super) async fn run_at_level(
+    command: ClusterCommand,
+    level: Option<u32>,
+    settings: &Settings,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     match command {
         ClusterCommand::Init { voters, join, operator_ca, expect } => {
             let request = v1::InitClusterRequest {
@@ -165,7 +203,7 @@ pub async fn run(command: ClusterCommand, settings: &Settings, output: &mut Outp
                 ..joining(join)
             };
             let mut operator = settings.connect().await?;
-            let response = operator.init_cluster(request).await?.into_inner();
+            let response = OperatorClient::init_cluster(&mut operator, initial_level::attach(request, level)).await?.into_inner();
             let names = Names::fetch(&mut operator).await?;
             let voters = response.voters.iter().map(|&id| names.of(id)).collect();
             let formed = Formed { fleet_id: response.fleet_id, already: response.already, voters };
@@ -182,7 +220,7 @@ pub async fn run(command: ClusterCommand, settings: &Settings, output: &mut Outp
             let ids = voters.iter().map(|voter| names.find(voter).map(node_id_of)).collect::<Result<BTreeSet<_>, _>>()?;
             members::change_voters(&mut operator, &ids).await?;
             let changed = Voters { voters: ids.iter().map(|id| names.of(id.0)).collect() };
-            output.one(&changed, || format!("these nodes vote now: {}", changed.voters.join(", ")))?;
+            output.one(&changed, || format!("the voters are now {}", changed.voters.join(", ")))?;
             warn_of_one_voter(&changed.voters);
             Ok(())
         }
@@ -202,8 +240,8 @@ pub async fn run(command: ClusterCommand, settings: &Settings, output: &mut Outp
             Ok(output.one(&access, || {
                 let ca = match (ca_given, keep_operator_ca) {
                     (false, _) => "",
-                    (true, false) => "; operators need certificates of the given CA",
-                    (true, true) => "; operators need certificates of the given CA or of the one before",
+                    (true, false) => "; operators need certificates from the given CA",
+                    (true, true) => "; operators need certificates from the given CA or the previous one",
                 };
                 let changes = if access.changes == Changes::Signed { "; changes need an operator's signature" } else { "" };
                 format!("joining is {}{ca}{changes}", access.join_policy)
@@ -257,8 +295,8 @@ fn node_id_of(summary: &v1::NodeSummary) -> NodeId {
 fn warn_of_one_voter(voters: &[String]) {
     if let [only] = voters {
         note(&format!(
-            "`{only}` is the only voter: if its disk is lost, the fleet's configuration and map freeze for good; once three nodes have run for \
-             a minute, all three vote"
+            "`{only}` is the only voter: if it fails, membership, settings and the DERP map are frozen. Once three nodes have run \
+             for a minute, all three vote"
         ));
     }
 }

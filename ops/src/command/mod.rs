@@ -32,7 +32,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::cli::{AnyNodeCommand, Cli, Command, DerpmapCommand};
+use crate::cli::{AnyNodeCommand, Cli, Command, DerpmapCommand, Invocation};
 use crate::connect::Settings;
 use crate::failure::Failure;
 use crate::output::{Output, note};
@@ -42,6 +42,14 @@ use crate::output::{Output, note};
 /// # Errors
 /// See [`Failure`].
 pub async fn run(cli: Cli, out: &mut dyn Write) -> Result<(), Failure> {
+    invoke(Invocation { cli, feature_level: None }, out).await
+}
+
+/// As [`run`], for a complete command line.
+///
+/// # Errors
+/// See [`Failure`].
+pub async fn invoke(Invocation { cli, feature_level }: Invocation, out: &mut dyn Write) -> Result<(), Failure> {
     let settings = Settings::resolve(&cli.global, &|name| std::env::var_os(name))?;
     let mut output = Output::new(settings.format, out);
     let output = &mut output;
@@ -50,7 +58,7 @@ pub async fn run(cli: Cli, out: &mut dyn Write) -> Result<(), Failure> {
         Command::Demo(args) => demo::run(&args, output).await,
         Command::Local(command) => local::run_with(command, &settings, output).await,
         Command::Machine(command) => machine::run(command, &settings, output).await,
-        Command::Cluster(command) => cluster::run(command, &settings, output).await,
+        Command::Cluster(command) => cluster::run_at_level(command, feature_level, &settings, output).await,
         Command::Node(AnyNodeCommand::Enrol(args)) => enrol::run(&args, output).await,
         Command::Node(AnyNodeCommand::Leave { node, how, machine }) => node::leave(node, how, &machine, &settings, output).await,
         Command::Node(AnyNodeCommand::OfFleet(command)) => node::run(command, &settings, output).await,

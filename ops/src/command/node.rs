@@ -37,7 +37,7 @@ pub(super) struct NodeView {
     fenced: bool,
     claims: u64,
     /// 0: not told.
-    feature_level: u32,
+    pub(super) feature_level: u32,
 }
 
 impl NodeView {

@@ -76,7 +76,7 @@ impl Status {
                 "log",
                 format!("last {}, committed {}, applied {}", self.last_log_index, self.committed_index, self.applied_index),
             )
-            .property("kept from", format!("snapshot {}, purged {}", self.snapshot_index, self.purged_index));
+            .property("compaction", format!("snapshot at {}, purged up to {}", self.snapshot_index, self.purged_index));
         if let Some(ms) = self.quorum_ack_ms {
             properties.property("quorum", format!("acknowledged {} ago", milliseconds(ms)));
         }
@@ -90,7 +90,10 @@ impl Status {
                 if member.voter { "voter" } else { "learner" }.to_owned(),
                 member.addr.clone(),
                 member.matched_index.map(count).unwrap_or_default(),
-                member.heartbeat_ms.map(milliseconds).unwrap_or_default(),
+                match member.heartbeat_ms {
+                    Some(0) if member.node_id != self.leader_id => "never".to_owned(),
+                    ms => ms.map(milliseconds).unwrap_or_default(),
+                },
             ]);
         }
         format!("{properties}\n{table}")
@@ -113,7 +116,9 @@ pub async fn run(command: RaftCommand, settings: &Settings, output: &mut Output<
         let lost = operator.recover_raft(v1::RecoverRaftRequest { accept_loss }).await?.into_inner().lost;
         let recovery = Recovery { lost: lost.iter().map(|&id| names.of(id)).collect() };
         return Ok(output.one(&recovery, || {
-            format!("start this node again, and the fleet goes on without {}\n", recovery.lost.join(", "))
+            let evicted =
+                if recovery.lost.is_empty() { String::new() } else { format!("; evicted {}", recovery.lost.join(", ")) };
+            format!("the fleet is recovered and has quorum again{evicted}\n")
         })?);
     }
     let status = operator.get_raft_status(v1::GetRaftStatusRequest {}).await?.into_inner();

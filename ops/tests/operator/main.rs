@@ -87,7 +87,11 @@ async fn tables_are_aligned_and_complete() {
     let cluster = at(&socket, &["cluster", "status"]).await;
     assert!(stdout(&cluster).contains("problem  b-1 is not heard: its clients are unreachable"), "{}", stdout(&cluster));
     assert!(stdout(&cluster).contains("warning  `a-1` is the only voter"), "{}", stdout(&cluster));
-    assert!(stdout(&cluster).contains("level    1 (every node supports 2)"), "{}", stdout(&cluster));
+    assert!(
+        stdout(&cluster).contains("level    1 (every node supports 2; `causeway cluster raise-level`"),
+        "{}",
+        stdout(&cluster)
+    );
     let ca = at(&socket, &["cluster", "ca"]).await;
     assert_eq!(stdout(&ca), "-----BEGIN CERTIFICATE-----\nY2VydGlmaWNhdGU=\n-----END CERTIFICATE-----\n");
 }

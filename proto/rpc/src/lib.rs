@@ -5,6 +5,8 @@ pub mod audit;
 pub mod convert;
 #[doc(hidden)]
 pub mod eviction;
+#[doc(hidden)]
+pub mod initial_level;
 mod listeners;
 #[doc(hidden)]
 pub mod maintenance;
@@ -18,6 +20,13 @@ pub use convert::MalformedMessage;
 #[allow(clippy::all, clippy::allow_attributes_without_reason, clippy::use_self, unused_qualifications, reason = "generated code")]
 pub mod v1 {
     tonic::include_proto!("causeway.v1");
+}
+
+/// Generated from `schema/causeway/peer/peer.proto`. Only nodes use it.
+#[doc(hidden)]
+#[allow(clippy::all, clippy::allow_attributes_without_reason, clippy::use_self, unused_qualifications, reason = "generated code")]
+pub mod peer {
+    tonic::include_proto!("causeway.peer");
 }
 
 /// The schema as an encoded `FileDescriptorSet`, for gRPC reflection.

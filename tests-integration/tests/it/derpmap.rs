@@ -105,7 +105,7 @@ async fn clients_that_each_reach_one_region_only_talk_in_a_cross_listed_fleet() 
 
     let applied = apply(&cluster, "mode = 'cross-listed'").await?;
     assert_eq!(applied["edited_regions"], serde_json::json!([901, 902]));
-    let map = wait_shown(&cluster, &FOUR, "901: a-1 a-2 b-1@901 | 902: b-1 b-2 a-1@902").await?;
+    let map = wait_shown(&cluster, &FOUR, "901: a-1 a-2 b-1@901 b-2@901 | 902: b-1 b-2 a-1@902 a-2@902").await?;
     check_served(&cluster).await?;
     let (alices, bobs) = (reaching_only(&map, "a"), reaching_only(&map, "b"));
     // Each has its home, and a connection to the peer's home region: both end at the same node.

@@ -188,7 +188,7 @@ async fn without_a_quorum_packets_flow_and_clients_are_admitted() -> anyhow::Res
     cluster.finish(&all, &lost_peers()).await
 }
 
-/// The runbook of `docs/operations/cli.md`, under packets.
+/// The runbook of `docs/operations/recovery.md`, under packets.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operator_recovers_a_fleet_that_has_lost_most_voters_for_good() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, 2, &[]).await?;
@@ -204,23 +204,23 @@ async fn an_operator_recovers_a_fleet_that_has_lost_most_voters_for_good() -> an
     }
     let to_key = to.key();
     let recovered = async {
-        let costs = wait_for("the cost to be told", HEALED, async || {
-            let asked = cluster.causeway("c-2", &["raft", "recover"]).await?;
-            let said = String::from_utf8_lossy(&asked.stderr).into_owned();
-            Ok(said.contains("--accept-loss").then_some(said))
+        // Only the node with the longest log accepts.
+        let (best, costs) = wait_for("the cost to be told", HEALED, async || {
+            for node in ["c-2", "c-1", "b-2", "a-2"] {
+                let said = String::from_utf8_lossy(&cluster.causeway(node, &["raft", "recover"]).await?.stderr).into_owned();
+                if said.contains("--accept-loss") {
+                    return Ok(Some((node, said)));
+                }
+            }
+            Ok(None)
         })
         .await?;
-        ensure!(
-            costs.contains("node `a-1`") && costs.contains("node `b-1`") && costs.contains("compare `causeway raft status`"),
-            "{costs}"
-        );
-        let lost = cluster.causeway_json("c-2", &["raft", "recover", "--accept-loss"]).await?;
+        ensure!(costs.contains("node `a-1`") && costs.contains("node `b-1`") && costs.contains("has the longest log"), "{costs}");
+        let lost = cluster.causeway_json(best, &["raft", "recover", "--accept-loss"]).await?;
         ensure!(lost["lost"].as_array().is_some_and(|lost| lost.len() == 2), "{lost}");
-        cluster.stop("c-2").await?;
-        cluster.start_node("c-2").await?;
         wait_for("the others to follow", HEALED, async || {
             let status = cluster.causeway_json("a-2", &["cluster", "status"]).await?;
-            Ok((status["healthy"] == true && status["voters"] == serde_json::json!(["c-2"])).then_some(()))
+            Ok((status["healthy"] == true && status["voters"] == serde_json::json!([best])).then_some(()))
         })
         .await
     };
@@ -244,6 +244,6 @@ async fn an_operator_recovers_a_fleet_that_has_lost_most_voters_for_good() -> an
     ensure!(back.as_ref().is_err_and(|error| format!("{error:#}").contains("evicted")), "{back:?}");
     drop((from, to));
     cluster
-        .finish(&["a-2", "b-2", "c-1", "c-2"], &lost_peers().line("is evicted from the fleet").line("goes on without the voters"))
+        .finish(&["a-2", "b-2", "c-1", "c-2"], &lost_peers().line("is evicted from the fleet").line("recovering the fleet"))
         .await
 }

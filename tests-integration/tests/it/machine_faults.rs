@@ -114,8 +114,18 @@ async fn a_node_with_a_full_disk_relays_on_without_raft_and_says_so() -> anyhow:
     .await?;
     ensure!(why.contains("No space left on device"), "the status does not say that the disk is full: {why}");
     let status = cluster.causeway_json("c-1", &["cluster", "status"]).await?;
-    ensure!(status["problems"].to_string().contains("left raft"), "the status does not say what is lost: {status}");
+    ensure!(status["problems"].to_string().contains("left Raft"), "the status does not say what is lost: {status}");
     ensure!(cluster.metrics("c-1").await?.sum("causeway_raft_stopped", &[]) == Some(1.0), "the metric says so");
+
+    for node in ["a-1", "b-1"] {
+        wait_for("the others to report it", NOTICED, async || {
+            let problems = cluster.causeway_json(node, &["cluster", "status"]).await?["problems"].to_string();
+            Ok(problems.contains("node `c-1` has left Raft").then_some(()))
+        })
+        .await?;
+    }
+    let drain = cluster.causeway("b-1", &["node", "drain", "b-1"]).await?;
+    ensure!(String::from_utf8_lossy(&drain.stderr).contains("at most one voter"), "a second voter may go: {drain:?}");
 
     // It relays on, and takes new clients.
     clients.push(TestClient::connect(&cluster, "c-1").await?);
@@ -130,11 +140,14 @@ async fn a_node_with_a_full_disk_relays_on_without_raft_and_says_so() -> anyhow:
     let another = another_by(&cluster, command, "c-1", &["name=\"d-1\"".to_owned(), field("data_dir", &fresh)])?;
     refused(another, &["fresh", "space"]).await?;
 
+    filler.set_len(0)?;
+    cluster.wait_healthy("c-1", NOTICED).await?;
     drop((clients, filler));
-    // The log's library reports its disk, and at the end that its writer has gone.
+    // The log's library reports the full disk, the half-written record that it leaves, and that its writer has gone.
     let expected = Expected::default()
         .line("FlushWorker failed: No space left on device")
-        .line("raft has ended on this node")
+        .line("Raft has stopped on this node")
+        .line("UnexpectedEof")
         .line("ChunkedWal shutdown failed: Failed to send");
     cluster.finish(&["a-1", "b-1"], &expected).await
 }

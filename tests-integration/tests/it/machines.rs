@@ -50,12 +50,17 @@ async fn every_voter_is_replaced_and_then_most_are_lost_at_once_while_clients_ta
     for lost in ["a-1", "b-1"] {
         cluster.kill(lost).await?;
     }
-    wait_for("the loss to be seen", DEADLINE, async || {
-        let asked = cluster.causeway("c-1", &["raft", "recover"]).await?;
-        Ok(String::from_utf8_lossy(&asked.stderr).contains("--accept-loss").then_some(()))
+    // Only the node with the longest log accepts.
+    wait_for("a recovery", DEADLINE, async || {
+        for node in TALKERS.into_iter().rev() {
+            if cluster.causeway(node, &["raft", "recover", "--accept-loss"]).await?.status.success() {
+                return Ok(Some(()));
+            }
+        }
+        Ok(None)
     })
     .await?;
-    cluster.causeway_json("c-1", &["raft", "recover", "--accept-loss"]).await?;
+    // Scripts written for earlier releases restart the node next.
     cluster.stop("c-1").await?;
     cluster.start_node("c-1").await?;
     for observer in TALKERS {
@@ -63,5 +68,5 @@ async fn every_voter_is_replaced_and_then_most_are_lost_at_once_while_clients_ta
     }
     traffic.wait_held(&cluster, &TALKERS).await?;
     traffic.finish(&[Restart { node: "c-1".to_owned(), from, until: Instant::now() }]).await?;
-    cluster.finish(&TALKERS, &Expected::default().line("evicted from the fleet").line("goes on without the voters")).await
+    cluster.finish(&TALKERS, &Expected::default().line("evicted from the fleet").line("recovering the fleet")).await
 }

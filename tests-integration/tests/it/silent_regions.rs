@@ -125,7 +125,7 @@ fn interop_stock_clients_that_each_reach_one_region_only_talk_by_a_cross_listed_
         ensure!(started.elapsed() >= 2 * NODE_DIAL, "two silent nodes took {:?}", started.elapsed());
 
         apply(cluster, "mode = 'cross-listed'").await?;
-        let listed = site.map(cluster, "901: a-1 a-2 b-1@901 | 902: b-1 b-2 a-1@902").await?;
+        let listed = site.map(cluster, "901: a-1 a-2 b-1@901 b-2@901 | 902: b-1 b-2 a-1@902 a-2@902").await?;
         let mut alice = Talker::start(site.alice.command(&stock), cluster, &listed, [A, B]).await?;
         let mut bob = Talker::start(site.bob.command(&stock), cluster, &listed, [B, A]).await?;
         ensure!((name_of(cluster, &alice.home), name_of(cluster, &bob.home)) == ("a-1", "b-1"), "each in its own region");

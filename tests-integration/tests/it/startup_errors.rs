@@ -105,7 +105,7 @@ async fn strangers_and_doubles_are_refused_and_the_fleet_goes_on() -> anyhow::Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_a_node_and_its_copy_only_one_runs_on() -> anyhow::Result<()> {
+async fn a_copy_of_a_running_node_exits_and_the_original_runs_on() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, 1, &[]).await?;
     cluster.stop("c-1").await?;
     let copy = cluster.dir().join("copy");
@@ -113,44 +113,11 @@ async fn of_a_node_and_its_copy_only_one_runs_on() -> anyhow::Result<()> {
     cluster.start_node("c-1").await?;
     cluster.wait_healthy("a-1", DEADLINE).await?;
 
-    // The copy begins with an epoch that the fleet has seen. Whoever learns of a higher one than its own under its own name ends.
-    let mut double = another(&cluster, "c-1", &[field("data_dir", &copy)])?;
-    let (original, _) = cluster.node_process("c-1")?;
-    let ended = tokio::time::timeout(ENDED, async {
-        let mut ticks = tokio::time::interval(Duration::from_millis(50));
-        loop {
-            ticks.tick().await;
-            if let Some(status) = double.try_wait()? {
-                return anyhow::Ok(Some(status));
-            }
-            if std::fs::read_to_string(format!("/proc/{original}/comm")).is_err() {
-                return Ok(None);
-            }
-        }
-    });
-    match ended.await.context("both run on")?? {
-        Some(status) => {
-            let said = double.wait_with_output().await?;
-            let said = format!("{}{}", String::from_utf8_lossy(&said.stdout), String::from_utf8_lossy(&said.stderr));
-            ensure!(
-                !status.success() && said.contains("data directory") && said.contains("cop"),
-                "the copy ended with {status}: {said}"
-            );
-        }
-        None => {
-            let said = std::fs::read_to_string(&cluster.node("c-1").log)?;
-            ensure!(said.contains("data directory was copied"), "the original ended without saying why: {said}");
-            double.kill().await?;
-        }
-    }
-    let mut clients = vec![TestClient::connect(&cluster, "a-1").await?, TestClient::connect(&cluster, "b-1").await?];
-    exchange_all(&cluster, &mut clients, "the others").await?;
+    refused(another(&cluster, "c-1", &[field("data_dir", &copy)])?, &["already running", "data directory was copied"]).await?;
+    let mut clients = vec![TestClient::connect(&cluster, "a-1").await?, TestClient::connect(&cluster, "c-1").await?];
+    exchange_all(&cluster, &mut clients, "with the original").await?;
     drop(clients);
-    let expected = Expected::default()
-        .line("this node must stop reason=another process runs as this node")
-        .line("a peer knows a higher epoch of this node")
-        .line("refused a watch stream");
-    cluster.finish(&["a-1", "b-1"], &expected).await
+    cluster.finish(&["a-1", "b-1", "c-1"], &Expected::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -63,7 +63,7 @@ impl Tables for NodeTables<'_> {
     }
 
     fn transits(&self, target: NodeId) -> Vec<NodeId> {
-        self.view.heard_by(target)
+        self.view.transits(target)
     }
 }
 

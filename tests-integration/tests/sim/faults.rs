@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use causeway_control::RaftProfile;
 use rand::Rng;
 
 use crate::plan::Action;
@@ -64,6 +65,8 @@ impl World {
             }
             Action::HealNetwork => {}
             Action::Delay(ms) => {
+                // A heartbeat times out after its interval, so the `lan` profile needs a round trip well below 100 ms.
+                let ms = if self.machines[0].slot.borrow().config.profile == RaftProfile::Lan { ms / 3 } else { ms };
                 self.log(format_args!("delay messages by up to {ms} ms"));
                 self.sim.set_max_message_latency(Duration::from_millis(ms));
                 self.sim.set_message_latency_curve(1.0);

@@ -41,12 +41,14 @@ pub(crate) struct State {
 pub(crate) struct Machine {
     pub(crate) dir: PathBuf,
     pub(crate) clock_offset_s: i64,
+    /// When the clock last gave a wrong time.
+    pub(crate) clock_wrong_at: Option<Duration>,
     pub(crate) disk_full: bool,
     /// When the full disk first refused a write.
     pub(crate) write_failed_at: Option<Duration>,
     powered_off: bool,
     synced: Option<LogEnd>,
-    syncing: Vec<(Option<LogEnd>, Box<dyn FnOnce() + Send>)>,
+    syncing: Vec<PendingSync>,
     sync_wanted: Arc<Notify>,
 }
 
@@ -58,6 +60,9 @@ impl Machine {
 
 /// The newest file of a Raft log, and its length.
 type LogEnd = (PathBuf, u64);
+
+/// What a sync makes durable, and the callback that acknowledges it.
+type PendingSync = (Option<LogEnd>, Box<dyn FnOnce() + Send>);
 
 fn log_end(data_dir: &Path) -> Option<LogEnd> {
     let files = std::fs::read_dir(data_dir.join("raft/0/log")).ok()?.map(|entry| entry.unwrap().path());
@@ -134,9 +139,12 @@ impl Hardware {
     pub(crate) fn wall_clock(&self, machine: usize) -> WallClock {
         let hardware = self.clone();
         Arc::new(move || {
-            let state = hardware.lock();
-            let start = 1_800_000_000_u64.saturating_add_signed(state.machines[machine].clock_offset_s);
-            SystemTime::UNIX_EPOCH + Duration::from_secs(start) + state.now
+            let mut state = hardware.lock();
+            let (now, machine) = (state.now, &mut state.machines[machine]);
+            if machine.clock_offset_s != 0 {
+                machine.clock_wrong_at = Some(now);
+            }
+            SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000_u64.saturating_add_signed(machine.clock_offset_s)) + now
         })
     }
 

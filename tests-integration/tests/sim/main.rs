@@ -16,10 +16,16 @@ mod world;
 
 use std::process::Command;
 
-/// Runs the seed in `SEED`. A process holds one simulation, because randomness and the simulator are process-wide.
+use plan::Plan;
+
+/// Runs the seed or named scenario in `SEED`. A process holds one simulation, because randomness and the simulator are process-wide.
 #[test]
 fn replay() {
-    let seed = std::env::var("SEED").map_or(1, |seed| seed.parse().expect("SEED is a number"));
+    let name = std::env::var("SEED").unwrap_or_else(|_| "1".to_owned());
+    let (seed, plan) = match name.parse() {
+        Ok(seed) => (seed, Plan::new(seed)),
+        Err(_) => (0, Plan::scenario(&name).expect("SEED is a number, or the name of a scenario in plan.rs")),
+    };
     if let Ok(filter) = std::env::var("SIM_LOG") {
         tracing_subscriber::fmt().with_env_filter(filter).without_time().with_ansi(false).init();
     }
@@ -32,13 +38,13 @@ fn replay() {
     }));
     causeway_test_entropy::seed(seed);
     // A new thread has drawn no randomness yet.
-    if std::thread::spawn(move || world::simulate(seed)).join().unwrap().is_err() {
+    if std::thread::spawn(move || world::simulate(seed, &plan)).join().unwrap().is_err() {
         std::process::exit(1);
     }
 }
 
 /// Runs a seed in a process of its own, and returns its timeline.
-fn timeline(seed: u64) -> String {
+fn timeline(seed: impl std::fmt::Display) -> String {
     let mut command = Command::new(std::env::current_exe().unwrap());
     let output = command.args(["--exact", "replay", "--nocapture"]).env("SEED", seed.to_string()).output().unwrap();
     let (timeline, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -49,4 +55,37 @@ fn timeline(seed: u64) -> String {
 #[test]
 fn a_seed_always_gives_the_same_run() {
     assert_eq!(timeline(2), timeline(2));
+}
+
+/// A test for each run that once violated an invariant.
+macro_rules! regressions {
+    ($($name:ident: $seed:expr,)*) => {$(
+        #[test]
+        fn $name() {
+            timeline($seed);
+        }
+    )*};
+}
+
+regressions! {
+    a_clone_does_not_stop_the_original: 3,
+    a_link_cut_between_two_other_nodes_is_reported: 4,
+    the_old_majority_does_not_return_as_a_second_fleet: 6,
+    new_clients_are_reached_across_a_cut_link: 7,
+    a_recovery_does_not_fire_at_a_later_restart: 10,
+    a_survivor_with_a_longer_log_does_not_keep_other_state: 15,
+    of_two_recoveries_one_wins: 17,
+    a_leader_that_nobody_can_dial_steps_down: "leader-port-closed",
+    a_node_cut_off_from_the_leader_stays_in_the_map: "leader-link-cut",
+    packets_cross_a_chain_of_links: "chain",
+    a_voter_with_a_full_disk_does_not_count: "full-disk",
+    one_slow_clock_keeps_no_node_from_starting: "slow-clock",
+    a_quick_key_rotation_loses_no_secret: "quick-rotation",
+    a_forgotten_rotation_step_keeps_no_node_from_starting: "forgotten-rotation-step",
+    a_voter_without_its_log_loses_no_write: "deleted-log",
+}
+
+#[test]
+fn fixed_seeds_violate_no_invariant() {
+    (100..106).for_each(|seed| drop(timeline(seed)));
 }

@@ -92,6 +92,26 @@ impl Plan {
         }
         Self { regions, profile, steps }
     }
+
+    /// The faults that were found in use, by name: three voters and a learner, each in a region of its own.
+    pub(crate) fn scenario(name: &str) -> Option<Self> {
+        use Action::*;
+        use Target::*;
+        let steps: &[(Action, u64)] = match name {
+            "leader-port-closed" => &[(ClosePort(Leader), 30)],
+            "leader-link-cut" => &[(CutLink(Leader, Follower(0)), 30)],
+            // What is left is n0 - n3 - n1 - n2.
+            "chain" => &[(CutLink(Any(0), Any(1)), 0), (CutLink(Any(0), Any(2)), 0), (CutLink(Any(2), Any(3)), 25)],
+            "full-disk" => &[(FillDisk(Follower(0)), 20), (Drain(Leader), 10)],
+            "slow-clock" => &[(Skew(Any(2), -30), 3), (Kill(Any(3)), 0), (Restart(Any(1)), 20)],
+            "quick-rotation" => &[(RotateKey(None), 3), (RestartAll, 5)],
+            "forgotten-rotation-step" => &[(RotateKey(Some(1)), 6), (RestartAll, 20)],
+            "deleted-log" => &[(Kill(Any(2)), 6), (Kill(Any(0)), 0), (DeleteLog(Any(1)), 0), (Start(2), 20)],
+            _ => return None,
+        };
+        let steps = steps.iter().map(|(action, seconds)| (*action, Duration::from_secs(*seconds))).collect();
+        Some(Self { regions: vec![1, 2, 3, 4], profile: RaftProfile::Wan, steps })
+    }
 }
 
 fn target(rng: &mut StdRng) -> Target {

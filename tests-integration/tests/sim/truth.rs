@@ -1,5 +1,7 @@
 //! Compares what nodes report and decide with the facts of the simulation. Invariant 4: truthful status.
 
+use std::time::Duration;
+
 use causeway_control::{Fatal, StartError};
 use causeway_rpc::v1;
 
@@ -83,7 +85,9 @@ impl World {
         let hardware = self.hardware.lock();
         let justified = match exit {
             _ if machine == self.size() => true,
-            Exit::AtStart(StartError::ClockOff { .. }) => hardware.machines[machine].clock_offset_s != 0,
+            Exit::AtStart(StartError::ClockOff { .. }) => {
+                hardware.machines[machine].clock_wrong_at.is_some_and(|at| hardware.now - at < Duration::from_secs(2))
+            }
             Exit::AtStart(StartError::Epoch(_) | StartError::DataDir(_) | StartError::NodeKey(_))
                 if hardware.machines[machine].disk_full =>
             {

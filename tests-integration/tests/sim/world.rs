@@ -259,9 +259,8 @@ impl World {
 }
 
 /// Forms the fleet, applies the plan, and checks that the fleet recovers.
-pub(crate) fn simulate(seed: u64) -> Checked {
-    let plan = Plan::new(seed);
-    let mut world = World::new(seed, &plan);
+pub(crate) fn simulate(seed: u64, plan: &Plan) -> Checked {
+    let mut world = World::new(seed, plan);
     world.log(format_args!("seed {seed}: regions {:?}, {:?} timing", plan.regions, plan.profile));
     let mut run = || {
         world.form_fleet()?;

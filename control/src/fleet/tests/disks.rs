@@ -137,7 +137,7 @@ async fn with_no_room_on_disk() {
     .await;
     let why = status.raft().stopped_because;
     assert!(why.contains("File too large"), "{why}");
-    assert!(status.not_ready_because().iter().any(|reason| reason.contains("left raft")), "{:?}", status.not_ready_because());
+    assert!(status.not_ready_because().iter().any(|reason| reason.contains("left Raft")), "{:?}", status.not_ready_because());
     // Presence does not need Raft.
     nodes[0].claim(key(9));
     assert!(nodes[0].handles.view.has_valid_claim(&key(9)));
@@ -157,7 +157,7 @@ async fn a_panic_of_raft_shows_and_the_others_go_on() {
     status.fleet.consensus.panic().await;
     eventually("the end of raft here", async || status.raft().state == "shutdown").await;
     assert_eq!(status.raft().stopped_because, "its task panicked");
-    assert!(status.not_ready_because().iter().any(|reason| reason.contains("left raft (its task panicked)")));
+    assert!(status.not_ready_because().iter().any(|reason| reason.contains("left Raft (its task panicked)")));
     assert!(!status.fleet.consensus.is_leader() && status.fleet.consensus.leader().is_none());
     let others = || nodes.iter().filter(|node| node.id() != leader);
     eventually("another leader", async || {
@@ -200,5 +200,7 @@ async fn a_damaged_log_is_refused_by_name_and_left_as_it_is() {
         }
     };
     assert!(error.contains(file.to_str().unwrap()) && error.contains("damaged"), "{error}");
+    let checked = crate::check_data_dir(&fleet.data_dir("a1"), "a1").expect_err("--check finds it too").to_string();
+    assert!(checked.contains(file.to_str().unwrap()) && checked.contains("damaged"), "{checked}");
     assert_eq!(fs::read(&file).unwrap(), bytes);
 }

@@ -70,7 +70,7 @@ async fn eviction_cuts_what_is_open_to_the_evicted_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_copied_data_directory_stops_the_process_that_was_first() {
+async fn a_copy_of_a_running_node_is_refused_and_two_never_run_on() {
     let mut fleet = TestFleet::new();
     let nodes = fleet.start_all(&[("a1", 1), ("b1", 2)]).await;
     nodes[0].handles.admin.init_cluster(init(2)).await.unwrap();
@@ -78,7 +78,15 @@ async fn a_copied_data_directory_stops_the_process_that_was_first() {
     let copy = fleet.dir.path().join("copy");
     copy_dir(&fleet.data_dir("b1").join("identity"), &copy.join("identity"));
     let config = |addr| Config { data_dir: copy.clone(), ..fleet.config("b1", 2, addr) };
-    let second = fleet.try_start(config, None).await.unwrap();
+    let refusal = fleet.try_start(config, None).await.err().expect("the original runs");
+    assert!(matches!(refusal, StartError::AlreadyRunning), "{refusal}");
+    all_healthy(&nodes).await;
+    assert!(nodes[1].handles.fatal.borrow().is_none());
+
+    // A copy without seeds cannot find that out. Then the older process stops.
+    let peers = nodes[0].handles.status.fleet.directory.own_record();
+    let second = fleet.try_start(|addr| Config { seeds: Seeds::default(), ..config(addr) }, None).await.unwrap();
+    second.handles.status.fleet.directory.introduce(peers, true, Instant::now()).unwrap();
     let mut fatal = nodes[1].handles.fatal.clone();
     let reason = tokio::time::timeout(PATIENCE, fatal.wait_for(Option::is_some)).await.unwrap().unwrap().clone().unwrap();
     assert!(reason.to_string().contains("data directory was copied"), "{reason}");

@@ -13,7 +13,7 @@ fn raise_to(feature_level: u32) -> Command {
 async fn the_level_rises_when_every_member_knows_it_and_keeps_older_releases_out() {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
-    nodes[0].handles.admin.init_cluster(init(3)).await.unwrap();
+    form_at_first_level(&nodes[0], init(3)).await;
     all_healthy(&nodes).await;
     let levels = |node: &TestNode| {
         let cluster = node.cluster();
@@ -38,7 +38,7 @@ async fn the_level_rises_when_every_member_knows_it_and_keeps_older_releases_out
     eventually("the death is noticed", async || nodes.iter().all(|node| node.handles.status.fleet.levels.of(id_of_c1).is_none()))
         .await;
     let dead = refusal(&nodes[0]).await;
-    assert!(dead.contains("node `c1` is not heard: start it, or evict it"), "{dead}");
+    assert!(dead.contains("node `c1` is unreachable: start it, or evict it"), "{dead}");
     nodes.push(fleet.restart(killed).await);
     all_healthy(&nodes).await;
     eventually("a raised level", async || raise(&nodes[0]).await == Ok(LEVEL_KNOWN)).await;
@@ -55,7 +55,7 @@ async fn the_level_rises_when_every_member_knows_it_and_keeps_older_releases_out
     let mut leader = late.handles.status.fleet.client(nodes[leader].id()).unwrap();
     let outcome = leader.join(v1::JoinRequest { caller }).await.unwrap().into_inner().outcome;
     let Some(v1::join_response::Outcome::Refused(reason)) = outcome else { panic!("{outcome:?}") };
-    assert!(reason.contains("install the release that the fleet runs") && reason.contains("it knows 1"), "{reason}");
+    assert!(reason.contains("install the release that the fleet runs") && reason.contains("it supports 1"), "{reason}");
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
 
@@ -63,7 +63,7 @@ async fn the_level_rises_when_every_member_knows_it_and_keeps_older_releases_out
 async fn the_first_claim_of_another_door_raises_the_level_once_every_node_knows_such_claims() {
     let mut fleet = TestFleet::new();
     let nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
-    nodes[0].handles.admin.init_cluster(init(3)).await.unwrap();
+    form_at_first_level(&nodes[0], init(3)).await;
     all_healthy(&nodes).await;
     let leader = nodes.iter().position(|node| node.handles.status.raft().state == "leader").unwrap();
     let (door, old) = (&nodes[(leader + 1) % 3], &nodes[(leader + 2) % 3]);
@@ -82,10 +82,11 @@ async fn the_first_claim_of_another_door_raises_the_level_once_every_node_knows_
         ..v1::FleetHeartbeat::default()
     };
     old.handles.status.fleet.client(nodes[leader].id()).unwrap().heartbeat(heartbeat).await.unwrap();
-    let waits = |node: &TestNode| node.cluster().warnings.iter().any(|warning| warning.contains("a door turns its clients away"));
+    let waits =
+        |node: &TestNode| node.cluster().warnings.iter().any(|warning| warning.contains("a tunnel protocol refuses its clients"));
     eventually("the end of its wish", async || !waits(&nodes[leader])).await;
     let refused = claim().unwrap_err().to_string();
-    assert!(refused.contains("no claims on certificate digests until every node knows them"), "{refused}");
+    assert!(refused.contains("no claims on certificate digests until every node supports them"), "{refused}");
     // The door's node told the leader, which says what is in the way.
     let reason = format!("node `{}` must be upgraded first", old.name);
     eventually("the reason", async || nodes[leader].cluster().warnings.iter().any(|warning| warning.contains(&reason))).await;
@@ -127,4 +128,21 @@ async fn a_node_set_back_below_its_fleets_level_stops_and_says_what_to_install()
     // What follows in the log may be unknown here: nothing of it is applied.
     eventually("the end of raft here", async || node.handles.status.raft().state == "shutdown").await;
     node.kill();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_new_fleet_starts_at_the_highest_level_that_its_founders_share() {
+    let mut fleet = TestFleet::new();
+    let nodes = fleet.start_all(&[("a1", 1), ("b1", 2)]).await;
+    // At the node that will not lead, so that the level has to travel.
+    let form = async |level| nodes[1].handles.admin.init_cluster_at_level(init(2), level).await;
+    for unsupported in [0, LEVEL_KNOWN + 1] {
+        let refusal = form(Some(unsupported)).await.unwrap_err().to_string();
+        assert!(refusal.contains(&format!("these nodes support 1 to {LEVEL_KNOWN}")), "{refusal}");
+    }
+    form(None).await.unwrap();
+    all_healthy(&nodes).await;
+    assert!(nodes.iter().all(|node| node.cluster().feature_level == LEVEL_KNOWN));
+    assert!(form(Some(2)).await.unwrap_err().to_string().contains("cannot be lowered to 2"));
+    nodes.into_iter().for_each(|node| drop(node.kill()));
 }

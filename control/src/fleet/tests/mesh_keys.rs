@@ -32,3 +32,29 @@ async fn the_mesh_key_changes_while_connections_stay_open_and_whoever_has_only_t
     assert!(matches!(stranger, Err(StartError::WrongMeshKey { .. })), "{:?}", stranger.err());
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_node_that_missed_a_rotation_names_the_key_and_cannot_recover() {
+    let mut fleet = TestFleet::new();
+    let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
+    nodes[0].handles.admin.init_cluster(init(3)).await.unwrap();
+    all_healthy(&nodes).await;
+    let (off, new) = (nodes.pop().unwrap().kill(), MeshKey::generate());
+    nodes.iter().for_each(|node| assert!(node.handles.mesh_keys.take_up(&new, None)));
+    let print = FleetCa::derive(&new).fingerprint().to_owned();
+    eventually("the new key", async || nodes.iter().all(|node| node.handles.mesh_tls.fingerprint() == print)).await;
+    // Without seeds, nothing stops its start.
+    fleet.seeds.clear();
+    let late = fleet.restart(off).await;
+    eventually("the key is named", async || late.handles.status.wrong_mesh_key().is_some_and(|why| why.contains(&print))).await;
+    assert!(!late.cluster().problems.join(" ").contains("raft recover"));
+    let refusal = late.handles.admin.recover(true).unwrap_err().to_string();
+    assert!(refusal.contains("is not lost (wrong mesh key"), "{refusal}");
+
+    assert!(late.handles.mesh_keys.take_up(&fleet.mesh_key, Some(&new)));
+    nodes.push(late);
+    all_healthy(&nodes).await;
+    let names_it = |warning: &String| warning.starts_with("the old mesh key is still trusted by node `c1`");
+    eventually("the forgotten step is named", async || nodes[0].cluster().warnings.iter().any(names_it)).await;
+    nodes.into_iter().for_each(|node| drop(node.kill()));
+}

@@ -40,7 +40,7 @@ fn refused<T: std::fmt::Debug>(done: Result<T, AdminError>, why: &str) {
 async fn formed(fleet: &mut TestFleet, operators: &Operators) -> Vec<TestNode> {
     let nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
     let (voters, operator_ca_der) = (vec!["a1".to_owned()], operators.der.clone());
-    nodes[0].handles.admin.init_cluster(v1::InitClusterRequest { voters, operator_ca_der, ..init(3) }).await.unwrap();
+    form_at_first_level(&nodes[0], v1::InitClusterRequest { voters, operator_ca_der, ..init(3) }).await;
     all_healthy(&nodes).await;
     nodes
 }
@@ -84,10 +84,10 @@ async fn any_node_passes_on_what_an_operator_signed_and_nothing_else_is_believed
         (sign(b1, &alice, map_of(60), now), map(61), "a different change"),
         (sign(b1, &alice, map_of(60), now), Change::EvictNode(a1.id().0), "a different change"),
         (sign(b1, &alice, map_of(60), minutes(20)), map(60), "by the clock of node `a1` the request was signed 1200 s ago"),
-        (sign(b1, &viewer, map_of(60), now), map(60), "has not the role `operator`"),
-        (sign(b1, &stranger, map_of(60), now), map(60), "another operators' CA"),
+        (sign(b1, &viewer, map_of(60), now), map(60), "lacks the role `operator`"),
+        (sign(b1, &stranger, map_of(60), now), map(60), "not from the fleet's operator CA"),
         (alice.sign(&other_fleet), map(60), "another fleet"),
-        (forged, map(61), "was changed"),
+        (forged, map(61), "the signature does not match"),
         (v1::SignedOrder::default(), map(60), "no certificate"),
     ] {
         let said = refusal(signed, change).await;
@@ -141,6 +141,6 @@ async fn a_fleet_that_asks_for_signatures_takes_no_other_change_and_keeps_its_op
     refused(access(b1, &alice, change(false)).await, "--keep-operator-ca");
     access(b1, &bob, change(false)).await.unwrap();
     eventually("the new one", async || b1.handles.status.operator_cas() == [new.der.clone()]).await;
-    refused(set_map(b1, sign(b1, &alice, map_of(62), Duration::ZERO), 62).await, "another operators' CA");
+    refused(set_map(b1, sign(b1, &alice, map_of(62), Duration::ZERO), 62).await, "not from the fleet's operator CA");
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }

@@ -25,14 +25,16 @@ async fn what_makes_a_start_unsafe_is_refused_by_name() {
     let error = fleet.try_start(stranger, None).await.err().expect("wrong mesh key").to_string();
     let fingerprints = [&strange_key, &fleet.mesh_key].map(|key| FleetCa::derive(key).fingerprint().to_owned());
     assert!(error.contains("mesh_key_file") && fingerprints.iter().all(|print| error.contains(print)), "{error}");
+    // The last step of a rotation was forgotten here.
     let knows_the_next = |addr| Config { mesh_key_next: Some(fleet.mesh_key.clone()), ..stranger(addr) };
-    let error = fleet.try_start(knows_the_next, None).await.err().expect("they refuse its key").to_string();
-    assert!(error.contains("mesh_key_file") && error.contains("refuses our certificate"), "{error}");
+    let late = fleet.try_start(knows_the_next, None).await.expect("it tries the next key");
+    assert_eq!(late.handles.mesh_tls.fingerprint(), fingerprints[1]);
+    late.kill();
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_leader_whose_clock_went_wrong_is_named_to_those_it_keeps_out() {
+async fn a_leader_whose_clock_went_wrong_is_named_and_keeps_nobody_out() {
     let mut fleet = TestFleet::new();
     let ahead = Arc::new(std::sync::atomic::AtomicU64::new(0));
     let seconds_ahead = Arc::clone(&ahead);
@@ -47,13 +49,12 @@ async fn a_leader_whose_clock_went_wrong_is_named_to_those_it_keeps_out() {
     all_healthy(&nodes).await;
     ahead.store(60, std::sync::atomic::Ordering::Relaxed);
     fleet.seeds = nodes.iter().map(|node| node.addr.to_string()).collect();
+    eventually("the leader's clock is corrected", async || nodes[0].handles.view.clock().corrected(100_000_000) < 50_000_000)
+        .await;
     let late = fleet.start("d1", 4).await;
-    eventually("both clocks are named", async || {
-        late.handles.status.not_ready_because().iter().any(|reason| {
-            ["does not admit this node", "the clock of node `d1` is", "behind that of node `a1`"]
-                .iter()
-                .all(|part| reason.contains(part))
-        })
+    eventually("the new node is admitted, and the wrong clock is named", async || {
+        let named = ["node `a1` has a clock that is 60 s ahead of most of its peers: check time synchronisation (NTP)"];
+        late.handles.status.not_ready_because().is_empty() && late.cluster().problems == named
     })
     .await;
     nodes.push(late);
@@ -82,8 +83,8 @@ async fn one_seed_of_another_mesh_key_stops_nobody() {
     drop(starting);
     let late = fleet.config("d1", 4, silent);
     nodes.push(fleet.try_start(|_| Config { seeds: Seeds::default(), ..late }, Some(silent)).await.unwrap());
-    eventually("the other mesh key is forgotten", async || {
-        !c1.not_ready_because().iter().any(|reason| reason.contains("mesh key"))
+    eventually("the node no longer blames its own mesh key", async || {
+        !c1.not_ready_because().iter().any(|reason| reason.starts_with("mesh_key_file"))
     })
     .await;
     nodes.into_iter().chain(stranger).for_each(|node| drop(node.kill()));
@@ -98,7 +99,7 @@ async fn a_node_speaks_only_for_itself() {
 
     let mut fleet = TestFleet::new();
     let nodes = fleet.start_all(&[("a1", 1), ("b1", 2)]).await;
-    nodes[0].handles.admin.init_cluster(init(2)).await.unwrap();
+    form_at_first_level(&nodes[0], init(2)).await;
     all_healthy(&nodes).await;
     let (a, b) = (&nodes[0], &nodes[1]);
     let channel = b.handles.peers.channel(a.id(), crate::ChannelUse::Fleet).unwrap();
@@ -141,4 +142,34 @@ async fn a_node_speaks_only_for_itself() {
     assert_eq!((status.code(), refused.counted(CallRefused::ClockOff)), (tonic::Code::FailedPrecondition, 1));
     assert!(a.cluster().healthy && a.handles.status.raft().term < 99);
     nodes.into_iter().for_each(|node| drop(node.kill()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_node_that_nobody_can_dial_is_not_admitted_and_its_address_is_named() {
+    let mut fleet = TestFleet::new();
+    let mut nodes = fleet.start_all(&[("a1", 1)]).await;
+    nodes[0].handles.admin.init_cluster(init(1)).await.unwrap();
+    let closed = SocketAddr::from((causeway_test_support::own_loopback(), 1));
+    nodes.push(fleet.try_start(|_| fleet.config("b1", 2, closed), None).await.unwrap());
+    for node in &nodes {
+        let names_it = |problem: &String| problem.contains(&closed.to_string()) && problem.contains("`advertise.mesh`");
+        eventually("the address is named", async || node.cluster().problems.iter().any(names_it)).await;
+    }
+    assert_eq!(mapped(&nodes[0]), ["a1"]);
+    nodes.into_iter().for_each(|node| drop(node.kill()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_silent_seed_is_named_and_no_fleet_is_formed_without_it_unasked() {
+    let closed = SocketAddr::from((causeway_test_support::own_loopback(), 1)).to_string();
+    let fleet = TestFleet { seeds: vec![closed.clone()], ..TestFleet::new() };
+    let node = fleet.start("a1", 1).await;
+    let named = format!("the seed {closed} is unreachable (Connection refused");
+    eventually("the seed is named", async || node.cluster().problems.iter().any(|problem| problem.starts_with(&named))).await;
+    assert!(!node.handles.status.not_ready_because().join(" ").contains("cluster init"));
+    let refusal = node.handles.admin.init_cluster(init(0)).await.unwrap_err().to_string();
+    assert!(refusal.contains(&named) && refusal.ends_with("add --expect 1"), "{refusal}");
+    node.handles.admin.init_cluster(init(1)).await.unwrap();
+    all_healthy(std::slice::from_ref(&node)).await;
+    node.kill();
 }

@@ -2,6 +2,7 @@
 
 use causeway_proto::id::BootId;
 
+use super::recovery::longest_log;
 use super::*;
 use crate::presence::WatchInput;
 use crate::{AdminError, EvictionCost};
@@ -32,7 +33,7 @@ async fn rebuilt_machines_take_their_votes_back_and_no_eviction_freezes_the_flee
     all_healthy(&nodes).await;
     let (careful, nothing) = (|node: &TestNode| node.handles.admin.clone(), EvictionCost::default());
     let why = refused(careful(&nodes[0]).evict_accepting("b1", nothing).await);
-    assert!(why.contains("is alive") && why.ends_with("If you want that: --even-if-alive"), "{why}");
+    assert!(why.contains("is running") && why.ends_with("To proceed, add --even-if-alive"), "{why}");
 
     // Each machine in turn, without anybody's help.
     for name in ["c1", "b1"] {
@@ -48,7 +49,7 @@ async fn rebuilt_machines_take_their_votes_back_and_no_eviction_freezes_the_flee
             Err(AdminError::Invalid(both)) => both,
             other => panic!("two nodes have the name: {other:?}"),
         };
-        let told = [format!("{lost} (region r{region}, not heard)"), format!("{} (region r{region}, heard", rebuilt.id())];
+        let told = [format!("{lost} (region r{region}, unreachable)"), format!("{} (region r{region}, reachable", rebuilt.id())];
         assert!(told.iter().all(|part| both.contains(part)), "{both}");
         let problems = nodes[0].cluster().problems;
         assert!(problems.iter().any(|problem| problem.ends_with(&format!("(`causeway node evict {lost}`)"))), "{problems:?}");
@@ -62,18 +63,18 @@ async fn rebuilt_machines_take_their_votes_back_and_no_eviction_freezes_the_flee
     eventually("the loss is told", async || nodes[0].cluster().voters_unreachable.len() == 1).await;
     let why = refused(careful(&nodes[0]).evict_accepting(&nodes[1].name, nothing).await);
     let told = [
-        "2 of the 3 voters are needed, and of the others 1 is heard",
+        "2 of the 3 voters are needed, and of the others 1 is available",
         "`causeway cluster voters a1`",
         "--even-if-alive --lose-quorum",
     ];
     assert!(told.iter().all(|part| why.contains(part)), "{why}");
     let alive = EvictionCost { alive: true, ..nothing };
-    assert!(refused(careful(&nodes[0]).evict_accepting(&nodes[1].name, alive).await).ends_with(": --lose-quorum"));
+    assert!(refused(careful(&nodes[0]).evict_accepting(&nodes[1].name, alive).await).ends_with("add --lose-quorum"));
     careful(&nodes[0]).evict_accepting(&gone.name, nothing).await.unwrap();
     eventually_vote(&nodes[0], &[&nodes[0], &nodes[1]]).await;
     assert!(nodes[0].cluster().warnings.iter().any(|warning| warning.contains("2 nodes vote")));
     let why = refused(careful(&nodes[0]).evict_accepting(&nodes[1].name, alive).await);
-    assert!(why.contains("2 of the 2 voters are needed, and of the others 1 is heard"), "it could not be voted out: {why}");
+    assert!(why.contains("2 of the 2 voters are needed, and of the others 1 is available"), "it could not be voted out: {why}");
     // Two are no safer than one: the next node that comes gets the third vote.
     nodes.push(fleet.start("d1", 4).await);
     eventually_vote(&nodes[0], &[&nodes[0], &nodes[1], &nodes[2]]).await;
@@ -123,7 +124,8 @@ async fn one_node_takes_the_fleet_on_when_most_voters_are_lost_for_good() {
     eventually("the settings everywhere", async || nodes.iter().all(has_settings)).await;
 
     let lost: Vec<Killed> = [2, 1].map(|position| nodes.remove(position).kill()).into();
-    eventually("the loss", async || !refused(nodes[0].handles.admin.recover(false)).contains("nothing to recover")).await;
+    let best = longest_log(&nodes).await;
+    nodes.swap(0, best);
     let why = refused(nodes[0].handles.admin.recover(false));
     assert!(why.contains("node `b1`") && why.contains("node `c1`") && why.ends_with("--accept-loss"), "{why}");
     assert_eq!(nodes[0].handles.admin.recover(true).unwrap().len(), 2);
@@ -197,7 +199,7 @@ async fn a_formed_fleet_says_how_it_differs_from_what_is_asked_for_and_takes_oth
         "nothing was changed",
         "its voters are a1, not a1,b1,c1 (`causeway cluster voters a1,b1,c1` changes them)",
         "joining is open, not closed (`causeway cluster access --join closed` changes it)",
-        "its operators' CA is another one (`causeway cluster access --operator-ca FILE` changes it)",
+        "it has a different operator CA (`causeway cluster access --operator-ca FILE` changes it)",
     ] {
         assert!(why.contains(part), "{why}");
     }
@@ -259,7 +261,7 @@ async fn a_node_that_only_others_hear_is_not_taken_for_dead() {
     tells(WatchInput::Hello { boot_id: BootId([7; 16]) });
     tells(WatchInput::Heartbeat { hears: vec![id] });
     let why = refused(nodes[0].handles.admin.evict_accepting("b1", EvictionCost::default()).await);
-    assert!(why.contains("is alive (heard at node 0000000000000007, but not here)"), "{why}");
+    assert!(why.contains("is running (reachable through node 0000000000000007, but not directly)"), "{why}");
     tells(WatchInput::Heartbeat { hears: vec![] });
     assert_eq!(nodes[0].handles.admin.evict_accepting("b1", EvictionCost::default()).await, Ok(id));
     nodes.into_iter().for_each(|node| drop(node.kill()));

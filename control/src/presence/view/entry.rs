@@ -16,6 +16,7 @@ pub(super) struct OwnerEntry {
     pub(super) epoch: Epoch,
     pub(super) validity: Validity,
     pub(super) hears: Arc<[NodeId]>,
+    pub(super) first_hops: Arc<[NodeId]>,
     /// Shared with the writer: moves without replacing the entry.
     pub(super) seq: Arc<AtomicU64>,
     /// Claims of a former process, which nobody may see.

@@ -15,13 +15,21 @@ impl PresenceView {
     pub fn ingest_table(&self, events: &[TableEvent]) {
         for event in events {
             self.write(|writer, news| self.table_event(writer, news, event)).unwrap_or_else(|error| {
-                tracing::warn!(%error, "applied presence does not fit this node's view");
+                tracing::warn!(%error, "failed to apply a committed presence change to this node's view");
             });
         }
     }
 
     /// Takes in a whole table: after a start or the installation of a snapshot.
     pub fn ingest_table_snapshot(&self, snapshot: &TableSnapshot) {
+        // A recovery may have undone an eviction.
+        self.write_and_yield(|writer, news| {
+            let is_evicted = |node| snapshot.table().owner(node).is_some_and(|owner| owner.evicted);
+            for owner in writer.owners.iter_mut().filter(|owner| owner.evicted && !is_evicted(owner.node)) {
+                (owner.evicted, owner.incomplete) = (false, true);
+            }
+            self.publish(writer, news);
+        });
         let mut claims = snapshot.claims_by_owner();
         for (node, owner) in snapshot.table().owners() {
             let mut events = Vec::new();

@@ -1,9 +1,10 @@
 //! Takes in what watch streams say.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::Instant;
 
-use causeway_proto::id::{Epoch, NodeId};
+use causeway_proto::id::{BootId, Epoch, NodeId};
 use causeway_proto::presence::LogOp;
 
 use super::PresenceView;
@@ -80,24 +81,31 @@ impl PresenceView {
         if hello.epoch == Epoch(0) {
             return Err(IngestError::Malformed);
         }
-        let mut slot = writer.slot(hello.node)?;
-        let owner = &writer.owners[slot];
-        if owner.evicted {
-            return Err(IngestError::Evicted);
-        }
-        if hello.epoch < owner.epoch {
-            return Err(IngestError::LowerEpoch { highest: owner.epoch });
-        }
-        if hello.epoch == owner.epoch && hello.boot_id != owner.boot_id {
-            return Err(IngestError::OtherBootId { epoch: owner.epoch });
-        }
-        if hello.epoch > owner.epoch {
-            slot = self.open_epoch(writer, news, slot, hello.epoch, hello.boot_id);
-        }
+        let slot = self.enter_epoch(writer, news, hello.node, hello.epoch, hello.boot_id)?;
         let owner = &mut writer.owners[slot];
         (owner.live, owner.was_live, owner.late, owner.last_heard) = (true, true, false, Some(now));
         self.publish(writer, news);
         Ok(())
+    }
+
+    /// The slot of a process of `node`, which replaces an older one.
+    pub(super) fn enter_epoch(
+        &self,
+        writer: &mut Writer,
+        news: &mut News,
+        node: NodeId,
+        epoch: Epoch,
+        boot_id: BootId,
+    ) -> Result<usize, IngestError> {
+        let slot = writer.slot(node)?;
+        let owner = &writer.owners[slot];
+        match epoch.cmp(&owner.epoch) {
+            _ if owner.evicted => Err(IngestError::Evicted),
+            Ordering::Less => Err(IngestError::LowerEpoch { highest: owner.epoch }),
+            Ordering::Equal if boot_id != owner.boot_id => Err(IngestError::OtherBootId { epoch }),
+            Ordering::Equal => Ok(slot),
+            Ordering::Greater => Ok(self.open_epoch(writer, news, slot, epoch, boot_id)),
+        }
     }
 
     pub(super) fn watch_snapshot(

@@ -35,6 +35,8 @@ pub(super) struct Owner {
     /// Live, but a heartbeat is missing.
     pub(super) late: bool,
     pub(super) hears: Arc<[NodeId]>,
+    /// The neighbours at which routes to it begin, if it is three or more links away.
+    pub(super) first_hops: Arc<[NodeId]>,
     pub(super) last_heard: Option<Instant>,
     pub(super) held: PerSpace<Held>,
     /// It came into the observer's region or left it: its keys are to be counted anew.
@@ -63,6 +65,7 @@ impl Owner {
             was_live: false,
             late: false,
             hears: Arc::default(),
+            first_hops: Arc::default(),
             last_heard: None,
             held: PerSpace::default(),
             moved: false,

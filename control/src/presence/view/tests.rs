@@ -202,7 +202,7 @@ fn the_next_claim_takes_over_without_a_message() {
     watch(&view, X, WatchInput::Down).unwrap();
     assert_eq!(preferred(&view, 1), Some(Z));
     let nodes: Vec<_> = view.claims(&key(1)).into_iter().map(|claim| (claim.node, claim.why())).collect();
-    let lost = "not valid: watch stream lost and nobody hears it".to_owned();
+    let lost = "not valid: watch stream lost, and no route through another node".to_owned();
     assert_eq!(nodes, [(Z, "watch stream live".to_owned()), (X, lost)]);
 }
 

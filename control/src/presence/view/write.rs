@@ -32,7 +32,7 @@ impl PresenceView {
             }
             Ok(())
         })
-        .unwrap_or_else(|error| tracing::warn!(%node, %error, "region of a node is not kept"));
+        .unwrap_or_else(|error| tracing::warn!(%node, %error, "failed to record the region of a node"));
     }
 
     /// Starts the own log of this process.
@@ -123,6 +123,7 @@ impl PresenceView {
             epoch: owner.epoch,
             validity: writer.validity(self.own, owner),
             hears: Arc::clone(&owner.hears),
+            first_hops: Arc::clone(&owner.first_hops),
             seq: Arc::clone(&owner.seq),
             retired: owner.retired,
         };

@@ -65,6 +65,7 @@ impl Writer {
             moved: false,
             gathered: old.changes,
             hears: Arc::clone(&old.hears),
+            first_hops: Arc::clone(&old.first_hops),
             ..*old
         };
         let taken = self.take_slot(successor)?;
@@ -87,7 +88,8 @@ impl Writer {
         if owner.live {
             return if owner.late { Validity::Late } else { Validity::Live };
         }
-        let vouches = |peer: &&Owner| peer.live && peer.hears.binary_search(&owner.node).is_ok();
+        let vouches =
+            |peer: &&Owner| peer.live && (peer.hears.binary_search(&owner.node).is_ok() || owner.first_hops.contains(&peer.node));
         if let Some(peer) = self.owners.iter().filter(vouches).map(|peer| peer.node).min() {
             return Validity::Vouched(peer);
         }

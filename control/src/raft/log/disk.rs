@@ -1,7 +1,7 @@
 //! Log, vote and commit marker on disk, on `raft-log`: one checksummed write-ahead log per group with group commit.
 //!
 //! A torn tail (a record cut short, or zeros where it should be) is cut off at start. Damage before the tail refuses to open.
-//! The first failed write or sync ends this node's part in Raft; nothing is retried.
+//! The first failed write or sync stops Raft on this node, until the log is reopened.
 
 use std::fmt::Debug;
 use std::io;
@@ -15,7 +15,7 @@ use bytes::Bytes;
 use causeway_rpc::v1;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
-use parking_lot::RwLock;
+use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 use raft_log::api::raft_log_writer::RaftLogWriter;
 use raft_log::codeq::{Decode, Encode};
 use tokio::sync::oneshot;
@@ -51,7 +51,7 @@ pub enum LogError {
     },
     /// A record before the tail is damaged.
     #[error(
-        "raft log file {path} is damaged ({source}): this node cannot vote with it. Nothing was changed. If the other voters are healthy, move the data directory away and start as a new node; otherwise restore the file"
+        "raft log file {path} is damaged ({source}): nothing was changed. If the other voters are healthy, start this node with an empty data directory and evict its old id; otherwise restore the file"
     )]
     Damaged {
         /// The file.
@@ -73,7 +73,8 @@ pub(crate) struct Appended {
 /// A group's log. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct DiskLog {
-    log: Arc<RwLock<raft_log::RaftLog<LogTypes>>>,
+    /// `None` once it is closed.
+    log: Arc<RwLock<Option<raft_log::RaftLog<LogTypes>>>>,
     appended_bytes: Arc<AtomicU64>,
 }
 
@@ -93,34 +94,75 @@ impl DiskLog {
         let log = raft_log::RaftLog::open(Arc::new(config)).map_err(|source| explain(dir, source))?;
         sync_dir(dir).map_err(io_error)?;
         let appended_bytes = Arc::new(AtomicU64::new(files_bytes(dir).map_err(io_error)?));
-        Ok(Self { log: Arc::new(RwLock::new(log)), appended_bytes })
+        Ok(Self { log: Arc::new(RwLock::new(Some(log))), appended_bytes })
+    }
+
+    /// Whether `dir` holds a log.
+    pub(crate) fn exists(dir: &Path) -> bool {
+        chunks(dir).next().is_some()
+    }
+
+    /// Finds damage by opening a copy, because opening locks the directory and may truncate a file.
+    pub(crate) fn check(dir: &Path) -> Result<(), LogError> {
+        // Without room for the copy, or if a running node purges a file meanwhile, there is no verdict.
+        let Ok(copy) = tempfile::tempdir() else { return Ok(()) };
+        if chunks(dir).any(|name| std::fs::copy(dir.join(&name), copy.path().join(&name)).is_err()) {
+            return Ok(());
+        }
+        match Self::open(copy.path()) {
+            Err(LogError::Damaged { path, source }) => {
+                let source = io::Error::new(
+                    source.kind(),
+                    source.to_string().replace(&*copy.path().to_string_lossy(), &dir.to_string_lossy()),
+                );
+                Err(LogError::Damaged { path: dir.join(path.strip_prefix(copy.path()).unwrap_or(&path)), source })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Releases the directory, although clones remain. They fail from now on.
+    pub(crate) fn close(&self) {
+        self.log.write().take();
+    }
+
+    fn read(&self) -> io::Result<MappedRwLockReadGuard<'_, raft_log::RaftLog<LogTypes>>> {
+        RwLockReadGuard::try_map(self.log.read(), Option::as_ref).map_err(|_| closed())
+    }
+
+    /// The id of the last entry; `None` if there is none, or the log is closed.
+    pub(crate) fn last(&self) -> Option<LogId> {
+        self.read().ok()?.log_state().last().map(|id| (*id).into())
     }
 
     /// How far the log is appended now.
     pub(crate) fn appended(&self) -> Appended {
-        let log = self.log.read();
-        let index = log.log_state().last().map_or(0, |id| id.index);
+        let index = self.last().map_or(0, |id| id.index);
         Appended { bytes: self.appended_bytes.load(Ordering::Relaxed), index }
     }
 
-    /// Appends an entry while Raft does not run; returns once it is on the disk.
-    pub(crate) async fn append_alone(&self, entry: Entry) -> Result<(), io::Error> {
+    /// Appends entries while Raft does not run; returns once they are on disk.
+    pub(crate) async fn append_alone(&self, entries: Vec<Entry>) -> Result<(), io::Error> {
         let (done, flushed) = oneshot::channel();
         self.write(|log| {
-            log.append([(StoredLogId::from(entry.log_id), StoredPayload::encode(&entry.payload))])?;
+            log.append(entries.iter().map(|entry| (StoredLogId::from(entry.log_id), StoredPayload::encode(&entry.payload))))?;
             log.flush(true, Some(Flushed::Alone(done)))
         })?;
         self.flushed(flushed).await
     }
 
     async fn flushed(&self, flushed: oneshot::Receiver<Result<(), io::Error>>) -> Result<(), io::Error> {
-        flushed.await.map_err(|_| first_failure(&self.log.read(), io::Error::other("the log's writer is gone")))?
+        match flushed.await {
+            Ok(result) => result,
+            Err(_) => Err(first_failure(&*self.read()?, io::Error::other("the log's writer thread has exited"))),
+        }
     }
 
     fn write<T>(&self, work: impl FnOnce(&mut raft_log::RaftLog<LogTypes>) -> Result<T, io::Error>) -> Result<T, io::Error> {
         let mut log = self.log.write();
+        let log = log.as_mut().ok_or_else(closed)?;
         platform::before_write()?;
-        let done = work(&mut log).map_err(|error| first_failure(&log, error))?;
+        let done = work(log).map_err(|error| first_failure(log, error))?;
         // The writer thread must not race with simulated time.
         if platform::simulator().is_some() {
             log.wait_worker_idle()?;
@@ -129,7 +171,7 @@ impl DiskLog {
     }
 
     fn read_entries(&self, start: u64, end: u64, bytes_max: u64) -> Result<Vec<Entry>, io::Error> {
-        let log = self.log.read();
+        let log = self.read()?;
         let mut entries = Vec::new();
         let mut bytes = 0;
         for item in log.read(start, end) {
@@ -142,6 +184,16 @@ impl DiskLog {
         }
         Ok(entries)
     }
+}
+
+fn closed() -> io::Error {
+    io::Error::other("the log is closed")
+}
+
+/// The names of the log's files.
+fn chunks(dir: &Path) -> impl Iterator<Item = std::ffi::OsString> {
+    let names = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
+    names.filter(|name| Path::new(name).extension().is_some_and(|extension| extension == "wal"))
 }
 
 fn files_bytes(dir: &Path) -> io::Result<u64> {
@@ -191,7 +243,7 @@ impl RaftLogReader<TypeConfig> for DiskLog {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.log.read().log_state().vote().map(|vote| (*vote).into()))
+        Ok(self.read()?.log_state().vote().map(|vote| (*vote).into()))
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
@@ -206,7 +258,7 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        let log = self.log.read();
+        let log = self.read()?;
         let state = log.log_state();
         let last_purged_log_id = state.purged().map(|id| (*id).into());
         Ok(LogState { last_purged_log_id, last_log_id: state.last().map(|id| (*id).into()) })
@@ -240,7 +292,7 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(self.log.read().log_state().committed().map(|id| (*id).into()))
+        Ok(self.read()?.log_state().committed().map(|id| (*id).into()))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>

@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
+use causeway_rpc::peer::History;
 use causeway_rpc::v1;
 use causeway_rpc::v1::raft_client::RaftClient;
 use futures::{Stream, StreamExt};
@@ -24,8 +25,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
-use tonic::Status;
+use tonic::metadata::{Binary, MetadataValue};
+use tonic::{Request, Status};
 
+use super::HISTORY_METADATA;
 use super::attempts::{Attempts, BACKOFF};
 use crate::peers::{ChannelUse, MESSAGE_SIZE_MAX, PeerChannel, PeerChannels, transfer_time};
 use crate::raft::codec::{entry_to, log_id_from, log_id_to, stored_membership_to, vote_from, vote_to};
@@ -47,6 +50,7 @@ pub(crate) struct Network {
     own: NodeId,
     sender: v1::RaftSender,
     peers: PeerChannels,
+    history: MetadataValue<Binary>,
     /// An append stream with requests outstanding that hears nothing for so long is ended.
     append_silence_max: Duration,
     tracker: TaskTracker,
@@ -58,11 +62,25 @@ impl Network {
         own: NodeId,
         sender: v1::RaftSender,
         peers: PeerChannels,
-        heartbeat_interval: Duration,
         tracker: TaskTracker,
         cancel: CancellationToken,
     ) -> Self {
-        Self { own, sender, peers, append_silence_max: heartbeat_interval * 5, tracker, cancel }
+        Self { own, sender, peers, history: MetadataValue::from_bytes(&[]), append_silence_max: Duration::ZERO, tracker, cancel }
+    }
+
+    /// The network for one run of Raft.
+    pub(crate) fn in_history(&self, history: &History, heartbeat_interval: Duration) -> Self {
+        Self {
+            history: MetadataValue::from_bytes(&history.encode_to_vec()),
+            append_silence_max: heartbeat_interval * 5,
+            ..self.clone()
+        }
+    }
+
+    fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        request.metadata_mut().insert_bin(HISTORY_METADATA, self.history.clone());
+        request
     }
 
     fn connection(&self, target: u64, channel_use: ChannelUse) -> Connection {
@@ -129,6 +147,7 @@ impl Connection {
             leadership_transfer: rpc.leadership_transfer,
             sender: Some(self.network.sender.clone()),
         };
+        let request = self.network.request(request);
         let call = async move { if pre_vote { client.pre_vote(request).await } else { client.vote(request).await } };
         let reply = self.unary(RPCTypes::Vote, option, call).await?;
         let vote = vote_from(reply.vote.as_ref()).map_err(|error| NetworkError::new(&error))?;
@@ -193,7 +212,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
             self.network.tracker.spawn(async move { token.run_until_cancelled(pump).await });
             // The pump must end with the replies: an orphan would hold openraft's request stream.
             let guard = cancel.drop_guard();
-            let call = client.append(ReceiverStream::new(transport));
+            let call = client.append(self.network.request(ReceiverStream::new(transport)));
             let replies = tokio::time::timeout(option.soft_ttl().max(self.network.append_silence_max), call)
                 .await
                 .map_err(|_| NetworkError::from_string("the peer does not accept an append stream in time"))?
@@ -349,8 +368,9 @@ impl NetSnapshot<TypeConfig> for Connection {
             sender: Some(self.network.sender.clone()),
         };
         let reading = read_pieces(snapshot.snapshot, header, pieces);
+        let request = self.network.request(ReceiverStream::new(transport));
         let call = async move {
-            let (reply, read) = tokio::join!(client.install_snapshot(ReceiverStream::new(transport)), reading);
+            let (reply, read) = tokio::join!(client.install_snapshot(request), reading);
             read.map_err(|error| StreamingError::from(NetworkError::new(&error)))?;
             let reply = reply.map_err(|status| StreamingError::from(failed(&status)))?.into_inner();
             let vote = vote_from(reply.vote.as_ref()).map_err(|error| NetworkError::new(&error))?;
@@ -402,6 +422,7 @@ impl NetTransferLeader<TypeConfig> for Connection {
             last_log_id: req.last_log_id().map(log_id_to),
             sender: Some(self.network.sender.clone()),
         };
+        let request = self.network.request(request);
         let call = async move { client.transfer_leader(request).await };
         let reply = self.unary(RPCTypes::TransferLeader, &option, call).await?;
         let malformed = |error| RPCError::Network(NetworkError::new::<causeway_rpc::MalformedMessage>(&error));

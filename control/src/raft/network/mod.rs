@@ -6,3 +6,6 @@ mod service;
 
 pub(crate) use client::Network;
 pub(crate) use service::{IsNewest, RaftService};
+
+/// The metadata in which a Raft call names its history.
+const HISTORY_METADATA: &str = "causeway-history-bin";

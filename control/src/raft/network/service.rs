@@ -4,18 +4,22 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use causeway_proto::id::{BootId, Epoch, NodeId};
+use causeway_rpc::peer::History;
 use causeway_rpc::v1::raft_server::{Raft as RaftApi, RaftServer};
 use causeway_rpc::{MalformedMessage, convert, v1};
 use futures::{Stream, StreamExt};
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest};
+use prost::Message;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::HISTORY_METADATA;
 use crate::identity::PeerIdentity;
 use crate::peers::MESSAGE_SIZE_MAX;
-use crate::raft::Raft;
+use crate::raft::Consensus;
 use crate::raft::codec::{entry_from, log_id_from, log_id_to, stored_membership_from, vote_from, vote_to};
-use crate::raft::snapshot::SnapshotStore;
+use crate::raft::history::Branch;
+use crate::raft::instance::Instance;
 use crate::raft::types::{GROUP_ID, SnapshotMeta, TypeConfig, Vote};
 use crate::refusals::{CallRefused, CallsRefused};
 
@@ -25,21 +29,14 @@ pub(crate) type IsNewest = Arc<dyn Fn(NodeId, Epoch, BootId) -> bool + Send + Sy
 /// Answers the Raft calls of peers.
 #[derive(Clone)]
 pub(crate) struct RaftService {
-    raft: Raft,
-    snapshots: SnapshotStore,
+    consensus: Consensus,
     gate: Gate,
     cancel: CancellationToken,
 }
 
 impl RaftService {
-    pub(crate) const fn new(
-        raft: Raft,
-        snapshots: SnapshotStore,
-        refused: CallsRefused,
-        is_newest: IsNewest,
-        cancel: CancellationToken,
-    ) -> Self {
-        Self { raft, snapshots, gate: Gate { refused, is_newest }, cancel }
+    pub(crate) const fn new(consensus: Consensus, refused: CallsRefused, is_newest: IsNewest, cancel: CancellationToken) -> Self {
+        Self { consensus, gate: Gate { refused, is_newest }, cancel }
     }
 
     pub(crate) fn into_server(self) -> RaftServer<Self> {
@@ -54,6 +51,25 @@ impl RaftService {
         peer.ok_or_else(|| {
             self.gate.refused.count(CallRefused::NoIdentity, Status::unauthenticated("the connection has no peer identity"))
         })
+    }
+
+    /// The run of Raft that may see a call: one of the caller's history.
+    fn instance_for<T>(&self, request: &Request<T>) -> Result<Arc<Instance>, Status> {
+        let (peer, instance) = (self.peer_of(request)?, self.consensus.instance());
+        let theirs = request.metadata().get_bin(HISTORY_METADATA).map(|value| History::decode(value.to_bytes().ok()?).ok());
+        let is_ours = match theirs {
+            // Releases before 0.2.0 name no history.
+            None => !instance.history.has_lost(peer),
+            Some(None) => {
+                return Err(self.gate.refused.count(CallRefused::Malformed, Status::invalid_argument("invalid history")));
+            }
+            Some(Some(theirs)) => {
+                self.consensus.meet_history(&theirs);
+                theirs.id() == instance.history.id()
+            }
+        };
+        let refusal = || Status::failed_precondition("the two nodes are on different sides of a recovery");
+        if is_ours { Ok(instance) } else { Err(self.gate.refused.count(CallRefused::OtherHistory, refusal())) }
     }
 
     fn vote_request(&self, request: Request<v1::RaftVoteRequest>) -> Result<VoteRequest<TypeConfig>, Status> {
@@ -112,7 +128,7 @@ fn vote_reply(reply: &openraft::raft::VoteResponse<TypeConfig>) -> Response<v1::
 }
 
 fn stopped(error: impl std::fmt::Display) -> Status {
-    Status::unavailable(format!("raft does not run here: {error}"))
+    Status::unavailable(format!("Raft is not running on this node: {error}"))
 }
 
 #[tonic::async_trait]
@@ -121,10 +137,11 @@ impl RaftApi for RaftService {
 
     async fn append(&self, request: Request<Streaming<v1::RaftAppendRequest>>) -> Result<Response<Self::AppendStream>, Status> {
         let peer = self.peer_of(&request)?;
+        let instance = self.instance_for(&request)?;
         // A malformed request ends the stream: what came before it is answered.
         let gate = self.gate.clone();
         let requests = request.into_inner().scan((), move |(), message| append_request(&gate, message, peer));
-        let replies = self.raft.stream_append(requests).map(|result| match result {
+        let replies = instance.raft.stream_append(requests).map(|result| match result {
             Ok(result) => Ok(append_reply(result)),
             Err(fatal) => Err(stopped(fatal)),
         });
@@ -133,11 +150,13 @@ impl RaftApi for RaftService {
     }
 
     async fn vote(&self, request: Request<v1::RaftVoteRequest>) -> Result<Response<v1::RaftVoteReply>, Status> {
-        Ok(vote_reply(&self.raft.vote(self.vote_request(request)?).await.map_err(stopped)?))
+        let instance = self.instance_for(&request)?;
+        Ok(vote_reply(&instance.raft.vote(self.vote_request(request)?).await.map_err(stopped)?))
     }
 
     async fn pre_vote(&self, request: Request<v1::RaftVoteRequest>) -> Result<Response<v1::RaftVoteReply>, Status> {
-        Ok(vote_reply(&self.raft.pre_vote(self.vote_request(request)?).await.map_err(stopped)?))
+        let instance = self.instance_for(&request)?;
+        Ok(vote_reply(&instance.raft.pre_vote(self.vote_request(request)?).await.map_err(stopped)?))
     }
 
     async fn install_snapshot(
@@ -146,6 +165,7 @@ impl RaftApi for RaftService {
     ) -> Result<Response<v1::RaftSnapshotReply>, Status> {
         use v1::raft_snapshot_piece::Piece;
         let peer = self.peer_of(&request)?;
+        let instance = self.instance_for(&request)?;
         let mut pieces = request.into_inner();
         let Some(v1::RaftSnapshotPiece { piece: Some(Piece::Header(header)) }) = pieces.message().await? else {
             return Err(Status::invalid_argument("a snapshot starts with its header"));
@@ -157,9 +177,9 @@ impl RaftApi for RaftService {
             Some(Piece::Data(data)) => Ok(data),
             _ => Err(Status::invalid_argument("only data follows a snapshot's header")),
         });
-        let file = self.snapshots.receive(header.length, data).await?;
+        let file = instance.snapshots.receive(header.length, data).await?;
         let snapshot = openraft::Snapshot { meta, snapshot: file };
-        let reply = self.raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
+        let reply = instance.raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
         Ok(Response::new(v1::RaftSnapshotReply { vote: Some(vote_to(&reply.vote)) }))
     }
 
@@ -169,11 +189,12 @@ impl RaftApi for RaftService {
     ) -> Result<Response<v1::RaftTransferLeaderReply>, Status> {
         use v1::raft_transfer_leader_reply::Refused;
         let peer = self.peer_of(&request)?;
+        let instance = self.instance_for(&request)?;
         let request = request.into_inner();
         let vote = self.gate.check(peer, request.group_id, request.from_leader.as_ref(), request.sender.as_ref())?;
         let last_log_id = request.last_log_id.as_ref().map(log_id_from);
         let rpc = TransferLeaderRequest::new(vote, request.to_node_id, last_log_id);
-        let refused = match self.raft.handle_transfer_leader(rpc).await.map_err(stopped)? {
+        let refused = match instance.raft.handle_transfer_leader(rpc).await.map_err(stopped)? {
             Ok(()) => None,
             Err(TransferLeaderError::VoteChanged { expected, actual }) => Some(Refused::VoteChanged(v1::RaftVoteChanged {
                 expected: Some(vote_to(&expected)),

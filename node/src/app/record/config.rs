@@ -112,8 +112,8 @@ impl Section for DiscoverySection {
 
 section! {
     pub struct Raft {
-        /// Raft timeouts. "lan": a single machine or site; a new leader is elected within 3 s. "wan":
-        /// regions up to 200 ms apart.
+        /// Raft timeouts. "lan": a single machine or site, with an RTT well below 100 ms; a new leader
+        /// is elected within 3 s. "wan": regions up to 200 ms apart.
         profile: RaftProfile = RaftProfile::Wan;
         /// Whether this node may become a voter.
         voter_eligible: bool = true;

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::presence::PresenceView;
 use crate::raft::snapshot::SnapshotStore;
-use crate::raft::state_machine::StateMachine;
+use crate::raft::state_machine::{Replica, StateMachine};
 use crate::raft::types::Command;
 use causeway_proto::id::{NodeId, RegionId};
 use openraft::EntryPayload;
@@ -17,11 +17,12 @@ use openraft::type_config::TypeConfigExt;
 
 struct Builder;
 
-impl StoreBuilder<TypeConfig, DiskLog, StateMachine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, DiskLog, StateMachine), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, DiskLog, Replica, TempDir> for Builder {
+    async fn build(&self) -> Result<(TempDir, DiskLog, Replica), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
         let view = PresenceView::new(NodeId(1), RegionId(1));
-        let machine = StateMachine::new(Arc::new(view), SnapshotStore::open(dir.path().join("snapshot")).unwrap());
+        let snapshots = SnapshotStore::open(dir.path().join("snapshot")).unwrap();
+        let machine = Replica::new(StateMachine::new(Arc::new(view)), snapshots, Default::default(), None);
         let log = DiskLog::open(&dir.path().join("log")).unwrap();
         Ok((dir, log, machine))
     }

@@ -1,0 +1,82 @@
+//! Whose clock is wrong when clocks differ: the one that most others disagree with.
+
+use crate::error::StartError;
+
+/// Clocks that differ by more than this disagree.
+pub(super) const OFFSET_MAX_US: u64 = 5_000_000;
+
+/// The peer's wall clock less ours, assuming that it read its clock halfway through the round trip.
+pub(super) fn offset_us(sent_us: u64, theirs_us: u64, received_us: u64) -> i64 {
+    let middle_us = sent_us + received_us.saturating_sub(sent_us) / 2;
+    i64::try_from(i128::from(theirs_us) - i128::from(middle_us)).unwrap_or(i64::MAX)
+}
+
+/// The larger group of peers that disagree with this node in one direction: its size, its least offset in ms, and where this node's clock is.
+fn dissent(offsets_us: &[i64]) -> Option<(usize, u64, &'static str)> {
+    let group = |(sign, direction): (i64, &'static str)| {
+        let offsets = offsets_us.iter().filter(|offset| offset.signum() == sign).map(|offset| offset.unsigned_abs());
+        let offsets = offsets.filter(|offset| *offset > OFFSET_MAX_US);
+        Some((offsets.clone().count(), offsets.min()? / 1000, direction))
+    };
+    [(-1, "ahead of"), (1, "behind")].into_iter().filter_map(group).max()
+}
+
+/// A member refuses to start only if it is outvoted, counting itself. A new node, which serves no clients yet, also if all its peers disagree.
+pub(super) fn check_at_start(offsets_us: &[i64], is_new: bool) -> Result<(), StartError> {
+    match dissent(offsets_us) {
+        Some((peers, by_ms, direction)) if peers * 2 > offsets_us.len() + 1 || (is_new && peers == offsets_us.len()) => {
+            Err(StartError::ClockOff { by_ms, direction })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// What a running node reports if most of its peers disagree with it.
+pub(super) fn fault(offsets_us: &[i64]) -> Option<String> {
+    let (_, by_ms, direction) = dissent(offsets_us).filter(|(peers, ..)| peers * 2 > offsets_us.len())?;
+    Some(format!(
+        "has a clock that is {} s {direction} most of its peers: check time synchronisation (NTP)",
+        (by_ms + 500) / 1000
+    ))
+}
+
+/// Why a node whose clock reads `theirs_us` is not admitted, if the fleet's clocks read `fleet_us`.
+pub(super) fn refusal(name: &str, theirs_us: u64, fleet_us: u64) -> Option<String> {
+    let by_us = theirs_us.abs_diff(fleet_us);
+    let direction = if theirs_us > fleet_us { "ahead of" } else { "behind" };
+    (by_us > OFFSET_MAX_US).then(|| {
+        let (by_ms, max_ms) = (by_us / 1000, OFFSET_MAX_US / 1000);
+        format!("the clock of node `{name}` is {by_ms} ms {direction} the fleet's (the limit is {max_ms} ms): check time synchronisation (NTP)")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOURS: i64 = 7_200_000_000;
+
+    #[test]
+    fn a_clock_that_is_off_is_named_with_its_direction() {
+        assert!(check_at_start(&[], true).is_ok());
+        assert!(check_at_start(&[4_900_000, -HOURS, 100], true).is_ok());
+        let error = check_at_start(&[-HOURS, -HOURS, -HOURS, 0], false).expect_err("two hours ahead");
+        assert!(error.to_string().contains("7200000 ms ahead of its peers"), "{error}");
+        assert!(check_at_start(&[5_000_001], true).is_err());
+    }
+
+    #[test]
+    fn a_member_starts_unless_it_is_outvoted() {
+        for offsets in [&[-HOURS][..], &[-HOURS, 0], &[-HOURS, HOURS], &[-HOURS, -HOURS, 0]] {
+            assert!(check_at_start(offsets, false).is_ok(), "{offsets:?}");
+        }
+        assert!(check_at_start(&[HOURS, HOURS], false).is_err());
+    }
+
+    #[test]
+    fn the_odd_one_out_reports_its_clock() {
+        assert_eq!(fault(&[0, -30_000_000]), None);
+        assert!(fault(&[30_000_000, 29_900_000]).is_some_and(|fault| fault.contains("30 s behind")));
+        assert!(fault(&[-30_000_000]).is_some(), "of two nodes, either may be wrong");
+    }
+}

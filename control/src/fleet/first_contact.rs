@@ -1,0 +1,129 @@
+//! The questions that a starting node asks its seeds before it serves anything. It refuses to start only if it is itself shown to be wrong.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use causeway_rpc::peer::{FindPredecessorRequest, Predecessor};
+use futures::StreamExt;
+
+use super::join::{INTRODUCTIONS_MAX, Met, introduce, remember, wrong_mesh_key};
+use super::{CALL_TIMEOUT, Incarnation, Own, clocks, peer_client, within};
+use crate::config::WallClock;
+use crate::discovery::Directory;
+use crate::error::StartError;
+use crate::peers::{PeerChannel, PeerChannels};
+use crate::reports::DialError;
+use crate::watch::WATCH_SILENCE_MAX;
+
+/// Seeds get this long to answer. One that is starting too accepts connections, but does not answer yet.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Between questions about a predecessor that may have just died.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A node that is starting.
+pub(crate) struct Starting<'a> {
+    pub(crate) seeds: &'a BTreeSet<String>,
+    pub(crate) own: &'a Own,
+    /// It has never run Raft.
+    pub(crate) is_new: bool,
+    pub(crate) clock: &'a WallClock,
+    pub(crate) peers: &'a PeerChannels,
+    pub(crate) directory: &'a Directory,
+}
+
+/// What the seeds said.
+#[derive(Default)]
+pub(crate) struct Answers {
+    /// The newest process that they have seen of this node.
+    pub(crate) highest: Option<Incarnation>,
+    clock_offsets_us: Vec<i64>,
+    refusals: Vec<DialError>,
+    all_answered: bool,
+}
+
+impl Answers {
+    /// Whether seeds are there, with a key that this node trusts, but none accepts the key that it presents.
+    pub(crate) fn refuse_our_key(&self) -> bool {
+        self.clock_offsets_us.is_empty() && self.refusals.contains(&DialError::MeshKey(None))
+    }
+}
+
+impl Starting<'_> {
+    /// Introduces this node to the seeds.
+    ///
+    /// # Errors
+    /// [`StartError::AlreadyRunning`].
+    pub(crate) async fn ask_seeds(&self) -> Result<Answers, StartError> {
+        let seeds: Vec<(String, PeerChannel)> =
+            self.seeds.iter().map(|seed| (seed.clone(), self.peers.seed_channel(seed))).collect();
+        // Before the introductions, which would make peers drop the predecessor for this process.
+        if self.own.epoch.0 > 1 && is_predecessor_alive(seeds.iter().map(|(_, channel)| channel.clone()).collect()).await {
+            return Err(StartError::AlreadyRunning);
+        }
+        let asked = futures::stream::iter(seeds).map(async |(seed, channel)| {
+            match introduce(channel, self.own.introduction(self.clock, String::new()), self.clock).await {
+                Ok(met) => Ok(met),
+                Err(status) => Err(self.peers.diagnose(&seed, None, &status).await),
+            }
+        });
+        let (mut asked, mut answers) = (asked.buffer_unordered(INTRODUCTIONS_MAX), Answers::default());
+        let gather = async {
+            while let Some(met) = asked.next().await {
+                let Ok(Met { answer, clock_offset_us }) = met.map_err(|error| answers.refusals.push(error)) else { continue };
+                answers.clock_offsets_us.push(clock_offset_us);
+                let seen = answer.caller_seen.as_ref().and_then(|seen| Incarnation::from_message(seen.epoch, &seen.boot_id).ok());
+                answers.highest = answers.highest.into_iter().chain(seen).max_by_key(|seen| (seen.epoch, seen.boot_id));
+                remember(self.directory, &answer);
+            }
+        };
+        let all_answered = tokio::time::timeout(ANSWER_TIMEOUT, gather).await.is_ok();
+        Ok(Answers { all_answered, ..answers })
+    }
+
+    /// Decides whether the node may start.
+    ///
+    /// # Errors
+    /// [`StartError::ClockOff`], [`StartError::WrongMeshKey`], [`StartError::Evicted`].
+    pub(crate) fn judge(&self, answers: &Answers) -> Result<(), StartError> {
+        // A silent seed may be a node of this fleet that is starting too.
+        let is_refused_by_all = answers.all_answered && answers.clock_offsets_us.is_empty();
+        if is_refused_by_all && answers.refusals.contains(&DialError::Evicted) {
+            return Err(StartError::Evicted);
+        }
+        match answers.refusals.iter().find_map(|refusal| wrong_mesh_key(self.peers, refusal)) {
+            Some(error) if is_refused_by_all => return Err(error),
+            Some(_) => tracing::warn!("ignoring a seed that has another mesh key"),
+            None => {}
+        }
+        clocks::check_at_start(&answers.clock_offsets_us, self.is_new)
+    }
+}
+
+/// Whether another process with this node's identity can be dialled and still sends reports, according to the first seed that answers.
+async fn is_predecessor_alive(seeds: Vec<PeerChannel>) -> bool {
+    let mut answers = futures::stream::iter(seeds)
+        .map(find_predecessor)
+        .buffer_unordered(INTRODUCTIONS_MAX)
+        .filter_map(std::future::ready)
+        .boxed();
+    let Ok(Some((seed, first))) = tokio::time::timeout(ANSWER_TIMEOUT, answers.next()).await else {
+        return false;
+    };
+    // Peers take a moment to notice a death, and a last report may still be on its way. Only a live process sends two more.
+    let reports_twice = async {
+        let (mut last, mut reports) = (first, 0);
+        while last.reachable && last.sequence > 0 && reports < 2 {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let Some((_, next)) = find_predecessor(seed.clone()).await else { break };
+            reports += u32::from(next.sequence > last.sequence);
+            last = next;
+        }
+        last.reachable && reports == 2
+    };
+    tokio::time::timeout(WATCH_SILENCE_MAX, reports_twice).await.unwrap_or(false)
+}
+
+async fn find_predecessor(seed: PeerChannel) -> Option<(PeerChannel, Predecessor)> {
+    let answer = within(CALL_TIMEOUT, peer_client(seed.clone()).find_predecessor(FindPredecessorRequest {})).await;
+    answer.ok().map(|answer| (seed, answer))
+}

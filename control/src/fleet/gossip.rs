@@ -1,0 +1,176 @@
+//! Health reports: this node's own, and their exchange with every peer (`docs/protocols/presence.md`).
+//!
+//! A report travels in both directions of a call and is forwarded to nodes that cannot dial its author, so it reaches every node that is
+//! connected to the author at all.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use causeway_proto::id::{Epoch, NodeId};
+use causeway_rpc::peer::{self, Condition, DialFailure};
+use futures::StreamExt;
+use futures::future::{AbortHandle, abortable};
+use futures::stream::FuturesUnordered;
+use tokio::sync::watch;
+use tokio::time::MissedTickBehavior;
+use tokio_util::sync::CancellationToken;
+use tonic::Code;
+
+use super::health::SelfCheck;
+use super::{CALL_TIMEOUT, Fleet, clocks, now, peer_client, relay, within};
+use crate::discovery::NodeEntry;
+use crate::error::Fatal;
+use crate::peers::ChannelUse;
+use crate::reports::routes::{Links, distant_nodes};
+use crate::reports::{Contact, DialError, Known};
+
+/// Between updates of this node's report and routes.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
+/// Between calls to a peer while this node's condition is unchanged.
+const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest text in a report, in characters.
+const TEXT_LEN_MAX: usize = 400;
+
+/// Keeps this node's report current, and runs one task per peer that exchanges reports and fetches its claims if they need relaying.
+pub(crate) async fn exchange_reports(fleet: Arc<Fleet>, cancel: CancellationToken) {
+    let work = async {
+        let (condition, mut check) = (watch::Sender::new(Condition::default()), SelfCheck::default());
+        let (mut tasks, mut peers) = (FuturesUnordered::new(), BTreeMap::<NodeId, AbortHandle>::new());
+        let mut ticks = tokio::time::interval(UPDATE_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        for sequence in 1.. {
+            tokio::select! {
+                _ = ticks.tick() => {}
+                Some(_) = tasks.next() => continue,
+            }
+            fleet.update_report(sequence, &mut check, &condition);
+            fleet.view.set_routes(&distant_nodes(fleet.own.id(), &fleet.links()));
+            let nodes = fleet.directory.nodes();
+            for (gone, task) in peers.extract_if(.., |peer, _| nodes.get(*peer).is_none()) {
+                task.abort();
+                fleet.reports.set_contact(gone, None);
+            }
+            for peer in nodes.others().map(NodeEntry::id) {
+                peers.entry(peer).or_insert_with(|| {
+                    let exchanging = fleet.keep_exchanging(peer, condition.subscribe());
+                    let (task, handle) = abortable(futures::future::join(exchanging, relay::keep_pulling(&fleet, peer)));
+                    tasks.push(task);
+                    handle
+                });
+            }
+        }
+    };
+    cancel.run_until_cancelled(work).await;
+}
+
+fn shortened(text: &str) -> String {
+    text.chars().take(TEXT_LEN_MAX).collect()
+}
+
+impl Fleet {
+    fn update_report(&self, sequence: u64, check: &mut SelfCheck, published: &watch::Sender<Condition>) {
+        if self.consensus.was_given_up(self.own.id()) {
+            self.fail(Fatal::Evicted);
+        }
+        let (group, progress, keys) = (self.consensus.group(), self.consensus.progress(), self.mesh_keys.fingerprints());
+        let nodes = self.directory.nodes();
+        let failure =
+            |node: NodeId| Some(DialFailure { node_id: node.0, error: shortened(&self.dial_failure(node)?.0.to_string()) });
+        let condition = Condition {
+            fleet_id: self.fleet_id(),
+            history: Some(self.consensus.history()),
+            reaches: self.live_nodes().iter().map(|node| node.0).collect(),
+            failures: nodes.others().filter_map(|node| failure(node.id())).collect(),
+            leads: group.leads && group.is_acknowledged(),
+            can_vote: group.stopped.is_none() && progress.last_log.is_some(),
+            raft_fault: shortened(&check.raft_fault(self, &group, &progress).unwrap_or_default()),
+            clock_fault: clocks::fault(&self.clock_offsets()).unwrap_or_default(),
+            mesh_key: keys.0,
+            next_mesh_key: keys.1.unwrap_or_default(),
+            presented_key: self.peers.fingerprint(),
+        };
+        let (node_id, epoch) = (self.own.id().0, self.own.epoch.0);
+        let report =
+            peer::Report { node_id, epoch, sequence, age_ms: 0, condition: Some(condition.clone()), progress: Some(progress) };
+        self.reports.record(report, now());
+        published.send_if_modified(|published| std::mem::replace(published, condition) != *published);
+    }
+
+    /// Cloned out at once: the view publishes the list under its writer lock, so holding the guard while using the view can deadlock.
+    fn live_nodes(&self) -> Arc<[NodeId]> {
+        Arc::clone(&self.view.live_nodes().borrow())
+    }
+
+    /// Who can dial whom. Watch streams are newer than reports, and releases without reports have them too.
+    pub(super) fn links(&self) -> Links {
+        let reported = |known: Arc<Known>| (known.node, known.condition.reaches.iter().copied().map(NodeId).collect());
+        let mut links: Links = self.reports.all(now()).into_iter().map(reported).collect();
+        let live = self.view.owners().into_iter().filter(|owner| owner.validity.is_heard());
+        links.extend(live.map(|owner| (owner.node, owner.hears.iter().copied().collect())));
+        links.insert(self.own.id(), self.live_nodes().iter().copied().collect());
+        links
+    }
+
+    async fn keep_exchanging(&self, peer: NodeId, mut condition: watch::Receiver<Condition>) {
+        loop {
+            condition.mark_unchanged();
+            let contact = self.exchange_with(peer).await;
+            let is_member = self.directory.nodes().get(peer).is_some_and(|node| node.admitted);
+            // Nobody replicates to an evicted node, so its own log never says so. After a recovery, any member may be the only one to know.
+            if is_member && matches!(contact, Contact::Failed { error: DialError::Evicted, .. }) {
+                self.fail(Fatal::Evicted);
+            }
+            self.reports.set_contact(peer, Some(contact));
+            drop(tokio::time::timeout(EXCHANGE_INTERVAL, condition.changed()).await);
+        }
+    }
+
+    async fn exchange_with(&self, peer: NodeId) -> Contact {
+        let failed = |error| Contact::Failed { error, since: now() };
+        let (Ok(channel), Some(node)) = (self.peers.channel(peer, ChannelUse::Fleet), self.directory.nodes().get(peer).cloned())
+        else {
+            return failed(DialError::Other("its address is unknown".to_owned()));
+        };
+        let request = self.reports_for(peer);
+        let sent_us = request.clock_us;
+        match within(CALL_TIMEOUT, peer_client(channel).exchange(request)).await {
+            Ok(answer) => {
+                let clock_offset_us = clocks::offset_us(sent_us, answer.clock_us, self.now_us());
+                self.take_reports(answer.reports);
+                Contact::Answered { clock_offset_us }
+            }
+            Err(status) if status.code() == Code::Unimplemented => Contact::Legacy,
+            Err(status) => failed(self.peers.diagnose(&node.record.mesh_addr, Some(peer), &status).await),
+        }
+    }
+
+    /// This node's report, and those of the nodes that `peer` cannot dial.
+    pub(super) fn reports_for(&self, peer: NodeId) -> peer::Reports {
+        let (now, theirs) = (now(), self.reports.of(peer, now()));
+        let is_needed = |known: &Arc<Known>| {
+            known.node == self.own.id()
+                || (known.node != peer && theirs.as_ref().is_some_and(|theirs| !theirs.condition.reaches.contains(&known.node.0)))
+        };
+        let reports = self.reports.all(now).into_iter().filter(is_needed).map(|known| known.to_message(now)).collect();
+        peer::Reports { clock_us: self.now_us(), reports }
+    }
+
+    pub(super) fn take_reports(&self, reports: Vec<peer::Report>) {
+        let is_ours =
+            |report: &peer::Report| report.condition.as_ref().is_some_and(|condition| self.is_of_ours(&condition.fleet_id));
+        let of_others = reports.into_iter().filter(|report| report.node_id != self.own.id().0).filter(is_ours);
+        for known in of_others.filter_map(|report| self.reports.record(report, now())) {
+            // A report is a heartbeat that needs no direct link to the leader. It must not raise the epoch, because any node can forge it.
+            let epoch = self.epoch_of(known.node);
+            if Epoch(known.epoch) >= epoch {
+                self.fences.lock().heartbeat(known.node, epoch, known.made_at);
+            }
+            if let Some(history) =
+                known.condition.history.as_ref().filter(|history| history.id.is_some() && history.fleet_id == self.fleet_id())
+            {
+                self.consensus.meet_history(history);
+            }
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Whether a node works, as opposed to merely running. Status, leases, evictions, votes, recovery and the DERP map all go by these facts.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use causeway_proto::id::NodeId;
+use causeway_rpc::peer::Progress;
+
+use super::{Fleet, now};
+use crate::raft::Group;
+use crate::raft::history::{Branch, HistoryId};
+use crate::reports::{Contact, DialError, Known, have_diverged};
+
+/// A node lags if it has not applied an entry this long after it learned that the entry is committed.
+const LAG_MAX: Duration = Duration::from_secs(10);
+
+/// What a node finds out about itself by comparison with its peers.
+#[derive(Debug, Default)]
+pub(super) struct SelfCheck {
+    history: HistoryId,
+    /// An index that a peer had committed, and when that became known.
+    due: Option<(u64, Instant)>,
+    diverged: Option<String>,
+}
+
+impl SelfCheck {
+    /// Why this node does not follow the log, as the end of a sentence that begins with its name.
+    pub(super) fn raft_fault(&mut self, fleet: &Fleet, group: &Group, own: &Progress) -> Option<String> {
+        let history = fleet.consensus.history().id();
+        if history != self.history {
+            *self = Self { history, ..Self::default() };
+        }
+        let peers = fleet.peers_in_history();
+        if self.due.is_none_or(|(index, _)| own.applied_index >= index) {
+            self.due = peers.iter().map(|peer| peer.progress.committed_index).max().map(|index| (index, now()));
+        }
+        let leader = peers.iter().find(|peer| peer.condition.leads && Some(peer.node) == group.leader);
+        if let Some((leader, diverged)) = leader.and_then(|leader| Some((leader.node, have_diverged(own, &leader.progress)?))) {
+            self.diverged = diverged.then(|| {
+                format!(
+                    "has different state from the leader, {}, at the same log index. Evict whichever differs from the other nodes, and start it with an empty data directory",
+                    fleet.name_of(leader)
+                )
+            });
+        }
+        let lags = self.due.is_some_and(|(index, since)| own.applied_index < index && now().duration_since(since) >= LAG_MAX);
+        let lag = lags.then(|| {
+            format!(
+                "is more than {} s behind the Raft log: check its disk, and that the leader can connect to it",
+                LAG_MAX.as_secs()
+            )
+        });
+        group.stopped.as_deref().map(stopped_fault).or_else(|| self.diverged.clone()).or(lag)
+    }
+}
+
+fn stopped_fault(reason: &str) -> String {
+    format!(
+        "has left Raft ({reason}) and keeps relaying. It rejoins by itself once its disk accepts writes; for any other cause, restart it"
+    )
+}
+
+impl Fleet {
+    /// A node's recent report, unless it is that of a process that has been replaced.
+    pub(crate) fn report_of(&self, node: NodeId) -> Option<Arc<Known>> {
+        self.reports.of(node, now()).filter(|known| known.epoch >= self.view.cursor(node).epoch.0)
+    }
+
+    /// The reports of the other nodes that share this one's history.
+    pub(super) fn peers_in_history(&self) -> Vec<Arc<Known>> {
+        let (history, nodes) = (self.consensus.history().id(), self.directory.nodes());
+        let reports = nodes.others().filter_map(|node| self.report_of(node.id()));
+        reports.filter(|known| known.condition.history.as_ref().is_some_and(|theirs| theirs.id() == history)).collect()
+    }
+
+    /// Whether this node can connect to `node` directly.
+    pub(crate) fn is_heard(&self, node: NodeId) -> bool {
+        node == self.own.id() || self.view.hears(node)
+    }
+
+    /// Whether packets get from here to `node`, directly or through others.
+    pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
+        self.is_heard(node) || !self.view.transits(node).is_empty()
+    }
+
+    /// Whether `node` is known to run, even if nobody can connect to it.
+    pub(crate) fn is_running(&self, node: NodeId) -> bool {
+        // The last report of a node that has just died is still recent, but was made before its connections failed.
+        let since_failure = |known: Arc<Known>| self.dial_failure(node).is_some_and(|(_, since)| known.made_at > since);
+        self.is_reachable(node) || self.report_of(node).is_some_and(since_failure)
+    }
+
+    /// Why this node cannot connect to `node`, and since when.
+    pub(crate) fn dial_failure(&self, node: NodeId) -> Option<(DialError, Instant)> {
+        match self.reports.contact(node) {
+            Some(Contact::Failed { error, since }) if !self.is_heard(node) => Some((error, since)),
+            _ => None,
+        }
+    }
+
+    /// The other members that cannot connect to `node`, each with its error.
+    pub(crate) fn dial_failures_at_peers(&self, node: NodeId) -> Vec<(NodeId, String)> {
+        let nodes = self.directory.nodes();
+        let peers = nodes
+            .others()
+            .filter(|peer| peer.admitted && self.is_running(peer.id()))
+            .filter_map(|peer| self.report_of(peer.id()));
+        let failure = |peer: Arc<Known>| {
+            Some((peer.node, peer.condition.failures.iter().find(|failure| failure.node_id == node.0)?.error.clone()))
+        };
+        peers.filter_map(failure).collect()
+    }
+
+    /// Whether this node has what there is to know of `node`: its report, or the certainty that none can be had.
+    pub(crate) fn has_been_tried(&self, node: NodeId) -> bool {
+        let is_absent = self.dial_failure(node).is_some() && !self.is_reachable(node);
+        node == self.own.id()
+            || is_absent
+            || self.report_of(node).is_some()
+            || self.reports.contact(node) == Some(Contact::Legacy)
+    }
+
+    /// Another running node that reports that it leads, with a quorum.
+    pub(crate) fn leader_elsewhere(&self) -> Option<NodeId> {
+        self.peers_in_history().iter().find(|peer| peer.condition.leads && self.is_running(peer.node)).map(|peer| peer.node)
+    }
+
+    /// Why `node` does not follow the log, as the end of a sentence that begins with its name.
+    pub(crate) fn raft_fault(&self, node: NodeId) -> Option<String> {
+        let stopped = (node == self.own.id()).then(|| self.consensus.group().stopped).flatten();
+        let reported = || Some(self.report_of(node)?.condition.raft_fault.clone()).filter(|fault| !fault.is_empty());
+        stopped.as_deref().map(stopped_fault).or_else(reported)
+    }
+
+    /// Whether the fleet can count on `node`: this node reaches it, and it follows the log.
+    pub(crate) fn is_available(&self, node: NodeId) -> bool {
+        self.is_heard(node) && self.raft_fault(node).is_none()
+    }
+
+    /// Whether Raft runs on `node`, so that it could take part in an election. Releases without reports are assumed to.
+    pub(crate) fn can_vote(&self, node: NodeId) -> bool {
+        self.is_running(node) && self.report_of(node).is_none_or(|known| known.condition.can_vote)
+    }
+
+    /// Members that run, but whose clients get no packets from here.
+    pub(crate) fn undialable(&self) -> BTreeSet<NodeId> {
+        let nodes = self.directory.nodes();
+        nodes.others().map(|node| node.id()).filter(|node| !self.is_reachable(*node) && self.is_running(*node)).collect()
+    }
+
+    /// The members that refuse this node, or that it refuses, because of the mesh key.
+    pub(crate) fn members_with_other_key(&self) -> Vec<(NodeId, DialError)> {
+        let nodes = self.directory.nodes();
+        let failures =
+            nodes.others().filter(|node| node.admitted).filter_map(|node| Some((node.id(), self.dial_failure(node.id())?.0)));
+        failures.filter(|(_, error)| matches!(error, DialError::MeshKey(_))).collect()
+    }
+
+    /// The clocks of the members that answer, less this node's.
+    pub(super) fn clock_offsets(&self) -> Vec<i64> {
+        let nodes = self.directory.nodes();
+        let offset = |contact| if let Contact::Answered { clock_offset_us } = contact { Some(clock_offset_us) } else { None };
+        nodes.others().filter(|node| node.admitted).filter_map(|node| offset(self.reports.contact(node.id())?)).collect()
+    }
+}

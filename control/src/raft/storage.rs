@@ -1,0 +1,208 @@
+//! A group's files as a whole: opening them, and moving them to another [`History`] while Raft is stopped.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use causeway_proto::id::NodeId;
+use causeway_rpc::peer::{self, History, StoredHistory};
+use openraft::RaftLogReader as _;
+use openraft::storage::RaftLogStorage as _;
+
+use super::OpenError;
+use super::history::{Branch, HistoryFile, log_id, log_id_message};
+use super::log::{DiskLog, LogError};
+use super::snapshot::SnapshotStore;
+use super::state_machine::Replicated;
+use super::types::{LeaderId, Vote};
+use crate::durable::{check_space, make_dir, remove_durably, write_durably};
+
+/// Where a node keeps its part of the group.
+#[derive(Debug, Clone)]
+pub(crate) struct Storage {
+    dir: PathBuf,
+    /// Exists while the node is one of several voters. It lies outside `dir`, so that it reveals a deleted log.
+    voter_marker: PathBuf,
+}
+
+/// The open files.
+pub(super) struct Opened {
+    pub(super) log: DiskLog,
+    pub(super) snapshots: SnapshotStore,
+    pub(super) history: History,
+}
+
+/// What a change of history needs to know of the state that was applied last.
+#[derive(Debug, Default)]
+pub(super) struct LastState {
+    pub(super) applied: Option<super::types::LogId>,
+    fleet_id: String,
+    evicted: Vec<u64>,
+}
+
+impl LastState {
+    pub(super) fn of(state: &Replicated) -> Self {
+        let evicted = state.fleet.evicted.keys().map(|node| node.0).collect();
+        Self { applied: state.last_applied, fleet_id: state.fleet.fleet_id.clone(), evicted }
+    }
+}
+
+impl Storage {
+    pub(crate) const fn new(dir: PathBuf, voter_marker: PathBuf) -> Self {
+        Self { dir, voter_marker }
+    }
+
+    fn log_dir(&self) -> PathBuf {
+        self.dir.join("log")
+    }
+
+    fn snapshot_dir(&self) -> PathBuf {
+        self.dir.join("snapshot")
+    }
+
+    fn history_file(&self) -> HistoryFile {
+        HistoryFile::in_dir(&self.dir)
+    }
+
+    fn failed(&self) -> impl Fn(io::Error) -> LogError + use<> {
+        let path = self.dir.clone();
+        move |source| LogError::Io { path: path.clone(), source }
+    }
+
+    /// Whether Raft has run here before.
+    pub(crate) fn has_log(&self) -> bool {
+        DiskLog::exists(&self.log_dir())
+    }
+
+    /// A voter that has forgotten its votes and entries could help elect a leader that lacks committed entries.
+    fn refuse_deleted_log(&self) -> Result<(), OpenError> {
+        if self.voter_marker.exists() && !self.has_log() {
+            return Err(OpenError::Raft(format!(
+                "this node is a voter, but its Raft log is missing from {}. Restore that directory, or start the node with an empty data directory and evict its old id",
+                self.dir.display()
+            )));
+        }
+        Ok(())
+    }
+
+    fn read_history(&self) -> Result<StoredHistory, LogError> {
+        let file = self.history_file();
+        file.read().map_err(|source| match source.kind() {
+            io::ErrorKind::InvalidData => LogError::Damaged { path: file.0.clone(), source },
+            _ => LogError::Io { path: file.0.clone(), source },
+        })
+    }
+
+    /// Finds what would make [`Self::open`] fail, without changing anything.
+    pub(crate) fn check(&self) -> Result<(), OpenError> {
+        self.refuse_deleted_log()?;
+        self.read_history()?;
+        DiskLog::check(&self.log_dir())?;
+        Ok(SnapshotStore::check(&self.snapshot_dir())?)
+    }
+
+    pub(super) fn has_space(&self) -> bool {
+        check_space(&self.dir).is_ok()
+    }
+
+    /// Opens the files, and begins the recovery that was requested, if any.
+    pub(super) async fn open(&self, own: NodeId) -> Result<Opened, OpenError> {
+        self.refuse_deleted_log()?;
+        make_dir(&self.dir).map_err(self.failed())?;
+        discard_deferred_recovery(&self.dir).map_err(self.failed())?;
+        let StoredHistory { history, requested } = self.read_history()?;
+        let mut history = history.unwrap_or_default();
+        let mut log = DiskLog::open(&self.log_dir())?;
+        let snapshots = SnapshotStore::open(self.snapshot_dir())?;
+        if let Some(requested) = requested {
+            history = fork(&mut log, own, requested, &history).await.map_err(self.failed())?;
+            self.history_file()
+                .write(&StoredHistory { history: Some(history.clone()), requested: None })
+                .map_err(self.failed())?;
+            let lost: Vec<NodeId> = history.lost.iter().copied().map(NodeId).collect();
+            tracing::warn!(?lost, generation = history.id().0, "recovering the fleet: this node continues as the only voter");
+        }
+        if history.id().1 == own.0 {
+            append_missing(&mut log, &history).await.map_err(self.failed())?;
+        }
+        Ok(Opened { log, snapshots, history })
+    }
+
+    /// Records that the next [`Self::open`] begins a recovery.
+    pub(super) fn request_recovery(&self, history: &History, state: &LastState, mut lost: Vec<u64>) -> io::Result<()> {
+        // An earlier recovery may not have got as far as evicting its lost voters.
+        lost.extend(history.lost.iter().filter(|node| !state.evicted.contains(node)));
+        lost.sort_unstable();
+        lost.dedup();
+        let requested = peer::Recovery { lost, fleet_id: state.fleet_id.clone(), in_history: history.is_reached(state.applied) };
+        self.history_file().write(&StoredHistory { history: Some(history.clone()), requested: Some(requested) })
+    }
+
+    /// Moves to `newer`, if it is newer. Returns whether log and snapshot had to be deleted, because they hold entries that it does not have.
+    pub(super) async fn adopt(&self, newer: &History, state: &LastState) -> Result<bool, OpenError> {
+        let ours = self.read_history()?.history.unwrap_or_default().id();
+        if newer.id() <= ours {
+            return Ok(false);
+        }
+        let committed = DiskLog::open(&self.log_dir())?.read_committed().await.map_err(self.failed())?.max(state.applied);
+        // Releases before 0.2.0 follow a recovery without recording it.
+        let has_followed = ours == (0, 0)
+            && !newer.lost.is_empty()
+            && newer.lost.iter().all(|node| state.evicted.contains(node))
+            && state.applied.is_some_and(|applied| applied.leader_id.term >= newer.term);
+        let conflicts = committed.is_some() && !has_followed && !newer.continues(ours, committed);
+        if conflicts {
+            // In this order, a crash leaves either a node of the old history or an empty one.
+            for path in [&self.voter_marker, &self.log_dir(), &self.snapshot_dir()] {
+                remove_durably(path).map_err(self.failed())?;
+            }
+        }
+        self.history_file().write(&StoredHistory { history: Some(newer.clone()), requested: None }).map_err(self.failed())?;
+        Ok(conflicts)
+    }
+
+    pub(super) fn mark_voter(&self, is_voter: bool) -> io::Result<()> {
+        match (is_voter, self.voter_marker.exists()) {
+            (true, false) => write_durably(&self.voter_marker, b""),
+            (false, true) => remove_durably(&self.voter_marker),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The history that begins at the end of this log.
+async fn fork(log: &mut DiskLog, own: NodeId, requested: peer::Recovery, parent: &History) -> io::Result<History> {
+    let base = log.get_log_state().await?.last_log_id.ok_or_else(|| io::Error::other("there is no log to recover from"))?;
+    let voted_term = log.read_vote().await?.map_or(0, |vote| vote.leader_id.term);
+    Ok(History {
+        id: Some(peer::HistoryId { generation: parent.id().0 + 1, origin: own.0 }),
+        fleet_id: requested.fleet_id,
+        parent: requested.in_history.then(|| parent.id.unwrap_or_default()),
+        base: Some(log_id_message(base)),
+        term: voted_term.max(base.leader_id.term).max(parent.term) + 1,
+        lost: requested.lost,
+    })
+}
+
+/// Appends those of the recovery's entries that are not in the log yet. Idempotent, so a crash may interrupt it.
+async fn append_missing(log: &mut DiskLog, history: &History) -> io::Result<()> {
+    let last = log.get_log_state().await?.last_log_id;
+    let missing: Vec<_> = history.entries().into_iter().filter(|entry| Some(entry.log_id) > last).collect();
+    if missing.is_empty() || last < history.base.map(log_id) {
+        return Ok(());
+    }
+    let leader_id = LeaderId { term: history.term, node_id: history.id().1 };
+    log.save_vote(&Vote { leader_id, committed: true }).await?;
+    log.append_alone(missing).await
+}
+
+/// Release 1405f52 deferred a recovery to the next start, by which time the lost voters may long be back.
+fn discard_deferred_recovery(dir: &Path) -> io::Result<()> {
+    let file = dir.join("recover");
+    if file.exists() {
+        tracing::warn!(
+            "discarded a recovery that an earlier release had deferred; run `causeway raft recover` again if quorum is still lost"
+        );
+        remove_durably(&file)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,168 @@
+//! What this node knows of the others beyond their watch streams: their health reports, and how its last call to each ended.
+
+pub(crate) mod routes;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use causeway_proto::id::NodeId;
+use causeway_rpc::peer::{Condition, Progress, Report};
+use parking_lot::Mutex;
+
+use crate::presence::OWNERS_MAX;
+
+/// A report counts for this long. It crosses the longest route in at most four seconds.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(6);
+
+/// The outcome of the last exchange of reports with a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Contact {
+    /// It answered. `clock_offset_us` is its wall clock less ours.
+    Answered {
+        clock_offset_us: i64,
+    },
+    /// It runs a release without reports.
+    Legacy,
+    Failed {
+        error: DialError,
+        since: Instant,
+    },
+}
+
+/// Why a call to a node failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum DialError {
+    /// The fingerprint of its key; `None` if we trust its key, and it does not trust ours.
+    #[error("wrong mesh key: {}", .0.as_ref().map_or_else(|| "it refuses our certificate".to_owned(), |theirs| format!("it uses the key {theirs}")))]
+    MeshKey(Option<String>),
+    #[error("it has evicted this node")]
+    Evicted,
+    #[error("{0}")]
+    Other(String),
+}
+
+/// A node's latest report.
+#[derive(Debug)]
+pub(crate) struct Known {
+    pub(crate) node: NodeId,
+    pub(crate) epoch: u64,
+    pub(crate) sequence: u64,
+    /// When the node made it, give or take the time in transit.
+    pub(crate) made_at: Instant,
+    pub(crate) condition: Condition,
+    pub(crate) progress: Progress,
+}
+
+impl Known {
+    pub(crate) fn to_message(&self, now: Instant) -> Report {
+        Report {
+            node_id: self.node.0,
+            epoch: self.epoch,
+            sequence: self.sequence,
+            age_ms: u32::try_from(now.saturating_duration_since(self.made_at).as_millis()).unwrap_or(u32::MAX),
+            condition: Some(self.condition.clone()),
+            progress: Some(self.progress),
+        }
+    }
+
+    fn is_fresh(&self, now: Instant) -> bool {
+        now.saturating_duration_since(self.made_at) < REPORT_AGE_MAX
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Reports {
+    reports: Mutex<BTreeMap<NodeId, Arc<Known>>>,
+    contacts: Mutex<BTreeMap<NodeId, Contact>>,
+}
+
+impl Reports {
+    /// Keeps a report, unless a newer one of its node is known. Returns it if it is kept.
+    pub(crate) fn record(&self, report: Report, now: Instant) -> Option<Arc<Known>> {
+        let known = Arc::new(Known {
+            node: NodeId(report.node_id),
+            epoch: report.epoch,
+            sequence: report.sequence,
+            made_at: now.checked_sub(Duration::from_millis(report.age_ms.into()))?,
+            condition: report.condition?,
+            progress: report.progress?,
+        });
+        let mut reports = self.reports.lock();
+        // Expired reports stay a while, so that copies in transit cannot revive them.
+        reports.retain(|_, old| now.saturating_duration_since(old.made_at) < 2 * REPORT_AGE_MAX);
+        let is_news = match reports.get(&known.node) {
+            Some(old) => (old.epoch, old.sequence) < (known.epoch, known.sequence),
+            None => reports.len() < OWNERS_MAX,
+        };
+        (is_news && known.is_fresh(now)).then(|| {
+            reports.insert(known.node, Arc::clone(&known));
+            known
+        })
+    }
+
+    /// The node's report, if it is recent.
+    pub(crate) fn of(&self, node: NodeId, now: Instant) -> Option<Arc<Known>> {
+        self.reports.lock().get(&node).filter(|known| known.is_fresh(now)).cloned()
+    }
+
+    /// All recent reports, this node's included.
+    pub(crate) fn all(&self, now: Instant) -> Vec<Arc<Known>> {
+        self.reports.lock().values().filter(|known| known.is_fresh(now)).cloned().collect()
+    }
+
+    pub(crate) fn contact(&self, node: NodeId) -> Option<Contact> {
+        self.contacts.lock().get(&node).cloned()
+    }
+
+    /// `None` forgets the node. A failure that follows a failure keeps the time of the first.
+    pub(crate) fn set_contact(&self, node: NodeId, contact: Option<Contact>) {
+        let mut contacts = self.contacts.lock();
+        match (contacts.remove(&node), contact) {
+            (Some(Contact::Failed { since, .. }), Some(Contact::Failed { error, .. })) => {
+                contacts.insert(node, Contact::Failed { error, since })
+            }
+            (_, contact) => contact.and_then(|contact| contacts.insert(node, contact)),
+        };
+    }
+}
+
+/// Whether two nodes of one history have had different state at the same index. `None` if they have no index in common.
+pub(crate) fn have_diverged(one: &Progress, other: &Progress) -> Option<bool> {
+    let common = one.checksum_since.max(other.checksum_since).max(1)..=one.applied_index.min(other.applied_index);
+    (!common.is_empty()).then_some(one.checksum != other.checksum)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(epoch: u64, sequence: u64, age_ms: u32) -> Report {
+        Report { node_id: 1, epoch, sequence, age_ms, condition: Some(Condition::default()), progress: Some(Progress::default()) }
+    }
+
+    #[test]
+    fn a_report_ages_from_when_it_was_made_and_no_copy_renews_it() {
+        let (reports, start, second) = (Reports::default(), Instant::now() + REPORT_AGE_MAX, Duration::from_secs(1));
+        assert!(reports.record(report(2, 5, 2000), start).is_some());
+        assert!(
+            reports.record(report(2, 5, 0), start + 3 * second).is_none() && reports.record(report(1, 9, 0), start).is_none()
+        );
+        assert_eq!(
+            reports.of(NodeId(1), start + 3 * second).map(|known| known.to_message(start + 3 * second).age_ms),
+            Some(5000)
+        );
+        assert!(reports.all(start + 4 * second).is_empty() && reports.record(report(2, 5, 0), start + 5 * second).is_none());
+        assert!(reports.record(report(3, 1, 0), start + 5 * second).is_some(), "the node has restarted");
+    }
+
+    #[test]
+    fn checksums_are_compared_only_where_both_hold() {
+        let at =
+            |checksum, checksum_since, applied_index| Progress { checksum, checksum_since, applied_index, ..Progress::default() };
+        assert_eq!(have_diverged(&at(7, 10, 20), &at(7, 15, 30)), Some(false));
+        assert_eq!(have_diverged(&at(7, 10, 20), &at(8, 20, 30)), Some(true));
+        assert_eq!(have_diverged(&at(7, 10, 20), &at(8, 21, 30)), None, "one has applied a later change");
+        assert_eq!(have_diverged(&at(0, 0, 0), &at(8, 0, 30)), None, "one has applied nothing");
+    }
+}

@@ -1,0 +1,203 @@
+//! The sentences of `cluster status`. A problem makes the fleet unhealthy; a warning is about what works, but would not survive a loss.
+
+use std::time::Duration;
+
+use causeway_proto::id::NodeId;
+use causeway_rpc::v1;
+
+use super::{Seen, Status};
+use crate::discovery::{NodeEntry, NodeSet};
+use crate::fleet::{choose_voters, conflicts};
+use crate::raft::Group;
+use crate::raft::history::Branch;
+
+impl Status {
+    pub(super) fn problems(&self, seen: &Seen, summaries: &[v1::NodeSummary]) -> Vec<String> {
+        let mut problems = if self.fleet_id().is_empty() { self.why_in_no_fleet() } else { Vec::new() };
+        problems.extend(self.wrong_mesh_key());
+        problems.extend(self.quorum_problem(seen));
+        let nodes = self.fleet.directory.nodes();
+        for summary in summaries {
+            let Some(node) = summary.node.as_ref().and_then(|record| nodes.get(NodeId(record.node_id))) else { continue };
+            let connection = if summary.heard {
+                self.connected_node_problem(node, summary, seen)
+            } else {
+                Some(self.unreachable(node, &nodes, seen))
+            };
+            let faults = connection.into_iter().chain(self.reported_faults(node));
+            problems.extend(faults.map(|fault| format!("node `{}` {fault}", node.record.name)));
+        }
+        problems.extend(self.fleet.unreadable_secrets());
+        problems
+    }
+
+    pub(super) fn why_in_no_fleet(&self) -> Vec<String> {
+        let seeds = self.fleet.seed_failures();
+        let reason = self.fleet.join_problem().unwrap_or_else(|| {
+            let advice = if seeds.is_empty() {
+                "run `causeway cluster init` once, or give it the seeds of an existing fleet"
+            } else {
+                "not all of its seeds answer"
+            };
+            format!("this node is in no fleet yet: {advice}")
+        });
+        std::iter::once(reason).chain(seeds).collect()
+    }
+
+    /// Why this node must not take clients, if it is the one with the wrong mesh key: several members say so, and it reaches none.
+    #[must_use]
+    pub fn wrong_mesh_key(&self) -> Option<String> {
+        let (others, nodes) = (self.fleet.members_with_other_key(), self.fleet.directory.nodes());
+        let [(_, error), _, ..] = &others[..] else { return None };
+        nodes.others().all(|node| !self.fleet.is_heard(node.id())).then(|| {
+            format!(
+                "this node is cut off from the fleet ({error}; ours is {}). If it missed a key rotation, put the fleet's key into `mesh_key_file` and reload",
+                self.fleet.peers.fingerprint()
+            )
+        })
+    }
+
+    pub(super) fn quorum_problem(&self, seen: &Seen) -> Option<String> {
+        let Group { voters, stopped, .. } = &seen.group;
+        if voters.is_empty() || seen.quorum || stopped.is_some() {
+            return None;
+        }
+        let unable = voters.iter().filter(|voter| !self.fleet.can_vote(**voter)).count();
+        let elsewhere = self.fleet.leader_elsewhere();
+        Some(match elsewhere {
+            Some(leader) => format!(
+                "this node is not connected with the leader, {}: its settings and DERP map may be stale",
+                self.fleet.name_of(leader)
+            ),
+            None if unable * 2 < voters.len() => {
+                "Raft has no leader at the moment: membership, settings and the DERP map are frozen".to_owned()
+            }
+            None => {
+                let remedy = if self.wrong_mesh_key().is_some() {
+                    "Fix the mesh key first"
+                } else {
+                    "Nodes that reach each other keep relaying. Start or repair the voters; if they are gone permanently, see `causeway raft recover`"
+                };
+                format!(
+                    "Raft has no quorum ({unable} of {} voters are unavailable): membership, settings and the DERP map are frozen. {remedy}",
+                    voters.len()
+                )
+            }
+        })
+    }
+
+    fn unreachable(&self, node: &NodeEntry, nodes: &NodeSet, seen: &Seen) -> String {
+        let (id, address) = (node.id(), &node.record.mesh_addr);
+        let role = if seen.group.voters.contains(&id) { "(a voter) " } else { "" };
+        let cause = self.fleet.dial_failure(id).map_or_else(
+            || format!("at {address}"),
+            |(error, since)| {
+                format!(
+                    "at {address} for {} ({error})",
+                    rounded(tokio::time::Instant::now().into_std().saturating_duration_since(since))
+                )
+            },
+        );
+        let has_successor = nodes.iter().any(|other| other.record.name == node.record.name && self.fleet.is_heard(other.id()));
+        let remedy = match self.fleet.view.transits(id).first() {
+            _ if has_successor => {
+                format!("another node has its name. If its machine was rebuilt, evict the old one (`causeway node evict {id}`)")
+            }
+            Some(transit) => {
+                format!("packets to it go through {}. Check the network between the two", self.fleet.name_of(*transit))
+            }
+            None if self.fleet.is_running(id) => {
+                "it is running, but its clients get no packets from here. Check its firewall and `advertise.mesh`".to_owned()
+            }
+            None if seen.leased.contains(&id) => "it is in maintenance".to_owned(),
+            None if !node.admitted => "it is not in the fleet yet".to_owned(),
+            None => format!("start it, or if it is gone permanently, evict it (`causeway node evict {id}`)"),
+        };
+        format!("{role}is unreachable {cause}: {remedy}")
+    }
+
+    fn connected_node_problem(&self, node: &NodeEntry, summary: &v1::NodeSummary, seen: &Seen) -> Option<String> {
+        let (id, fleet) = (node.id(), &self.fleet);
+        let failures = fleet.dial_failures_at_peers(id);
+        if let Some((_, error)) = failures.first() {
+            let peers = fleet.names_of(&failures.iter().map(|(peer, _)| *peer).collect::<Vec<_>>());
+            Some(format!(
+                "is unreachable from {peers} at {} ({error}): check firewalls and `advertise.mesh`",
+                node.record.mesh_addr
+            ))
+        } else if summary.fenced {
+            Some("is running but fenced: the leader has had no heartbeat from it".to_owned())
+        } else if (1..fleet.level()).contains(&summary.feature_level) {
+            Some(format!("runs a release that is too old for this fleet ({}): upgrade it", node.record.version))
+        } else if summary.role() == v1::RaftRole::None && !seen.group.voters.is_empty() {
+            Some("is not in the fleet yet".to_owned())
+        } else {
+            (!fleet.has_been_tried(id)).then(|| "has not reported its health yet".to_owned())
+        }
+    }
+
+    /// What a node knows to be wrong with itself.
+    fn reported_faults(&self, node: &NodeEntry) -> Vec<String> {
+        let (id, fleet) = (node.id(), &self.fleet);
+        if !fleet.is_running(id) {
+            return Vec::new();
+        }
+        let mut faults: Vec<String> = fleet.raft_fault(id).filter(|_| node.admitted).into_iter().collect();
+        if let Some(known) = fleet.report_of(id) {
+            faults.extend(Some(known.condition.clock_fault.clone()).filter(|fault| !fault.is_empty()));
+            let history = known.condition.history.as_ref().map(Branch::id);
+            if node.admitted
+                && id != fleet.own.id()
+                && (history != Some(fleet.consensus.history().id()) || !known.progress.in_history)
+            {
+                faults.push("has not caught up with the latest recovery yet".to_owned());
+            }
+        }
+        let aside_because = &fleet.usability.of(id).aside_because;
+        if fleet.is_heard(id) && !aside_because.is_empty() {
+            faults.push(format!("takes no new clients: {}", aside_because.join("; ")));
+        }
+        faults
+    }
+
+    pub(super) fn warnings(&self, group: &Group) -> Vec<String> {
+        let nodes = self.fleet.directory.nodes();
+        let alive: Vec<&NodeEntry> = nodes.iter().filter(|node| self.fleet.is_heard(node.id())).collect();
+        let mut warnings = conflicts::among(alive.iter().map(|node| &node.record));
+        for node in &alive {
+            let reported = &self.fleet.usability.of(node.id()).warnings;
+            warnings.extend(reported.iter().map(|warning| format!("node `{}`: {warning}", node.record.name)));
+        }
+        warnings.extend(self.fleet.doors_wait_because().map(|why| format!("a tunnel protocol refuses its clients: {why}")));
+        warnings.extend(self.fleet.mesh_key_change());
+        warnings.extend(self.fleet.unfinished_rotation());
+        let name = |id: &NodeId| nodes.get(*id).map_or_else(|| id.to_string(), |node| node.record.name.clone());
+        let voters: Vec<String> = group.voters.iter().map(name).collect();
+        match voters.as_slice() {
+            [only] if nodes.len() > 1 => {
+                let better = choose_voters(alive.into_iter());
+                let remedy = match better.len() {
+                    0 | 1 => "add nodes until three may vote (`raft.voter_eligible`)".to_owned(),
+                    count => format!("let {count} nodes vote: `causeway cluster voters {}`", nodes.typed(better.iter())),
+                };
+                warnings.push(format!("`{only}` is the only voter: if it fails, membership, settings and the DERP map are frozen; {remedy}"));
+            }
+            several if !several.is_empty() && several.len().is_multiple_of(2) => warnings.push(format!(
+                "{} nodes vote ({}), which tolerates no more failures than {}: the next eligible node that is up to date becomes a voter",
+                several.len(),
+                several.join(", "),
+                several.len() - 1
+            )),
+            _ => {}
+        }
+        warnings
+    }
+}
+
+fn rounded(time: Duration) -> String {
+    match time.as_secs() {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7200 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3600),
+    }
+}
