@@ -22,7 +22,7 @@ help: ## Lists the recipes
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: demo
-demo: ## Brings up three regions of two nodes, sends packets across them, kills a node; Ctrl-C takes all down
+demo: ## Brings up three regions of two nodes, sends packets across them, kills a node; Ctrl-C stops it
 	$(CARGO) $(BINARIES)
 	exec $(TARGET_DIR)/debug/causeway demo
 
@@ -70,7 +70,7 @@ advisories: ## Looks for known vulnerabilities of dependencies; fetches the advi
 	$(CARGO) deny check advisories
 
 .PHONY: fix
-fix: ## Formats Rust and Terraform, applies what clippy can mend by itself, writes what is generated
+fix: ## Formats Rust and Terraform, applies clippy's fixes, regenerates the generated files
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 	CAUSEWAY_WRITE_EXAMPLE=1 $(CARGO) test -q -p causeway-node --lib -- the_example_file_says
@@ -79,13 +79,22 @@ fix: ## Formats Rust and Terraform, applies what clippy can mend by itself, writ
 	if [ -n "$(TERRAFORM)" ]; then $(terraform_env) $(TERRAFORM) fmt -recursive terraform; fi
 
 .PHONY: sim
-sim: ## Replays one seed of the simulations (SEED=n)
-	@[ -n "$(SEED)" ] || { echo "usage: make sim SEED=n" >&2; exit 2; }
+sim: ## Replays one run of the control plane's simulation (SEED=n), or tries a range of seeds (SEEDS="1 500")
+	@$(SCRIPTS)/sim $(or $(SEED),$(SEEDS))
+
+.PHONY: chaos
+chaos: ## Applies random faults to real processes in network namespaces, under traffic (SEED=1 MINUTES=20; needs root)
+	$(CARGO) $(BINARIES)
+	CAUSEWAY_BIN_DIR=$${CAUSEWAY_BIN_DIR:-$(abspath $(TARGET_DIR))/debug} $(CARGO) test --workspace --test it -- --ignored --nocapture chaos::
+
+.PHONY: model
+model: ## Replays one seed of the presence and router models (SEED=n)
+	@[ -n "$(SEED)" ] || { echo "usage: make model SEED=n" >&2; exit 2; }
 	SEED=$(SEED) $(CARGO) test -p causeway-control --test sim_presence -- --nocapture
 	SEED=$(SEED) $(CARGO) test -p causeway-node --test router_model -- --nocapture
 
 .PHONY: fuzz
-fuzz: ## Fuzzes every decoder for a minute, or as told (SECONDS=600 TARGET=link_frames); needs a C++ compiler
+fuzz: ## Fuzzes every decoder for a minute, or as given (SECONDS=600 TARGET=link_frames); needs a C++ compiler
 	proto/fuzz/run $(or $(SECONDS),60) $(TARGET)
 
 .PHONY: fuzz-smoke
@@ -151,7 +160,7 @@ image: package ## Builds the container image `causeway` with podman, buildah or 
 	$(ENGINE) build -f ops/package/Containerfile $(if $(BASE),--build-arg BASE=$(BASE)) -t causeway $(TARGET_DIR)/package
 
 .PHONY: package-test
-package-test: ## Packs the programs that `make test` has built, and looks at what comes out
+package-test: ## Packs the programs that `make test` has built, and checks the result
 	@[ -x $(TARGET_DIR)/debug/causewayd ] || $(CARGO) $(BINARIES)
 	ops/package/tests/contents $(TARGET_DIR)/debug
 
@@ -174,7 +183,7 @@ terraform-check: ## Formats (checks), validates and lints terraform/
 		$(TERRAFORM) -chdir=$$module init -backend=false -input=false -no-color >/dev/null
 		$(TERRAFORM) -chdir=$$module validate -no-color >/dev/null || { echo "$$module does not validate" >&2; exit 1; }
 	done
-	echo "terraform: $(words $(TERRAFORM_MODULES)) modules are formatted and valid; make cloud-test looks at those of clouds"
+	echo "terraform: $(words $(TERRAFORM_MODULES)) modules are formatted and valid; make cloud-test checks the cloud modules"
 
 .PHONY: terraform-test
 terraform-test: ## Runs `terraform test` in every module that has tests
@@ -196,14 +205,14 @@ aws-test: ## The same with AWS's own provider against moto; needs micromamba, Py
 	tests-integration/interop/clouds-go/run aws
 
 .PHONY: fleet-apply
-fleet-apply: ## Plans a root, lets the guard judge the plan, asks, and applies it with enough workers (FLEET=hetzner ALLOW=region)
+fleet-apply: ## Plans a root, checks the plan with the guard, asks, and applies it with enough workers (FLEET=hetzner ALLOW=region)
 	@[ -n "$(FLEET)" ] || { echo "usage: make fleet-apply FLEET=ssh [ALLOW=region,address]" >&2; exit 2; }
 	cd terraform/fleets/$(FLEET)
 	plan=$$(mktemp)
 	trap 'rm -f "$$plan"' EXIT
 	$(TERRAFORM) plan -out="$$plan"
 	verdict=$$($(TERRAFORM) show -json "$$plan" | causeway -o json terraform guard - $(if $(ALLOW),--allow $(ALLOW)))
-	read -rp "The guard has nothing against it. Type yes to apply it: " answer
+	read -rp "The guard found no problem. Type yes to apply it: " answer
 	[ "$$answer" = yes ]
 	$(TERRAFORM) apply -parallelism="$$(sed -n 's/.*"parallelism": *\([0-9]*\).*/\1/p' <<<"$$verdict")" "$$plan"
 

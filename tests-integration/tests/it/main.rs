@@ -5,6 +5,7 @@
 mod allow_list;
 mod bad_bytes;
 mod boundaries;
+mod chaos;
 mod clones;
 mod demo;
 mod derp;

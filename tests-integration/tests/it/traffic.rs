@@ -129,6 +129,23 @@ impl Traffic {
         Ok(())
     }
 
+    /// Ends the traffic, and checks that no packet was changed, duplicated or misdelivered.
+    pub(crate) async fn finish_with_losses(self) -> anyhow::Result<()> {
+        self.sending.cancel();
+        self.disconnect().await?;
+        println!("{} packets arrived", self.ledger.lock().arrived.values().map(BTreeSet::len).sum::<usize>());
+        Ok(())
+    }
+
+    async fn disconnect(&self) -> anyhow::Result<()> {
+        self.connected.cancel();
+        self.tasks.close();
+        self.tasks.wait().await;
+        let faults = &self.ledger.lock().faults;
+        ensure!(faults.is_empty(), "{} faults, such as {:?}", faults.len(), &faults[..faults.len().min(5)]);
+        Ok(())
+    }
+
     /// Ends the traffic, and checks it: every packet came once, unchanged, from its sender to its receiver, or was lost by a restart.
     pub(crate) async fn finish(self, restarts: &[Restart]) -> anyhow::Result<()> {
         self.sending.cancel();
@@ -145,17 +162,9 @@ impl Traffic {
             Ok(missing.is_empty().then_some(()))
         });
         let arrived = arrived.await;
-        self.connected.cancel();
-        self.tasks.close();
-        self.tasks.wait().await;
+        self.disconnect().await?;
 
         let ledger = self.ledger.lock();
-        ensure!(
-            ledger.faults.is_empty(),
-            "{} faults, such as {:?}",
-            ledger.faults.len(),
-            &ledger.faults[..ledger.faults.len().min(5)]
-        );
         let told = |lost: &Lost| {
             let since = restarts.iter().filter(|restart| restart.from <= lost.sent).max_by_key(|restart| restart.from);
             let since = since.map(|restart| format!(", {:?} after {} went", lost.sent - restart.from, restart.node));
