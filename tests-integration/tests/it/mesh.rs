@@ -32,14 +32,16 @@ async fn every_node_reaches_every_node_right_after_login() -> anyhow::Result<()>
     cluster.finish(&NODES, &Expected::default()).await
 }
 
-/// Sends until a packet arrives, then takes in what is still under way.
-async fn find_way_round(from: &TestClient, to: &mut TestClient) -> anyhow::Result<()> {
+/// Sends probes until one arrives, then receives those that are still queued or in flight.
+async fn find_way_round(cluster: &Cluster, from: &TestClient, to: &mut TestClient) -> anyhow::Result<()> {
     wait_for("a packet to find its way round the cut link", DEADLINE, async || {
         from.send(to.key(), b"round").await?;
         Ok(to.packet_within(Duration::from_millis(200)).await?.map(drop))
     })
     .await?;
-    while to.packet_within(Duration::from_millis(500)).await?.is_some() {}
+    cluster.wait_balanced(&["a-1", "b-1", "c-1"]).await?;
+    from.send(to.key(), b"last").await?;
+    while to.packet().await?.1 != b"last"[..] {}
     Ok(())
 }
 
@@ -56,8 +58,8 @@ async fn traffic_of_a_cut_link_passes_a_third_node_in_order() -> anyhow::Result<
 
     proxies.cut("a-1", "b-1").await;
     // Until both ends know, packets on the cut link may be lost; afterwards none is.
-    find_way_round(&alice, &mut bob).await?;
-    find_way_round(&bob, &mut alice).await?;
+    find_way_round(&cluster, &alice, &mut bob).await?;
+    find_way_round(&cluster, &bob, &mut alice).await?;
     let passed_on =
         async || anyhow::Ok(cluster.metrics("c-1").await?.sum("causeway_router_transit_packets_total", &[]).unwrap_or(0.0));
     let before = passed_on().await?;
