@@ -27,6 +27,10 @@ type Given = (MeshKey, Option<MeshKey>);
 #[derive(Debug, Clone)]
 pub struct MeshKeys(watch::Sender<Given>, Arc<Mutex<Fingerprints>>);
 
+// Part of the released API. The fingerprints are replaced whole, so a panic cannot leave them half written.
+impl std::panic::UnwindSafe for MeshKeys {}
+impl std::panic::RefUnwindSafe for MeshKeys {}
+
 /// Those of the two keys. Deriving one takes a signature, so they are kept.
 type Fingerprints = (String, Option<String>);
 
