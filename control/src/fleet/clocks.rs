@@ -21,7 +21,7 @@ fn dissent(offsets_us: &[i64]) -> Option<(usize, u64, &'static str)> {
     [(-1, "ahead of"), (1, "behind")].into_iter().filter_map(group).max()
 }
 
-/// A member refuses to start only if it is outvoted, counting itself. A new node, which serves no clients yet, also if all its peers disagree.
+/// A member refuses to start only if it is outvoted, counting itself. A new node that has asked every seed also if all of them disagree.
 pub(super) fn check_at_start(offsets_us: &[i64], is_new: bool) -> Result<(), StartError> {
     match dissent(offsets_us) {
         Some((peers, by_ms, direction)) if peers * 2 > offsets_us.len() + 1 || (is_new && peers == offsets_us.len()) => {

@@ -95,7 +95,8 @@ impl Starting<'_> {
             Some(_) => tracing::warn!("ignoring a seed that has another mesh key"),
             None => {}
         }
-        clocks::check_at_start(&answers.clock_offsets_us, self.is_new)
+        // A seed that gave no time might side with this node.
+        clocks::check_at_start(&answers.clock_offsets_us, self.is_new && answers.clock_offsets_us.len() == self.seeds.len())
     }
 }
 
