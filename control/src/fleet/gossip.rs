@@ -116,7 +116,8 @@ impl Fleet {
         loop {
             condition.mark_unchanged();
             let contact = self.exchange_with(peer).await;
-            let is_member = self.directory.nodes().get(peer).is_some_and(|node| node.admitted);
+            // A node that has discarded its log for a recovery no longer knows who is a member.
+            let is_member = self.fleet_id().is_empty() || self.directory.nodes().get(peer).is_some_and(|node| node.admitted);
             // Nobody replicates to an evicted node, so its own log never says so. After a recovery, any member may be the only one to know.
             if is_member && matches!(contact, Contact::Failed { error: DialError::Evicted, .. }) {
                 self.fail(Fatal::Evicted);

@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 use super::{CALL_TIMEOUT, Fleet, clocks, fleet_client, now, within};
 use crate::config::WallClock;
 use crate::discovery::{Directory, Discovery, NodeEntry};
-use crate::error::StartError;
+use crate::error::{Fatal, StartError};
 use crate::peers::{ChannelUse, PeerChannels};
 use crate::reports::DialError;
 use crate::watch::micros;
@@ -119,6 +119,10 @@ impl Fleet {
                 }
                 Err(failure) => failed.extend(failure.map(|(error, seed)| (seed, error))),
             }
+        }
+        // Two evicted nodes without a log may answer each other, and know no member that would refuse their reports.
+        if self.fleet_id().is_empty() && failed.values().any(|error| *error == DialError::Evicted) {
+            self.fail(Fatal::Evicted);
         }
         let describe = |(seed, error)| {
             format!("the seed {seed} is unreachable ({error}): check that a node runs there, and that its mesh port is open")

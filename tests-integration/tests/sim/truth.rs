@@ -35,7 +35,11 @@ impl World {
         })
     }
 
-    pub(crate) fn check_status(&self) -> Checked {
+    pub(crate) fn check_status(&mut self) -> Checked {
+        let voters = self.newest_status().voters;
+        if voters != self.voters.0 {
+            self.voters = (voters, self.now());
+        }
         if self.stable_for() < BOUND {
             return Ok(());
         }
@@ -44,7 +48,7 @@ impl World {
             let fault = self.fault_among(&status).filter(|_| status.healthy);
             invariant!(fault.is_none(), "truthful status: n{machine} reports a healthy fleet, but {}", fault.unwrap());
         }
-        if self.stable_for() >= BOUND + SETTLE_TIME && !self.history.forked {
+        if self.stable_for() >= BOUND + SETTLE_TIME && self.voters.1 + BOUND <= self.now() && !self.history.forked {
             self.check_connected_majority()?;
         }
         Ok(())

@@ -60,6 +60,8 @@ pub(crate) struct World {
     pub(crate) rng: StdRng,
     /// When a process, link, disk or clock last changed. Time bounds count from here.
     pub(crate) disturbed_at: Duration,
+    /// The voters, and since when they have been that.
+    pub(crate) voters: (Vec<u64>, Duration),
     pub(crate) clients: Clients,
     pub(crate) history: History,
     pub(crate) operator: Operator,
@@ -117,6 +119,7 @@ impl World {
             machines,
             rng: StdRng::seed_from_u64(!seed),
             disturbed_at: Duration::ZERO,
+            voters: Default::default(),
             clients: Clients::default(),
             history: History::default(),
             operator: Operator::default(),
