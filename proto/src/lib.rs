@@ -48,6 +48,8 @@ pub mod testing;
 pub mod text;
 pub mod token_bucket;
 pub mod transfer;
+#[doc(hidden)]
+pub mod tunnel;
 pub mod turbo;
 pub mod tx3;
 pub mod websocket;

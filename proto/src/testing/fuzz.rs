@@ -37,7 +37,10 @@ use crate::quicpipe::registration::Registration;
 use crate::quicpipe::token::{Signed, issue};
 use crate::quicpipe::{Destination, destination};
 use crate::stun::message;
+use crate::transfer::manifest::Manifest;
 use crate::transfer::{Code, Offer, Relay, file_name};
+use crate::tunnel::frame::Header;
+use crate::tunnel::ticket::{self, Ticket};
 use crate::turbo::kcp::Kcp;
 use crate::turbo::smux::{Session, SessionError};
 use crate::turbo::{carrier, kcp, smux};
@@ -50,7 +53,7 @@ use crate::websocket::{self, Handshake};
 pub type Target = fn(&[u8]);
 
 /// All targets by name: `proto/fuzz/src/bin/NAME.rs`, corpus in `proto/fuzz/corpus/NAME`.
-pub const TARGETS: [(&str, Target); 27] = [
+pub const TARGETS: [(&str, Target); 30] = [
     ("derp_server_frames", derp_server_frames),
     ("derp_client_frames", derp_client_frames),
     ("login", login),
@@ -77,6 +80,9 @@ pub const TARGETS: [(&str, Target); 27] = [
     ("quicpipe_direct", quicpipe_direct),
     ("transfer_code", transfer_code),
     ("transfer_offer", transfer_offer),
+    ("transfer_manifest", transfer_manifest),
+    ("tunnel_ticket", tunnel_ticket),
+    ("tunnel_frame", tunnel_frame),
     ("enrolment", enrolment),
 ];
 
@@ -527,6 +533,36 @@ pub fn transfer_offer(data: &[u8]) {
     let name = file_name(&offer.name);
     assert!(!name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\0', '\n', '\x1b']), "{name:?}");
     assert_eq!(file_name(&name), name);
+}
+
+/// Manifest entries, one per line: accepted paths consist of plain names.
+pub fn transfer_manifest(data: &[u8]) {
+    let mut manifest = Manifest::default();
+    for entry in data.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok()) {
+        manifest.push(entry).ok();
+    }
+    for entry in manifest.entries() {
+        assert!(std::path::Path::new(&entry.path).components().all(|part| matches!(part, std::path::Component::Normal(_))));
+    }
+    assert_eq!(manifest.files().map(|(_, len)| len).sum::<u64>(), manifest.bytes());
+}
+
+/// Invitations, service addresses and their relays parse as they are printed.
+pub fn tunnel_ticket(data: &[u8]) {
+    let Ok(text) = std::str::from_utf8(data) else { return };
+    for kind in [ticket::Kind::Invitation, ticket::Kind::Address] {
+        let created = ticket::parse_relay(text).and_then(|relay| Ticket::new(kind, [7; 16], CertDigest::of(data), &[relay]));
+        for ticket in created.into_iter().chain(Ticket::parse(kind, text)) {
+            assert_eq!(Ticket::parse(kind, &ticket.expose_text()), Ok(ticket));
+        }
+    }
+}
+
+/// A frame header of a checked stream has one encoding.
+pub fn tunnel_frame(data: &[u8]) {
+    if let Some((bytes, header)) = data.first_chunk().and_then(|bytes| Some((bytes, Header::decode(*bytes)?))) {
+        assert_eq!(&header.encode(), bytes);
+    }
 }
 
 /// What a machine and who enrols it say to each other: it is read in one way.

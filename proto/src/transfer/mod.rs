@@ -1,4 +1,4 @@
-//! Files from one machine to another, by `causeway send` and `causeway receive` (`quicpipe.md` section 10).
+//! Files from one machine to another, by `causeway send` and `causeway receive` (`tunnels.md` section 5).
 //!
 //! | module | holds |
 //! |---|---|
@@ -6,6 +6,8 @@
 //! | [`offer`] | what is told of a file before it comes |
 
 pub mod code;
+#[doc(hidden)]
+pub mod manifest;
 pub mod offer;
 
 pub use code::{Code, CodeError, Relay};

@@ -19,13 +19,25 @@ pub struct Offer {
     pub name: String,
     /// Its length.
     pub bytes: u64,
+    /// The Unix permission bits of a single file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mode: Option<u32>,
+    /// The modification time of a single file, in nanoseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub modified_ns: Option<i64>,
+    /// The number of manifest entries that follow, unless this is a single file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub entries: Option<u64>,
+    /// Whether the content is a stream of unknown length.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_stream: bool,
 }
 
 impl Offer {
     /// Of a file called `name`.
     #[must_use]
     pub const fn new(name: String, bytes: u64) -> Self {
-        Self { name, bytes }
+        Self { name, bytes, mode: None, modified_ns: None, entries: None, is_stream: false }
     }
 
     /// Reads it. Fields that are not known are skipped.

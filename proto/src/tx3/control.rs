@@ -62,6 +62,10 @@ impl RefusalCode {
     pub const ENDING: Self = Self(4);
     /// Somebody else registered with the same certificate: the newest one is reached. Told to a target that was registered.
     pub const REPLACED: Self = Self(5);
+    /// Its invitation or token is invalid or has been revoked, or tunnels are disabled.
+    pub const CREDENTIAL_REJECTED: Self = Self(6);
+    /// The relay requires an invitation or token.
+    pub const CREDENTIAL_REQUIRED: Self = Self(7);
 }
 
 impl std::fmt::Display for RefusalCode {
@@ -72,6 +76,8 @@ impl std::fmt::Display for RefusalCode {
             Self::NOT_ALLOWED => "this certificate is not allowed to register at the relay",
             Self::ENDING => "the relay is shutting down",
             Self::REPLACED => "another target has registered with the same certificate",
+            Self::CREDENTIAL_REJECTED => "the invitation or token is invalid or revoked, or tunnels are disabled",
+            Self::CREDENTIAL_REQUIRED => "the relay requires an invitation",
             Self(code) => return write!(f, "reason {code}"),
         })
     }

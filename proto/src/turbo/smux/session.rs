@@ -170,6 +170,13 @@ impl Session {
         self.decoder.version()
     }
 
+    /// Whether the peer keeps reading a stream after it has finished its own direction ([`Config::half_close`]).
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn has_half_close(&self) -> bool {
+        self.config.half_close
+    }
+
     /// The streams that the caller knows and has not closed.
     pub fn streams(&self) -> impl Iterator<Item = StreamId> {
         self.streams.values().filter(|stream| stream.is_held && !stream.is_new).map(|stream| stream.id)

@@ -1,0 +1,22 @@
+//! Formats of `causeway expose` and `causeway connect` (`tunnels.md`). Internal: public only for the node and the CLI.
+
+pub mod frame;
+pub mod ticket;
+
+/// The path at which a node's DERP port serves tx3 over WebSocket.
+pub const TX3_PATH: &str = "/tx3";
+
+/// The query of [`TX3_PATH`] for a connection whose ends reconnect by themselves, so that a drain need not wait for it.
+pub const RESUMABLE_QUERY: &str = "resumable";
+
+/// The header of the upgrade response that holds the digest of a certificate of the relay.
+pub const RELAY_DIGEST_HEADER: &str = "Tx3-Relay";
+
+/// The ALPN name of a tx3 control stream on which the target first sends a credential, after its big-endian u16 length.
+pub const CREDENTIAL_ALPN: &[u8] = b"causeway-tx3/2";
+
+/// The longest credential.
+pub const CREDENTIAL_LEN_MAX: usize = 4096;
+
+/// Precedes the service name in a Turbo Tunnel request for a checked stream. No service name contains it.
+pub const CHECKED_PREFIX: char = '+';
