@@ -62,6 +62,8 @@ pub use derpmap::build::{balancer_entry, entry as derp_map_entry};
 pub use discovery::{NodeEntry, NodeSet, Seeds};
 pub use error::{AdminError, Fatal, StartError};
 pub use fleet::{MeshKeys, Secret, Secrets};
+#[doc(hidden)]
+pub use fleet::{TunnelSettings, TunnelWatch};
 pub use identity::{Alpn, MeshStream, MeshTls, MeshTlsError, PeerIdentity, PeerStream};
 pub use level::Feature;
 pub use metrics::ControlMetrics;

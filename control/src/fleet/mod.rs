@@ -23,6 +23,7 @@ mod recovery;
 mod relay;
 mod secrets;
 mod service;
+mod tunnels;
 mod votes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,6 +54,7 @@ pub(crate) use proposer::propose_own_log;
 pub use secrets::{Secret, Secrets};
 pub(crate) use secrets::{TX3, keep_secrets_readable};
 pub(crate) use service::FleetService;
+pub use tunnels::{TunnelSettings, TunnelWatch};
 
 use crate::config::{Config, Deps, Tracing, WallClock};
 use crate::data_dir::{DataDir, SEALING_KEYS_FILE};

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use causeway_proto::id::NodeId;
 use causeway_proto::tx3::CertDigest;
 use causeway_rpc::order::NOT_AUTHORISED;
+use causeway_rpc::tunnels::{TunnelOrder, tunnel_change};
 use causeway_rpc::v1;
 use causeway_rpc::v1::change_request::Change;
 use causeway_rpc::v1::order::Wish;
@@ -18,7 +19,7 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 
 use super::bootstrap::{access_wanted, named_voters};
-use super::{Fleet, secrets};
+use super::{Fleet, secrets, tunnels};
 use crate::error::AdminError;
 use crate::identity::signer;
 use crate::level::Feature;
@@ -43,9 +44,16 @@ const LOCKED_OUT: &str = "this change would invalidate your own certificate and 
 pub(crate) struct Order {
     id: Bytes,
     signed_at_us: u64,
-    wish: Wish,
+    request: Request,
     /// The operator's name, as his certificate has it.
     pub(crate) who: String,
+}
+
+/// What an order asks for.
+#[derive(Debug)]
+enum Request {
+    Fleet(Box<Wish>),
+    Tunnels(tunnel_change::Action),
 }
 
 fn unauthorised(why: impl std::fmt::Display) -> AdminError {
@@ -81,7 +89,7 @@ impl Fleet {
         // Without a CA a signature proves nothing, so the change counts as unsigned and only a voter may forward it.
         let has_operators = state.signed_changes || state.operator_cas().next().is_some();
         let order = has_operators.then(|| self.read_order(&state, signed)).transpose()?;
-        if order.as_ref().is_some_and(|order| !self.wants(&state, &order.wish, change)) {
+        if order.as_ref().is_some_and(|order| !self.wants(&state, &order.request, change)) {
             return Err(unauthorised("the signature is for a different change"));
         }
         if let Change::Access(access) = change {
@@ -116,14 +124,20 @@ impl Fleet {
                 AGE_MAX.as_secs()
             )));
         }
-        let wish =
-            order.wish.ok_or_else(|| unauthorised("the signed request comes from a newer release: upgrade the nodes first"))?;
+        let tunnels = || TunnelOrder::decode(signed.order.as_ref()).ok()?.change?.action.map(Request::Tunnels);
+        let request = order.wish.map(|wish| Request::Fleet(Box::new(wish))).or_else(tunnels);
+        let request =
+            request.ok_or_else(|| unauthorised("the signed request comes from a newer release: upgrade the nodes first"))?;
         let id = Bytes::copy_from_slice(&Sha256::digest(&signed.order)[..16]);
-        Ok(Order { id, signed_at_us, wish, who })
+        Ok(Order { id, signed_at_us, request, who })
     }
 
     /// Whether a change is what an operator signed. Names are looked up here: the node that passes it on must not choose another node.
-    fn wants(&self, state: &FleetState, wish: &Wish, change: &Change) -> bool {
+    fn wants(&self, state: &FleetState, request: &Request, change: &Change) -> bool {
+        let wish = match request {
+            Request::Fleet(wish) => &**wish,
+            Request::Tunnels(action) => return tunnels::change_for(action) == *change,
+        };
         let nodes = self.directory.nodes();
         let is = |name: &str, id: u64| nodes.only(name, |node| self.is_heard(node)).is_ok_and(|node| node.id().0 == id);
         let may_go =
@@ -192,8 +206,9 @@ impl Fleet {
         let wanted = v1::Drain { signed: None, ..drain.clone() };
         let lease = Change::Lease(v1::Lease { node_id: self.own.id().0, ..v1::Lease::default() });
         self.read_order(&state, signed).is_ok_and(|order| {
-            self.wants(&state, &order.wish, &lease)
-                && matches!(&order.wish, Wish::DrainNode(asked) if asked.drain.as_ref() == Some(&wanted))
+            let Request::Fleet(wish) = &order.request else { return false };
+            self.wants(&state, &order.request, &lease)
+                && matches!(&**wish, Wish::DrainNode(asked) if asked.drain.as_ref() == Some(&wanted))
         })
     }
 }

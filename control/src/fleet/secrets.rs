@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
-use super::{Fleet, PROPOSE_TIMEOUT};
+use super::{Fleet, PROPOSE_TIMEOUT, tunnels};
 use crate::error::AdminError;
 use crate::identity::SealingKey;
 use crate::raft::state_machine::{FleetView, Replicated};
@@ -66,8 +66,9 @@ pub(super) fn check(state: &Replicated, put: &v1::PutSecret) -> Result<(), Strin
         return Err(format!("a secret has at most {SEALED_LEN_MAX} bytes"));
     }
     let others = state.fleet.secrets.iter().filter(|other| other.kind == secret.kind && other.name != secret.name);
-    if others.count() >= OF_KIND_MAX {
-        return Err(format!("the fleet keeps {OF_KIND_MAX} secrets of this kind already: remove one first"));
+    let limit = if secret.kind == tunnels::INVITATION { tunnels::INVITATIONS_MAX } else { OF_KIND_MAX };
+    if others.count() >= limit {
+        return Err(format!("the fleet keeps {limit} secrets of this kind already: remove one first"));
     }
     Ok(())
 }
@@ -168,8 +169,10 @@ pub(crate) async fn keep_secrets_readable(fleet: Arc<Fleet>, cancel: Cancellatio
 }
 
 impl Fleet {
+    /// The secrets that are sealed.
     fn secrets(&self) -> Vec<v1::Secret> {
-        self.consensus.machine().read(|state| state.fleet.secrets.clone())
+        let is_sealed = |secret: &&v1::Secret| !tunnels::is_tunnel_record(secret);
+        self.consensus.machine().read(|state| state.fleet.secrets.iter().filter(is_sealed).cloned().collect())
     }
 
     async fn reseal(&self) {

@@ -29,5 +29,12 @@ pub mod peer {
     tonic::include_proto!("causeway.peer");
 }
 
+/// Generated from `schema/causeway/tunnels/tunnels.proto`. Only nodes and the CLI use it.
+#[doc(hidden)]
+#[allow(clippy::all, clippy::allow_attributes_without_reason, clippy::use_self, unused_qualifications, reason = "generated code")]
+pub mod tunnels {
+    tonic::include_proto!("causeway.tunnels");
+}
+
 /// The schema as an encoded `FileDescriptorSet`, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
