@@ -73,9 +73,12 @@ mod sender;
 mod shared;
 mod tls;
 mod transport;
+#[doc(hidden)]
+pub mod tunnel;
 pub mod turbo;
 pub mod tx3;
 mod watch;
+mod websocket;
 
 // What callers of this library need of others, so that a program can do with this dependency alone.
 pub use causeway_proto::derp::frame::{PeerGoneReason, PresentFlags};

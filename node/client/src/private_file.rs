@@ -1,7 +1,8 @@
 //! Files that their owner alone may read, from the first moment on.
 
-use std::fs::{self, DirBuilder, File, Metadata, Permissions};
+use std::fs::{self, DirBuilder, File, Metadata};
 use std::io::{self, ErrorKind, Write};
+#[cfg(unix)]
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
@@ -32,20 +33,31 @@ pub(crate) fn load_or_make(path: &Path, make: impl FnOnce() -> Zeroizing<String>
 /// Creates the file atomically and durably, with mode 0600. Fails with [`ErrorKind::AlreadyExists`] if it exists.
 pub(crate) fn save_new(path: &Path, text: &[u8]) -> io::Result<()> {
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    let mut directories = DirBuilder::new();
+    #[cfg(unix)]
+    directories.mode(0o700);
+    directories.recursive(true).create(dir)?;
     let mut file = NamedTempFile::new_in(dir)?;
     // The umask may have removed the owner's permissions.
-    file.as_file().set_permissions(Permissions::from_mode(0o600))?;
+    #[cfg(unix)]
+    file.as_file().set_permissions(fs::Permissions::from_mode(0o600))?;
     file.write_all(text)?;
     file.as_file().sync_all()?;
     file.persist_noclobber(path)?;
-    File::open(dir)?.sync_all()
+    if cfg!(unix) { File::open(dir)?.sync_all() } else { Ok(()) }
 }
 
 /// What is wrong if others may read a file.
+#[cfg(unix)]
 pub(crate) fn openness(file: &Metadata) -> Option<String> {
     let mode = file.permissions().mode() & 0o777;
     (mode & 0o077 != 0).then(|| format!("the file is accessible by other users (mode {mode:03o}): expected mode 600"))
+}
+
+/// Windows has no modes. A file inherits the access list of its directory, which is private inside a user's profile.
+#[cfg(not(unix))]
+pub(crate) const fn openness(_: &Metadata) -> Option<String> {
+    None
 }
 
 #[cfg(test)]

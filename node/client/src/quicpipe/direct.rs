@@ -8,8 +8,6 @@ use causeway_proto::backoff::Backoff;
 use causeway_proto::quicpipe::ConnectionId;
 use causeway_proto::quicpipe::direct::{ADDRESSES_MAX, Probe, ProbeKey, REACH_LEN_MAX, Reach, may_be_peer};
 use causeway_proto::quicpipe::registration::Registered;
-use nix::ifaddrs::getifaddrs;
-use nix::net::if_::InterfaceFlags;
 use quinn::{RecvStream, SendStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
@@ -100,13 +98,9 @@ impl<'a, Told: FnMut(Option<SocketAddr>)> Search<'a, Told> {
     /// Where we may be found: as the relay sees us, and as our own network does.
     fn addresses(&self) -> Vec<SocketAddr> {
         let port = self.way.port();
-        let interfaces = getifaddrs().into_iter().flatten().filter(|at| at.flags.contains(InterfaceFlags::IFF_UP));
-        let own = interfaces.filter_map(|at| {
-            let address = at.address?;
-            let v4 = address.as_sockaddr_in().map(|address| address.ip().into());
-            let ip = v4.or_else(|| address.as_sockaddr_in6().map(|address| address.ip().into()))?;
-            Some(SocketAddr::new(ip, port))
-        });
+        let interfaces =
+            if_addrs::get_if_addrs().into_iter().flatten().filter(|interface| interface.is_oper_up() || interface.is_loopback());
+        let own = interfaces.map(|interface| SocketAddr::new(interface.ip(), port));
         let mut addresses: Vec<SocketAddr> = Vec::new();
         let observed = self.registered.borrow().observed;
         for address in observed.into_iter().chain(own).map(canonical) {

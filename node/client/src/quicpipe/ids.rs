@@ -62,6 +62,11 @@ impl ConnectionIdGenerator for Ids {
         quinn::ConnectionId::new((self.id)(&self.key, counter).as_bytes())
     }
 
+    /// Called only for IDs that belong to no connection. Refusing them drops the packet instead of sending a stateless reset.
+    fn validate(&self, _: &quinn::ConnectionId) -> Result<(), quinn_proto::InvalidCid> {
+        Err(quinn_proto::InvalidCid)
+    }
+
     fn cid_len(&self) -> usize {
         CONNECTION_ID_LEN
     }

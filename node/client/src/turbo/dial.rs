@@ -1,19 +1,20 @@
 //! A client's carriers: TCP, TLS, or a WebSocket over TLS, each begun with the identifier of the session.
 
+use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 use causeway_proto::turbo::carrier::SessionId;
-use causeway_proto::turbo::dialect::{ClientKey, put_hello};
+use causeway_proto::turbo::dialect::{ClientKey, WEBSOCKET_PATH, put_hello};
 use tokio::time::timeout;
 
 use super::carrier::Io;
-use super::websocket::WebSocket;
 use crate::dial::Route;
 use crate::endpoint::Endpoint;
 use crate::error::{ConnectError, Phase};
 use crate::transport::Transport;
+use crate::websocket::WebSocket;
 
 /// Time for a carrier: DNS, TCP, TLS and WebSocket.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,8 +48,9 @@ impl Dialler {
         let (remote_addr, local_addr) = (reached.remote_addr, reached.local_addr);
         let (transport, _) = Transport::new(reached.socket, &self.endpoint, self.route.trust.as_ref()).await?;
         let io: Box<dyn Io> = if self.in_websocket {
-            let upgraded = WebSocket::connect(transport, &self.endpoint.host_header()).await;
-            Box::new(upgraded.map_err(|source| ConnectError::Io { addr: remote_addr, phase: Phase::Upgrade, source })?)
+            let upgraded = WebSocket::connect(transport, &self.endpoint.host_header(), WEBSOCKET_PATH).await;
+            let failed = |source| ConnectError::Io { addr: remote_addr, phase: Phase::Upgrade, source: explained(source) };
+            Box::new(upgraded.map_err(failed)?.0)
         } else {
             Box::new(transport)
         };
@@ -59,4 +61,11 @@ impl Dialler {
         }
         Ok(Dialled { io, first, remote_addr, local_addr })
     }
+}
+
+fn explained(error: io::Error) -> io::Error {
+    if error.kind() != io::ErrorKind::Unsupported {
+        return error;
+    }
+    io::Error::new(error.kind(), format!("{error}: there is no Turbo Tunnel on this port; see `turbo.on_derp_port`"))
 }

@@ -26,6 +26,7 @@
 mod carrier;
 mod dial;
 mod driver;
+pub(crate) mod keeper;
 mod key;
 mod memory;
 mod moving;
@@ -33,7 +34,6 @@ mod session;
 mod state;
 mod stream;
 mod tunnel;
-mod websocket;
 
 pub use carrier::{Carried, Io, Returned};
 pub use driver::Driver;

@@ -76,7 +76,7 @@ impl Session {
     }
 
     /// Whether new streams have a chance: the session goes on, and its node has not said farewell ([`Carriers::leave`]).
-    pub(super) fn is_usable(&self) -> bool {
+    pub(crate) fn is_usable(&self) -> bool {
         let state = self.0.0.lock();
         state.end.is_none() && !state.is_closing && state.incoming.is_empty()
     }

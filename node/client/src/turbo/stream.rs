@@ -14,6 +14,8 @@ use super::state::{Course, Held, SessionEnd, State};
 
 /// A stock peer that has closed a stream takes no more of it, and does not say so. Who has read the end may wait so long to write.
 const WRITE_AFTER_END_MAX: Duration = Duration::from_secs(30);
+/// The same for a peer that supports half-close: it has probably only paused.
+const WRITE_AFTER_HALF_CLOSE_MAX: Duration = Duration::from_secs(3600);
 
 /// Most bytes read at once.
 const READ_LEN_MAX: usize = 32 * 1024;
@@ -112,6 +114,10 @@ impl AsyncRead for Stream {
             wait(&mut state, this.id, Waits::Reader, cx);
             return Poll::Pending;
         };
+        if len == 0 && state.is_closing && !this.is_ended {
+            // This side has closed the session; the peer has not finished the stream.
+            return Poll::Ready(Err(over(SessionEnd::Closed)));
+        }
         if len > 0 {
             // The peer may have to hear of it, and more may wait for the room.
             state.wake_driver();
@@ -144,9 +150,10 @@ impl AsyncWrite for Stream {
             return Poll::Ready(Ok(len));
         }
         wait(&mut state, this.id, Waits::Writer, cx);
+        let limit = if state.smux.has_half_close() { WRITE_AFTER_HALF_CLOSE_MAX } else { WRITE_AFTER_END_MAX };
         drop(state);
         if this.is_ended {
-            let patience = this.patience.get_or_insert_with(|| Box::pin(sleep(WRITE_AFTER_END_MAX)));
+            let patience = this.patience.get_or_insert_with(|| Box::pin(sleep(limit)));
             if patience.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }

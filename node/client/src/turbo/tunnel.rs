@@ -6,18 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use causeway_proto::backoff::Backoff;
+use causeway_proto::tunnel::CHECKED_PREFIX;
 use causeway_proto::turbo::carrier::SessionId;
-use causeway_proto::turbo::dialect::{Answer, ClientKey, service_request};
+use causeway_proto::turbo::dialect::{Answer, ClientKey, is_service, service_request};
 use causeway_proto::turbo::smux::{OpenError, Version};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Mutex, watch};
-use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::carrier::Carried;
 use super::dial::{Dialled, Dialler};
+use super::keeper::{Attempt, keep_carried};
 use super::session::{Carriers, Session, SessionConfig};
 use super::state::SessionEnd;
 use super::stream::Stream;
@@ -26,19 +26,10 @@ use crate::endpoint::Endpoint;
 use crate::error::{ConnectError, Phase};
 use crate::proxy::Proxy;
 use crate::tls::Trust;
+use crate::tunnel::Channel;
 
 /// The default for [`TunnelBuilder::give_up_after`].
 pub const GIVE_UP_AFTER: Duration = Duration::from_secs(300);
-
-/// Shortest and longest pause between two dials, without the jitter.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
-
-/// A carrier that lived for less counts as a dial that failed.
-const CARRIER_LIFE_MIN: Duration = Duration::from_secs(1);
-
-/// A session that never came about is given up after so many attempts: whoever waits for it shall learn why.
-const FIRST_ATTEMPTS: u32 = 5;
 
 /// A stream to a service could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -185,9 +176,26 @@ impl Tunnel {
             Some(_) => service_request(service).ok_or_else(|| TunnelError::Name(service.to_owned()))?,
             None => Vec::new(),
         };
+        self.open(service, &request).await
+    }
+
+    /// Like [`Self::connect`], but requests a checked stream. Falls back to a plain one if the node is too old for that.
+    #[doc(hidden)]
+    pub async fn connect_checked(&self, service: &str) -> Result<Channel<Stream>, TunnelError> {
+        if self.0.setup.dialler.key.is_some() && is_service(service) {
+            let request = [&[service.len() as u8 + 1, CHECKED_PREFIX as u8], service.as_bytes()].concat();
+            match self.open(service, &request).await {
+                Err(TunnelError::Unknown(_)) => {}
+                opened => return opened.map(Channel::Checked),
+            }
+        }
+        self.connect(service).await.map(Channel::Plain)
+    }
+
+    async fn open(&self, service: &str, request: &[u8]) -> Result<Stream, TunnelError> {
         loop {
             let (session, is_new) = self.session().await;
-            match self.ask(&session, service, &request).await {
+            match self.ask(&session, service, request).await {
                 // The node had lost the session, perhaps long ago: nothing was asked of it yet.
                 Err(TunnelError::Io(_)) if !is_new && !session.is_usable() => {}
                 Err(TunnelError::Io(error)) => return Err(self.no_answer(&session, error)),
@@ -239,7 +247,7 @@ impl Tunnel {
         let (carriers, cancel) = (session.carriers(), self.0.cancel.clone());
         self.0.tasks.spawn(async move { cancel.run_until_cancelled(driver).await });
         let (setup, state) = (self.0.setup.clone(), self.0.state.clone());
-        self.0.tasks.spawn(keep_carried(setup, carriers, state));
+        self.0.tasks.spawn(keep_connected(setup, carriers, state));
         *current = Some(session.clone());
         (session, true)
     }
@@ -261,38 +269,17 @@ impl Tunnel {
     }
 }
 
-/// Gives a session one carrier after another until it is over.
-async fn keep_carried(setup: TunnelBuilder, carriers: Carriers, state: watch::Sender<Reached>) {
+/// Gives a session one carrier after another until it ends.
+async fn keep_connected(setup: TunnelBuilder, carriers: Carriers, state: watch::Sender<Reached>) {
     let id = SessionId::generate();
-    let carry = async {
-        let (mut was_carried, mut lost_at, mut failures) = (false, Instant::now(), 0);
-        loop {
-            let begun = Instant::now();
-            match carry_once(&setup.dialler, &id, &carriers, &state).await {
-                Ok(()) => {
-                    (was_carried, lost_at) = (true, Instant::now());
-                    // Whoever cuts working connections does not stop for longer pauses.
-                    failures = u32::from(begun.elapsed() < CARRIER_LIFE_MIN);
-                }
-                Err(error) => {
-                    failures += 1;
-                    tracing::debug!(node = %setup.dialler.endpoint, %error, failures, "failed to connect a carrier");
-                    let is_hopeless = error.is_permanent() || (!was_carried && failures >= FIRST_ATTEMPTS);
-                    state.send_modify(|state| state.failure = Some(Arc::new(error)));
-                    if is_hopeless || lost_at.elapsed() >= setup.give_up_after {
-                        return carriers.abort(SessionEnd::Unreachable(lost_at.elapsed()));
-                    }
-                }
-            }
-            if failures > 0 {
-                sleep(pause(failures, rand::random_range(0.5..1.5))).await;
-            }
-        }
+    let carry = |_| async {
+        let Err(error) = carry_once(&setup.dialler, &id, &carriers, &state).await else { return Attempt::Carried };
+        tracing::debug!(node = %setup.dialler.endpoint, %error, "failed to connect a carrier");
+        let attempt = if error.is_permanent() { Attempt::Fatal } else { Attempt::Failed };
+        state.send_modify(|state| state.failure = Some(Arc::new(error)));
+        attempt
     };
-    tokio::select! {
-        () = carriers.ended() => {}
-        () = carry => {}
-    }
+    keep_carried(&carriers, setup.give_up_after, carry).await;
 }
 
 /// One carrier, from the dial to its end. One that brings nothing is as good as none.
@@ -306,22 +293,4 @@ async fn carry_once(
     state.send_replace(Reached { addresses: Some((remote_addr, local_addr)), failure: None });
     let Carried { was_heard, .. } = carriers.carry(io, BytesMut::new(), first).await;
     if was_heard { Ok(()) } else { Err(ConnectError::Closed { addr: remote_addr, phase: Phase::Carrier }) }
-}
-
-/// After so many failures in a row.
-fn pause(failures: u32, jitter: f64) -> Duration {
-    Backoff::new(PAUSE_MIN, PAUSE_MAX).delay_after(failures - 1).mul_f64(jitter)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Item 16.
-    #[test]
-    fn pauses_grow_from_a_tenth_of_a_second_to_ten() {
-        for (failures, ms) in [(1, 100), (2, 200), (4, 800), (7, 6400), (8, 10_000), (u32::MAX, 10_000)] {
-            assert_eq!(pause(failures, 1.0), Duration::from_millis(ms), "{failures} failures");
-        }
-    }
 }

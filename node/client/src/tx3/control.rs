@@ -1,25 +1,25 @@
 //! One control stream: through it a relay tells a target who waits for it (`tx3.md` section 3.3).
 
 use std::io;
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{BufMut, BytesMut};
+use causeway_proto::tunnel::CREDENTIAL_ALPN;
 use causeway_proto::tx3::control::{ALPN, REFUSED};
 use causeway_proto::tx3::{Address, ControlDecoder, Dialect, Notice, Record, Stack};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_rustls::client::TlsStream;
 
+use super::dial::{Dialed, Hop, Keepalive, Link, first_success};
 use super::error::{ConnectError, LostReason};
-use super::peer::{Peer, connect_place, failed_handshake};
+use super::peer::{Peer, failed_handshake, handshake};
 
 /// How long a relay may take until a target is registered, name look-up included.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A relay that speaks our dialect is asked for a sign of life when it said nothing for this long, and given up after as long again.
-const QUIET_MAX: Duration = Duration::from_secs(20);
+const QUIET_MAX: Duration = Duration::from_secs(5);
 
 /// Bytes read at once.
 const READ_LEN: usize = 4096;
@@ -37,9 +37,9 @@ pub(super) enum Told {
 /// A registration that stands.
 #[derive(Debug)]
 pub(super) struct Control {
-    tls: TlsStream<TcpStream>,
-    /// The relay that has the registration: of a name with several addresses only this one knows of it.
-    pub(super) relay: SocketAddr,
+    tls: TlsStream<Link>,
+    /// The way to the relay that has the registration.
+    pub(super) hop: Hop,
     /// As agreed on.
     dialect: Dialect,
     decoder: ControlDecoder,
@@ -56,34 +56,35 @@ pub(super) struct Control {
 impl Control {
     /// Registers at the first relay of the address that answers.
     pub(super) async fn register(peer: &Peer, relay: &Address) -> Result<Self, ConnectError> {
-        let register = async {
-            let digest = relay.digest.ok_or(ConnectError::NoDigest)?;
-            let config = peer.profile.client(digest, &[ALPN])?;
-            let mut failed = ConnectError::NoRelay;
-            for place in relay.places().iter().filter(|place| place.stack == Stack::Relay) {
-                let connected = connect_place(place, digest.as_bytes(), &config, NOT_TAKEN).await;
-                let registered = match connected {
-                    Ok((tls, addr)) => Self::registered(tls, addr, relay.dialect()).await,
-                    Err(error) => Err(error),
-                };
-                match registered {
-                    Ok(control) => return Ok(control),
-                    Err(error) => failed = error,
-                }
-            }
-            Err(failed)
-        };
-        timeout(REGISTER_TIMEOUT, register).await.unwrap_or(Err(ConnectError::Timeout(REGISTER_TIMEOUT)))
+        let hops = peer.options.hops(relay.places().iter().filter(|place| place.stack == Stack::Relay));
+        let attempts: Vec<_> = hops.into_iter().map(|hop| Self::register_at(peer, relay, hop)).collect();
+        timeout(REGISTER_TIMEOUT, first_success(attempts)).await.unwrap_or(Err(ConnectError::Timeout(REGISTER_TIMEOUT)))
     }
 
-    /// Waits for the all-clear.
-    async fn registered(tls: TlsStream<TcpStream>, relay: SocketAddr, stock: Dialect) -> Result<Self, ConnectError> {
-        let speaks_ours = tls.get_ref().1.alpn_protocol() == Some(ALPN);
-        let dialect = if speaks_ours { Dialect::C } else { stock };
-        let decoder = ControlDecoder::new(dialect);
-        let (input, output, heard_at) = (BytesMut::new(), BytesMut::new(), Instant::now());
-        let mut control = Self { tls, relay, dialect, decoder, input, output, unsent: false, heard_at, asked: false };
-        let all_clear = control.tls.read_u8().await.map_err(|error| failed_handshake(error, relay, NOT_TAKEN))?;
+    /// Without a digest in the address, the relay's HTTPS certificate vouches for the digest in its response.
+    async fn register_at(peer: &Peer, address: &Address, hop: Hop) -> Result<Self, ConnectError> {
+        if address.digest.is_none() && !hop.is_websocket {
+            return Err(ConnectError::NoDigest);
+        }
+        let Dialed { link, addr: relay, relay_digest } =
+            peer.options.dial(&hop, Keepalive::CONTROL, address.digest.is_none()).await?;
+        let digest = address.digest.or(relay_digest).ok_or(ConnectError::NoDigest)?;
+        let credential = peer.options.credential.as_deref();
+        let config = peer.profile.client(digest, if credential.is_some() { &[CREDENTIAL_ALPN, ALPN] } else { &[ALPN] })?;
+        let failed = |error| failed_handshake(error, relay, NOT_TAKEN);
+        let mut tls = handshake(link, digest.as_bytes(), &config).await.map_err(failed)?;
+        let protocol = tls.get_ref().1.alpn_protocol();
+        let dialect = if protocol.is_some() { Dialect::C } else { address.dialect() };
+        let mut output = BytesMut::new();
+        if let Some(credential) = credential.filter(|_| protocol == Some(CREDENTIAL_ALPN)) {
+            output.put_u16(u16::try_from(credential.len()).unwrap_or(u16::MAX));
+            output.put_slice(credential);
+            send(&mut tls, &mut output).await.map_err(failed)?;
+        }
+        let all_clear = tls.read_u8().await.map_err(failed)?;
+        let (hop, decoder, input, heard_at) =
+            (Hop { pinned: Some(relay), ..hop }, ControlDecoder::new(dialect), BytesMut::new(), Instant::now());
+        let mut control = Self { tls, hop, dialect, decoder, input, output, unsent: false, heard_at, asked: false };
         if dialect != Dialect::C || all_clear != REFUSED {
             return Ok(control);
         }
@@ -138,7 +139,7 @@ impl Control {
 }
 
 /// Cancel safe: what is not sent yet stays in `output`.
-async fn send(tls: &mut TlsStream<TcpStream>, output: &mut BytesMut) -> io::Result<()> {
+async fn send(tls: &mut TlsStream<Link>, output: &mut BytesMut) -> io::Result<()> {
     tls.write_all_buf(output).await?;
     tls.flush().await
 }

@@ -1,43 +1,186 @@
-//! From a place to a TCP connection.
+//! Connections to the hosts of an address: plain TCP or WebSocket on the DERP port, directly or through a proxy.
 
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use causeway_proto::tx3::Place;
+use causeway_proto::derpmap::DERP_PORT_DEFAULT;
+use causeway_proto::tunnel::{RELAY_DIGEST_HEADER, RESUMABLE_QUERY, TX3_PATH};
+use causeway_proto::tx3::{CertDigest, Place, Stack};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use socket2::{SockRef, TcpKeepalive};
+use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
 
 use super::error::ConnectError;
+use super::options::{Framing, Options};
+use crate::dial::Route;
+use crate::endpoint::Endpoint;
+use crate::tls::Trust;
+use crate::transport::{Socket, secure};
+use crate::websocket::WebSocket;
 
-/// How long one address of a name may take before the next one gets its turn.
+/// How long one IP address of a name may take before the next one is tried.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Most addresses of a name that are tried.
+/// How long one host may take before the next one is tried as well.
+const HEAD_START: Duration = Duration::from_secs(2);
+
+/// The most IP addresses of a name that are tried.
 const ADDRESSES_MAX: usize = 8;
 
-/// A dead peer is noticed after these: as long as stock programs need.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(7);
-const KEEPALIVE_PROBES: u32 = 3;
+/// The size of socket reads. rustls alone would read 4 KiB at a time.
+const READ_LEN: usize = 64 * 1024;
 
-/// The addresses of a place, in the order in which they are to be tried; not empty.
-pub(super) async fn addresses(place: &Place) -> Result<Vec<SocketAddr>, ConnectError> {
-    let no_address = |source| ConnectError::Resolve { host: place.host().to_owned(), source };
-    let found = tokio::net::lookup_host((place.host(), place.port())).await.map_err(no_address)?;
-    let found: Vec<_> = found.take(ADDRESSES_MAX).collect();
-    if found.is_empty() { Err(no_address(io::ErrorKind::NotFound.into())) } else { Ok(found) }
+/// TCP keepalive settings: the interval, and the number of unanswered probes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Keepalive(Duration, u32);
+
+impl Keepalive {
+    /// A control stream must notice a dead relay soon. These are the values of upstream programs.
+    pub(super) const CONTROL: Self = Self(Duration::from_secs(7), 3);
+    /// An idle data stream survives an outage of ten minutes.
+    pub(super) const DATA: Self = Self(Duration::from_secs(30), 20);
+
+    pub(super) fn apply(self, socket: &TcpStream) -> io::Result<()> {
+        let Self(interval, probes) = self;
+        SockRef::from(socket)
+            .set_tcp_keepalive(&TcpKeepalive::new().with_time(interval).with_interval(interval).with_retries(probes))?;
+        socket.set_nodelay(true)
+    }
 }
 
-pub(super) async fn dial(addr: SocketAddr) -> Result<TcpStream, ConnectError> {
-    let connected = timeout(DIAL_TIMEOUT, TcpStream::connect(addr)).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    connected.and_then(prepared).map_err(|source| ConnectError::Dial { addr, source })
+/// The byte stream below the TLS of tx3.
+pub(super) type Link = Either<BufReader<Socket>, Box<WebSocket<TlsStream<BufReader<Socket>>>>>;
+
+pub(super) fn plain_link(socket: Socket) -> Link {
+    Either::Left(BufReader::with_capacity(READ_LEN, socket))
 }
 
-/// With the options of every socket of a peer.
-pub(super) fn prepared(socket: TcpStream) -> io::Result<TcpStream> {
-    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_IDLE).with_retries(KEEPALIVE_PROBES);
-    SockRef::from(&socket).set_tcp_keepalive(&keepalive)?;
-    socket.set_nodelay(true)?;
-    Ok(socket)
+/// One way to reach a host.
+#[derive(Clone, Debug)]
+pub(super) struct Hop {
+    pub(super) place: Place,
+    pub(super) is_websocket: bool,
+    /// The IP address that answered before. Of a name with several, only that one knows a registration.
+    pub(super) pinned: Option<SocketAddr>,
+}
+
+/// An open connection.
+pub(super) struct Dialed {
+    pub(super) link: Link,
+    /// The address of the host, or of the proxy.
+    pub(super) addr: SocketAddr,
+    /// The digest that the relay announced in its upgrade response.
+    pub(super) relay_digest: Option<CertDigest>,
+}
+
+impl Options {
+    /// The ways to reach `places`, in the order in which to try them.
+    pub(super) fn hops<'a>(&self, places: impl IntoIterator<Item = &'a Place>) -> Vec<Hop> {
+        let of_place = |place: &'a Place| {
+            let kinds: &[bool] = match self.framing {
+                _ if place.stack == Stack::Direct => &[false],
+                Framing::Tcp => &[false],
+                Framing::WebSocket => &[true],
+                Framing::Either if place.port() == DERP_PORT_DEFAULT => &[true, false],
+                Framing::Either => &[false, true],
+            };
+            kinds.iter().map(|is_websocket| Hop { place: place.clone(), is_websocket: *is_websocket, pinned: None })
+        };
+        places.into_iter().flat_map(of_place).collect()
+    }
+
+    /// Connects. The outer certificate of a WebSocket is verified only on request: the TLS inside is pinned to a digest anyway.
+    pub(super) async fn dial(&self, hop: &Hop, keepalive: Keepalive, verify: bool) -> Result<Dialed, ConnectError> {
+        let mut endpoint = Endpoint::new(&hop.place.to_string()).map_err(crate::ConnectError::from)?;
+        let (socket, addr) = match self.proxy.clone().filter(|proxy| proxy.is_for(hop.place.host(), hop.place.port())) {
+            Some(proxy) => {
+                let reached = Route { trust: self.trust.clone(), proxy: Some(proxy), tunnel: None }.reach(&endpoint).await?;
+                (reached.socket, reached.remote_addr)
+            }
+            None => connect(hop).await.map(|(socket, addr)| (Either::Left(socket), addr))?,
+        };
+        let tcp = match &socket {
+            Either::Left(tcp) => tcp,
+            Either::Right(tls) => tls.get_ref().0,
+        };
+        keepalive.apply(tcp).map_err(|source| ConnectError::Dial { addr, source })?;
+        if !hop.is_websocket {
+            return Ok(Dialed { link: plain_link(socket), addr, relay_digest: None });
+        }
+        endpoint.insecure_for_tests = !verify;
+        let trust =
+            if verify { self.trust.clone() } else { Some(Trust::insecure_for_tests().map_err(crate::ConnectError::from)?) };
+        let tls = secure(BufReader::with_capacity(READ_LEN, socket), &endpoint, trust.as_ref()).await?;
+        let target = if self.is_resumable { format!("{TX3_PATH}?{RESUMABLE_QUERY}") } else { TX3_PATH.to_owned() };
+        let upgraded = WebSocket::connect(tls, &endpoint.host_header(), &target).await;
+        let (websocket, head) = upgraded.map_err(|source| match source.kind() {
+            io::ErrorKind::Unsupported => ConnectError::NotServed { addr, source },
+            _ => ConnectError::Dial { addr, source },
+        })?;
+        let relay_digest = head.header(RELAY_DIGEST_HEADER).and_then(|digest| digest.parse().ok());
+        Ok(Dialed { link: Either::Right(Box::new(websocket)), addr, relay_digest })
+    }
+}
+
+/// Tries the IP addresses of a host in order.
+async fn connect(hop: &Hop) -> Result<(TcpStream, SocketAddr), ConnectError> {
+    let unresolved = |source| ConnectError::Resolve { host: hop.place.host().to_owned(), source };
+    let addresses: Vec<SocketAddr> = match hop.pinned {
+        Some(addr) => vec![addr],
+        None => {
+            tokio::net::lookup_host((hop.place.host(), hop.place.port())).await.map_err(unresolved)?.take(ADDRESSES_MAX).collect()
+        }
+    };
+    let mut failed = unresolved(io::ErrorKind::NotFound.into());
+    for addr in addresses {
+        match timeout(DIAL_TIMEOUT, TcpStream::connect(addr)).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+            Ok(socket) => return Ok((socket, addr)),
+            Err(source) => failed = ConnectError::Dial { addr, source },
+        }
+    }
+    Err(failed)
+}
+
+/// Returns the first success, or the most specific error. Each attempt starts when one has failed, or after [`HEAD_START`].
+pub(super) async fn first_success<T, F>(attempts: impl IntoIterator<Item = F>) -> Result<T, ConnectError>
+where
+    F: Future<Output = Result<T, ConnectError>>,
+{
+    let (mut waiting, mut running, mut failed) = (attempts.into_iter(), FuturesUnordered::new(), ConnectError::NoRelay);
+    loop {
+        running.extend(waiting.next());
+        match timeout(HEAD_START, running.next()).await {
+            Ok(Some(Ok(connected))) => return Ok(connected),
+            Ok(Some(Err(error))) if error.specificity() >= failed.specificity() => failed = error,
+            Ok(None) => return Err(failed),
+            Ok(Some(Err(_))) | Err(_) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_host_that_hangs_delays_the_next_by_the_head_start_only() {
+        let attempt = async |(seconds, result): (u64, Result<u64, ConnectError>)| {
+            sleep(Duration::from_secs(seconds)).await;
+            result
+        };
+        let began = Instant::now();
+        let found = first_success([(3600, Ok(1)), (0, Err(ConnectError::NoService)), (1, Ok(3))].map(attempt)).await;
+        assert_eq!((found.ok(), began.elapsed()), (Some(3), HEAD_START + Duration::from_secs(1)));
+        let failed =
+            first_success([(0, Err(ConnectError::NoService)), (9, Err(ConnectError::Timeout(HEAD_START)))].map(attempt)).await;
+        assert!(matches!(failed, Err(ConnectError::NoService)), "{failed:?}");
+    }
 }

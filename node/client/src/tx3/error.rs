@@ -48,7 +48,7 @@ pub struct WrongPeer {
     pub found: CertDigest,
 }
 
-/// A connection could not be established. If the address lists several hosts, this is the error of the last one tried.
+/// A connection could not be established. If the address lists several hosts, this is the most specific of their errors.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
@@ -118,6 +118,31 @@ pub enum ConnectError {
     /// The attempt timed out.
     #[error("timed out after {0:?}")]
     Timeout(Duration),
+    /// The connection through a proxy, or the TLS handshake with a DERP port, failed.
+    #[error(transparent)]
+    Transport(#[from] crate::ConnectError),
+    /// The DERP port declined the WebSocket upgrade.
+    #[error("{addr} serves no tunnels ({source}): its operator must run `causeway tunnel enable`")]
+    NotServed {
+        /// The remote address of the TCP connection.
+        addr: SocketAddr,
+        /// The response.
+        source: io::Error,
+    },
+}
+
+impl ConnectError {
+    /// How far the attempt got. Of several failed attempts, the one that got furthest explains the most.
+    pub(super) const fn specificity(&self) -> u8 {
+        match self {
+            Self::NoRelay => 0,
+            Self::Transport(_) | Self::Tls { .. } => 2,
+            Self::Closed { .. } => 3,
+            Self::NotServed { .. } => 4,
+            Self::WrongPeer(_) | Self::NoService | Self::Refused { .. } => 5,
+            _ => 1,
+        }
+    }
 }
 
 /// The reason why a target is not registered at its relay.

@@ -9,10 +9,11 @@ use futures::future::BoxFuture;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, Sleep, sleep, timeout};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_util::either::Either;
 
 use super::control::{Control, Told};
-use super::dial::{dial, prepared};
+use super::dial::{Dialed, Hop, Keepalive, plain_link};
 use super::error::{ConnectError, LostReason};
 use super::peer::{Peer, failed_handshake};
 use super::stream::Stream;
@@ -104,7 +105,11 @@ impl Inbound {
         match &mut self.source {
             Source::Relay(registration) => registration.next(&self.peer).await,
             Source::Direct(listener) => loop {
-                match listener.accept().await.and_then(|(socket, origin)| Ok((prepared(socket)?, origin))) {
+                match listener
+                    .accept()
+                    .await
+                    .and_then(|(socket, origin)| Keepalive::DATA.apply(&socket).map(|()| (socket, origin)))
+                {
                     Ok((socket, origin)) => {
                         let origin = SocketAddr::new(origin.ip().to_canonical(), origin.port());
                         return Event::Incoming(Caller {
@@ -151,7 +156,7 @@ impl Registration {
                 State::Registered { control, since } => {
                     let why = match control.next().await {
                         Ok(Told::Notice(notice)) => {
-                            let way = Way::Relay { relay: control.relay, token: notice.token };
+                            let way = Way::Relay { hop: control.hop.clone(), token: notice.token };
                             return Event::Incoming(Caller { peer: peer.clone(), origin: notice.origin, way });
                         }
                         Ok(Told::GoAway(reason)) => LostReason::GoAway(reason),
@@ -203,7 +208,7 @@ pub struct Caller {
 #[derive(Debug)]
 enum Way {
     Direct(TcpStream),
-    Relay { relay: SocketAddr, token: Token },
+    Relay { hop: Hop, token: Token },
 }
 
 impl Caller {
@@ -225,21 +230,28 @@ impl Caller {
     }
 
     async fn connect(self) -> Result<Stream, ConnectError> {
-        let services: Vec<_> = self.peer.services.iter().map(String::as_bytes).collect();
-        let config = self.peer.profile.server(self.peer.admitted.clone(), &services)?;
-        let (socket, addr) = match self.way {
+        let (link, addr) = match self.way {
             Way::Direct(socket) => {
-                let addr = self.origin.unwrap_or_else(|| SocketAddr::from(([0, 0, 0, 0], 0)));
-                (socket, addr)
+                (plain_link(Either::Left(socket)), self.origin.unwrap_or_else(|| SocketAddr::from(([0, 0, 0, 0], 0))))
             }
-            Way::Relay { relay, token } => {
-                let mut socket = dial(relay).await?;
-                let sent = socket.write_all(token.expose_bytes()).await;
-                sent.map_err(|error| failed_handshake(error, relay, GONE))?;
-                (socket, relay)
+            Way::Relay { hop, token } => {
+                let Dialed { mut link, addr, .. } = self.peer.options.dial(&hop, Keepalive::DATA, false).await?;
+                let sent = async {
+                    link.write_all(token.expose_bytes()).await?;
+                    link.flush().await
+                };
+                sent.await.map_err(|error| failed_handshake(error, addr, GONE))?;
+                (link, addr)
             }
         };
-        let tls = TlsAcceptor::from(config).accept(socket).await.map_err(|error| failed_handshake(error, addr, GONE))?;
+        let failed = |error| failed_handshake(error, addr, GONE);
+        let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), link).await.map_err(failed)?;
+        let is_offered =
+            |name: &&String| start.client_hello().alpn().is_some_and(|mut offered| offered.any(|offer| offer == name.as_bytes()));
+        let names = self.peer.preferred.iter().find(is_offered).map_or(&*self.peer.services, std::slice::from_ref);
+        let config =
+            self.peer.profile.server(self.peer.admitted.clone(), &names.iter().map(String::as_bytes).collect::<Vec<_>>())?;
+        let tls = start.into_stream(config).await.map_err(failed)?;
         Stream::new(tls.into()).ok_or(ConnectError::Closed { addr, hint: GONE })
     }
 }

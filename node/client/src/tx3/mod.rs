@@ -30,6 +30,7 @@ mod dial;
 mod error;
 mod identity;
 mod inbound;
+mod options;
 mod peer;
 mod profile;
 mod stream;
@@ -39,6 +40,8 @@ pub use causeway_proto::tx3::{Address, CertDigest, Dialect, Place, RefusalCode, 
 pub use error::{ConnectError, IdentityError, LostReason, WrongPeer};
 pub use identity::Identity;
 pub use inbound::{Caller, Event, Inbound};
+#[doc(hidden)]
+pub use options::{Framing, Options};
 pub use peer::{CONNECT_TIMEOUT, Peer};
 pub use profile::{Admitted, SERVER_NAME, TlsProfile};
 pub use stream::Stream;

@@ -6,18 +6,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use causeway_proto::tx3::{Address, CertDigest, Place, Stack};
+use causeway_proto::tx3::{Address, CertDigest, Stack};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::dial::{addresses, dial};
+use super::dial::{Dialed, Hop, Keepalive, Link, first_success};
 use super::error::ConnectError;
 use super::identity::Identity;
+use super::options::Options;
 use super::profile::{Admitted, SERVER_NAME, TlsProfile, has_no_service, wrong_peer};
 use super::stream::Stream;
 
@@ -34,6 +34,8 @@ pub struct Peer {
     pub(super) admitted: Admitted,
     /// The services that it offers by name.
     pub(super) services: Arc<[String]>,
+    pub(super) preferred: Arc<[String]>,
+    pub(super) options: Arc<Options>,
 }
 
 impl Peer {
@@ -47,7 +49,13 @@ impl Peer {
     pub fn new(identity: Identity) -> Result<Self, ConnectError> {
         let profile = TlsProfile::new(identity);
         profile.server(Admitted::Everybody, &[])?;
-        Ok(Self { profile, admitted: Admitted::Everybody, services: Arc::default() })
+        Ok(Self {
+            profile,
+            admitted: Admitted::Everybody,
+            services: Arc::default(),
+            preferred: Arc::default(),
+            options: Arc::default(),
+        })
     }
 
     /// Accepts connections only from peers with these certificate digests. Others fail the TLS handshake.
@@ -71,7 +79,8 @@ impl Peer {
         self.profile.identity().digest()
     }
 
-    /// Connects to the peer at `address`, trying its hosts in order for at most [`CONNECT_TIMEOUT`].
+    /// Connects to the peer at `address`, trying its hosts in order for at most [`CONNECT_TIMEOUT`]. A host that does not
+    /// respond delays the next one by two seconds.
     ///
     /// The peer's certificate is verified before any application data is sent.
     ///
@@ -89,56 +98,49 @@ impl Peer {
     ///
     /// Returns [`ConnectError::NoService`] if the peer does not offer the service, or the errors of [`Self::connect`].
     pub async fn connect_to(&self, address: &Address, service: Option<&str>, limit: Duration) -> Result<Stream, ConnectError> {
-        let wanted = service.map(str::as_bytes);
-        let config = self.profile.client(address.digest.ok_or(ConnectError::NoDigest)?, wanted.as_slice())?;
-        let digest = address.digest.as_ref().map_or(&[][..], |digest| digest.as_bytes());
-        let connect = async {
-            let mut failed = ConnectError::NoRelay;
-            for place in address.places() {
-                let (opening, hint) = match place.stack {
-                    Stack::Direct => (&[][..], NOT_SPOKEN),
-                    Stack::Relay => (digest, NOT_THERE),
-                };
-                match connect_place(place, opening, &config, hint).await {
-                    // Who offers none by name takes no notice.
-                    Ok((tls, _)) if tls.get_ref().1.alpn_protocol() != wanted => return Err(ConnectError::NoService),
-                    Ok((tls, addr)) => return Stream::new(tls.into()).ok_or(ConnectError::Closed { addr, hint }),
-                    Err(error) => failed = error,
-                }
-            }
-            Err(failed)
+        let stream = self.connect_offering(address, service.as_slice(), limit).await?;
+        // A peer without named services ignores the name.
+        if stream.service() == service { Ok(stream) } else { Err(ConnectError::NoService) }
+    }
+
+    /// Connects with several ALPN names. [`Stream::service`] returns the one that the peer chose, if any.
+    #[doc(hidden)]
+    pub async fn connect_offering(&self, address: &Address, names: &[&str], limit: Duration) -> Result<Stream, ConnectError> {
+        let digest = address.digest.ok_or(ConnectError::NoDigest)?;
+        let config = &self.profile.client(digest, &names.iter().map(|name| name.as_bytes()).collect::<Vec<_>>())?;
+        let attempt = |hop: Hop| async move {
+            let (opening, hint) = match hop.place.stack {
+                Stack::Direct => (&[][..], NOT_SPOKEN),
+                Stack::Relay => (&digest.as_bytes()[..], NOT_THERE),
+            };
+            let Dialed { link, addr, .. } = self.options.dial(&hop, Keepalive::DATA, false).await?;
+            let tls = handshake(link, opening, config).await.map_err(|error| failed_handshake(error, addr, hint))?;
+            Stream::new(tls.into()).ok_or(ConnectError::Closed { addr, hint })
         };
-        timeout(limit, connect).await.unwrap_or(Err(ConnectError::Timeout(limit)))
+        let attempts: Vec<_> = self.options.hops(address.places()).into_iter().map(attempt).collect();
+        timeout(limit, first_success(attempts)).await.unwrap_or(Err(ConnectError::Timeout(limit)))
+    }
+
+    /// Sets how relays are reached.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_options(self, options: Options) -> Self {
+        Self { options: Arc::new(options), ..self }
+    }
+
+    /// Selects the first of these ALPN names that an initiator offers. Other initiators are treated as before.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn prefer(self, names: impl IntoIterator<Item = String>) -> Self {
+        Self { preferred: names.into_iter().collect(), ..self }
     }
 }
 
-/// TLS with whoever answers at a place, after `opening` in the clear. The addresses of its name are tried in order until TCP connects.
-pub(super) async fn connect_place(
-    place: &Place,
-    opening: &[u8],
-    config: &Arc<ClientConfig>,
-    hint: &'static str,
-) -> Result<(TlsStream<TcpStream>, SocketAddr), ConnectError> {
-    let mut failed = ConnectError::NoRelay;
-    for addr in addresses(place).await? {
-        let mut socket = match dial(addr).await {
-            Ok(socket) => socket,
-            Err(error) => {
-                failed = error;
-                continue;
-            }
-        };
-        let handshake = async {
-            socket.write_all(opening).await?;
-            let name = ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?;
-            TlsConnector::from(Arc::clone(config)).connect(name, socket).await
-        };
-        return match handshake.await {
-            Ok(tls) => Ok((tls, addr)),
-            Err(error) => Err(failed_handshake(error, addr, hint)),
-        };
-    }
-    Err(failed)
+/// Sends `opening` in the clear, and then performs the TLS handshake.
+pub(super) async fn handshake(mut link: Link, opening: &[u8], config: &Arc<ClientConfig>) -> io::Result<TlsStream<Link>> {
+    link.write_all(opening).await?;
+    let name = ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?;
+    TlsConnector::from(Arc::clone(config)).connect(name, link).await
 }
 
 pub(super) fn failed_handshake(source: io::Error, addr: SocketAddr, hint: &'static str) -> ConnectError {

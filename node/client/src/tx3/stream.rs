@@ -6,21 +6,22 @@ use std::task::{Context, Poll};
 
 use causeway_proto::tx3::CertDigest;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
+
+use super::dial::Link;
 
 /// An end-to-end encrypted byte stream between two peers.
 ///
 /// Shutting it down closes only the sending direction; the peer can continue to send.
 #[derive(Debug)]
 pub struct Stream {
-    tls: Box<TlsStream<TcpStream>>,
+    tls: Box<TlsStream<Link>>,
     peer: CertDigest,
 }
 
 impl Stream {
     /// `None` for a connection whose other end showed no certificate, which the handshake does not let happen.
-    pub(super) fn new(tls: TlsStream<TcpStream>) -> Option<Self> {
+    pub(super) fn new(tls: TlsStream<Link>) -> Option<Self> {
         let peer = CertDigest::of(tls.get_ref().1.peer_certificates()?.first()?);
         Some(Self { tls: Box::new(tls), peer })
     }
@@ -40,7 +41,10 @@ impl Stream {
 
 impl AsyncRead for Stream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(self.tls.as_mut()).poll_read(cx, buf)
+        Pin::new(self.tls.as_mut()).poll_read(cx, buf).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), "the connection was cut before the end of the stream"),
+            _ => error,
+        })
     }
 }
 

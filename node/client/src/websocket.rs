@@ -7,7 +7,6 @@ use std::task::{Context, Poll, ready};
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use bytes::{Buf, BytesMut};
 use causeway_proto::derp::upgrade::ResponseHead;
-use causeway_proto::turbo::dialect::WEBSOCKET_PATH;
 use causeway_proto::websocket::{Decoder, KEY_SUFFIX, put_client_message, put_client_pong};
 use data_encoding::BASE64;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
@@ -18,7 +17,8 @@ const ANSWER_READ_LEN: usize = 1024;
 const MESSAGE_LEN_MAX: usize = 32 * 1024;
 
 /// The stream inside. Each write becomes a message; messages read are joined.
-pub(super) struct WebSocket<Io> {
+#[derive(Debug)]
+pub(crate) struct WebSocket<Io> {
     io: Io,
     decoder: Decoder,
     /// Payload that came with the answer to the handshake.
@@ -28,11 +28,11 @@ pub(super) struct WebSocket<Io> {
 }
 
 impl<Io: AsyncRead + AsyncWrite + Unpin> WebSocket<Io> {
-    /// Shakes hands over `io`. `host` is the value of the header.
-    pub(super) async fn connect(mut io: Io, host: &str) -> io::Result<Self> {
+    /// Requests an upgrade of `target`, and returns the response too. A server that declines causes [`io::ErrorKind::Unsupported`].
+    pub(crate) async fn connect(mut io: Io, host: &str, target: &str) -> io::Result<(Self, ResponseHead)> {
         let key = BASE64.encode(&rand::random::<[u8; 16]>());
         let request = format!(
-            "GET {WEBSOCKET_PATH} HTTP/1.1\r\nHost: {host}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Key: {key}\r\n\
+            "GET {target} HTTP/1.1\r\nHost: {host}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Key: {key}\r\n\
              Sec-WebSocket-Version: 13\r\n\r\n"
         );
         io.write_all(request.as_bytes()).await?;
@@ -49,12 +49,12 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> WebSocket<Io> {
         };
         let accept = digest(&SHA1_FOR_LEGACY_USE_ONLY, format!("{key}{KEY_SUFFIX}").as_bytes());
         if head.status != 101 || head.header("Sec-WebSocket-Accept") != Some(&BASE64.encode(accept.as_ref())) {
-            return Err(invalid(format!("WebSocket upgrade failed: HTTP status {}", head.status)));
+            return Err(io::Error::new(io::ErrorKind::Unsupported, format!("HTTP status {}", head.status)));
         }
         let mut decoder = Decoder::of_server();
         let len = decoder.decode(&mut early).map_err(invalid)?;
         early.truncate(len);
-        Ok(Self { io, decoder, early, out: BytesMut::new() })
+        Ok((Self { io, decoder, early, out: BytesMut::new() }, head))
     }
 }
 
@@ -123,8 +123,8 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for WebSocket<Io> {
         Pin::new(&mut self.io).poll_flush(cx)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_out(cx))?;
-        Pin::new(&mut self.io).poll_shutdown(cx)
+    /// Only flushes: HTTP proxies close both directions when one ends, so the payload must mark its own end.
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_flush(cx)
     }
 }

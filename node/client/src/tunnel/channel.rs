@@ -1,0 +1,191 @@
+//! Forwards between a tunnel stream and a local connection. Success means that every byte has arrived, in both directions.
+
+use std::io;
+use std::time::Duration;
+
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
+use tokio::net::TcpStream;
+use tokio::sync::{Mutex, Notify};
+use tokio::time::timeout;
+use tokio::{join, try_join};
+
+use super::frames::{Frame, FrameReader, FrameWriter, PAYLOAD_LEN_MAX, invalid};
+
+/// How long the last frame may take to reach the peer.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A tunnel stream, and the framing that both ends have agreed on.
+#[derive(Debug)]
+pub enum Channel<S> {
+    /// With frames that mark and acknowledge its end.
+    Checked(S),
+    /// Bare bytes, for upstream programs and older releases.
+    Plain(S),
+}
+
+/// Where forwarding failed.
+enum Failed {
+    /// The peer does not know yet.
+    Local(io::Error),
+    Tunnel(io::Error),
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
+    /// Forwards until both directions have ended. The socket is reset on any other outcome, also if this future is dropped.
+    ///
+    /// # Errors
+    /// The socket, the tunnel or the peer's local connection has failed.
+    pub async fn forward_socket(self, socket: &mut TcpStream) -> io::Result<()> {
+        socket.set_nodelay(true)?;
+        socket.set_zero_linger()?;
+        let (input, output) = socket.split();
+        self.forward(input, output).await?;
+        SockRef::from(&*socket).set_linger(None)
+    }
+
+    /// Forwards until both directions have ended. `output` is shut down only if the peer's data is complete.
+    ///
+    /// # Errors
+    /// As [`Self::forward_socket`].
+    pub async fn forward(self, input: impl AsyncRead + Unpin, output: impl AsyncWrite + Unpin) -> io::Result<()> {
+        match self {
+            Self::Checked(stream) => forward_checked(stream, input, output).await,
+            Self::Plain(stream) => forward_plain(stream, input, output).await,
+        }
+    }
+
+    /// Fails the stream. The peer learns the reason if the stream is checked.
+    pub async fn reset(self, reason: &str) {
+        if let Self::Checked(stream) = self {
+            let (from, to) = split(stream);
+            close(FrameReader::new(from), FrameWriter::new(to), Some(reason)).await;
+        }
+    }
+}
+
+async fn forward_checked(
+    stream: impl AsyncRead + AsyncWrite,
+    mut input: impl AsyncRead + Unpin,
+    mut output: impl AsyncWrite + Unpin,
+) -> io::Result<()> {
+    let (from, to) = split(stream);
+    let (mut reader, writer, delivered) = (FrameReader::new(from), Mutex::new(FrameWriter::new(to)), Notify::new());
+    let send = async {
+        let mut buffer = vec![0; PAYLOAD_LEN_MAX];
+        loop {
+            let len = input.read(&mut buffer).await.map_err(Failed::Local)?;
+            let frame = if len == 0 { Frame::End } else { Frame::Data(&buffer[..len]) };
+            writer.lock().await.send(frame).await.map_err(Failed::Tunnel)?;
+            if len == 0 {
+                return Ok(());
+            }
+        }
+    };
+    let receive = async {
+        let (mut has_ended, mut is_acknowledged) = (false, false);
+        while !(has_ended && is_acknowledged) {
+            match reader.next().await.map_err(Failed::Tunnel)? {
+                Frame::Data([]) => {}
+                Frame::Data(data) if !has_ended => write(&mut output, data).await.map_err(Failed::Local)?,
+                Frame::End if !has_ended => {
+                    output.shutdown().await.map_err(Failed::Local)?;
+                    has_ended = true;
+                    delivered.notify_one();
+                }
+                Frame::Ack => is_acknowledged = true,
+                Frame::Data(_) | Frame::End => return Err(Failed::Tunnel(invalid())),
+            }
+        }
+        Ok(())
+    };
+    // Apart from `receive`, which must keep reading while the writer is blocked.
+    let acknowledge = async {
+        delivered.notified().await;
+        writer.lock().await.send(Frame::Ack).await.map_err(Failed::Tunnel)
+    };
+    // `receive` comes first, so that a reset frame is reported rather than the write error that follows it.
+    let failure = match try_join!(biased; receive, send, acknowledge) {
+        Ok(_) => None,
+        Err(Failed::Local(error)) => Some(error),
+        Err(Failed::Tunnel(error)) => return Err(error),
+    };
+    let reason = failure.as_ref().map(|error| format!("the connection at the other end failed: {error}"));
+    close(reader, writer.into_inner(), reason.as_deref()).await;
+    failure.map_or(Ok(()), Err)
+}
+
+async fn close(
+    mut reader: FrameReader<impl AsyncRead + Unpin>,
+    mut writer: FrameWriter<impl AsyncWrite + Unpin>,
+    failure: Option<&str>,
+) {
+    drop(timeout(CLOSE_TIMEOUT, async { join!(writer.close(failure), reader.drain()) }).await);
+}
+
+async fn forward_plain(
+    stream: impl AsyncRead + AsyncWrite,
+    input: impl AsyncRead + Unpin,
+    mut output: impl AsyncWrite + Unpin,
+) -> io::Result<()> {
+    let (from, mut to) = split(stream);
+    let send = async {
+        copy(input, &mut to).await?;
+        // The peer may have closed both directions already.
+        drop(to.shutdown().await);
+        Ok(())
+    };
+    let receive = async {
+        copy(from, &mut output).await?;
+        output.shutdown().await
+    };
+    try_join!(biased; receive, send).map(drop)
+}
+
+async fn copy(mut from: impl AsyncRead + Unpin, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+    let mut buffer = vec![0; PAYLOAD_LEN_MAX];
+    loop {
+        match from.read(&mut buffer).await? {
+            0 => return Ok(()),
+            len => write(to, &buffer[..len]).await?,
+        }
+    }
+}
+
+async fn write(to: &mut (impl AsyncWrite + Unpin), data: &[u8]) -> io::Result<()> {
+    to.write_all(data).await?;
+    to.flush().await
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{duplex, empty, sink};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stream_that_is_cut_at_any_offset_is_an_error() {
+        let mut wire = Vec::new();
+        let mut writer = FrameWriter::new(&mut wire);
+        for frame in [Frame::Data(b"some"), Frame::Data(b""), Frame::Data(b"thing"), Frame::End, Frame::Ack] {
+            writer.send(frame).await.expect("memory");
+        }
+        for len in 0..=wire.len() {
+            let mut output = Vec::new();
+            let forwarded = Channel::Checked(tokio::io::join(&wire[..len], sink())).forward(empty(), &mut output).await;
+            assert_eq!(forwarded.is_ok(), len == wire.len(), "cut after {len} bytes: {forwarded:?}");
+            assert!(b"something".starts_with(&output) && (forwarded.is_err() || output == b"something"));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_sender_fails_with_the_cause_if_its_data_is_not_delivered() {
+        let ((near, far), (closed, _)) = (duplex(64), duplex(1));
+        let upload = vec![7; 100_000];
+        let (sent, received) =
+            join!(Channel::Checked(near).forward(&upload[..], sink()), Channel::Checked(far).forward(empty(), closed));
+        assert_eq!(received.expect_err("nobody reads").kind(), io::ErrorKind::BrokenPipe);
+        let error = sent.expect_err("not delivered").to_string();
+        assert!(error.contains("at the other end failed: broken pipe"), "{error}");
+    }
+}

@@ -1,0 +1,42 @@
+//! How a peer reaches relays. Internal: public only for the CLI.
+
+use std::fmt;
+use std::sync::Arc;
+
+use zeroize::Zeroizing;
+
+use crate::proxy::Proxy;
+use crate::tls::Trust;
+
+/// What a relay's port speaks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Framing {
+    /// tx3 over TCP, on a dedicated port.
+    #[default]
+    Tcp,
+    /// tx3 over WebSocket, on the DERP port.
+    WebSocket,
+    /// Both are tried.
+    Either,
+}
+
+/// The options of a [`Peer`](super::Peer).
+#[derive(Clone, Default)]
+pub struct Options {
+    /// What relays speak.
+    pub framing: Framing,
+    /// The HTTP proxy to connect through.
+    pub proxy: Option<Arc<Proxy>>,
+    /// Verifies a proxy, and a relay whose address has no digest. `None`: the system's roots.
+    pub trust: Option<Trust>,
+    /// The invitation secret or token to register with.
+    pub credential: Option<Zeroizing<Vec<u8>>>,
+    /// Whether the application reconnects by itself, so that a draining relay need not wait for its streams.
+    pub is_resumable: bool,
+}
+
+impl fmt::Debug for Options {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Options").field("framing", &self.framing).field("proxy", &self.proxy).finish_non_exhaustive()
+    }
+}
