@@ -18,7 +18,6 @@ mod startup;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
 use causeway_control::Handles;
@@ -28,6 +27,7 @@ use crate::lifecycle::shutdown::{SHUTDOWN_DEADLINE, Wanted};
 use crate::lifecycle::tasks::Tasks;
 use crate::listener::metrics::IngressMetrics;
 use crate::operator::ReloadHandle;
+use crate::protocol::contract::DrainPlan;
 use crate::telemetry::logs::{self, LogFilter};
 use crate::telemetry::process;
 use crate::telemetry::traces::Traces;
@@ -107,7 +107,7 @@ async fn live<H: Host>(
             return Ok(());
         }
     };
-    let listeners = Listeners::bind(&config, mesh_port)?;
+    let listeners = Listeners::bind(&config, &source.file, mesh_port)?;
     let (reload, mut reloads) = ReloadHandle::new();
     let mut node = Startup { config: &config, runtimes, tasks, metrics }.run(listeners, reload).await?;
     host.serving(&node.serving)?;
@@ -144,7 +144,7 @@ async fn live<H: Host>(
     }
     host.stopping();
     // Nobody shall wait for a leader while clients find their way.
-    tokio::join!(node.control.admin.hand_over_leadership(), node.doors.drain(Duration::ZERO));
+    tokio::join!(node.control.admin.hand_over_leadership(), node.doors.drain(DrainPlan::default()));
     Ok(())
 }
 

@@ -123,6 +123,23 @@ pub struct Node {
 }
 
 impl FileConfig {
+    fn check(&self, files: Files) -> Check {
+        Check {
+            data_dir: PathBuf::from(&self.data_dir),
+            host_name: self.advertise.host_name.clone(),
+            standalone: self.standalone,
+            has_mesh_key: !self.mesh_key_place().is_empty(),
+            files,
+            problems: Vec::new(),
+            listeners: Vec::new(),
+        }
+    }
+
+    /// For reading a section again that `config` leaves out, because it has no listener.
+    pub(super) fn check_for(&self, config: &Config) -> Check {
+        Check { data_dir: config.node.data_dir.clone(), ..self.check(Files::Here) }
+    }
+
     fn node(&self, check: &mut Check) -> Node {
         Node {
             name: check.name("name", &self.name),
@@ -213,15 +230,7 @@ impl Config {
     }
 
     fn validate_with(files: Files, path: &Path, file: &FileConfig) -> Result<Self, ConfigError> {
-        let mut check = Check {
-            data_dir: PathBuf::from(&file.data_dir),
-            host_name: file.advertise.host_name.clone(),
-            standalone: file.standalone,
-            has_mesh_key: !file.mesh_key_place().is_empty(),
-            files,
-            problems: Vec::new(),
-            listeners: Vec::new(),
-        };
+        let mut check = file.check(files);
         let config = file.settings(&mut check);
         check_challenge(&config, &mut check);
         check_ports(&config.listeners, &mut check);

@@ -4,12 +4,11 @@
 use std::net::Ipv4Addr;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use causeway_proto::derp::handshake::server::MeshKeys;
 use futures::future::{BoxFuture, join_all};
 
-use super::config::Config;
+use super::config::{Config, FileConfig};
 use super::limits;
 use crate::clients::ClientLimits;
 use crate::ingress::derp::{DerpDoor, DerpSettings};
@@ -18,23 +17,23 @@ use crate::ingress::pigeon::PigeonLoft;
 use crate::ingress::quicpipe::{QuicpipeDoor, QuicpipeSettings};
 use crate::ingress::stun::{StunServer, StunSettings};
 use crate::ingress::turbo::{TurboDoor, TurboSettings};
-use crate::ingress::tx3::{Tx3Door, Tx3Settings};
+use crate::ingress::tx3::{AccessSettings, Tx3Door, Tx3Settings};
 use crate::limits::connections::ConnectionLimits;
 use crate::listener::gate::Gate;
 use crate::listener::tcp::BindError;
 use crate::protocol::context::NodeContext;
-use crate::protocol::contract::{Door, OpenDoor};
+use crate::protocol::contract::{Door, DrainPlan, OpenDoor};
 
 /// Binds every door that the configuration has, or none.
-pub(super) fn bind(config: &Config) -> Result<BoundDoors, BindError> {
+pub(super) fn bind(config: &Config, file: &FileConfig) -> Result<BoundDoors, BindError> {
     let doors = [
-        bound::<DerpDoor>(config, |config| Some(derp(config)))?,
-        bound::<StunServer>(config, stun)?,
-        bound::<Tx3Door>(config, tx3)?,
-        bound::<TurboDoor>(config, turbo)?,
-        bound::<QuicpipeDoor>(config, quicpipe)?,
+        bound::<DerpDoor>(config, file, |config, _| Some(derp(config)))?,
+        bound::<StunServer>(config, file, |config, _| stun(config))?,
+        bound::<Tx3Door>(config, file, |config, file| Some(tx3(config, file)))?,
+        bound::<TurboDoor>(config, file, turbo)?,
+        bound::<QuicpipeDoor>(config, file, |config, _| quicpipe(config))?,
         #[cfg(test)]
-        bound::<PigeonLoft>(config, |_| Some((Ipv4Addr::LOCALHOST, 0).into()))?,
+        bound::<PigeonLoft>(config, file, |_, _| Some((Ipv4Addr::LOCALHOST, 0).into()))?,
     ];
     Ok(BoundDoors(doors.into_iter().flatten().collect()))
 }
@@ -59,15 +58,22 @@ fn stun(config: &Config) -> Option<StunSettings> {
     config.stun.map(|section| StunSettings { section, answers_per_second })
 }
 
-fn tx3(config: &Config) -> Option<Tx3Settings> {
-    let section = config.tx3.clone()?;
+/// The relay always runs, because the fleet can enable tunnels at any time.
+fn tx3(config: &Config, file: &FileConfig) -> Tx3Settings {
+    let section = config.tx3.clone().unwrap_or_else(|| file.tx3.served_at(config.derp.listen, &mut file.check_for(config)));
+    let access = AccessSettings {
+        has_listener: config.tx3.is_some(),
+        is_admission_open: config.admission.sources.is_empty(),
+        tokens: config.quicpipe.as_ref().map(|quicpipe| quicpipe.tokens()),
+    };
     let connections = limits::connection_limits(&config.limits);
     let connections = ConnectionLimits { total: section.live.connections.min(connections.total), ..connections };
-    Some(Tx3Settings { section, host_name: config.advertise.host_name.clone(), connections })
+    Tx3Settings { section, access, host_name: config.advertise.host_name.clone(), connections }
 }
 
-fn turbo(config: &Config) -> Option<TurboSettings> {
-    let section = config.turbo.clone()?;
+fn turbo(config: &Config, file: &FileConfig) -> Option<TurboSettings> {
+    let without_listener = || file.turbo.served_at(config.derp.listen, &mut file.check_for(config));
+    let section = config.turbo.clone().or_else(|| file.turbo.on_derp_port.then(without_listener))?;
     let connections = limits::connection_limits(&config.limits);
     let of_source = section.live.connections_per_source;
     let connections = ConnectionLimits {
@@ -76,7 +82,7 @@ fn turbo(config: &Config) -> Option<TurboSettings> {
         authenticated_per_ipv6: of_source,
         ..connections
     };
-    Some(TurboSettings { section, connections })
+    Some(TurboSettings { section, has_listener: config.turbo.is_some(), connections })
 }
 
 fn quicpipe(config: &Config) -> Option<QuicpipeSettings> {
@@ -110,16 +116,16 @@ pub(super) struct OpenDoors {
 
 impl OpenDoors {
     /// Hands each its part of a changed configuration.
-    pub(super) fn reload(&self, config: &Config) {
-        self.doors.iter().for_each(|door| door.reload(config));
+    pub(super) fn reload(&self, config: &Config, file: &FileConfig) {
+        self.doors.iter().for_each(|door| door.reload(config, file));
     }
 
     /// Empties the node: new clients are refused, so that whoever comes back at once comes back elsewhere, and each door lets its own go
-    /// within about `over`; zero is full speed. Who stays all the same is cut with the node's tasks.
-    pub(super) async fn drain(&self, over: Duration) {
+    /// according to `plan`. Who stays all the same is cut with the node's tasks. Returns how many tunnel streams were cut.
+    pub(super) async fn drain(&self, plan: DrainPlan) -> usize {
         self.accepting.set_for_clients(false);
         self.gate.set_for_clients(false);
-        join_all(self.doors.iter().map(|door| door.let_go(over))).await;
+        join_all(self.doors.iter().map(|door| door.let_go(plan))).await.into_iter().sum()
     }
 
     /// Takes clients again, however far the node was emptied.
@@ -130,7 +136,7 @@ impl OpenDoors {
 }
 
 /// Which part of the configuration is a door's; `None`: the door is off.
-type Part<D> = fn(&Config) -> Option<<D as Door>::Settings>;
+type Part<D> = fn(&Config, &FileConfig) -> Option<<D as Door>::Settings>;
 
 /// A door with its part of the configuration.
 struct Listed<D: Door, State> {
@@ -146,13 +152,13 @@ trait Bound {
 
 /// [`Listed`] doors of any kind, open.
 trait Open: Send + Sync {
-    fn reload(&self, config: &Config);
-    fn let_go(&self, over: Duration) -> BoxFuture<'_, ()>;
+    fn reload(&self, config: &Config, file: &FileConfig);
+    fn let_go(&self, plan: DrainPlan) -> BoxFuture<'_, usize>;
     fn take_again(&self);
 }
 
-fn bound<D: Door>(config: &Config, part: Part<D>) -> Result<Option<Box<dyn Bound>>, BindError> {
-    let Some(settings) = part(config) else { return Ok(None) };
+fn bound<D: Door>(config: &Config, file: &FileConfig, part: Part<D>) -> Result<Option<Box<dyn Bound>>, BindError> {
+    let Some(settings) = part(config, file) else { return Ok(None) };
     Ok(Some(Box::new(Listed::<D, D> { state: D::bind(settings)?, part })))
 }
 
@@ -167,14 +173,14 @@ impl<D: Door> Bound for Listed<D, D> {
 }
 
 impl<D: Door> Open for Listed<D, D::Open> {
-    fn reload(&self, config: &Config) {
-        if let Some(settings) = (self.part)(config) {
+    fn reload(&self, config: &Config, file: &FileConfig) {
+        if let Some(settings) = (self.part)(config, file) {
             self.state.reload(settings);
         }
     }
 
-    fn let_go(&self, over: Duration) -> BoxFuture<'_, ()> {
-        self.state.let_go(over)
+    fn let_go(&self, plan: DrainPlan) -> BoxFuture<'_, usize> {
+        self.state.let_go(plan)
     }
 
     fn take_again(&self) {

@@ -12,11 +12,15 @@ use futures::future::{BoxFuture, Fuse, join_all};
 
 use super::doors::OpenDoors;
 use crate::clients::Registry;
-use crate::operator::{DrainOrders, ask_other};
+use crate::operator::{DrainDesk, DrainOrders, ask_other};
 use crate::protocol::claims::Fleet;
+use crate::protocol::contract::DrainPlan;
 
 /// Clients that others take in a second beside those that come to them anyway.
 const LOGINS_PER_SECOND: u64 = 200;
+
+/// The least time that open tunnel streams get to finish.
+const STREAM_GRACE: Duration = Duration::from_secs(30);
 
 /// Does what operators wish, one after the other.
 pub(super) struct Drainer {
@@ -26,12 +30,13 @@ pub(super) struct Drainer {
     pub(super) fleet: Fleet,
     pub(super) peers: PeerChannels,
     pub(super) orders: DrainOrders,
+    pub(super) desk: DrainDesk,
 }
 
 impl Drainer {
     /// Never ends.
     pub(super) async fn run(mut self) {
-        let mut leaving: Fuse<BoxFuture<'static, ()>> = Fuse::terminated();
+        let mut leaving: Fuse<BoxFuture<'static, usize>> = Fuse::terminated();
         loop {
             tokio::select! {
                 Some((wish, answer)) = self.orders.asked.recv() => {
@@ -53,8 +58,9 @@ impl Drainer {
                     // Who does not wait any more asks again.
                     drop(answer.send(done));
                 }
-                () = &mut leaving => {
-                    tracing::info!("the node is drained");
+                cut_streams = &mut leaving => {
+                    tracing::info!(cut_streams, "the node is drained");
+                    self.desk.set_cut_streams(cut_streams);
                     self.orders.stage.send_modify(|(stage, _)| *stage = DrainStage::Drained);
                 }
             }
@@ -62,7 +68,7 @@ impl Drainer {
     }
 
     /// What lets all clients go, if that has not begun before.
-    async fn drain(&self, drain: v1::Drain) -> Result<Option<BoxFuture<'static, ()>>, AdminError> {
+    async fn drain(&self, drain: v1::Drain) -> Result<Option<BoxFuture<'static, usize>>, AdminError> {
         if self.orders.stage.borrow().0 != DrainStage::Serving {
             // The fleet must know that it shall not wait for this node any more.
             if v1::Lease::is_for_good(&drain.why) && !drain.without_lease {
@@ -83,9 +89,8 @@ impl Drainer {
         tracing::info!(clients, ?over, "draining the node");
         self.orders.stage.send_replace((DrainStage::Draining, drain.why));
         let (doors, admin) = (Arc::clone(&self.doors), self.admin.clone());
-        let leaving = async move {
-            tokio::join!(admin.hand_over_leadership(), doors.drain(over));
-        };
+        let plan = DrainPlan { over, grace: STREAM_GRACE };
+        let leaving = async move { tokio::join!(admin.hand_over_leadership(), doors.drain(plan)).1 };
         Ok(Some(leaving.boxed()))
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 
-use super::config::Config;
+use super::config::{Config, FileConfig};
 use super::doors::{self, BoundDoors};
 use crate::http::Port;
 use crate::http::metrics_port::{METRICS, MetricsPort};
@@ -65,9 +65,9 @@ pub(super) struct OwnPorts {
 
 impl Listeners {
     /// Binds every address of the configuration, or none. The mesh port may be open already.
-    pub(super) fn bind(config: &Config, mesh: Option<Listener>) -> Result<Self, BindError> {
+    pub(super) fn bind(config: &Config, file: &FileConfig, mesh: Option<Listener>) -> Result<Self, BindError> {
         let optional = |field, address: Option<SocketAddr>| address.map(|address| Listener::bind(field, address)).transpose();
-        let doors = doors::bind(config)?;
+        let doors = doors::bind(config, file)?;
         let mesh = mesh.map_or_else(|| optional("mesh.listen", config.mesh.listen), |mesh| Ok(Some(mesh)))?;
         let operator = optional("operator.listen", config.operator.listen)?;
         let metrics = config.metrics.listen.map(bind_metrics).transpose()?;

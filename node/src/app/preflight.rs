@@ -41,6 +41,8 @@ pub fn check(path: &Path, config: &Config) -> Result<Vec<Problem>, ConfigError> 
     found.lists(config);
     found.keys(config);
     found.doubts.extend(reach::loopback_mesh_address(config));
+    let open_listener = config.tx3.as_ref().and_then(|tx3| tx3.warning(config.admission.sources.is_empty()));
+    found.doubts.extend(open_listener.map(|warning| Problem::new("tx3.listen", warning)));
     found.doubts.extend(logs::fault(&config.log.filter).map(|fault| Problem::new("log.filter", fault)));
     if let Some(file) = &config.discovery.file {
         found.wrong("discovery.file", SeedFile::check(file).map_err(|why| format!("{}: {why}", file.display())));

@@ -56,7 +56,7 @@ impl Reloader {
     }
 
     fn take_up(&self, config: &Config, changed: &[String]) {
-        self.doors.reload(config);
+        self.doors.reload(config, &self.source.file);
         self.admin.describe_region(&config.region.name, config.region.latitude, config.region.longitude);
         // Otherwise what was decided so far stays remembered.
         if changed.iter().any(|field| field.starts_with("admission.")) {

@@ -111,6 +111,7 @@ impl Startup<'_> {
             fleet: context.fleet(),
             peers: core.control.peers.clone(),
             orders: drain.open(context.handles.get(), Arc::clone(&context.clients)),
+            desk: drain,
         };
         let runtime = self.runtimes.control();
         let metrics = MetricsPort::new(context.site, runtime.clone(), self.tasks.clone());
@@ -248,6 +249,7 @@ impl Startup<'_> {
             view: Arc::clone(&control.view),
             protocols: packets.protocols()?,
             tx3_identities: control.tx3_identities.clone(),
+            tunnels: control.admin.tunnels(),
             streams: Arc::clone(&packets.streams),
             clients: Arc::clone(&packets.registry),
             router: Arc::clone(&packets.router),

@@ -31,7 +31,7 @@ const READ_LEN: usize = 2048;
 pub enum Ended<Io> {
     /// Nothing is left to do. `None`: it ended as it should.
     Closed(Option<RefusalReason>),
-    /// It becomes DERP. Nothing has been answered to this request yet.
+    /// It becomes DERP or a tunnel. Nothing has been answered to this request yet.
     Derp {
         /// The stream.
         io: Io,

@@ -18,7 +18,7 @@ pub enum Reply {
     Traffic(TrafficPage),
     /// The connection becomes DERP.
     UpgradeToDerp,
-    /// It becomes DERP inside a WebSocket.
+    /// It becomes a WebSocket, with DERP or a tunnel inside.
     UpgradeToWebSocket(Handshake),
 }
 

@@ -1,6 +1,8 @@
 //! Which request gets which answer (`http.md` section 1). Pure: a request and the site in, a value out.
 
 use causeway_proto::derp::upgrade::{DERP_PATH, RequestHead, Upgrade};
+use causeway_proto::tunnel::TX3_PATH;
+use causeway_proto::turbo::dialect::WEBSOCKET_PATH;
 use causeway_proto::websocket::Handshake;
 
 use super::config::Home;
@@ -35,6 +37,10 @@ pub fn route(port: Port, site: &Site, head: &RequestHead, visitor: &Visitor) -> 
         Port::Plain | Port::Derp if path == DERP_PATH => match derp(head) {
             Ok(upgrade) => return upgrade,
             Err(response) => ("derp", response),
+        },
+        Port::Plain | Port::Derp if is_tunnel(head) => match websocket(head) {
+            Ok(upgrade) => return upgrade,
+            Err(response) => ("tunnel", response),
         },
         Port::Plain | Port::Derp => derp_port(port, site, head, &path, visitor),
     };
@@ -72,11 +78,20 @@ fn connect(port: Port) -> Response {
 fn derp(head: &RequestHead) -> Result<Reply, Response> {
     match head.upgrade() {
         Some(Upgrade::Derp) => Ok(Reply::UpgradeToDerp),
-        Some(Upgrade::WebSocket) => Handshake::of(head).map(Reply::UpgradeToWebSocket).map_err(|error| {
-            Response::error(error.status(), &error.to_string()).with("Upgrade", "websocket").with("Sec-WebSocket-Version", "13")
-        }),
+        Some(Upgrade::WebSocket) => websocket(head),
         None => Err(Response::error(426, "DERP requires connection upgrade")),
     }
+}
+
+/// Whether the request asks for the WebSocket of a tunnel protocol.
+pub(crate) fn is_tunnel(head: &RequestHead) -> bool {
+    [TX3_PATH, WEBSOCKET_PATH].contains(&head.path.as_str()) && head.lists("Upgrade", "websocket")
+}
+
+fn websocket(head: &RequestHead) -> Result<Reply, Response> {
+    Handshake::of(head).map(Reply::UpgradeToWebSocket).map_err(|error| {
+        Response::error(error.status(), &error.to_string()).with("Upgrade", "websocket").with("Sec-WebSocket-Version", "13")
+    })
 }
 
 fn plain_port(site: &Site, head: &RequestHead, path: &str, visitor: &Visitor) -> (&'static str, Response) {

@@ -1,9 +1,42 @@
-//! The limit on open files, which bounds how many clients there can be.
+//! The limit on open files, and the budget within it that the clients of all protocols share.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Descriptors kept for everything that is no client: logs, Raft, links, listeners, operators.
 const RESERVED: u64 = 256;
+
+/// The limit belongs to the process, so nodes that are embedded in one process share the budget too.
+static BUDGET: AtomicUsize = AtomicUsize::new(usize::MAX);
+static IN_USE: AtomicUsize = AtomicUsize::new(0);
+
+/// One file descriptor of the clients' budget. Dropping it returns it.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Descriptor(());
+
+impl Descriptor {
+    /// Returns `None` if the budget is used up.
+    pub(crate) fn reserve() -> Option<Self> {
+        let budget = BUDGET.load(Ordering::Relaxed);
+        IN_USE
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| (used < budget).then_some(used + 1))
+            .ok()
+            .map(|_| Self(()))
+    }
+
+    /// Returns how many are in use, and the budget.
+    pub(crate) fn occupancy() -> (usize, usize) {
+        (IN_USE.load(Ordering::Relaxed), BUDGET.load(Ordering::Relaxed))
+    }
+}
+
+impl Drop for Descriptor {
+    fn drop(&mut self) {
+        IN_USE.fetch_sub(1, Ordering::Relaxed);
+    }
+}
 
 /// Raises the soft limit to the hard one, and returns how many clients fit under it.
 #[must_use]
@@ -14,6 +47,7 @@ pub fn clients_max(wanted: usize) -> usize {
         Ok(()) => limits.maximum,
         Err(_) => limits.current,
     };
+    BUDGET.store(fit(usize::MAX, current), Ordering::Relaxed);
     let fit = fit(wanted, current);
     if fit < wanted {
         tracing::info!(wanted, limit = fit, "lowered limits.connections to fit the limit on open files (ulimit -n)");

@@ -24,6 +24,7 @@ pub use self::rules::{ConnectionLimits, Refusal};
 use self::sources::{Counts, Source, sources_of};
 use super::bucket::TokenBucket;
 use super::queue::Place;
+use crate::lifecycle::descriptors::Descriptor;
 
 /// Connections that wait for their turn at the same time.
 const WAITING_MAX: usize = 16_384;
@@ -160,7 +161,7 @@ impl ConnectionGate {
         let id = counts.enter(sources, &evict, now);
         drop(counts);
         let login_deadline = now + if is_pressed { LOGIN_DEADLINE_PRESSED } else { LOGIN_DEADLINE };
-        Ok(Permit { gate: Arc::clone(self), id, sources, authenticated: false, evicted: evict, login_deadline })
+        Ok(Permit { gate: Arc::clone(self), id, sources, authenticated: false, evicted: evict, login_deadline, descriptor: None })
     }
 }
 
@@ -223,6 +224,8 @@ pub struct Permit {
     authenticated: bool,
     evicted: CancellationToken,
     login_deadline: Instant,
+    /// That of the connection's socket, if it has one.
+    descriptor: Option<Descriptor>,
 }
 
 impl std::fmt::Debug for Permit {
@@ -232,6 +235,17 @@ impl std::fmt::Debug for Permit {
 }
 
 impl Permit {
+    /// Keeps `descriptor` reserved for as long as the permit lives.
+    pub(crate) fn holding(mut self, descriptor: Option<Descriptor>) -> Self {
+        self.descriptor = descriptor;
+        self
+    }
+
+    /// Releases the permit, but not the descriptor.
+    pub(crate) fn into_descriptor(mut self) -> Option<Descriptor> {
+        self.descriptor.take()
+    }
+
     /// When login must be over: 10 s after the connection came, 2 s under pressure.
     #[must_use]
     pub const fn login_deadline(&self) -> Instant {

@@ -1,5 +1,6 @@
 //! Code that all listeners share: binding, accepting, refusing, and the metrics of those steps.
 
+pub mod acceptor;
 pub mod addresses;
 pub mod advertise;
 pub mod gate;

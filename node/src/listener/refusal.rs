@@ -13,6 +13,8 @@ pub enum RefusalReason {
     Limit(Refusal),
     /// Too many connections of proxies at the same time.
     ProxiedTotal,
+    /// Clients have used up their share of the limit on open files.
+    OpenFiles,
     /// Too many handshakes at the same time.
     HandshakeQueue,
     /// The socket could not be handed to the runtime that serves it.
@@ -79,6 +81,12 @@ pub enum RefusalReason {
     Io,
 }
 
+impl From<Refusal> for RefusalReason {
+    fn from(refusal: Refusal) -> Self {
+        Self::Limit(refusal)
+    }
+}
+
 impl RefusalReason {
     /// The metric label.
     #[must_use]
@@ -86,6 +94,7 @@ impl RefusalReason {
         match self {
             Self::Limit(refusal) => refusal.label(),
             Self::ProxiedTotal => "proxied_total",
+            Self::OpenFiles => "open_files",
             Self::HandshakeQueue => "handshake_queue",
             Self::Reactor => "reactor",
             Self::Shutdown => "shutdown",

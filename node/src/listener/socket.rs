@@ -4,7 +4,10 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use rustix::io::Errno;
-use socket2::{Domain, Protocol, Socket, Type};
+use std::time::Duration;
+
+use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
+use tokio::net::TcpStream;
 
 /// A socket that can be bound to `address`, and the address to bind it to: `[::]` stands for all addresses of both families, which are those of
 /// IPv4 where the kernel has no IPv6.
@@ -27,4 +30,14 @@ pub(crate) fn open(address: SocketAddr, kind: Type, protocol: Protocol) -> io::R
 
 fn has_no_ipv6(error: &io::Error) -> bool {
     error.raw_os_error() == Some(Errno::AFNOSUPPORT.raw_os_error())
+}
+
+/// Lets a tunnel's connection survive a reader that pauses for any time, and an outage of ten minutes.
+///
+/// A TCP user timeout would end it in both cases: it also runs while the peer's window is closed.
+pub fn tolerate_outages(socket: &TcpStream) -> io::Result<()> {
+    const INTERVAL: Duration = Duration::from_secs(30);
+    let socket = SockRef::from(socket);
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(INTERVAL).with_interval(INTERVAL).with_retries(20))?;
+    socket.set_tcp_user_timeout(None)
 }

@@ -2,17 +2,21 @@
 
 mod metrics;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use causeway_control::{Alpn, MeshStream, MeshTls, MeshTlsError, NodeSet, PeerIdentity, PeerStream};
 use causeway_proto::id::NodeId;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::context::TokioContext;
 use tokio_util::sync::CancellationToken;
 
 use super::dial::dial;
+use crate::lifecycle::descriptors::Descriptor;
 use crate::limits::places::{Place, Places};
+use crate::listener::socket::tolerate_outages;
 use metrics::StreamMetrics;
 
 /// Streams of one protocol with one node, whichever side opened them.
@@ -37,8 +41,8 @@ pub enum OpenError {
     /// There is no other node with this id.
     #[error("unknown peer node {0}")]
     UnknownNode(NodeId),
-    /// There are [`STREAMS_PER_NODE_MAX`].
-    #[error("the limit of {STREAMS_PER_NODE_MAX} streams to node {0} is reached")]
+    /// There are [`STREAMS_PER_NODE_MAX`], or no file descriptor is left for clients.
+    #[error("the limit of {STREAMS_PER_NODE_MAX} streams to node {0}, or the limit on open files, is reached")]
     TooMany(NodeId),
     /// It does not answer, or something else answers there.
     #[error("node {0} is unreachable: {1}")]
@@ -56,8 +60,13 @@ pub enum OpenError {
 pub struct Streams {
     parts: StreamParts,
     open: Places<(Alpn, NodeId)>,
+    /// The protocols whose streams follow the pace of a client.
+    pausing: Mutex<BTreeSet<Alpn>>,
     metrics: StreamMetrics,
 }
+
+/// A stream's share of the limits.
+type Slot = (Place<(Alpn, NodeId)>, Descriptor);
 
 impl std::fmt::Debug for Streams {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -69,7 +78,12 @@ impl Streams {
     /// None yet.
     #[must_use]
     pub fn new(parts: StreamParts) -> Arc<Self> {
-        Arc::new(Self { parts, open: Places::default(), metrics: StreamMetrics::default() })
+        Arc::new(Self { parts, open: Places::default(), pausing: Mutex::default(), metrics: StreamMetrics::default() })
+    }
+
+    /// Keeps the streams of `alpn` open while their reader pauses, and through an outage of minutes.
+    pub(crate) fn tolerate_pauses(&self, alpn: Alpn) {
+        self.pausing.lock().insert(alpn);
     }
 
     /// What is counted about them.
@@ -97,7 +111,7 @@ impl Streams {
             let other = nodes.others().find(|other| other.id() == node).ok_or(OpenError::UnknownNode(node))?;
             other.record.mesh_addr.clone()
         };
-        let place = self.open.enter((alpn, node), STREAMS_PER_NODE_MAX).ok_or(OpenError::TooMany(node))?;
+        let place = self.reserve(alpn, node).ok_or(OpenError::TooMany(node))?;
         let dial = |alpn| TokioContext::new(dial(&self.parts.tls, node, &addr, alpn), self.parts.packet.clone());
         match dial(alpn).await {
             Ok((connection, peer)) => Ok(self.guard(alpn, place, connection, peer)),
@@ -112,12 +126,20 @@ impl Streams {
 
     /// Takes a stream that `peer` opened; `None` if it has too many.
     pub(super) fn accept(&self, alpn: Alpn, connection: MeshStream, peer: PeerIdentity) -> Option<PeerStream> {
-        let place = self.open.enter((alpn, peer.node_id), STREAMS_PER_NODE_MAX);
+        let place = self.reserve(alpn, peer.node_id);
         self.metrics.count(alpn, if place.is_some() { "accepted" } else { "refused" });
         Some(self.guard(alpn, place?, connection, peer))
     }
 
-    fn guard(&self, alpn: Alpn, place: Place<(Alpn, NodeId)>, connection: MeshStream, peer: PeerIdentity) -> PeerStream {
+    fn reserve(&self, alpn: Alpn, node: NodeId) -> Option<Slot> {
+        self.open.enter((alpn, node), STREAMS_PER_NODE_MAX).zip(Descriptor::reserve())
+    }
+
+    fn guard(&self, alpn: Alpn, place: Slot, connection: MeshStream, peer: PeerIdentity) -> PeerStream {
+        if self.pausing.lock().contains(&alpn) {
+            // A socket that refuses this has failed, which its first use reports.
+            drop(tolerate_outages(connection.get_ref().0));
+        }
         let (tls, cancel) = (Arc::clone(&self.parts.tls), self.parts.cancel.clone());
         let counted = self.metrics.open(alpn);
         PeerStream::until(connection, peer, async move {

@@ -2,6 +2,7 @@
 
 mod ownership;
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -58,6 +59,8 @@ struct Owner {
     front: Option<Arc<Frontend>>,
     clients: Arc<Registry>,
     ownership: Mutex<Ownership>,
+    /// By the last drain that has finished.
+    cut_streams: AtomicUsize,
 }
 
 impl DrainDesk {
@@ -66,8 +69,22 @@ impl DrainDesk {
     pub fn open(&self, front: Option<Arc<Frontend>>, clients: Arc<Registry>) -> DrainOrders {
         let ((asked, asks), (stage, told)) =
             (mpsc::channel(WAITING_MAX), watch::channel((v1::DrainStage::Serving, String::new())));
-        self.0.get_or_init(|| Owner { asked, stage: told, front, clients, ownership: Mutex::new(Ownership::new()) });
+        self.0.get_or_init(|| Owner {
+            asked,
+            stage: told,
+            front,
+            clients,
+            ownership: Mutex::new(Ownership::new()),
+            cut_streams: AtomicUsize::new(0),
+        });
         DrainOrders { asked: asks, stage }
+    }
+
+    /// Records how many tunnel streams a drain has cut.
+    pub(crate) fn set_cut_streams(&self, count: usize) {
+        if let Some(owner) = self.0.get() {
+            owner.cut_streams.store(count, Ordering::Relaxed);
+        }
     }
 
     fn owner(&self) -> Result<&Owner, Status> {
@@ -84,7 +101,10 @@ impl DrainDesk {
             answer.await.map_err(|_| Status::unavailable("the node is shutting down"))??;
         }
         let (stage, why) = owner.stage.borrow().clone();
-        let details = owner.ownership.lock().details(&why, Instant::now());
+        let mut details = owner.ownership.lock().details(&why, Instant::now());
+        if stage == v1::DrainStage::Drained {
+            details.cut_streams = owner.cut_streams.load(Ordering::Relaxed) as _;
+        }
         let status = v1::DrainStatus {
             node_id: own.0,
             stage: stage.into(),

@@ -7,6 +7,7 @@ mod presence;
 mod reload;
 pub(crate) mod server;
 mod trace;
+mod tunnels;
 mod tx3;
 
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use causeway_control::{Admin, AdminError, EvictionCost};
 use causeway_control::{Handles, MeshTls, NodeSet, PeerChannels, PeerIdentity, Secrets, Status as ControlStatus};
 use causeway_proto::quicpipe::RegistrationId;
 use causeway_rpc::convert::{claim_key, key_space};
+use causeway_rpc::tunnels::tunnels_server::TunnelsServer;
 use causeway_rpc::v1;
 use causeway_rpc::v1::drain_call::Wish;
 use causeway_rpc::v1::operator_server::{Operator, OperatorServer};
@@ -120,10 +122,12 @@ impl OperatorService {
             .register_encoded_file_descriptor_set(causeway_rpc::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
             .build_v1()?;
-        let service = OperatorServer::new(Self { parts: Arc::new(parts) })
+        let parts = Arc::new(parts);
+        let tunnels = TunnelsServer::new(tunnels::TunnelsService(Arc::clone(&parts))).max_decoding_message_size(MESSAGE_LEN_MAX);
+        let service = OperatorServer::new(Self { parts })
             .max_decoding_message_size(MESSAGE_LEN_MAX)
             .max_encoding_message_size(ANSWER_LEN_MAX);
-        Ok(Routes::new(service).add_service(health).add_service(reflection))
+        Ok(Routes::new(service).add_service(tunnels).add_service(health).add_service(reflection))
     }
 
     fn own_record(&self) -> Option<v1::NodeRecord> {

@@ -108,6 +108,8 @@ fn role_needed(method: &str) -> Option<Role> {
             | "KickTarget"
             | "ChangeTx3Certificates",
         ) => Some(Role::Operator),
+        ("causeway.tunnels.Tunnels", "GetTunnels") => Some(Role::Viewer),
+        ("causeway.tunnels.Tunnels", "ChangeTunnels") => Some(Role::Operator),
         ("grpc.health.v1.Health", "Check" | "Watch" | "List") => Some(Role::Viewer),
         ("grpc.reflection.v1.ServerReflection", "ServerReflectionInfo") => Some(Role::Viewer),
         _ => None,

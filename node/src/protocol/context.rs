@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use causeway_control::presence::{OwnerLog, PresenceView};
-use causeway_control::{Published, Secrets};
+use causeway_control::{Published, Secrets, TunnelWatch};
 use causeway_proto::key::NodePrivate;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -14,10 +14,13 @@ use super::handles::ProtocolHandles;
 use crate::admission::Admission;
 use crate::certificates::ServerCertificate;
 use crate::clients::Registry;
+use crate::config::Cidr;
 use crate::forward::Accounting;
 use crate::http::Site;
 use crate::lifecycle::health::Health;
 use crate::lifecycle::tasks::Tasks;
+use crate::limits::connections::{ConnectionGate, ConnectionLimits};
+use crate::listener::acceptor::Acceptor;
 use crate::listener::advertise::Advertise;
 use crate::listener::gate::Gate;
 use crate::listener::metrics::IngressMetrics;
@@ -74,6 +77,8 @@ pub struct NodeContext {
     pub protocols: Protocols,
     /// The certificates that the fleet's tx3 relays share.
     pub tx3_identities: Secrets,
+    /// The fleet's tunnel settings.
+    pub tunnels: TunnelWatch,
     /// The DERP clients here.
     pub clients: Arc<Registry>,
     /// Where packets go.
@@ -85,6 +90,20 @@ pub struct NodeContext {
 }
 
 impl NodeContext {
+    /// An acceptor for the listener called `name`, behind these load balancers.
+    #[must_use]
+    pub fn acceptor(&self, name: &'static str, limits: ConnectionLimits, balancers: Vec<Cidr>) -> Acceptor {
+        let gate = ConnectionGate::new(limits);
+        Acceptor { balancers, ..Acceptor::new(name, gate, [&self.control, &self.packet], &self.tasks, &self.ports) }
+    }
+
+    /// Returns a check of whether clients can verify the node's certificate.
+    #[must_use]
+    pub fn certificate_check(&self) -> Box<dyn Fn() -> bool + Send + Sync> {
+        let standing = self.certificate.standing();
+        Box::new(move || !standing.borrow().must_step_aside())
+    }
+
     /// The way to other nodes.
     #[must_use]
     pub fn fleet(&self) -> Fleet {

@@ -32,14 +32,31 @@ pub trait Door: Sized + Send + 'static {
     fn open(self, node: &mut NodeContext) -> anyhow::Result<Self::Open>;
 }
 
+/// The pace of a drain. The default is that of a shutdown: as fast as the configuration allows.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DrainPlan {
+    /// Clients are disconnected evenly within this time.
+    pub over: Duration,
+    /// The least time that open streams get to finish.
+    pub grace: Duration,
+}
+
+impl DrainPlan {
+    /// How long open streams may continue, for a protocol whose own setting is `configured`.
+    #[must_use]
+    pub fn time_for_streams(self, configured: Duration) -> Duration {
+        self.over.max(self.grace).max(configured)
+    }
+}
+
 /// A door that serves. What it does not say, it has no part in.
 pub trait OpenDoor<Settings>: Send + Sync + 'static {
     /// Takes up changed settings; those that need a restart have not changed.
     fn reload(&self, _settings: Settings) {}
 
-    /// Lets its clients go within about `over`, each told so where the protocol can. New ones are refused already.
-    fn let_go(&self, _over: Duration) -> BoxFuture<'_, ()> {
-        Box::pin(std::future::ready(()))
+    /// Disconnects its clients, with a notice where the protocol has one. New ones are refused already. Returns how many streams it cut.
+    fn let_go(&self, _plan: DrainPlan) -> BoxFuture<'_, usize> {
+        Box::pin(std::future::ready(0))
     }
 
     /// Serves clients again after it has let them go, or while it does.

@@ -4,3 +4,4 @@ pub mod claims;
 pub mod context;
 pub mod contract;
 pub mod handles;
+pub mod websocket;

@@ -17,12 +17,17 @@ const MESSAGE_LEN_MAX: usize = 32 * 1024;
 /// The answer to a client's handshake.
 #[must_use]
 pub fn switching_protocols(handshake: &Handshake, now: SystemTime) -> String {
+    switching_protocols_with(handshake, now, "")
+}
+
+/// The same with additional header lines.
+pub(crate) fn switching_protocols_with(handshake: &Handshake, now: SystemTime, headers: &str) -> String {
     let accept = digest(&SHA1_FOR_LEGACY_USE_ONLY, format!("{}{KEY_SUFFIX}", handshake.key).as_bytes());
     let accept = BASE64.encode(accept.as_ref());
     let protocol = if handshake.speaks_derp { format!("Sec-WebSocket-Protocol: {SUBPROTOCOL}\r\n") } else { String::new() };
     format!(
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: {accept}\r\n\
-         {protocol}Date: {}\r\n\r\n",
+         {protocol}{headers}Date: {}\r\n\r\n",
         httpdate::fmt_http_date(now)
     )
 }
@@ -52,6 +57,7 @@ pub struct WebSocketStream<Io> {
     /// A control frame that waits for the end of a message.
     control: Option<Vec<u8>>,
     close_sent: bool,
+    half_close: bool,
 }
 
 impl<Io> WebSocketStream<Io> {
@@ -72,9 +78,17 @@ impl<Io> WebSocketStream<Io> {
             write_waits: false,
             control: None,
             close_sent: false,
+            half_close: false,
         };
         stream.control = stream.decoder.take_pong().map(|payload| pong(&payload));
         Ok(stream)
+    }
+
+    /// Makes a shutdown end only the sending direction, by a Close frame: HTTP proxies close both directions when a socket ends one.
+    /// The payload must mark its own end, because the transport may then end without a TLS alert.
+    pub(crate) const fn with_half_close(mut self) -> Self {
+        self.half_close = true;
+        self
     }
 
     /// What carries it.
@@ -96,7 +110,10 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocketStream<Io> {
             if let Some(code) = this.decoder.closed() {
                 return Poll::Ready(ended(code));
             }
-            ready!(Pin::new(&mut this.io).poll_read(cx, buf))?;
+            match ready!(Pin::new(&mut this.io).poll_read(cx, buf)) {
+                Err(error) if this.half_close && error.kind() == io::ErrorKind::UnexpectedEof => {}
+                read => read?,
+            }
             let read = buf.filled().len() - before;
             if read == 0 {
                 return Poll::Ready(if this.decoder.is_at_border() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) });
@@ -223,7 +240,7 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for WebSocketStream<Io> {
             this.control = Some(close(CloseCode::NORMAL));
         }
         ready!(this.poll_head(cx))?;
-        Pin::new(&mut this.io).poll_shutdown(cx)
+        if this.half_close { self.poll_flush(cx) } else { Pin::new(&mut this.io).poll_shutdown(cx) }
     }
 }
 

@@ -38,7 +38,7 @@ async fn node(dir: &Path, name: &str, seeds: &[String], runtimes: &Runtimes, tas
     let path = dir.join(format!("{name}.toml"));
     let file: FileConfig = parse(&path, &text, &[]).expect("a configuration");
     let config = Config::validate(&path, &file).expect("a valid configuration");
-    let listeners = Listeners::bind(&config, None).expect("free ports");
+    let listeners = Listeners::bind(&config, &file, None).expect("free ports");
     let pigeons = listeners.bound.get("pigeon").expect("the door is bound");
     let (reload, _asked) = ReloadHandle::new();
     let startup = Startup { config: &config, runtimes, tasks, metrics: IngressMetrics::default() };

@@ -14,12 +14,13 @@ use super::{DerpParts, DerpServer, KEEP_ALIVE};
 use crate::clients::{ClientLimits, Registry};
 use crate::config::Cidr;
 use crate::http;
+use crate::lifecycle::descriptors::Descriptor;
 use crate::lifecycle::health::Cause;
 use crate::limits::connections::{ConnectionGate, ConnectionLimits};
 use crate::listener::round_trips;
 use crate::listener::tcp::{BindError, Listener};
 use crate::protocol::context::NodeContext;
-use crate::protocol::contract::{Door, OpenDoor};
+use crate::protocol::contract::{Door, DrainPlan, OpenDoor};
 
 /// How long a node that ends keeps packets for clients that have not arrived elsewhere.
 const LATE_AT_THE_END: Duration = Duration::from_secs(1);
@@ -134,27 +135,30 @@ impl OpenDoor<DerpSettings> for OpenDerpDoor {
         self.clients.set_limits(settings.clients);
     }
 
-    fn let_go(&self, over: Duration) -> BoxFuture<'_, ()> {
+    fn let_go(&self, DrainPlan { over, .. }: DrainPlan) -> BoxFuture<'_, usize> {
         Box::pin(async move {
             self.clients.let_go(over).await;
             // A node that ends has less time for those that are on their way than one that is drained.
             if over.is_zero() {
-                self.clients.all_arrived(LATE_AT_THE_END).await
+                self.clients.all_arrived(LATE_AT_THE_END).await;
             } else {
-                self.clients.all_known_elsewhere().await
+                self.clients.all_known_elsewhere().await;
             }
+            0
         })
     }
 }
 
-/// Says that as many clients are connected as there may be, until a part of them has gone: the door shall not open for each of them.
+/// Reports that a limit is reached, until 5 % of it is free again: the listener must not reopen for each client that leaves.
 fn full(connections: Arc<ConnectionGate>) -> impl Fn() -> Vec<String> + Send + Sync {
     let was_full = AtomicBool::new(false);
     move || {
-        let (inside, limit) = connections.occupancy();
-        let enough = if was_full.load(Ordering::Relaxed) { limit - (limit / 20).clamp(1, limit) } else { limit - 1 };
-        let is_full = inside > enough;
-        was_full.store(is_full, Ordering::Relaxed);
-        if is_full { vec![format!("the node is full: limits.connections is {limit}")] } else { Vec::new() }
+        let margin = |limit: usize| if was_full.load(Ordering::Relaxed) { (limit / 20).clamp(1, limit) } else { 1 };
+        let reached = |(used, limit): (usize, usize)| (used > limit - margin(limit)).then_some(limit);
+        let by_connections = reached(connections.occupancy()).map(|limit| format!("limits.connections is {limit}"));
+        let by_files = || reached(Descriptor::occupancy()).map(|limit| format!("clients may use {limit} open files (ulimit -n)"));
+        let cause = by_connections.or_else(by_files);
+        was_full.store(cause.is_some(), Ordering::Relaxed);
+        cause.into_iter().map(|cause| format!("the node is full: {cause}")).collect()
     }
 }

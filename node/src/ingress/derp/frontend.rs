@@ -1,36 +1,40 @@
 //! What stands before DERP: from an accepted socket over TLS and HTTP to the upgrade, each step with a limit and a deadline.
 
+use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::BytesMut;
 use causeway_proto::websocket::Handshake;
+use parking_lot::Mutex;
 use rustls::ProtocolVersion;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
-use tokio_util::sync::CancellationToken;
 
 use super::balancers::Balancers;
 use super::{DerpServer, Opening, UpgradedStream};
 use crate::certificates::challenges::ACME_TLS;
 use crate::certificates::{HTTP2, ServerCertificate};
+use crate::http::response::Response;
+use crate::http::routes::is_tunnel;
 use crate::http::{self, Ended, Port, Site};
-use crate::lifecycle::runtimes::adopt;
+use crate::lifecycle::descriptors::Descriptor;
 use crate::lifecycle::tasks::{Executor, Tasks};
-use crate::limits::connections::{ConnectionGate, ConnectionLimits, Permit};
+use crate::limits::connections::{ConnectionGate, ConnectionLimits};
 use crate::limits::turn::Turn;
+use crate::listener::acceptor::{Acceptor, Admitted};
 use crate::listener::gate::Gate;
 use crate::listener::metrics::IngressMetrics;
 use crate::listener::plaintext;
-use crate::listener::proxy_header;
 use crate::listener::refusal::RefusalReason;
+use crate::protocol::websocket::{Upgrade, WebSocketService};
 use crate::transport::Transport;
 use crate::transport::websocket::{self, WebSocketStream};
 
@@ -39,9 +43,6 @@ const HANDSHAKE_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// How long a TLS handshake may take.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
-
-/// How long one connection of an HTTP proxy may last that carries requests of many clients.
-const PROXY_CONNECTION_DEADLINE: Duration = Duration::from_secs(60);
 
 /// What the front is made of.
 #[derive(Clone)]
@@ -85,54 +86,10 @@ pub struct Frontend {
     parts: FrontendParts,
     /// Replaced as a whole when its size changes: handshakes under way keep their place in the old one.
     handshakes: ArcSwap<Semaphore>,
-    proxied: Arc<Semaphore>,
-}
-
-/// How a socket came.
-enum Arrived {
-    Directly(Visitor),
-    /// From a load balancer that is about to name the client.
-    Proxied(OwnedSemaphorePermit),
-}
-
-/// Who wants in.
-enum Visitor {
-    Client(Turn),
-    Proxy(OwnedSemaphorePermit),
-}
-
-impl Visitor {
-    /// Waits for its turn.
-    async fn enter(self) -> Result<Entry, RefusalReason> {
-        match self {
-            Self::Client(turn) => turn.taken().await.map(Entry::Client).map_err(RefusalReason::Limit),
-            Self::Proxy(place) => Ok(Entry::Proxy(place)),
-        }
-    }
-}
-
-/// The place that a connection takes.
-enum Entry {
-    Client(Permit),
-    /// A proxy's, over which requests of many clients come. What one of them upgrades gets a place of its own.
-    Proxy(OwnedSemaphorePermit),
-}
-
-impl Entry {
-    /// Until when HTTP may be spoken.
-    fn deadline(&self) -> Instant {
-        match self {
-            Self::Client(permit) => permit.login_deadline().into(),
-            Self::Proxy(_) => Instant::now() + PROXY_CONNECTION_DEADLINE,
-        }
-    }
-
-    fn evicted(&self) -> CancellationToken {
-        match self {
-            Self::Client(permit) => permit.evicted(),
-            Self::Proxy(_) => CancellationToken::new(),
-        }
-    }
+    tls_acceptor: Arc<Acceptor>,
+    plain_acceptor: Arc<Acceptor>,
+    /// The tunnel protocols, by path. Weak, because Turbo Tunnel also carries DERP.
+    services: Mutex<HashMap<&'static str, Weak<dyn WebSocketService>>>,
 }
 
 impl std::fmt::Debug for Frontend {
@@ -147,7 +104,21 @@ impl Frontend {
     pub fn new(parts: FrontendParts) -> Arc<Self> {
         let handshakes = ArcSwap::from_pointee(Semaphore::new(parts.handshakes));
         let proxied = Arc::new(Semaphore::new(parts.proxied));
-        Arc::new(Self { parts, handshakes, proxied })
+        let [tls_acceptor, plain_acceptor] = [Port::Derp, Port::Plain].map(|port| {
+            let runtimes = [&parts.control, &parts.packet];
+            Arc::new(Acceptor {
+                balancers: parts.balancers.of(port).to_vec(),
+                http_proxies: parts.site.trusted_proxies.clone(),
+                proxied: Arc::clone(&proxied),
+                ..Acceptor::new(port.label(), Arc::clone(&parts.gate), runtimes, &parts.tasks, &parts.metrics)
+            })
+        });
+        Arc::new(Self { parts, handshakes, tls_acceptor, plain_acceptor, services: Mutex::default() })
+    }
+
+    /// Passes WebSocket requests for `path` to `service`.
+    pub(crate) fn mount(&self, path: &'static str, service: Weak<dyn WebSocketService>) {
+        self.services.lock().insert(path, service);
     }
 
     /// Goes on with other limits; handshakes under way are not disturbed.
@@ -159,45 +130,32 @@ impl Frontend {
     /// How many more connections there may be; none while clients cannot use the node.
     #[must_use]
     pub fn room(&self) -> usize {
-        let (inside, limit) = self.parts.gate.occupancy();
-        if self.parts.site.health.lets_clients_in() { limit.saturating_sub(inside) } else { 0 }
+        let [connections, files] =
+            [self.parts.gate.occupancy(), Descriptor::occupancy()].map(|(used, limit)| limit.saturating_sub(used));
+        if self.parts.site.health.lets_clients_in() { connections.min(files) } else { 0 }
     }
 
     /// Takes a socket that came in by `port`.
     pub fn take(self: &Arc<Self>, port: Port, socket: std::net::TcpStream, remote: SocketAddr) {
-        let arrived = if self.parts.balancers.of(port).iter().any(|network| network.contains(remote.ip())) {
-            Arc::clone(&self.proxied).try_acquire_owned().map(Arrived::Proxied).map_err(|_| RefusalReason::ProxiedTotal)
-        } else {
-            // Refused before anything is spent on the socket; dropping it closes it.
-            self.visitor(remote).map(Arrived::Directly)
-        };
-        let arrived = match arrived {
-            Ok(arrived) => arrived,
-            Err(reason) => return self.parts.metrics.refused(port.label(), reason),
-        };
-        let Ok(socket) = adopt(&self.parts.packet, socket) else {
-            return self.parts.metrics.refused(port.label(), RefusalReason::Reactor);
-        };
-        let front = Arc::clone(self);
-        let serve = async move {
-            tokio::select! {
-                () = front.parts.tasks.cancel.cancelled() => {}
-                served = front.serve(port, socket, remote, arrived) => if let Err(reason) = served {
-                    front.parts.metrics.refused(port.label(), reason);
-                },
+        let (front, metrics) = (Arc::clone(self), self.parts.metrics.clone());
+        let serve = move |socket, remote, admitted| async move {
+            match port {
+                Port::Derp => front.serve_tls(socket, remote, admitted).await,
+                Port::Plain | Port::Metrics => front.serve_http(Port::Plain, Transport::Plain(socket), remote, admitted).await,
             }
         };
-        self.parts.tasks.spawn_on(&self.parts.control, serve);
+        let acceptor = if port == Port::Derp { &self.tls_acceptor } else { &self.plain_acceptor };
+        acceptor.accept(socket, remote, serve, move |reason| metrics.refused(port.label(), reason));
     }
 
     /// Takes a client whose stream came in by another door, which has seen to TLS.
     pub async fn serve_tunnelled(&self, io: Transport, remote: SocketAddr) {
         let served = async {
-            let permit = self.turn(remote)?.taken().await.map_err(RefusalReason::Limit)?;
+            let permit = Turn::of(&self.parts.gate, remote.ip())?.taken().await?;
             let evicted = permit.evicted();
             tokio::select! {
                 () = evicted.cancelled() => Err(RefusalReason::Evicted),
-                served = self.serve_http(Port::Derp, io, remote, Entry::Client(permit)) => served,
+                served = self.serve_http(Port::Derp, io, remote, Admitted::Client(permit)) => served,
             }
         };
         if let Err(reason) = served.await {
@@ -205,89 +163,10 @@ impl Frontend {
         }
     }
 
-    /// A client, or a proxy over whose connection the requests of many come.
-    fn visitor(&self, remote: SocketAddr) -> Result<Visitor, RefusalReason> {
-        if self.parts.site.trusts(&remote) {
-            return Arc::clone(&self.proxied).try_acquire_owned().map(Visitor::Proxy).map_err(|_| RefusalReason::ProxiedTotal);
-        }
-        self.turn(remote).map(Visitor::Client)
-    }
-
-    /// Waits for the visitor's turn.
-    async fn enter(&self, port: Port, visitor: Visitor) -> Result<Entry, RefusalReason> {
-        let _waiting = self.parts.metrics.waiting(port.label());
-        visitor.enter().await
-    }
-
-    fn turn(&self, client: SocketAddr) -> Result<Turn, RefusalReason> {
-        Turn::of(&self.parts.gate, client.ip()).map_err(RefusalReason::Limit)
-    }
-
-    async fn serve(&self, port: Port, mut socket: TcpStream, remote: SocketAddr, arrived: Arrived) -> Result<(), RefusalReason> {
-        let (remote, entry, is_proxied) = match arrived {
-            Arrived::Directly(visitor) => (remote, self.enter(port, visitor).await?, false),
-            Arrived::Proxied(_place) => {
-                let remote = self.named_by_balancer(port, &mut socket, remote).await?;
-                (remote, self.enter(port, self.visitor(remote)?).await?, true)
-            }
-        };
-        // Apart, so that who waits for a turn holds little.
-        Box::pin(self.serve_entry(port, socket, remote, entry, is_proxied)).await
-    }
-
-    async fn serve_entry(
-        &self,
-        port: Port,
-        socket: TcpStream,
-        remote: SocketAddr,
-        entry: Entry,
-        is_proxied: bool,
-    ) -> Result<(), RefusalReason> {
-        let evicted = entry.evicted();
-        let served = async {
-            if !is_proxied {
-                self.refuse_proxy_header(port, &socket, entry.deadline()).await?;
-            }
-            match port {
-                Port::Derp => self.serve_tls(socket, remote, entry).await,
-                Port::Plain | Port::Metrics => self.serve_http(Port::Plain, Transport::Plain(socket), remote, entry).await,
-            }
-        };
-        tokio::select! {
-            () = evicted.cancelled() => Err(RefusalReason::Evicted),
-            served = served => served,
-        }
-    }
-
-    /// Where load balancers name clients, nobody else may.
-    async fn refuse_proxy_header(&self, port: Port, socket: &TcpStream, by: Instant) -> Result<(), RefusalReason> {
-        if self.parts.balancers.of(port).is_empty() {
-            return Ok(());
-        }
-        let sends_header = timeout_at(by, proxy_header::sends_header(socket)).await.map_err(|_| RefusalReason::Silent)?;
-        if sends_header { Err(RefusalReason::ProxyUntrusted) } else { Ok(()) }
-    }
-
-    async fn named_by_balancer(
-        &self,
-        port: Port,
-        socket: &mut TcpStream,
-        remote: SocketAddr,
-    ) -> Result<SocketAddr, RefusalReason> {
-        let client = proxy_header::client_of(socket).await.map_err(|error| {
-            tracing::debug!(%remote, %error, "refused a connection from a load balancer");
-            error.reason()
-        })?;
-        if client.is_some() {
-            self.parts.metrics.proxied(port.label(), "proxy_protocol");
-        }
-        Ok(client.unwrap_or(remote))
-    }
-
-    async fn serve_tls(&self, socket: TcpStream, remote: SocketAddr, entry: Entry) -> Result<(), RefusalReason> {
+    async fn serve_tls(&self, socket: TcpStream, remote: SocketAddr, admitted: Admitted) -> Result<(), RefusalReason> {
         let turns = self.handshakes.load_full();
         let turn = timeout(HANDSHAKE_WAIT_MAX, turns.acquire()).await.map_err(|_| RefusalReason::HandshakeQueue)?;
-        let by = (Instant::now() + HANDSHAKE_DEADLINE).min(entry.deadline());
+        let by = (Instant::now() + HANDSHAKE_DEADLINE).min(admitted.deadline());
         let handshake = async {
             if plaintext::is_spoken(&socket).await? {
                 return Err(refuse_unencrypted(socket).await);
@@ -311,9 +190,9 @@ impl Frontend {
                 let is_http2 = session.alpn_protocol() == Some(HTTP2);
                 let io = Transport::Tls(Box::new(stream));
                 if is_http2 {
-                    return self.serve_http2(io, remote, entry).await;
+                    return self.serve_http2(io, remote, admitted).await;
                 }
-                self.serve_http(Port::Derp, io, remote, entry).await
+                self.serve_http(Port::Derp, io, remote, admitted).await
             }
             Ok(Err(error)) => {
                 self.parts.certificate.note_failed(&error);
@@ -324,13 +203,13 @@ impl Frontend {
         }
     }
 
-    async fn serve_http2(&self, io: Transport, remote: SocketAddr, entry: Entry) -> Result<(), RefusalReason> {
+    async fn serve_http2(&self, io: Transport, remote: SocketAddr, admitted: Admitted) -> Result<(), RefusalReason> {
         let executor = Executor::new(self.parts.control.clone(), self.parts.tasks.clone());
-        http::http2::serve(io, Port::Derp, &self.parts.site, remote, entry.deadline(), executor).await
+        http::http2::serve(io, Port::Derp, &self.parts.site, remote, admitted.deadline(), executor).await
     }
 
-    async fn serve_http(&self, port: Port, io: Transport, remote: SocketAddr, entry: Entry) -> Result<(), RefusalReason> {
-        match http::serve(io, port, &self.parts.site, remote, entry.deadline()).await {
+    async fn serve_http(&self, port: Port, io: Transport, remote: SocketAddr, admitted: Admitted) -> Result<(), RefusalReason> {
+        match http::serve(io, port, &self.parts.site, remote, admitted.deadline()).await {
             Ended::Closed(None) => Ok(()),
             Ended::Closed(Some(reason)) => Err(reason),
             // Connections of proxies, and tunnels, are older than the end of their node.
@@ -342,10 +221,10 @@ impl Frontend {
                 if client != remote {
                     self.parts.metrics.proxied(port.label(), "forwarded_for");
                 }
-                let permit = match entry {
-                    Entry::Client(permit) => permit,
-                    Entry::Proxy(_place) => self.turn(client)?.taken().await.map_err(RefusalReason::Limit)?,
-                };
+                if let Some(handshake) = websocket.as_ref().filter(|_| is_tunnel(&head)).cloned() {
+                    return Box::pin(self.serve_tunnel(Upgrade { io, buffered, head, handshake }, client, admitted)).await;
+                }
+                let permit = admitted.into_permit(client).await?;
                 let ideal_node = head.ideal_node().map(ToOwned::to_owned);
                 let opening = if head.fast_start() { Opening::FastStart } else { Opening::Upgrade };
                 let upgraded = UpgradedStream { io, buffered, remote: client, opening, ideal_node, permit };
@@ -358,6 +237,25 @@ impl Frontend {
                 }
             }
         }
+    }
+
+    async fn serve_tunnel(&self, mut upgrade: Upgrade, client: SocketAddr, admitted: Admitted) -> Result<(), RefusalReason> {
+        let service = self.services.lock().get(upgrade.head.path.as_str()).and_then(Weak::upgrade);
+        if let Some(service) = service.filter(|service| service.is_enabled()) {
+            self.parts.metrics.request("tunnel", 101);
+            service.take_websocket(upgrade, client, admitted.into_descriptor());
+            return Ok(());
+        }
+        self.parts.metrics.request("tunnel", 404);
+        let response = Response::error(404, "this tunnel protocol is not enabled on the DERP port");
+        let answer = async {
+            upgrade.io.write_all(&response.encode(false, Some("close"), (self.parts.site.clock)())).await?;
+            upgrade.io.shutdown().await
+        };
+        timeout_at(admitted.deadline(), answer)
+            .await
+            .map_err(|_| RefusalReason::HttpWriteTimeout)?
+            .map_err(|_| RefusalReason::HttpIo)
     }
 
     async fn serve_websocket(&self, handshake: &Handshake, upgraded: UpgradedStream) -> Result<(), RefusalReason> {

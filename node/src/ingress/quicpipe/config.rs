@@ -7,6 +7,7 @@ use std::time::Duration;
 use data_encoding::BASE64;
 use socket2::Type;
 
+use super::grants::TokenKeys;
 use super::tls::clients;
 use super::xdp::{Mode, XdpSettings};
 use crate::config::{Check, Section, optional_path, section};
@@ -59,6 +60,13 @@ pub struct Quicpipe {
     pub(super) registrations: usize,
     pub(super) idle: Duration,
     pub(super) xdp: XdpSettings,
+}
+
+impl Quicpipe {
+    /// Who may use the relay without a client certificate.
+    pub(crate) fn tokens(&self) -> TokenKeys {
+        TokenKeys::new(&self.token_keys, self.allow_anonymous)
+    }
 }
 
 impl QuicpipeSection {

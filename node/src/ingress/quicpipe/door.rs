@@ -27,7 +27,7 @@ use crate::limits::connections::{ConnectionGate, ConnectionLimits};
 use crate::listener::addresses::reached_at;
 use crate::listener::tcp::BindError;
 use crate::protocol::context::NodeContext;
-use crate::protocol::contract::{Door, OpenDoor};
+use crate::protocol::contract::{Door, DrainPlan, OpenDoor};
 
 /// How often registrations are looked through for those that have ended.
 const TIDY_PERIOD: Duration = Duration::from_secs(1);
@@ -117,7 +117,7 @@ impl Door for QuicpipeDoor {
         let gate = ConnectionGate::new(connections);
         let registrar = Registrar {
             fleet: Arc::clone(&fleet),
-            grants: Grants::new(&settings),
+            grants: Grants::new(settings.tokens()),
             metrics: metrics.clone(),
             port: local_addr.port(),
             node: node.advertise.host_name.clone(),
@@ -125,6 +125,7 @@ impl Door for QuicpipeDoor {
             allow_private: settings.allow_private,
             accepting: Arc::clone(&node.accepting),
             gate: Arc::clone(&gate),
+            has_certificate: node.certificate_check(),
             control: node.control.clone(),
             tasks: node.tasks.clone(),
         };
@@ -172,7 +173,7 @@ impl OpenDoor<QuicpipeSettings> for OpenQuicpipeDoor {
     }
 
     /// Peers are not told: they notice the silence, and register at another node.
-    fn let_go(&self, over: Duration) -> BoxFuture<'_, ()> {
+    fn let_go(&self, DrainPlan { over, .. }: DrainPlan) -> BoxFuture<'_, usize> {
         Box::pin(async move {
             let peers = self.fleet.registrations.here();
             let apart = over.div_f64(peers.len().max(1) as f64);
@@ -183,6 +184,7 @@ impl OpenDoor<QuicpipeSettings> for OpenQuicpipeDoor {
                     sleep(apart).await;
                 }
             }
+            0
         })
     }
 }

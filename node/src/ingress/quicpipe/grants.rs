@@ -10,7 +10,6 @@ use causeway_proto::quicpipe::token::{Claims, Signed, TokenError};
 
 use super::budget::{Rates, TenantLimits};
 use super::certificate::{self, CertificateError};
-use super::config::Quicpipe;
 use super::peer::{Grant, Place};
 use crate::limits::bucket::Rate;
 use crate::limits::buckets::Buckets;
@@ -61,18 +60,55 @@ pub(super) struct Shown<'a> {
     pub(super) source: IpAddr,
 }
 
+/// Checks tokens.
+#[derive(Clone, Debug)]
+pub struct TokenKeys {
+    keys: Vec<UnparsedPublicKey<[u8; 32]>>,
+    allow_anonymous: bool,
+}
+
+impl TokenKeys {
+    pub(super) fn new(keys: &[[u8; 32]], allow_anonymous: bool) -> Self {
+        Self { keys: keys.iter().map(|key| UnparsedPublicKey::new(&ED25519, *key)).collect(), allow_anonymous }
+    }
+
+    /// Whether peers may register without a token.
+    #[must_use]
+    pub const fn allows_anonymous(&self) -> bool {
+        self.allow_anonymous
+    }
+
+    /// Returns for how much longer `token` is valid. One with rate limits counts as invalid, because only quicpipe enforces them.
+    #[must_use]
+    pub fn life_without_limits(&self, token: &str, date: SystemTime) -> Option<Duration> {
+        let claims = self.signed(token).ok()?;
+        let rates = [claims.max_pps.map(u64::from), claims.max_bps, claims.tenant_pps, claims.tenant_bps];
+        life(&claims, date).ok().filter(|_| rates.iter().all(Option::is_none))
+    }
+
+    /// What a token says, if it is signed by somebody who is known here.
+    fn signed(&self, token: &str) -> Result<Claims, Denied> {
+        let Signed { message, signature, claims } = Signed::parse(token)?;
+        let is_known = self.keys.iter().any(|key| key.verify(message.as_bytes(), &signature).is_ok());
+        if is_known { Ok(claims) } else { Err(Denied::Forged) }
+    }
+}
+
+fn life(claims: &Claims, date: SystemTime) -> Result<Duration, Denied> {
+    let date = date.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    Duration::from_secs(claims.exp).checked_sub(date).filter(|left| !left.is_zero()).ok_or(Denied::Expired)
+}
+
 /// Checks tokens and certificates.
 #[derive(Debug)]
 pub(super) struct Grants {
-    keys: Vec<UnparsedPublicKey<[u8; 32]>>,
-    allow_anonymous: bool,
+    tokens: TokenKeys,
     requests: Buckets<Arc<str>>,
 }
 
 impl Grants {
-    pub(super) fn new(settings: &Quicpipe) -> Self {
-        let keys = settings.token_keys.iter().map(|key| UnparsedPublicKey::new(&ED25519, *key)).collect();
-        Self { keys, allow_anonymous: settings.allow_anonymous, requests: Buckets::new(REQUESTS) }
+    pub(super) fn new(tokens: TokenKeys) -> Self {
+        Self { tokens, requests: Buckets::new(REQUESTS) }
     }
 
     pub(super) fn check(&self, shown: &Shown<'_>, now: Instant, date: SystemTime) -> Result<Allowed, Denied> {
@@ -87,13 +123,12 @@ impl Grants {
             scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
         });
         let claims = match (token, shown.certificate) {
-            (Some(token), _) => self.signed(token)?,
+            (Some(token), _) => self.tokens.signed(token)?,
             (None, Some(certificate)) => certificate::claims(certificate)?,
-            (None, None) if self.allow_anonymous => return Ok(anonymous(shown.source, now)),
+            (None, None) if self.tokens.allow_anonymous => return Ok(anonymous(shown.source, now)),
             (None, None) => return Err(Denied::NoToken),
         };
-        let date = date.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let left = Duration::from_secs(claims.exp).checked_sub(date).filter(|left| !left.is_zero()).ok_or(Denied::Expired)?;
+        let left = life(&claims, date)?;
         let grant = Grant {
             subject: claims.sub.into(),
             tenant: NameId::of(&claims.tenant),
@@ -109,13 +144,6 @@ impl Grants {
             open_ingress: claims.open_ingress,
         };
         Ok(Allowed { grant, is_anonymous: false })
-    }
-
-    /// What a token says, if it is signed by somebody who is known here.
-    fn signed(&self, token: &str) -> Result<Claims, Denied> {
-        let Signed { message, signature, claims } = Signed::parse(token)?;
-        let is_known = self.keys.iter().any(|key| key.verify(message.as_bytes(), &signature).is_ok());
-        if is_known { Ok(claims) } else { Err(Denied::Forged) }
     }
 }
 
@@ -159,17 +187,9 @@ mod tests {
     #[test]
     fn a_token_is_taken_if_it_is_signed_and_in_time() {
         let signer = Ed25519KeyPair::generate().expect("a key pair");
-        let settings = |allow_anonymous| Quicpipe {
-            listen: "127.0.0.1:1".parse().expect("an address"),
-            token_keys: vec![signer.public_key().as_ref().try_into().expect("32 bytes")],
-            allow_anonymous,
-            allow_private: false,
-            client_ca_file: None,
-            registrations: 1,
-            idle: Duration::from_secs(1),
-            xdp: crate::ingress::quicpipe::xdp::XdpSettings::default(),
-        };
-        let grants = Grants::new(&settings(false));
+        let settings =
+            |allow_anonymous| TokenKeys::new(&[signer.public_key().as_ref().try_into().expect("32 bytes")], allow_anonymous);
+        let grants = Grants::new(settings(false));
         let (now, date) = (Instant::now(), SystemTime::UNIX_EPOCH + Duration::from_secs(100));
         let claims = |exp| {
             let mut claims = Claims::new("a", exp);
@@ -185,11 +205,17 @@ mod tests {
         assert_eq!((&*grant.subject, grant.tenant, grant.registrations, grant.rates.bytes), ("a", NameId::of("t"), 3, 7));
         assert_eq!((grant.until, is_anonymous), (now + Duration::from_secs(1), false));
 
+        let over_tcp = |claims: &Claims| grants.tokens.life_without_limits(&issue(claims, sign), date);
+        assert_eq!(
+            [&Claims::new("a", 101), &Claims::new("a", 100), &claims(101)].map(over_tcp),
+            [Some(Duration::from_secs(1)), None, None]
+        );
+
         assert_eq!(check(&issue(&claims(100), sign)).expect_err("expired"), Denied::Expired);
         assert_eq!(check(&issue(&claims(101), |_| [0; 64])).expect_err("forged"), Denied::Forged);
         assert_eq!(check("x").expect_err("none"), Denied::Token(TokenError::Form));
         assert_eq!(grants.check(&nothing, now, date).expect_err("nothing"), Denied::NoToken);
-        assert!(Grants::new(&settings(true)).check(&nothing, now, date).expect("allowed").is_anonymous);
+        assert!(Grants::new(settings(true)).check(&nothing, now, date).expect("allowed").is_anonymous);
 
         // A certificate that ends, as one who has it says; a token says more.
         let mut params = rcgen::CertificateParams::default();

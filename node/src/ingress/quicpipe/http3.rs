@@ -1,7 +1,10 @@
 //! Registering: HTTP/3 on the sockets that packets are passed on by, so that a peer proves its address with the socket that it will use.
 
+use std::future::poll_fn;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -32,6 +35,12 @@ use crate::listener::gate::Gate;
 /// When whoever finds no place may come again, in seconds.
 const RETRY_SECONDS: HeaderValue = HeaderValue::from_static("5");
 
+/// The most bytes that one connection may send. The HTTP/3 library buffers a frame of any length before it reports anything.
+const RECEIVED_MAX: u64 = 128 * 1024;
+
+/// The error code of RFC 9114 section 8.1.
+const H3_EXCESSIVE_LOAD: u32 = 0x107;
+
 /// Answers requests to register.
 pub(super) struct Registrar {
     pub(super) fleet: Arc<Fleet>,
@@ -46,6 +55,8 @@ pub(super) struct Registrar {
     pub(super) accepting: Arc<Gate>,
     /// Who may connect.
     pub(super) gate: Arc<ConnectionGate>,
+    /// Whether the node's certificate is usable.
+    pub(super) has_certificate: Box<dyn Fn() -> bool + Send + Sync>,
     pub(super) control: Handle,
     pub(super) tasks: Tasks,
 }
@@ -82,6 +93,10 @@ impl Registrar {
                 }
                 continue;
             }
+            if !(self.has_certificate)() {
+                incoming.refuse();
+                continue;
+            }
             let from = incoming.remote_address();
             let permit = match self.gate.admit(from.ip(), Instant::now()) {
                 Ok(permit) => permit,
@@ -104,6 +119,20 @@ impl Registrar {
 
     async fn serve(&self, incoming: Incoming) -> anyhow::Result<()> {
         let connection = incoming.await?;
+        let mut requests = pin!(self.serve_requests(connection.clone()));
+        // Data is buffered only while `requests` is polled, and flow control bounds what one poll can add.
+        poll_fn(|cx| {
+            let polled = requests.as_mut().poll(cx);
+            if polled.is_pending() && connection.stats().udp_rx.bytes > RECEIVED_MAX {
+                connection.close(H3_EXCESSIVE_LOAD.into(), b"request too large");
+                return Poll::Ready(Err(anyhow::anyhow!("received more than {RECEIVED_MAX} bytes")));
+            }
+            polled
+        })
+        .await
+    }
+
+    async fn serve_requests(&self, connection: quinn::Connection) -> anyhow::Result<()> {
         let visitor = Visitor::of(&connection);
         let mut requests = h3::server::Connection::new(h3_quinn::Connection::new(connection)).await?;
         while let Some(request) = requests.accept().await? {

@@ -37,6 +37,7 @@ mod xdp;
 
 pub use admin::QuicpipeAdmin;
 pub use door::{QuicpipeDoor, QuicpipeSettings};
+pub use grants::TokenKeys;
 
 /// The listener's name.
 pub const NAME: &str = "quicpipe";

@@ -21,6 +21,9 @@ use crate::lifecycle::file_stamp::FileStamp;
 /// From the first packet of a connection to its last answer.
 pub(super) const CONNECTION_TIME: Duration = Duration::from_secs(10);
 
+/// The flow control window of a connection, in bytes.
+const WINDOW: u32 = 32 * 1024;
+
 /// How often the file is looked at.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
 
@@ -44,8 +47,11 @@ impl Tls {
         config.alpn_protocols = vec![b"h3".to_vec()];
         let mut transport = TransportConfig::default();
         transport.mtu_discovery_config(None).max_idle_timeout(Some(CONNECTION_TIME.try_into()?));
+        // HTTP/3 needs three unidirectional streams, and some clients open a fourth of a reserved type.
+        transport.max_concurrent_bidi_streams(4_u8.into()).max_concurrent_uni_streams(8_u8.into());
+        transport.stream_receive_window(WINDOW.into()).receive_window(WINDOW.into()).datagram_receive_buffer_size(None);
         let mut server = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(config)?));
-        server.transport_config(Arc::new(transport));
+        server.transport_config(Arc::new(transport)).incoming_buffer_size(WINDOW.into());
         Ok(server)
     }
 

@@ -14,7 +14,6 @@ use causeway_proto::turbo::kcp::opens_session;
 use causeway_proto::turbo::mesh::{Hello, SessionName};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
-use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
@@ -23,10 +22,10 @@ use super::metrics::Refused;
 use super::sessions::Sessions;
 use super::websocket;
 use crate::http::Site;
-use crate::lifecycle::runtimes::adopt;
-use crate::lifecycle::tasks::Tasks;
-use crate::limits::connections::{ConnectionGate, Permit};
-use crate::limits::turn::Turn;
+use crate::lifecycle::descriptors::Descriptor;
+use crate::limits::connections::Permit;
+use crate::listener::acceptor::{Acceptor, Admitted};
+use crate::protocol::websocket::{Upgrade, WebSocketService};
 use crate::transport::Transport;
 
 /// How long TLS and the first bytes may take together.
@@ -38,81 +37,67 @@ const UNKNOWN_MAX: Duration = Duration::from_secs(60);
 /// Room made for one read.
 const READ_LEN: usize = 2048;
 
-/// What connections arrive at.
-#[derive(Clone)]
-pub(super) struct ArrivalParts {
+/// Takes connections.
+pub(super) struct Arrival {
     /// `None`: the stock dialect, which has neither TLS nor keys.
     pub(super) tls: Option<TlsAcceptor>,
     /// What HTTP answers from.
     pub(super) site: Arc<Site>,
-    /// Who may connect.
-    pub(super) gate: Arc<ConnectionGate>,
+    pub(super) acceptor: Arc<Acceptor>,
     pub(super) sessions: Arc<Sessions>,
-    /// Where connections are sorted.
-    pub(super) control: Handle,
-    /// Whose reactor the sockets belong to.
-    pub(super) packet: Handle,
-    pub(super) tasks: Tasks,
 }
 
-/// Takes connections.
-pub(super) struct Arrival(ArrivalParts);
+impl WebSocketService for Arrival {
+    fn is_enabled(&self) -> bool {
+        self.tls.is_some() && self.sessions.live().is_on_derp_port
+    }
+
+    fn take_websocket(self: Arc<Self>, upgrade: Upgrade, client: SocketAddr, descriptor: Option<Descriptor>) {
+        let (arrival, metrics) = (Arc::clone(&self), self.sessions.metrics().clone());
+        let serve = move |permit| async move {
+            let begin = async {
+                let websocket = upgrade.accept("").await.map_err(|_| Refused::Http)?;
+                Ok((Transport::WebSocket(Box::new(websocket)), client, BytesMut::new()))
+            };
+            arrival.serve(begin, permit).await
+        };
+        self.acceptor.take_over(client, descriptor, serve, move |why| metrics.refused(why));
+    }
+}
 
 impl Arrival {
-    pub(super) fn new(parts: ArrivalParts) -> Arc<Self> {
-        Arc::new(Self(parts))
-    }
-
-    /// Takes a socket that was accepted.
+    /// Takes a socket from the Turbo Tunnel listener.
     pub(super) fn take(self: &Arc<Self>, socket: std::net::TcpStream, remote: SocketAddr) {
-        let ArrivalParts { gate, sessions, packet, tasks, control, .. } = &self.0;
-        let turn = match Turn::of(gate, remote.ip()) {
-            Ok(turn) => turn,
-            Err(refusal) => return sessions.metrics().refused(Refused::Limit(refusal)),
+        let (arrival, metrics) = (Arc::clone(self), self.sessions.metrics().clone());
+        let serve = move |socket, remote, admitted: Admitted| async move {
+            let permit = admitted.into_permit(remote).await?;
+            arrival.serve(arrival.decapsulate(socket, remote), permit).await
         };
-        let Ok(socket) = adopt(packet, socket) else {
-            return sessions.metrics().refused(Refused::Reactor);
-        };
-        let arrival = Arc::clone(self);
-        let serve = async move {
-            let ArrivalParts { sessions, tasks, .. } = &arrival.0;
-            let served = tasks.cancel.run_until_cancelled(arrival.serve(socket, remote, turn)).await;
-            if let Some(Err(why)) = served {
-                tracing::debug!(%remote, ?why, "carrier refused");
-                sessions.metrics().refused(why);
-            }
-        };
-        tasks.spawn_on(control, serve);
+        self.acceptor.accept(socket, remote, serve, move |why| metrics.refused(why));
     }
 
-    async fn serve(&self, socket: TcpStream, remote: SocketAddr, turn: Turn) -> Result<(), Refused> {
-        let permit = turn.taken().await.map_err(Refused::Limit)?;
-        let evicted = permit.evicted();
-        tokio::select! {
-            () = evicted.cancelled() => Err(Refused::Evicted),
-            // Apart, so that who waits for a turn holds little.
-            served = Box::pin(self.greet(socket, remote, permit)) => served,
-        }
+    async fn decapsulate(&self, socket: TcpStream, remote: SocketAddr) -> Result<Unwrapped, Refused> {
+        let Some(tls) = &self.tls else { return Ok((Transport::Plain(socket), remote, BytesMut::new())) };
+        let stream = tls.accept(socket).await.map_err(|error| {
+            tracing::debug!(%remote, %error, "TLS handshake of a carrier failed");
+            Refused::TlsFailed
+        })?;
+        websocket::unwrap(Transport::Tls(Box::new(stream)), remote, &self.site).await
     }
 
-    async fn greet(&self, socket: TcpStream, remote: SocketAddr, permit: Permit) -> Result<(), Refused> {
-        let begin = async {
-            let Some(tls) = &self.0.tls else { return Ok((Transport::Plain(socket), remote, BytesMut::new())) };
-            let stream = tls.accept(socket).await.map_err(|error| {
-                tracing::debug!(%remote, %error, "TLS handshake of a carrier failed");
-                Refused::TlsFailed
-            })?;
-            websocket::unwrap(Transport::Tls(Box::new(stream)), remote, &self.0.site).await
-        };
+    async fn serve(&self, begin: impl Future<Output = Result<Unwrapped, Refused>>, permit: Permit) -> Result<(), Refused> {
         let greeting = async {
             let (mut io, remote, mut received) = begin.await?;
-            let hello = read_hello(&mut io, &mut received, remote, self.0.tls.is_some()).await.map_err(|_| Refused::Silent)?;
+            let hello = read_hello(&mut io, &mut received, remote, self.tls.is_some()).await.map_err(|_| Refused::Silent)?;
             Ok::<_, Refused>((io, received, hello))
         };
         let (io, received, hello) = timeout(OPENING_DEADLINE, greeting).await.map_err(|_| Refused::Silent)??;
-        carry(&self.0.sessions, Box::new(io), received, hello, permit).await
+        carry(&self.sessions, Box::new(io), received, hello, permit).await
     }
 }
+
+/// A carrier's byte stream, its client's address, and what has been read from it.
+type Unwrapped = (Transport, SocketAddr, BytesMut);
 
 async fn read_hello(io: &mut Transport, received: &mut BytesMut, remote: SocketAddr, has_key: bool) -> io::Result<Hello> {
     loop {

@@ -9,7 +9,7 @@ use causeway_proto::turbo::dialect::{ClientId, DERP, is_service};
 use serde::{Deserialize, Serialize};
 use socket2::Type;
 
-use crate::config::{Check, Section, section};
+use crate::config::{Check, Cidr, Section, section};
 
 /// Most connections and sessions that one process can serve.
 const CONNECTIONS_MAX: u64 = 1_000_000;
@@ -26,13 +26,19 @@ section! {
     /// Turbo Tunnel: byte streams that survive the loss of the TCP connections carrying them. Used by
     /// `causeway turbo connect` and for tunnelled DERP (docs/protocols/turbo.md).
     pub struct TurboSection {
-        /// TCP address, such as "0.0.0.0:8443". Empty: off.
+        /// TCP address of a dedicated port, such as "0.0.0.0:8443". Empty: none.
         listen: String;
+        /// Networks of TCP load balancers in front of `listen`, as in [proxy_protocol].
+        proxy_protocol: Vec<String>;
+        /// Serve Turbo Tunnel on the DERP port, as a WebSocket at /turbo. This is implied if `listen` is set
+        /// and `clients` is not "everybody".
+        on_derp_port: bool = false;
         /// Services that clients may connect to, as NAME=HOST:PORT, such as "ssh=127.0.0.1:22". "echo"
         /// without an address is a built-in echo service for tests. The service `derp`, this node's DERP
         /// server, is always available, subject to [admission].
         services: Vec<String>, live: true;
         /// Clients that may use these services: their ids (from `causeway turbo id`), or "everybody".
+        /// Removing a client closes its streams.
         clients: Vec<String>, live: true;
         /// "causeway": TLS with this node's certificate, and clients identified by keys. "stock": for
         /// programs built on the Go modules kcp-go and smux, without TLS or keys, so only for trusted
@@ -57,7 +63,7 @@ section! {
         silence_seconds: u64 = 300, range: 1..=86_400, live: true;
         /// On shutdown, sessions migrate to other nodes. Their open streams keep using this node's
         /// connections to services for up to this long. The service manager's stop timeout must allow for
-        /// it.
+        /// it. `causeway node drain` gives them at least 30 seconds.
         drain_seconds: u64 = 0, range: 0..=3_600, live: true;
     }
 }
@@ -77,6 +83,8 @@ pub enum Dialect {
 pub struct Turbo {
     /// TCP address.
     pub listen: SocketAddr,
+    /// The load balancers in front of it.
+    pub balancers: Vec<Cidr>,
     /// What is spoken there.
     pub dialect: Dialect,
     /// Bytes that may wait in all sessions together.
@@ -92,6 +100,7 @@ pub struct Live {
     pub(super) services: Arc<BTreeMap<String, String>>,
     /// Who may use them; `None`: everybody.
     pub(super) clients: Option<Arc<HashSet<ClientId>>>,
+    pub(super) is_on_derp_port: bool,
     /// Connections, all together.
     pub connections: usize,
     /// Those of one source.
@@ -109,18 +118,24 @@ impl Section for TurboSection {
     type Settings = Option<Turbo>;
 
     fn settings(&self, check: &mut Check) -> Option<Turbo> {
-        let (services, clients) = (self.services(check), self.clients(check));
-        let listen = check.optional_listener("turbo.listen", Type::STREAM, &self.listen)?;
-        Some(Turbo {
-            listen,
-            dialect: self.dialect,
-            buffer_bytes_total: self.buffer_bytes_total,
-            live: self.live(services, clients),
-        })
+        let listen = check.optional_listener("turbo.listen", Type::STREAM, &self.listen);
+        // Validated also without a listener, because the DERP port may serve it.
+        let settings = self.served_at(listen.unwrap_or_else(|| ([0, 0, 0, 0], 0).into()), check);
+        listen.map(|_| settings)
     }
 }
 
 impl TurboSection {
+    /// The settings for clients that connect to `listen`: the protocol's own listener, or the DERP port.
+    pub(crate) fn served_at(&self, listen: SocketAddr, check: &mut Check) -> Turbo {
+        if self.on_derp_port && self.dialect == Dialect::Stock {
+            check.wrong("turbo.on_derp_port", "the \"stock\" dialect has no WebSocket form: use turbo.listen");
+        }
+        let live = self.live(self.services(check), self.clients(check));
+        let balancers = check.networks("turbo.proxy_protocol", &self.proxy_protocol);
+        Turbo { listen, balancers, dialect: self.dialect, buffer_bytes_total: self.buffer_bytes_total, live }
+    }
+
     fn services(&self, check: &mut Check) -> BTreeMap<String, String> {
         const FIELD: &str = "turbo.services";
         check.list_len(FIELD, self.services.len());
@@ -172,6 +187,8 @@ impl TurboSection {
     pub(super) fn live(&self, services: BTreeMap<String, String>, clients: Option<HashSet<ClientId>>) -> Live {
         Live {
             services: Arc::new(services),
+            // A firewall may be what protects a port that is open to everybody.
+            is_on_derp_port: self.on_derp_port || clients.is_some(),
             clients: clients.map(Arc::new),
             connections: self.connections,
             connections_per_source: self.connections_per_source,

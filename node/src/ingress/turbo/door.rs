@@ -2,29 +2,31 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use causeway_proto::presence::KeySpace;
+use causeway_proto::turbo::dialect::WEBSOCKET_PATH;
 use futures::future::BoxFuture;
 
 use super::NAME;
-use super::arrival::{Arrival, ArrivalParts};
+use super::arrival::Arrival;
 use super::config::{Dialect, Turbo};
 use super::elsewhere::CARRIER;
 use super::moving::{SESSION, STREAM};
 use super::sessions::{Sessions, SessionsParts};
-use crate::limits::connections::{ConnectionGate, ConnectionLimits};
+use crate::limits::connections::ConnectionLimits;
 use crate::listener::addresses::reached_at;
 use crate::listener::gate::Gate;
 use crate::listener::tcp::{BindError, Listener};
 use crate::protocol::context::NodeContext;
-use crate::protocol::contract::{Door, OpenDoor};
+use crate::protocol::contract::{Door, DrainPlan, OpenDoor};
 
 /// What the door needs of the configuration.
 #[derive(Debug)]
 pub struct TurboSettings {
     /// `[turbo]`.
     pub section: Turbo,
+    /// Whether `turbo.listen` is set.
+    pub has_listener: bool,
     /// `[limits]`, for the connections of this door.
     pub connections: ConnectionLimits,
 }
@@ -32,15 +34,14 @@ pub struct TurboSettings {
 /// The door, bound.
 #[derive(Debug)]
 pub struct TurboDoor {
-    listener: Listener,
+    /// `None`: it is served on the DERP port only.
+    listener: Option<Listener>,
     settings: TurboSettings,
 }
 
 /// The door, open.
-#[derive(Debug)]
 pub struct OpenTurboDoor {
-    gate: Arc<ConnectionGate>,
-    sessions: Arc<Sessions>,
+    arrival: Arc<Arrival>,
     /// Whether the listener takes connections.
     listening: Arc<Gate>,
 }
@@ -50,16 +51,16 @@ impl Door for TurboDoor {
     type Open = OpenTurboDoor;
 
     fn bind(settings: TurboSettings) -> Result<Self, BindError> {
-        Ok(Self { listener: Listener::bind("turbo.listen", settings.section.listen)?, settings })
+        let listener = settings.has_listener.then(|| Listener::bind("turbo.listen", settings.section.listen)).transpose()?;
+        Ok(Self { listener, settings })
     }
 
     fn listeners(&self) -> Vec<(&'static str, SocketAddr)> {
-        vec![(NAME, self.listener.local_addr())]
+        self.listener.iter().map(|listener| (NAME, listener.local_addr())).collect()
     }
 
     fn open(self, node: &mut NodeContext) -> anyhow::Result<OpenTurboDoor> {
-        let Self { listener, settings: TurboSettings { section, connections } } = self;
-        let gate = ConnectionGate::new(connections);
+        let Self { listener, settings: TurboSettings { section, connections, .. } } = self;
         let sessions = Sessions::new(SessionsParts {
             dialect: section.dialect,
             live: section.live,
@@ -81,42 +82,47 @@ impl Door for TurboDoor {
         node.protocols.add_streams(SESSION, move |stream, peer| taker.take_sessions(stream, peer.node_id))?;
         let taker = Arc::clone(&sessions);
         node.protocols.add_streams(STREAM, move |stream, _| taker.take_stream(stream))?;
+        node.streams.tolerate_pauses(STREAM);
         node.exporter.add(|registry| sessions.metrics().register(registry));
-        let arrival = Arrival::new(ArrivalParts {
-            tls: (section.dialect == Dialect::Causeway).then(|| node.tls.clone()),
-            site: Arc::clone(&node.site),
-            gate: Arc::clone(&gate),
-            sessions: Arc::clone(&sessions),
-            control: node.control.clone(),
-            packet: node.packet.clone(),
-            tasks: node.tasks.clone(),
-        });
-        let take = move |socket, remote| arrival.take(socket, remote);
-        let address = reached_at(listener.local_addr(), &node.advertise.host_name);
-        node.published.send_modify(|doors| drop(doors.insert(NAME.to_owned(), address)));
+        let tls = (section.dialect == Dialect::Causeway).then(|| node.tls.clone());
+        let mut acceptor = node.acceptor(NAME, connections, section.balancers);
+        if tls.is_some() {
+            acceptor.has_certificate = node.certificate_check();
+        }
+        let arrival = Arc::new(Arrival { tls, site: Arc::clone(&node.site), acceptor: Arc::new(acceptor), sessions });
+        if let Some(derp) = &arrival.sessions.derp {
+            derp.mount(WEBSOCKET_PATH, Arc::<Arrival>::downgrade(&arrival));
+        }
         // Sessions that are here may be carried while new ones are refused.
         let listening = Arc::<Gate>::default();
-        let (behind, cancel, accepts) = (Arc::clone(&listening), node.tasks.cancel.clone(), node.ports.accept(NAME));
-        node.tasks.spawn_on(&node.control, async move { listener.run_behind(&behind, cancel, accepts, take).await });
-        Ok(OpenTurboDoor { gate, sessions, listening })
+        if let Some(listener) = listener {
+            let address = reached_at(listener.local_addr(), &node.advertise.host_name);
+            node.published.send_modify(|doors| drop(doors.insert(NAME.to_owned(), address)));
+            let taker = Arc::clone(&arrival);
+            let take = move |socket, remote| taker.take(socket, remote);
+            let (behind, cancel, accepts) = (Arc::clone(&listening), node.tasks.cancel.clone(), node.ports.accept(NAME));
+            node.tasks.spawn_on(&node.control, async move { listener.run_behind(&behind, cancel, accepts, take).await });
+        }
+        Ok(OpenTurboDoor { arrival, listening })
     }
 }
 
 impl OpenDoor<TurboSettings> for OpenTurboDoor {
     fn reload(&self, settings: TurboSettings) {
-        self.gate.set_limits(settings.connections);
-        self.sessions.reload(settings.section.live);
+        self.arrival.acceptor.gate.set_limits(settings.connections);
+        self.arrival.sessions.reload(settings.section.live);
     }
 
-    fn let_go(&self, over: Duration) -> BoxFuture<'_, ()> {
+    fn let_go(&self, plan: DrainPlan) -> BoxFuture<'_, usize> {
         Box::pin(async move {
-            self.sessions.let_go(over).await;
+            let cut = self.arrival.sessions.let_go(plan).await;
             self.listening.set_for_clients(false);
+            cut
         })
     }
 
     fn take_again(&self) {
-        self.sessions.take_again();
+        self.arrival.sessions.take_again();
         self.listening.set_for_clients(true);
     }
 }

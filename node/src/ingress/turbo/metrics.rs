@@ -8,16 +8,15 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use crate::limits::connections;
+use crate::listener::refusal::RefusalReason;
 
 /// Why a connection was closed before it carried a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refused {
     /// A limit on connections.
     Limit(connections::Refusal),
-    /// The socket could not be handed to the runtime that serves it.
-    Reactor,
-    /// Closed to make room for others.
-    Evicted,
+    /// Refused by the acceptor for another reason.
+    Accept(RefusalReason),
     /// What a carrier begins with did not come in time, or the connection ended before.
     Silent,
     /// The TLS handshake failed.
@@ -38,12 +37,20 @@ pub(super) enum Refused {
     Ending,
 }
 
+impl From<RefusalReason> for Refused {
+    fn from(reason: RefusalReason) -> Self {
+        match reason {
+            RefusalReason::Limit(refusal) => Self::Limit(refusal),
+            reason => Self::Accept(reason),
+        }
+    }
+}
+
 impl Refused {
     const fn label(self) -> &'static str {
         match self {
             Self::Limit(refusal) => refusal.label(),
-            Self::Reactor => "reactor",
-            Self::Evicted => "evicted",
+            Self::Accept(reason) => reason.label(),
             Self::Silent => "silent",
             Self::TlsFailed => "tls_failed",
             Self::Http => "http",

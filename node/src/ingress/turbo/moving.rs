@@ -128,7 +128,7 @@ impl Sessions {
         self.begin(self.table.lock(), &offer.hello, session, driver, place);
         for (id, stream) in streams {
             let left = Left { session: offer.hello.session, stream: id };
-            self.spawn(Arc::clone(self).join_left(stream, left, from));
+            self.spawn(self.streams.track_future(Arc::clone(self).join_left(stream, left, from)));
         }
         Some(())
     }
@@ -139,7 +139,7 @@ impl Sessions {
         if ask(&mut service, &left.to_bytes()).await != Some(Answer::Taken) {
             return;
         }
-        // However it ends, both sides know.
+        // The frames of a checked stream pass through, so its ends notice a cut.
         match self.dialect {
             Dialect::Causeway => drop(copy_bidirectional(&mut stream, &mut service).await),
             Dialect::Stock => drop(join_stock(stream, service).await),

@@ -4,16 +4,19 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use causeway_client::turbo::{Io, Stream};
+use causeway_client::tunnel::Channel;
+use causeway_client::turbo::Stream;
+use causeway_proto::tunnel::CHECKED_PREFIX;
 use causeway_proto::turbo::dialect::{Answer, ClientId, DERP};
 use causeway_proto::turbo::mesh::Hello;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, copy_bidirectional, duplex, split};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, simplex, split};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::config::{Dialect, ECHO, Live};
 use super::metrics::Outcome;
 use super::sessions::Sessions;
+use crate::lifecycle::descriptors::Descriptor;
 use crate::transport::Transport;
 
 /// How long a stream may take to name its service: it may lie behind others.
@@ -26,10 +29,37 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 const ECHO_LEN: usize = 64 * 1024;
 
 impl Live {
-    /// Where a client gets by this name.
-    fn place(&self, name: &str, client: Option<&ClientId>) -> Option<&str> {
-        let is_let_in = self.clients.as_ref().is_none_or(|clients| client.is_some_and(|client| clients.contains(client)));
-        self.services.get(name).filter(|_| is_let_in).map(String::as_str)
+    fn admits(&self, client: Option<&ClientId>) -> bool {
+        self.clients.as_ref().is_none_or(|clients| client.is_some_and(|client| clients.contains(client)))
+    }
+}
+
+/// A connection to a service.
+enum Service {
+    Echo,
+    Socket(TcpStream, Descriptor),
+}
+
+impl Service {
+    async fn connect(place: &str) -> io::Result<Self> {
+        if place == ECHO {
+            return Ok(Self::Echo);
+        }
+        let descriptor = Descriptor::reserve().ok_or_else(|| io::Error::other("the limit on open files is reached"))?;
+        let socket = timeout(CONNECT_DEADLINE, TcpStream::connect(place)).await??;
+        socket.set_nodelay(true)?;
+        Ok(Self::Socket(socket, descriptor))
+    }
+
+    /// The service sees a reset unless both directions end in order.
+    async fn forward(self, channel: Channel<Stream>) -> io::Result<()> {
+        match self {
+            Self::Echo => {
+                let (from, to) = simplex(ECHO_LEN);
+                channel.forward(from, to).await
+            }
+            Self::Socket(mut socket, _descriptor) => channel.forward_socket(&mut socket).await,
+        }
     }
 }
 
@@ -52,31 +82,48 @@ impl Sessions {
     async fn serve_by_name(&self, mut stream: Stream, hello: &Hello) -> Result<(), Outcome> {
         let name = timeout(REQUEST_DEADLINE, read_name(&mut stream)).await;
         let name = name.map_err(|_| Outcome::Silent)?.map_err(|_| Outcome::Silent)?;
-        let live = self.live();
-        let (answer, outcome) = match (name.as_str(), &self.derp) {
-            (DERP, Some(derp)) => {
-                self.answer(&mut stream, Answer::Joined).await?;
-                derp.serve_tunnelled(Transport::Tunnel(Box::new(stream)), hello.remote).await;
-                return Ok(());
+        if let (DERP, Some(derp)) = (name.as_str(), &self.derp) {
+            self.answer(&mut stream, Answer::Joined).await?;
+            derp.serve_tunnelled(Transport::Tunnel(Box::new(stream)), hello.remote).await;
+            return Ok(());
+        }
+        let (name, is_checked) = name.strip_prefix(CHECKED_PREFIX).map_or((name.as_str(), false), |name| (name, true));
+        let service = match self.connect(name, hello.client.as_ref()).await {
+            Ok(service) => service,
+            Err((answer, outcome)) => {
+                drop(stream.write_u8(answer as u8).await);
+                return Err(outcome);
             }
-            (name, _) => match live.place(name, hello.client.as_ref()) {
-                Some(place) => match self.connect(place).await {
-                    Ok(mut service) => {
-                        self.answer(&mut stream, Answer::Joined).await?;
-                        // However it ends, both sides know.
-                        drop(copy_bidirectional(&mut stream, &mut service).await);
-                        return Ok(());
-                    }
-                    Err(error) => {
-                        tracing::info!(service = name, place, %error, "failed to connect to a Turbo Tunnel service");
-                        (Answer::Unreachable, Outcome::Unreachable)
-                    }
-                },
-                None => (Answer::Unknown, Outcome::Unknown),
-            },
         };
-        drop(stream.write_u8(answer as u8).await);
-        Err(outcome)
+        self.answer(&mut stream, Answer::Joined).await?;
+        let channel = if is_checked { Channel::Checked(stream) } else { Channel::Plain(stream) };
+        tokio::select! {
+            forwarded = service.forward(channel) => if let Err(error) = forwarded {
+                tracing::debug!(service = name, %error, "turbo stream failed");
+            },
+            () = self.removed(hello.client.as_ref()) => tracing::debug!(service = name, "closed the stream of a removed client"),
+        }
+        Ok(())
+    }
+
+    async fn connect(&self, name: &str, client: Option<&ClientId>) -> Result<Service, (Answer, Outcome)> {
+        let live = self.live();
+        let place = live.services.get(name).filter(|_| live.admits(client)).ok_or((Answer::Unknown, Outcome::Unknown))?;
+        Service::connect(place).await.map_err(|error| {
+            tracing::info!(service = name, place, %error, "failed to connect to a Turbo Tunnel service");
+            (Answer::Unreachable, Outcome::Unreachable)
+        })
+    }
+
+    /// Waits until `turbo.clients` no longer has the client.
+    async fn removed(&self, client: Option<&ClientId>) {
+        loop {
+            let reloaded = self.reloaded.notified();
+            if !self.live().admits(client) {
+                return;
+            }
+            reloaded.await;
+        }
     }
 
     async fn answer(&self, stream: &mut Stream, answer: Answer) -> Result<(), Outcome> {
@@ -87,31 +134,21 @@ impl Sessions {
 
     async fn serve_stock(&self, stream: Stream) -> Result<(), Outcome> {
         let live = self.live();
-        let place = live.services.values().next().ok_or(Outcome::Unknown)?;
-        let service = self.connect(place).await.map_err(|error| {
-            tracing::info!(place, %error, "failed to connect to the Turbo Tunnel service");
-            Outcome::Unreachable
-        })?;
+        let name = live.services.keys().next().ok_or(Outcome::Unknown)?;
+        let service = self.connect(name, None).await.map_err(|(_, outcome)| outcome)?;
         self.metrics().stream(Outcome::Joined);
-        drop(join_stock(stream, service).await);
-        Ok(())
-    }
-
-    async fn connect(&self, place: &str) -> io::Result<Box<dyn Io>> {
-        if place == ECHO {
-            let (near, far) = duplex(ECHO_LEN);
-            self.spawn(async move {
-                let (mut from, mut to) = split(far);
-                // Whoever gives up in the middle wants no more.
-                drop(copy(&mut from, &mut to).await);
-                drop(to.shutdown().await);
-            });
-            return Ok(Box::new(near));
+        match service {
+            Service::Echo => {
+                let (from, to) = simplex(ECHO_LEN);
+                drop(join_stock(stream, tokio::io::join(from, to)).await);
+            }
+            Service::Socket(mut socket, _descriptor) => {
+                if join_stock(stream, &mut socket).await.is_err() {
+                    drop(socket.set_zero_linger());
+                }
+            }
         }
-        let connected = timeout(CONNECT_DEADLINE, TcpStream::connect(place)).await;
-        let socket = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
-        socket.set_nodelay(true)?;
-        Ok(Box::new(socket))
+        Ok(())
     }
 }
 

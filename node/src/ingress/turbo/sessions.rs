@@ -27,6 +27,7 @@ use crate::lifecycle::tasks::Tasks;
 use crate::limits::places::{Place, Places, source_of};
 use crate::listener::gate::Gate;
 use crate::protocol::claims::Fleet;
+use crate::protocol::contract::DrainPlan;
 
 /// The key under which a session is claimed.
 pub(super) const fn key(session: &SessionName) -> ClaimKey {
@@ -92,6 +93,10 @@ pub(super) struct Sessions {
     pub(super) away: Mutex<HashMap<SessionName, Away>>,
     /// Counts sessions and streams.
     running: TaskTracker,
+    /// Counts streams alone, including those that only pass through.
+    pub(super) streams: TaskTracker,
+    /// The configuration has changed.
+    pub(super) reloaded: Notify,
     /// Ends streams that other nodes' sessions have here. Another one when sessions are taken again.
     pub(super) ending: ArcSwap<CancellationToken>,
 }
@@ -120,6 +125,8 @@ impl Sessions {
             news: Notify::new(),
             away: Mutex::default(),
             running: TaskTracker::new(),
+            streams: TaskTracker::new(),
+            reloaded: Notify::new(),
             ending: ArcSwap::default(),
         })
     }
@@ -132,9 +139,10 @@ impl Sessions {
         self.live.load_full()
     }
 
-    /// Goes on with other numbers. Sessions and streams that are here stay.
+    /// Applies changed settings. Sessions and streams stay, except the streams of clients that were removed.
     pub(super) fn reload(&self, live: Live) {
         self.live.store(Arc::new(live));
+        self.reloaded.notify_waiters();
     }
 
     /// The session, if it is here.
@@ -262,7 +270,7 @@ impl Sessions {
     async fn accept(self: Arc<Self>, session: Session, hello: Hello) {
         while let Some(stream) = session.accept().await {
             let serve = Arc::clone(&self).serve(stream, hello);
-            self.spawn(serve);
+            self.spawn(self.streams.track_future(serve));
         }
     }
 
@@ -275,15 +283,20 @@ impl Sessions {
         self.tasks.spawn_on(&self.packet, self.running.track_future(what));
     }
 
-    /// Gives sessions to other nodes. Their streams, and sessions that nobody takes, may go on for `over`, or for as long as the configuration
-    /// says; then they are ended.
-    pub(super) async fn let_go(self: &Arc<Self>, over: Duration) {
-        let by = Instant::now() + over.max(self.live.load().drain);
+    /// Gives sessions to other nodes. Their streams, and sessions that nobody takes, may go on until the deadline; then they are ended.
+    /// Returns how many streams that cut.
+    pub(super) async fn let_go(self: &Arc<Self>, plan: DrainPlan) -> usize {
+        let by = Instant::now() + plan.time_for_streams(self.live.load().drain);
         self.move_away(by.max(Instant::now() + MOVING_TIME)).await;
         let all: Vec<Carriers> = self.table.lock().values().map(|entry| entry.carriers.clone()).collect();
         self.running.close();
         all.iter().for_each(Carriers::leave);
-        if timeout_at(by, self.running.wait()).await.is_err() {
+        let is_late = timeout_at(by, self.running.wait()).await.is_err();
+        let streams = self.streams.len();
+        if streams > 0 {
+            tracing::warn!(streams, "closing Turbo Tunnel streams that are still open at the drain deadline");
+        }
+        if is_late {
             all.iter().for_each(Carriers::close);
             self.ending.load().cancel();
         }
@@ -295,6 +308,7 @@ impl Sessions {
             all.iter().for_each(|carriers| carriers.abort(SessionEnd::Closed));
         }
         self.away.lock().clear();
+        streams
     }
 
     /// Takes sessions again after they were let go.

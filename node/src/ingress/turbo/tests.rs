@@ -19,7 +19,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::arrival::{Arrival, ArrivalParts, carry};
+use super::arrival::{Arrival, carry};
 use super::config::{Dialect, Live, TurboSection};
 use super::metrics::Refused;
 use super::sessions::{Sessions, SessionsParts};
@@ -28,10 +28,12 @@ use crate::lifecycle::tasks::Tasks;
 use crate::limits::bucket::Rate;
 use crate::limits::config::Limits;
 use crate::limits::connections::{ConnectionGate, ConnectionLimits, Refusal};
+use crate::listener::acceptor::Acceptor;
 use crate::listener::gate::Gate;
 use crate::listener::metrics::IngressMetrics;
 use crate::listener::tcp::Listener;
 use crate::protocol::claims::Fleet;
+use crate::protocol::contract::DrainPlan;
 
 const PIPE_LEN: usize = 64 * 1024;
 
@@ -122,14 +124,17 @@ impl Open {
         let mut limits = connections();
         change(&mut limits);
         let (site, _maps) = site(Default::default());
-        let arrival = Arrival::new(ArrivalParts {
+        let arrival = Arc::new(Arrival {
             tls: None,
             site: Arc::new(site),
-            gate: ConnectionGate::new(limits),
+            acceptor: Arc::new(Acceptor::new(
+                "turbotunnel",
+                ConnectionGate::new(limits),
+                [&Handle::current(); 2],
+                &self.tasks,
+                &IngressMetrics::default(),
+            )),
             sessions: Arc::clone(&self.sessions),
-            control: Handle::current(),
-            packet: Handle::current(),
-            tasks: self.tasks.clone(),
         });
         let listener = Listener::bind("turbo.listen", (Ipv4Addr::LOCALHOST, 0).into()).expect("a free port");
         let listens = listener.local_addr();
@@ -390,7 +395,7 @@ async fn a_node_that_ends_lets_streams_end_and_takes_no_new_sessions() {
     door.accepting.set_for_clients(false);
     let began = Instant::now();
     let letting_go = async {
-        door.sessions.let_go(Duration::ZERO).await;
+        door.sessions.let_go(DrainPlan::default()).await;
         began.elapsed()
     };
     let meanwhile = async {

@@ -11,8 +11,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::metrics::Refused;
 use crate::http::Site;
 use crate::http::response::Response;
+use crate::protocol::websocket::Upgrade;
 use crate::transport::Transport;
-use crate::transport::websocket::{WebSocketStream, switching_protocols};
 
 /// How a request begins. No identifier of a session does.
 const GET: &[u8] = b"GET ";
@@ -49,10 +49,10 @@ pub(super) async fn unwrap(
         Ok(handshake) => handshake,
         Err(error) => return refuse(io, site, Response::error(error.status(), &error.to_string())).await,
     };
-    io.write_all(switching_protocols(&handshake, (site.clock)()).as_bytes()).await.map_err(|_| Refused::Silent)?;
-    io.flush().await.map_err(|_| Refused::Silent)?;
-    let stream = WebSocketStream::new(io, received).map_err(|_| Refused::Http)?;
-    Ok((Transport::WebSocket(Box::new(stream)), site.visitor(remote, &head).client, BytesMut::new()))
+    let client = site.visitor(remote, &head).client;
+    let stream =
+        Upgrade { io, buffered: received, head: Box::new(head), handshake }.accept("").await.map_err(|_| Refused::Http)?;
+    Ok((Transport::WebSocket(Box::new(stream)), client, BytesMut::new()))
 }
 
 async fn read_more(io: &mut Transport, received: &mut BytesMut) -> Result<(), Refused> {

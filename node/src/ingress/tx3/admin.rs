@@ -11,6 +11,12 @@ use super::relay::Relay;
 pub struct Tx3Admin(pub(super) Arc<Relay>);
 
 impl Tx3Admin {
+    /// Returns the digest of the certificate that invitations pin, once the relay has it.
+    #[must_use]
+    pub fn pinned_digest(&self) -> Option<CertDigest> {
+        *self.0.pinned.lock()
+    }
+
     /// Closes a target's registration and streams on this node. Returns whether it was registered.
     #[must_use]
     pub fn kick(&self, target: &CertDigest) -> bool {

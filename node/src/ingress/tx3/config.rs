@@ -10,8 +10,9 @@ use causeway_client::tx3::{Admitted, CertDigest, Dialect, Identity, Place, Stack
 use serde::{Deserialize, Serialize};
 use socket2::Type;
 
+use super::access::open_listener_warning;
 use super::rules::Limits;
-use crate::config::{Check, Section, optional_path, section};
+use crate::config::{Check, Cidr, Section, optional_path, section};
 
 /// Most targets, callers and streams that one process can serve.
 const CONNECTIONS_MAX: u64 = 1_000_000;
@@ -20,11 +21,15 @@ const CONNECTIONS_MAX: u64 = 1_000_000;
 const SECONDS_MAX: u64 = 30 * 24 * 3600;
 
 section! {
-    /// Relay for end-to-end encrypted byte streams to services (targets) behind NAT. Used by `causeway
-    /// tx3 expose` and by programs built on the tx3 crate (docs/protocols/tx3.md).
+    /// Relay for end-to-end encrypted byte streams to services (targets) behind NAT
+    /// (docs/protocols/tx3.md). `causeway tunnel enable` serves it on the DERP port to invited users,
+    /// with no setting here.
     pub struct Tx3Section {
-        /// TCP address, such as "0.0.0.0:7000". Empty: off.
+        /// TCP address for programs built on the tx3 crate, and for `causeway tx3 expose`, such as
+        /// "0.0.0.0:7000". [admission] does not apply to it; see `allow`. Empty: off.
         listen: String;
+        /// Networks of TCP load balancers in front of `listen`, as in [proxy_protocol].
+        proxy_protocol: Vec<String>;
         /// HOST:PORT that clients dial. Empty: advertise.host_name (or the listen address, if that is
         /// loopback) and the bound port.
         advertise: String;
@@ -35,18 +40,19 @@ section! {
         /// Protocol variant for upstream tx3 targets: "a" (the published crate) or "b" (its Git
         /// repository). Causeway's own targets work with either.
         dialect: StockDialect = StockDialect::A;
-        /// Certificate digests of the targets that may register. Empty: any target.
+        /// Certificate digests of the targets that may register without an invitation. Empty: any target.
         allow: Vec<String>, live: true;
         /// Maximum connections. `[limits]` applies to them as it does to DERP connections.
         connections: usize = 20_480, range: 1..=CONNECTIONS_MAX, live: true;
-        /// Maximum registered targets, in total and per source (IPv4 address or IPv6 /64).
+        /// Maximum registered targets, in total and per source (IPv4 address or IPv6 /64). The limit per
+        /// source does not apply to invited users.
         targets: usize = 320, range: 1..=CONNECTIONS_MAX, live: true;
         targets_per_source: usize = 4, range: 1..=CONNECTIONS_MAX, live: true;
         /// Maximum streams per target.
-        splices_per_target: usize = 64, range: 1..=CONNECTIONS_MAX, live: true;
+        splices_per_target: usize = 256, range: 1..=CONNECTIONS_MAX, live: true;
         /// Maximum initiators waiting for one target, and the limit per source that applies once half of
         /// those slots are in use.
-        waiting_per_target: usize = 16, range: 1..=10_000, live: true;
+        waiting_per_target: usize = 512, range: 1..=10_000, live: true;
         waiting_per_source: usize = 4, range: 1..=10_000, live: true;
         /// How long an initiator waits for the target to accept its connection.
         claim_ms: u64 = 20_000, range: 100..=600_000, live: true;
@@ -56,7 +62,7 @@ section! {
         /// Close a stream after it has been idle for this long. 0: never.
         idle_seconds: u64 = 3_600, range: 0..=SECONDS_MAX, live: true;
         /// How long open streams may continue on shutdown. The service manager's stop timeout must allow
-        /// for it.
+        /// for it. `causeway node drain` gives them at least 30 seconds.
         drain_seconds: u64 = 2, range: 0..=3_600, live: true;
     }
 }
@@ -76,6 +82,8 @@ pub enum StockDialect {
 pub struct Tx3 {
     /// TCP address.
     pub listen: SocketAddr,
+    /// The load balancers in front of it.
+    pub balancers: Vec<Cidr>,
     /// How clients reach it, if not by the node's name and the bound port.
     pub advertise: Option<Place>,
     /// Where the certificate of this node alone is kept, if it has one.
@@ -114,10 +122,27 @@ impl Section for Tx3Section {
     type Settings = Option<Tx3>;
 
     fn settings(&self, check: &mut Check) -> Option<Tx3> {
-        let advertise = self.advertise(check);
-        check.list_len("tx3.allow", self.allow.len());
-        let allow: BTreeSet<CertDigest> = check.parsed("tx3.allow", &self.allow).into_iter().collect();
-        let listen = check.optional_listener("tx3.listen", Type::STREAM, &self.listen)?;
+        let listen = check.optional_listener("tx3.listen", Type::STREAM, &self.listen);
+        if listen.is_none() {
+            // These apply on the DERP port too, or are mistakes in any case.
+            drop((self.advertise(check), self.allow(check)));
+        }
+        listen.map(|listen| self.served_at(listen, check))
+    }
+}
+
+impl Tx3 {
+    /// The warning to give if the listener is open although DERP is not.
+    pub(crate) fn warning(&self, is_admission_open: bool) -> Option<&'static str> {
+        open_listener_warning(&self.live.allow, is_admission_open)
+    }
+}
+
+impl Tx3Section {
+    /// The settings of a relay that clients reach at `listen`: its own listener, or the DERP port.
+    pub(crate) fn served_at(&self, listen: SocketAddr, check: &mut Check) -> Tx3 {
+        let (advertise, allow) = (self.advertise(check), self.allow(check));
+        let balancers = check.networks("tx3.proxy_protocol", &self.proxy_protocol);
         let identity_file = optional_path(&self.identity_file).unwrap_or_else(|| check.data_dir.join("tx3.pem"));
         // A missing file is made at start.
         let identity = if check.files.exists(&identity_file) {
@@ -127,14 +152,17 @@ impl Section for Tx3Section {
             None
         };
         let dialect = if self.dialect == StockDialect::A { Dialect::A } else { Dialect::B };
-        let allow = if allow.is_empty() { Admitted::Everybody } else { Admitted::These(Arc::new(allow)) };
         let (shares, is_wanted) = (check.has_mesh_key, !self.identity_file.is_empty());
         let identity_file = (is_wanted || identity.is_some() || !shares).then_some(identity_file);
-        Some(Tx3 { listen, advertise, identity_file, identity, shares, dialect, live: self.live(allow) })
+        Tx3 { listen, balancers, advertise, identity_file, identity, shares, dialect, live: self.live(allow) }
     }
-}
 
-impl Tx3Section {
+    fn allow(&self, check: &mut Check) -> Admitted {
+        check.list_len("tx3.allow", self.allow.len());
+        let allow: BTreeSet<CertDigest> = check.parsed("tx3.allow", &self.allow).into_iter().collect();
+        if allow.is_empty() { Admitted::Everybody } else { Admitted::These(Arc::new(allow)) }
+    }
+
     fn advertise(&self, check: &mut Check) -> Option<Place> {
         if self.advertise.is_empty() {
             return None;

@@ -7,11 +7,11 @@ use bytes::{BufMut, BytesMut};
 use causeway_proto::tx3::control::{ALL_CLEAR, REFUSED};
 use causeway_proto::tx3::{ControlDecoder, Dialect, Notice, Record, RefusalCode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::server::TlsStream;
 
 use super::mailbox::{Farewell, MailboxReceiver, Outgoing};
+use crate::transport::Transport;
 
 /// A target that takes nothing for so long is given up.
 const STALL_MAX: Duration = Duration::from_secs(10);
@@ -49,6 +49,7 @@ impl ControlEnd {
             Self::Io => "io",
             Self::Farewell(Farewell::Replaced) => "replaced",
             Self::Farewell(Farewell::NotAllowed) => "not_allowed",
+            Self::Farewell(Farewell::Revoked) => "revoked",
             Self::Farewell(Farewell::Kicked) => "kicked",
             Self::Farewell(Farewell::GoAway(_)) => "go_away",
         }
@@ -56,7 +57,7 @@ impl ControlEnd {
 }
 
 /// Closes a stream whose target is not registered; in our dialect with the reason.
-pub(super) async fn refuse(mut tls: Box<TlsStream<TcpStream>>, dialect: Dialect, code: RefusalCode) {
+pub(super) async fn refuse(mut tls: Box<TlsStream<Transport>>, dialect: Dialect, code: RefusalCode) {
     let mut output = BytesMut::new();
     if dialect == Dialect::C {
         output.put_u8(REFUSED);
@@ -68,7 +69,7 @@ pub(super) async fn refuse(mut tls: Box<TlsStream<TcpStream>>, dialect: Dialect,
 
 /// A control stream whose target is registered.
 pub(super) struct Control {
-    tls: Box<TlsStream<TcpStream>>,
+    tls: Box<TlsStream<Transport>>,
     dialect: Dialect,
     decoder: ControlDecoder,
     input: BytesMut,
@@ -76,7 +77,7 @@ pub(super) struct Control {
 }
 
 impl Control {
-    pub(super) fn new(tls: Box<TlsStream<TcpStream>>, dialect: Dialect) -> Self {
+    pub(super) fn new(tls: Box<TlsStream<Transport>>, dialect: Dialect) -> Self {
         Self { tls, dialect, decoder: ControlDecoder::new(dialect), input: BytesMut::new(), output: BytesMut::new() }
     }
 
@@ -155,13 +156,13 @@ impl Control {
     }
 }
 
-async fn send(tls: &mut TlsStream<TcpStream>, output: &mut BytesMut) -> io::Result<()> {
+async fn send(tls: &mut TlsStream<Transport>, output: &mut BytesMut) -> io::Result<()> {
     tls.write_all_buf(output).await?;
     tls.flush().await
 }
 
 /// Says the last, and closes.
-async fn end(tls: &mut TlsStream<TcpStream>, output: &mut BytesMut) -> io::Result<()> {
+async fn end(tls: &mut TlsStream<Transport>, output: &mut BytesMut) -> io::Result<()> {
     let last = async {
         send(tls, output).await?;
         tls.shutdown().await

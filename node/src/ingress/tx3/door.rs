@@ -2,31 +2,35 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use causeway_client::tx3::{Address, Identity, Place, Stack};
 use causeway_proto::presence::KeySpace;
+use causeway_proto::tunnel::TX3_PATH;
 use causeway_proto::tx3::AddressError;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join};
 
 use super::NAME;
+use super::access::AccessSettings;
 use super::admin::Tx3Admin;
 use super::config::Tx3;
 use super::fleet::HANDOVER;
 use super::identities::{Identities, Missing};
 use super::relay::{Relay, RelayParts};
 use super::served::Served;
+use crate::ingress::derp::frontend::Frontend;
 use crate::limits::connections::ConnectionLimits;
 use crate::listener::addresses::host_of;
 use crate::listener::tcp::{BindError, Listener};
 use crate::protocol::context::NodeContext;
-use crate::protocol::contract::{Door, OpenDoor};
+use crate::protocol::contract::{Door, DrainPlan, OpenDoor};
 
 /// What the door needs of the configuration.
 #[derive(Debug)]
 pub struct Tx3Settings {
     /// `[tx3]`.
     pub section: Tx3,
+    /// Who may register, besides what `[tx3]` says.
+    pub access: AccessSettings,
     /// `advertise.host_name`.
     pub host_name: String,
     /// `[limits]`, for the connections of this door.
@@ -36,7 +40,8 @@ pub struct Tx3Settings {
 /// The door, bound.
 #[derive(Debug)]
 pub struct Tx3Door {
-    listener: Listener,
+    /// `None`: the relay is served on the DERP port only.
+    listener: Option<Listener>,
     /// Of this node alone.
     own: Option<Identity>,
     settings: Tx3Settings,
@@ -52,7 +57,10 @@ impl Door for Tx3Door {
 
     fn bind(settings: Tx3Settings) -> Result<Self, BindError> {
         let section = &settings.section;
-        let listener = Listener::bind("tx3.listen", section.listen)?;
+        if !settings.access.has_listener {
+            return Ok(Self { listener: None, own: section.identity.clone(), settings });
+        }
+        let listener = Some(Listener::bind("tx3.listen", section.listen)?);
         let own = match (&section.identity, &section.identity_file) {
             (Some(identity), _) => Some(identity.clone()),
             (None, Some(file)) => Some(
@@ -65,56 +73,70 @@ impl Door for Tx3Door {
     }
 
     fn listeners(&self) -> Vec<(&'static str, SocketAddr)> {
-        vec![(NAME, self.listener.local_addr())]
+        self.listener.iter().map(|listener| (NAME, listener.local_addr())).collect()
     }
 
     fn open(self, node: &mut NodeContext) -> anyhow::Result<OpenTx3Door> {
         let Self { listener, own, settings } = self;
-        let place = settings.place(listener.local_addr())?;
+        let place = listener.as_ref().map(|listener| settings.place(listener.local_addr())).transpose()?;
+        let Tx3Settings { section, access, connections, .. } = settings;
         let relay = Relay::new(RelayParts {
-            dialect: settings.section.dialect,
-            connections: settings.connections,
-            live: settings.section.live,
-            control: node.control.clone(),
-            packet: node.packet.clone(),
-            tasks: node.tasks.clone(),
+            dialect: section.dialect,
+            acceptor: node.acceptor(NAME, connections, section.balancers),
+            live: section.live,
+            access,
+            ephemeral: Served::new(&Identity::generate()?)?,
             fleet: node.fleet(),
         });
-        node.handles.register(Tx3Admin(Arc::clone(&relay)));
-        // Asks for it, so that it is allowed before the first target comes.
-        if let Err(why) = node.claims.may_claim(KeySpace::Certificate) {
-            tracing::debug!(%why, "cannot claim tx3 targets yet; they are reachable through this node only");
-        }
-        let taker = Arc::clone(&relay);
-        node.protocols.add_streams(HANDOVER, move |stream, _| taker.take_call(stream))?;
-        node.exporter.add(|registry| relay.metrics().register(registry));
-        let taker = Arc::clone(&relay);
-        let take = move |socket, remote| taker.take(socket, remote);
-        let (accepting, cancel, accepts) = (Arc::clone(&node.accepting), node.tasks.cancel.clone(), node.ports.accept(NAME));
-        node.tasks.spawn_on(&node.control, async move { listener.run_behind(&accepting, cancel, accepts, take).await });
-        node.tasks.spawn_on(&node.control, Arc::clone(&relay).keep_time());
-        let (published, dialect) = (node.published.clone(), settings.section.dialect);
+        attach(&relay, node)?;
+        let (published, dialect) = (node.published.clone(), section.dialect);
         let publish = move |digest| {
-            let address = Address::new(Some(digest), place.clone()).in_dialect(dialect).to_string();
+            let Some(place) = place.clone() else { return };
+            let address = Address::new(Some(digest), place).in_dialect(dialect).to_string();
             published.send_if_modified(|doors| doors.insert(NAME.to_owned(), address.clone()) != Some(address));
         };
-        if let Some(own) = &own {
-            relay.serve_as(vec![Served::new(own)?]);
-            publish(own.digest());
-        }
-        if settings.section.shares {
-            let missing = Missing::default();
-            let why = Arc::clone(&missing);
-            node.health.add_warning(move || why.lock().iter().cloned().collect());
-            let fleet = node.tx3_identities.clone();
-            let identities = Identities { relay: Arc::clone(&relay), own, fleet, missing, publish };
-            let cancel = node.tasks.cancel.clone();
-            node.tasks.spawn_on(&node.control, async move {
-                cancel.run_until_cancelled(identities.keep()).await;
-            });
+        let (fleet, missing) = (section.shares.then(|| node.tx3_identities.clone()), Missing::default());
+        let why = Arc::clone(&missing);
+        node.health.add_warning(move || why.lock().iter().cloned().collect());
+        let identities = Identities { relay: Arc::clone(&relay), own, own_file: section.identity_file, fleet, missing, publish };
+        identities.serve(&[]);
+        let (cancel, followed, tunnels) = (node.tasks.cancel.clone(), Arc::clone(&relay), node.tunnels.clone());
+        node.tasks.spawn_on(&node.control, async move {
+            cancel.run_until_cancelled(join(identities.keep(), followed.access.follow(tunnels))).await;
+        });
+        if let Some(listener) = listener {
+            listen(listener, &relay, node);
         }
         Ok(OpenTx3Door(relay))
     }
+}
+
+/// Connects the relay to the node's operator API, mesh port, DERP port, metrics and health.
+fn attach(relay: &Arc<Relay>, node: &mut NodeContext) -> anyhow::Result<()> {
+    node.handles.register(Tx3Admin(Arc::clone(relay)));
+    let taker = Arc::clone(relay);
+    node.protocols.add_streams(HANDOVER, move |stream, _| taker.take_call(stream))?;
+    node.streams.tolerate_pauses(HANDOVER);
+    if let Some(derp) = node.handles.get::<Arc<Frontend>>() {
+        derp.mount(TX3_PATH, Arc::<Relay>::downgrade(relay));
+    }
+    node.exporter.add(|registry| relay.metrics().register(registry));
+    let watched = Arc::downgrade(relay);
+    node.health
+        .add_warning(move || watched.upgrade().and_then(|relay| relay.access.warning()).map(str::to_owned).into_iter().collect());
+    node.tasks.spawn_on(&node.control, Arc::clone(relay).keep_time());
+    Ok(())
+}
+
+fn listen(listener: Listener, relay: &Arc<Relay>, node: &NodeContext) {
+    // Asks for it, so that it is allowed before the first target comes.
+    if let Err(why) = node.claims.may_claim(KeySpace::Certificate) {
+        tracing::debug!(%why, "cannot claim tx3 targets yet; they are reachable through this node only");
+    }
+    let taker = Arc::clone(relay);
+    let take = move |socket, remote| taker.take(socket, remote);
+    let (accepting, cancel, accepts) = (Arc::clone(&node.accepting), node.tasks.cancel.clone(), node.ports.accept(NAME));
+    node.tasks.spawn_on(&node.control, async move { listener.run_behind(&accepting, cancel, accepts, take).await });
 }
 
 impl Tx3Settings {
@@ -127,11 +149,11 @@ impl Tx3Settings {
 
 impl OpenDoor<Tx3Settings> for OpenTx3Door {
     fn reload(&self, settings: Tx3Settings) {
-        self.0.reload(settings.connections, settings.section.live);
+        self.0.reload(settings.connections, settings.section.live, settings.access);
     }
 
-    fn let_go(&self, over: Duration) -> BoxFuture<'_, ()> {
-        Box::pin(self.0.let_go(over))
+    fn let_go(&self, plan: DrainPlan) -> BoxFuture<'_, usize> {
+        Box::pin(self.0.let_go(plan))
     }
 
     fn take_again(&self) {

@@ -1,5 +1,6 @@
 //! The relay's certificates: the one that all nodes of the fleet share, and perhaps one of this node's own (`tx3.md` section 5.2).
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,9 @@ use super::served::Served;
 /// Between attempts to give the fleet a certificate.
 const OFFER_PAUSE: Duration = Duration::from_millis(500);
 
+/// Between attempts to load or create the node's own certificate.
+const FILE_RETRY_PAUSE: Duration = Duration::from_secs(5);
+
 /// Attempts that may fail before operators hear of it: a fleet that has just formed needs a moment.
 const FAILURES_QUIET: u32 = 20;
 
@@ -26,43 +30,76 @@ pub(super) struct Identities<Publish> {
     pub(super) relay: Arc<Relay>,
     /// Of this node alone.
     pub(super) own: Option<Identity>,
-    pub(super) fleet: Secrets,
+    /// Where `own` is created once it is needed.
+    pub(super) own_file: Option<PathBuf>,
+    /// `None` on a node without a mesh key.
+    pub(super) fleet: Option<Secrets>,
     pub(super) missing: Missing,
     /// Tells by which one the relay is to be named from now on.
     pub(super) publish: Publish,
 }
 
 impl<Publish: Fn(CertDigest)> Identities<Publish> {
-    /// Serves whatever the fleet has, and gives it a certificate if it has none.
+    /// Provides the certificates as soon as the relay is in use. A node that serves no tunnels stores none.
     pub(super) async fn keep(mut self) {
+        self.relay.access.until_in_use().await;
+        while let (None, Some(file)) = (&self.own, &self.own_file) {
+            match Identity::load_or_make(file) {
+                Ok(own) => self.own = Some(own),
+                Err(why) => {
+                    self.report_missing(why);
+                    sleep(FILE_RETRY_PAUSE).await;
+                }
+            }
+        }
+        match self.fleet.take() {
+            Some(fleet) => self.follow(fleet).await,
+            None => {
+                self.serve(&[]);
+                *self.relay.pinned.lock() = self.own.as_ref().map(Identity::digest);
+            }
+        }
+    }
+
+    /// Serves this node's own certificate and the `shared` ones.
+    pub(super) fn serve(&self, shared: &[Identity]) {
+        self.relay.serve_as(self.own.iter().chain(shared).map(Served::new).filter_map(Result::ok).collect());
+        // The newest is the one that is to stay.
+        if let Some(named) = shared.last().or(self.own.as_ref()) {
+            (self.publish)(named.digest());
+            *self.missing.lock() = None;
+        }
+    }
+
+    fn report_missing(&self, why: impl std::fmt::Display) {
+        *self.missing.lock() = Some(format!("the tx3 relay has no certificate, so no target can register: {why}"));
+    }
+
+    /// Serves whatever the fleet has, and gives it a certificate if it has none.
+    async fn follow(&self, mut fleet: Secrets) {
         let mut failures = 0;
         loop {
-            let known = self.fleet.known();
+            let known = fleet.known();
             let shared: Vec<Identity> =
                 known.iter().flatten().filter_map(|secret| Identity::from_pem(&secret.value).ok()).collect();
-            let served = self.own.iter().chain(&shared).map(Served::new).filter_map(Result::ok).collect();
-            self.relay.serve_as(served);
-            // The newest is the one that is to stay.
-            if let Some(named) = shared.last().or(self.own.as_ref()) {
-                (self.publish)(named.digest());
-                *self.missing.lock() = None;
-            }
-            let offered = if known.is_some_and(|known| known.is_empty()) { self.offer().await } else { Ok(()) };
+            self.serve(&shared);
+            *self.relay.pinned.lock() = shared.last().map(Identity::digest);
+            let offered = if known.is_some_and(|known| known.is_empty()) { self.offer(&fleet).await } else { Ok(()) };
             failures = if offered.is_err() { failures + 1 } else { 0 };
             if let (Err(why), None, FAILURES_QUIET..) = (offered, &self.own, failures) {
-                *self.missing.lock() = Some(format!("the tx3 relay has no certificate, so no target can register: {why}"));
+                self.report_missing(why);
             }
             tokio::select! {
-                () = self.fleet.changed() => {}
+                () = fleet.changed() => {}
                 () = sleep(OFFER_PAUSE), if failures > 0 => {}
             }
         }
     }
 
-    async fn offer(&self) -> Result<(), AdminError> {
+    async fn offer(&self, fleet: &Secrets) -> Result<(), AdminError> {
         let made = || Identity::generate().map_err(|error| AdminError::Unavailable(error.to_string()));
         let identity = self.own.clone().map_or_else(made, Ok)?;
         let value = Zeroizing::new(identity.expose_pem().as_bytes().to_vec());
-        self.fleet.put_first(&Secret { name: identity.digest().to_string(), value }).await
+        fleet.put_first(&Secret { name: identity.digest().to_string(), value }).await
     }
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Queued notices per target. Further connections to the target are refused.
-const NOTICES_MAX: usize = 64;
+const NOTICES_MAX: usize = 1024;
 
 /// Why the relay ends a control stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +18,8 @@ pub(super) enum Farewell {
     Replaced,
     /// Its certificate may not register any more.
     NotAllowed,
+    /// Its invitation or token is no longer valid.
+    Revoked,
     /// An operator sent the target away.
     Kicked,
     /// The relay ends; streams may go on for so long.
@@ -29,6 +31,7 @@ impl Farewell {
         match self {
             Self::Replaced => Record::Refused(RefusalCode::REPLACED),
             Self::NotAllowed => Record::Refused(RefusalCode::NOT_ALLOWED),
+            Self::Revoked => Record::Refused(RefusalCode::CREDENTIAL_REJECTED),
             Self::Kicked => Record::GoAway { grace_ms: 0, reason: "an operator disconnected this target".to_owned() },
             Self::GoAway(grace) => Record::GoAway {
                 grace_ms: u32::try_from(grace.as_millis()).unwrap_or(u32::MAX),

@@ -10,16 +10,15 @@ use super::control::ControlEnd;
 use super::rules::Refusal;
 use super::splice::Parted;
 use crate::limits::connections;
+use crate::listener::refusal::RefusalReason;
 
 /// Why a connection was closed before it was a target's or joined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refused {
     /// A limit on connections.
     Limit(connections::Refusal),
-    /// The socket could not be handed to the runtime that serves it.
-    Reactor,
-    /// Closed to make room for others.
-    Evicted,
+    /// Refused by the acceptor for another reason.
+    Accept(RefusalReason),
     /// The first 32 bytes did not come in time, or the connection ended before.
     Silent,
     /// Nobody here is known by them.
@@ -30,6 +29,10 @@ pub(super) enum Refused {
     TlsTimeout,
     /// The target's certificate may not register.
     NotAllowed,
+    /// The target's invitation or token is not valid.
+    Credential,
+    /// The target has none, and needs one.
+    NoCredential,
     /// A rule of the relay.
     Rule(Refusal),
     /// The target does not take what it is told.
@@ -42,17 +45,27 @@ pub(super) enum Refused {
     Ending,
 }
 
+impl From<RefusalReason> for Refused {
+    fn from(reason: RefusalReason) -> Self {
+        match reason {
+            RefusalReason::Limit(refusal) => Self::Limit(refusal),
+            reason => Self::Accept(reason),
+        }
+    }
+}
+
 impl Refused {
     const fn label(self) -> &'static str {
         match self {
             Self::Limit(refusal) => refusal.label(),
-            Self::Reactor => "reactor",
-            Self::Evicted => "evicted",
+            Self::Accept(reason) => reason.label(),
             Self::Silent => "silent",
             Self::Unknown | Self::Rule(Refusal::Unknown) => "unknown",
             Self::TlsFailed => "tls_failed",
             Self::TlsTimeout => "tls_timeout",
             Self::NotAllowed => "not_allowed",
+            Self::Credential => "credential",
+            Self::NoCredential => "no_credential",
             Self::Rule(Refusal::Targets) => "targets",
             Self::Rule(Refusal::TargetsOfSource) => "targets_of_source",
             Self::Rule(Refusal::WaitingForTarget) => "waiting_for_target",
@@ -142,7 +155,7 @@ impl Tx3Metrics {
             Some(Parted::Finished) => "finished",
             Some(Parted::Io) => "io",
             Some(Parted::Idle) => "idle",
-            // The node ends, or lets everybody go.
+            // By a drain, a shutdown, a kick or a revocation.
             None => "cut",
         };
         self.splices_ended.get_or_create(&Reason { reason }).inc();

@@ -5,6 +5,7 @@
 //! | [`config`] | the options, and the relay's certificate |
 //! | `door` | the listener, and letting everybody go |
 //! | `relay` | from an accepted socket to what it is for |
+//! | `access` | who may register: allow list, invitations and tokens |
 //! | `rules` | who is registered, waits, and may be joined: pure |
 //! | `admin` | what operators do |
 //! | `identities` | the relay's certificates |
@@ -13,6 +14,7 @@
 //! | `splice`, `pipe`, `pace` | two connections joined, by the kernel where it can, and how fast |
 //! | `metrics` | what is counted |
 
+mod access;
 mod admin;
 pub mod config;
 mod control;
@@ -30,6 +32,7 @@ mod splice;
 #[cfg(test)]
 mod tests;
 
+pub use access::AccessSettings;
 pub use admin::Tx3Admin;
 pub use door::{Tx3Door, Tx3Settings};
 

@@ -9,6 +9,8 @@ use rustix::pipe::{PipeFlags, SpliceFlags, pipe_with, splice};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
+use crate::lifecycle::descriptors::Descriptor;
+
 /// Most bytes moved at once. A pipe takes less if they came in many small packets.
 const MOVE_LEN: usize = 256 * 1024;
 
@@ -21,18 +23,20 @@ const FLAGS: SpliceFlags = SpliceFlags::MOVE.union(SpliceFlags::NONBLOCK);
 struct Pipe {
     out: OwnedFd,
     into: OwnedFd,
+    _reserved: (Descriptor, Descriptor),
 }
 
 /// Empty ones, for whoever moves bytes next: streams are many, and most of them wait.
 static EMPTY: Mutex<Vec<Pipe>> = Mutex::new(Vec::new());
 
 impl Pipe {
-    fn take() -> io::Result<Self> {
+    fn take() -> Option<Self> {
         if let Some(pipe) = EMPTY.lock().pop() {
-            return Ok(pipe);
+            return Some(pipe);
         }
-        let (out, into) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)?;
-        Ok(Self { out, into })
+        let _reserved = Descriptor::reserve().zip(Descriptor::reserve())?;
+        let (out, into) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK).ok()?;
+        Some(Self { out, into, _reserved })
     }
 
     fn give_back(self) {
@@ -48,7 +52,7 @@ impl Pipe {
 pub(super) async fn pass(from: &TcpStream, to: &TcpStream) -> io::Result<Option<usize>> {
     loop {
         from.readable().await?;
-        let Ok(pipe) = Pipe::take() else { return Ok(None) };
+        let Some(pipe) = Pipe::take() else { return Ok(None) };
         let moved = from.try_io(Interest::READABLE, || Ok(splice(from, None, &pipe.into, None, MOVE_LEN, FLAGS)?));
         let mut left = match moved {
             Ok(len) => len,

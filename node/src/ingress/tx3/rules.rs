@@ -72,7 +72,7 @@ pub(super) struct Claimed<C> {
 #[derive(Debug)]
 struct Registered<T> {
     generation: u64,
-    source: IpAddr,
+    source: Option<IpAddr>,
     told: T,
 }
 
@@ -153,8 +153,14 @@ impl<T, C> Rules<T, C> {
     }
 
     /// Registers a target. The newest one wins, and takes over who waits. One that comes back takes no second place.
-    pub(super) fn register(&mut self, digest: CertDigest, source: IpAddr, told: T) -> Result<Registration<T>, Refusal> {
-        let source = source_of(source);
+    /// Without a `source`, the limit per source does not apply.
+    pub(super) fn register(
+        &mut self,
+        digest: CertDigest,
+        source: impl Into<Option<IpAddr>>,
+        told: T,
+    ) -> Result<Registration<T>, Refusal> {
+        let source = source.into().map(source_of);
         let before = self.targets.get(&digest).and_then(|target| target.registered.as_ref());
         let others = self.registered - usize::from(before.is_some());
         let of_source = self.targets.values().filter_map(|target| target.registered.as_ref());
@@ -163,7 +169,7 @@ impl<T, C> Rules<T, C> {
         if others >= self.limits.targets {
             return Err(Refusal::Targets);
         }
-        if of_source >= self.limits.targets_per_source {
+        if source.is_some() && of_source >= self.limits.targets_per_source {
             return Err(Refusal::TargetsOfSource);
         }
         self.last_generation += 1;

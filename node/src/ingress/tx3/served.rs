@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use causeway_client::tx3::{Admitted, CertDigest, Identity, TlsProfile};
+use causeway_proto::tunnel::CREDENTIAL_ALPN;
 use causeway_proto::tx3::control::ALPN;
 use rustls::ServerConfig;
 
@@ -19,7 +20,7 @@ impl Served {
     /// The TLS library refuses the certificate.
     pub(super) fn new(identity: &Identity) -> Result<Self, rustls::Error> {
         let profile = TlsProfile::new(identity.clone());
-        let tls = [profile.server(Admitted::Everybody, &[ALPN])?, profile.server(Admitted::Everybody, &[])?];
+        let tls = [profile.server(Admitted::Everybody, &[CREDENTIAL_ALPN, ALPN])?, profile.server(Admitted::Everybody, &[])?];
         Ok(Self { digest: identity.digest(), tls })
     }
 }

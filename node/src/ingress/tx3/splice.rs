@@ -5,14 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use causeway_client::turbo::Io;
 use prometheus_client::metrics::counter::Counter;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::either::Either;
 
 use super::pace::Pace;
 use super::pipe::pass;
+use crate::transport::Transport;
 
 /// Bytes that are on the way in one direction, beside what the kernel holds. Nothing more is read until they are written.
 const BUFFER_LEN: usize = 32 * 1024;
@@ -44,13 +47,49 @@ pub(super) enum Parted {
     Idle,
 }
 
+/// One of the two connections of a stream.
+pub(super) enum Leg {
+    /// The kernel can move its bytes.
+    Socket(TcpStream),
+    /// A WebSocket, or a stream to another node.
+    Layered(Box<dyn Io>),
+}
+
+type Layered<'a> = &'a mut Box<dyn Io>;
+type Halves<'a> =
+    (Either<ReadHalf<'a>, tokio::io::ReadHalf<Layered<'a>>>, Either<WriteHalf<'a>, tokio::io::WriteHalf<Layered<'a>>>);
+
+impl Leg {
+    fn halves(&mut self) -> Halves<'_> {
+        match self {
+            Self::Socket(socket) => {
+                let (from, to) = socket.split();
+                (Either::Left(from), Either::Left(to))
+            }
+            Self::Layered(io) => {
+                let (from, to) = tokio::io::split(io);
+                (Either::Right(from), Either::Right(to))
+            }
+        }
+    }
+}
+
+impl From<Transport> for Leg {
+    fn from(io: Transport) -> Self {
+        match io {
+            Transport::Plain(socket) => Self::Socket(socket),
+            io => Self::Layered(Box::new(io)),
+        }
+    }
+}
+
 /// Joins them until both have ended, or one has broken. What one side has ended the other one learns, and may go on.
-pub(super) async fn splice(mut target: TcpStream, mut caller: TcpStream, flow: &Flow) -> Parted {
-    join(target.split(), caller.split(), flow).await
+pub(super) async fn splice(mut target: Leg, mut caller: Leg, flow: &Flow) -> Parted {
+    join(target.halves(), caller.halves(), flow).await
 }
 
 /// A stream's end, and the socket that it is if nothing lies between.
-pub(super) trait End: Unpin {
+trait End: Unpin {
     /// Bytes from or to it can stay in the kernel.
     fn socket(&self) -> Option<&TcpStream> {
         None
@@ -73,8 +112,17 @@ impl End for WriteHalf<'_> {
 impl<S> End for tokio::io::ReadHalf<S> {}
 impl<S> End for tokio::io::WriteHalf<S> {}
 
+impl<L: End, R: End> End for Either<L, R> {
+    fn socket(&self) -> Option<&TcpStream> {
+        match self {
+            Self::Left(end) => end.socket(),
+            Self::Right(end) => end.socket(),
+        }
+    }
+}
+
 /// As [`splice`], of any connections in halves.
-pub(super) async fn join<R1, W1, R2, W2>(target: (R1, W1), caller: (R2, W2), flow: &Flow) -> Parted
+async fn join<R1, W1, R2, W2>(target: (R1, W1), caller: (R2, W2), flow: &Flow) -> Parted
 where
     R1: AsyncRead + End,
     W1: AsyncWrite + End,
@@ -211,7 +259,7 @@ mod tests {
                 first.read_to_string(&mut answer).await.expect("read to the end");
                 assert_eq!(answer, "answer");
             };
-            let (parted, ()) = tokio::join!(splice(for_target, for_caller, &flow), talk);
+            let (parted, ()) = tokio::join!(splice(Leg::Socket(for_target), Leg::Socket(for_caller), &flow), talk);
             assert_eq!(parted, Parted::Finished);
             let [to_target, to_caller] = flow.written.map(|count| count.get());
             assert_eq!(to_target + to_caller, 1_000_006);
@@ -276,7 +324,7 @@ mod tests {
         socket2::SockRef::from(&target).set_linger(Some(Duration::ZERO)).expect("set");
         drop(target);
         let flow = flow(0, 0, HOUR);
-        let parted = splice(for_target, for_caller, &flow).await;
+        let parted = splice(Leg::Socket(for_target), Leg::Socket(for_caller), &flow).await;
         assert_eq!(parted, Parted::Io);
         assert_eq!(caller.read(&mut [0]).await.expect("closed"), 0);
     }

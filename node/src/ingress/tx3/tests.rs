@@ -19,13 +19,15 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use super::access::AccessSettings;
 use super::config::Tx3Section;
 use super::metrics::Refused;
-use super::relay::{KEEPALIVE_IDLE, KEEPALIVE_PROBES, Relay, RelayParts, prepare};
+use super::relay::{Relay, RelayParts};
 use super::served::Served;
 use crate::lifecycle::tasks::Tasks;
 use crate::limits::config::Limits;
-use crate::limits::connections::ConnectionLimits;
+use crate::limits::connections::{ConnectionGate, ConnectionLimits};
+use crate::listener::acceptor::Acceptor;
 use crate::listener::metrics::IngressMetrics;
 use crate::listener::tcp::Listener;
 use crate::protocol::claims::Fleet;
@@ -58,8 +60,10 @@ impl Open {
         let mut connections = ConnectionLimits { total: options.connections, ..ConnectionLimits::new(&Limits::default(), 2) };
         change(&mut connections);
         let live = options.live(Admitted::Everybody);
-        let (control, packet) = (Handle::current(), Handle::current());
-        let parts = RelayParts { dialect, connections, live, control, packet, tasks: tasks.clone(), fleet };
+        let acceptor =
+            Acceptor::new("tx3", ConnectionGate::new(connections), [&Handle::current(); 2], &tasks, &IngressMetrics::default());
+        let ephemeral = Served::new(&self::identity()).expect("a certificate");
+        let parts = RelayParts { dialect, acceptor, live, access: AccessSettings::default(), ephemeral, fleet };
         let relay = Relay::new(parts);
         relay.serve_as(vec![Served::new(&identity).expect("a certificate")]);
         let listener = Listener::bind("tx3.listen", (Ipv4Addr::LOCALHOST, 0).into()).expect("a free port");
@@ -135,25 +139,4 @@ async fn closed_in_silence(stream: &mut (impl AsyncReadExt + Unpin)) {
 
 fn identity() -> Identity {
     Identity::generate().expect("made")
-}
-
-#[tokio::test]
-async fn sockets_have_the_keepalive_of_stock_relays_and_no_delay() {
-    let listener = Listener::bind("tx3.listen", (Ipv4Addr::LOCALHOST, 0).into()).expect("a free port");
-    let _client = TcpStream::connect(listener.local_addr()).await.expect("connected");
-    let (accepted, mut sockets) = tokio::sync::mpsc::channel(1);
-    let run = listener.run(Default::default(), IngressMetrics::default().accept("tx3"), move |socket, _| {
-        accepted.try_send(socket).expect("room");
-    });
-    let socket = tokio::select! {
-        () = run => panic!("it goes on"),
-        socket = sockets.recv() => socket.expect("accepted"),
-    };
-    prepare(&socket).expect("options");
-    let socket = socket2::SockRef::from(&socket);
-    assert!(socket.keepalive().expect("read") && socket.tcp_nodelay().expect("read"));
-    let keepalive = (socket.tcp_keepalive_time(), socket.tcp_keepalive_interval(), socket.tcp_keepalive_retries());
-    let seven = Duration::from_secs(7);
-    assert_eq!((keepalive.0.expect("read"), keepalive.1.expect("read"), keepalive.2.expect("read")), (seven, seven, 3));
-    assert_eq!((KEEPALIVE_IDLE, KEEPALIVE_PROBES), (seven, 3));
 }

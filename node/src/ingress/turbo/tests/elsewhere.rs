@@ -130,7 +130,9 @@ async fn a_session_goes_to_another_node_and_its_stream_still_reaches_the_service
 
     a.door.accepting.set_for_clients(false);
     let sessions = Arc::clone(&a.door.sessions);
-    let letting_go = a.door.tasks.spawn_on(&Handle::current(), async move { sessions.let_go(DEADLINE).await });
+    let letting_go = a.door.tasks.spawn_on(&Handle::current(), async move {
+        sessions.let_go(DrainPlan { grace: DEADLINE, ..DrainPlan::default() }).await
+    });
     within(carried).await.expect("joined").expect("its session has moved");
     until(|| (a.door.sessions.count(), b.door.sessions.count()) == (0, 1)).await;
     let (near, _carried) = b.door.connect(id, owner);
@@ -172,7 +174,7 @@ async fn a_stream_ends_in_good_order_when_its_node_cannot_wait() {
         socket.write_all(b"last words").await.expect("written");
         drop(socket);
     };
-    within(async { tokio::join!(a.door.sessions.let_go(Duration::ZERO), serve) }).await;
+    within(async { tokio::join!(a.door.sessions.let_go(DrainPlan::default()), serve) }).await;
     let (near, _carried) = b.door.connect(id, owner);
     b.door.carry(&session, near);
     let mut heard = String::new();
@@ -198,6 +200,7 @@ async fn a_session_that_no_other_node_takes_goes_on_and_ends_with_its_streams() 
         stream.write_all(b"nothing").await.expect("taken");
         stream.read_u8().await.expect("an answer")
     };
-    let ((), answer) = within(async { tokio::join!(a.door.sessions.let_go(DEADLINE), talk) }).await;
+    let (_, answer) =
+        within(async { tokio::join!(a.door.sessions.let_go(DrainPlan { grace: DEADLINE, ..DrainPlan::default() }), talk) }).await;
     assert_eq!((answer, a.door.sessions.count(), b.door.sessions.count()), (Answer::Unknown as u8, 0, 1));
 }

@@ -79,7 +79,7 @@ async fn callers_count_as_long_as_they_are_connected() {
 
 #[tokio::test]
 async fn one_source_that_calls_and_never_answers_keeps_no_other_away() {
-    let open = Open::new(Tx3Section::default());
+    let open = Open::new(Tx3Section { waiting_per_target: 16, ..Tx3Section::default() });
     let target = Peer::new(identity()).expect("a peer");
     let mut inbound = target.bind(&open.address()).await.expect("registered");
     let mut crowd = Vec::new();
@@ -132,7 +132,7 @@ async fn a_relay_that_ends_sends_targets_away_and_lets_streams_end() {
         closed_in_silence(&mut caller).await;
         assert_eq!(started.elapsed().as_secs(), 30);
     };
-    tokio::join!(open.relay.let_go(Duration::ZERO), talk);
+    tokio::join!(open.relay.let_go(crate::protocol::contract::DrainPlan::default()), talk);
 
     // It was only drained.
     open.relay.take_again();

@@ -1,0 +1,203 @@
+//! Who may register at the relay. Access that is withdrawn also ends the registration and its streams.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use causeway_client::tx3::{Admitted, CertDigest};
+use causeway_control::{TunnelSettings, TunnelWatch};
+use causeway_proto::tunnel::ticket::{SECRET_LEN, secret_hash};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use super::metrics::Refused;
+use crate::ingress::quicpipe::TokenKeys;
+use crate::lifecycle::clock::wall_clock;
+
+/// A token that is valid for longer counts as valid for this long.
+const TOKEN_LIFE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// What other sections of the configuration decide about access.
+#[derive(Clone, Debug, Default)]
+pub struct AccessSettings {
+    /// Whether `tx3.listen` is set.
+    pub has_listener: bool,
+    /// Whether `[admission]` admits every DERP client.
+    pub is_admission_open: bool,
+    /// Set if quicpipe is on: its users may send files over TCP as well.
+    pub tokens: Option<TokenKeys>,
+}
+
+/// Why a target may be registered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Grant {
+    /// It has no credential.
+    Anonymous { on_derp_port: bool },
+    /// The hash of its invitation's secret.
+    Invitation([u8; 32]),
+    /// A quicpipe token, and when that expires.
+    Token(Instant),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Invitations {
+    /// The node does not have the state of a fleet yet.
+    Unknown,
+    Disabled,
+    Enabled(HashSet<[u8; 32]>),
+}
+
+#[derive(Debug)]
+struct Policy {
+    settings: AccessSettings,
+    allow: Admitted,
+    invitations: Invitations,
+}
+
+impl Policy {
+    fn check(&self, target: &CertDigest, grant: Grant) -> Result<(), Refused> {
+        match (grant, &self.invitations) {
+            (Grant::Anonymous { on_derp_port: true }, _) if !self.is_anonymous_on_derp_port() => Err(Refused::NoCredential),
+            (Grant::Anonymous { .. }, _) if !self.allow.has(target) => Err(Refused::NotAllowed),
+            (Grant::Anonymous { .. } | Grant::Token(_), _) => Ok(()),
+            (Grant::Invitation(hash), Invitations::Enabled(valid)) if valid.contains(&hash) => Ok(()),
+            (Grant::Invitation(_), Invitations::Unknown) => Err(Refused::Ending),
+            (Grant::Invitation(_), _) => Err(Refused::Credential),
+        }
+    }
+
+    /// A firewall may be what protects an open tx3 listener, so a DERP port that admission protects must not bypass it.
+    fn is_anonymous_on_derp_port(&self) -> bool {
+        let AccessSettings { has_listener, is_admission_open, tokens } = &self.settings;
+        let is_quicpipe_open = tokens.as_ref().is_some_and(TokenKeys::allows_anonymous);
+        (*has_listener && self.allow != Admitted::Everybody) || (*is_admission_open && (*has_listener || is_quicpipe_open))
+    }
+}
+
+/// The relay's access policy, as it changes.
+#[derive(Debug)]
+pub(super) struct Access(watch::Sender<Policy>);
+
+impl Access {
+    pub(super) fn new(settings: AccessSettings, allow: Admitted) -> Self {
+        Self(watch::Sender::new(Policy { settings, allow, invitations: Invitations::Unknown }))
+    }
+
+    pub(super) fn reload(&self, settings: AccessSettings, allow: Admitted) {
+        self.0.send_modify(|policy| (policy.settings, policy.allow) = (settings, allow));
+    }
+
+    /// Applies the fleet's tunnel settings whenever they change. Never returns.
+    pub(super) async fn follow(&self, mut tunnels: TunnelWatch) {
+        loop {
+            // While a node reloads the fleet's state, the last known settings stay in force.
+            if let Some(settings) = tunnels.current() {
+                self.set_tunnels(settings);
+            }
+            tunnels.changed().await;
+        }
+    }
+
+    pub(super) fn set_tunnels(&self, TunnelSettings { enabled, invitations }: TunnelSettings) {
+        let new = if enabled { Invitations::Enabled(invitations.into_values().collect()) } else { Invitations::Disabled };
+        self.0.send_if_modified(|policy| std::mem::replace(&mut policy.invitations, new) != policy.invitations);
+    }
+
+    /// Whether anybody could use the relay on the DERP port.
+    pub(super) fn is_on_derp_port(&self) -> bool {
+        let policy = self.0.borrow();
+        policy.settings.has_listener || policy.settings.tokens.is_some() || policy.invitations != Invitations::Disabled
+    }
+
+    /// Waits until the relay needs a lasting certificate, for its address or for invitations.
+    pub(super) async fn until_in_use(&self) {
+        self.until(|policy| policy.settings.has_listener || matches!(policy.invitations, Invitations::Enabled(_))).await;
+    }
+
+    /// A warning if the listener is open although DERP is not.
+    pub(super) fn warning(&self) -> Option<&'static str> {
+        let policy = self.0.borrow();
+        open_listener_warning(&policy.allow, policy.settings.is_admission_open).filter(|_| policy.settings.has_listener)
+    }
+
+    /// Decides on a registration.
+    pub(super) fn grant(&self, target: &CertDigest, credential: Option<&[u8]>, on_derp_port: bool) -> Result<Grant, Refused> {
+        let policy = self.0.borrow();
+        let grant = match credential {
+            None => Grant::Anonymous { on_derp_port },
+            Some(secret) if secret.len() == SECRET_LEN => Grant::Invitation(secret_hash(secret)),
+            Some(token) => {
+                let (keys, token) = policy.settings.tokens.as_ref().zip(str::from_utf8(token).ok()).ok_or(Refused::Credential)?;
+                let life = keys.life_without_limits(token, wall_clock()).ok_or(Refused::Credential)?;
+                Grant::Token(Instant::now() + life.min(TOKEN_LIFE_MAX))
+            }
+        };
+        policy.check(target, grant).map(|()| grant)
+    }
+
+    /// Waits until `grant` is no longer valid.
+    pub(super) async fn withdrawn(&self, target: &CertDigest, grant: Grant) {
+        match grant {
+            Grant::Token(expiry) => sleep_until(expiry).await,
+            _ => self.until(|policy| policy.check(target, grant).is_err()).await,
+        }
+    }
+
+    async fn until(&self, condition: impl FnMut(&Policy) -> bool) {
+        // The sender is `self`, so this cannot fail.
+        drop(self.0.subscribe().wait_for(condition).await);
+    }
+}
+
+/// The warning for a tx3 listener with this allow list, if it is open although DERP is not.
+pub(super) fn open_listener_warning(allow: &Admitted, is_admission_open: bool) -> Option<&'static str> {
+    (!is_admission_open && *allow == Admitted::Everybody).then_some(
+        "the tx3 listener is open to everybody, because [admission] covers only DERP: list the targets in tx3.allow, or clear \
+         tx3.listen and issue invitations (`causeway tunnel enable`)",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::sync::Arc;
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn the_derp_port_is_never_more_open_than_the_operator_chose() {
+        let target = CertDigest::of(b"target");
+        let listed = || Admitted::These(Arc::new(BTreeSet::from([target])));
+        for (has_listener, is_admission_open, allow, expected) in [
+            (true, true, Admitted::Everybody, true),
+            (true, false, listed(), true),
+            (true, false, Admitted::Everybody, false),
+            (false, true, Admitted::Everybody, false),
+            (false, true, listed(), false),
+        ] {
+            let access = Access::new(AccessSettings { has_listener, is_admission_open, tokens: None }, allow);
+            assert_eq!(access.grant(&target, None, true).is_ok(), expected, "{access:?}");
+            assert_eq!(access.warning().is_some(), has_listener && !expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_invitation_is_valid_until_it_is_revoked_or_tunnels_are_disabled() {
+        let (target, secret) = (CertDigest::of(b"target"), [7; SECRET_LEN]);
+        let invited = TunnelSettings { enabled: true, invitations: [("ann".to_owned(), secret_hash(&secret))].into() };
+        for withdrawn in
+            [TunnelSettings { enabled: false, ..invited.clone() }, TunnelSettings { enabled: true, invitations: [].into() }]
+        {
+            let access = Access::new(AccessSettings::default(), Admitted::These(Arc::default()));
+            assert_eq!(access.grant(&target, Some(&secret), true), Err(Refused::Ending), "retry, or try another node");
+            access.set_tunnels(invited.clone());
+            assert_eq!(access.grant(&target, Some(&[8; SECRET_LEN]), true), Err(Refused::Credential));
+            let grant = access.grant(&target, Some(&secret), true).expect("invited, though not in tx3.allow");
+            assert!(access.withdrawn(&target, grant).now_or_never().is_none());
+            access.set_tunnels(withdrawn);
+            assert!(access.withdrawn(&target, grant).now_or_never().is_some());
+            assert_eq!(access.grant(&target, Some(&secret), true), Err(Refused::Credential));
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Takes connections from the tx3 listener and from the DERP port, and sorts them by their first bytes (`tx3.md` section 3.1).
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use causeway_proto::tunnel::{RELAY_DIGEST_HEADER, RESUMABLE_QUERY};
+use causeway_proto::tx3::mesh::Call;
+use causeway_proto::tx3::opening::OPENING_LEN;
+use causeway_proto::tx3::{CertDigest, Opening};
+use tokio::io::AsyncReadExt;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::super::metrics::Refused;
+use super::{Connection, OPENING_DEADLINE, Relay};
+use crate::lifecycle::descriptors::Descriptor;
+use crate::listener::acceptor::Admitted;
+use crate::listener::socket::tolerate_outages;
+use crate::protocol::websocket::{Upgrade, WebSocketService};
+use crate::transport::Transport;
+
+impl Relay {
+    /// Takes a socket from the tx3 listener.
+    pub(in super::super) fn take(self: &Arc<Self>, socket: std::net::TcpStream, remote: SocketAddr) {
+        let (relay, metrics) = (Arc::clone(self), self.metrics.clone());
+        let serve = move |socket, remote, admitted: Admitted| async move {
+            let permit = admitted.into_permit(remote).await?;
+            relay.sort(Connection { io: Transport::Plain(socket), permit, is_resumable: false }, remote).await
+        };
+        self.acceptor.accept(socket, remote, serve, move |why| metrics.refused(why));
+    }
+
+    async fn sort(self: &Arc<Self>, mut connection: Connection, remote: SocketAddr) -> Result<(), Refused> {
+        let by = Instant::now() + OPENING_DEADLINE;
+        let mut first = [0; OPENING_LEN];
+        timeout_at(by, connection.io.read_exact(&mut first)).await.map_err(|_| Refused::Silent)?.map_err(|_| Refused::Silent)?;
+        let named = {
+            let served = self.served.load();
+            let named = served.iter().chain([&self.ephemeral]).find(|served| served.digest.as_bytes() == &first);
+            named.map(|served| served.tls.clone())
+        };
+        let opening = self.rules.lock().opening(first, named.is_some());
+        if let (Some(Opening::Control), Some(tls)) = (&opening, named) {
+            // Boxed, so that claims need little memory.
+            return Box::pin(self.serve_target(connection, &tls, remote, by)).await;
+        }
+        connection.io.socket().map_or(Ok(()), tolerate_outages).map_err(|_| Refused::Silent)?;
+        match opening {
+            Some(Opening::Claim(token)) => self.join(&token, connection),
+            opening => {
+                let is_here = matches!(opening, Some(Opening::Initiator(_)));
+                let call = Call { target: CertDigest::from_bytes(first), origin: remote };
+                Box::pin(self.call(&call, is_here, connection)).await
+            }
+        }
+    }
+}
+
+impl WebSocketService for Relay {
+    fn is_enabled(&self) -> bool {
+        self.access.is_on_derp_port()
+    }
+
+    fn take_websocket(self: Arc<Self>, upgrade: Upgrade, client: SocketAddr, descriptor: Option<Descriptor>) {
+        let (relay, metrics) = (Arc::clone(&self), self.metrics.clone());
+        let serve = move |permit| async move {
+            let is_resumable = upgrade.head.query == RESUMABLE_QUERY;
+            let header = format!("{RELAY_DIGEST_HEADER}: {}\r\n", relay.ephemeral.digest);
+            let accepted = timeout(OPENING_DEADLINE, upgrade.accept(&header)).await;
+            let websocket = accepted.map_err(|_| Refused::Silent)?.map_err(|_| Refused::Silent)?;
+            let io = Transport::WebSocket(Box::new(websocket.with_half_close()));
+            relay.sort(Connection { io, permit, is_resumable }, client).await
+        };
+        self.acceptor.take_over(client, descriptor, serve, move |why| metrics.refused(why));
+    }
+}
