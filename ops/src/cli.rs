@@ -15,6 +15,7 @@ mod rollout;
 mod separated;
 mod terraform;
 mod transfer;
+mod tunnel;
 mod turbo;
 mod tx3;
 mod values;
@@ -26,7 +27,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use causeway_proto::text::printable;
-use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use clap::{Arg, ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 use self::values::number;
 use crate::output::Format;
@@ -46,11 +47,15 @@ pub use remote::{HereCommand, MachineArg, MachineCommand, MachinesArg};
 pub use rollout::RolloutArgs;
 pub use terraform::TerraformCommand;
 pub use transfer::{EndArgs, ReceiveArgs, SendArgs};
+pub(crate) use tunnel::{ExposeServiceArgs, FleetTunnelCommand, TunnelCommand};
 pub use turbo::{TurboCommand, TurboConnectArgs, TurboKeyArgs};
+pub(crate) use tx3::parse_relay_address;
 pub use tx3::{ConnectArgs, ExposeArgs, IdentityArgs, Service, Tx3Command};
 pub use values::{AnyKeyArg, KeyArg, parse_duration};
 
 const FEATURE_LEVEL: &str = "feature-level";
+const REPLACE: &str = "replace";
+const MORE_FILES: &str = "more-files";
 
 /// Operate a Causeway relay fleet, and use its tunnels and file transfer.
 #[derive(Debug, Parser)]
@@ -68,43 +73,89 @@ impl Cli {
     /// Parses a command line. Exits the process after printing help, the version or a usage error.
     #[must_use]
     pub fn typed(arguments: impl Iterator<Item = OsString>) -> Self {
-        Invocation::parse(arguments).cli
+        Self::from_arg_matches(&matches(arguments)).unwrap_or_else(|error| end(&error))
     }
 }
 
-/// A parsed command line: [`Cli`], and the options that were added after its types were released.
+/// A parsed command line: [`Cli`], and the commands and options that were added after its types were released.
 #[derive(Debug)]
 pub struct Invocation {
-    pub(crate) cli: Cli,
+    pub(crate) global: Global,
+    pub(crate) action: Action,
+}
+
+#[derive(Debug)]
+pub(crate) enum Action {
+    Public(Box<Command>, Additions),
+    Tunnel(TunnelCommand),
+}
+
+/// Options of [`Command`]s that are not in their public types.
+#[derive(Debug, Default)]
+pub(crate) struct Additions {
+    /// Of `cluster init`.
     pub(crate) feature_level: Option<u32>,
+    /// Of `tx3 expose`.
+    pub(crate) replace: bool,
+    /// Of `send`.
+    pub(crate) more_files: Vec<PathBuf>,
 }
 
 impl Invocation {
     /// Parses a command line. Exits the process after printing help, the version or a usage error.
     #[must_use]
     pub fn parse(arguments: impl Iterator<Item = OsString>) -> Self {
-        let matches = definition().try_get_matches_from(separated::separate(arguments.collect()));
-        let matches = matches.unwrap_or_else(|error| end(&error));
-        if let Some(matches) = matches.subcommand_matches(man::COMMAND) {
-            man::run(&documentation(), matches)
-        }
-        let init = matches.subcommand_matches("cluster").and_then(|cluster| cluster.subcommand_matches("init"));
-        let feature_level = init.and_then(|init| init.get_one(FEATURE_LEVEL).copied());
-        Self { cli: Cli::from_arg_matches(&matches).unwrap_or_else(|error| end(&error)), feature_level }
+        Self::of(&matches(arguments)).unwrap_or_else(|error| end(&error))
     }
+
+    fn of(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let of = |path: &[&str]| path.iter().try_fold(matches, |matches, name| matches.subcommand_matches(name));
+        let action = if matches.subcommand_name().is_some_and(TunnelCommand::has_subcommand) {
+            Action::Tunnel(TunnelCommand::from_arg_matches(matches)?)
+        } else {
+            let additions = Additions {
+                feature_level: of(&["cluster", "init"]).and_then(|init| init.get_one(FEATURE_LEVEL).copied()),
+                replace: of(&["tx3", "expose"]).is_some_and(|expose| expose.get_flag(REPLACE)),
+                more_files: of(&["send"]).and_then(|send| send.get_many(MORE_FILES)).into_iter().flatten().cloned().collect(),
+            };
+            Action::Public(Box::new(Command::from_arg_matches(matches)?), additions)
+        };
+        Ok(Self { global: Global::from_arg_matches(matches)?, action })
+    }
+}
+
+fn matches(arguments: impl Iterator<Item = OsString>) -> ArgMatches {
+    let matches = definition().try_get_matches_from(separated::separate(arguments.collect()));
+    let matches = matches.unwrap_or_else(|error| end(&error));
+    if let Some(matches) = matches.subcommand_matches(man::COMMAND) {
+        man::run(&documentation(), matches)
+    }
+    matches
 }
 
 /// The complete command line: [`Cli`], the parts that are not in the public types, and the layout of the help.
 fn definition() -> clap::Command {
-    let feature_level =
-        clap::Arg::new(FEATURE_LEVEL).long(FEATURE_LEVEL).value_name("N").value_parser(number::<u32>(1..=1000)).help(
-            "Start at this feature level, so that nodes of older releases can join [default: the highest that all nodes support]",
-        );
-    let root = Cli::command().mut_subcommands(|command| match command.get_name() {
-        "cluster" => command.mut_subcommands(|init| if init.get_name() == "init" { init.arg(&feature_level) } else { init }),
+    let feature_level = Arg::new(FEATURE_LEVEL).long(FEATURE_LEVEL).value_name("N").value_parser(number::<u32>(1..=1000)).help(
+        "Start at this feature level, so that nodes of older releases can join [default: the highest that all nodes support]",
+    );
+    let replace = Arg::new(REPLACE).long(REPLACE).action(ArgAction::SetTrue).help(tunnel::REPLACE_HELP);
+    let more_files = Arg::new(MORE_FILES)
+        .value_name("MORE")
+        .num_args(1..)
+        .action(ArgAction::Append)
+        .value_parser(clap::value_parser!(PathBuf));
+    let add = |command: clap::Command, name: &str, arg: &Arg| {
+        command.mut_subcommands(|command| if command.get_name() == name { command.arg(arg) } else { command })
+    };
+    let root = add(Cli::command(), "send", &more_files.help("Further files and directories"));
+    let root = root.mut_subcommands(|command| match command.get_name() {
+        "cluster" => add(command, "init", &feature_level),
+        "tx3" => add(command, "expose", &replace),
         _ => command,
     });
-    help::lay_out(root.subcommand(man::command()))
+    // Not `augment_subcommands` on the root, which would replace its description.
+    let tunnels = TunnelCommand::augment_subcommands(clap::Command::new("causeway"));
+    help::lay_out(root.subcommands(tunnels.get_subcommands().cloned()).subcommand(man::command()))
 }
 
 /// [`definition`] as the man pages and the reference describe it.
@@ -157,23 +208,24 @@ pub struct Global {
 pub enum Command {
     /// Run a fleet on this machine for development and tests.
     ///
-    /// The fleet runs in the foreground until Ctrl-C. The subcommands act on one node of a running fleet.
+    /// The fleet runs in the foreground until Ctrl-C, with all protocols enabled. The subcommands act on one node of a running
+    /// fleet. Linux only.
     Dev(DevArgs),
     /// Run a guided demo of relaying and failover on this machine.
     ///
-    /// Starts a fleet, sends packets between all its regions, kills a node and shows the result.
+    /// Starts a fleet, sends packets between all its regions, kills a node and shows the result. Linux only.
     Demo(DemoArgs),
     /// Manage background nodes on this machine (used by Terraform).
     ///
     /// Each node runs under a supervisor that restarts it after a crash. All subcommands are idempotent: they are safe
-    /// to interrupt and rerun.
+    /// to interrupt and rerun. Linux only.
     ///
     /// If the fleet requires signed changes, set CAUSEWAY_CERT and CAUSEWAY_KEY.
     #[command(subcommand)]
     Local(LocalCommand),
     /// Manage nodes on remote machines over SSH (used by Terraform).
     ///
-    /// All subcommands are idempotent: they are safe to interrupt and rerun.
+    /// All subcommands are idempotent: they are safe to interrupt and rerun. Needs Linux or macOS.
     ///
     /// If the fleet requires signed changes, set CAUSEWAY_CERT and CAUSEWAY_KEY.
     #[command(subcommand)]
@@ -230,9 +282,9 @@ pub enum Command {
         #[arg(short, long, value_name = "N", default_value_t = 1, value_parser = number::<u32>(1..=1000))]
         count: u32,
     },
-    /// Expose or reach a TCP service behind a NAT.
+    /// Use or inspect the tx3 relay.
     ///
-    /// Streams are encrypted end to end, so the relay cannot read them. A peer that registers at a relay to accept
+    /// Its streams are encrypted end to end and work with upstream tx3 programs, but end with their connection. A peer that registers at a relay to accept
     /// connections is called a target.
     #[command(subcommand)]
     Tx3(Tx3Command),
@@ -246,15 +298,16 @@ pub enum Command {
     /// quicpipe relays QUIC between peers that cannot reach each other directly. The relay cannot read the traffic.
     #[command(subcommand)]
     Quicpipe(QuicpipeCommand),
-    /// Send a file to another machine.
+    /// Send files, directories or standard input.
     ///
-    /// Prints a single-use code for `causeway receive`, and exits when the file has been received. Anyone who has the
-    /// code can receive the file. The transfer is encrypted end to end. It starts through a relay and moves to a direct
-    /// path if there is one.
+    /// Prints a single-use code for `causeway receive`, and exits when everything has been received. Anyone who has the
+    /// code can receive it. The transfer is encrypted end to end, and keeps modes and modification times. It fails if a
+    /// file changes meanwhile.
     Send(SendArgs),
-    /// Receive a file from `causeway send`.
+    /// Receive files from `causeway send`.
     ///
-    /// To resume an interrupted transfer, run the same command again.
+    /// Files appear only when the transfer is complete. To resume an interrupted transfer, run the command again, with
+    /// the new code if the sender was restarted.
     Receive(ReceiveArgs),
     /// Create the operator CA and issue operator certificates.
     ///

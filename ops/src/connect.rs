@@ -16,7 +16,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use serde::Deserialize;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::Endpoint;
 
@@ -201,7 +201,8 @@ fn resolve_target(
 
 /// The configuration file, and whether it must be there.
 fn config_file(environment: &dyn Fn(&str) -> Option<OsString>) -> Option<(PathBuf, bool)> {
-    match (environment("CAUSEWAY_CONFIG"), environment("XDG_CONFIG_HOME"), environment("HOME")) {
+    let home = environment("HOME").or_else(|| environment("USERPROFILE").filter(|_| cfg!(windows)));
+    match (environment("CAUSEWAY_CONFIG"), environment("XDG_CONFIG_HOME"), home) {
         (Some(file), _, _) => Some((PathBuf::from(file), true)),
         (None, Some(base), _) if !base.is_empty() => Some((Path::new(&base).join("causeway/config.toml"), false)),
         (None, _, Some(home)) => Some((Path::new(&home).join(".config/causeway/config.toml"), false)),
@@ -235,7 +236,7 @@ pub async fn connect(target: &Target, timeout: Duration) -> Result<Operator, Fai
             let path = path.clone();
             let connector = tower::service_fn(move |_: http::Uri| {
                 let path = path.clone();
-                async move { UnixStream::connect(path).await.map(TokioIo::new) }
+                async move { connect_socket(path).await.map(TokioIo::new) }
             });
             (endpoint.connect_with_connector(connector).await, place)
         }
@@ -260,8 +261,8 @@ pub async fn connect(target: &Target, timeout: Duration) -> Result<Operator, Fai
     };
     match channel {
         Ok(channel) => {
-            let client = OperatorClient::new(channel).max_decoding_message_size(ANSWER_LEN_MAX);
-            Ok(Operator::new(client, signs).signing_if_required(credentials_from_environment()))
+            let client = OperatorClient::new(channel.clone()).max_decoding_message_size(ANSWER_LEN_MAX);
+            Ok(Operator::new(client, signs).with_tunnels(channel).signing_if_required(credentials_from_environment()))
         }
         Err(error) if is_untrusted(innermost(&error)) => Err(Failure::Unreachable(format!(
             "the certificate of {place} was not issued by the CA in --ca ({}): the fleet CA changes with the mesh key, so after a \
@@ -275,6 +276,16 @@ pub async fn connect(target: &Target, timeout: Duration) -> Result<Operator, Fai
         Err(error) if is_broken(innermost(&error)) => Err(Failure::broken_connection(&error)),
         Err(error) => Err(Failure::Unreachable(format!("failed to connect to {place}: {}", innermost(&error)))),
     }
+}
+
+#[cfg(unix)]
+async fn connect_socket(path: PathBuf) -> std::io::Result<tokio::net::UnixStream> {
+    tokio::net::UnixStream::connect(path).await
+}
+
+#[cfg(not(unix))]
+fn connect_socket(_: PathBuf) -> std::future::Ready<std::io::Result<TcpStream>> {
+    std::future::ready(Err(std::io::Error::other("nodes run only on Linux: connect to one with --endpoint")))
 }
 
 /// They may be meant for another fleet than the one behind a socket, so they sign there only if an unsigned change would be refused.

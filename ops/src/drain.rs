@@ -12,7 +12,7 @@ use tonic::Code;
 
 use crate::failure::Failure;
 use crate::operator::Operator;
-use crate::output::{News, count};
+use crate::output::{News, count, note};
 
 /// Between questions how far the node is.
 pub(crate) const ASK_INTERVAL: Duration = Duration::from_millis(500);
@@ -92,16 +92,28 @@ pub(crate) async fn end_abandoned(operator: &mut Operator) {
     }
 }
 
-/// Returns when nobody is left.
-pub(crate) async fn follow(operator: &mut Operator, name: &str, begun: v1::DrainStatus) -> Result<v1::DrainStatus, Failure> {
-    let (mut status, mut news) = (begun, News::default());
+/// Returns when nobody is left, with the number of tunnel streams that were cut.
+pub(crate) async fn follow(
+    operator: &mut Operator,
+    name: &str,
+    begun: v1::DrainStatus,
+) -> Result<(v1::DrainStatus, u64), Failure> {
+    let (mut status, mut news, mut cut_streams) = (begun, News::default(), 0);
     while status.stage() != v1::DrainStage::Drained {
         if status.stage() == v1::DrainStage::Serving {
             return Err(Failure::Failed(anyhow::anyhow!("{name} accepts clients again: it was undrained or restarted")));
         }
         news.tell(format!("{name}: {} clients remaining", count(status.clients)));
         sleep(ASK_INTERVAL).await;
-        status = operator.get_drain(v1::GetDrainRequest { node: NodeId(status.node_id).to_string() }).await?.into_inner();
+        let answer = operator.get_drain(v1::GetDrainRequest { node: NodeId(status.node_id).to_string() }).await?;
+        cut_streams = maintenance::details(answer.metadata()).cut_streams;
+        status = answer.into_inner();
     }
-    Ok(status)
+    if cut_streams > 0 {
+        note(&format!(
+            "{name}: cut {} tunnel streams that were still open at the deadline; --over extends it",
+            count(cut_streams)
+        ));
+    }
+    Ok((status, cut_streams))
 }

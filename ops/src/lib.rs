@@ -3,11 +3,14 @@
 //! `cli` is what can be typed, `command` does it, `derper` knows how stock derpers are run, `connect` reaches a node's operator API, `text` reads files that people wrote, `guard` judges plans of Terraform, `output` prints, and `fleet`
 //! lays out, starts, watches and stops nodes as processes (shared by `causeway dev`, `causeway local` and `causeway demo`). `machine` does so on machines reached by SSH.
 
+#![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "helpers of the commands that need Linux"))]
+
 mod atomic_file;
 pub mod ca;
 pub mod cli;
 pub mod command;
 pub mod connect;
+#[cfg(target_os = "linux")]
 pub mod demo;
 pub mod derper;
 mod drain;
@@ -18,6 +21,7 @@ mod headscale;
 pub mod machine;
 pub mod operator;
 pub mod output;
+mod platform;
 pub mod text;
 
 /// The release, and the commit it was built from if that is known, such as `0.1.0+96b31bc`; `-dirty` behind it: with changes.

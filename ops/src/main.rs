@@ -2,23 +2,38 @@
 
 use std::io::{self, Write};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use causeway_ops::cli::Invocation;
 use causeway_ops::command;
 use causeway_ops::failure::Failure;
 use causeway_proto::text::printable;
 
-#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
-async fn main() -> ExitCode {
-    match command::invoke(Invocation::parse(std::env::args_os()), &mut io::stdout()).await {
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+
+fn main() -> ExitCode {
+    match run() {
         Ok(()) => ExitCode::SUCCESS,
         // Whoever reads has read enough: `causeway presence ls | head`.
         Err(Failure::Failed(error)) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(failure) => {
-            drop(writeln!(io::stderr(), "causeway: {}", printable(&failure.to_string())));
+            let text = failure.to_string();
+            if !text.is_empty() {
+                drop(writeln!(io::stderr(), "causeway: {}", printable(&text)));
+            }
             ExitCode::from(&failure)
         }
     }
+}
+
+fn run() -> Result<(), Failure> {
+    let invocation = Invocation::parse(std::env::args_os());
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().map_err(anyhow::Error::new)?;
+    let done = runtime.block_on(command::invoke(invocation, &mut io::stdout()));
+    // A thread may be blocked on a pipe that nobody reads.
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    done
 }
 
 fn is_broken_pipe(error: &anyhow::Error) -> bool {

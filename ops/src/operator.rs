@@ -8,6 +8,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::Context;
 use causeway_proto::id::NodeId;
 use causeway_rpc::order::signed_bytes;
+use causeway_rpc::tunnels::tunnels_client::TunnelsClient;
+use causeway_rpc::tunnels::{ChangeTunnelsRequest, GetTunnelsRequest, TunnelChange, TunnelOrder, TunnelStatus, tunnel_change};
 use causeway_rpc::v1::maintenance_options::Action;
 use causeway_rpc::v1::operator_client::OperatorClient;
 use causeway_rpc::v1::order::Wish;
@@ -36,6 +38,8 @@ type Answer<T> = Result<Response<T>, Status>;
 #[derive(Clone)]
 pub struct Operator {
     client: OperatorClient<Channel>,
+    /// The same connection. `None` if a program supplied only `client`.
+    tunnels: Option<TunnelsClient<Channel>>,
     identity: Option<Arc<CertifiedKey>>,
     /// Certificate and key files that are read only if the fleet requires signatures.
     if_required: Option<(PathBuf, PathBuf)>,
@@ -76,7 +80,7 @@ impl Operator {
     /// A client that signs if there is an `identity`.
     #[must_use]
     pub const fn new(client: OperatorClient<Channel>, identity: Option<Arc<CertifiedKey>>) -> Self {
-        Self { client, identity, if_required: None }
+        Self { client, tunnels: None, identity, if_required: None }
     }
 
     /// The same client, which signs from now on.
@@ -153,6 +157,31 @@ impl Operator {
         Ok(maintenance::details(answer.metadata()).rollout)
     }
 
+    /// The same client, which also reaches the `Tunnels` service over `channel`.
+    pub(crate) fn with_tunnels(self, channel: Channel) -> Self {
+        Self { tunnels: Some(TunnelsClient::new(channel)), ..self }
+    }
+
+    fn tunnels_client(&self) -> Result<TunnelsClient<Channel>, Status> {
+        self.tunnels.clone().ok_or_else(|| Status::internal("this client has no connection for tunnels"))
+    }
+
+    /// The fleet's tunnel settings.
+    pub(crate) async fn tunnels(&mut self) -> Result<TunnelStatus, Status> {
+        tunnel_status(self.tunnels_client()?.get_tunnels(GetTunnelsRequest {}).await)
+    }
+
+    /// Changes the fleet's tunnel settings, with a signature if there is a certificate.
+    pub(crate) async fn change_tunnels(&mut self, action: tunnel_change::Action) -> Result<TunnelStatus, Status> {
+        let mut request = ChangeTunnelsRequest { change: Some(TunnelChange { action: Some(action) }), ..Default::default() };
+        if let Some(identity) = self.signer(false).await? {
+            let (fleet_id, signed_at_us) = self.order_context().await?;
+            let order = TunnelOrder { fleet_id, signed_at_us, change: request.change.clone() };
+            request.signed = signed(&identity, order.encode_to_vec())?.encode_to_vec().into();
+        }
+        tunnel_status(self.tunnels_client()?.change_tunnels(request).await)
+    }
+
     /// The same client, which signs with these certificate and key files if the fleet requires signatures.
     pub(crate) fn signing_if_required(self, files: Option<(PathBuf, PathBuf)>) -> Self {
         Self { if_required: files, ..self }
@@ -174,11 +203,23 @@ impl Operator {
     async fn sign(&mut self, wish: Wish) -> Result<Option<v1::SignedOrder>, Status> {
         let is_required = matches!(&wish, Wish::InitCluster(request) if request.signed_changes == Some(true));
         let Some(identity) = self.signer(is_required).await? else { return Ok(None) };
-        let fleet_id = self.client.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().fleet_id;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let signed_at_us = u64::try_from(now.as_micros()).unwrap_or(u64::MAX);
+        let (fleet_id, signed_at_us) = self.order_context().await?;
         signed(&identity, v1::Order { fleet_id, signed_at_us, wish: Some(wish) }.encode_to_vec()).map(Some)
     }
+
+    /// The fleet and the time that a signature is bound to.
+    async fn order_context(&mut self) -> Result<(String, u64), Status> {
+        let fleet_id = self.client.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().fleet_id;
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        Ok((fleet_id, u64::try_from(now.as_micros()).unwrap_or(u64::MAX)))
+    }
+}
+
+fn tunnel_status(answer: Answer<TunnelStatus>) -> Result<TunnelStatus, Status> {
+    answer.map(Response::into_inner).map_err(|status| match status.code() {
+        tonic::Code::Unimplemented => Status::failed_precondition("this node runs a release without tunnels: upgrade the fleet"),
+        _ => status,
+    })
 }
 
 fn signed(identity: &CertifiedKey, order: Vec<u8>) -> Result<v1::SignedOrder, Status> {

@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use causeway_ops::fleet::dev::DERP_ONLY_VARIABLE;
 use causeway_ops::fleet::node::CAUSEWAYD_VARIABLE;
 use causeway_ops::fleet::ready::{self, FleetNode, FleetReady, NodeReady};
 use causeway_proto::key::NodePublic;
@@ -97,6 +98,8 @@ impl Cluster {
         let arguments = at_own_address(arguments);
         let mut dev = Command::new(programs.causeway())
             .arg("dev")
+            // Tests enable the protocols that they use.
+            .env(DERP_ONLY_VARIABLE, "1")
             .envs(stand_in.map(|program| (CAUSEWAYD_VARIABLE, program)))
             .args(&arguments)
             .arg("--dir")

@@ -130,7 +130,33 @@ terraform show -json tfplan | causeway terraform guard -
 # Allow a plan that removes a region
 causeway terraform guard plan.json --allow region"
         }
-        "send" => "causeway send report.pdf --relay relay.example.com",
+        "tunnel" => {
+            r"
+# Enable tunnels, and invite a user
+causeway tunnel enable
+causeway tunnel invite alice"
+        }
+        "expose" => {
+            r"
+# Expose this machine's SSH server
+causeway expose 22"
+        }
+        "connect" => {
+            r#"
+# Log in with SSH; $ADDRESS is what expose has printed (cw1:...)
+ssh -o ProxyCommand="causeway connect $ADDRESS" user@host
+
+# Forward a local port
+causeway connect $ADDRESS --listen 127.0.0.1:8080"#
+        }
+        "send" => {
+            r"
+# Send a file and a directory, after logging in
+causeway send report.pdf photos
+
+# Send a command's output, through a relay with quicpipe
+pg_dump shop | causeway send - --relay relay.example.com"
+        }
         "receive" => {
             r"
 # Read the code from standard input

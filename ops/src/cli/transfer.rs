@@ -23,10 +23,11 @@ pub struct EndArgs {
 /// Options of `causeway send`.
 #[derive(Debug, Args)]
 pub struct SendArgs {
-    /// File to send.
+    /// File or directory to send, or - for standard input.
     pub file: PathBuf,
     /// Relay that both sides can reach, or a comma-separated list for failover. :PORT is the quicpipe port (7443) and
-    /// +PORT the DERP port (443) [env: CAUSEWAY_RELAY] [default: the node at --socket or --endpoint].
+    /// +PORT the DERP port (443) [env: CAUSEWAY_RELAY] [default: those of `causeway login`, else the node at --socket or
+    /// --endpoint].
     #[arg(long, value_name = "HOST[:PORT][+PORT]", value_delimiter = ',')]
     pub relay: Vec<Relay>,
     /// Relay options.
@@ -40,13 +41,14 @@ pub struct ReceiveArgs {
     /// Code printed by `causeway send` [default: read from standard input, which hides it from other users of this
     /// machine].
     pub code: Option<String>,
-    /// Destination file, or an existing directory [default: the sender's file name, in the current directory].
+    /// Destination: a new name, an existing directory, a named pipe, or - for standard output [default: the current
+    /// directory].
     #[arg(long, value_name = "PATH")]
     pub to: Option<PathBuf>,
     /// Another relay of the same fleet, such as a nearer one [default: the relays in the code].
     #[arg(long, value_name = "HOST[:PORT][+PORT]", value_delimiter = ',')]
     pub relay: Vec<Relay>,
-    /// Replace an existing file.
+    /// Replace existing files, and merge into existing directories.
     #[arg(long)]
     pub overwrite: bool,
     /// Relay options.

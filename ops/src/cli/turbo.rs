@@ -39,7 +39,8 @@ pub struct TurboKeyArgs {
 /// Options of `causeway turbo connect`.
 #[derive(Debug, Args)]
 pub struct TurboConnectArgs {
-    /// Address of a node's Turbo Tunnel listener.
+    /// Address of a node's DERP port or Turbo Tunnel listener. For a self-signed node, append / and its CertName from
+    /// the DERP map.
     #[arg(value_name = "HOST:PORT", value_parser = parse_endpoint)]
     pub address: Endpoint,
     /// Name of the service, as configured on the node.
@@ -48,10 +49,10 @@ pub struct TurboConnectArgs {
     /// Accept and forward local TCP connections instead of using standard input and output.
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = parse_socket_address)]
     pub listen: Option<SocketAddr>,
-    /// Connect over WebSocket, to pass through HTTP proxies that terminate TLS.
-    #[arg(long, conflicts_with = "stock")]
+    /// No effect: connections always use WebSocket.
+    #[arg(long, conflicts_with = "stock", hide = true)]
     pub websocket: bool,
-    /// CA certificates (PEM) to verify the node with, instead of the system's roots.
+    /// CA certificates (PEM) to verify the node with, instead of the system's roots [env: CAUSEWAY_TLS_CA].
     #[arg(long, value_name = "FILE", conflicts_with = "stock")]
     pub tls_ca: Option<PathBuf>,
     /// Connect to a plain kcp-go and smux server on this machine, without TLS or service names; VERSION is the smux
@@ -64,7 +65,9 @@ pub struct TurboConnectArgs {
 }
 
 fn parse_endpoint(text: &str) -> Result<Endpoint, String> {
-    Endpoint::new(text).map_err(|error| error.to_string())
+    let (address, pin) = text.rsplit_once('/').filter(|(_, pin)| pin.starts_with("sha256-raw:")).unwrap_or((text, ""));
+    let endpoint = Endpoint::new(address).map_err(|error| error.to_string())?;
+    Ok(if pin.is_empty() { endpoint } else { endpoint.cert_name(pin) })
 }
 
 fn parse_service(text: &str) -> Result<String, String> {

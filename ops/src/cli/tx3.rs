@@ -92,9 +92,9 @@ pub struct ExposeArgs {
     /// Services to expose, such as 127.0.0.1:22 or ssh=127.0.0.1:22; the first is the default.
     #[arg(required = true, value_name = "[NAME=]HOST:PORT")]
     pub services: Vec<Service>,
-    /// Relay address, from `causeway tx3 relay-address` [env: CAUSEWAY_TX3_RELAY] [default: the node at --socket or
-    /// --endpoint].
-    #[arg(long, value_name = "ADDRESS")]
+    /// Relay address from `causeway tx3 relay-address`, or HOST[:PORT] of a node's DERP port [env: CAUSEWAY_TX3_RELAY]
+    /// [default: the node at --socket or --endpoint].
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_relay_address)]
     pub relay: Option<Address>,
     /// Allow only the peer with this digest, from `causeway tx3 digest`; repeatable [default: anyone who knows the
     /// address].
@@ -147,6 +147,14 @@ impl std::str::FromStr for Service {
             Err("expected HOST:PORT or NAME=HOST:PORT, such as 127.0.0.1:22".to_owned())
         }
     }
+}
+
+/// A host name stands for that node's DERP port, which announces the relay's digest.
+pub(crate) fn parse_relay_address(text: &str) -> Result<Address, String> {
+    text.parse::<Address>().or_else(|error| match causeway_proto::tunnel::ticket::parse_relay(text) {
+        Some(place) => Ok(Address::new(None, place)),
+        None => Err(error.to_string()),
+    })
 }
 
 fn parse_service_name(text: &str) -> Result<String, String> {

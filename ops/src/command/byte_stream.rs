@@ -1,117 +1,152 @@
-//! A byte stream from elsewhere, joined with what is here: standard input and output, or programs that connect.
+//! The local end of the `connect` commands: standard input and output, or a listener.
 
-use std::io::{self, IsTerminal, Read};
+use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf, copy_bidirectional, split};
-use tokio::net::TcpListener;
-use tokio::sync::mpsc;
+use bytes::Bytes;
+use causeway_client::tunnel::Channel;
+use causeway_proto::text::printable;
+use futures::stream::{FuturesUnordered, StreamExt};
+use tokio::io::{AsyncRead, AsyncWrite, Stdout};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::io::StreamReader;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use super::note;
+use super::signals::{Stop, stop_requested};
+use super::stdio::{close_standard_output, standard_input};
 use crate::failure::Failure;
 
-/// Bytes read at once, and so many readings that wait to be sent.
-const CHUNK_LEN: usize = 32 * 1024;
-const CHUNKS_MAX: usize = 4;
+/// Open streams of one listener, which is below the default limits of a node. Further connections wait in the kernel's backlog.
+const STREAMS_MAX: usize = 240;
 
-/// A stream of its own, as `connect` makes it, for each program that connects here. Never ends by itself; dropping it ends them all.
-pub(super) async fn serve<S, F>(listen: SocketAddr, connect: impl Fn() -> F + Send + Sync + 'static) -> Result<(), Failure>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    F: Future<Output = Result<S, String>> + Send + 'static,
-{
-    let taken = |error| Failure::Failed(anyhow::Error::new(error).context(format!("--listen {listen}")));
-    let listener = TcpListener::bind(listen).await.map_err(taken)?;
-    note(&format!("listening on {}", listener.local_addr().map_err(taken)?));
-    let (connect, tasks, cancel) = (Arc::new(connect), TaskTracker::new(), CancellationToken::new());
-    let _ends_all = cancel.clone().drop_guard();
-    loop {
-        let (mut socket, _) = listener.accept().await.map_err(taken)?;
-        let (connect, cancel) = (Arc::clone(&connect), cancel.clone());
-        let join = async move {
-            match connect().await {
-                // However it ends, both sides know.
-                Ok(mut stream) => drop(copy_bidirectional(&mut socket, &mut stream).await),
-                Err(why) => note(&why),
-            }
-        };
-        tasks.spawn(async move { cancel.run_until_cancelled(join).await });
-    }
+/// Streams being opened at once. Nodes of release 0.1.0 refuse more from one source.
+const OPENING_MAX: usize = 8;
+
+/// The delay after a failure to accept, which may mean that no file descriptor is left.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long a stream may take to finish after the parent process has gone.
+const HANGUP_GRACE: Duration = Duration::from_secs(1);
+
+/// Opens streams to one remote service.
+pub(super) trait Remote {
+    type Stream: AsyncRead + AsyncWrite + Unpin;
+
+    async fn open(&self) -> Result<Channel<Self::Stream>, Failure>;
+
+    /// Names the cause of a stream's failure. `was_silent`: the stream is a plain one, on which nothing has arrived.
+    fn explain(&self, error: &io::Error, was_silent: bool) -> String;
 }
 
-/// Standard input and output. What the other side has ended is ended here, too, and what is still to be sent is sent. `unheard` is said if it
-/// breaks off before anything has come.
-pub(super) async fn talk<S: AsyncRead + AsyncWrite>(stream: S, unheard: &str) -> anyhow::Result<()> {
-    let (from, to) = split(stream);
-    let (sending, receiving) = (send(to), receive(from, unheard));
-    tokio::pin!(sending, receiving);
+/// Forwards the connections to `listen` until interrupted, or else standard input and output until both have ended.
+pub(super) async fn run(remote: impl Remote, listen: Option<SocketAddr>) -> Result<(), Failure> {
+    let stop = stop_requested().map_err(anyhow::Error::new)?;
+    if let Some(listen) = listen {
+        return tokio::select! {
+            failed = serve(&remote, listen) => failed,
+            _ = stop => Ok(()),
+        };
+    }
+    let mut forwarding = pin!(forward_stdio(&remote));
     tokio::select! {
-        received = &mut receiving => {
-            received?;
-            // Somebody at a terminal is not made to end what nobody hears.
-            if io::stdin().is_terminal() { Ok(()) } else { sending.await }
-        }
-        sent = &mut sending => {
-            // The other side may have ended everything: what it has said is still to be shown.
-            receiving.await.and(sent)
-        }
+        forwarded = &mut forwarding => forwarded,
+        signal = stop => match signal {
+            Stop::Interrupt => Err(Failure::Failed(anyhow::anyhow!("interrupted before the end of the stream"))),
+            Stop::Hangup => match timeout(HANGUP_GRACE, forwarding).await {
+                Ok(Ok(())) => Ok(()),
+                // Whoever could read a message has gone.
+                Ok(Err(_)) | Err(_) => Err(Failure::Other { code: 1, text: String::new() }),
+            },
+        },
     }
 }
 
-async fn send<S: AsyncWrite>(mut to: WriteHalf<S>) -> anyhow::Result<()> {
-    let mut input = standard_input()?;
-    while let Some(chunk) = input.recv().await {
-        to.write_all(&chunk?).await?;
-        to.flush().await?;
-    }
-    // Whoever has gone already needs no end.
-    drop(to.shutdown().await);
-    Ok(())
-}
-
-async fn receive<S: AsyncRead>(mut from: ReadHalf<S>, unheard: &str) -> anyhow::Result<()> {
-    let (mut output, mut chunk, mut heard) = (tokio::io::stdout(), vec![0; CHUNK_LEN], false);
+/// Dropping this future resets all open connections.
+async fn serve(remote: &impl Remote, listen: SocketAddr) -> Result<(), Failure> {
+    let failed = |error| Failure::Failed(anyhow::Error::new(error).context(format!("--listen {listen}")));
+    let listener = bind(listen).map_err(failed)?;
+    note(&format!("listening on {}", listener.local_addr().map_err(failed)?));
+    let (opening, mut streams) = (Semaphore::new(OPENING_MAX), FuturesUnordered::new());
+    let accept = async || loop {
+        match listener.accept().await {
+            Ok((socket, _)) => return socket,
+            Err(_) => sleep(ACCEPT_PAUSE).await,
+        }
+    };
     loop {
-        let len = match from.read(&mut chunk).await {
-            Ok(len) => len,
-            Err(error) if !heard => anyhow::bail!("{unheard}: {error}"),
-            Err(error) => return Err(error.into()),
-        };
-        heard = true;
-        if len == 0 {
-            break;
+        tokio::select! {
+            socket = accept(), if streams.len() < STREAMS_MAX => streams.push(forward_socket(remote, socket, &opening)),
+            Some(forwarded) = streams.next() => if let Err(why) = forwarded {
+                note(&printable(&why));
+            },
         }
-        output.write_all(&chunk[..len]).await?;
-        output.flush().await?;
     }
-    // Whoever reads learns of the end at once, while we may still have something to send.
-    Ok(rustix::stdio::dup2_stdout(std::fs::File::open("/dev/null")?)?)
 }
 
-/// Read by a thread of its own, which the process does not wait for when it ends: nothing else can interrupt a read.
-pub(super) fn standard_input() -> io::Result<mpsc::Receiver<io::Result<Vec<u8>>>> {
-    let (chunks, input) = mpsc::channel(CHUNKS_MAX);
-    std::thread::Builder::new().name("stdin".to_owned()).spawn(move || {
-        let mut stdin = io::stdin().lock();
-        loop {
-            let mut chunk = vec![0; CHUNK_LEN];
-            let read = match stdin.read(&mut chunk) {
-                Ok(0) => return,
-                Ok(len) => {
-                    chunk.truncate(len);
-                    Ok(chunk)
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => Err(error),
-            };
-            let failed = read.is_err();
-            if chunks.blocking_send(read).is_err() || failed {
-                return;
-            }
-        }
-    })?;
-    Ok(input)
+/// With a backlog for bursts.
+fn bind(listen: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if listen.is_ipv4() { tokio::net::TcpSocket::new_v4() } else { tokio::net::TcpSocket::new_v6() }?;
+    // On Windows, this would let another program take the port.
+    socket.set_reuseaddr(cfg!(unix))?;
+    socket.bind(listen)?;
+    socket.listen(4096)
+}
+
+async fn forward_socket(remote: &impl Remote, mut socket: TcpStream, opening: &Semaphore) -> Result<(), String> {
+    // The local program must see a reset, and not an empty response, if no stream can be opened.
+    socket.set_zero_linger().map_err(|error| error.to_string())?;
+    let channel = {
+        let _turn = opening.acquire().await;
+        remote.open().await.map_err(|failure| failure.to_string())?
+    };
+    let forwarded = channel.forward_socket(&mut socket).await;
+    forwarded.map_err(|error| format!("a connection was reset: {}", remote.explain(&error, false)))
+}
+
+async fn forward_stdio(remote: &impl Remote) -> Result<(), Failure> {
+    let channel = remote.open().await?;
+    let is_plain = matches!(channel, Channel::Plain(_));
+    let mut output = Output { stdout: tokio::io::stdout(), is_empty: true, closed: CancellationToken::new() };
+    // At a terminal, nobody should have to end the input of a service that has finished.
+    let ends_input = if io::stdin().is_terminal() { output.closed.clone() } else { CancellationToken::new() };
+    let chunks = ReceiverStream::new(standard_input().map_err(anyhow::Error::new)?).map(|chunk| chunk.map(Bytes::from));
+    let input = pin!(StreamReader::new(chunks.take_until(ends_input.cancelled())));
+    let forwarded = channel.forward(input, &mut output).await;
+    // As text, because `main` takes a broken pipe for success.
+    forwarded.map_err(|error| Failure::Failed(anyhow::anyhow!(remote.explain(&error, is_plain && output.is_empty))))
+}
+
+/// Standard output, which a shutdown closes.
+struct Output {
+    stdout: Stdout,
+    is_empty: bool,
+    closed: CancellationToken,
+}
+
+fn of_stdout(error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("standard output: {error}"))
+}
+
+impl AsyncWrite for Output {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        self.is_empty = false;
+        Pin::new(&mut self.stdout).poll_write(cx, data).map_err(of_stdout)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stdout).poll_flush(cx).map_err(of_stdout)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.as_mut().poll_flush(cx))?;
+        self.closed.cancel();
+        Poll::Ready(close_standard_output())
+    }
 }

@@ -57,6 +57,7 @@ fn summary(ready: &FleetReady, fleet: &DevFleet) -> String {
          next       export CAUSEWAY_SOCKET={}\n\
          \x20          causeway cluster status\n\
          \x20          causeway presence ls\n\
+         \x20          causeway tunnel invite me | causeway login && causeway expose 22\n\
          {send}           causeway dev kill {} --dir {dir}\n\
          Press Ctrl-C to stop the fleet.\n",
         ready.derpmap_url,

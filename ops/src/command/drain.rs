@@ -31,17 +31,23 @@ struct DrainView {
     /// `serving`, `draining` or `drained`.
     stage: String,
     clients: u64,
+    /// Tunnel streams that were still open at the deadline.
+    cut_streams: u64,
 }
 
 impl DrainView {
-    fn new(name: &str, status: &v1::DrainStatus) -> Self {
+    fn new(name: &str, status: &v1::DrainStatus, cut_streams: u64) -> Self {
         let stage = status.stage().as_str_name().trim_start_matches("DRAIN_STAGE_").to_ascii_lowercase();
-        Self { name: name.to_owned(), node_id: node_id_text(status.node_id), stage, clients: status.clients }
+        Self { name: name.to_owned(), node_id: node_id_text(status.node_id), stage, clients: status.clients, cut_streams }
     }
 }
 
 /// Empties a node, and returns when nobody is left.
-pub(super) async fn drain(operator: &mut Operator, record: &v1::NodeRecord, how: DrainArgs) -> Result<v1::DrainStatus, Failure> {
+pub(super) async fn drain(
+    operator: &mut Operator,
+    record: &v1::NodeRecord,
+    how: DrainArgs,
+) -> Result<(v1::DrainStatus, u64), Failure> {
     let drain = v1::Drain {
         why: how.why,
         over_ms: how.over.map_or(0, whole_ms),
@@ -54,8 +60,8 @@ pub(super) async fn drain(operator: &mut Operator, record: &v1::NodeRecord, how:
 }
 
 /// Tells how far a node is.
-pub(super) fn print(name: &str, status: &v1::DrainStatus, output: &mut Output<'_>) -> Result<(), Failure> {
-    let view = DrainView::new(name, status);
+pub(super) fn print(name: &str, status: &v1::DrainStatus, cut_streams: u64, output: &mut Output<'_>) -> Result<(), Failure> {
+    let view = DrainView::new(name, status, cut_streams);
     Ok(output.one(&view, || match status.stage() {
         v1::DrainStage::Drained => {
             format!("{name} is drained: stop it, or return it to service with `causeway node undrain {name}`")

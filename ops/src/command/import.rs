@@ -10,6 +10,7 @@ use crate::ca::{write_public, write_secret};
 use crate::cli::{DerperArgs, ImportCommand};
 use crate::derper::{Fate, Flags, Imported, Note, Options, convert};
 use crate::failure::Failure;
+#[cfg(target_os = "linux")]
 use crate::fleet::node::causewayd;
 use crate::output::{Output, Table};
 
@@ -105,6 +106,11 @@ fn write(imported: &Imported, out: &Path) -> Result<Written, Failure> {
     write_public(&config, &imported.config)?;
     written.0.push(config);
     Ok(written)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn causewayd() -> Result<PathBuf, Failure> {
+    Err(super::needs_linux())
 }
 
 /// Lets `causewayd` say whether it would start from it.

@@ -1,13 +1,12 @@
 //! `causeway local`: what Terraform's local target calls.
 
-use std::path::Path;
 use std::time::Duration;
 
 use causeway_proto::text::with_causes;
-use serde::Serialize;
 
 use super::derpmap::settings::MapSettings;
 use super::fleet_status::{self, FleetStatus};
+use super::provisioning::{Named, tell_mesh_key, text_or_file};
 use super::{drain, rollout};
 use crate::ca;
 use crate::cli::{Global, GoArgs, LocalCommand};
@@ -21,7 +20,6 @@ use crate::fleet::spec::NodeSpec;
 use crate::fleet::{mesh_key, node, prepare};
 use crate::machine::spec::parse;
 use crate::output::{Output, Table, yes_no};
-use crate::text;
 
 /// How often `local status --wait` looks.
 const STATUS_INTERVAL: Duration = Duration::from_millis(200);
@@ -117,18 +115,6 @@ pub(super) async fn run_with(command: LocalCommand, settings: &Settings, output:
     }
 }
 
-/// The result of a command about one node.
-#[derive(Serialize)]
-pub(super) struct Named<'a> {
-    pub(super) node: &'a str,
-}
-
-/// Tells that all nodes have the mesh key that was asked for.
-pub(super) fn tell_mesh_key(changed: bool, output: &mut Output<'_>) -> Result<(), Failure> {
-    let said = if changed { "every node has the new mesh key" } else { "every node already has this mesh key" };
-    Ok(output.one(&serde_json::json!({ "changed": changed }), || said.to_owned())?)
-}
-
 async fn leave(fleet: &FleetDir, name: &str, how: &GoArgs, settings: &Settings) -> Result<(), Failure> {
     let dir = fleet.node(name)?;
     if node::running(&dir).is_some() && !fleet.teardown().exists() {
@@ -143,14 +129,6 @@ fn usage(error: anyhow::Error) -> Failure {
 
 fn read_config(config: &str) -> Result<NodeSpec, Failure> {
     NodeSpec::parse(&text_or_file("--config", config)?).map_err(usage)
-}
-
-/// The value of a flag that takes a text or `@FILE`.
-pub(super) fn text_or_file(flag: &str, value: &str) -> Result<String, Failure> {
-    match value.strip_prefix('@') {
-        None => Ok(value.to_owned()),
-        Some(file) => text::read(Path::new(file)).map_err(|error| Failure::NotFound(format!("{flag} @{file}: {error}"))),
-    }
 }
 
 async fn init(

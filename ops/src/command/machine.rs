@@ -1,40 +1,36 @@
 //! `causeway machine`: nodes on machines that are reached by SSH, as Terraform's targets for machines and clouds want them.
 
+#[cfg(target_os = "linux")]
+mod here;
+
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use causeway_proto::enrolment::Nonce;
 use tokio::time::{Instant, sleep};
 
-use super::byte_stream::standard_input;
 use super::derpmap::settings::MapSettings;
 use super::enrol::{Secrets, enrol};
 use super::fleet_status::{self, FleetStatus};
-use super::local::{Named, tell_mesh_key, text_or_file};
+use super::provisioning::{Named, tell_mesh_key, text_or_file};
 use super::{drain, note, rollout};
-use crate::cli::{GoArgs, HereCommand, MachineCommand};
-use crate::connect::{DEFAULT_SOCKET, Settings};
+use crate::cli::{GoArgs, MachineCommand};
+use crate::connect::Settings;
 use crate::drain::whole_ms;
 use crate::failure::Failure;
 use crate::fleet::health::{self, Init};
 use crate::fleet::layout::make_private_dir;
 use crate::fleet::{members, mesh_key};
 use crate::machine::fleet::{Fleet, Status};
-use crate::machine::spec::{Machine, NodeWanted, Settled, Wanted, parse};
+use crate::machine::spec::{Machine, NodeWanted, Wanted, parse};
 use crate::machine::ssh::Ssh;
-use crate::machine::{host, service};
 use crate::output::{News, Output, Table, yes_no};
-use crate::text;
 
-/// What a machine is told is no longer.
-const WANTED_LEN_MAX: usize = 1 << 20;
 /// Between tries to reach a machine that shall go.
 const REACH_INTERVAL: Duration = Duration::from_secs(2);
 /// Between looks whether the fleet is healthy.
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a node may take to serve after a restart.
-const SERVE_WAIT: Duration = Duration::from_secs(60);
 
 /// Holds the nonce of a machine that is installed: arguments are shown to everybody.
 const NONCE_VARIABLE: &str = "CAUSEWAY_NONCE";
@@ -44,6 +40,11 @@ const NONCE_VARIABLE: &str = "CAUSEWAY_NONCE";
 /// # Errors
 /// See [`Failure`].
 pub async fn run(command: MachineCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    if cfg!(windows) {
+        return Err(Failure::Usage(
+            "`causeway machine` forwards Unix sockets over SSH: run it on Linux, macOS or WSL".to_owned(),
+        ));
+    }
     match command {
         MachineCommand::Install { machine, node, wait } => {
             let machine: Machine = parse("--machine", &machine.machine)?;
@@ -108,33 +109,10 @@ pub async fn run(command: MachineCommand, settings: &Settings, output: &mut Outp
             let fleet = Fleet::reach(&machines).await?;
             fleet_status::tell(async || Ok(fleet.status().await), STATUS_INTERVAL, &asked, output).await
         }
-        MachineCommand::Here(command) => Ok(here(command, settings, output).await?),
-    }
-}
-
-async fn here(command: HereCommand, settings: &Settings, output: &mut Output<'_>) -> anyhow::Result<()> {
-    match command {
-        HereCommand::Settle => {
-            let text = text::read_stdin(WANTED_LEN_MAX).context("standard input")?;
-            // Without what was read: it holds the mesh key.
-            let wanted: Wanted = serde_json::from_str(&text).map_err(|error| {
-                anyhow!("invalid machine specification on standard input (line {}, column {})", error.line(), error.column())
-            })?;
-            let settled = Settled { has_next_mesh_key: host::settle(&wanted).await? };
-            Ok(output.raw(&serde_json::to_vec(&settled)?)?)
-        }
-        HereCommand::Vouch { name } => Ok(output.raw(&serde_json::to_vec(&host::vouch(&name)?)?)?),
-        HereCommand::Restart => host::restart(SERVE_WAIT).await,
-        // Nobody shall be drained later for an apply that was interrupted while it waited for its turn.
-        HereCommand::Leave { name, how } => {
-            let mut input = standard_input()?;
-            tokio::select! {
-                left = drain::go(&name, DEFAULT_SOCKET.into(), &how, settings) => Ok(left?),
-                None = input.recv() => Err(anyhow!("cancelled: the SSH session has closed")),
-            }
-        }
-        HereCommand::Remove => host::remove().await,
-        HereCommand::Supervise => service::supervise().await,
+        #[cfg(target_os = "linux")]
+        MachineCommand::Here(command) => Ok(here::run(command, settings, output).await?),
+        #[cfg(not(target_os = "linux"))]
+        MachineCommand::Here(_) => Err(super::needs_linux()),
     }
 }
 

@@ -3,36 +3,42 @@
 mod byte_stream;
 pub mod cluster;
 pub mod completion;
+#[cfg(target_os = "linux")]
 pub mod demo;
 pub mod derpmap;
+#[cfg(target_os = "linux")]
 pub mod dev;
 mod drain;
 pub mod enrol;
 mod fleet_status;
 pub mod import;
 pub mod keys;
+#[cfg(target_os = "linux")]
 pub mod local;
 pub mod machine;
 pub mod node;
 pub mod presence;
+mod provisioning;
 pub mod quicpipe;
 pub mod raft;
 mod registered;
 pub mod rollout;
 pub mod routing;
+mod signals;
+mod stdio;
+mod target;
 pub mod terraform;
 pub mod transfer;
+mod tunnel;
 pub mod turbo;
 pub mod tx3;
 
 use std::io::Write;
 
 use causeway_rpc::naming::{self, Named, NotOneNode};
-use tokio::signal::unix::{SignalKind, signal};
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
-use crate::cli::{AnyNodeCommand, Cli, Command, DerpmapCommand, Invocation};
+use self::signals::interrupted;
+use crate::cli::{Action, Additions, AnyNodeCommand, Cli, Command, DerpmapCommand, Invocation, Tx3Command};
 use crate::connect::Settings;
 use crate::failure::Failure;
 use crate::output::{Output, note};
@@ -42,21 +48,30 @@ use crate::output::{Output, note};
 /// # Errors
 /// See [`Failure`].
 pub async fn run(cli: Cli, out: &mut dyn Write) -> Result<(), Failure> {
-    invoke(Invocation { cli, feature_level: None }, out).await
+    invoke(Invocation { global: cli.global, action: Action::Public(Box::new(cli.command), Additions::default()) }, out).await
 }
 
 /// As [`run`], for a complete command line.
 ///
 /// # Errors
 /// See [`Failure`].
-pub async fn invoke(Invocation { cli, feature_level }: Invocation, out: &mut dyn Write) -> Result<(), Failure> {
-    let settings = Settings::resolve(&cli.global, &|name| std::env::var_os(name))?;
+pub async fn invoke(Invocation { global, action }: Invocation, out: &mut dyn Write) -> Result<(), Failure> {
+    let settings = Settings::resolve(&global, &|name| std::env::var_os(name))?;
     let mut output = Output::new(settings.format, out);
     let output = &mut output;
-    match cli.command {
+    let (command, Additions { feature_level, replace, more_files }) = match action {
+        Action::Public(command, additions) => (*command, additions),
+        Action::Tunnel(command) => return tunnel::run(command, &settings, output).await,
+    };
+    match command {
+        #[cfg(target_os = "linux")]
         Command::Dev(args) => dev::run(args, output).await,
+        #[cfg(target_os = "linux")]
         Command::Demo(args) => demo::run(&args, output).await,
+        #[cfg(target_os = "linux")]
         Command::Local(command) => local::run_with(command, &settings, output).await,
+        #[cfg(not(target_os = "linux"))]
+        Command::Dev(_) | Command::Demo(_) | Command::Local(_) => Err(needs_linux()),
         Command::Machine(command) => machine::run(command, &settings, output).await,
         Command::Cluster(command) => cluster::run_at_level(command, feature_level, &settings, output).await,
         Command::Node(AnyNodeCommand::Enrol(args)) => enrol::run(&args, output).await,
@@ -71,10 +86,11 @@ pub async fn invoke(Invocation { cli, feature_level }: Invocation, out: &mut dyn
         Command::Raft(command) => raft::run(command, &settings, output).await,
         Command::Trace { src, dst } => routing::trace(src, dst, &settings, output).await,
         Command::Ping { node, count } => routing::ping(&node, count, &settings, output).await,
+        Command::Tx3(Tx3Command::Expose(args)) => tx3::expose::run(args, replace, &settings, output).await,
         Command::Tx3(command) => tx3::run(command, &settings, output).await,
         Command::Turbo(command) => turbo::run(command, &settings, output).await,
         Command::Quicpipe(command) => quicpipe::run(command, &settings, output).await,
-        Command::Send(args) => transfer::send(args, &settings, output).await,
+        Command::Send(args) => transfer::send_all(args, more_files, &settings, output).await,
         Command::Receive(args) => transfer::receive(args, &settings, output).await,
         Command::OperatorCa(command) => keys::operator_ca(command, output),
         Command::MeshKey(command) => keys::mesh_key(command, output),
@@ -85,25 +101,15 @@ pub async fn invoke(Invocation { cli, feature_level }: Invocation, out: &mut dyn
     }
 }
 
+#[cfg(not(target_os = "linux"))]
+fn needs_linux() -> Failure {
+    Failure::Usage("this command runs causewayd on this machine, which needs Linux".to_owned())
+}
+
 impl From<std::io::Error> for Failure {
     fn from(error: std::io::Error) -> Self {
         Self::Failed(anyhow::Error::new(error).context("failed to write the output"))
     }
-}
-
-/// A token cancelled by Ctrl-C, SIGTERM or a terminal that goes away. Its tasks live as long as the process.
-fn interrupted() -> anyhow::Result<CancellationToken> {
-    let token = CancellationToken::new();
-    let tasks = TaskTracker::new();
-    for kind in [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()] {
-        let mut stream = signal(kind)?;
-        let token = token.clone();
-        tasks.spawn(async move {
-            stream.recv().await;
-            token.cancel();
-        });
-    }
-    Ok(token)
 }
 
 /// 16 hex digits; empty for "none".

@@ -335,12 +335,12 @@ pub async fn run(command: NodeCommand, settings: &Settings, output: &mut Output<
         }
         NodeCommand::Drain { node, how } => {
             let record = names.find(&node)?.node.clone().unwrap_or_default();
-            let status = drain::drain(&mut operator, &record, how).await?;
-            drain::print(&record.name, &status, output)
+            let (status, cut_streams) = drain::drain(&mut operator, &record, how).await?;
+            drain::print(&record.name, &status, cut_streams, output)
         }
         NodeCommand::Undrain { node } => {
             let record = names.find(&node)?.node.clone().unwrap_or_default();
-            drain::print(&record.name, operator.undrain(NodeId(record.node_id)).await?.get_ref(), output)
+            drain::print(&record.name, operator.undrain(NodeId(record.node_id)).await?.get_ref(), 0, output)
         }
         NodeCommand::Evict { node, even_if_alive, lose_quorum } => {
             let summary = names.find(&node)?;

@@ -6,7 +6,6 @@
 mod lock;
 mod order;
 
-use std::os::fd::AsFd;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -208,7 +207,7 @@ impl AtWork {
     async fn install(&self, node: &str) -> anyhow::Result<ExitStatus> {
         let mut parts = self.args.command.iter().map(|part| part.replace(PLACE, node));
         let program = parts.next().unwrap_or_default();
-        let said = Stdio::from(std::io::stderr().as_fd().try_clone_to_owned()?);
+        let said = Stdio::from(std::io::stderr());
         let ended = tokio::process::Command::new(&program).args(parts).stdout(said).status().await;
         ended.with_context(|| format!("failed to run {program}"))
     }

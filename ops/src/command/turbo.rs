@@ -1,9 +1,10 @@
 //! `causeway turbo`: byte streams through networks that cut connections.
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
+use causeway_client::tunnel::Channel;
 use causeway_client::turbo::{Stream, Tunnel, TunnelError, load_or_make_key};
 use causeway_client::{CancellationToken, ConfigError, ConnectError, Proxy, TaskTracker, Trust};
 use causeway_proto::text::with_causes;
@@ -13,8 +14,8 @@ use causeway_rpc::v1;
 use serde::Serialize;
 use tokio::time::timeout;
 
+use super::byte_stream::{self, Remote};
 use super::registered::{Place, all};
-use super::{byte_stream, interrupted};
 use crate::cli::{TurboCommand, TurboConnectArgs, TurboKeyArgs};
 use crate::connect::Settings;
 use crate::failure::Failure;
@@ -76,22 +77,8 @@ pub async fn run(command: TurboCommand, settings: &Settings, output: &mut Output
 /// [`Failure::Unreachable`] if node or service do not answer, [`Failure::NotFound`] if there is no such service for us, [`Failure::Failed`] if
 /// somebody else answers.
 async fn connect(args: TurboConnectArgs, settings: &Settings) -> Result<(), Failure> {
-    let (tasks, cancel, interrupted) = (TaskTracker::new(), CancellationToken::new(), interrupted()?);
-    let listen = args.listen;
-    let way = Arc::new(Way::new(args, settings, &tasks, &cancel)?);
-    let done = interrupted.run_until_cancelled(async {
-        match listen {
-            Some(listen) => {
-                let connect = move || {
-                    let way = Arc::clone(&way);
-                    async move { way.connect().await.map_err(|failure| failure.to_string()) }
-                };
-                byte_stream::serve(listen, connect).await
-            }
-            None => Ok(byte_stream::talk(way.connect().await?, NOTHING_SAID).await?),
-        }
-    });
-    let done = done.await.unwrap_or(Ok(()));
+    let (tasks, cancel, listen) = (TaskTracker::new(), CancellationToken::new(), args.listen);
+    let done = byte_stream::run(Way::new(args, settings, &tasks, &cancel)?, listen).await;
     // Nobody holds the session any more: it ends once the node has heard all.
     tasks.close();
     drop(timeout(FAREWELL_TIME, tasks.wait()).await);
@@ -118,28 +105,37 @@ impl Way {
         if let Some(version) = args.stock {
             tunnel = tunnel.stock_dialect(version, false);
         } else {
-            tunnel = tunnel.key(key_in(&key_file(&args.key, settings)?)?);
-            if let Some(file) = args.tls_ca {
+            tunnel = tunnel.key(key_in(&key_file(&args.key, settings)?)?).in_websocket();
+            if let Some(file) = args.tls_ca.as_ref().or(settings.tls_ca.as_ref()) {
                 tunnel = tunnel.trust(Trust::ca_file(file).map_err(|error| Failure::Usage(format!("--tls-ca: {error}")))?);
             }
             if let Some(proxy) = Proxy::from_environment().map_err(|error| Failure::Usage(error.to_string()))? {
                 tunnel = tunnel.proxy(proxy);
             }
-            if args.websocket {
-                tunnel = tunnel.in_websocket();
-            }
         }
         let service = args.service.unwrap_or_default();
-        Ok(Self { tunnel: tunnel.start(tasks, cancel), node, service, timeout: settings.timeout })
+        // Behind a listener, a new connection waits for as long as the session tries to resume.
+        let timeout = if args.listen.is_some() { Duration::MAX } else { settings.timeout };
+        Ok(Self { tunnel: tunnel.start(tasks, cancel), node, service, timeout })
     }
 
-    async fn connect(&self) -> Result<Stream, Failure> {
-        match timeout(self.timeout, self.tunnel.connect(&self.service)).await {
+    /// Why the last attempt to reach the node failed, after a colon.
+    fn cause(&self) -> String {
+        self.tunnel.failure().map(|failure| format!(": {}", with_causes(&*failure))).unwrap_or_default()
+    }
+}
+
+impl Remote for Way {
+    type Stream = Stream;
+
+    fn explain(&self, error: &io::Error, was_silent: bool) -> String {
+        if was_silent { format!("{NOTHING_SAID}: {error}") } else { format!("{error}{}", self.cause()) }
+    }
+
+    async fn open(&self) -> Result<Channel<Stream>, Failure> {
+        match timeout(self.timeout, self.tunnel.connect_checked(&self.service)).await {
             Ok(connected) => connected.map_err(failed),
-            Err(_) => {
-                let why = self.tunnel.failure().map(|failure| format!(": {}", with_causes(&*failure))).unwrap_or_default();
-                Err(Failure::Unreachable(format!("timed out connecting to {}{why}", self.node)))
-            }
+            Err(_) => Err(Failure::Unreachable(format!("timed out connecting to {}{}", self.node, self.cause()))),
         }
     }
 }
@@ -161,7 +157,9 @@ fn failed(error: TunnelError) -> Failure {
             "{text}: the node must list the service in turbo.services and your id in turbo.clients; `causeway turbo id` \
              prints your id"
         )),
-        TunnelError::Connect(error) if matches!(*error, ConnectError::Tls { .. }) => Failure::Failed(anyhow::anyhow!(text)),
+        TunnelError::Connect(error) if matches!(*error, ConnectError::Tls { .. }) => Failure::Failed(anyhow::anyhow!(
+            "{text}: for a private CA pass --tls-ca, and for a self-signed node append /sha256-raw:HEX to its address"
+        )),
         TunnelError::Connect(error) if matches!(*error, ConnectError::Config(ConfigError::NoSystemRoots(_))) => {
             Failure::Usage(text)
         }

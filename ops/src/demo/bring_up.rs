@@ -132,6 +132,7 @@ impl TerraformFleet {
     async fn bring_up(&mut self) -> anyhow::Result<FleetReady> {
         self.terraform.apply(self.progress).await?;
         let status = local::status(&self.dir).await?;
+        crate::fleet::dev::enable_tunnels(status.operator_socket.clone()).await?;
         self.progress.say(&format!("healthy: {} nodes, leader {}", status.nodes.len(), status.leader));
         Ok(FleetReady {
             version: VERSION,

@@ -66,6 +66,7 @@ impl Terraform {
             format!("-var=state_dir={}", state_dir.display()),
             format!("-var=leash={}", leash.display()),
             format!("-var=network={network}"),
+            format!("-var=set={}", serde_json::to_string(&crate::fleet::dev::protocol_settings([127, 0, 0, 1].into(), &[]))?),
             format!("-var=cli={{path={:?}}}", node::causeway()?),
         ];
         Ok(Self { program, root: copy.join(ROOT), log: dir.join("terraform.log"), variables, running: None, begun: false })

@@ -234,6 +234,7 @@ impl Tour<'_, '_> {
              \x20         causeway presence ls\n\
              \x20         causeway presence watch\n\
              \x20         causeway raft status\n\
+             \x20         causeway tunnel invite me | causeway login && causeway expose 22\n\
              \x20         curl --cacert {} {}",
             self.ready.derpmap_url,
             self.ready.ca_file.display(),

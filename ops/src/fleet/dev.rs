@@ -4,11 +4,12 @@
 //! that holds this value; a sweeper process removes what is left if that process is killed.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use causeway_rpc::tunnels::tunnel_change::Action;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -21,6 +22,7 @@ use super::ready::{FleetNode, FleetReady, NodeReady, VERSION};
 use super::spec::{NodeSpec, Ports, RegionSpec};
 use super::{leash, node, prepare, ready, sweeper};
 use crate::cli::DevRunArgs;
+use crate::connect::{Target, connect};
 use crate::failure::Failure;
 
 /// Number of the first region in the DERP map; 900 to 999 are for private relays.
@@ -62,6 +64,42 @@ pub struct DevFleet {
     _leash: FileLock,
 }
 
+/// With `1`, a fleet has only the protocols that `--set` enables.
+pub const DERP_ONLY_VARIABLE: &str = "CAUSEWAY_DEV_DERP_ONLY";
+
+fn is_derp_only() -> bool {
+    std::env::var_os(DERP_ONLY_VARIABLE).is_some_and(|value| value == "1")
+}
+
+/// The settings that enable tx3, Turbo Tunnel and quicpipe on a node at `bind`, except where `set` configures them.
+///
+/// These listeners admit everybody, so they are opened only on loopback and without `[admission]`.
+pub(crate) fn protocol_settings(bind: IpAddr, set: &[String]) -> Vec<String> {
+    let mentions = |prefix: &str| set.iter().any(|setting| setting.trim_start().starts_with(prefix));
+    if is_derp_only() || !bind.is_loopback() || mentions("admission") {
+        return Vec::new();
+    }
+    let sections: [(&str, &[&str]); 3] = [
+        ("tx3", &[]),
+        ("turbo", &["services=[\"echo\"]", "clients=[\"everybody\"]"]),
+        ("quicpipe", &["allow_anonymous=true", "allow_private=true"]),
+    ];
+    let listen = format!("listen=\"{}\"", SocketAddr::new(bind, 0));
+    let settings = sections.into_iter().filter(|(section, _)| !mentions(section)).flat_map(|(section, fields)| {
+        [listen.as_str()].into_iter().chain(fields.iter().copied()).map(move |field| format!("{section}.{field}"))
+    });
+    settings.chain((!mentions("turbo.dialect")).then(|| "turbo.on_derp_port=true".to_owned())).collect()
+}
+
+/// Runs `causeway tunnel enable` at the node behind `socket`.
+pub(crate) async fn enable_tunnels(socket: PathBuf) -> anyhow::Result<()> {
+    if !is_derp_only() {
+        let mut operator = connect(&Target::Socket(socket), INIT_WAIT).await?;
+        operator.change_tunnels(Action::Enabled(true)).await.map_err(Failure::from).context("failed to enable tunnels")?;
+    }
+    Ok(())
+}
+
 /// The nodes that `args` ask for.
 ///
 /// # Errors
@@ -86,7 +124,7 @@ pub fn specs(args: &DevRunArgs) -> anyhow::Result<Vec<NodeSpec>> {
                 raft_profile: "lan".to_owned(),
                 voter_eligible: true,
                 derp_mesh_key_file: args.derp_mesh_key_file.as_deref().map(std::path::absolute).transpose()?,
-                set: args.set.clone(),
+                set: [protocol_settings(bind, &args.set), args.set.clone()].concat(),
                 doors: BTreeMap::new(),
             };
             spec.complete()?;
@@ -182,6 +220,7 @@ impl DevFleet {
         let asked: Vec<Asked> =
             self.nodes.iter().map(|(node, _)| Asked { name: node.name().to_owned(), socket: node.socket() }).collect();
         health::wait_healthy(&asked, HEALTHY_WAIT).await?;
+        enable_tunnels(first.clone()).await?;
         health::export_fleet_ca(&self.dir, first).await?;
         for (node, _) in &self.nodes {
             await_addresses(node).await;

@@ -2,12 +2,11 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 
-use crate::atomic_file;
+use crate::{atomic_file, platform};
 
 /// Longest path a Unix socket may have (`sun_path` without its final zero).
 const SOCKET_PATH_LEN_MAX: usize = 107;
@@ -305,11 +304,7 @@ impl NodeDir {
 /// # Errors
 /// Naming the directory.
 pub fn make_private_dir(path: &Path) -> anyhow::Result<()> {
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path)
-        .with_context(|| format!("failed to create the directory {}", path.display()))
+    platform::create_private_dir(path).with_context(|| format!("failed to create the directory {}", path.display()))
 }
 
 /// Replaces a file in one step: readers see the old text or the new, also after a kill at any point.
@@ -356,7 +351,13 @@ impl FileLock {
     /// # Errors
     /// Naming the file.
     pub fn wait(path: &Path) -> anyhow::Result<Self> {
-        Self::take(path, rustix::fs::FlockOperation::LockExclusive)
+        let file = Self::open(path)?;
+        loop {
+            match file.lock() {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                locked => return locked.map(|()| Self(file)).with_context(|| format!("failed to lock {}", path.display())),
+            }
+        }
     }
 
     /// Takes the lock if nobody has it.
@@ -364,22 +365,19 @@ impl FileLock {
     /// # Errors
     /// Naming the file, also if it is taken.
     pub fn try_now(path: &Path) -> anyhow::Result<Self> {
-        Self::take(path, rustix::fs::FlockOperation::NonBlockingLockExclusive)
+        let file = Self::open(path)?;
+        match file.try_lock() {
+            Ok(()) => Ok(Self(file)),
+            Err(fs::TryLockError::WouldBlock) => anyhow::bail!("{}: another process is running this fleet", path.display()),
+            Err(error) => Err(anyhow::Error::new(error).context(format!("failed to lock {}", path.display()))),
+        }
     }
 
-    fn take(path: &Path, operation: rustix::fs::FlockOperation) -> anyhow::Result<Self> {
-        let file = fs::OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .open(path)
-            .with_context(|| format!("failed to open {}", path.display()))?;
-        rustix::io::retry_on_intr(|| rustix::fs::flock(&file, operation)).map_err(|error| match error {
-            rustix::io::Errno::WOULDBLOCK => anyhow::anyhow!("{}: another process is running this fleet", path.display()),
-            error => anyhow::Error::new(error).context(format!("failed to lock {}", path.display())),
-        })?;
-        Ok(Self(file))
+    fn open(path: &Path) -> anyhow::Result<fs::File> {
+        let mut options = fs::OpenOptions::new();
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        options.write(true).create(true).truncate(false).open(path).with_context(|| format!("failed to open {}", path.display()))
     }
 }
 

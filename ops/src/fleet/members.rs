@@ -9,8 +9,8 @@ use causeway_rpc::v1;
 use tokio::time::Instant;
 
 use super::health::{self, ASK_INTERVAL, Asked, Init, QUESTION_TIMEOUT};
-use super::layout::FleetDir;
-use super::local;
+#[cfg(target_os = "linux")]
+use super::{layout::FleetDir, local};
 use crate::connect::{DEFAULT_TIMEOUT, Operator, Target, connect};
 use crate::drain;
 use crate::failure::Failure;
@@ -113,6 +113,7 @@ impl Members {
     ///
     /// # Errors
     /// If the fleet's files cannot be read.
+    #[cfg(target_os = "linux")]
     pub fn of(fleet: &FleetDir, voters: &[String]) -> anyhow::Result<Self> {
         let mut members = Self { present: BTreeSet::new(), voters: BTreeSet::new() };
         for node in fleet.nodes()? {

@@ -5,19 +5,27 @@
 //! fleet tells others, [`sweeper`] takes all down, [`health`] forms the fleet and waits until it is well, and
 //! [`members`] keeps a formed one in line with the nodes there are. [`release`] and [`mesh_key`] are what it gets anew while it runs.
 
+#[cfg(target_os = "linux")]
 pub mod dev;
 pub mod health;
 pub mod layout;
+#[cfg(target_os = "linux")]
 pub mod leash;
+#[cfg(target_os = "linux")]
 pub mod local;
 pub mod members;
 pub mod mesh_key;
+#[cfg(target_os = "linux")]
 pub mod node;
+#[cfg(target_os = "linux")]
 pub mod prepare;
+#[cfg(target_os = "linux")]
 pub mod process;
 pub mod progress;
 pub mod ready;
 pub mod release;
 pub mod spec;
+#[cfg(target_os = "linux")]
 pub mod supervisor;
+#[cfg(target_os = "linux")]
 pub mod sweeper;

@@ -1,8 +1,8 @@
+use clap::FromArgMatches;
 use clap::error::ErrorKind;
-use clap::{CommandFactory, FromArgMatches};
 
 use super::*;
-use crate::cli::{Cli, definition, documentation};
+use crate::cli::{Cli, Invocation, definition, documentation};
 
 fn help(root: &mut Command, path: &str, flag: &str) -> String {
     let line = ["causeway"].into_iter().chain(path.split_whitespace()).chain([flag]);
@@ -38,7 +38,7 @@ fn invocations(path: &str) -> Vec<Vec<String>> {
 
 #[test]
 fn every_visible_command_is_in_exactly_one_group() {
-    let root = Cli::command();
+    let root = definition();
     let mut visible: Vec<_> = root.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name).collect();
     let mut grouped: Vec<_> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
     visible.sort_unstable();
@@ -57,7 +57,7 @@ fn every_example_parses_and_runs_its_own_command() {
         for words in invocations(&path) {
             assert!(!words.is_empty(), "an example of `{path}` does not run causeway");
             let matches = root.try_get_matches_from_mut(&words).unwrap_or_else(|error| panic!("{words:?}: {error}"));
-            Cli::from_arg_matches(&matches).unwrap_or_else(|error| panic!("{words:?}: {error}"));
+            Invocation::of(&matches).unwrap_or_else(|error| panic!("{words:?}: {error}"));
             let names = std::iter::successors(matches.subcommand(), |(_, matches)| matches.subcommand());
             invoked.push(names.map(|(name, _)| name).collect::<Vec<_>>().join(" "));
             seen += 1;

@@ -27,8 +27,8 @@ pub(super) enum Said<'a> {
     Progress { bytes: u64, of: u64, path: &'a str },
     /// The transfer goes on as soon as there is a connection again.
     Interrupted { why: &'a str },
-    /// All has arrived, and is what it was.
-    Done { file: &'a str, bytes: u64, sha256: &'a str, ms: u64, path: &'a str },
+    /// All has arrived, and is what it was. `transport` is `quic` or `tcp`.
+    Done { file: &'a str, bytes: u64, sha256: &'a str, ms: u64, path: &'a str, transport: &'a str },
 }
 
 /// Counts, while others look.
@@ -41,9 +41,16 @@ pub(super) struct Counted {
     began: OnceLock<(Instant, u64)>,
     /// Where the other end is reached directly.
     direct: Mutex<Option<SocketAddr>>,
+    transport: Mutex<&'static str>,
 }
 
 impl Counted {
+    /// A new connection goes through the relay, over `transport`.
+    pub(super) fn connected(&self, transport: &'static str) {
+        *self.transport.lock().unwrap_or_else(PoisonError::into_inner) = transport;
+        self.go(None);
+    }
+
     /// A connection is there: `kept` bytes of so many are there already.
     pub(super) fn begin(&self, kept: u64, of: u64) {
         self.bytes.store(kept, Ordering::Relaxed);
@@ -115,9 +122,13 @@ impl<'a, 'out> Meter<'a, 'out> {
         if self.output.format() != Format::Table {
             return self.output.event(&Said::Progress { bytes: done, of, path }, String::new);
         }
-        let percent = (done * 100).checked_div(of).unwrap_or(100);
+        let amount = match (u128::from(done) * 100).checked_div(of.into()) {
+            Some(percent) => format!("{percent:3} %  {} of {}", bytes(done), bytes(of)),
+            // The length of standard input is not known.
+            None => bytes(done),
+        };
         let rate = done.saturating_sub(*before) as f64 / began.elapsed().as_secs_f64().max(0.001);
-        let text = format!("{percent:3} %  {} of {}  {}/s  {by}", bytes(done), bytes(of), bytes(rate as u64));
+        let text = format!("{amount}  {}/s  {by}", bytes(rate as u64));
         let line = if self.on_terminal { format!("\r{text}\x1b[K") } else { format!("{text}\n") };
         // Nobody looking is no reason to fail.
         drop(io::stderr().lock().write_all(line.as_bytes()));
@@ -140,10 +151,11 @@ impl<'a, 'out> Meter<'a, 'out> {
     pub(super) fn done(self, file: &str, did: &str, hash: super::Hash) -> io::Result<()> {
         self.clear();
         let (took, before) = self.counted.began.get().map_or((Duration::ZERO, 0), |(began, before)| (began.elapsed(), *before));
-        let ((_, of), (path, by)) = (self.counted.now(), self.counted.path());
+        let ((of, _), (path, by)) = (self.counted.now(), self.counted.path());
+        let transport = *self.counted.transport.lock().unwrap_or_else(PoisonError::into_inner);
         let ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         let sha256 = data_encoding::HEXLOWER.encode(&hash);
-        self.output.event(&Said::Done { file, bytes: of, sha256: &sha256, ms, path }, || {
+        self.output.event(&Said::Done { file, bytes: of, sha256: &sha256, ms, path, transport }, || {
             let kept = if before > 0 { format!(", resumed at {}", bytes(before)) } else { String::new() };
             format!("{file} {did}: {}{kept}, in {}, {by}", bytes(of), milliseconds(ms))
         })

@@ -1,26 +1,48 @@
-//! `causeway send` and `causeway receive`: a file from one machine to another, through a relay that cannot read it.
+//! `causeway send` and `causeway receive`: files from one machine to another, through a relay that cannot read them
+//! (`tunnels.md` section 5).
 //!
-//! The end that has the file is called by DERP, under a key that the code tells; both prove that they have the code. The connection is QUIC
-//! from one end to the other. The one that has the file opens a stream on it (`quicpipe.md` section 10).
+//! | module | holds |
+//! |---|---|
+//! | `send`, `receive` | the commands: finding the peer, and reconnecting |
+//! | `quic`, `tcp` | the two ways to the peer |
+//! | `link`, `wire` | one connection, and the blocking stream that the protocol sees of it |
+//! | `protocol` | the messages of a transfer |
+//! | `source`, `tree`, `replay` | what is sent: files, or standard input |
+//! | `destination`, `staging` | where it goes, and where it waits until it is complete |
+//! | `meter` | progress |
 
-mod end;
+mod destination;
+mod link;
 mod meter;
-mod partial;
+mod protocol;
+mod quic;
 mod receive;
+mod replay;
 mod send;
 mod source;
+mod staging;
+mod tcp;
+mod tree;
+mod wire;
+
+use std::path::Path;
 
 pub use receive::receive;
 pub use send::send;
+pub(super) use send::send_all;
 
-/// Bytes that are read from a file, or written to one, at once.
+use crate::failure::Failure;
+
+/// The bytes that are read from the source at once.
 const CHUNK_LEN: usize = 256 << 10;
-/// Such chunks that wait between the network and the disk.
-const CHUNKS_MAX: usize = 8;
 
-/// What a connection is closed with when a transfer does not go on. The reason says why.
-const GIVEN_UP: u32 = 1;
+/// A SHA-256 hash.
+type Hash = [u8; 32];
 
-/// Length of the hash over the whole file, which comes behind it.
-const HASH_LEN: usize = 32;
-type Hash = [u8; HASH_LEN];
+/// The argument that stands for standard input or output.
+const STDIO: &str = "-";
+
+/// A failure that names the file. It holds text, because `main` takes an I/O error for a broken pipe as success.
+fn file_failure(path: &Path, why: impl std::fmt::Display) -> Failure {
+    Failure::Failed(anyhow::anyhow!("{}: {why}", path.display()))
+}

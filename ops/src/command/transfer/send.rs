@@ -3,244 +3,311 @@
 use std::borrow::Cow;
 use std::future::pending;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
-use bytes::Bytes;
 use causeway_client::quicpipe::Peer;
-use causeway_client::quicpipe::quinn::{Connection, ConnectionError, RecvStream, SendStream, ServerConfig};
+use causeway_client::quicpipe::quinn::Connection;
+use causeway_client::tx3::{self, Options};
 use causeway_client::{CancellationToken, ClientEvent, Event, TaskTracker};
-use causeway_proto::text::with_causes;
+use causeway_proto::transfer::code::RELAY_PORT_DEFAULT;
 use causeway_proto::transfer::{Code, Relay};
+use causeway_proto::tunnel::ticket::Ticket;
 use causeway_rpc::v1::GetNodeStatusRequest;
+use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
+use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{interval, sleep};
+use tokio::time::{interval, sleep, timeout};
+use zeroize::Zeroizing;
 
-use super::end::{End, proven};
+use super::link::{Broken, Link};
 use super::meter::{Counted, Meter};
-use super::source::{Part, Source};
-use super::{CHUNKS_MAX, GIVEN_UP, Hash};
-use crate::cli::SendArgs;
+use super::quic::{self, End};
+use super::source::Source;
+use super::{Hash, protocol, tcp};
+use crate::cli::{EndArgs, SendArgs};
 use crate::command::interrupted;
+use crate::command::target::{self, Target};
+use crate::command::tunnel::invitation;
 use crate::connect::Settings;
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// Callers at a time that have not proven yet that they have the code.
-const CALLERS_MAX: usize = 8;
+/// QUIC handshakes at a time.
+const HANDSHAKES_MAX: usize = 8;
 
-/// What is on its way has arrived and is acknowledged after this and two round trips.
-const DRAIN_TIME: Duration = Duration::from_millis(100);
+/// How much longer than the other one the slower of QUIC and TCP may take to register.
+const SLOWER_MAX: Duration = Duration::from_secs(2);
+
+/// How long a receiver may take to decide between its TCP connection and QUIC.
+const CHOICE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Traffic makes a DERP connection fail soon after its network has changed.
+const PING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The name of a node's relay among its listeners.
 const LISTENER: &str = "quicpipe";
 
-/// Sends a file to the first who gets all of it.
+/// Sends a file, a directory or standard input to the first receiver that gets all of it.
 ///
 /// # Errors
 /// [`Failure::Unreachable`] if the relay does not answer; what the file or the settings lack.
 pub async fn send(args: SendArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let source = Arc::new(Source::open(&args.file)?);
-    let code = Code::new(relays(&args.relay, settings).await?);
-    let code = code.ok_or_else(|| Failure::Usage("--relay: expected at least one relay".to_owned()))?;
-    let (_, server) = proven(&code)?;
+    send_all(args, Vec::new(), settings, output).await
+}
+
+/// As [`send`], with `more` files and directories.
+pub(in crate::command) async fn send_all(
+    args: SendArgs,
+    more: Vec<PathBuf>,
+    settings: &Settings,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let name = if more.is_empty() {
+        args.file.display().to_string()
+    } else {
+        format!("{} and {} more", args.file.display(), more.len())
+    };
+    let source = Source::open(&[vec![args.file], more].concat())?;
+    let (relays, invitation) = route(args.relay, settings).await?;
+    let code = Code::new(relays).ok_or_else(|| Failure::Usage("--relay: expected at least one relay".to_owned()))?;
     let interrupted = interrupted()?;
-    let end = interrupted.run_until_cancelled(End::open(code.relays(), code.called(), &args.end, settings)).await;
-    let mut end = end.ok_or_else(stopped)??;
+    let registered = interrupted.run_until_cancelled(register(&code, invitation, &args.end, settings)).await;
+    let (mut end, target) = registered.ok_or_else(stopped)??;
 
     let mut meter = Meter::new(output);
     let text = code.expose_text();
-    // Where a relay needs that here, it does there.
-    let trust = args.end.tls_ca.as_ref().or(settings.tls_ca.as_ref());
+    // Over TCP the receiver verifies only the sender, but QUIC needs the relay's CA.
+    let trust = args.end.tls_ca.as_ref().or(settings.tls_ca.as_ref()).filter(|_| target.is_none());
     let trust = trust.into_iter().flat_map(|file| ["--tls-ca".to_owned(), file.display().to_string()]);
     let words = ["causeway", "receive", &text].map(str::to_owned).into_iter().chain(trust);
     let quoted = words.map(|word| shlex::try_quote(&word).map_or_else(|_| word.clone(), Cow::into_owned));
     meter.ready(&text, &source.offer(), &quoted.collect::<Vec<_>>().join(" "))?;
-    let sent = serve(&mut end, server, &source, args.end.relay_only, &mut meter, &interrupted).await;
-    end.close().await;
-    Ok(meter.done(&args.file.display().to_string(), "sent", sent?)?)
+
+    let (tasks, counted) = (TaskTracker::new(), meter.counted());
+    let sender = Sender { source: Arc::new(Mutex::new(source)), counted, tasks, relay_only: args.end.relay_only };
+    let sent = sender.serve(end.as_mut(), target, &mut meter, &interrupted).await;
+    if let Some(end) = end {
+        end.close().await;
+    }
+    Ok(meter.done(&name, "sent", sent?)?)
 }
 
 fn stopped() -> Failure {
     Failure::Failed(anyhow::anyhow!("stopped; the file was not delivered"))
 }
 
-async fn serve(
-    end: &mut End,
-    server: ServerConfig,
-    source: &Arc<Source>,
-    relay_only: bool,
-    meter: &mut Meter<'_, '_>,
-    interrupted: &CancellationToken,
-) -> Result<Hash, Failure> {
-    let End { peer, derp, tasks, .. } = end;
-    let peer: &Peer = peer;
-    peer.serve(server);
-    let (mut callers, mut transfers) = (FuturesUnordered::new(), FuturesUnordered::new());
-    // The newest transfer, and what ends it: its receiver may have died, and come again.
-    let mut current: Option<(usize, oneshot::Sender<&'static str>)> = None;
-    let mut look = interval(meter.pace());
-    loop {
-        if interrupted.is_cancelled() && transfers.is_empty() {
-            return Err(stopped());
+/// Registers for QUIC and for TCP. One of them is enough; an invitation is valid only for TCP.
+async fn register(
+    code: &Code,
+    invitation: Option<Ticket>,
+    args: &EndArgs,
+    settings: &Settings,
+) -> Result<(Option<End>, Option<Target>), Failure> {
+    let over_tcp = async |peer, protocol: &str, relay: &tx3::Address| {
+        Target::register(peer, vec![protocol.to_owned()], relay).await.map_err(|error| target::failed(&error))
+    };
+    if let Some(invitation) = &invitation {
+        let peer = tcp::peer(&code.proof(), invitation::invited(invitation)?)?;
+        return Ok((None, Some(over_tcp(peer, tcp::PROTOCOL, invitation.address()).await?)));
+    }
+    let credential = quic::token(args, settings)?.map(|token| Zeroizing::new(token.into_bytes()));
+    let options = Options { credential, trust: Some(quic::trust(args, settings)?), ..invitation::resumable()? };
+    let (peer, relay) = (tcp::peer(&code.proof(), options)?, tcp::address(code.relays())?);
+    let over_quic = End::open(code.relays(), code.called(), args, settings);
+    match both(over_quic, over_tcp(peer.clone(), tcp::PROTOCOL_OR_QUIC, &relay)).await {
+        (Err(Failure::Unreachable(udp)), Err(tcp)) => Err(Failure::Unreachable(format!("{udp}; over TCP: {tcp}"))),
+        (Err(udp), Err(_)) => Err(udp),
+        (Ok(end), target) => {
+            end.peer.serve(quic::proven(code)?.1);
+            Ok((Some(end), target.ok()))
         }
+        // Registered again, so that receivers do not wait for QUIC.
+        (Err(_), Ok(_)) => Ok((None, Some(over_tcp(peer, tcp::PROTOCOL, &relay).await?))),
+    }
+}
+
+/// Runs both attempts. Once one has succeeded, the other gets [`SLOWER_MAX`].
+async fn both<A, B>(
+    a: impl Future<Output = Result<A, Failure>>,
+    b: impl Future<Output = Result<B, Failure>>,
+) -> (Result<A, Failure>, Result<B, Failure>) {
+    async fn finish<T>(attempt: impl Future<Output = Result<T, Failure>>, is_optional: bool) -> Result<T, Failure> {
+        let limit = if is_optional { SLOWER_MAX } else { Duration::MAX };
+        timeout(limit, attempt).await.unwrap_or_else(|_| Err(Failure::Unreachable("timed out".to_owned())))
+    }
+    match select(pin!(a), pin!(b)).await {
+        Either::Left((a, b)) => {
+            let b = finish(b, a.is_ok()).await;
+            (a, b)
+        }
+        Either::Right((b, a)) => (finish(a, b.is_ok()).await, b),
+    }
+}
+
+/// A receiver that has proven that it has the code.
+enum Receiver {
+    Quic(Connection),
+    Tcp(tx3::Stream),
+}
+
+struct Sender {
+    /// One connection uses it at a time.
+    source: Arc<Mutex<Source>>,
+    counted: Arc<Counted>,
+    tasks: TaskTracker,
+    relay_only: bool,
+}
+
+impl Sender {
+    async fn serve(
+        &self,
+        end: Option<&mut End>,
+        target: Option<Target>,
+        meter: &mut Meter<'_, '_>,
+        interrupted: &CancellationToken,
+    ) -> Result<Hash, Failure> {
+        let (arrivals, mut receivers) = mpsc::channel(HANDSHAKES_MAX);
+        let (peer, derp) = end.map(|end| (&end.peer, &mut end.derp)).unzip();
+        let mut over_quic = pin!(accept_quic(peer.zip(derp), &arrivals));
+        let mut over_tcp = pin!(accept_tcp(target, arrivals.clone(), &self.tasks));
+        let (mut transfers, mut newest, mut look) = (FuturesUnordered::new(), 0_u64, interval(meter.pace()));
+        // Ends the newest transfer: its receiver may have died and come again.
+        let mut stop: Option<oneshot::Sender<&'static str>> = None;
+        loop {
+            if interrupted.is_cancelled() && transfers.is_empty() {
+                return Err(stopped());
+            }
+            tokio::select! {
+                () = interrupted.cancelled(), if stop.is_some() => end_transfer(stop.take(), "`causeway send` was stopped"),
+                () = interrupted.cancelled(), if transfers.is_empty() => {}
+                failure = &mut over_quic => return Err(failure),
+                failure = &mut over_tcp => return Err(failure),
+                Some(receiver) = receivers.recv() => {
+                    let (stops, stopped) = oneshot::channel();
+                    end_transfer(stop.replace(stops), "another receiver took over the transfer");
+                    newest += 1;
+                    let (id, transfer) = (newest, self.transfer(receiver, peer, stopped));
+                    transfers.push(async move { (id, transfer.await) });
+                }
+                Some((id, ended)) = transfers.next() => match ended {
+                    Ok(hash) => return Ok(hash),
+                    Err(_) if id != newest || interrupted.is_cancelled() => {}
+                    Err(Broken::Lost(why) | Broken::ByPeer(why)) => meter.interrupted(&why, "waiting for `causeway receive` to reconnect")?,
+                    Err(Broken::Here(failure)) => return Err(failure),
+                },
+                _ = look.tick() => meter.show()?,
+            }
+        }
+    }
+
+    async fn transfer(
+        &self,
+        receiver: Receiver,
+        peer: Option<&Peer>,
+        stop: oneshot::Receiver<&'static str>,
+    ) -> Result<Hash, Broken> {
+        let (link, connection) = match receiver {
+            Receiver::Tcp(stream) => (Link::tcp(stream), None),
+            Receiver::Quic(connection) => {
+                let (send, receive) = connection.open_bi().await?;
+                (Link::Quic(connection.clone(), send, receive), Some(connection))
+            }
+        };
+        self.counted.connected(link.transport());
+        let direct = async {
+            if let Some((peer, connection)) = peer.zip(connection.as_ref()).filter(|_| !self.relay_only)
+                && let Ok(stream) = connection.accept_bi().await
+            {
+                peer.go_direct(connection, stream, |address| self.counted.go(address)).await;
+            }
+            pending().await
+        };
+        let (source, counted) = (Arc::clone(&self.source), Arc::clone(&self.counted));
+        let give = move |wire: &mut _| protocol::give(&mut source.lock().unwrap_or_else(PoisonError::into_inner), wire, &counted);
         tokio::select! {
-            () = interrupted.cancelled(), if current.is_some() => end_transfer(current.take(), "`causeway send` was stopped"),
-            () = interrupted.cancelled(), if transfers.is_empty() => {}
-            event = derp.recv() => match event {
-                Some(ClientEvent::Received { event: Event::Packet { payload, .. }, .. }) => {
-                    peer.take_first_of_derp(&payload);
-                }
-                Some(_) => {}
-                None => return Err(Failure::Unreachable("the connection to the relay was closed".to_owned())),
-            },
-            // Whom there is no room for is refused.
-            Some(caller) = peer.accept() => if callers.len() < CALLERS_MAX {
-                callers.push(caller.into_future());
-            },
-            Some(caller) = callers.next() => if let Ok(connection) = caller {
-                let (stop, stopped) = oneshot::channel();
-                let before = current.replace((connection.stable_id(), stop));
-                end_transfer(before, "another receiver took over the transfer");
-                let (source, counted) = (Arc::clone(source), meter.counted());
-                transfers.push(transfer(peer, connection, source, relay_only, counted, tasks, stopped));
-            },
-            Some((id, ended)) = transfers.next() => {
-                let is_current = current.as_ref().is_some_and(|(current, _)| *current == id);
-                match ended {
-                    Ended::Done(hash) => return Ok(hash),
-                    Ended::Lost(why) if is_current => {
-                        meter.interrupted(&gone(&why), "waiting for `causeway receive` to reconnect")?;
-                    }
-                    Ended::Failed(error) if is_current => return Err(Failure::Failed(error)),
-                    Ended::Lost(_) | Ended::Failed(_) => {}
-                }
-            },
-            _ = look.tick() => meter.show()?,
+            given = link.run(&self.tasks, async { stop.await.unwrap_or_default() }, give) => given,
+            never = direct => never,
         }
     }
 }
 
-fn end_transfer(transfer: Option<(usize, oneshot::Sender<&'static str>)>, why: &'static str) {
-    if let Some((_, stop)) = transfer {
+fn end_transfer(stop: Option<oneshot::Sender<&'static str>>, why: &'static str) {
+    if let Some(stop) = stop {
         // It may have ended by itself.
         stop.send(why).ok();
     }
 }
 
-/// How a transfer ended.
-enum Ended {
-    Done(Hash),
-    /// There is no connection any more.
-    Lost(ConnectionError),
-    /// On this side. The other one has been told.
-    Failed(anyhow::Error),
-}
-
-async fn transfer(
-    peer: &Peer,
-    connection: Connection,
-    source: Arc<Source>,
-    relay_only: bool,
-    counted: Arc<Counted>,
-    tasks: &TaskTracker,
-    stop: oneshot::Receiver<&'static str>,
-) -> (usize, Ended) {
-    let id = connection.stable_id();
-    let (mut send, receive) = match connection.open_bi().await {
-        Ok(stream) => stream,
-        Err(why) => return (id, Ended::Lost(why)),
-    };
-    let direct = async {
-        if !relay_only && let Ok(stream) = connection.accept_bi().await {
-            peer.go_direct(&connection, stream, |address| counted.go(address)).await;
+/// Passes on the receivers that call over DERP and QUIC. Returns only on failure.
+async fn accept_quic(end: Option<(&Peer, &mut causeway_client::Client)>, arrivals: &mpsc::Sender<Receiver>) -> Failure {
+    let Some((peer, derp)) = end else { return pending().await };
+    let (handle, mut handshakes) = (derp.handle().clone(), FuturesUnordered::new());
+    let mut pings = pin!(async {
+        loop {
+            sleep(PING_INTERVAL).await;
+            drop(handle.ping().await);
         }
-        pending().await
-    };
-    let given = tokio::select! {
-        given = give(source, (&mut send, receive), &counted, tasks) => given,
-        Ok(why) = stop => Err(anyhow::anyhow!(why)),
-        never = direct => never,
-    };
-    let error = match (given, connection.close_reason()) {
-        (Ok(hash), _) => return (id, Ended::Done(hash)),
-        (Err(_), Some(why)) => return (id, Ended::Lost(why)),
-        (Err(error), None) => error,
-    };
-    // As long as too much is on its way, QUIC does not even say that it ends.
-    send.reset(GIVEN_UP.into()).ok();
-    sleep(connection.rtt() * 2 + DRAIN_TIME).await;
-    connection.close(GIVEN_UP.into(), with_causes(error.as_ref()).as_bytes());
-    (id, Ended::Failed(error))
-}
-
-/// Why the other end is not there any more.
-pub(super) fn gone(why: &ConnectionError) -> String {
-    match why {
-        ConnectionError::ApplicationClosed(closed) if !closed.reason.is_empty() => {
-            format!("the peer closed the connection: {}", String::from_utf8_lossy(&closed.reason))
-        }
-        ConnectionError::ApplicationClosed(_) => "the peer has stopped".to_owned(),
-        other => format!("connection lost ({other})"),
-    }
-}
-
-/// Gives a file to whoever is there, from where he has it.
-async fn give(
-    source: Arc<Source>,
-    (send, mut receive): (&mut SendStream, RecvStream),
-    counted: &Counted,
-    tasks: &TaskTracker,
-) -> anyhow::Result<Hash> {
-    source.check()?;
-    let offer = source.offer().to_json();
-    send.write_all(&u16::try_from(offer.len())?.to_be_bytes()).await?;
-    send.write_all(offer.as_bytes()).await?;
-    let mut from = [0; 8];
-    receive.read_exact(&mut from).await?;
-    let from = u64::from_be_bytes(from);
-    ensure!(from <= source.bytes(), "the receiver asked for an offset beyond the end of the file");
-    counted.begin(from, source.bytes());
-
-    let (parts, mut ready) = mpsc::channel(CHUNKS_MAX);
-    tasks.spawn_blocking(move || source.read(from, &parts));
-    while let Some(part) = ready.recv().await {
-        match part? {
-            Part::Bytes(chunk) => {
-                let len = chunk.len();
-                send.write_chunk(Bytes::from(chunk)).await?;
-                counted.add(len);
-            }
-            Part::Hash(hash) => {
-                send.write_all(&hash).await?;
-                send.finish()?;
-                // It says so when all is there.
-                receive.read_exact(&mut [0]).await?;
-                return Ok(hash);
-            }
+    });
+    loop {
+        tokio::select! {
+            event = derp.recv() => match event {
+                Some(ClientEvent::Received { event: Event::Packet { payload, .. }, .. }) => drop(peer.take_first_of_derp(&payload)),
+                Some(_) => {}
+                None => return Failure::Unreachable("the connection to the relay was closed".to_owned()),
+            },
+            // Those beyond the limit are refused.
+            Some(caller) = peer.accept() => if handshakes.len() < HANDSHAKES_MAX {
+                handshakes.push(caller.into_future());
+            },
+            Some(connected) = handshakes.next() => if let Ok(connection) = connected {
+                drop(arrivals.try_send(Receiver::Quic(connection)));
+            },
+            () = &mut pings => {}
         }
     }
-    bail!("failed to read the whole file")
 }
 
-/// Those named by the flag, else by the settings, else that of the node asked.
-async fn relays(typed: &[Relay], settings: &Settings) -> Result<Vec<Relay>, Failure> {
-    match &settings.relay {
-        _ if !typed.is_empty() => Ok(typed.to_vec()),
-        Some(text) => {
-            let relays = text.split(',').map(|relay| relay.trim().parse()).collect::<Result<_, _>>();
-            relays
-                .map_err(|error| Failure::Usage(format!("invalid CAUSEWAY_RELAY, or `relay` in the configuration file: {error}")))
-        }
-        None => relay_of_node(settings).await.map(|relay| vec![relay]).map_err(|failure| match failure {
-            Failure::Unreachable(why) | Failure::NotFound(why) | Failure::Usage(why) => {
-                Failure::Usage(format!("specify a relay that both peers can reach: --relay HOST ({why})"))
+/// Passes on the receivers that choose TCP. Returns only on failure.
+async fn accept_tcp(target: Option<Target>, arrivals: mpsc::Sender<Receiver>, tasks: &TaskTracker) -> Failure {
+    let Some(mut target) = target else { return pending().await };
+    let await_choice = move |mut stream: tx3::Stream, _| {
+        let arrivals = arrivals.clone();
+        async move {
+            if matches!(timeout(CHOICE_TIMEOUT, stream.read_u8()).await, Ok(Ok(tcp::CHOSEN))) {
+                drop(arrivals.send(Receiver::Tcp(stream)).await);
             }
-            other => other,
-        }),
+        }
+    };
+    let cancel = CancellationToken::new();
+    let _ends_handshakes = cancel.clone().drop_guard();
+    target.serve((tasks, &cancel), await_choice).await
+}
+
+/// The relays of the flag, else of the settings, else of the stored invitation, else that of the connected node.
+async fn route(typed: Vec<Relay>, settings: &Settings) -> Result<(Vec<Relay>, Option<Ticket>), Failure> {
+    if !typed.is_empty() {
+        return Ok((typed, None));
     }
+    if let Some(text) = &settings.relay {
+        let relays = text.split(',').map(|relay| relay.trim().parse()).collect::<Result<_, _>>();
+        let invalid = |error| Failure::Usage(format!("invalid CAUSEWAY_RELAY, or `relay` in the configuration file: {error}"));
+        return Ok((relays.map_err(invalid)?, None));
+    }
+    if let Some(invitation) = invitation::stored(settings)? {
+        let relay =
+            |place: &tx3::Place| Relay { host: place.host().to_owned(), port: RELAY_PORT_DEFAULT, derp_port: place.port() };
+        return Ok((invitation.address().places().iter().map(relay).collect(), Some(invitation)));
+    }
+    relay_of_node(settings).await.map(|relay| (vec![relay], None)).map_err(|failure| match failure {
+        Failure::Unreachable(why) | Failure::NotFound(why) | Failure::Usage(why) => Failure::Usage(format!(
+            "run `causeway login` with an invitation, or specify a relay that both peers can reach: --relay HOST ({why})"
+        )),
+        other => other,
+    })
 }
 
 async fn relay_of_node(settings: &Settings) -> Result<Relay, Failure> {

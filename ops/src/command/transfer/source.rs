@@ -1,109 +1,130 @@
-//! The file that is sent.
+//! What is sent, as one sequence of bytes that can be resumed at an offset.
 
-use std::fs::{File, Metadata};
-use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::collections::VecDeque;
+use std::path::PathBuf;
 
 use causeway_proto::transfer::Offer;
+use causeway_proto::transfer::manifest::Entry;
 use sha2::{Digest, Sha256};
-use tokio::sync::mpsc;
 
-use super::{CHUNK_LEN, Hash};
+use super::replay::Replay;
+use super::tree::Tree;
+use super::wire::Stopped;
+use super::{CHUNK_LEN, Hash, STDIO};
+use crate::command::stdio::standard_input;
 use crate::failure::Failure;
 
-/// What there is to send: the bytes, and at the end the hash over all of the file.
-pub(super) enum Part {
-    Bytes(Vec<u8>),
-    Hash(Hash),
+/// The state of the hash is saved at this interval, for the last so many, so that resuming rereads little.
+const CHECKPOINT_INTERVAL: u64 = 1 << 20;
+const CHECKPOINTS_MAX: usize = 256;
+
+enum Input {
+    Files(Box<Tree>),
+    Stdin(Replay),
 }
 
 pub(super) struct Source {
-    file: File,
-    path: PathBuf,
-    bytes: u64,
-    changed: Option<SystemTime>,
+    input: Input,
+    position: u64,
+    /// Of the bytes before `position`.
+    hash: Sha256,
+    checkpoints: VecDeque<(u64, Sha256)>,
 }
 
 impl Source {
-    /// # Errors
-    /// It cannot be read, or is no file.
-    pub(super) fn open(path: &Path) -> Result<Self, Failure> {
-        let shown = path.display();
-        let unreadable = |error: io::Error| match error.kind() {
-            io::ErrorKind::NotFound => Failure::NotFound(format!("{shown}: {error}")),
-            _ => Failure::Failed(anyhow::anyhow!("{shown}: {error}")),
+    /// Lists the files, or prepares to read standard input.
+    pub(super) fn open(paths: &[PathBuf]) -> Result<Self, Failure> {
+        let input = match paths {
+            [path] if path.as_os_str() == STDIO => Input::Stdin(Replay::new(standard_input().map_err(anyhow::Error::new)?)),
+            _ if paths.iter().any(|path| path.as_os_str() == STDIO) => {
+                return Err(Failure::Usage("standard input cannot be sent together with files".to_owned()));
+            }
+            _ => Input::Files(Box::new(Tree::scan(paths)?)),
         };
-        // Before it is opened: whoever opens a pipe may wait for ever.
-        let metadata = path.metadata().map_err(unreadable)?;
-        if metadata.is_dir() {
-            return Err(Failure::Usage(format!(
-                "{shown} is a directory: create an archive, for example with `tar czf`, and send that"
-            )));
-        }
-        if !metadata.is_file() {
-            return Err(Failure::Usage(format!("{shown} is not a regular file: save its content to a file first")));
-        }
-        let file = File::open(path).map_err(unreadable)?;
-        let metadata = file.metadata().map_err(unreadable)?;
-        Ok(Self { file, path: path.to_owned(), bytes: metadata.len(), changed: changed(&metadata) })
-    }
-
-    pub(super) const fn bytes(&self) -> u64 {
-        self.bytes
+        Ok(Self { input, position: 0, hash: Sha256::new(), checkpoints: VecDeque::new() })
     }
 
     pub(super) fn offer(&self) -> Offer {
-        let name = self.path.file_name().unwrap_or(self.path.as_os_str());
-        Offer::new(name.to_string_lossy().into_owned(), self.bytes)
-    }
-
-    /// Whether it is as it was at first.
-    pub(super) fn check(&self) -> io::Result<()> {
-        let now = self.file.metadata()?;
-        if now.len() == self.bytes && changed(&now) == self.changed {
-            Ok(())
-        } else {
-            Err(self.wrong("the file has changed: send it again"))
-        }
-    }
-
-    /// Reads all of it, and gives on what stands from byte `from` on. Ends early when nobody takes it any more.
-    pub(super) fn read(&self, from: u64, parts: &mpsc::Sender<io::Result<Part>>) {
-        let read = self.read_parts(from, parts);
-        if let Some(last) = read.transpose() {
-            // Nobody to tell is no reason to fail.
-            drop(parts.blocking_send(last.map(Part::Hash)));
-        }
-    }
-
-    fn read_parts(&self, from: u64, parts: &mpsc::Sender<io::Result<Part>>) -> io::Result<Option<Hash>> {
-        let (mut hash, mut at) = (Sha256::new(), 0);
-        while at < self.bytes && !parts.is_closed() {
-            let mut chunk = vec![0; CHUNK_LEN];
-            let left = usize::try_from(self.bytes - at).unwrap_or(usize::MAX);
-            let len = self.file.read_at(&mut chunk[..left.min(CHUNK_LEN)], at).map_err(|error| self.wrong(&error.to_string()))?;
-            if len == 0 {
-                return Err(self.wrong("the file was truncated during the transfer"));
-            }
-            chunk.truncate(len);
-            hash.update(&chunk);
-            let known = usize::try_from(from.saturating_sub(at)).unwrap_or(usize::MAX).min(len);
-            at += len as u64;
-            chunk.drain(..known);
-            if !chunk.is_empty() && parts.blocking_send(Ok(Part::Bytes(chunk))).is_err() {
-                return Ok(None);
+        match &self.input {
+            Input::Files(tree) => tree.offer(),
+            Input::Stdin(_) => {
+                let mut offer = Offer::new("stdin".to_owned(), 0);
+                offer.is_stream = true;
+                offer
             }
         }
-        Ok((at == self.bytes).then(|| hash.finalize().into()))
     }
 
-    fn wrong(&self, why: &str) -> io::Error {
-        io::Error::other(format!("{}: {why}", self.path.display()))
+    /// The manifest that follows the offer.
+    pub(super) fn entries(&self) -> &[Entry] {
+        match &self.input {
+            Input::Files(tree) if !tree.is_single_file() => tree.entries(),
+            Input::Files(_) | Input::Stdin(_) => &[],
+        }
     }
-}
 
-fn changed(metadata: &Metadata) -> Option<SystemTime> {
-    metadata.modified().ok()
+    /// Fails if a file has changed since it was listed.
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        match &self.input {
+            Input::Files(tree) => tree.check(),
+            Input::Stdin(_) => Ok(()),
+        }
+    }
+
+    /// Continues at `offset` if the bytes before it have the hash `prefix`, and else at 0. Returns which. `check` can end the search.
+    pub(super) fn resume(
+        &mut self,
+        offset: u64,
+        prefix: Option<Hash>,
+        check: impl Fn() -> Result<(), Stopped>,
+    ) -> Result<u64, Stopped> {
+        let known = match &self.input {
+            Input::Files(tree) => tree.len(),
+            Input::Stdin(replay) => replay.len(),
+        };
+        if offset <= known {
+            self.rewind(offset);
+            while self.position < offset {
+                check()?;
+                self.read(usize::try_from(offset - self.position).map_or(CHUNK_LEN, |left| left.min(CHUNK_LEN)))?;
+            }
+            if prefix.is_none_or(|prefix| prefix == self.hash()) {
+                return Ok(offset);
+            }
+        }
+        self.rewind(0);
+        Ok(0)
+    }
+
+    /// Goes back to the last checkpoint that is not after `offset`.
+    fn rewind(&mut self, offset: u64) {
+        self.checkpoints.retain(|(position, _)| *position <= offset);
+        (self.position, self.hash) = self.checkpoints.back().cloned().unwrap_or_default();
+    }
+
+    /// Returns the next bytes; none at the end.
+    pub(super) fn next_chunk(&mut self) -> Result<Vec<u8>, Failure> {
+        self.read(CHUNK_LEN)
+    }
+
+    fn read(&mut self, len_max: usize) -> Result<Vec<u8>, Failure> {
+        let chunk = match &mut self.input {
+            Input::Files(tree) => tree.read_at(self.position, len_max)?,
+            Input::Stdin(replay) => replay.read_at(self.position, len_max)?,
+        };
+        self.hash.update(&chunk);
+        self.position += chunk.len() as u64;
+        if self.position >= self.checkpoints.back().map_or(0, |(position, _)| *position) + CHECKPOINT_INTERVAL {
+            if self.checkpoints.len() == CHECKPOINTS_MAX {
+                self.checkpoints.pop_front();
+            }
+            self.checkpoints.push_back((self.position, self.hash.clone()));
+        }
+        Ok(chunk)
+    }
+
+    /// The hash of everything up to the current position.
+    pub(super) fn hash(&self) -> Hash {
+        self.hash.clone().finalize().into()
+    }
 }

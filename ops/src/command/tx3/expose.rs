@@ -2,29 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use causeway_client::tx3::{Address, Caller, Event, Peer, Stream};
-use causeway_proto::text::{printable, with_causes};
+use causeway_client::tunnel::{Channel, Frame, FrameWriter};
+use causeway_client::tx3::Stream;
+use causeway_client::{CancellationToken, TaskTracker};
+use causeway_proto::tunnel::CHECKED_PREFIX;
 use serde::Serialize;
-use tokio::io::copy_bidirectional;
-use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
-use tokio::time::timeout;
-use tokio_util::task::TaskTracker;
 
-use super::{PLACES_MAX, failed, peer, relay_of_node};
-use crate::cli::{ExposeArgs, Service};
+use super::{PLACES_MAX, checked_name, identity_file, peer, relay_of_node};
+use crate::cli::{ExposeArgs, Service, parse_relay_address};
 use crate::command::interrupted;
+use crate::command::target::{Target, connect_service, note};
 use crate::connect::Settings;
 use crate::failure::Failure;
-use crate::output::{Output, milliseconds};
-
-/// Streams at the same time; a relay allows fewer by default.
-const STREAMS_MAX: usize = 1024;
-
-/// How long a service may take to be connected to.
-const SERVICE_TIMEOUT: Duration = Duration::from_secs(10);
+use crate::output::Output;
 
 #[derive(Serialize)]
 struct Exposed<'a> {
@@ -36,65 +27,44 @@ struct Exposed<'a> {
 ///
 /// # Errors
 /// [`Failure::Unreachable`] if the relay does not answer at first; later it is tried again and again.
-pub(super) async fn run(args: ExposeArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(in crate::command) async fn run(
+    args: ExposeArgs,
+    replace: bool,
+    settings: &Settings,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let services = named(&args.services)?;
     let relay = match (args.relay, &settings.tx3_relay) {
         (Some(relay), _) => relay,
         (None, Some(text)) => {
-            text.parse::<Address>().map_err(|error| Failure::Usage(format!("invalid relay `{text}`: {error}")))?
+            parse_relay_address(text).map_err(|error| Failure::Usage(format!("invalid relay `{text}`: {error}")))?
         }
         (None, None) => relay_of_node(settings, PLACES_MAX).await.map_err(unnamed_relay)?,
     };
-    let names = args.services.iter().map(|service| service.name.as_str()).filter(|name| !name.is_empty());
-    let mut peer = peer(&args.identity, settings)?.offer(names);
-    if !args.allow.is_empty() {
+    let names = || services.keys().map(String::as_str).filter(|name| !name.is_empty());
+    let mut peer = peer(&args.identity, settings)?.offer(names());
+    let is_open = args.allow.is_empty();
+    if !is_open {
         peer = peer.admit(args.allow);
     }
-    let interrupted = interrupted()?;
-    let serve = serve(&peer, &relay, services, &args.services[0].place, output);
-    interrupted.run_until_cancelled(serve).await.unwrap_or(Ok(()))
-}
+    let (protocols, file) = (names().chain([""]).map(checked_name).collect(), identity_file(&args.identity, settings)?);
+    let mut target = Target::register_unique(peer, protocols, &relay, &file, replace).await?;
 
-async fn serve(
-    peer: &Peer,
-    relay: &Address,
-    services: BTreeMap<String, String>,
-    first: &str,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
-    let mut inbound = peer.bind(relay).await.map_err(|error| failed(&error))?;
-    let address = inbound.address().to_string();
+    let (interrupted, tasks, cancel) = (interrupted()?, TaskTracker::new(), CancellationToken::new());
+    if is_open {
+        note("anyone who knows your digest can connect: restrict that with --allow, or use `causeway expose`");
+    }
+    let address = target.address().to_string();
     let shown = services.iter().map(|(name, place)| (name.as_str(), place.as_str())).collect();
     output.one(&Exposed { address: address.clone(), services: shown }, || address.clone())?;
-    let services = Arc::new(Services { by_name: services, first: first.to_owned() });
-    let (tasks, places) = (TaskTracker::new(), Arc::new(Semaphore::new(STREAMS_MAX)));
-    let mut lost = false;
-    loop {
-        match inbound.recv().await {
-            Event::Incoming(caller) => {
-                let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
-                    note("refused a connection: too many open streams");
-                    continue;
-                };
-                let services = Arc::clone(&services);
-                tasks.spawn(async move {
-                    services.serve(caller).await;
-                    drop(place);
-                });
-            }
-            // Told once for each time, not for each attempt.
-            Event::Lost { why, retry_in } if !lost => {
-                let pause = milliseconds(u64::try_from(retry_in.as_millis()).unwrap_or(u64::MAX));
-                note(&format!("{address} is unreachable: {}; retrying in {pause}", with_causes(&why)));
-                lost = true;
-            }
-            Event::Regained => {
-                note(&format!("{address} is reachable again"));
-                lost = false;
-            }
-            _ => {}
-        }
-    }
+    let services = Arc::new(Services { by_name: services, first: args.services[0].place.clone() });
+    let serve = move |stream, from| Arc::clone(&services).serve(stream, from);
+    let failure = interrupted.run_until_cancelled(target.serve((&tasks, &cancel), serve)).await;
+    // Resets the connections to the services.
+    cancel.cancel();
+    tasks.close();
+    tasks.wait().await;
+    failure.map_or(Ok(()), Err)
 }
 
 struct Services {
@@ -103,33 +73,30 @@ struct Services {
 }
 
 impl Services {
-    async fn serve(&self, caller: Caller) {
-        let from = caller.origin().map_or_else(|| "somebody".to_owned(), |origin| origin.to_string());
-        match caller.accept().await {
-            Ok(stream) => {
-                let place = stream.service().and_then(|name| self.by_name.get(name)).unwrap_or(&self.first);
-                if let Err(error) = pass_on(stream, place).await {
-                    note(&format!("failed to forward {from} to {place}: {error}"));
-                }
-            }
-            Err(error) => note(&format!("refused {from}: {}", with_causes(&error))),
+    async fn serve(self: Arc<Self>, stream: Stream, from: String) {
+        let requested = stream.service().unwrap_or_default();
+        let (name, is_checked) = requested.strip_prefix(CHECKED_PREFIX).map_or((requested, false), |name| (name, true));
+        let place = self.by_name.get(name).unwrap_or(&self.first);
+        let channel = if is_checked { Channel::Checked(stream) } else { Channel::Plain(stream) };
+        if let Err(error) = forward(channel, place).await {
+            note(&format!("failed to forward {from} to {place}: {error}"));
         }
     }
 }
 
-/// Joins a stream with a service.
-async fn pass_on(mut stream: Stream, place: &str) -> std::io::Result<()> {
-    let connected = timeout(SERVICE_TIMEOUT, TcpStream::connect(place)).await;
-    let mut service = connected.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))?;
-    service.set_nodelay(true)?;
-    // However it ends, both sides know.
-    drop(copy_bidirectional(&mut stream, &mut service).await);
-    Ok(())
-}
-
-/// Relays and callers have their part in such texts.
-fn note(text: &str) {
-    crate::command::note(&printable(text));
+async fn forward(mut channel: Channel<Stream>, place: &str) -> std::io::Result<()> {
+    let mut service = match connect_service(place).await {
+        Ok(service) => service,
+        Err(error) => {
+            channel.reset("the target is running, but its service does not answer").await;
+            return Err(error);
+        }
+    };
+    service.set_zero_linger()?;
+    if let Channel::Checked(stream) = &mut channel {
+        FrameWriter::new(stream).send(Frame::Data(&[])).await?;
+    }
+    channel.forward_socket(&mut service).await
 }
 
 /// Services by name. One may have none, and it comes first.

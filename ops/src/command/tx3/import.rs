@@ -1,7 +1,6 @@
 //! `causeway tx3 import-config`: what ran as `tx3-relay` runs as a node.
 
 use std::net::IpAddr;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::Context;
@@ -30,8 +29,7 @@ struct Report {
 pub(super) fn run(file: &Path, out: &Path, output: &mut Output<'_>) -> Result<(), Failure> {
     let name = file.display();
     let metadata = std::fs::metadata(file).map_err(|error| Failure::NotFound(format!("{name}: {error}")))?;
-    let mode = metadata.permissions().mode() & 0o777;
-    if !matches!(mode, 0o400 | 0o600) {
+    if let Some(mode) = crate::platform::mode(&metadata).filter(|mode| !matches!(mode, 0o400 | 0o600)) {
         let why = format!("{name}: contains a private key but has mode {mode:03o}: expected 400 or 600");
         return Err(Failure::Failed(anyhow::anyhow!(why)));
     }
@@ -79,6 +77,7 @@ fn section(relay: &RelayFile, identity_file: &Path) -> Result<Table, String> {
 #[cfg(test)]
 mod tests {
     use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt;
 
     use data_encoding::BASE64;
 

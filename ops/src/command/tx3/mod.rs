@@ -1,18 +1,20 @@
 //! `causeway tx3`: byte streams to services behind a NAT.
 
 mod connect;
-mod expose;
+pub(super) mod expose;
 mod import;
 mod targets;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use causeway_client::tx3::{Address, ConnectError, Identity, Peer};
-use causeway_proto::text::with_causes;
+use causeway_client::Trust;
+use causeway_client::tx3::{Address, Framing, Identity, Options, Peer};
+use causeway_proto::tunnel::CHECKED_PREFIX;
 use causeway_rpc::v1::{ChangeTx3CertificatesRequest, GetNodeStatusRequest, ListNodesRequest, NodeRecord, NodeSummary};
 use serde::Serialize;
 
+use super::target::{failed, options};
 use crate::cli::{IdentityArgs, Tx3Command};
 use crate::connect::Settings;
 use crate::failure::Failure;
@@ -41,7 +43,7 @@ struct RelayAddress {
 /// [`Failure::Unreachable`] if relay or target do not answer; see each command.
 pub async fn run(command: Tx3Command, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     match command {
-        Tx3Command::Expose(args) => expose::run(args, settings, output).await,
+        Tx3Command::Expose(args) => expose::run(args, false, settings, output).await,
         Tx3Command::Connect(args) => connect::run(args, settings).await,
         Tx3Command::Digest { identity } => {
             let file = identity_file(&identity, settings)?;
@@ -74,7 +76,15 @@ pub async fn run(command: Tx3Command, settings: &Settings, output: &mut Output<'
 
 /// Whoever is asked for by the settings.
 fn peer(args: &IdentityArgs, settings: &Settings) -> Result<Peer, Failure> {
-    Peer::new(identity_in(&identity_file(args, settings)?)?).map_err(|error| failed(&error))
+    let trust = settings.tls_ca.as_ref().map(Trust::ca_file).transpose();
+    let trust = trust.map_err(|error| Failure::Usage(format!("CAUSEWAY_TLS_CA: {error}")))?;
+    let peer = Peer::new(identity_in(&identity_file(args, settings)?)?).map_err(|error| failed(&error))?;
+    Ok(peer.with_options(Options { trust, ..options(Framing::Either)? }))
+}
+
+/// The ALPN name of a checked stream to the service `name`, which is empty for the first one.
+fn checked_name(name: &str) -> String {
+    format!("{CHECKED_PREFIX}{name}")
 }
 
 fn identity_file(args: &IdentityArgs, settings: &Settings) -> Result<PathBuf, Failure> {
@@ -120,17 +130,6 @@ fn with_others<'a>(own: Address, own_region: u64, others: impl Iterator<Item = &
     match places.len() {
         1 => own,
         _ => Address::from_places(own.digest, places).unwrap_or(own),
-    }
-}
-
-/// With the exit code that says what to do.
-fn failed(error: &ConnectError) -> Failure {
-    let text = with_causes(error);
-    match error {
-        ConnectError::NoDigest | ConnectError::NoRelay => Failure::Usage(text),
-        ConnectError::NoService => Failure::NotFound(text),
-        ConnectError::WrongPeer(_) | ConnectError::Settings(_) => Failure::Failed(anyhow::anyhow!(text)),
-        _ => Failure::Unreachable(text),
     }
 }
 

@@ -1,25 +1,29 @@
-//! What both ends have: a place at the relay, DERP for the first datagrams, and proof that the other one has the code.
+//! The way to the peer over QUIC: a quicpipe registration, DERP for the first datagrams, and proof that the peer has the code.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use causeway_client::quicpipe::quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use causeway_client::quicpipe::quinn::{self, TransportConfig, VarInt};
+use causeway_client::quicpipe::quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
+use causeway_client::quicpipe::quinn::{self, Connection, TransportConfig, VarInt};
 use causeway_client::quicpipe::{Peer, PeerBuilder, RegisterError};
 use causeway_client::{
-    CancellationToken, Client, ClientBuilder, ClientEvent, ConnectError, DerpMap, Endpoint, NodePrivate, RegionId, TaskTracker,
-    Trust,
+    CancellationToken, Client, ClientBuilder, ClientEvent, ConnectError, DerpMap, Endpoint, Event, NodePrivate, PeerGoneReason,
+    RegionId, TaskTracker, Trust,
 };
 use causeway_proto::derpmap::{Node, Region};
+use causeway_proto::key::NodePublic;
+use causeway_proto::packet::{DISCO_LEN_MIN, DISCO_MAGIC};
+use causeway_proto::quicpipe::packet::pack_first;
 use causeway_proto::text::with_causes;
 use causeway_proto::transfer::{Code, Relay};
 use rustls::RootCertStore;
 use rustls::server::WebPkiClientVerifier;
 use rustls_pki_types::PrivatePkcs8KeyDer;
-use tokio::time::timeout;
-use zeroize::Zeroizing;
+use tokio::time::{Instant, interval, sleep, sleep_until, timeout};
 
+use super::tcp::{NAME, PROTOCOL, certificate};
 use crate::cli::EndArgs;
 use crate::connect::Settings;
 use crate::failure::Failure;
@@ -28,12 +32,13 @@ use crate::text;
 /// The file beside the configuration where somebody keeps his token.
 const TOKEN_FILE: &str = "relay-token";
 
-/// What both ends speak, in TLS (ALPN), and the name in their certificate.
-const PROTOCOL: &[u8] = b"causeway-send/1";
-pub(super) const NAME: &str = "causeway-send";
+/// The ALPN name of the protocol of release 0.1.0.
+const PROTOCOL_1: &str = "causeway-send/1";
 
-/// An Ed25519 key as PKCS #8 is this and its 32 bytes.
-const PKCS8_OF_ED25519: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
+/// How often the relay is asked whether the sender is there.
+const KNOCK_PACE: Duration = Duration::from_secs(1);
+/// Between two calls, one of which failed at once.
+const PAUSE: Duration = Duration::from_secs(1);
 
 /// How often an end says something that has nothing to say, and how long the other one is missed.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
@@ -44,22 +49,27 @@ const WINDOW: u32 = 16 << 20;
 /// How long what was said last may take.
 const FAREWELL_TIME: Duration = Duration::from_secs(2);
 
+/// How long to look for the sender.
+#[derive(Clone, Copy)]
+pub(super) struct Patience {
+    /// While nothing answers.
+    pub(super) silent: Duration,
+    /// While the relay reports that the sender is not there.
+    pub(super) absent: Duration,
+}
+
 /// One end.
 pub(super) struct End {
     pub(super) peer: Peer,
     pub(super) derp: Client,
-    pub(super) tasks: TaskTracker,
+    tasks: TaskTracker,
     cancel: CancellationToken,
 }
 
 impl End {
     /// Registers at the relay, and connects by DERP as `key`.
     pub(super) async fn open(relays: &[Relay], key: NodePrivate, args: &EndArgs, settings: &Settings) -> Result<Self, Failure> {
-        let trust = match args.tls_ca.as_ref().or(settings.tls_ca.as_ref()) {
-            Some(file) => Trust::ca_file(file),
-            None => Trust::system(),
-        };
-        let trust = trust.map_err(|error| Failure::Usage(format!("--tls-ca: {error}")))?;
+        let trust = trust(args, settings)?;
         let (tasks, cancel) = (TaskTracker::new(), CancellationToken::new());
 
         let places = relays.iter().map(|relay| Endpoint::new(&relay.at(relay.port)));
@@ -92,6 +102,69 @@ impl End {
         tasks.close();
         drop(timeout(FAREWELL_TIME, tasks.wait()).await);
     }
+
+    /// Connects to the sender.
+    pub(super) async fn call(&mut self, code: &Code, patience: Patience) -> Result<Connection, Failure> {
+        let (to, deadline, (config, _)) = (code.called().public(), Instant::now() + patience.silent, proven(code)?);
+        let (peer, derp) = (&self.peer, self.derp.handle().clone());
+        let (mut unknown_since, mut knock) = (None, interval(KNOCK_PACE));
+        loop {
+            let carry = async |datagram: bytes::Bytes| {
+                // What is lost is repeated.
+                drop(derp.send(&to, &pack_first(&datagram)).await);
+            };
+            let mut calling = pin!(peer.connect(config.clone(), NAME, carry));
+            let failed = loop {
+                tokio::select! {
+                    called = &mut calling => match called {
+                        Ok(connection) => return Ok(connection),
+                        Err(error) => break error,
+                    },
+                    _ = knock.tick() => drop(derp.send(&to, &knock_packet()).await),
+                    event = self.derp.recv() => {
+                        if is_unknown(event.as_ref(), &to) && unknown_since.get_or_insert_with(Instant::now).elapsed() > patience.absent {
+                            return Err(no_sender());
+                        }
+                    }
+                    () = sleep_until(deadline) => {
+                        return Err(Failure::Unreachable(
+                            "the sender does not respond: check that `causeway send` is still running and can reach the relay".to_owned(),
+                        ));
+                    }
+                }
+            };
+            tracing::debug!(error = with_causes(&failed), "no connection yet");
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+/// Nodes tell for packets of this kind alone that nobody is there. Whoever is there passes over it.
+fn knock_packet() -> [u8; DISCO_LEN_MIN] {
+    let mut packet = [0; DISCO_LEN_MIN];
+    packet[..DISCO_MAGIC.len()].copy_from_slice(&DISCO_MAGIC);
+    packet
+}
+
+fn is_unknown(event: Option<&ClientEvent>, to: &NodePublic) -> bool {
+    let Some(ClientEvent::Received { event: Event::PeerGone { peer, reason }, .. }) = event else { return false };
+    peer == to && *reason == PeerGoneReason::NotHere
+}
+
+pub(super) fn no_sender() -> Failure {
+    Failure::NotFound("no sender found for this code: `causeway send` must keep running until the file has arrived".to_owned())
+}
+
+/// Whether the peer runs release 0.1.0.
+pub(super) fn is_version_1(connection: &Connection) -> bool {
+    let handshake = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
+    handshake.is_some_and(|handshake| handshake.protocol.as_deref() == Some(PROTOCOL_1.as_bytes()))
+}
+
+/// What verifies the relay.
+pub(super) fn trust(args: &EndArgs, settings: &Settings) -> Result<Trust, Failure> {
+    let trust = args.tls_ca.as_ref().or(settings.tls_ca.as_ref()).map_or_else(Trust::system, Trust::ca_file);
+    trust.map_err(|error| Failure::Usage(format!("--tls-ca: {error}")))
 }
 
 /// The relays are one region: either end connects to the first that answers.
@@ -109,7 +182,7 @@ fn derp_map(relays: &[Relay]) -> DerpMap {
     DerpMap { regions: [(REGION, region)].into(), ..DerpMap::default() }
 }
 
-fn token(args: &EndArgs, settings: &Settings) -> Result<Option<String>, Failure> {
+pub(super) fn token(args: &EndArgs, settings: &Settings) -> Result<Option<String>, Failure> {
     let usual = || Some(settings.config_dir.as_ref()?.join(TOKEN_FILE)).filter(|file| file.exists());
     let Some(file) = args.token_file.clone().or_else(usual) else { return Ok(None) };
     let text = text::read(&file).map_err(|error| Failure::Usage(format!("--token-file {}: {error}", file.display())))?;
@@ -150,9 +223,7 @@ fn distrusted(text: &str) -> Failure {
 
 /// Settings of QUIC for both ends. Whoever has the code has the key of the one certificate that either trusts.
 pub(super) fn proven(code: &Code) -> anyhow::Result<(quinn::ClientConfig, quinn::ServerConfig)> {
-    let key = Zeroizing::new([&PKCS8_OF_ED25519[..], &*code.proof()].concat());
-    let pair = rcgen::KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(&key[..]), &rcgen::PKCS_ED25519)?;
-    let certificate = rcgen::CertificateParams::new([NAME.to_owned()])?.self_signed(&pair)?;
+    let (certificate, key) = certificate(&code.proof())?;
     let own = || (vec![certificate.der().clone()], PrivatePkcs8KeyDer::from(key.to_vec()).into());
     let mut roots = RootCertStore::empty();
     roots.add(certificate.der().clone())?;
@@ -164,7 +235,7 @@ pub(super) fn proven(code: &Code) -> anyhow::Result<(quinn::ClientConfig, quinn:
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(Arc::clone(&roots))
         .with_client_auth_cert(chain, private)?;
-    client.alpn_protocols = vec![PROTOCOL.to_vec()];
+    client.alpn_protocols = vec![PROTOCOL.into(), PROTOCOL_1.into()];
 
     let callers = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider)).build()?;
     let (chain, private) = own();
@@ -172,7 +243,7 @@ pub(super) fn proven(code: &Code) -> anyhow::Result<(quinn::ClientConfig, quinn:
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(callers)
         .with_single_cert(chain, private)?;
-    server.alpn_protocols = vec![PROTOCOL.to_vec()];
+    server.alpn_protocols = vec![PROTOCOL.into(), PROTOCOL_1.into()];
 
     let mut transport = TransportConfig::default();
     transport

@@ -1,0 +1,101 @@
+//! `causeway tunnel`, `login`, `expose` and `connect`: tunnels by invitation.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use causeway_proto::tunnel::ticket::parse_relay;
+use causeway_proto::tx3::Place;
+use clap::{Args, Subcommand};
+
+use super::tx3::Service;
+use super::values::parse_socket_address;
+
+/// The commands that are not variants of the public [`Command`](super::Command), which released programs may match exhaustively.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TunnelCommand {
+    /// Enable tunnels, and invite their users.
+    ///
+    /// Invited users can run `causeway expose` and `causeway send` through the DERP port of any node. Changes apply to the
+    /// whole fleet at once, without a restart.
+    #[command(subcommand)]
+    Tunnel(FleetTunnelCommand),
+    /// Save an invitation, for `expose` and `send`.
+    ///
+    /// Checks the invitation with its fleet, and stores it in ~/.config/causeway/invitation.
+    Login {
+        /// Invitation from `causeway tunnel invite` [default: read from standard input, which hides it from other users of
+        /// this machine].
+        invitation: Option<String>,
+    },
+    /// Make a local TCP service reachable from anywhere.
+    ///
+    /// Prints an address for `causeway connect`, and runs until interrupted. Anyone who has the address can connect. It stays
+    /// the same across restarts. Connections are encrypted end to end, and survive network changes and the loss of a relay.
+    Expose(ExposeServiceArgs),
+    /// Connect to a service from `causeway expose`.
+    ///
+    /// Uses standard input and output, or a local port with --listen. Exits with 0 only if all data has arrived in both
+    /// directions.
+    Connect {
+        /// Address printed by `causeway expose`, or @FILE to read it from a file, which hides it from other users of this
+        /// machine.
+        address: String,
+        /// Accept and forward local TCP connections instead of using standard input and output.
+        #[arg(long, value_name = "ADDRESS:PORT", value_parser = parse_socket_address)]
+        listen: Option<SocketAddr>,
+    },
+}
+
+/// Subcommands of `causeway tunnel`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum FleetTunnelCommand {
+    /// Accept invitations on every node.
+    Enable,
+    /// Close all tunnels of invited users.
+    ///
+    /// The invitations are kept, and work again after `causeway tunnel enable`.
+    Disable,
+    /// Show whether tunnels are enabled, and who is invited.
+    Status,
+    /// Issue an invitation.
+    ///
+    /// Prints a secret for `causeway login`. The fleet stores only its hash, so it cannot be shown again.
+    Invite {
+        /// Name by which to revoke it, such as the user's.
+        name: String,
+        /// DERP ports that the user can reach, such as those of a proxy [default: up to four nodes, from different regions].
+        #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',', value_parser = parse_derp_port)]
+        relay: Vec<Place>,
+    },
+    /// Revoke an invitation and close its streams.
+    Revoke {
+        /// Name of the invitation.
+        name: String,
+    },
+}
+
+/// Options of `causeway expose`.
+#[derive(Debug, Args)]
+pub(crate) struct ExposeServiceArgs {
+    /// Service to expose, such as 22 or printer.local:631.
+    #[arg(value_name = "[HOST:]PORT", value_parser = parse_service)]
+    pub(crate) service: String,
+    /// Key that determines the address; created with mode 0600 if missing [default: one for each service, in
+    /// ~/.config/causeway/services].
+    #[arg(long, value_name = "FILE")]
+    pub(crate) identity: Option<PathBuf>,
+    #[arg(long, help = REPLACE_HELP)]
+    pub(crate) replace: bool,
+}
+
+pub(super) const REPLACE_HELP: &str = "Take the address over from another process that has the same identity";
+
+fn parse_derp_port(text: &str) -> Result<Place, String> {
+    parse_relay(text).ok_or_else(|| "expected HOST or HOST:PORT, such as relay.example.com".to_owned())
+}
+
+fn parse_service(text: &str) -> Result<String, String> {
+    let place = if text.contains(':') { text.to_owned() } else { format!("localhost:{text}") };
+    let service = place.parse::<Service>().ok().filter(|service| service.name.is_empty());
+    service.map(|service| service.place).ok_or_else(|| "expected PORT or HOST:PORT, such as 22 or 127.0.0.1:8080".to_owned())
+}

@@ -1,0 +1,96 @@
+//! File system operations that differ between Unix and Windows.
+
+use std::fs::{DirBuilder, File, Metadata, Permissions};
+use std::io;
+use std::path::Path;
+
+/// Creates a directory and its missing parents. On Unix, only the owner may enter those that it creates.
+pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
+    let mut builder = DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.recursive(true).create(path)
+}
+
+#[cfg(unix)]
+pub(crate) use unix::*;
+#[cfg(windows)]
+pub(crate) use windows::*;
+
+#[cfg(unix)]
+mod unix {
+    pub(crate) use std::os::unix::fs::symlink;
+    use std::os::unix::fs::{MetadataExt, PermissionsExt};
+
+    use super::{File, Metadata, Path, Permissions, io};
+
+    /// The permission bits of a file.
+    pub(crate) fn mode(metadata: &Metadata) -> Option<u32> {
+        Some(metadata.mode() & 0o777)
+    }
+
+    /// The permissions with these bits, never with set-user-ID or the like.
+    pub(crate) fn permissions(mode: u32) -> Option<Permissions> {
+        Some(Permissions::from_mode(mode & 0o777))
+    }
+
+    /// What differs after any change of a file, even if its modification time was put back.
+    pub(crate) fn change_marker(metadata: &Metadata) -> (u64, i64, i64) {
+        (metadata.ino(), metadata.ctime(), metadata.ctime_nsec())
+    }
+
+    /// The bytes available on the file system of `path`.
+    pub(crate) fn free_space(path: &Path) -> Option<u64> {
+        rustix::fs::statvfs(path).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
+    /// Opens a directory, to sync it or to set its attributes.
+    pub(crate) fn open_dir(path: &Path) -> io::Result<Option<File>> {
+        File::open(path).map(Some)
+    }
+}
+
+#[cfg(windows)]
+mod windows {
+    use super::{File, Metadata, Path, Permissions, io};
+
+    /// Needs developer mode, or the privilege to create symbolic links.
+    pub(crate) fn symlink(target: impl AsRef<Path>, link: std::path::PathBuf) -> io::Result<()> {
+        let target: std::path::PathBuf = target.as_ref().components().collect();
+        if link.with_file_name(&target).is_dir() {
+            std::os::windows::fs::symlink_dir(target, link)
+        } else {
+            std::os::windows::fs::symlink_file(target, link)
+        }
+    }
+
+    pub(crate) const fn mode(_: &Metadata) -> Option<u32> {
+        None
+    }
+
+    pub(crate) const fn permissions(_: u32) -> Option<Permissions> {
+        None
+    }
+
+    pub(crate) const fn change_marker(_: &Metadata) -> (u64, i64, i64) {
+        (0, 0, 0)
+    }
+
+    pub(crate) const fn free_space(_: &Path) -> Option<u64> {
+        None
+    }
+
+    pub(crate) const fn open_dir(_: &Path) -> io::Result<Option<File>> {
+        Ok(None)
+    }
+}
+
+/// Makes the entries of a directory durable.
+pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
+    open_dir(path)?.map_or(Ok(()), |dir| dir.sync_all())
+}
+
+/// The directory that `path` is in.
+pub(crate) fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
