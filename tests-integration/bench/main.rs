@@ -1,13 +1,14 @@
 //! What `make bench` runs: measures whole processes and prints medians. Nothing here is a test, and nothing is judged.
 //!
-//! `bench [forward] [flood] [latency] [presence] [memory] [joined] [tunnel] [storm] [upkeep] [quicpipe] [distance] [--derper FILE] [--haproxy FILE] [--rounds N] [--case NAME] [--relay NAME]... [--clients N]`;
-//! without names, everything but `distance`, which needs root and Go. With `--derper` or `--haproxy`, the program stands beside ours in the same run, in turns A-B-B-A.
+//! `bench [forward] [flood] [latency] [presence] [memory] [joined] [tunnel] [storm] [upkeep] [quicpipe] [distance] [files] [--derper FILE] [--haproxy FILE] [--croc FILE] [--rounds N] [--case NAME] [--relay NAME]... [--clients N]`;
+//! without names, everything but `distance` and `files`, which need root. With `--derper`, `--haproxy` or `--croc`, the program stands beside ours in the same run, in turns A-B-B-A.
 //! `--case` chooses one line of `distance`, `storm`, `upkeep` or `quicpipe`, `--clients` how many come in a storm, are on a node that is drained, or
 //! are registered, `--relay` which ones `distance` measures.
 
 #![expect(clippy::print_stdout, reason = "printing figures is its purpose")]
 
 mod distance;
+mod files;
 mod flood;
 mod flow;
 mod forward;
@@ -33,23 +34,33 @@ struct Plan {
     names: Vec<String>,
     derper: Option<PathBuf>,
     haproxy: Option<PathBuf>,
+    croc: Option<PathBuf>,
     rounds: usize,
     case: Option<String>,
     relays: Vec<String>,
     clients: Option<usize>,
 }
 
-const NAMES: [&str; 11] =
-    ["forward", "flood", "latency", "presence", "memory", "joined", "tunnel", "storm", "upkeep", "quicpipe", "distance"];
+const NAMES: [&str; 12] =
+    ["forward", "flood", "latency", "presence", "memory", "joined", "tunnel", "storm", "upkeep", "quicpipe", "distance", "files"];
 
 impl Plan {
     fn read(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Self> {
-        let mut plan =
-            Self { names: Vec::new(), derper: None, haproxy: None, rounds: 3, case: None, relays: Vec::new(), clients: None };
+        let mut plan = Self {
+            names: Vec::new(),
+            derper: None,
+            haproxy: None,
+            croc: None,
+            rounds: 3,
+            case: None,
+            relays: Vec::new(),
+            clients: None,
+        };
         while let Some(argument) = arguments.next() {
             match argument.as_str() {
                 "--derper" => plan.derper = Some(arguments.next().context("--derper wants a file")?.into()),
                 "--haproxy" => plan.haproxy = Some(arguments.next().context("--haproxy wants a file")?.into()),
+                "--croc" => plan.croc = Some(arguments.next().context("--croc needs a file")?.into()),
                 "--rounds" => plan.rounds = arguments.next().context("--rounds wants a number")?.parse().context("--rounds")?,
                 "--case" => plan.case = Some(arguments.next().context("--case wants the name of a line")?),
                 "--relay" => plan.relays.push(arguments.next().context("--relay wants a name")?),
@@ -60,7 +71,7 @@ impl Plan {
                 name if NAMES.contains(&name) => plan.names.push(name.to_owned()),
                 other => {
                     bail!(
-                        "unknown argument `{other}`: one of {NAMES:?}, --derper FILE, --haproxy FILE, --rounds N, --case NAME, --relay NAME, --clients N"
+                        "unknown argument `{other}`: one of {NAMES:?}, --derper FILE, --haproxy FILE, --croc FILE, --rounds N, --case NAME, --relay NAME, --clients N"
                     )
                 }
             }
@@ -92,6 +103,7 @@ async fn main() -> anyhow::Result<()> {
             "distance" => tokio::task::block_in_place(|| {
                 distance::run(plan.derper.as_deref(), plan.rounds, plan.case.as_deref(), &plan.relays)
             })?,
+            "files" => tokio::task::block_in_place(|| files::run(plan.croc.as_deref(), plan.rounds))?,
             "latency" => latency::run(plan.derper.as_deref(), plan.rounds).await?,
             "presence" => presence::run().await?,
             "tunnel" => tunnel::run(plan.rounds).await?,
