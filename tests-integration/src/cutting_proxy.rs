@@ -13,6 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, copy, sink};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -21,6 +22,19 @@ pub use self::faults::{Cut, Direction, Faults, How};
 
 /// How long an end that was told of the end may go on sending. To close earlier would be a reset.
 const LINGER: Duration = Duration::from_secs(1);
+
+/// What can happen to all connections at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outage {
+    /// Open connections are closed.
+    Reset,
+    /// Open connections stay open, and never carry anything again.
+    Abandon,
+    /// No connection carries anything, new ones included.
+    Freeze,
+    /// Ends a freeze.
+    Thaw,
+}
 
 /// The proxy. Dropping it closes every connection.
 #[derive(Debug)]
@@ -33,6 +47,7 @@ pub struct CuttingProxy {
 struct Shared {
     seed: u64,
     state: Mutex<State>,
+    outage: watch::Sender<Outage>,
     cancel: CancellationToken,
 }
 
@@ -56,7 +71,7 @@ impl CuttingProxy {
         let listener = TcpListener::bind(listen).await?;
         let address = listener.local_addr()?;
         let state = Mutex::new(State { targets: vec![target], faults, connections: 0, held: None });
-        let shared = Arc::new(Shared { seed, state, cancel: CancellationToken::new() });
+        let shared = Arc::new(Shared { seed, state, outage: watch::Sender::new(Outage::Thaw), cancel: CancellationToken::new() });
         let tasks = TaskTracker::new();
         tasks.spawn(shared.clone().accept(listener, tasks.clone()));
         Ok(Self { address, shared })
@@ -87,6 +102,11 @@ impl CuttingProxy {
     pub fn change(&self, faults: Faults) {
         self.shared.state.lock().faults = faults;
     }
+
+    /// Applies `outage` now.
+    pub fn strike(&self, outage: Outage) {
+        self.shared.outage.send_replace(outage);
+    }
 }
 
 impl Drop for CuttingProxy {
@@ -109,10 +129,10 @@ impl Shared {
                 let turn = state.connections as usize % state.targets.len();
                 (state.faults.clone(), state.connections, state.targets[turn])
             };
-            let shared = self.clone();
+            let (shared, outages) = (self.clone(), self.outage.subscribe());
             tasks.spawn(async move {
                 tokio::select! {
-                    () = shared.relay(client, target, &faults, number) => {}
+                    () = under_outages(outages, shared.relay(client, target, &faults, number)) => {}
                     () = shared.cancel.cancelled() => {}
                 }
             });
@@ -151,6 +171,22 @@ impl Shared {
                 close(server, faults.how).await;
             }
         });
+    }
+}
+
+/// Runs `relay` whenever no outage affects it.
+async fn under_outages(mut outages: watch::Receiver<Outage>, relay: impl Future<Output = ()>) {
+    let (mut relay, mut is_abandoned) = (std::pin::pin!(relay), false);
+    loop {
+        let is_frozen = *outages.borrow() == Outage::Freeze;
+        tokio::select! {
+            () = &mut relay, if !is_frozen && !is_abandoned => return,
+            _ = outages.changed() => match *outages.borrow() {
+                Outage::Reset => return,
+                Outage::Abandon => is_abandoned = true,
+                Outage::Freeze | Outage::Thaw => {}
+            },
+        }
     }
 }
 

@@ -95,8 +95,7 @@ impl Network {
         let host = self.client()?;
         let here = self.clients;
         host.ip(&format!("route add 10.90.0.0/16 via 10.90.{here}.1 dev {UPLINK}"))?;
-        let forwards = self.hub.command("sysctl").args(["-qw", "net.ipv4.ip_forward=1"]).status().context("run sysctl")?;
-        ensure!(forwards.success(), "the hub does not forward: {forwards}");
+        self.hub.execute("sysctl", ["-qw", "net.ipv4.ip_forward=1"])?;
         Ok((host, Ipv4Addr::new(10, 90, here, 2)))
     }
 }
@@ -164,6 +163,44 @@ impl Host {
         ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
+    /// Makes this client the router of a new host, which gets through it only to TCP `port` of the hub, masqueraded.
+    ///
+    /// # Errors
+    /// As [`Network::new`]; it also needs nftables.
+    pub fn behind_nat(&self, port: u16) -> anyhow::Result<Self> {
+        let host = Self::new()?;
+        self.ip(&format!("link add lan type veth peer name {UPLINK} netns {}", host.holder.id()))?;
+        self.ip("addr add 192.168.1.1/24 dev lan")?;
+        self.ip("link set lan up")?;
+        host.ip(&format!("addr add 192.168.1.2/24 dev {UPLINK}"))?;
+        host.ip(&format!("link set {UPLINK} up"))?;
+        host.ip("route add default via 192.168.1.1")?;
+        self.execute("sysctl", ["-qw", "net.ipv4.ip_forward=1"])?;
+        let rules = format!(
+            "table ip router {{
+                chain leaving {{ type nat hook postrouting priority 100; oifname {UPLINK} masquerade; }}
+                chain passing {{
+                    type filter hook forward priority 0; policy drop;
+                    ct state established accept; iifname lan tcp dport {port} accept;
+                }}
+            }}"
+        );
+        self.execute("nft", [rules.as_str()])?;
+        Ok(host)
+    }
+
+    /// Moves this client from the address that [`Network::client`] gave it to another.
+    ///
+    /// # Errors
+    /// `ip` failed, or it has moved before.
+    pub fn change_address(&self) -> anyhow::Result<()> {
+        let listed = self.execute("ip", ["-4", "-brief", "addr", "show", UPLINK])?;
+        let network = listed.split_whitespace().find_map(|word| word.strip_suffix(".2/24")).context("its first address")?;
+        self.ip(&format!("addr del {network}.2/24 dev {UPLINK}"))?;
+        self.ip(&format!("addr add {network}.3/24 dev {UPLINK}"))?;
+        self.ip(&format!("route replace 10.90.0.0/24 dev {UPLINK}"))
+    }
+
     /// From now on `address` neither answers nor refuses: what is sent there is for a network card that nobody has.
     ///
     /// # Errors
@@ -185,9 +222,15 @@ impl Host {
     /// # Errors
     /// It failed.
     pub fn ip(&self, arguments: &str) -> anyhow::Result<()> {
-        let output = self.command("ip").args(arguments.split(' ')).stdin(Stdio::null()).output().context("run nsenter")?;
-        ensure!(output.status.success(), "ip {arguments}: {}", String::from_utf8_lossy(&output.stderr).trim());
-        Ok(())
+        self.execute("ip", arguments.split(' ')).map(drop)
+    }
+
+    /// Runs `program`, and returns what it prints.
+    fn execute<'a>(&self, program: &str, arguments: impl IntoIterator<Item = &'a str>) -> anyhow::Result<String> {
+        let mut command = self.command(program);
+        let output = command.args(arguments).stdin(Stdio::null()).output().context("run nsenter")?;
+        ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim());
+        Ok(String::from_utf8(output.stdout)?)
     }
 
     /// The file of its namespace.

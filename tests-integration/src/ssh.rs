@@ -57,8 +57,14 @@ pub struct Machine {
     pub address: Ipv4Addr,
     host_key: String,
     key_file: PathBuf,
-    first: Child,
+    system: System,
     _host: Host,
+}
+
+/// The processes and files of a machine, with its SSH server. They end on drop.
+#[derive(Debug)]
+pub struct System {
+    first: Child,
 }
 
 fn new_key(file: &Path) -> anyhow::Result<String> {
@@ -76,11 +82,19 @@ impl Site {
         if !is_available() {
             return Ok(());
         }
+        let mut site = Self::new()?;
+        let (laptop, _) = site.network.neighbour()?;
+        laptop.run_within(limit, async || test(site).await)
+    }
+
+    /// A site without machines. Check [`is_available`] first.
+    ///
+    /// # Errors
+    /// The right or a program is missing.
+    pub fn new() -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("cwssh").tempdir()?;
         new_key(&dir.path().join("operator"))?;
-        let mut network = Network::new(1)?;
-        let (laptop, _) = network.neighbour()?;
-        laptop.run_within(limit, async || test(Self { dir, network }).await)
+        Ok(Self { dir, network: Network::new(1)? })
     }
 
     /// A directory that goes with the site.
@@ -101,9 +115,18 @@ impl Site {
     /// Its SSH server does not start.
     pub fn boot(&mut self) -> anyhow::Result<Machine> {
         let (host, address) = self.network.neighbour()?;
-        let root = self.dir.path().join(address.to_string());
+        let (system, host_key) = self.boot_on(&host, &address.to_string())?;
+        Ok(Machine { address, host_key, key_file: self.key_file(), system, _host: host })
+    }
+
+    /// Boots a system on any host, and returns it with its host key.
+    ///
+    /// # Errors
+    /// Its SSH server does not start.
+    pub fn boot_on(&self, host: &Host, name: &str) -> anyhow::Result<(System, String)> {
+        let root = self.dir.path().join(name);
         std::fs::create_dir(&root)?;
-        let key = self.dir.path().join(format!("{address}.key"));
+        let key = self.dir.path().join(format!("{name}.key"));
         let host_key = new_key(&key)?;
         let authorized = std::fs::read_to_string(self.key_file().with_extension("pub"))?;
         let mut command = host.command("unshare");
@@ -117,7 +140,7 @@ impl Site {
             first.stderr.as_mut().context("piped")?.read_to_string(&mut why)?;
             anyhow::bail!("the machine does not boot: {}", why.trim());
         }
-        Ok(Machine { address, host_key, key_file: self.key_file(), first, _host: host })
+        Ok((System { first }, host_key))
     }
 }
 
@@ -147,13 +170,19 @@ impl Machine {
     /// # Errors
     /// It does not end.
     pub fn kill(&mut self) -> anyhow::Result<()> {
+        self.system.kill()
+    }
+}
+
+impl System {
+    fn kill(&mut self) -> anyhow::Result<()> {
         self.first.kill()?;
         self.first.wait()?;
         Ok(())
     }
 }
 
-impl Drop for Machine {
+impl Drop for System {
     fn drop(&mut self) {
         // It may have ended by itself: nothing to do then.
         self.kill().ok();

@@ -51,6 +51,7 @@ mod three_servers;
 mod traces;
 mod traffic;
 mod transfer;
+mod tunnel;
 mod turbo;
 mod tx3;
 mod upgrade;

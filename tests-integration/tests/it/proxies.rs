@@ -196,7 +196,7 @@ async fn exchange(a: &mut (Connection, NodePublic), b: &mut (Connection, NodePub
     Ok(())
 }
 
-/// A proxy in front of a node: clients talk through it, and the node knows their addresses.
+/// A proxy in front of a node: clients and tunnels work through it, and the node knows their addresses.
 async fn stands_in_front(program: Program, mode: &str) -> anyhow::Result<()> {
     if !program.is_installed(mode) {
         return Ok(());
@@ -228,6 +228,7 @@ async fn stands_in_front(program: Program, mode: &str) -> anyhow::Result<()> {
         ensure!(connection.info().fast_start == (mode == "tcp"));
     }
     exchange(&mut a, &mut b).await?;
+    crate::tunnel::works_through(&cluster, proxy.address).await?;
 
     if program == Program::Haproxy {
         let probed = wait_for("a health check", DEADLINE, async || {

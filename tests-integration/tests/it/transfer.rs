@@ -144,19 +144,15 @@ async fn what_was_interrupted_goes_on_where_it_was() -> anyhow::Result<()> {
         command.args(["-o", "jsonl", "receive", &code]).args(options).arg("--to").arg(&inbox);
         End::start(&mut command)
     };
-    let partial_len = || {
-        let files: Vec<_> = std::fs::read_dir(&inbox)?.collect::<Result<_, _>>()?;
-        let part = files.iter().find(|file| file.path().extension().is_some_and(|end| end == "part"));
-        Ok::<_, anyhow::Error>(part.map(|part| part.metadata()).transpose()?.map_or(0, |part| part.len()))
-    };
+    let partial_len = || inbox.join("large.causeway-part/data/large").metadata().map_or(0, |part| part.len());
     let has_come = async |more_than| {
-        wait_for("bytes to arrive", DEADLINE, async || Ok(Some(partial_len()?).filter(|len| *len > more_than))).await
+        wait_for("bytes to arrive", DEADLINE, async || Ok(Some(partial_len()).filter(|len| *len > more_than))).await
     };
     let mut first = start(&[])?;
     while first.wait("progress").await?["path"] != "direct" {}
     has_come(20_000_000).await?;
     first.child.kill().await?;
-    let kept = partial_len()?;
+    let kept = partial_len();
     ensure!(kept < 300_000_000, "it was in the middle of it");
 
     let mut second = start(&["--relay-only"])?;
@@ -202,7 +198,6 @@ async fn what_is_missing_or_wrong_is_named() -> anyhow::Result<()> {
     let nonsense = keys.path().join("nonsense");
     std::fs::write(&nonsense, "nonsense")?;
     let nonsense = nonsense.to_str().context("a path")?;
-    let dir = cluster.dir().to_str().context("a path")?;
     let unused = std::net::UdpSocket::bind("127.0.0.1:0")?.local_addr()?;
     let other = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaa@relay.example.com";
     for (arguments, status, said) in [
@@ -211,7 +206,7 @@ async fn what_is_missing_or_wrong_is_named() -> anyhow::Result<()> {
         (&["send", sent, "--relay", &format!("{unused}+1")], 4, "--relay"),
         (&["send", sent, "--socket", "/nowhere"], 2, "--relay HOST"),
         (&["send", sent, "--relay", "a b"], 2, "HOST:PORT"),
-        (&["send", dir, "--relay", &at], 2, "directory"),
+        (&["send", "/dev/zero", "--relay", &at], 2, "/dev/zero"),
         (&["send", "/nowhere", "--relay", &at], 3, "/nowhere"),
         (&["receive", "nonsense"], 2, "SECRET@RELAY"),
         (&["receive", other], 2, "mistyped"),
@@ -220,5 +215,46 @@ async fn what_is_missing_or_wrong_is_named() -> anyhow::Result<()> {
         let errors = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.code() == Some(status) && errors.contains(said), "{arguments:?}: {}: {errors}", output.status);
     }
+    cluster.finish(&["a-1"], &Expected::default()).await
+}
+
+/// Both ends are killed in the middle, and a new `send` with a new code continues.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tree_resumes_after_both_ends_restart_and_keeps_its_attributes() -> anyhow::Result<()> {
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+
+    const LEN: u64 = 150_000_000;
+    let cluster = Cluster::start(1, 1, &ANYBODY).await?;
+    let (at, inbox, tree) = (relay(&cluster, "a-1")?, inbox(&cluster)?, cluster.dir().join("tree"));
+    std::fs::create_dir_all(tree.join("empty"))?;
+    file(&cluster, "tree/large", LEN as usize)?;
+    std::fs::set_permissions(file(&cluster, "tree/key", 10)?, std::fs::Permissions::from_mode(0o600))?;
+    std::os::unix::fs::symlink("key", tree.join("link"))?;
+    let receiver = |code: &str| {
+        let mut command = causeway(&cluster, program(&cluster));
+        End::start(command.args(["-o", "jsonl", "receive", code, "--relay-only", "--to"]).arg(&inbox))
+    };
+    let (mut sender, code) = End::send(causeway(&cluster, program(&cluster)), &at, &tree).await?;
+    let mut first = receiver(&code)?;
+    let partial = inbox.join("tree.causeway-part/data/tree/large");
+    let has_begun = async || Ok(partial.metadata().ok().map(|part| part.len()).filter(|len| *len > 10_000_000));
+    let kept = wait_for("bytes to arrive", DEADLINE, has_begun).await?;
+    sender.child.kill().await?;
+    first.child.kill().await?;
+    ensure!(kept < LEN && !inbox.join("tree").exists(), "it was in the middle of it");
+
+    let (sender, code) = End::send(causeway(&cluster, program(&cluster)), &at, &tree).await?;
+    let mut second = receiver(&code)?;
+    let progress = second.wait("progress").await?;
+    ensure!(progress["bytes"].as_u64() >= Some(kept), "{progress} after {kept}");
+    second.done().await?;
+    sender.done().await?;
+    for name in ["", "empty", "large", "key"] {
+        let [sent, received] =
+            [&tree, &inbox.join("tree")].map(|root| root.join(name).metadata().map(|it| (it.mode(), it.mtime())));
+        ensure!(sent? == received?, "the attributes of `{name}` differ");
+    }
+    ensure!(std::fs::read(inbox.join("tree/large"))? == std::fs::read(tree.join("large"))?, "the content differs");
+    ensure!(std::fs::read_link(inbox.join("tree/link"))? == Path::new("key") && std::fs::read_dir(&inbox)?.count() == 1);
     cluster.finish(&["a-1"], &Expected::default()).await
 }

@@ -4,15 +4,18 @@
 //! tx3-interop relay                       prints its address, serves until standard input ends
 //! tx3-interop target RELAY first|last     prints its address, talks with the first who comes
 //! tx3-interop connect ADDRESS first|last  talks with whoever answers
+//! tx3-interop burst RELAY COUNT           opens so many connections to itself at once, prints how many succeeded
 //! ```
 //!
 //! `first` sends, ends its side and then listens; `last` listens to the end and then sends. Both check the other's SHA-256 and print `ok` and
 //! the digest of the other's certificate.
 
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::task::JoinSet;
 use tx3::{Tx3Config, Tx3Connection, Tx3Node, Tx3Relay, Tx3RelayConfig, Tx3Url};
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -49,8 +52,30 @@ async fn run(arguments: &[&str]) -> Result<(), Failure> {
             let (node, _) = Tx3Node::new(Tx3Config::new()).await?;
             talk(node.connect(url(address)?).await?, order).await
         }
-        _ => Err("usage: tx3-interop relay | target RELAY first|last | connect ADDRESS first|last".into()),
+        ["burst", relay, count] => burst(relay, count.parse()?).await,
+        _ => Err("usage: tx3-interop relay | target RELAY first|last | connect ADDRESS first|last | burst RELAY COUNT".into()),
     }
+}
+
+async fn burst(relay: &str, count: usize) -> Result<(), Failure> {
+    let (target, mut inbound) = Tx3Node::new(Tx3Config::new().with_bind(url(relay)?)).await?;
+    let (initiator, _) = Tx3Node::new(Tx3Config::new()).await?;
+    let (initiator, mut accepted, mut connected) = (Arc::new(initiator), JoinSet::new(), JoinSet::new());
+    for _ in 0..count {
+        let (initiator, address) = (Arc::clone(&initiator), target.local_addrs()[0].clone());
+        connected.spawn(async move { initiator.connect(address).await });
+    }
+    // Both sets keep their connections open.
+    let accept = async {
+        while let Some(accept) = inbound.recv().await {
+            accepted.spawn(accept.accept());
+        }
+    };
+    tokio::select! {
+        results = connected.join_all() => println!("{}", results.iter().flatten().count()),
+        () = accept => return Err("the relay closed the control stream".into()),
+    }
+    Ok(())
 }
 
 /// The crate panics where an address is none.

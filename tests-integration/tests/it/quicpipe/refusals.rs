@@ -69,10 +69,12 @@ async fn what_is_for_nobody_gets_no_answer() -> anyhow::Result<()> {
     sent.push(("other_ids", long(&[3; 20], &of_peers)));
     sent.push(("unknown_source", long(&of_peers, &[])));
     sent.push(("unknown_source", short));
+    // For the relay's own endpoint, which knows no such connection.
+    sent.push(("relay", [&[0x40][..], PeerKey::generate().relay_id(1).as_bytes(), &[0; 100]].concat()));
     for (_, packet) in &sent {
         stranger.send(packet).await?;
     }
-    for outcome in ["malformed", "other_ids", "unknown_source"] {
+    for outcome in ["malformed", "other_ids", "unknown_source", "relay"] {
         let expected = sent.iter().filter(|(counted, _)| *counted == outcome).count() as f64;
         wait_for(outcome, DEADLINE, async || {
             let metrics = cluster.metrics("a-1").await?;
@@ -80,13 +82,14 @@ async fn what_is_for_nobody_gets_no_answer() -> anyhow::Result<()> {
         })
         .await?;
     }
-    let answer = stranger.try_recv(&mut [0; 2000]);
-    ensure!(answer.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock), "{answer:?}");
 
     // The relay goes on.
     let caller = peers.register(Peer::at(relay(&cluster, "a-1")?)).await?;
     let (there, here) = peers.join(&caller, &called).await?;
     exchange(&there, &here, 10_000).await?;
+    // By now, the relay's endpoint has served a later packet.
+    let answer = stranger.try_recv(&mut [0; 2000]);
+    ensure!(answer.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock), "{answer:?}");
     peers.end().await;
     cluster.finish(&["a-1"], &Expected::default()).await
 }

@@ -140,3 +140,14 @@ async fn interop_stock_programs_and_ours_talk_in_every_mix() -> anyhow::Result<(
     }
     cluster.finish(&["a-1"], &Expected::default()).await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn interop_a_stock_program_opens_as_many_connections_at_once_as_at_its_own_relay() -> anyhow::Result<()> {
+    let Some(stock) = fixture("tx3-interop") else { return Ok(()) };
+    let (cluster, ours) = fleet().await?;
+    let mut stock_relay = Stock::start(&stock, &["relay"])?;
+    let opened = async |relay: &str| anyhow::Ok(Stock::start(&stock, &["burst", relay, "200"])?.line().await?.parse::<u32>()?);
+    let (at_stock, at_ours) = (opened(&stock_relay.line().await?).await?, opened(&ours.to_string()).await?);
+    ensure!(at_stock > 0 && at_ours >= at_stock, "{at_ours} connections, and {at_stock} at the stock relay");
+    cluster.finish(&["a-1"], &Expected::default()).await
+}

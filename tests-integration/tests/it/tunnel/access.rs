@@ -1,0 +1,111 @@
+//! Who can use tunnels, and what an address leads to.
+
+use super::*;
+
+/// A fleet that admits no DERP client.
+async fn closed_fleet(regions: u32, sets: &[&str]) -> anyhow::Result<(Cluster, tempfile::NamedTempFile)> {
+    let list = tempfile::NamedTempFile::new()?;
+    std::fs::write(&list, "# nobody\n")?;
+    let file = format!("admission.allow_file='{}'", list.path().display());
+    Ok((Cluster::start(regions, 1, &[&["admission.sources=['allow_file']", &file], sets].concat()).await?, list))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_invitation_works_on_a_closed_fleet_until_it_is_revoked() -> anyhow::Result<()> {
+    let (mut cluster, _list) = closed_fleet(2, &[]).await?;
+    let (service, guest) = (Service::start().await?, User::new(cluster.dir(), "guest")?);
+    let (alice, bob) = (User::new(cluster.dir(), "alice")?, User::new(cluster.dir(), "bob")?);
+    failed_with(&alice.run(&["expose", &service.address], b"").await?, "causeway login")?;
+    // Alice's relay is not the node at which the operator types.
+    let other_node = cluster.node("b-1").listeners.derp.clone();
+    let invitations = [invite(&cluster, "alice", Some(&other_node)).await?, invite(&cluster, "bob", None).await?];
+    failed_with(&cluster.causeway("a-1", &["tunnel", "invite", "bob"]).await?, "bob")?;
+    failed_with(&alice.run(&["login", &invitations[0][..40]], b"").await?, "invitation")?;
+    alice.login(&format!("\u{feff} {}\r\n", invitations[0])).await?;
+    bob.login(&invitations[1]).await?;
+    invitations.iter().for_each(|invitation| cluster.guard_secret(invitation));
+
+    let (exposed, address) = alice.start(&["expose", &service.address]).await?;
+    let (_bobs, bobs_address) = bob.start(&["expose", &service.address]).await?;
+    let (mut revoked, mut kept) = (guest.spawn(&["connect", &address])?, guest.spawn(&["connect", &bobs_address])?);
+    round_trip(&mut revoked).await?;
+    round_trip(&mut kept).await?;
+    let uninvited = ["tx3", "expose", &service.address, "--relay", &other_node];
+    failed_with(&guest.run(&uninvited, b"").await?, "CAUSEWAY_TLS_CA")?;
+    failed_with(&guest.trusting(&cluster).run(&uninvited, b"").await?, "causeway login")?;
+
+    let status = cluster.causeway_json("a-1", &["tunnel", "revoke", "alice"]).await?;
+    ensure!(status == serde_json::json!({ "enabled": true, "invitations": ["bob"] }), "{status}");
+    failed_with(&exited(exposed).await?, "invitation")?;
+    ensure!(service.next_end().await?.is_err(), "the service takes the revoked stream for complete");
+    failed_with(&exited(revoked).await?, "causeway")?;
+    failed_with(&alice.run(&["expose", &service.address], b"").await?, "invitation")?;
+    round_trip(&mut kept).await?;
+    succeeded(&finished(kept).await?)?;
+    cluster.finish(&["a-1", "b-1"], &Expected::default()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_address_is_never_taken_over_unasked() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, 1, &[]).await?;
+    let invitation = invite(&cluster, "alice", None).await?;
+    let (alice, elsewhere) = (User::new(cluster.dir(), "alice")?, User::new(cluster.dir(), "elsewhere")?);
+    alice.login(&invitation).await?;
+    elsewhere.login(&invitation).await?;
+    let (service, private) = (Service::start().await?, Service::start().await?);
+    let (first, address) = alice.start(&["expose", &service.address, "--identity", "key.pem"]).await?;
+    let (_second, other) = alice.start(&["expose", &private.address]).await?;
+    ensure!(other != address, "two services share an address");
+
+    // The same identity, on this machine and on another.
+    std::fs::copy(alice.home.join("key.pem"), elsewhere.home.join("key.pem"))?;
+    let again = ["expose", &private.address, "--identity", "key.pem"];
+    for user in [&alice, &elsewhere] {
+        failed_with(&user.run(&again, b"").await?, "--replace")?;
+    }
+    alice.reaches(&address).await?;
+    ensure!(service.next_end().await?? == b"hello");
+
+    let (_replacing, same) = elsewhere.start(&[&again[..], &["--replace"]].concat()).await?;
+    ensure!(same == address, "the address depends on more than the identity");
+    failed_with(&exited(first).await?, "taken over")?;
+    alice.reaches(&address).await?;
+    ensure!(private.next_end().await?? == b"hello");
+    cluster.finish(&["a-1"], &Expected::default()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failure_at_the_other_end_is_named() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, 1, &[]).await?;
+    let alice = User::new(cluster.dir(), "alice")?;
+    alice.login(&invite(&cluster, "alice", None).await?).await?;
+    let listener = TcpListener::bind(ANY_PORT).await?;
+    let (exposed, address) = alice.start(&["expose", &listener.local_addr()?.to_string()]).await?;
+
+    let mut connect = alice.spawn(&["connect", &address])?;
+    connect.stdin.as_mut().context("piped")?.write_u8(1).await?;
+    let (mut socket, _) = timeout(DEADLINE, listener.accept()).await??;
+    timeout(DEADLINE, socket.read_u8()).await??;
+    socket.set_zero_linger()?;
+    drop((socket, listener));
+    failed_with(&exited(connect).await?, "reset")?;
+    failed_with(&alice.run(&["connect", &address], b"").await?, "service does not answer")?;
+
+    signal(&exposed, rustix::process::Signal::TERM)?;
+    succeeded(&exited(exposed).await?)?;
+    failed_with(&alice.run(&["connect", &address, "--timeout", "3s"], b"").await?, "`causeway expose` is running")?;
+    cluster.finish(&["a-1"], &Expected::default()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_closed_node_warns_of_its_open_tx3_listener() -> anyhow::Result<()> {
+    const WARNING: &str = "the tx3 listener is open to everybody";
+    let (cluster, _list) = closed_fleet(1, &["tx3.listen=127.0.0.1:0"]).await?;
+    wait_for("the warning in the status", DEADLINE, async || {
+        let status = cluster.causeway("a-1", &["cluster", "status"]).await?;
+        Ok(String::from_utf8_lossy(&status.stdout).contains(WARNING).then_some(()))
+    })
+    .await?;
+    ensure!(std::fs::read_to_string(&cluster.node("a-1").log)?.contains(WARNING), "the log has no warning");
+    cluster.finish(&["a-1"], &Expected::default().line(WARNING)).await
+}
