@@ -31,3 +31,20 @@ jobs:
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
+
+  # Nodes and the test suite need Linux. Here, the CLI and the client library are linted and built.
+  laptops:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-15, windows-2025]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 30
+    env:
+      AWS_LC_SYS_PREBUILT_NASM: 1
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: cargo clippy --locked -p causeway-ops -p causeway-client -- -D warnings
+      - run: cargo run --locked -p causeway-ops -- version

@@ -6,7 +6,7 @@ pub mod ticket;
 /// The path at which a node's DERP port serves tx3 over WebSocket.
 pub const TX3_PATH: &str = "/tx3";
 
-/// The query of [`TX3_PATH`] for a connection whose ends reconnect by themselves, so that a drain need not wait for it.
+/// The query of [`TX3_PATH`] for a connection whose ends reconnect by themselves, so that a shutdown need not wait for it.
 pub const RESUMABLE_QUERY: &str = "resumable";
 
 /// The header of the upgrade response that holds the digest of a certificate of the relay.
