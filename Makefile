@@ -121,7 +121,9 @@ upgrade-test: ## Builds each earlier release from git's history and upgrades a f
 	@for release in $(RELEASED); do
 		programs=$$($(SCRIPTS)/released programs $$release)
 		echo "upgrading from $$release"
-		CAUSEWAY_RELEASED_BIN_DIR=$$programs $(SCRIPTS)/test 'test(/^upgrade::/)' --run-ignored only
+		# The first release had no tunnels.
+		[ $$release = 96b31bc ] && tests=upgrade || tests='upgrade|tunnel::releases'
+		CAUSEWAY_RELEASED_BIN_DIR=$$programs $(SCRIPTS)/test "test(/^($$tests)::/)" --run-ignored only
 	done
 
 .PHONY: api-check

@@ -55,7 +55,7 @@ async fn a_node_whose_certificate_expires_steps_aside_until_it_has_a_good_one() 
     let text = fs::read_to_string(&home.config).unwrap().replace("[tls]\nself_signed = true\n", &files);
     fs::write(&home.config, text).unwrap();
     write_pair(home.dir.path(), BRIEF);
-    let node = home.start(&[]).await;
+    let node = home.start(&["--set", "turbo.listen=127.0.0.1:0"]).await;
     let (mut one, a) = client(&node, false).await;
     let (other, b) = client(&node, false).await;
     assert!(answers_stun(&node).await);
@@ -63,6 +63,8 @@ async fn a_node_whose_certificate_expires_steps_aside_until_it_has_a_good_one() 
     until(true, &node).await;
     assert!(!answers_stun(&node).await, "nobody shall take it for near");
     node.until_answer("/readyz", |answer| answer.starts_with("HTTP/1.1 503 ") && answer.contains("expired")).await;
+    let _turbo = TcpStream::connect(&node.ready.listeners.by_name["turbotunnel"]).await.unwrap();
+    node.until_sample(r#"causeway_turbo_refused_connections_total{reason="own_certificate"} 1"#).await;
     // Who is connected stays, and the plain door has no certificate.
     other.sender().send(&a, b"still here").await.unwrap();
     assert_eq!(packet(&mut one).await, (b, b"still here".to_vec()));

@@ -5,6 +5,7 @@ mod faults;
 mod limits;
 mod paths;
 mod readme;
+mod releases;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -32,6 +33,7 @@ const TRAILER: &[u8] = b"end";
 
 /// A user of the CLI, with a home directory and no other configuration.
 struct User {
+    programs: Programs,
     home: PathBuf,
     /// Added to every command.
     environment: Vec<(&'static str, String)>,
@@ -41,7 +43,7 @@ impl User {
     fn new(dir: &Path, name: &str) -> anyhow::Result<Self> {
         let home = dir.join(name);
         std::fs::create_dir(&home)?;
-        Ok(Self { home, environment: Vec::new() })
+        Ok(Self { programs: Programs::get()?, home, environment: Vec::new() })
     }
 
     /// The same user, who trusts the certificates of `cluster`.
@@ -60,7 +62,7 @@ impl User {
     }
 
     fn spawn(&self, arguments: &[&str]) -> anyhow::Result<Child> {
-        Ok(self.prepare(std::process::Command::new(Programs::get()?.causeway())).args(arguments).spawn()?)
+        Ok(self.prepare(std::process::Command::new(self.programs.causeway())).args(arguments).spawn()?)
     }
 
     /// Runs a command to its end, with `input`.
