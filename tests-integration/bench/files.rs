@@ -20,6 +20,9 @@ use super::statistics::median;
 const CASES: [(&str, usize, usize); 3] =
     [("100 MB", 1, 100_000_000), ("1 GB", 1, 1_000_000_000), ("10,000 x 4 kB", 10_000, 4_000)];
 const CROC_RELAY: &str = "127.0.0.1:9009";
+/// That address as a remote one, and the state "established", in the kernel's table.
+const CONNECTED_TO_CROC_RELAY: &str = "0100007F:2331 01 ";
+const CROC_LOGIN_TIME: Duration = Duration::from_millis(500);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 
 enum Tool<'a> {
@@ -43,7 +46,7 @@ impl Tool<'_> {
 
     /// Returns the seconds from the sender's start until the receiver's exit, and the peak memory of the larger end.
     async fn transfer(&self, home: &Path, source: &Path, inbox: &Path) -> anyhow::Result<(f64, f64)> {
-        let (mut send, mut receive, started) = (self.command(home), self.command(home), Instant::now());
+        let (mut send, mut receive, mut started) = (self.command(home), self.command(home), Instant::now());
         let mut sender = if let Self::Causeway(_) = self {
             let mut sender = send.arg("send").arg(source).stdout(Stdio::piped()).spawn()?;
             let mut line = String::new();
@@ -53,25 +56,32 @@ impl Tool<'_> {
         } else {
             let code = format!("{:016x}", rand::random::<u64>());
             receive.env("CROC_SECRET", &code);
-            send.env("CROC_SECRET", &code).args(["send", "--no-local"]).arg(source).spawn()?
+            let sender = send.env("CROC_SECRET", &code).args(["send", "--no-local"]).arg(source).spawn()?;
+            // croc fails if the receiver reaches the relay first.
+            while !std::fs::read_to_string("/proc/thread-self/net/tcp")?.contains(CONNECTED_TO_CROC_RELAY) {
+                ensure!(started.elapsed() < DEADLINE, "croc does not connect to its relay");
+                tokio::time::sleep(SAMPLE_INTERVAL).await;
+            }
+            // Its login leaves no such trace. This pause is not counted.
+            tokio::time::sleep(CROC_LOGIN_TIME).await;
+            started += CROC_LOGIN_TIME;
+            sender
         };
-        let mut peak = 0;
-        // croc's receiver gives up if the sender has not reached the relay yet.
-        while !succeeds(receive.current_dir(inbox).spawn()?, &sender, &mut peak).await? {
-            ensure!(matches!(self, Self::Croc(_)) && sender.try_wait()?.is_none(), "the transfer has failed");
-        }
+        let peak = peak_memory(receive.current_dir(inbox).spawn()?, &sender).await?;
         let seconds = started.elapsed().as_secs_f64();
         ensure!(sender.wait().await?.success(), "the sender has failed");
         Ok((seconds, peak as f64 / 1e6))
     }
 }
 
-async fn succeeds(mut receiver: Child, sender: &Child, peak: &mut u64) -> anyhow::Result<bool> {
-    let pids = [receiver.id(), sender.id()];
+/// Waits for the receiver's success, and returns the most memory that either end has used.
+async fn peak_memory(mut receiver: Child, sender: &Child) -> anyhow::Result<u64> {
+    let (pids, mut peak) = ([receiver.id(), sender.id()], 0);
     loop {
-        *peak = pids.iter().flatten().filter_map(|pid| resident_bytes(*pid).ok()).fold(*peak, u64::max);
+        peak = pids.iter().flatten().filter_map(|pid| resident_bytes(*pid).ok()).fold(peak, u64::max);
         if let Ok(status) = tokio::time::timeout(SAMPLE_INTERVAL, receiver.wait()).await {
-            return Ok(status?.success());
+            ensure!(status?.success(), "the receiver has failed");
+            return Ok(peak);
         }
     }
 }
