@@ -153,10 +153,14 @@ impl PeerChannels {
             MeshTlsError::NotAllowed(node) if *node == self.inner.tls.identity().node_id => DialError::Evicted,
             error => DialError::Other(error.to_string()),
         };
-        if let Some(error) =
-            std::iter::successors(status.source(), |error| (*error).source()).find_map(|error| error.downcast_ref())
-        {
-            return classify(error);
+        let cause = std::iter::successors(status.source(), |error| (*error).source()).find_map(|error| error.downcast_ref());
+        if let Some(error) = cause {
+            let is_evicted_here = matches!(error, MeshTlsError::NotAllowed(_)) && classify(error) != DialError::Evicted;
+            let refusal = if is_evicted_here { self.inner.tls.refusal_at(addr, expected).await } else { None };
+            return match refusal.as_ref().map(classify) {
+                Some(DialError::Evicted) => DialError::MutualEviction,
+                _ => classify(error),
+            };
         }
         if status.code() == Code::DeadlineExceeded {
             return DialError::Other("no answer".to_owned());

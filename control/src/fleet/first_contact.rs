@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use causeway_rpc::peer::{FindPredecessorRequest, Predecessor};
 use futures::StreamExt;
+use tokio::time::Instant;
 
 use super::join::{INTRODUCTIONS_MAX, Met, introduce, remember, wrong_mesh_key};
 use super::{CALL_TIMEOUT, Incarnation, Own, clocks, peer_client, within};
@@ -19,6 +20,8 @@ use crate::watch::WATCH_SILENCE_MAX;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Between questions about a predecessor that may have just died.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// For this long, peers may still forward the reports of a predecessor that has died.
+const FORWARDING_TIME: Duration = Duration::from_secs(1);
 
 /// A node that is starting.
 pub(crate) struct Starting<'a> {
@@ -110,18 +113,21 @@ async fn is_predecessor_alive(seeds: Vec<PeerChannel>) -> bool {
     let Ok(Some((seed, first))) = tokio::time::timeout(ANSWER_TIMEOUT, answers.next()).await else {
         return false;
     };
-    // Peers take a moment to notice a death, and a last report may still be on its way. Only a live process sends two more.
-    let reports_twice = async {
-        let (mut last, mut reports) = (first, 0);
-        while last.reachable && last.sequence > 0 && reports < 2 {
+    // Peers take a moment to notice a death, and last reports may still be on their way. Only a live process keeps sending more.
+    let keeps_reporting = async {
+        let (mut last, mut reports, began) = (first, 0, Instant::now());
+        while last.reachable && last.sequence > 0 {
             tokio::time::sleep(POLL_INTERVAL).await;
             let Some((_, next)) = find_predecessor(seed.clone()).await else { break };
             reports += u32::from(next.sequence > last.sequence);
+            if next.reachable && next.sequence > last.sequence && reports >= 2 && began.elapsed() > FORWARDING_TIME {
+                return true;
+            }
             last = next;
         }
-        last.reachable && reports == 2
+        false
     };
-    tokio::time::timeout(WATCH_SILENCE_MAX, reports_twice).await.unwrap_or(false)
+    tokio::time::timeout(WATCH_SILENCE_MAX, keeps_reporting).await.unwrap_or(false)
 }
 
 async fn find_predecessor(seed: PeerChannel) -> Option<(PeerChannel, Predecessor)> {

@@ -85,10 +85,11 @@ pub(crate) async fn meet_and_join(fleet: Arc<Fleet>, mut sources: Vec<Box<dyn Di
 }
 
 impl Fleet {
-    /// Whether the fleet has this process's record.
+    /// Whether the fleet has this process's record. State from a discarded log does not count: the new one may never have had it.
     fn is_settled(&self) -> bool {
         let own = self.directory.own_record();
         self.consensus.machine().read(|state| state.fleet.nodes.get(&self.own.id()) == Some(&own))
+            && !self.consensus.is_rebuilding()
     }
 
     /// One round of introductions: to the seeds that no known node stands for, and to nodes that are known but not admitted.
@@ -105,7 +106,7 @@ impl Fleet {
         let met = futures::stream::iter(channels).map(async |(whom, channel)| {
             match (introduce(channel, self.introduction(), &self.clock.0).await, whom) {
                 (Ok(met), whom) => Ok((whom, met)),
-                (Err(status), Whom::Seed(seed)) if !settled => Err(Some((self.peers.diagnose(&seed, None, &status).await, seed))),
+                (Err(status), Whom::Seed(seed)) => Err(Some((self.peers.diagnose(&seed, None, &status).await, seed))),
                 (Err(_), _) => Err(None),
             }
         });
@@ -124,11 +125,13 @@ impl Fleet {
         if self.fleet_id().is_empty() && failed.values().any(|error| *error == DialError::Evicted) {
             self.fail(Fatal::Evicted);
         }
+        let rivals = failed.iter().filter(|(_, error)| matches!(error, DialError::Evicted | DialError::MutualEviction));
+        *self.rivals.lock() = rivals.map(|(seed, _)| seed.clone()).collect();
         let describe = |(seed, error)| {
             format!("the seed {seed} is unreachable ({error}): check that a node runs there, and that its mesh port is open")
         };
         *self.seed_failures.lock() = if self.fleet_id().is_empty() { failed.iter().map(describe).collect() } else { Vec::new() };
-        failed.values().find_map(|error| wrong_mesh_key(&self.peers, error)).filter(|_| !answered)
+        failed.values().find_map(|error| wrong_mesh_key(&self.peers, error)).filter(|_| !answered && !settled)
     }
 
     /// `proven`: the node that the connection proved, if it was not one to a seed.

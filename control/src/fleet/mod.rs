@@ -157,6 +157,8 @@ pub(crate) struct Fleet {
     join_problem: Mutex<Option<String>>,
     /// Each seed that does not answer while this node is in no fleet, and why.
     seed_failures: Mutex<Vec<String>>,
+    /// Seeds that are not members, and have evicted this node.
+    rivals: Mutex<Vec<String>>,
     started_at: std::time::Instant,
     /// How far a change of the mesh key is, for operators.
     mesh_key_change: Mutex<Option<String>>,
@@ -207,6 +209,7 @@ impl Fleet {
             keyring: Keyring::open(dir.path().join(SEALING_KEYS_FILE), &config.mesh_key, config.mesh_key_next.as_ref()),
             reports: Reports::default(),
             seed_failures: Mutex::default(),
+            rivals: Mutex::default(),
             started_at: now(),
             seen: Mutex::default(),
             fences: Mutex::default(),
@@ -265,6 +268,10 @@ impl Fleet {
 
     pub(crate) fn seed_failures(&self) -> Vec<String> {
         self.seed_failures.lock().clone()
+    }
+
+    pub(crate) fn rivals(&self) -> Vec<String> {
+        self.rivals.lock().clone()
     }
 
     pub(crate) fn mesh_key_change(&self) -> Option<String> {

@@ -323,13 +323,7 @@ impl MeshTls {
         alpn: Alpn,
         certificate: CertificateDer<'static>,
     ) -> Result<(TlsStream<S>, PeerIdentity), MeshTlsError> {
-        let issuer = Arc::new(OnceLock::new());
-        let connector = TlsConnector::from(Arc::new(self.client_config(&issuer, alpn, certificate)));
-        let name = ServerName::try_from(MESH_SERVER_NAME).expect("the constant is a DNS name");
-        let stream = within_deadline(connector.connect(name, socket)).await?.map_err(|error| self.explain(error, &issuer))?;
-        if stream.get_ref().1.alpn_protocol() != Some(alpn.0.as_bytes()) {
-            return Err(MeshTlsError::Protocol);
-        }
+        let stream = self.handshake(socket, alpn, certificate).await?;
         let peer = self.admit(stream.get_ref().1.peer_certificates())?;
         match expected {
             Some(expected) if expected != peer.node_id => Err(MeshTlsError::WrongNode { expected, found: peer.node_id }),
@@ -337,10 +331,34 @@ impl MeshTls {
         }
     }
 
+    /// Verifies that the peer holds the mesh key, but not that it is allowed.
+    async fn handshake<S: ByteStream>(
+        &self,
+        socket: S,
+        alpn: Alpn,
+        certificate: CertificateDer<'static>,
+    ) -> Result<tokio_rustls::client::TlsStream<S>, MeshTlsError> {
+        let issuer = Arc::new(OnceLock::new());
+        let connector = TlsConnector::from(Arc::new(self.client_config(&issuer, alpn, certificate)));
+        let name = ServerName::try_from(MESH_SERVER_NAME).expect("the constant is a DNS name");
+        let stream = within_deadline(connector.connect(name, socket)).await?.map_err(|error| self.explain(error, &issuer))?;
+        if stream.get_ref().1.alpn_protocol() != Some(alpn.0.as_bytes()) {
+            return Err(MeshTlsError::Protocol);
+        }
+        Ok(stream)
+    }
+
     /// Why `expected`, or whoever answers at `addr`, refuses our certificate, if it does. Under TLS 1.3 that is heard only after the
     /// handshake, where gRPC loses it.
     pub(crate) async fn refusal_at(&self, addr: &str, expected: Option<NodeId>) -> Option<MeshTlsError> {
-        let (mut stream, _) = self.connect_grpc(addr, expected).await.ok()?;
+        let socket = within_deadline(platform::connect(addr)).await.ok()?.ok()?;
+        let certificate = self.in_force.load().certificate(&self.key);
+        // Nothing is sent, so the peer may be one that this node has evicted.
+        let mut stream = self.handshake(socket, Alpn::GRPC, certificate).await.ok()?;
+        let peer = identity_of(stream.get_ref().1.peer_certificates()?.first()?)?;
+        if expected.is_some_and(|expected| expected != peer.node_id) {
+            return None;
+        }
         let error = within_deadline(stream.read_u8()).await.ok()?.err()?;
         Some(self.explain(error, &SeenIssuer::default()))
     }

@@ -38,6 +38,9 @@ pub(crate) enum DialError {
     MeshKey(Option<String>),
     #[error("it has evicted this node")]
     Evicted,
+    /// Unlike [`Self::Evicted`], no reason to exit: a node that was evicted for being compromised could claim it.
+    #[error("it and this node have evicted each other")]
+    MutualEviction,
     #[error("{0}")]
     Other(String),
 }

@@ -15,6 +15,8 @@ impl Status {
     pub(super) fn problems(&self, seen: &Seen, summaries: &[v1::NodeSummary]) -> Vec<String> {
         let mut problems = if self.fleet_id().is_empty() { self.why_in_no_fleet() } else { Vec::new() };
         problems.extend(self.wrong_mesh_key());
+        problems.extend(self.split_fleet());
+        problems.extend(self.replaced_fleet());
         problems.extend(self.quorum_problem(seen));
         let nodes = self.fleet.directory.nodes();
         for summary in summaries {
@@ -55,6 +57,31 @@ impl Status {
                 self.fleet.peers.fingerprint()
             )
         })
+    }
+
+    /// Nodes that have evicted each other never talk, so neither side can tell that the other is newer.
+    fn split_fleet(&self) -> Option<String> {
+        let rivals = self.fleet.rivals();
+        (!rivals.is_empty()).then(|| {
+            format!(
+                "the fleet has split in two: this node is evicted at {}, which is not a member here. Keep one side, and restart the nodes of the other with empty data directories",
+                rivals.join(", ")
+            )
+        })
+    }
+
+    /// A node that has stored a fleet's recovery, but none of its state, cannot follow the log of another fleet.
+    fn replaced_fleet(&self) -> Option<String> {
+        let (history, nodes) = (self.fleet.consensus.history(), self.fleet.directory.nodes());
+        if history.id.is_none() || !self.fleet_id().is_empty() {
+            return None;
+        }
+        let mut fleets = nodes.others().filter_map(|node| Some(self.fleet.report_of(node.id())?.condition.fleet_id.clone()));
+        let other = fleets.find(|fleet_id| !fleet_id.is_empty() && *fleet_id != history.fleet_id)?;
+        Some(format!(
+            "this node had begun to join the fleet {}, but its peers are in {other}: restart it with an empty data directory",
+            history.fleet_id
+        ))
     }
 
     pub(super) fn quorum_problem(&self, seen: &Seen) -> Option<String> {

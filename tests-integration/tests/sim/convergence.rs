@@ -59,10 +59,21 @@ impl World {
         if !out.is_empty() {
             return true;
         }
-        let running = self.running();
         let problems: Vec<(usize, String)> =
-            running.iter().map(|(machine, process)| (*machine, process.status().problems.join("\n"))).collect();
+            self.running().iter().map(|(machine, process)| (*machine, process.status().problems.join("\n"))).collect();
         let naming = |command: &'static str| problems.iter().filter(move |(_, problems)| problems.contains(command));
+        if let Some((kept, _)) = naming("the fleet has split in two").next() {
+            let kept = self.process(*kept).unwrap();
+            let others: Vec<usize> = (0..self.size()).filter(|machine| self.has_evicted(&kept, *machine)).collect();
+            drop(kept);
+            others.into_iter().for_each(|machine| self.delete(machine, ""));
+            self.accept_loss(0);
+            return true;
+        }
+        if let Some((machine, _)) = naming("restart it with an empty data directory").next() {
+            self.delete(*machine, "");
+            return true;
+        }
         if naming("`causeway raft recover`").any(|(machine, _)| self.recover(*machine)) {
             return true;
         }

@@ -54,6 +54,13 @@ fn secret(number: usize) -> Secret {
     Secret { name: format!("secret-{number}"), value: vec![number as u8; 8].into() }
 }
 
+impl History {
+    /// A sole voter that has lost its log may lead in the same term again, with other entries.
+    pub(crate) fn forget_terms_of(&mut self, node: u64) {
+        self.checksums.retain(|(_, (_, leader)), _| *leader != node);
+    }
+}
+
 impl World {
     pub(crate) fn read_and_write(&mut self) {
         let running = self.running();
@@ -154,7 +161,8 @@ impl World {
     pub(crate) fn check_acknowledged_writes(&mut self) -> Checked {
         let is_up_or_out = |machine: usize| self.process(machine).is_some() || self.machines[machine].is_out_of_fleet();
         if self.stable_for() >= BOUND && !self.hardware.lock().has_cuts() && (0..self.size()).all(is_up_or_out) {
-            self.history.forked = false;
+            // Sides that have evicted each other stay apart until the operator chooses one.
+            self.history.forked &= self.running().iter().any(|(machine, _)| self.rival_of(*machine).is_some());
         }
         if self.history.forked {
             return Ok(());

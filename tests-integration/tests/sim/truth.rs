@@ -6,7 +6,7 @@ use causeway_control::{Fatal, StartError};
 use causeway_rpc::v1;
 
 use crate::clients::BOUND;
-use crate::process::Exit;
+use crate::process::{Exit, Process};
 use crate::world::{Checked, SETTLE_TIME, World, invariant};
 
 impl World {
@@ -17,6 +17,18 @@ impl World {
         };
         let failed_at = self.hardware.lock().machines[machine].write_failed_at;
         failed_at.filter(|at| *at + BOUND <= self.now()).map(|_| format!("n{machine} cannot store the log"))
+    }
+
+    /// Whether `process` knows that the node of `machine` is evicted.
+    pub(crate) fn has_evicted(&self, process: &Process, machine: usize) -> bool {
+        self.machines[machine].id.is_some_and(|id| process.handles.admin.was_evicted(&id.to_string()))
+    }
+
+    /// A running node that has evicted the node of `machine`.
+    pub(crate) fn rival_of(&self, machine: usize) -> Option<usize> {
+        let is_rival =
+            |other: usize, process: &Process| self.has_evicted(process, machine) && self.hardware.lock().can_dial(machine, other);
+        self.running().into_iter().find(|(other, process)| is_rival(*other, process)).map(|(other, _)| other)
     }
 
     /// A fault among the members that a status lists.
@@ -45,7 +57,8 @@ impl World {
         }
         for (machine, process) in self.running() {
             let status = process.status();
-            let fault = self.fault_among(&status).filter(|_| status.healthy);
+            let split = || self.rival_of(machine).map(|rival| format!("n{rival} has evicted it"));
+            let fault = self.fault_among(&status).or_else(split).filter(|_| status.healthy);
             invariant!(fault.is_none(), "truthful status: n{machine} reports a healthy fleet, but {}", fault.unwrap());
         }
         if self.stable_for() >= BOUND + SETTLE_TIME && self.voters.1 + BOUND <= self.now() && !self.history.forked {
@@ -97,7 +110,11 @@ impl World {
             {
                 true
             }
-            Exit::AtStart(StartError::WrongMeshKey { .. }) | Exit::Fatal(Fatal::OwnEpochSuperseded { .. }) => false,
+            // A key rotation does not wait for evicted nodes.
+            Exit::AtStart(StartError::WrongMeshKey { .. }) => {
+                self.running().iter().any(|(_, process)| self.has_evicted(process, machine))
+            }
+            Exit::Fatal(Fatal::OwnEpochSuperseded { .. }) => false,
             Exit::AtStart(StartError::Evicted) | Exit::Fatal(Fatal::Evicted) => self.operator.has_removed_nodes,
             exit => hardware.machines[machine].disk_full || exit.to_string().contains("Raft log is missing"),
         };
