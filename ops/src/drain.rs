@@ -92,7 +92,7 @@ pub(crate) async fn end_abandoned(operator: &mut Operator) {
     }
 }
 
-/// Returns when nobody is left, with the number of tunnel streams that were cut.
+/// Returns when all clients have left, with the number of tunnel streams that were cut.
 pub(crate) async fn follow(
     operator: &mut Operator,
     name: &str,

@@ -61,7 +61,7 @@ pub(super) async fn run(remote: impl Remote, listen: Option<SocketAddr>) -> Resu
             Stop::Interrupt => Err(Failure::Failed(anyhow::anyhow!("interrupted before the end of the stream"))),
             Stop::Hangup => match timeout(HANGUP_GRACE, forwarding).await {
                 Ok(Ok(())) => Ok(()),
-                // Whoever could read a message has gone.
+                // The process that could read a message has gone.
                 Ok(Err(_)) | Err(_) => Err(Failure::Other { code: 1, text: String::new() }),
             },
         },

@@ -96,7 +96,7 @@ impl User {
 async fn started(mut child: Child) -> anyhow::Result<(Child, String)> {
     let line = read_line(child.stdout.as_mut().context("piped")?).await?;
     match line.split_whitespace().last() {
-        Some(word) => Ok((child, word.trim_matches('\'').to_owned())),
+        Some(word) => Ok((child, word.to_owned())),
         None => anyhow::bail!("it has exited: {:?}", finished(child).await?),
     }
 }

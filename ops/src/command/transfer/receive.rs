@@ -48,7 +48,9 @@ const QUIC_GRACE: Duration = Duration::from_secs(3);
 /// [`Failure::Usage`] for a wrong code and a file that is there already, [`Failure::NotFound`] if nobody sends with this code,
 /// [`Failure::Unreachable`] if relay or sender do not answer.
 pub async fn receive(args: ReceiveArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let code = Code::parse(&args.code.map_or_else(read_code, Ok)?).map_err(|error| Failure::Usage(error.to_string()))?;
+    let typed = args.code.map_or_else(read_code, Ok)?;
+    // `send` quotes the code for a Unix shell. The prompt and cmd.exe pass those quotes on.
+    let code = Code::parse(typed.trim().trim_matches('\'')).map_err(|error| Failure::Usage(error.to_string()))?;
     let destination = Destination::new(args.to, args.overwrite)?;
     let relays = if args.relay.is_empty() { code.relays() } else { &args.relay };
     let peer = tcp::peer(&code.proof(), resumable()?)?;

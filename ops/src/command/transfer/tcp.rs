@@ -20,7 +20,7 @@ pub(super) const CHOSEN: u8 = 1;
 /// An Ed25519 key in PKCS #8 is this prefix and its 32 bytes.
 const PKCS8_OF_ED25519: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
-/// The certificate and PKCS #8 key of whoever has the code with this `proof`. Ed25519 makes the certificate deterministic.
+/// The certificate and PKCS #8 key of both holders of the code with this `proof`. Ed25519 makes the certificate deterministic.
 pub(super) fn certificate(proof: &[u8; 32]) -> anyhow::Result<(rcgen::Certificate, Zeroizing<Vec<u8>>)> {
     let key = Zeroizing::new([&PKCS8_OF_ED25519[..], proof].concat());
     let pair = rcgen::KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(&key[..]), &rcgen::PKCS_ED25519)?;
