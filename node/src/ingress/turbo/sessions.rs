@@ -294,7 +294,7 @@ impl Sessions {
         let is_late = timeout_at(by, self.running.wait()).await.is_err();
         let streams = self.streams.len();
         if streams > 0 {
-            tracing::warn!(streams, "closing Turbo Tunnel streams that are still open at the drain deadline");
+            tracing::info!(streams, "closing Turbo Tunnel streams that are still open at the drain deadline");
         }
         if is_late {
             all.iter().for_each(Carriers::close);

@@ -356,7 +356,7 @@ impl Relay {
         let _late = timeout(left(), self.splices.wait()).await;
         let streams = self.splices.len();
         if streams > 0 {
-            tracing::warn!(streams, "closing tx3 streams that are still open at the drain deadline");
+            tracing::info!(streams, "closing tx3 streams that are still open at the drain deadline");
         }
         self.cuts.load().all.cancel();
         streams

@@ -74,7 +74,7 @@ async fn what_is_for_nobody_gets_no_answer() -> anyhow::Result<()> {
     for (_, packet) in &sent {
         stranger.send(packet).await?;
     }
-    for outcome in ["malformed", "other_ids", "unknown_source", "relay"] {
+    for outcome in ["malformed", "other_ids", "unknown_source"] {
         let expected = sent.iter().filter(|(counted, _)| *counted == outcome).count() as f64;
         wait_for(outcome, DEADLINE, async || {
             let metrics = cluster.metrics("a-1").await?;

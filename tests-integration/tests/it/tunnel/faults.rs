@@ -205,9 +205,7 @@ async fn complete_or_an_error(fault: Fault) -> anyhow::Result<()> {
     let verdicts = [struck].into_iter().chain(resumable).chain(others);
     let failures: Vec<_> = verdicts.filter_map(|verdict| Some(format!("{:#}", verdict.err()?))).collect();
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
-    let expected =
-        if fault == Fault::Restart { Expected::default().line("still open at the drain deadline") } else { Expected::default() };
-    cluster.finish(&["a-1"], &expected).await
+    cluster.finish(&["a-1"], &Expected::default()).await
 }
 
 macro_rules! faults {
