@@ -51,7 +51,7 @@ impl Tool<'_> {
             let mut sender = send.arg("send").arg(source).stdout(Stdio::piped()).spawn()?;
             let mut line = String::new();
             BufReader::new(sender.stdout.as_mut().context("piped")?).read_line(&mut line).await?;
-            receive.args(line.split_whitespace().skip(1).map(|word| word.trim_matches('\'')));
+            receive.args(line.split_whitespace().skip(1));
             sender
         } else {
             let code = format!("{:016x}", rand::random::<u64>());
@@ -67,7 +67,12 @@ impl Tool<'_> {
             started += CROC_LOGIN_TIME;
             sender
         };
-        let peak = peak_memory(receive.current_dir(inbox).spawn()?, &sender).await?;
+        let log = home.join("receiver.log");
+        let receiver = receive.current_dir(inbox).stderr(std::fs::File::create(&log)?).spawn()?;
+        let last_line = || {
+            std::fs::read_to_string(&log).unwrap_or_default().trim().rsplit(['\r', '\n']).next().unwrap_or_default().to_owned()
+        };
+        let peak = peak_memory(receiver, &sender).await.with_context(last_line)?;
         let seconds = started.elapsed().as_secs_f64();
         ensure!(sender.wait().await?.success(), "the sender has failed");
         Ok((seconds, peak as f64 / 1e6))
@@ -86,7 +91,7 @@ async fn peak_memory(mut receiver: Child, sender: &Child) -> anyhow::Result<u64>
     }
 }
 
-pub(crate) fn run(croc: Option<&Path>, rounds: usize) -> anyhow::Result<()> {
+pub(crate) fn run(croc: Option<&Path>, rounds: usize, only: Option<&str>) -> anyhow::Result<()> {
     Network::new(1)?.hub().run_within(Duration::from_hours(1), async || {
         let cluster = Cluster::start(1, 1, &[]).await?;
         let mut tools = vec![Tool::Causeway(cluster.programs().causeway())];
@@ -105,7 +110,7 @@ pub(crate) fn run(croc: Option<&Path>, rounds: usize) -> anyhow::Result<()> {
             _relay = Some(tools[1].command(cluster.dir()).args(["relay", "--host", "127.0.0.1"]).spawn()?);
             wait_for("croc's relay", DEADLINE, async || Ok(TcpStream::connect(CROC_RELAY).await.ok())).await?;
         }
-        for case in CASES {
+        for case in CASES.into_iter().filter(|(name, ..)| only.is_none_or(|only| only == *name)) {
             measure(&cluster, &tools, case, rounds).await?;
         }
         Ok(())

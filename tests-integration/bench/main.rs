@@ -2,7 +2,7 @@
 //!
 //! `bench [forward] [flood] [latency] [presence] [memory] [joined] [tunnel] [storm] [upkeep] [quicpipe] [distance] [files] [--derper FILE] [--haproxy FILE] [--croc FILE] [--rounds N] [--case NAME] [--relay NAME]... [--clients N]`;
 //! without names, everything but `distance` and `files`, which need root. With `--derper`, `--haproxy` or `--croc`, the program stands beside ours in the same run, in turns A-B-B-A.
-//! `--case` chooses one line of `distance`, `storm`, `upkeep` or `quicpipe`, `--clients` how many come in a storm, are on a node that is drained, or
+//! `--case` chooses one line of `distance`, `files`, `storm`, `upkeep` or `quicpipe`, `--clients` how many come in a storm, are on a node that is drained, or
 //! are registered, `--relay` which ones `distance` measures.
 
 #![expect(clippy::print_stdout, reason = "printing figures is its purpose")]
@@ -103,7 +103,7 @@ async fn main() -> anyhow::Result<()> {
             "distance" => tokio::task::block_in_place(|| {
                 distance::run(plan.derper.as_deref(), plan.rounds, plan.case.as_deref(), &plan.relays)
             })?,
-            "files" => tokio::task::block_in_place(|| files::run(plan.croc.as_deref(), plan.rounds))?,
+            "files" => tokio::task::block_in_place(|| files::run(plan.croc.as_deref(), plan.rounds, plan.case.as_deref()))?,
             "latency" => latency::run(plan.derper.as_deref(), plan.rounds).await?,
             "presence" => presence::run().await?,
             "tunnel" => tunnel::run(plan.rounds).await?,
