@@ -92,7 +92,7 @@ pub struct ExposeArgs {
     /// Services to expose, such as 127.0.0.1:22 or ssh=127.0.0.1:22; the first is the default.
     #[arg(required = true, value_name = "[NAME=]HOST:PORT")]
     pub services: Vec<Service>,
-    /// Relay address from `causeway tx3 relay-address`, or HOST[:PORT] of a node's DERP port [env: CAUSEWAY_TX3_RELAY]
+    /// Relay address from `causeway tx3 relay-address`, or `HOST:PORT` of a node's DERP port [env: CAUSEWAY_TX3_RELAY]
     /// [default: the node at --socket or --endpoint].
     #[arg(long, value_name = "ADDRESS", value_parser = parse_relay_address)]
     pub relay: Option<Address>,
