@@ -71,6 +71,7 @@ mod reconnect;
 mod region;
 mod sender;
 mod shared;
+mod sync;
 mod tls;
 mod transport;
 #[doc(hidden)]

@@ -107,7 +107,7 @@ impl Target {
         self.inbound.address()
     }
 
-    /// Runs `serve` on `tasks` for each connection, with the initiator's address as text. Returns only if the address is lost for good.
+    /// Runs `serve` on `tasks` for each connection, with the initiator's address as text. Returns only if the address is lost permanently.
     pub(super) async fn serve<F>(
         &mut self,
         (tasks, cancel): (&TaskTracker, &CancellationToken),

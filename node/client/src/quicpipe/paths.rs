@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
+use crate::sync::lock;
 use causeway_proto::quicpipe::ConnectionId;
 use causeway_proto::quicpipe::direct::{Probe, ProbeKey};
 use tokio::sync::mpsc;
@@ -18,10 +19,6 @@ pub(super) struct Paths {
 
 /// Takes the probes under a key, with where they come from.
 type Listening = (ProbeKey, mpsc::Sender<(Probe, SocketAddr)>);
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 impl Paths {
     /// Where what is for `id` goes past the relay.

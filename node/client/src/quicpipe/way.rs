@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 
 use super::paths::Paths;
 use super::socket::{Inbox, Run};
+use crate::sync::lock;
 
 /// Length of the id that a client invents for whom it calls. No relay forwards by ids of this length.
 pub(super) const FIRST_ID_LEN: usize = 20;
@@ -48,10 +49,6 @@ pub(super) fn mapped(address: SocketAddr, own: SocketAddr) -> SocketAddr {
         (SocketAddr::V4(address), SocketAddr::V6(_)) => (address.ip().to_ipv6_mapped(), address.port()).into(),
         _ => address,
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A call under way. Its first datagrams come here.

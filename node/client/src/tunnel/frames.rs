@@ -65,7 +65,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 }
 
-fn cut(error: io::Error) -> io::Error {
+/// Names the cause of an unexpected end of input.
+pub(crate) fn cut(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), "the connection was cut before the end of the stream"),
         _ => error,

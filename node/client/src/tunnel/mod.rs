@@ -5,5 +5,6 @@ mod frames;
 mod session;
 
 pub use channel::Channel;
+pub(crate) use frames::cut;
 pub use frames::{Frame, FrameReader, FrameWriter, PAYLOAD_LEN_MAX, PeerReset};
 pub use session::{Connector, OpenError, SESSION_ALPN, SessionTable};

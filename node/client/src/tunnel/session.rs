@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
@@ -15,6 +15,7 @@ use tokio_util::task::TaskTracker;
 use zeroize::Zeroizing;
 
 use super::channel::Channel;
+use crate::sync::lock;
 use crate::turbo::keeper::{Attempt, keep_carried};
 use crate::turbo::{Carriers, Session, SessionConfig, SessionEnd, Stream};
 use crate::tx3::{self, ConnectError, Peer};
@@ -40,10 +41,6 @@ fn config() -> SessionConfig {
     // Room for the windows of all streams, so that paused readers never stall the others.
     config.smux.session_buffer = config.smux.streams_max * config.smux.stream_buffer as usize;
     config
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A stream to an exposed service could not be opened.

@@ -31,7 +31,7 @@ pub struct Options {
     pub trust: Option<Trust>,
     /// The invitation secret or token to register with.
     pub credential: Option<Zeroizing<Vec<u8>>>,
-    /// Whether the application reconnects by itself, so that a draining relay need not wait for its streams.
+    /// Whether the application reconnects by itself, so that a relay that shuts down need not wait for its streams.
     pub is_resumable: bool,
 }
 

@@ -9,6 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
 use super::dial::Link;
+use crate::tunnel::cut;
 
 /// An end-to-end encrypted byte stream between two peers.
 ///
@@ -41,10 +42,7 @@ impl Stream {
 
 impl AsyncRead for Stream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(self.tls.as_mut()).poll_read(cx, buf).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), "the connection was cut before the end of the stream"),
-            _ => error,
-        })
+        Pin::new(self.tls.as_mut()).poll_read(cx, buf).map_err(cut)
     }
 }
 

@@ -15,7 +15,7 @@ use crate::listener::refusal::RefusalReason;
 pub(super) enum Refused {
     /// A limit on connections.
     Limit(connections::Refusal),
-    /// Refused by the acceptor for another reason.
+    /// Refused by the acceptor.
     Accept(RefusalReason),
     /// What a carrier begins with did not come in time, or the connection ended before.
     Silent,
@@ -39,10 +39,7 @@ pub(super) enum Refused {
 
 impl From<RefusalReason> for Refused {
     fn from(reason: RefusalReason) -> Self {
-        match reason {
-            RefusalReason::Limit(refusal) => Self::Limit(refusal),
-            reason => Self::Accept(reason),
-        }
+        Self::Accept(reason)
     }
 }
 

@@ -17,7 +17,7 @@ use crate::listener::refusal::RefusalReason;
 pub(super) enum Refused {
     /// A limit on connections.
     Limit(connections::Refusal),
-    /// Refused by the acceptor for another reason.
+    /// Refused by the acceptor.
     Accept(RefusalReason),
     /// The first 32 bytes did not come in time, or the connection ended before.
     Silent,
@@ -47,10 +47,7 @@ pub(super) enum Refused {
 
 impl From<RefusalReason> for Refused {
     fn from(reason: RefusalReason) -> Self {
-        match reason {
-            RefusalReason::Limit(refusal) => Self::Limit(refusal),
-            reason => Self::Accept(reason),
-        }
+        Self::Accept(reason)
     }
 }
 

@@ -62,7 +62,7 @@ pub(super) struct RelayParts {
 pub(super) struct Connection {
     io: Transport,
     permit: Permit,
-    /// Its ends reconnect by themselves, so a drain need not wait for it.
+    /// Its ends reconnect by themselves, so a shutdown need not wait for it.
     is_resumable: bool,
 }
 

@@ -139,7 +139,7 @@ impl End {
     }
 }
 
-/// Nodes tell for packets of this kind alone that nobody is there. Whoever is there passes over it.
+/// Nodes report an absent peer only for disco packets. A sender that is connected ignores this one.
 fn knock_packet() -> [u8; DISCO_LEN_MIN] {
     let mut packet = [0; DISCO_LEN_MIN];
     packet[..DISCO_MAGIC.len()].copy_from_slice(&DISCO_MAGIC);

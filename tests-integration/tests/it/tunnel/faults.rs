@@ -30,7 +30,7 @@ enum Fault {
     Cut,
     /// Nothing gets through for a while.
     BlackHole,
-    /// Open connections go silent for good, and new ones work.
+    /// Open connections go silent permanently, and new ones work.
     NewAddress,
     Restart,
     Drain,
