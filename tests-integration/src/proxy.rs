@@ -114,7 +114,7 @@ impl Shared {
 
     async fn relay(&self, mut stream: TcpStream, from: SocketAddr, to: String, target: SocketAddr) {
         let close = self.cancel.child_token();
-        let Some(dialler) = self.dialler(from) else { return };
+        let Some(dialler) = stream.local_addr().ok().and_then(|proxy| self.dialler(from, proxy)) else { return };
         {
             let mut state = self.state.lock();
             if state.cut.contains(&pair(&dialler, &to)) {
@@ -133,9 +133,9 @@ impl Shared {
         self.state.lock().open.retain(|(_, _, token)| !token.is_cancelled());
     }
 
-    /// The node whose process holds the local end of a connection from `address`.
-    fn dialler(&self, address: SocketAddr) -> Option<String> {
-        let inode = socket_inode(address)?;
+    /// The node whose process holds the connection from `from` to `to`.
+    fn dialler(&self, from: SocketAddr, to: SocketAddr) -> Option<String> {
+        let inode = socket_inode(from, to)?;
         let nodes = self.state.lock().nodes.clone();
         nodes.into_iter().find(|(pid, _)| holds_socket(*pid, &inode)).map(|(_, name)| name)
     }
@@ -146,13 +146,15 @@ fn pair(one: &str, other: &str) -> (String, String) {
     (small.to_owned(), large.to_owned())
 }
 
-/// The inode of the IPv4 TCP socket bound to `address`, as the kernel lists it.
-fn socket_inode(address: SocketAddr) -> Option<String> {
-    let SocketAddr::V4(address) = address else { return None };
-    let wanted = format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port());
+/// The inode of an IPv4 TCP socket. Sockets with different peers, closed ones too, can share a local address.
+fn socket_inode(local: SocketAddr, remote: SocketAddr) -> Option<String> {
+    let listed = |address| match address {
+        SocketAddr::V4(address) => Some(format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port())),
+        SocketAddr::V6(_) => None,
+    };
+    let ends = format!(" {} {} ", listed(local)?, listed(remote)?);
     let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
-    let line = table.lines().find(|line| line.split_whitespace().nth(1) == Some(&wanted))?;
-    line.split_whitespace().nth(9).map(str::to_owned)
+    table.lines().find(|line| line.contains(&ends))?.split_whitespace().nth(9).map(str::to_owned)
 }
 
 fn holds_socket(pid: u32, inode: &str) -> bool {
@@ -168,9 +170,10 @@ mod tests {
     #[tokio::test]
     async fn the_dialling_process_is_found_by_its_socket() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
-        let stream = TcpStream::connect(listener.local_addr().expect("address")).await.expect("connect");
+        let to = listener.local_addr().expect("address");
+        let stream = TcpStream::connect(to).await.expect("connect");
         let (_accepted, from) = listener.accept().await.expect("accept");
-        let inode = socket_inode(from).expect("listed");
+        let inode = socket_inode(from, to).expect("listed");
         assert!(holds_socket(std::process::id(), &inode));
         assert!(!holds_socket(1, &inode) || std::process::id() == 1);
         drop(stream);
