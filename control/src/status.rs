@@ -265,12 +265,12 @@ impl Status {
         let group = self.fleet.consensus.group();
         let unreachable: Vec<NodeId> = group.voters.iter().copied().filter(|voter| !self.fleet.is_available(*voter)).collect();
         let leader = group.leader.filter(|leader| self.fleet.is_heard(*leader));
-        let able = group.voters.iter().filter(|voter| self.fleet.is_reachable(**voter) && self.fleet.can_vote(**voter)).count();
+        let tally = group.tally(|voter| self.fleet.is_reachable(voter) && self.fleet.can_vote(voter));
         let is_acknowledged = |leader| match self.fleet.report_of(leader) {
             _ if group.leads => group.is_acknowledged(),
             known => known.is_none_or(|known| known.condition.leads),
         };
-        let quorum = able * 2 > group.voters.len() && leader.is_some_and(is_acknowledged);
+        let quorum = tally.is_majority() && leader.is_some_and(is_acknowledged);
         let leased = self.fleet.consensus.machine().read(|state| state.fleet.leases.keys().copied().collect());
         Seen { leader, quorum, unreachable, leased, group }
     }

@@ -16,8 +16,8 @@ use super::orders::Order;
 use super::{Fleet, PROPOSE_TIMEOUT, choose_voters, majority_without, within};
 use crate::error::AdminError;
 use crate::level::Feature;
-use crate::raft::NotDone;
 use crate::raft::types::Reply;
+use crate::raft::{NotDone, Tally};
 
 /// How long a change waits for the next leader, and how often it looks.
 const ELECTION_MAX: Duration = Duration::from_secs(5);
@@ -147,12 +147,8 @@ impl Fleet {
     /// Waits for the next leader if there is none and there will be: nobody needs to ask again.
     async fn expect_leader(&self) {
         let election = async {
-            let comes = || {
-                let (heard, lost) = self.heard_and_lost_voters();
-                heard.len() > lost.len()
-            };
             // Followers name a leader that has stopped until they elect the next one.
-            while self.consensus.leader().is_none_or(|leader| !self.can_vote(leader)) && comes() {
+            while self.consensus.leader().is_none_or(|leader| !self.can_vote(leader)) && self.heard_voters().is_majority() {
                 tokio::time::sleep(LEADER_LOOK).await;
             }
         };
@@ -160,9 +156,9 @@ impl Fleet {
         drop(tokio::time::timeout(ELECTION_MAX, election).await);
     }
 
-    /// The voters that are reachable and run Raft, and the others.
-    fn heard_and_lost_voters(&self) -> (Vec<NodeId>, Vec<NodeId>) {
-        self.consensus.group().voters.iter().partition(|voter| self.is_heard(**voter) && self.can_vote(**voter))
+    /// The voters that are reachable and run Raft.
+    fn heard_voters(&self) -> Tally {
+        self.consensus.group().tally(|voter| self.is_heard(voter) && self.can_vote(voter))
     }
 
     /// Whether the fleet turns out to have evicted a node: the next leader tells.
@@ -225,9 +221,8 @@ impl Fleet {
         let group = self.consensus.group();
         let numbers = majority_without(&group, node, |voter| self.is_available(voter))?;
         let nodes = self.directory.nodes();
-        let heard = group.voters.iter().filter(|voter| self.is_available(**voter)).count();
         let others = choose_voters(nodes.iter().filter(|other| other.id() != node && self.is_available(other.id())));
-        let remedy = if heard * 2 <= group.voters.len() {
+        let remedy = if !group.tally(|voter| self.is_available(voter)).is_majority() {
             let lost = group.voters.iter().filter(|voter| **voter != node && !self.is_available(**voter));
             format!("start or repair the other voters first: {}", nodes.typed(lost))
         } else if others.is_empty() {
@@ -240,29 +235,28 @@ impl Fleet {
 
     /// Nobody decides on a change: for a moment, or until voters are back.
     pub(super) fn no_leader(&self) -> AdminError {
-        let (heard, lost) = self.heard_and_lost_voters();
-        let voters = heard.len() + lost.len();
-        AdminError::Unavailable(if heard.len() > lost.len() {
+        let tally = self.heard_voters();
+        AdminError::Unavailable(if tally.is_majority() {
             "the fleet has no leader at the moment: try again".to_owned()
         } else {
             format!(
                 "the fleet has no quorum and cannot be changed: {} of its {} voters are available, and {} are needed; start \
                  these voters first: {}",
-                heard.len(),
-                voters,
-                voters / 2 + 1,
-                self.directory.nodes().typed(lost.iter())
+                tally.able.len(),
+                tally.total(),
+                tally.needed(),
+                self.directory.nodes().typed(tally.unable.iter())
             )
         })
     }
 
     pub(super) fn not_in_time(&self) -> AdminError {
-        let voters = self.consensus.group().voters;
-        let heard = voters.iter().filter(|voter| self.is_available(**voter)).count();
+        let tally = self.consensus.group().tally(|voter| self.is_available(voter));
         AdminError::TimedOut(format!(
-            "the change was not committed in time ({heard} of {} voters are available) and may still take effect; check \
+            "the change was not committed in time ({} of {} voters are available) and may still take effect; check \
              `causeway cluster status` before you try again",
-            voters.len()
+            tally.able.len(),
+            tally.total()
         ))
     }
 }

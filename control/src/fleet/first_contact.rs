@@ -103,12 +103,12 @@ impl Starting<'_> {
     }
 }
 
-/// Whether another process with this node's identity can be dialled and still sends reports, according to the first seed that answers.
+/// Whether another process with this node's identity can be dialled and still sends reports, according to the first seed that knows of one.
 async fn is_predecessor_alive(seeds: Vec<PeerChannel>) -> bool {
     let mut answers = futures::stream::iter(seeds)
         .map(find_predecessor)
         .buffer_unordered(INTRODUCTIONS_MAX)
-        .filter_map(std::future::ready)
+        .filter_map(|answer| std::future::ready(answer.filter(|(_, predecessor)| is_reporting(predecessor))))
         .boxed();
     let Ok(Some((seed, first))) = tokio::time::timeout(ANSWER_TIMEOUT, answers.next()).await else {
         return false;
@@ -116,7 +116,7 @@ async fn is_predecessor_alive(seeds: Vec<PeerChannel>) -> bool {
     // Peers take a moment to notice a death, and last reports may still be on their way. Only a live process keeps sending more.
     let keeps_reporting = async {
         let (mut last, mut reports, began) = (first, 0, Instant::now());
-        while last.reachable && last.sequence > 0 {
+        while is_reporting(&last) {
             tokio::time::sleep(POLL_INTERVAL).await;
             let Some((_, next)) = find_predecessor(seed.clone()).await else { break };
             reports += u32::from(next.sequence > last.sequence);
@@ -128,6 +128,10 @@ async fn is_predecessor_alive(seeds: Vec<PeerChannel>) -> bool {
         false
     };
     tokio::time::timeout(WATCH_SILENCE_MAX, keeps_reporting).await.unwrap_or(false)
+}
+
+const fn is_reporting(predecessor: &Predecessor) -> bool {
+    predecessor.reachable && predecessor.sequence > 0
 }
 
 async fn find_predecessor(seed: PeerChannel) -> Option<(PeerChannel, Predecessor)> {

@@ -43,9 +43,8 @@ impl Fleet {
         let (group, links) = (self.consensus.group(), self.links());
         let score = |node: NodeId| connected_with(node, &links).filter(|peer| group.members.contains(peer)).count();
         let could_win = |voter: NodeId| {
-            let dialled =
-                links.get(&voter).into_iter().flatten().filter(|peer| group.voters.contains(peer) && self.can_vote(**peer));
-            self.is_available(voter) && (dialled.count() + 1) * 2 > group.voters.len()
+            let dials = |peer: NodeId| links.get(&voter).is_some_and(|dialled| dialled.contains(&peer));
+            self.is_available(voter) && group.tally(|peer| peer == voter || (dials(peer) && self.can_vote(peer))).is_majority()
         };
         let own_score = score(self.own.id());
         let mut better: Vec<NodeId> =

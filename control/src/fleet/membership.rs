@@ -43,7 +43,7 @@ impl Fleet {
         // An operator's change is under way.
         let Ok(_alone) = self.changing_voters.try_lock() else { return };
         let group = self.consensus.group();
-        if let Some(voters) = self.consensus.unfinished_voters().or_else(|| next_voters(&members, self.own.id())) {
+        if let Some(voters) = group.unfinished_voters().cloned().or_else(|| next_voters(&members, self.own.id())) {
             report(&voters, "change the voters", self.consensus.change_voters(&voters).await);
         } else if let Some(gone) = members.iter().find(|member| member.evicted && !member.votes) {
             report(&gone.id, "remove", self.consensus.remove_learner(gone.id).await);
@@ -176,12 +176,11 @@ pub(crate) fn majority_without(group: &Group, node: NodeId, is_heard: impl Fn(No
     if !group.voters.contains(&node) {
         return None;
     }
-    let others = group.voters.iter().filter(|voter| **voter != node);
-    let (heard, all) = (others.filter(|voter| is_heard(**voter)).count(), group.voters.len());
-    let needed = all / 2 + 1;
+    let tally = group.tally(|voter| voter != node && is_heard(voter));
+    let (heard, all, needed) = (tally.able.len(), tally.total(), tally.needed());
     match all {
+        _ if tally.is_majority() => None,
         1 => Some("it is the only voter".to_owned()),
-        _ if heard >= needed => None,
         _ => Some(format!(
             "{needed} of the {all} voters are needed, and of the others {heard} {} available",
             if heard == 1 { "is" } else { "are" }

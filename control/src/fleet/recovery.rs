@@ -50,8 +50,7 @@ impl Fleet {
         if self.consensus.is_changing_history() {
             return Some("there is nothing to recover: a recovery is in progress".to_owned());
         }
-        let able = group.voters.iter().filter(|voter| self.can_vote(**voter)).count();
-        if able * 2 > group.voters.len() || self.leader_elsewhere().is_some() {
+        if group.tally(|voter| self.can_vote(voter)).is_majority() || self.leader_elsewhere().is_some() {
             return Some(format!(
                 "there is nothing to recover: a majority of the voters ({}) is running. If they have no leader, `causeway cluster status` shows which links fail",
                 self.names_of(&group.voters.into_iter().collect::<Vec<_>>())

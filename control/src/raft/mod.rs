@@ -3,6 +3,7 @@
 mod codec;
 mod first_rules;
 pub(crate) mod fleet_state;
+mod group;
 pub(crate) mod history;
 mod instance;
 mod log;
@@ -24,11 +25,13 @@ use causeway_rpc::v1;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, ForwardToLeader, InitializeError, LinearizableReadError, RaftError};
 use openraft::metrics::WaitError;
+use openraft::type_config::TypeConfigExt as _;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{EmptyNode, Instant as _, RaftMetrics, ReadPolicy, ServerState};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub(crate) use group::{Group, Tally};
 pub use log::LogError;
 pub use snapshot::SnapshotError;
 pub(crate) use storage::Storage;
@@ -52,8 +55,8 @@ const SNAPSHOT_LOG_BYTES_MIN: u64 = 256 << 20;
 const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A proposal that is not committed by then has an unknown outcome.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A leader that no quorum has acknowledged for so long has lost it, or is about to.
-const QUORUM_ACK_AGE_MAX: Duration = Duration::from_secs(5);
+/// How long new voters get to answer a heartbeat before a change of voters.
+const NEW_VOTERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why the group cannot be opened. Names the file.
 #[derive(Debug, thiserror::Error)]
@@ -81,7 +84,7 @@ pub(crate) enum NotDone {
     /// Raft does not run here any more.
     #[error("Raft is not running on this node: {0}")]
     Stopped(String),
-    /// Not every node of the fleet knows what was to be proposed; says which.
+    /// The fleet is not ready for the proposal; says why.
     #[error("{0}")]
     NotYet(String),
 }
@@ -90,30 +93,6 @@ pub(crate) enum NotDone {
 #[derive(Clone)]
 pub(crate) struct Consensus {
     supervisor: Arc<Supervisor>,
-}
-
-/// Who leads and who belongs to the group, as of a moment.
-#[derive(Debug, Clone)]
-pub(crate) struct Group {
-    pub(crate) leader: Option<NodeId>,
-    /// This node leads.
-    pub(crate) leads: bool,
-    pub(crate) term: u64,
-    /// Empty before the group is made or joined.
-    pub(crate) voters: BTreeSet<NodeId>,
-    /// Voters and learners.
-    pub(crate) members: BTreeSet<NodeId>,
-    /// On the leader: since a quorum last acknowledged it.
-    pub(crate) quorum_ack_age: Option<Duration>,
-    /// Why Raft ended here, if it did.
-    pub(crate) stopped: Option<String>,
-}
-
-impl Group {
-    /// On the leader: whether a quorum has acknowledged it recently.
-    pub(crate) fn is_acknowledged(&self) -> bool {
-        self.quorum_ack_age.is_some_and(|age| age <= QUORUM_ACK_AGE_MAX)
-    }
 }
 
 impl std::fmt::Debug for Consensus {
@@ -234,11 +213,13 @@ impl Consensus {
     pub(crate) fn group(&self) -> Group {
         let instance = self.instance();
         let metrics = instance.metrics();
-        let voters: BTreeSet<NodeId> = if instance.is_in_history() {
-            metrics.membership_config.voter_ids().map(NodeId).collect()
+        let voter_sets: Vec<BTreeSet<NodeId>> = if instance.is_in_history() {
+            let sets = metrics.membership_config.membership().get_joint_config();
+            sets.iter().map(|voters| voters.iter().copied().map(NodeId).collect()).collect()
         } else {
-            BTreeSet::from([NodeId(instance.history.id().1)])
+            vec![BTreeSet::from([NodeId(instance.history.id().1)])]
         };
+        let voters: BTreeSet<NodeId> = voter_sets.iter().flatten().copied().collect();
         // A leader that is the only voter is its own quorum; openraft notes that with each write only.
         let alone = voters.len() == 1;
         let quorum_ack_age = metrics.last_quorum_acked.map(|at| if alone { Duration::ZERO } else { at.elapsed() });
@@ -247,6 +228,7 @@ impl Consensus {
             leads: self.is_leader(),
             term: metrics.current_term,
             voters,
+            voter_sets,
             members: metrics.membership_config.nodes().map(|(id, _)| NodeId(*id)).collect(),
             quorum_ack_age,
             stopped: instance.stopped_because(),
@@ -415,24 +397,37 @@ impl Consensus {
     /// Replaces the voters by other members; those that lose their vote stay as learners. Only on the leader.
     ///
     /// # Errors
-    /// As [`Self::add_learner`].
+    /// As [`Self::add_learner`], or [`NotDone::NotYet`] if the new voters do not answer.
     pub(crate) async fn change_voters(&self, voters: &BTreeSet<NodeId>) -> Result<(), NotDone> {
+        self.await_majority_of(voters).await?;
         let voters = voters.iter().map(|voter| voter.0).collect();
         self.change_members(openraft::ChangeMembers::ReplaceAllVoters(voters)).await
+    }
+
+    /// Waits until a majority of `voters` has answered a new heartbeat. A change of voters cannot be undone once it has begun, and nothing is
+    /// committed without the new voters from then on.
+    async fn await_majority_of(&self, voters: &BTreeSet<NodeId>) -> Result<(), NotDone> {
+        let (raft, began) = (self.raft(), TypeConfig::now());
+        raft.trigger().heartbeat().await.map_err(|error| NotDone::Stopped(error.to_string()))?;
+        let is_decided = |metrics: &RaftMetrics<TypeConfig>| {
+            // Only a leader has heartbeats. If this node no longer leads, the change itself fails.
+            metrics.heartbeat.as_ref().is_none_or(|sent| {
+                let has_answered = |voter: NodeId| sent.get(&voter.0).copied().flatten().is_some_and(|at| *at >= began);
+                Tally::of(voters, |voter| voter.0 == metrics.id || has_answered(voter)).is_majority()
+            })
+        };
+        match raft.wait(Some(NEW_VOTERS_TIMEOUT)).metrics(is_decided, "the new voters answer").await {
+            Ok(_) => Ok(()),
+            Err(WaitError::Timeout(..)) => {
+                Err(NotDone::NotYet("a majority of the new voters does not answer the leader; nothing was changed".to_owned()))
+            }
+            Err(error @ WaitError::ShuttingDown) => Err(NotDone::Stopped(error.to_string())),
+        }
     }
 
     async fn change_members(&self, change: openraft::ChangeMembers<u64, EmptyNode>) -> Result<(), NotDone> {
         let changed = tokio::time::timeout(PROPOSE_TIMEOUT, self.raft().change_membership(change, true)).await;
         member_change(changed.map_err(|_| NotDone::TimedOut)?)
-    }
-
-    /// The voters that a change was to lead to whose leader was lost on the way: until it is ended, it takes majorities of both.
-    pub(crate) fn unfinished_voters(&self) -> Option<BTreeSet<NodeId>> {
-        let membership = self.metrics().membership_config;
-        match membership.membership().get_joint_config().as_slice() {
-            [_, .., aim] => Some(aim.iter().copied().map(NodeId).collect()),
-            _ => None,
-        }
     }
 
     /// Returns once everything committed before the call is applied here; only on the leader, by a quorum round trip.

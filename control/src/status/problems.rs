@@ -89,14 +89,14 @@ impl Status {
         if voters.is_empty() || seen.quorum || stopped.is_some() {
             return None;
         }
-        let unable = voters.iter().filter(|voter| !self.fleet.can_vote(**voter)).count();
+        let tally = seen.group.tally(|voter| self.fleet.can_vote(voter));
         let elsewhere = self.fleet.leader_elsewhere();
         Some(match elsewhere {
             Some(leader) => format!(
                 "this node is not connected with the leader, {}: its settings and DERP map may be stale",
                 self.fleet.name_of(leader)
             ),
-            None if unable * 2 < voters.len() => {
+            None if tally.is_majority() => {
                 "Raft has no leader at the moment: membership, settings and the DERP map are frozen".to_owned()
             }
             None => {
@@ -105,9 +105,15 @@ impl Status {
                 } else {
                     "Nodes that reach each other keep relaying. Start or repair the voters; if they are gone permanently, see `causeway raft recover`"
                 };
+                let changing = seen
+                    .group
+                    .unfinished_voters()
+                    .map(|_| ", and a change of voters needs a majority of both the old and the new");
                 format!(
-                    "Raft has no quorum ({unable} of {} voters are unavailable): membership, settings and the DERP map are frozen. {remedy}",
-                    voters.len()
+                    "Raft has no quorum ({} of {} voters are unavailable{}): membership, settings and the DERP map are frozen. {remedy}",
+                    tally.unable.len(),
+                    tally.total(),
+                    changing.unwrap_or_default()
                 )
             }
         })

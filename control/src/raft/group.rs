@@ -1,0 +1,95 @@
+//! Who leads, who votes, and which voters make a quorum.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use causeway_proto::id::NodeId;
+
+/// A leader that no quorum has acknowledged for so long has lost it, or is about to.
+const QUORUM_ACK_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// Who leads and who belongs to the group, as of a moment.
+#[derive(Debug, Clone)]
+pub(crate) struct Group {
+    pub(crate) leader: Option<NodeId>,
+    /// This node leads.
+    pub(crate) leads: bool,
+    pub(crate) term: u64,
+    /// The union of the `voter_sets`. Empty before the group is made or joined.
+    pub(crate) voters: BTreeSet<NodeId>,
+    /// A quorum is a majority of each. During a change of voters there are two: the old and the new.
+    pub(crate) voter_sets: Vec<BTreeSet<NodeId>>,
+    /// Voters and learners.
+    pub(crate) members: BTreeSet<NodeId>,
+    /// On the leader: since a quorum last acknowledged it.
+    pub(crate) quorum_ack_age: Option<Duration>,
+    /// Why Raft ended here, if it did.
+    pub(crate) stopped: Option<String>,
+}
+
+/// A set of voters, divided into those that count and the others.
+#[derive(Debug, Default)]
+pub(crate) struct Tally {
+    pub(crate) able: Vec<NodeId>,
+    pub(crate) unable: Vec<NodeId>,
+}
+
+impl Group {
+    /// On the leader: whether a quorum has acknowledged it recently.
+    pub(crate) fn is_acknowledged(&self) -> bool {
+        self.quorum_ack_age.is_some_and(|age| age <= QUORUM_ACK_AGE_MAX)
+    }
+
+    /// The tally of the voter set with the narrowest margin, which decides whether the able voters are a quorum.
+    pub(crate) fn tally(&self, is_able: impl Fn(NodeId) -> bool) -> Tally {
+        let tallies = self.voter_sets.iter().map(|voters| Tally::of(voters, &is_able));
+        tallies.min_by_key(|tally| tally.able.len().cast_signed() - tally.unable.len().cast_signed()).unwrap_or_default()
+    }
+
+    /// The new voters, while a change of voters is unfinished.
+    pub(crate) fn unfinished_voters(&self) -> Option<&BTreeSet<NodeId>> {
+        self.voter_sets.iter().skip(1).next_back()
+    }
+}
+
+impl Tally {
+    pub(crate) fn of(voters: &BTreeSet<NodeId>, is_able: impl Fn(NodeId) -> bool) -> Self {
+        let (able, unable) = voters.iter().partition(|voter| is_able(**voter));
+        Self { able, unable }
+    }
+
+    pub(crate) const fn is_majority(&self) -> bool {
+        self.able.len() > self.unable.len()
+    }
+
+    pub(crate) const fn total(&self) -> usize {
+        self.able.len() + self.unable.len()
+    }
+
+    pub(crate) const fn needed(&self) -> usize {
+        self.total() / 2 + 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_quorum(voter_sets: &[&[u64]], able: &[u64]) -> bool {
+        let voter_sets: Vec<BTreeSet<NodeId>> = voter_sets.iter().map(|set| set.iter().copied().map(NodeId).collect()).collect();
+        let voters: BTreeSet<NodeId> = voter_sets.iter().flatten().copied().collect();
+        let members = voters.clone();
+        let group =
+            Group { leader: None, leads: false, term: 1, voters, voter_sets, members, quorum_ack_age: None, stopped: None };
+        group.tally(|voter| able.contains(&voter.0)).is_majority()
+    }
+
+    #[test]
+    fn a_quorum_is_a_majority_of_the_old_and_of_the_new_voters() {
+        assert!(!is_quorum(&[], &[]));
+        assert!(is_quorum(&[&[1, 2, 3]], &[1, 3]));
+        assert!(!is_quorum(&[&[1, 2]], &[1]));
+        assert!(!is_quorum(&[&[1, 2, 3, 4, 5], &[3, 4, 5]], &[1, 2, 5]), "a majority of all, but not of the new");
+        assert!(is_quorum(&[&[1, 2, 3], &[1, 2, 4]], &[1, 2]), "a majority of each, but not of all");
+    }
+}
