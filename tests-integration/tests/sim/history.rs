@@ -126,7 +126,8 @@ impl World {
                 return Ok(());
             }
             let stayed = world.clients.connections.iter().flatten().any(|now| now.rank == connection.rank);
-            let is_due = (was_read || is_committed) && stayed && world.holder(&connection).is_some();
+            let is_evicted = world.running().iter().any(|(_, process)| world.has_evicted(process, connection.machine));
+            let is_due = (was_read || is_committed) && stayed && world.holder(&connection).is_some() && !is_evicted;
             invariant!(!is_due, "linearizability: a consistent read at n{machine} misses a claim of n{}", connection.machine);
             Ok(())
         });

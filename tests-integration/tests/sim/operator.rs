@@ -1,8 +1,10 @@
 //! Operator commands. They run concurrently with everything else, and a crash interrupts them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use causeway_control::{AdminError, EvictionCost};
+use causeway_proto::id::NodeId;
 use causeway_proto::key::MeshKey;
 use causeway_rpc::v1;
 use futures::FutureExt;
@@ -19,6 +21,7 @@ pub(crate) struct Operator {
     pending: Vec<Pending>,
     recovered: Vec<usize>,
     pub(crate) has_removed_nodes: bool,
+    pub(crate) evicted: BTreeSet<NodeId>,
     /// A rotation waits for status to ask for its last step, which may be forgotten on one machine.
     rotation: Option<(MeshKey, Option<usize>)>,
 }
@@ -136,10 +139,7 @@ impl World {
         let (admin, name) = (self.process(machine).unwrap().handles.admin.clone(), format!("node evict {node}"));
         self.operator.has_removed_nodes = true;
         let evict = async move { admin.evict_accepting(&node, EvictionCost { alive: true, lose_quorum: false }).await };
-        self.command(machine, name, evict, |world| {
-            world.disturb();
-            Ok(())
-        });
+        self.command(machine, name, evict, |_| Ok(()));
     }
 
     pub(crate) fn set_voters(&mut self, first: usize) {

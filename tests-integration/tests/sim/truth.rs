@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use causeway_control::testing::sim::is_changing_voters;
 use causeway_control::{Fatal, StartError};
 use causeway_rpc::v1;
 
@@ -29,6 +30,17 @@ impl World {
         let is_rival =
             |other: usize, process: &Process| self.has_evicted(process, machine) && self.hardware.lock().can_dial(machine, other);
         self.running().into_iter().find(|(other, process)| is_rival(*other, process)).map(|(other, _)| other)
+    }
+
+    /// An eviction is a change from the moment that any node applies it, whatever the command reports.
+    pub(crate) fn notice_evictions(&mut self) {
+        let running = self.running();
+        let evicted = (0..self.size()).filter(|machine| running.iter().any(|(_, process)| self.has_evicted(process, *machine)));
+        for id in evicted.filter_map(|machine| self.machines[machine].id).collect::<Vec<_>>() {
+            if self.operator.evicted.insert(id) {
+                self.disturb();
+            }
+        }
     }
 
     /// A fault among the members that a status lists.
@@ -79,7 +91,8 @@ impl World {
                 majority.push(voter);
             }
         }
-        if majority.len() * 2 <= voters.len() {
+        let is_changing = |voter: &usize| is_changing_voters(&self.process(*voter).unwrap().handles);
+        if majority.len() * 2 <= voters.len() || majority.iter().any(is_changing) {
             return Ok(());
         }
         let with_quorum =

@@ -242,6 +242,7 @@ impl World {
             self.check_replicas()?;
             self.continue_rotation();
             if self.now().as_millis().is_multiple_of(ROUND.as_millis()) {
+                self.notice_evictions();
                 self.end_clone();
                 self.move_clients();
                 self.send_packets()?;
