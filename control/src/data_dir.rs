@@ -7,7 +7,7 @@
 //! DATA_DIR/identity/name        the node's name, written on first start
 //! DATA_DIR/identity/epoch       counter raised at each start
 //! DATA_DIR/identity/incarnation  of the nonce that the machine was enrolled by, if it was
-//! DATA_DIR/identity/voter       exists while the node is one of several voters
+//! DATA_DIR/identity/voter       exists once the node has voted in a fleet with other nodes
 //! DATA_DIR/identity/sealing-keys  keys for secrets that earlier mesh keys sealed, themselves sealed with the current one
 //! DATA_DIR/mesh.key             the mesh key, if the machine was enrolled; mesh.key.next as well while it is being changed
 //! DATA_DIR/raft/0/              log, snapshots and history of Raft group 0

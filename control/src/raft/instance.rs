@@ -208,25 +208,23 @@ impl Supervisor {
         }
     }
 
+    /// Whether this node votes in a fleet that has, or once had, other nodes.
+    fn votes_among_others(&self, instance: &Instance) -> bool {
+        let (own, metrics) = (self.launcher.own.0, instance.raft.metrics());
+        let has_evicted = !instance.history.lost.is_empty() || self.machine().read(|state| !state.fleet.evicted.is_empty());
+        let membership = Arc::clone(&metrics.borrow_watched().membership_config);
+        membership.voter_ids().any(|voter| voter == own) && (has_evicted || membership.nodes().any(|(node, _)| *node != own))
+    }
+
     /// Acts on Raft's progress until its main task ends.
     async fn follow(&self, instance: &Instance) {
-        let (mut metrics, own) = (instance.raft.metrics(), self.launcher.own.0);
-        let mut marked = None;
+        let mut metrics = instance.raft.metrics();
+        let mut is_marked = false;
         loop {
             if instance.is_in_history() {
                 instance.raft.runtime_config().elect(true);
             }
-            let votes_with_others = |membership: &types::StoredMembership| {
-                membership.voter_ids().any(|voter| voter == own) && membership.voter_ids().any(|voter| voter != own)
-            };
-            let in_log = votes_with_others(&metrics.borrow_watched().membership_config);
-            let is_voter =
-                in_log || (instance.is_in_history() && self.machine().read(|state| votes_with_others(&state.membership)));
-            // Metrics are empty until Raft has read its log.
-            let is_known = is_voter || metrics.borrow_watched().last_log_index.is_some();
-            if is_known && marked != Some(is_voter) && self.launcher.storage.mark_voter(is_voter).is_ok() {
-                marked = Some(is_voter);
-            }
+            is_marked = is_marked || (self.votes_among_others(instance) && self.launcher.storage.mark_voter().is_ok());
             if metrics.changed().await.is_err() {
                 return;
             }

@@ -20,7 +20,7 @@ use crate::durable::{check_space, make_dir, remove_durably, write_durably};
 #[derive(Debug, Clone)]
 pub(crate) struct Storage {
     dir: PathBuf,
-    /// Exists while the node is one of several voters. It lies outside `dir`, so that it reveals a deleted log.
+    /// Exists once the node has voted in a fleet with other nodes. It lies outside `dir`, so that it reveals a deleted log.
     voter_marker: PathBuf,
 }
 
@@ -73,11 +73,12 @@ impl Storage {
         DiskLog::exists(&self.log_dir())
     }
 
-    /// A voter that has forgotten its votes and entries could help elect a leader that lacks committed entries.
+    /// A voter that has forgotten its votes and entries could help elect a leader that lacks committed entries. So could a
+    /// former or an only voter: a node that missed the change of voters, or its own eviction, still asks for that vote.
     fn refuse_deleted_log(&self) -> Result<(), OpenError> {
         if self.voter_marker.exists() && !self.has_log() {
             return Err(OpenError::Raft(format!(
-                "this node is a voter, but its Raft log is missing from {}. Restore that directory, or start the node with an empty data directory and evict its old id",
+                "this node is or was a voter, but its Raft log is missing from {}. Restore that directory, or start the node with an empty data directory and evict its old id",
                 self.dir.display()
             )));
         }
@@ -160,12 +161,8 @@ impl Storage {
         Ok(conflicts)
     }
 
-    pub(super) fn mark_voter(&self, is_voter: bool) -> io::Result<()> {
-        match (is_voter, self.voter_marker.exists()) {
-            (true, false) => write_durably(&self.voter_marker, b""),
-            (false, true) => remove_durably(&self.voter_marker),
-            _ => Ok(()),
-        }
+    pub(super) fn mark_voter(&self) -> io::Result<()> {
+        if self.voter_marker.exists() { Ok(()) } else { write_durably(&self.voter_marker, b"") }
     }
 }
 

@@ -117,8 +117,6 @@ impl World {
         }
         if part.is_empty() {
             self.machines[machine].id = None;
-        } else if let Some(id) = self.machines[machine].id {
-            self.history.forget_terms_of(id.0);
         }
         self.start(machine);
     }

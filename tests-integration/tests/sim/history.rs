@@ -54,13 +54,6 @@ fn secret(number: usize) -> Secret {
     Secret { name: format!("secret-{number}"), value: vec![number as u8; 8].into() }
 }
 
-impl History {
-    /// A sole voter that has lost its log may lead in the same term again, with other entries.
-    pub(crate) fn forget_terms_of(&mut self, node: u64) {
-        self.checksums.retain(|(_, (_, leader)), _| *leader != node);
-    }
-}
-
 impl World {
     pub(crate) fn read_and_write(&mut self) {
         let running = self.running();
