@@ -106,7 +106,7 @@ pub(crate) async fn follow(
         news.tell(format!("{name}: {} clients remaining", count(status.clients)));
         sleep(ASK_INTERVAL).await;
         let answer = operator.get_drain(v1::GetDrainRequest { node: NodeId(status.node_id).to_string() }).await?;
-        cut_streams = maintenance::details(answer.metadata()).cut_streams;
+        cut_streams = maintenance::cut_streams(answer.metadata());
         status = answer.into_inner();
     }
     if cut_streams > 0 {

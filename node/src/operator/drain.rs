@@ -34,7 +34,14 @@ const CHANGE_DEADLINE: Duration = Duration::from_secs(20);
 /// How long another node may take to report its state. A drain makes such calls, so this is far below [`CHANGE_DEADLINE`].
 const QUERY_DEADLINE: Duration = Duration::from_secs(3);
 
-type Answer = Result<(v1::DrainStatus, v1::MaintenanceDetails), Status>;
+type Answer = Result<State, Status>;
+
+/// A node's state after a drain call.
+struct State {
+    status: v1::DrainStatus,
+    details: v1::MaintenanceDetails,
+    cut_streams: u64,
+}
 
 /// A wish, and where to say what came of it.
 pub type Asked = (Wish, oneshot::Sender<Result<(), AdminError>>);
@@ -101,10 +108,8 @@ impl DrainDesk {
             answer.await.map_err(|_| Status::unavailable("the node is shutting down"))??;
         }
         let (stage, why) = owner.stage.borrow().clone();
-        let mut details = owner.ownership.lock().details(&why, Instant::now());
-        if stage == v1::DrainStage::Drained {
-            details.cut_streams = owner.cut_streams.load(Ordering::Relaxed) as _;
-        }
+        let details = owner.ownership.lock().details(&why, Instant::now());
+        let cut_streams = if stage == v1::DrainStage::Drained { owner.cut_streams.load(Ordering::Relaxed) as u64 } else { 0 };
         let status = v1::DrainStatus {
             node_id: own.0,
             stage: stage.into(),
@@ -112,7 +117,7 @@ impl DrainDesk {
             clients: owner.clients.key_count() as u64,
             room: owner.front.as_ref().map_or(0, |front| front.room() as u64),
         };
-        Ok((status, details))
+        Ok(State { status, details, cut_streams })
     }
 }
 
@@ -140,7 +145,7 @@ impl Owner {
 /// # Errors
 /// Its own, or that it does not answer.
 pub async fn ask_other(peers: &PeerChannels, node: NodeId, call: v1::DrainCall) -> Result<v1::DrainStatus, Status> {
-    forward(peers, node, &node.to_string(), call, None).await.map(|(status, _)| status)
+    forward(peers, node, &node.to_string(), call, None).await.map(|state| state.status)
 }
 
 /// Sends a call to another node, which errors call `name`.
@@ -155,8 +160,8 @@ async fn forward(peers: &PeerChannels, node: NodeId, name: &str, call: v1::Drain
     let mut other = MaintenanceClient::new(channel);
     match tokio::time::timeout(deadline, other.drain(maintenance::request(call, action))).await {
         Ok(Ok(answer)) => {
-            let details = maintenance::details(answer.metadata());
-            Ok((answer.into_inner(), details))
+            let (details, cut_streams) = (maintenance::details(answer.metadata()), maintenance::cut_streams(answer.metadata()));
+            Ok(State { status: answer.into_inner(), details, cut_streams })
         }
         // Only a transport error has a source.
         Ok(Err(status)) if std::error::Error::source(&status).is_some() => Err(unreachable(status.message())),
@@ -211,12 +216,12 @@ async fn ask_all(parts: &OperatorParts, caller: &Caller, mut action: Action) -> 
         lock.operator = caller.who.to_string();
         own_lock = Some(lock.id);
     }
-    let (status, mut details) = parts.drain.ask(parts.status.own(), v1::DrainCall::default(), Some(action.clone())).await?;
+    let mut own = parts.drain.ask(parts.status.own(), v1::DrainCall::default(), Some(action.clone())).await?;
     let others: Vec<NodeId> = parts.nodes.borrow().others().map(|node| node.id()).collect();
     let ask = |node: NodeId| forward(&parts.peers, node, "", v1::DrainCall::default(), Some(action.clone()));
-    let locks = join_all(others.into_iter().map(ask)).await.into_iter().flatten().filter_map(|(_, details)| details.rollout);
-    details.rollout = details.rollout.take().into_iter().chain(locks).max_by_key(|lock| Some(lock.id) != own_lock);
-    Ok((status, details))
+    let locks = join_all(others.into_iter().map(ask)).await.into_iter().flatten().filter_map(|other| other.details.rollout);
+    own.details.rollout = own.details.rollout.take().into_iter().chain(locks).max_by_key(|lock| Some(lock.id) != own_lock);
+    Ok(own)
 }
 
 fn recorded(caller: &Caller, target: &str, wish: Option<&Wish>, answer: Answer) -> Result<Response<v1::DrainStatus>, Status> {
@@ -230,9 +235,10 @@ fn recorded(caller: &Caller, target: &str, wish: Option<&Wish>, answer: Answer) 
         }
         Some(Wish::Undrain(_)) => drop(audit::record(caller, "undrain_node", target, outcome)),
     }
-    let (status, details) = answer?;
+    let State { status, details, cut_streams } = answer?;
     let mut response = Response::new(status);
     maintenance::set_details(response.metadata_mut(), &details);
+    maintenance::set_cut_streams(response.metadata_mut(), cut_streams);
     Ok(response)
 }
 

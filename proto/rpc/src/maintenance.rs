@@ -10,6 +10,7 @@ use crate::v1::maintenance_options::Action;
 use crate::v1::{MaintenanceDetails, MaintenanceOptions};
 
 const KEY: &str = "causeway-maintenance-bin";
+const CUT_STREAMS_KEY: &str = "causeway-cut-streams";
 const ROLLOUT_REASON: &str = "rollout of ";
 
 /// A rollout lock expires this long after its last renewal.
@@ -51,6 +52,17 @@ pub fn set_details(metadata: &mut MetadataMap, details: &MaintenanceDetails) {
 #[must_use]
 pub fn details(metadata: &MetadataMap) -> MaintenanceDetails {
     get(metadata)
+}
+
+/// Adds the number of tunnel streams that a drain has cut to the metadata of a response.
+pub fn set_cut_streams(metadata: &mut MetadataMap, count: u64) {
+    metadata.insert(CUT_STREAMS_KEY, count.into());
+}
+
+/// The number of tunnel streams that a drain has cut. Zero if the node runs an older release.
+#[must_use]
+pub fn cut_streams(metadata: &MetadataMap) -> u64 {
+    metadata.get(CUT_STREAMS_KEY).and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or_default()
 }
 
 fn put(metadata: &mut MetadataMap, message: &impl Message) {

@@ -58,7 +58,7 @@ impl Ownership {
             drained_by: if self.why == why { self.who.clone() } else { String::new() },
             drain_id: self.drain_id,
             rollout: self.holder(now).cloned(),
-            ..v1::MaintenanceDetails::default()
+            never_member: false,
         }
     }
 

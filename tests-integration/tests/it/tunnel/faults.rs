@@ -208,6 +208,22 @@ async fn complete_or_an_error(fault: Fault) -> anyhow::Result<()> {
     cluster.finish(&["a-1"], &Expected::default()).await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_reports_the_stream_that_it_cuts_at_its_deadline() -> anyhow::Result<()> {
+    let (cluster, service) = (Cluster::start(2, 1, &["tx3.listen=127.0.0.1:0"]).await?, Service::start().await?);
+    let (relay, user) = (&cluster.node("b-1").listeners.derp, User::new(cluster.dir(), "user")?.trusting(&cluster));
+    let (_exposed, address) = user.start(&["tx3", "expose", &service.address, "--relay", relay]).await?;
+    let mut connect = user.spawn(&["tx3", "connect", &address])?;
+    round_trip(&mut connect).await?;
+
+    let report = cluster.causeway_json("a-1", &["node", "drain", "b-1", "--without-lease", "--even-if-crowded"]).await?;
+    ensure!(report["cut_streams"] == 1, "{report}");
+    let output = exited(connect).await?;
+    ensure!(!output.status.success() && !errors(&output).is_empty(), "{output:?}");
+    ensure!(service.next_end().await?.is_err(), "the service saw a clean close");
+    cluster.finish(&["a-1", "b-1"], &Expected::default()).await
+}
+
 macro_rules! faults {
     ($($name:ident: $fault:ident,)*) => {$(
         #[tokio::test(flavor = "multi_thread")]
