@@ -62,8 +62,11 @@ impl World {
         let problems: Vec<(usize, String)> =
             self.running().iter().map(|(machine, process)| (*machine, process.status().problems.join("\n"))).collect();
         let naming = |command: &'static str| problems.iter().filter(move |(_, problems)| problems.contains(command));
-        if let Some((kept, _)) = naming("the fleet has split in two").next() {
-            let kept = self.process(*kept).unwrap();
+        if let Some((reporter, _)) = naming("the fleet has split in two").next() {
+            // The operator keeps a side that works.
+            let has_quorum = |machine: &usize| self.process(*machine).unwrap().status().quorum;
+            let kept = [*reporter].into_iter().chain(self.rival_of(*reporter)).find(has_quorum).unwrap_or(*reporter);
+            let kept = self.process(kept).unwrap();
             let others: Vec<usize> = (0..self.size()).filter(|machine| self.has_evicted(&kept, *machine)).collect();
             drop(kept);
             others.into_iter().for_each(|machine| self.delete(machine, ""));
