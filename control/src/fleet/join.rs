@@ -96,8 +96,10 @@ impl Fleet {
     ///
     /// If nobody answered but seeds of another mesh key, says so.
     async fn meet(&self, sources: &mut [Box<dyn Discovery>], settled: bool) -> Option<StartError> {
-        let nodes = self.directory.nodes();
-        let known: BTreeSet<&str> = nodes.iter().map(|node| node.record.mesh_addr.as_str()).collect();
+        let (nodes, is_in_fleet) = (self.directory.nodes(), !self.fleet_id().is_empty());
+        // A node that this one has never heard of may have taken the address of an unreachable member.
+        let holders = nodes.iter().filter(|node| !is_in_fleet || self.dial_failure(node.id()).is_none());
+        let known: BTreeSet<&str> = holders.map(|node| node.record.mesh_addr.as_str()).collect();
         let seeds = sources.iter_mut().flat_map(|source| source.seeds()).filter(|seed| !known.contains(seed.as_str()));
         let strangers = seeds.map(|seed| (Whom::Seed(seed.clone()), self.peers.seed_channel(&seed)));
         let ids = nodes.others().filter(|node| !settled || !node.admitted).map(NodeEntry::id);
@@ -121,17 +123,30 @@ impl Fleet {
                 Err(failure) => failed.extend(failure.map(|(error, seed)| (seed, error))),
             }
         }
-        // Two evicted nodes without a log may answer each other, and know no member that would refuse their reports.
-        if self.fleet_id().is_empty() && failed.values().any(|error| *error == DialError::Evicted) {
+        // A node without a log may know no member that would refuse its reports.
+        if (self.fleet_id().is_empty() || self.consensus.is_rebuilding())
+            && failed.values().any(|error| *error == DialError::Evicted)
+        {
             self.fail(Fatal::Evicted);
         }
-        let rivals = failed.iter().filter(|(_, error)| matches!(error, DialError::Evicted | DialError::MutualEviction));
-        *self.rivals.lock() = rivals.map(|(seed, _)| seed.clone()).collect();
+        let stranger = failed.values().find_map(|error| wrong_mesh_key(&self.peers, error)).filter(|_| !answered && !settled);
+        *self.failed_seeds.lock() = failed;
+        stranger
+    }
+
+    /// Each seed that does not answer while this node is in no fleet, and why.
+    pub(crate) fn seed_failures(&self) -> Vec<String> {
         let describe = |(seed, error)| {
             format!("the seed {seed} is unreachable ({error}): check that a node runs there, and that its mesh port is open")
         };
-        *self.seed_failures.lock() = if self.fleet_id().is_empty() { failed.iter().map(describe).collect() } else { Vec::new() };
-        failed.values().find_map(|error| wrong_mesh_key(&self.peers, error)).filter(|_| !answered && !settled)
+        if self.fleet_id().is_empty() { self.failed_seeds.lock().iter().map(describe).collect() } else { Vec::new() }
+    }
+
+    /// Seeds that are not members, and have evicted this node.
+    pub(crate) fn rivals(&self) -> Vec<String> {
+        let failed = self.failed_seeds.lock();
+        let rivals = failed.iter().filter(|(_, error)| matches!(error, DialError::Evicted | DialError::MutualEviction));
+        rivals.map(|(seed, _)| seed.clone()).collect()
     }
 
     /// `proven`: the node that the connection proved, if it was not one to a seed.

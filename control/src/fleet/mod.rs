@@ -65,7 +65,7 @@ use crate::level::{HeardLevels, LEVEL_KNOWN};
 use crate::peers::{ChannelUse, MESSAGE_SIZE_MAX, PeerChannel, PeerChannels};
 use crate::presence::{FenceMonitor, OWNERS_MAX, OwnerLog, PresenceView};
 use crate::raft::Consensus;
-use crate::reports::Reports;
+use crate::reports::{DialError, Reports};
 use crate::usability::UsabilityBoard;
 use crate::watch::{OpsBucket, micros};
 
@@ -155,10 +155,8 @@ pub(crate) struct Fleet {
     changing: tokio::sync::Mutex<()>,
     /// Why joining does not get on, for operators.
     join_problem: Mutex<Option<String>>,
-    /// Each seed that does not answer while this node is in no fleet, and why.
-    seed_failures: Mutex<Vec<String>>,
-    /// Seeds that are not members, and have evicted this node.
-    rivals: Mutex<Vec<String>>,
+    /// The seeds that did not answer in the last round of introductions, and why.
+    failed_seeds: Mutex<BTreeMap<String, DialError>>,
     started_at: std::time::Instant,
     /// How far a change of the mesh key is, for operators.
     mesh_key_change: Mutex<Option<String>>,
@@ -208,8 +206,7 @@ impl Fleet {
             mesh_keys: MeshKeys::new(config.mesh_key.clone(), config.mesh_key_next.clone()),
             keyring: Keyring::open(dir.path().join(SEALING_KEYS_FILE), &config.mesh_key, config.mesh_key_next.as_ref()),
             reports: Reports::default(),
-            seed_failures: Mutex::default(),
-            rivals: Mutex::default(),
+            failed_seeds: Mutex::default(),
             started_at: now(),
             seen: Mutex::default(),
             fences: Mutex::default(),
@@ -264,14 +261,6 @@ impl Fleet {
 
     pub(crate) fn join_problem(&self) -> Option<String> {
         self.join_problem.lock().clone()
-    }
-
-    pub(crate) fn seed_failures(&self) -> Vec<String> {
-        self.seed_failures.lock().clone()
-    }
-
-    pub(crate) fn rivals(&self) -> Vec<String> {
-        self.rivals.lock().clone()
     }
 
     pub(crate) fn mesh_key_change(&self) -> Option<String> {
