@@ -1,6 +1,6 @@
 //! Signs of life: every node tells the leader every 2 s that it lives; the leader fences who is silent.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,18 +65,19 @@ impl Fleet {
     }
 
     async fn beat_voters(&self) {
-        let voters = self.consensus.group().voters;
-        let others = voters.iter().filter(|voter| **voter != self.own.id());
+        let group = self.consensus.group();
+        let others = group.voters.iter().filter(|voter| **voter != self.own.id());
         let beats = others.map(async |voter| Some((*voter, self.beat(*voter).await?)));
         let replies: Vec<_> = futures::future::join_all(beats).await.into_iter().flatten().collect();
         for (voter, reply) in replies.iter().filter(|(_, reply)| reply.is_leader) {
             self.heard_of_ourselves(*voter, reply.caller_seen.as_ref(), true);
         }
         // If two copies of a leader both believe that they lead, nobody else does; but most voters know the newer one.
-        let superseding = replies.iter().filter_map(|(_, reply)| self.superseding(reply.caller_seen.as_ref()));
-        let seen: Vec<Epoch> = superseding.collect();
-        if seen.len() > voters.len() / 2
-            && let Some(theirs) = seen.into_iter().max()
+        let superseding =
+            replies.iter().filter_map(|(voter, reply)| Some((*voter, self.superseding(reply.caller_seen.as_ref())?)));
+        let seen: BTreeMap<NodeId, Epoch> = superseding.collect();
+        if group.tally(|voter| seen.contains_key(&voter)).is_majority()
+            && let Some(theirs) = seen.into_values().max()
         {
             self.fail(Fatal::OwnEpochSuperseded { ours: self.own.epoch, theirs });
         }

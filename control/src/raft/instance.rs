@@ -211,9 +211,9 @@ impl Supervisor {
     /// Whether this node votes in a fleet that has, or once had, other nodes.
     fn votes_among_others(&self, instance: &Instance) -> bool {
         let (own, metrics) = (self.launcher.own.0, instance.raft.metrics());
-        let has_evicted = !instance.history.lost.is_empty() || self.machine().read(|state| !state.fleet.evicted.is_empty());
+        let has_evicted = || !instance.history.lost.is_empty() || self.machine().read(|state| !state.fleet.evicted.is_empty());
         let membership = Arc::clone(&metrics.borrow_watched().membership_config);
-        membership.voter_ids().any(|voter| voter == own) && (has_evicted || membership.nodes().any(|(node, _)| *node != own))
+        membership.voter_ids().any(|voter| voter == own) && (membership.nodes().any(|(node, _)| *node != own) || has_evicted())
     }
 
     /// Acts on Raft's progress until its main task ends.

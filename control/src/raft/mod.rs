@@ -370,11 +370,7 @@ impl Consensus {
     pub(crate) async fn apply_all_appended(&self) -> Result<(), NotDone> {
         let appended = self.metrics().last_log_index;
         let applied = self.raft().wait(Some(PROPOSE_TIMEOUT)).applied_index_at_least(appended, "a change is checked").await;
-        match applied {
-            Ok(_) => Ok(()),
-            Err(WaitError::Timeout(..)) => Err(NotDone::TimedOut),
-            Err(error @ WaitError::ShuttingDown) => Err(NotDone::Stopped(error.to_string())),
-        }
+        applied.map(drop).map_err(|error| wait_failed(&error, NotDone::TimedOut))
     }
 
     /// Admits a learner; only on the leader.
@@ -416,13 +412,9 @@ impl Consensus {
                 Tally::of(voters, |voter| voter.0 == metrics.id || has_answered(voter)).is_majority()
             })
         };
-        match raft.wait(Some(NEW_VOTERS_TIMEOUT)).metrics(is_decided, "the new voters answer").await {
-            Ok(_) => Ok(()),
-            Err(WaitError::Timeout(..)) => {
-                Err(NotDone::NotYet("a majority of the new voters does not answer the leader; nothing was changed".to_owned()))
-            }
-            Err(error @ WaitError::ShuttingDown) => Err(NotDone::Stopped(error.to_string())),
-        }
+        let answered = raft.wait(Some(NEW_VOTERS_TIMEOUT)).metrics(is_decided, "the new voters answer").await;
+        let silent = "a majority of the new voters does not answer the leader; nothing was changed";
+        answered.map(drop).map_err(|error| wait_failed(&error, NotDone::NotYet(silent.to_owned())))
     }
 
     async fn change_members(&self, change: openraft::ChangeMembers<u64, EmptyNode>) -> Result<(), NotDone> {
@@ -491,6 +483,13 @@ fn whole_ms(duration: Duration) -> u64 {
 
 fn not_leader(forward: &ForwardToLeader<TypeConfig>) -> NotDone {
     NotDone::Forward(forward.leader_id.map(NodeId))
+}
+
+fn wait_failed(error: &WaitError, on_timeout: NotDone) -> NotDone {
+    match error {
+        WaitError::Timeout(..) => on_timeout,
+        WaitError::ShuttingDown => NotDone::Stopped(error.to_string()),
+    }
 }
 
 fn member_change<T>(result: Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>) -> Result<(), NotDone> {
