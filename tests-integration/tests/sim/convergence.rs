@@ -66,9 +66,9 @@ impl World {
             // The operator keeps a side that works.
             let has_quorum = |machine: &usize| self.process(*machine).unwrap().status().quorum;
             let kept = [*reporter].into_iter().chain(self.rival_of(*reporter)).find(has_quorum).unwrap_or(*reporter);
-            let kept = self.process(kept).unwrap();
-            let others: Vec<usize> = (0..self.size()).filter(|machine| self.has_evicted(&kept, *machine)).collect();
-            drop(kept);
+            // The other side includes nodes that joined it after the split, which the kept side has never heard of.
+            let evicts = |from: usize, to: usize| self.process(from).is_some_and(|process| self.has_evicted(&process, to));
+            let others: Vec<usize> = (0..self.size()).filter(|other| evicts(kept, *other) || evicts(*other, kept)).collect();
             others.into_iter().for_each(|machine| self.delete(machine, ""));
             self.accept_loss(0);
             return true;

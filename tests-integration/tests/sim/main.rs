@@ -86,6 +86,7 @@ regressions! {
     a_seed_that_has_just_started_does_not_let_a_clone_in: 20294,
     an_only_voter_without_its_log_does_not_elect_an_evicted_node: 12411,
     an_evicted_node_whose_peers_were_all_replaced_exits: 43152,
+    a_node_that_joined_the_other_side_of_a_split_is_named: 60171,
     a_leader_that_nobody_can_dial_steps_down: "leader-port-closed",
     a_node_cut_off_from_the_leader_stays_in_the_map: "leader-link-cut",
     packets_cross_a_chain_of_links: "chain",
