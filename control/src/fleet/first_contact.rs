@@ -94,7 +94,8 @@ impl Starting<'_> {
             return Err(StartError::Evicted);
         }
         match answers.refusals.iter().find_map(|refusal| wrong_mesh_key(self.peers, refusal)) {
-            Some(error) if is_refused_by_all => return Err(error),
+            // A member cannot tell its fleet from an evicted node that kept an old key. It reports the key once it knows who has it.
+            Some(error) if is_refused_by_all && self.is_new => return Err(error),
             Some(_) => tracing::warn!("ignoring a seed that has another mesh key"),
             None => {}
         }

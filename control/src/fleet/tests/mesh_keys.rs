@@ -43,8 +43,6 @@ async fn a_node_that_missed_a_rotation_names_the_key_and_cannot_recover() {
     nodes.iter().for_each(|node| assert!(node.handles.mesh_keys.take_up(&new, None)));
     let print = FleetCa::derive(&new).fingerprint().to_owned();
     eventually("the new key", async || nodes.iter().all(|node| node.handles.mesh_tls.fingerprint() == print)).await;
-    // Without seeds, nothing stops its start.
-    fleet.seeds.clear();
     let late = fleet.restart(off).await;
     eventually("the key is named", async || late.handles.status.wrong_mesh_key().is_some_and(|why| why.contains(&print))).await;
     assert!(!late.cluster().problems.join(" ").contains("raft recover"));
