@@ -52,6 +52,12 @@ pub fn applied(handles: &Handles) -> Applied {
     last.map(|id| Applied { index: id.index, proposer: (id.leader_id.term, id.leader_id.node_id) }).unwrap_or_default()
 }
 
+/// Whether the node has discarded its log for a recovery, so that it no longer stores what it has [`applied`].
+#[must_use]
+pub fn is_rebuilding(handles: &Handles) -> bool {
+    handles.status.fleet.consensus.is_rebuilding()
+}
+
 /// Whether a change of voters has begun and not finished, so that a quorum is a majority of both the old and the new voters.
 #[must_use]
 pub fn is_changing_voters(handles: &Handles) -> bool {

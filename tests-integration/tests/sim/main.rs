@@ -87,6 +87,8 @@ regressions! {
     an_only_voter_without_its_log_does_not_elect_an_evicted_node: 12411,
     an_evicted_node_whose_peers_were_all_replaced_exits: 43152,
     a_node_that_joined_the_other_side_of_a_split_is_named: 60171,
+    an_evicted_node_with_an_old_mesh_key_keeps_no_member_from_starting: 61938,
+    a_second_recovery_follows_the_loss_of_the_only_recovered_log: 62339,
     a_leader_that_nobody_can_dial_steps_down: "leader-port-closed",
     a_node_cut_off_from_the_leader_stays_in_the_map: "leader-link-cut",
     packets_cross_a_chain_of_links: "chain",

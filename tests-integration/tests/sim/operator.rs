@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use causeway_control::testing::sim::is_rebuilding;
 use causeway_control::{AdminError, EvictionCost};
 use causeway_proto::id::NodeId;
 use causeway_proto::key::MeshKey;
@@ -91,7 +92,8 @@ impl World {
         let survivors = self.running().into_iter().filter(|(other, process)| {
             *other == machine || (is_in_sight(*other) && process.handles.view.hears(self.machines[machine].id.unwrap()))
         });
-        let kept_index = survivors.map(|(_, process)| process.applied().index).max().unwrap();
+        let with_log = survivors.filter(|(_, process)| !is_rebuilding(&process.handles));
+        let kept_index = with_log.map(|(_, process)| process.applied().index).max().unwrap_or(0);
         let reply = {
             let _clock = process.runtime.enter();
             process.handles.admin.recover(true)
