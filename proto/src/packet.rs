@@ -45,12 +45,11 @@ pub fn is_disco(payload: &[u8]) -> bool {
     payload.len() >= DISCO_LEN_MIN && payload.starts_with(&DISCO_MAGIC)
 }
 
-/// WireGuard handshake initiation (148 bytes), response (92) or cookie reply (64): type byte, three zero bytes.
+/// WireGuard handshake initiation (148 bytes, post-quantum 1,348), response (92 or 1,196) or cookie reply (64). The type byte
+/// is followed by three zero bytes, of which the last is 0x80 in a retry.
 fn is_wireguard_handshake(payload: &[u8]) -> bool {
-    matches!(
-        (payload.len(), payload.first_chunk::<4>()),
-        (148, Some([1, 0, 0, 0])) | (92, Some([2, 0, 0, 0])) | (64, Some([3, 0, 0, 0]))
-    )
+    let Some([kind, 0, 0, 0 | 0x80]) = payload.first_chunk() else { return false };
+    matches!((kind, payload.len()), (1, 148 | 1_348) | (2, 92 | 1_196) | (3, 64))
 }
 
 /// Most nodes a packet may visit, its origin included.
@@ -236,7 +235,13 @@ mod tests {
         disco[..6].copy_from_slice(&DISCO_MAGIC);
         let mut initiation = [0; 148];
         initiation[0] = 1;
-        let cases: [(&[u8], Class); 5] = [
+        let message = |header: [u8; 4], len: usize| [&header[..], &vec![7; len - 4]].concat();
+        let cases: [(&[u8], Class); 10] = [
+            (&message([1, 0, 0, 0], 1_348), Class::Liveness),
+            (&message([1, 0, 0, 0x80], 1_348), Class::Liveness),
+            (&message([2, 0, 0, 0x80], 1_196), Class::Liveness),
+            (&message([2, 0, 0, 0], 1_348), Class::Data),
+            (&message([4, 0, 0, 0], 1_348), Class::Data),
             (&disco, Class::Liveness),
             (&disco[..DISCO_LEN_MIN - 1], Class::Data),
             (&initiation, Class::Liveness),
