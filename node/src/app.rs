@@ -1,6 +1,7 @@
 //! A node's life from the command line to shutdown. `startup` builds its parts.
 
 mod aside;
+mod bootstrap;
 pub mod cli;
 pub mod config;
 mod doors;
@@ -116,6 +117,7 @@ async fn live<H: Host>(
         source,
         doors: Arc::clone(&node.doors),
         admission: Arc::clone(&node.admission),
+        certificate: Arc::clone(&node.certificate),
         log_filter,
         admin: node.control.admin.clone(),
         mesh_keys: node.control.mesh_keys.clone(),

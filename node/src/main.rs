@@ -4,7 +4,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use causeway_node::app::cli::{Cli, EXIT_FAILED, EXIT_OK, EXIT_USAGE};
-use causeway_node::app::config::{Config, FileConfig, Source};
+use causeway_node::app::config::{Config, FileConfig, Source, environment_overrides};
 use causeway_node::app::{self, Options, preflight};
 use causeway_node::{StandardError, config};
 use causeway_proto::text::{printable, with_causes};
@@ -22,7 +22,11 @@ fn main() -> ExitCode {
     if matches.get_flag("man") {
         return print_man_page();
     }
-    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    cli.sets = match environment_overrides(std::env::vars_os()) {
+        Ok(overrides) => [overrides, cli.sets].concat(),
+        Err(error) => return fail(EXIT_USAGE, &error),
+    };
     let loaded = config::load(&cli.config, &cli.sets)
         .and_then(|file: FileConfig| Config::validate(&cli.config, &file).map(|config| (file, config)));
     let (file, config) = match loaded {

@@ -82,6 +82,27 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     Cow::Owned(shown)
 }
 
+/// Names a character that only looks like a quote or a space, in the line around the byte `offset` of a parse error.
+#[doc(hidden)]
+#[must_use]
+pub fn lookalike_hint(text: &str, offset: usize) -> Option<String> {
+    let before = text.get(..offset)?;
+    let line = text[before.rfind('\n').map_or(0, |end| end + 1)..].lines().next()?;
+    lookalike_in(before.matches('\n').count() + 1, line)
+}
+
+/// As [`lookalike_hint`], for the line of that number.
+pub(crate) fn lookalike_in(number: usize, line: &str) -> Option<String> {
+    let (found, kind, wanted) = line.chars().find_map(|c| match c {
+        '\u{2018}'..='\u{201f}' | '\u{ab}' | '\u{bb}' => Some((c, "quote", "\" or '")),
+        c if !c.is_ascii() && (c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')) => {
+            Some((c, "space", "a plain space"))
+        }
+        _ => None,
+    })?;
+    Some(format!("line {number} contains a non-ASCII {kind} (U+{:04X}): replace it with {wanted}", u32::from(found)))
+}
+
 /// An error with all that it comes from, each said once: the text of many an error ends with its cause already.
 #[must_use]
 pub fn with_causes(error: &(dyn Error + 'static)) -> String {

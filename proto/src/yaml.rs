@@ -60,6 +60,20 @@ pub(crate) struct File {
 /// # Errors
 /// A sentence that names the line.
 pub(crate) fn read(text: &str) -> Result<File, String> {
+    read_documents(text).map_err(|problem| with_lookalike_hint(text, problem))
+}
+
+/// Adds the first character outside comments that only looks like a quote or a space. YAML takes it for part of a word, so
+/// the resulting problem is often on another line.
+pub(crate) fn with_lookalike_hint(text: &str, problem: String) -> String {
+    let mut lines = text.lines().map(|line| line.split('#').next().unwrap_or_default()).zip(1..);
+    match lines.find_map(|(line, number)| crate::text::lookalike_in(number, line)) {
+        Some(hint) => format!("{problem}; {hint}"),
+        None => problem,
+    }
+}
+
+fn read_documents(text: &str) -> Result<File, String> {
     let mut reader = Reader { events: Parser::new_from_str(text), anchors: HashMap::new(), values: 0 };
     let mut document = None;
     loop {

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::{self, Read};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use causeway_proto::id::NodeId;
@@ -78,10 +77,8 @@ impl NodeKey {
 
     fn read(path: &Path, file: fs::File) -> Result<Self, NodeKeyError> {
         let io_error = |source| NodeKeyError::Io { path: path.to_owned(), source };
-        let mode = file.metadata().map_err(io_error)?.permissions().mode() & 0o777;
-        if mode & 0o077 != 0 {
-            return Err(NodeKeyError::Permissions { path: path.to_owned(), mode });
-        }
+        causeway_secret_file::check(&file.metadata().map_err(io_error)?)
+            .map_err(|exposed| NodeKeyError::Permissions { path: path.to_owned(), mode: exposed.mode })?;
         let mut bytes = Zeroizing::new(Vec::with_capacity(33));
         file.take(33).read_to_end(&mut bytes).map_err(io_error)?;
         let seed: Zeroizing<[u8; 32]> =
@@ -125,6 +122,8 @@ impl NodeKey {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     #[test]

@@ -191,9 +191,12 @@ impl ClientBuilder {
     }
 
     /// Sets an application name for the server's statistics.
+    ///
+    /// Servers accept at most 32 printable ASCII characters, so the name is truncated and other characters become `?`.
     #[must_use]
     pub fn app_name(mut self, name: &str) -> Self {
-        name.clone_into(&mut self.login.info.app_name);
+        let printable = name.chars().map(|c| if matches!(c, ' '..='~') { c } else { '?' });
+        self.login.info.app_name = printable.take(causeway_proto::derp::info::APP_NAME_LEN_MAX).collect();
         self
     }
 

@@ -58,26 +58,36 @@ async fn read_file(path: PathBuf) -> Result<Vec<u8>, MapError> {
 
 async fn fetch(url: &str, trust: Option<&Trust>) -> Result<Vec<u8>, MapError> {
     let (endpoint, path) = parse_url(url).ok_or_else(|| MapError::Url(url.to_owned()))?;
+    match get(&endpoint, &path, url, trust).await? {
+        (200, body) => Ok(body),
+        (status, _) => Err(MapError::Answer { url: url.to_owned(), why: format!("HTTP status {status}") }),
+    }
+}
+
+/// Requests `path` within [`MAP_TIMEOUT`], and returns the status and the body. `url` names the request in errors.
+///
+/// # Errors
+///
+/// Returns a [`MapError`] if there is no complete response.
+pub async fn get(endpoint: &Endpoint, path: &str, url: &str, trust: Option<&Trust>) -> Result<(u16, Vec<u8>), MapError> {
     let failed = |source| MapError::Connect { url: url.to_owned(), source: Box::new(source) };
     let exchange = async {
         let connect = async {
-            let reached = Route::default().reach(&endpoint).await?;
-            Transport::new(reached.socket, &endpoint, trust).await
+            let reached = Route::default().reach(endpoint).await?;
+            Transport::new(reached.socket, endpoint, trust).await
         };
         let (mut transport, _) = connect.await.map_err(failed)?;
-        let answer = |why: String| MapError::Answer { url: url.to_owned(), why };
-        match http::get(&mut transport, &endpoint.host_header(), &path, DERP_MAP_LEN_MAX).await {
-            Ok((200, body)) => Ok(body.into()),
-            Ok((status, _)) => Err(answer(format!("HTTP status {status}"))),
-            Err(e) => Err(answer(e.to_string())),
-        }
+        let response = http::get(&mut transport, &endpoint.host_header(), path, DERP_MAP_LEN_MAX).await;
+        let (status, body) = response.map_err(|error| MapError::Answer { url: url.to_owned(), why: error.to_string() })?;
+        Ok((status, body.into()))
     };
     let late = || failed(ConnectError::Timeout { limit: MAP_TIMEOUT, phase: Phase::Dial });
     timeout(MAP_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(late()))
 }
 
 /// The server and the path of an `http` or `https` URL.
-fn parse_url(url: &str) -> Option<(Endpoint, String)> {
+#[must_use]
+pub fn parse_url(url: &str) -> Option<(Endpoint, String)> {
     let (scheme, rest) = url.split_once("://")?;
     let (plain, default_port) = match scheme {
         "http" => (true, 80),

@@ -94,6 +94,9 @@ pub use {bytes, causeway_proto as proto, tokio};
 pub use builder::{ClientBuilder, Server};
 pub use connection::{Connection, Event, READ_TIMEOUT, Receiver};
 pub use derpmap::{MAP_TIMEOUT, load_map, load_map_json};
+/// Internal to the `causeway` CLI.
+#[doc(hidden)]
+pub use derpmap::{get as http_get, parse_url as parse_http_url};
 pub use dial::NODE_DIAL_TIMEOUT;
 pub use endpoint::Endpoint;
 pub use error::{ConfigError, ConnectError, ConnectionError, MapError, Phase, PingError, SendError};

@@ -1,6 +1,6 @@
 //! Files that their owner alone may read, from the first moment on.
 
-use std::fs::{self, DirBuilder, File, Metadata};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
 #[cfg(unix)]
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -24,9 +24,8 @@ pub(crate) fn load_or_make(path: &Path, make: impl FnOnce() -> Zeroizing<String>
         }
     }
     let metadata = fs::metadata(path).map_err(|error| wrong(error.to_string()))?;
-    if let Some(why) = openness(&metadata) {
-        return Err(wrong(why));
-    }
+    causeway_secret_file::check(&metadata).map_err(|exposed| wrong(exposed.to_string()))?;
+    causeway_secret_file::restrict(path);
     fs::read_to_string(path).map(Zeroizing::new).map_err(|error| wrong(error.to_string()))
 }
 
@@ -45,19 +44,6 @@ pub(crate) fn save_new(path: &Path, text: &[u8]) -> io::Result<()> {
     file.as_file().sync_all()?;
     file.persist_noclobber(path)?;
     if cfg!(unix) { File::open(dir)?.sync_all() } else { Ok(()) }
-}
-
-/// What is wrong if others may read a file.
-#[cfg(unix)]
-pub(crate) fn openness(file: &Metadata) -> Option<String> {
-    let mode = file.permissions().mode() & 0o777;
-    (mode & 0o077 != 0).then(|| format!("the file is accessible by other users (mode {mode:03o}): expected mode 600"))
-}
-
-/// Windows has no modes. A file inherits the access list of its directory, which is private inside a user's profile.
-#[cfg(not(unix))]
-pub(crate) const fn openness(_: &Metadata) -> Option<String> {
-    None
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_client::Trust;
+use causeway_proto::derp::info::{APP_NAME_LEN_MAX, is_app_name};
 use http::Uri;
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,9 @@ section! {
         stale_seconds: u64 = 3_600, range: 0..=SECONDS_MAX, live: true;
         /// How often to recheck connected clients. Clients that are no longer admitted are disconnected.
         recheck_seconds: u64 = 300, range: 1..=SECONDS_MAX, live: true;
+        /// Refuse clients that report one of these app names, like derper's --disallow-app-names. Clients
+        /// choose the name, so this only stops software that is honest about it.
+        deny_app_names: Vec<String>, live: true;
     }
 }
 
@@ -74,6 +78,8 @@ pub struct Admission {
     pub lifetimes: Lifetimes,
     /// How often connected clients are decided on again.
     pub recheck: Duration,
+    /// App names whose clients are refused.
+    pub deny_app_names: Vec<String>,
 }
 
 /// One who decides on logins.
@@ -106,8 +112,14 @@ impl Section for AdmissionSection {
             }
             sources.extend(self.source(*named, check));
         }
+        check.list_len("admission.deny_app_names", self.deny_app_names.len());
+        for name in self.deny_app_names.iter().filter(|name| !is_app_name(name)) {
+            let expected = format!("expected at most {APP_NAME_LEN_MAX} printable ASCII characters");
+            check.wrong("admission.deny_app_names", format!("invalid app name {name:?}: {expected}"));
+        }
         Admission {
             sources,
+            deny_app_names: self.deny_app_names.clone(),
             fail_open: self.fail_open,
             lifetimes: Lifetimes {
                 allow: Duration::from_secs(self.allow_seconds),

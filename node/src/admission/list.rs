@@ -60,8 +60,8 @@ pub enum ListError {
         /// What it is instead.
         source: NotText,
     },
-    /// An allow list lost all it held, and says nothing in its place.
-    #[error("{}: the file is empty: restore its keys, or write a comment such as `# nobody` to confirm an empty allow list", path.display())]
+    /// A list lost all it held, and says nothing in its place.
+    #[error("{}: the file is empty: restore its keys, or write a comment such as `# nobody` to confirm an empty list", path.display())]
     Emptied {
         /// The file.
         path: PathBuf,
@@ -193,8 +193,8 @@ impl KeyList {
             Err(error) => return (false, Err(error)),
         };
         let before = self.keys.load_full();
-        // Removing the only key leaves an empty file. Losing several keys at once is more likely a failed script.
-        if kind == ListKind::Allow && !says_anything && before.len() > 1 {
+        // An empty file is likely the work of a failed script. It may revoke the only allowed key, but never admits anybody.
+        if !says_anything && before.len() > usize::from(kind == ListKind::Allow) {
             return (false, Err(ListError::Emptied { path: self.path.clone() }));
         }
         if let Some(bad) = &bad {
@@ -232,7 +232,7 @@ fn read(path: &Path) -> Result<Content, ListError> {
 
 fn parse(path: &Path, text: &str) -> Result<Content, ListError> {
     let mut content = Content { keys: HashSet::new(), bad: None, says_anything: !text.trim().is_empty() };
-    let mut lines = text.split('\n').enumerate().peekable();
+    let mut lines = text.split('\n').flat_map(|line| line.strip_suffix('\r').unwrap_or(line).split('\r')).enumerate().peekable();
     while let Some((index, whole)) = lines.next() {
         let line = whole.split('#').next().unwrap_or_default().trim();
         if line.is_empty() {

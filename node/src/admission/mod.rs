@@ -119,6 +119,11 @@ pub trait Admission: Send + Sync {
         Box::pin(std::future::ready(Vec::new()))
     }
 
+    /// Whether clients that report this app name are refused.
+    fn denies_app(&self, _app_name: &str) -> bool {
+        false
+    }
+
     /// Another number after each change by which a decision may differ from the last one.
     fn generation(&self) -> u64 {
         0

@@ -40,6 +40,7 @@ pub struct Policy {
 struct Rules {
     sources: Vec<Rule>,
     recheck: Duration,
+    deny_app_names: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -169,7 +170,11 @@ impl Rules {
                 Rule::Tailscaled(Cached::new(source, lifetimes, metrics.clone()))
             }
         };
-        Self { sources: config.sources.iter().map(rule).collect(), recheck: config.recheck }
+        Self {
+            sources: config.sources.iter().map(rule).collect(),
+            recheck: config.recheck,
+            deny_app_names: config.deny_app_names.clone(),
+        }
     }
 }
 
@@ -221,6 +226,10 @@ impl Admission for Policy {
             }
             decision
         })
+    }
+
+    fn denies_app(&self, app_name: &str) -> bool {
+        self.rules.load().deny_app_names.iter().any(|denied| denied == app_name)
     }
 
     fn generation(&self) -> u64 {

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::list::{KeyList, ListKind};
 use super::policy::Policy;
-use super::{Applicant, Decision};
+use super::{Admission, Applicant, Decision};
 use crate::clients::{ClientConnection, CloseReason, Registry};
 
 /// How often the list files are looked at. One that has changed is read when the next look finds it at rest: whoever writes it in place, and not
@@ -86,10 +86,16 @@ pub async fn clients(policy: Arc<Policy>, registry: Arc<Registry>, cancel: Cance
 }
 
 async fn recheck_all(policy: &Policy, registry: &Registry) {
+    let (denied, others): (Vec<_>, Vec<_>) =
+        registry.connections().into_iter().partition(|connection| policy.denies_app(&connection.software.app_name));
+    for connection in denied {
+        policy.metrics().evicted.inc();
+        connection.close(CloseReason::NotAdmitted);
+    }
     if policy.is_open() {
         return;
     }
-    let connections = futures::stream::iter(registry.connections());
+    let connections = futures::stream::iter(others);
     connections.for_each_concurrent(RECHECKS_MAX, |connection| async move { recheck(policy, &connection).await }).await;
 }
 

@@ -16,6 +16,9 @@ Examples:
   causewayd --config /etc/causeway/causewayd.toml --check
   causewayd --config /etc/causeway/causewayd.toml --set log.filter=debug
 
+Environment:
+  CAUSEWAYD_SECTION_FIELD  Override a field, such as CAUSEWAYD_REGION_ID=901
+
 Signals:
   SIGHUP           Reload the configuration
   SIGTERM, SIGINT  Shut down gracefully

@@ -1,6 +1,7 @@
 //! The node's configuration: one TOML file, overridden by `--set`, valid as a whole before any port is bound. This is the sum of all
 //! sections, and what is to be checked of several together.
 
+mod environment;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod source;
@@ -18,6 +19,8 @@ use crate::certificates::config::{AcmeChallenge, Tls};
 use crate::config::{Check, ConfigError, Files, Listening, Section, section};
 use crate::{admission, certificates, derp_mesh, http, ingress, lifecycle, limits, listener, mesh, operator, telemetry};
 
+#[doc(hidden)]
+pub use environment::environment_overrides;
 pub use source::Source;
 
 /// Declares the whole file, and what becomes of it: a line for each section.
@@ -63,15 +66,15 @@ macro_rules! sections {
 sections! {
     /// Configuration of a Causeway node (`causewayd --config FILE`). Unknown keys are errors. Each
     /// field shows its default unless it is marked as required or shows an example. `--set
-    /// section.field=VALUE` overrides a field, `--print-config` prints the effective configuration, and
-    /// `--check` validates it without starting the node.
+    /// section.field=VALUE` and the variable CAUSEWAYD_SECTION_FIELD override a field, `--print-config`
+    /// prints the effective configuration, and `--check` validates it without starting the node.
     {
         /// Node name, unique in the fleet: 1 to 63 characters of a-z, 0-9, `-` and `.`. Required.
         name: String, example: "fra-1";
         /// Directory for the node's identity, epoch and Raft log. Each node needs its own; a second node
         /// started from a copy is detected and refused. Required.
         data_dir: String, example: "/var/lib/causeway";
-        /// File with the fleet's mesh key: 64 hex digits, mode 600 or a systemd credential. All nodes use
+        /// File with the fleet's mesh key: 64 hex digits, not accessible to other users. All nodes use
         /// the same key. Required, unless the node is standalone or has enrolment.nonce_file.
         mesh_key_file: String, live: true, example: "/etc/causeway/mesh.key";
         /// File with the next mesh key during a rotation (docs/operations/rotation.md). Empty:

@@ -2,6 +2,7 @@
 
 pub(crate) mod config;
 
+use std::net::{Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,12 +63,26 @@ pub(super) fn node_record(
 
 /// Where peers dial this node; port 0 if it has no mesh port, because it stands alone.
 fn mesh_addr(advertise: &Advertise, bound: &Bound) -> String {
-    let host = match advertise.ipv4.as_str() {
-        "" | "none" => &advertise.host_name,
-        ipv4 => ipv4,
-    };
+    let host = mesh_host(advertise, has_ipv4_route);
     let Some(mesh) = bound.get(mesh::LABEL) else { return format!("{host}:0") };
     advertise.mesh.clone().unwrap_or_else(|| format!("{host}:{}", mesh.port()))
+}
+
+/// A fixed address needs no DNS. IPv6 is chosen only on a node without IPv4, because other nodes may lack it.
+fn mesh_host(advertise: &Advertise, has_ipv4: impl FnOnce() -> bool) -> String {
+    match (advertise.ipv4.as_str(), advertise.ipv6.parse::<Ipv6Addr>()) {
+        ("none", Ok(ipv6)) => format!("[{ipv6}]"),
+        ("", Ok(ipv6)) if !has_ipv4() => format!("[{ipv6}]"),
+        ("" | "none", _) if advertise.host_name.contains(':') => format!("[{}]", advertise.host_name),
+        ("" | "none", _) => advertise.host_name.clone(),
+        (ipv4, _) => ipv4.to_owned(),
+    }
+}
+
+/// Whether this host has a default route for IPv4. Sends nothing.
+fn has_ipv4_route() -> bool {
+    const DOCUMENTATION: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+    UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| socket.connect((DOCUMENTATION, 9))).is_ok()
 }
 
 /// Names of a self-signed certificate: everything that clients may dial.
@@ -106,5 +121,36 @@ pub(super) fn control_deps(tasks: &Tasks) -> Deps {
         cancel: tasks.cancel.clone(),
         clock: Arc::new(wall_clock),
         tracing: Tracing { proposal, inject },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peers_dial_an_ipv6_address_only_if_the_node_has_no_ipv4() {
+        for (host_name, ipv4, ipv6, has_ipv4, host) in [
+            ("a.example", "192.0.2.7", "2001:db8::7", true, "192.0.2.7"),
+            ("a.example", "", "2001:db8::7", true, "a.example"),
+            ("a.example", "", "2001:db8::7", false, "[2001:db8::7]"),
+            ("a.example", "none", "2001:db8::7", true, "[2001:db8::7]"),
+            ("a.example", "none", "", false, "a.example"),
+            ("2001:db8::7", "", "", true, "[2001:db8::7]"),
+        ] {
+            let advertise = Advertise {
+                host_name: host_name.into(),
+                ipv4: ipv4.into(),
+                ipv6: ipv6.into(),
+                derp_port: None,
+                stun_port: None,
+                can_port80: false,
+                stun_only: false,
+                cert_name: String::new(),
+                insecure_for_tests: false,
+                mesh: None,
+            };
+            assert_eq!(mesh_host(&advertise, || has_ipv4), host, "{advertise:?}");
+        }
     }
 }

@@ -9,6 +9,7 @@ use causeway_control::{Admin, MeshKeys};
 use super::config::{Config, Source};
 use super::doors::OpenDoors;
 use crate::admission::Policy;
+use crate::certificates::ServerCertificate;
 use crate::operator::Reloaded;
 use crate::telemetry::logs::LogFilter;
 use metrics::ConfigMetrics;
@@ -18,6 +19,7 @@ pub(super) struct Reloader {
     pub(super) source: Source,
     pub(super) doors: Arc<OpenDoors>,
     pub(super) admission: Arc<Policy>,
+    pub(super) certificate: Arc<ServerCertificate>,
     /// `None` in an embedded node, whose program owns the subscriber.
     pub(super) log_filter: Option<LogFilter>,
     pub(super) admin: Admin,
@@ -28,6 +30,7 @@ pub(super) struct Reloader {
 impl Reloader {
     /// Reads the configuration again; tells the fields that were taken up. A bad one, or one that needs a restart, changes nothing.
     pub(super) fn reload(&mut self) -> Reloaded {
+        self.certificate.retry_order();
         let mut reloaded = self.source.reload();
         self.metrics.reloaded(reloaded.is_ok());
         if let Ok((Config { node, .. }, changed)) = &mut reloaded

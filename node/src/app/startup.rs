@@ -2,17 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 
 use causeway_control::{ControlPlane, Handles, Published, incarnation};
 use causeway_proto::key::{NodePrivate, NodePublic};
 use causeway_rpc::v1;
+use futures::FutureExt;
 use prometheus_client::registry::Registry as MetricsRegistry;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tonic::service::Routes;
 
 use super::aside::{self, StepAside};
+use super::bootstrap;
 use super::config::Config;
 use super::doors::OpenDoors;
 use super::drain::Drainer;
@@ -53,6 +56,7 @@ use crate::telemetry::grpc::TraceLayer;
 /// What must be kept while the node runs.
 pub(super) struct Node {
     pub(super) control: Handles,
+    pub(super) certificate: Arc<ServerCertificate>,
     pub(super) admission: Arc<Policy>,
     pub(super) doors: Arc<OpenDoors>,
     pub(super) drainer: Drainer,
@@ -118,6 +122,10 @@ impl Startup<'_> {
         let mesh = self.mesh_port(&core.control, routes, context.protocols)?;
         listeners.own.serve(self.tasks, runtime, &self.metrics, Takers { metrics, mesh, operator });
         self.maintain_certificate(&core, step_aside);
+        if self.config.raft.bootstrap_expect > 0 {
+            let form = bootstrap::form_fleet(&core.control, self.config.raft.bootstrap_expect);
+            self.tasks.spawn_on(runtime, self.tasks.cancel.clone().run_until_cancelled_owned(form).map(drop));
+        }
 
         let Core { identity, control, packets, admission, config_metrics, .. } = core;
         let serving = Serving {
@@ -127,10 +135,11 @@ impl Startup<'_> {
             derpers: packets.derpers,
             accounting: packets.pump.accounting,
         };
-        Ok(Node { control, admission, doors, drainer, config_metrics, listing, serving })
+        Ok(Node { control, certificate: identity.certificate, admission, doors, drainer, config_metrics, listing, serving })
     }
 
     async fn core(&self, bound: &Bound) -> anyhow::Result<Core> {
+        restrict_files(&self.config.node.data_dir);
         let identity = self.identity()?;
         let reach = Reach::new(self.config, bound);
         let control = self.control_plane(bound, &reach, &identity).await?;
@@ -294,6 +303,12 @@ impl Startup<'_> {
         }
         tasks.spawn_on(runtime, certificate.keep(tasks.clone(), self.metrics.clone(), wall_clock));
     }
+}
+
+/// Removes the group access that Kubernetes adds to every file of a volume when it mounts it.
+fn restrict_files(data_dir: &Path) {
+    let entries = walkdir::WalkDir::new(data_dir).same_file_system(true).into_iter().flatten();
+    entries.for_each(|entry| causeway_secret_file::restrict(entry.path()));
 }
 
 fn health(control: &Handles, certificate: &Arc<ServerCertificate>, reach: Reach, admission: &Arc<Policy>) -> Health {

@@ -10,6 +10,7 @@ mod error;
 mod https;
 mod nonce;
 mod polling;
+pub(super) mod records;
 
 use std::fs;
 use std::io;

@@ -37,6 +37,7 @@ use tokio::time::{Interval, MissedTickBehavior};
 use crate::lifecycle::file_stamp::FileStamp;
 use crate::lifecycle::tasks::Tasks;
 use crate::listener::metrics::IngressMetrics;
+use acme::records::Records;
 use acme::{AcmeClient, AcmeError};
 use challenges::{ACME_TLS, Challenges};
 pub use client_checks::Expected;
@@ -147,6 +148,8 @@ pub struct ServerCertificate {
     challenges: Arc<Challenges>,
     /// The certificate in use only fills the place of one that an ACME directory has not issued yet.
     placeholder: AtomicBool,
+    /// An operator asked for a failed order to be retried.
+    is_retry_requested: AtomicBool,
     /// Why the last order failed.
     problem: Mutex<Option<String>>,
     expected: Mutex<Expected>,
@@ -214,6 +217,7 @@ impl ServerCertificate {
             source,
             challenges: Arc::default(),
             placeholder: AtomicBool::new(placeholder),
+            is_retry_requested: AtomicBool::new(false),
             problem: Mutex::new(None),
             expected: Mutex::default(),
             shown: Mutex::new(Shown::new(now)),
@@ -228,6 +232,11 @@ impl ServerCertificate {
         *self.expected.lock() = expected;
         *self.shown.lock() = Shown::new(now);
         self.look(now);
+    }
+
+    /// Retries a failed ACME order without waiting for its backoff.
+    pub(crate) fn retry_order(&self) {
+        self.is_retry_requested.store(true, Ordering::Relaxed);
     }
 
     /// A client speaks DERP over TLS to this node, so it has taken the certificate.
@@ -408,7 +417,7 @@ impl ServerCertificate {
     }
 
     async fn bring_up_to_date(&self, tasks: &Tasks, metrics: &IngressMetrics, clock: fn() -> SystemTime) {
-        let mut renewal = Renewal::default();
+        let (mut renewal, mut records) = (Renewal::default(), Records::default());
         let mut seen = None;
         let mut ticks = looks();
         loop {
@@ -418,7 +427,15 @@ impl ServerCertificate {
                     let seen = seen.get_or_insert(Seen { stamp: *first, refused: None });
                     self.look_at_files(files, seen, metrics, clock());
                 }
-                Source::Acme(client) => self.renew(client, tasks, &mut renewal, metrics, clock).await,
+                Source::Acme(client) => {
+                    let is_requested = self.is_retry_requested.swap(false, Ordering::Relaxed);
+                    if !renewal.is_failing() {
+                        records = Records::default();
+                    } else if is_requested || records.have_changed(client.domains()).await {
+                        renewal.skip_backoff();
+                    }
+                    self.renew(client, tasks, &mut renewal, metrics, clock).await;
+                }
                 Source::SelfSigned(_) => return,
             }
         }

@@ -30,6 +30,8 @@ pub(super) struct Renewal {
     /// The end of the last order, and how long the next one waits after it.
     last: Option<(SystemTime, Duration)>,
     failures: u32,
+    /// The `Retry-After` of the last failure.
+    retry_after: Duration,
 }
 
 impl Renewal {
@@ -51,14 +53,27 @@ impl Renewal {
     /// The directory wants to be left alone for so long, which it gets up to a day; tells how far away the next attempt is now.
     pub(super) fn leave_alone(&mut self, told: Duration) -> Duration {
         let Some((_, wait)) = &mut self.last else { return Duration::ZERO };
-        *wait = told.min(LEFT_ALONE_MAX).max(*wait);
+        self.retry_after = told.min(LEFT_ALONE_MAX);
+        *wait = self.retry_after.max(*wait);
         *wait
+    }
+
+    /// Whether the last order failed.
+    pub(super) const fn is_failing(&self) -> bool {
+        self.failures > 0
+    }
+
+    /// Skips the backoff of a failed order, because its cause may be fixed. `Retry-After` still applies.
+    pub(super) fn skip_backoff(&mut self) {
+        if let Some((_, wait)) = self.last.as_mut().filter(|_| self.failures > 0) {
+            *wait = self.retry_after;
+        }
     }
 
     /// There is a new certificate: when the next one is due is asked anew.
     pub(super) fn succeeded(&mut self, now: SystemTime, validity: Option<Validity>) {
         let wait = validity.map_or(NEXT_MAX, |validity| (validity.lifetime() / 2).min(NEXT_MAX));
-        *self = Self { planned: None, last: Some((now, wait)), failures: 0 };
+        *self = Self { last: Some((now, wait)), ..Self::default() };
     }
 }
 
@@ -84,6 +99,14 @@ mod tests {
             [wait, day / 2, day]
         );
         assert!(!renewal.is_due(now + day / 2, never_enough) && renewal.is_due(now + day, never_enough));
+        renewal.skip_backoff();
+        assert!(!renewal.is_due(now + day / 2, never_enough), "Retry-After still applies");
+        renewal.leave_alone(Duration::ZERO);
+        renewal.skip_backoff();
+        assert!(renewal.is_due(now, never_enough));
+        renewal.succeeded(now, None);
+        renewal.skip_backoff();
+        assert!(!renewal.is_due(now, never_enough), "only failures are retried early");
         // The clock was ahead by a year when the last order failed.
         let mut renewal = Renewal::default();
         assert!(renewal.is_due(now, never_enough));

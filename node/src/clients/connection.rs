@@ -48,6 +48,13 @@ impl ClientFacts {
     }
 }
 
+/// The software that a client reports at login.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Software {
+    pub(crate) app_name: Box<str>,
+    pub(crate) protocol_version: i64,
+}
+
 /// A packet that waits for a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
@@ -96,7 +103,10 @@ impl CloseReason {
 pub struct ClientConnection {
     pub(super) id: u64,
     pub(super) facts: ClientFacts,
+    pub(crate) software: Software,
     pub(super) connected_at: Instant,
+    /// `connected_at` in microseconds since the Unix epoch.
+    pub(crate) connected_us: u64,
     pub(super) outbox: Outbox<Frame, Delivery>,
     pub(super) cancel: CancellationToken,
     pub(super) proof: Proof,
@@ -168,6 +178,16 @@ impl ClientConnection {
     #[must_use]
     pub fn is_active(&self) -> bool {
         self.is_active.load(Ordering::Relaxed)
+    }
+
+    /// Whether the client reports this node as its home.
+    pub(crate) fn is_preferred(&self) -> bool {
+        self.preferred.load(Ordering::Relaxed)
+    }
+
+    /// Whether its key has other connections to this node.
+    pub(crate) fn shares_key(&self) -> bool {
+        self.shares_key.load(Ordering::Relaxed)
     }
 
     /// Ends the connection.

@@ -16,6 +16,7 @@ pub mod set;
 pub mod traffic;
 mod watchers;
 
+pub(crate) use connection::Software;
 pub use connection::{ClientConnection, ClientFacts, CloseReason, Delivery};
 pub use departed::NotKept;
 pub use limits::{CONNECTIONS_PER_KEY, ClientLimits};

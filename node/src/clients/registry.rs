@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::behind_derpers::BehindDerpers;
-use super::connection::{ClientConnection, ClientFacts};
+use super::connection::{ClientConnection, ClientFacts, Software};
 use super::departed::Departed;
 use super::limits::ClientLimits;
 use super::metrics::ClientMetrics;
@@ -138,9 +138,20 @@ impl Registry {
         cancel: CancellationToken,
         now: Instant,
     ) -> Result<Registration, RegisterError> {
+        self.register_with(facts, Software::default(), cancel, now)
+    }
+
+    /// As [`Self::register`], for a client that reported its software.
+    pub(crate) fn register_with(
+        self: &Arc<Self>,
+        facts: ClientFacts,
+        software: Software,
+        cancel: CancellationToken,
+        now: Instant,
+    ) -> Result<Registration, RegisterError> {
         let mut shard = self.shard(&facts.key).lock();
         let newest_elsewhere = self.newest_elsewhere(&facts.key);
-        let connection = Arc::new(self.connection(facts, cancel, now));
+        let connection = Arc::new(self.connection(facts, software, cancel, now));
         let state = match shard.entry(facts.key) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(self.first_state(&connection)?),
@@ -334,7 +345,8 @@ impl Registry {
         self.all(false)
     }
 
-    fn all(&self, derpers: bool) -> Vec<Arc<ClientConnection>> {
+    /// The connections of either derpers or clients.
+    pub(crate) fn all(&self, derpers: bool) -> Vec<Arc<ClientConnection>> {
         let mut connections = Vec::new();
         for shard in &self.shards {
             let shard = shard.lock();
@@ -378,14 +390,16 @@ impl Registry {
         &self.shards[self.hasher.hash_one(key) as usize % SHARDS]
     }
 
-    fn connection(&self, facts: ClientFacts, cancel: CancellationToken, now: Instant) -> ClientConnection {
+    fn connection(&self, facts: ClientFacts, software: Software, cancel: CancellationToken, now: Instant) -> ClientConnection {
         let to = if facts.is_derper { Neighbour::Derper } else { Neighbour::Client };
         let outbox = Outbox::new(self.limits.load().lanes, to, self.parts.pump.clone());
         outbox.set_round_trip(facts.round_trip);
         ClientConnection {
             id: self.next_id.fetch_add(1, Ordering::Relaxed),
             facts,
+            software,
             connected_at: now,
+            connected_us: self.wall_us(),
             outbox,
             cancel,
             proof: Proof::new(now),

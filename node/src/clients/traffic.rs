@@ -12,6 +12,31 @@ pub struct Traffic {
     received: AtomicU64,
     sent: AtomicU64,
     senders: OnceLock<Box<SenderEstimate>>,
+    pub(crate) packets_received: PacketCount,
+    pub(crate) packets_sent: PacketCount,
+}
+
+/// Packets in one direction, and the bytes of their payloads.
+#[derive(Debug, Default)]
+pub(crate) struct PacketCount {
+    packets: AtomicU64,
+    bytes: AtomicU64,
+}
+
+impl PacketCount {
+    pub(crate) fn packets(&self) -> u64 {
+        self.packets.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Counts a packet. Only one task may call this.
+    pub(crate) fn add(&self, payload_len: usize) {
+        self.packets.store(self.packets() + 1, Ordering::Relaxed);
+        self.bytes.store(self.bytes() + payload_len as u64, Ordering::Relaxed);
+    }
 }
 
 impl Traffic {

@@ -16,7 +16,7 @@ use super::{Cidr, Problem};
 /// Most entries of a list: seeds, networks, names.
 const LIST_LEN_MAX: usize = 256;
 
-/// Longest node name and region code.
+/// Longest node name.
 const NAME_LEN_MAX: usize = 63;
 
 /// Collects problems; a field that has one gets a harmless value so that the others are still looked at.
@@ -51,7 +51,7 @@ impl Check {
         self.problems.push(Problem::new(field, message));
     }
 
-    /// What tells a node or a region from others, in messages and paths.
+    /// A node name, which appears in messages and paths.
     pub(crate) fn name(&mut self, field: &str, text: &str) -> String {
         let good = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.';
         if text.is_empty() {

@@ -1,7 +1,6 @@
 //! What a check reads of this machine: the files that a configuration names.
 
 use std::fmt::Display;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use causeway_client::Trust;
@@ -30,7 +29,7 @@ impl Files {
         self == Self::Here && path.is_dir()
     }
 
-    /// A small file that only its owner may read. Files among systemd credentials are guarded by their directory.
+    /// A small file that other users cannot access. Files among systemd credentials are guarded by their directory.
     pub(crate) fn secret(self, path: &Path) -> Result<Zeroizing<String>, String> {
         self.there()?;
         let metadata = std::fs::metadata(path).map_err(|error| format!("cannot read: {error}"))?;
@@ -38,9 +37,8 @@ impl Files {
             return Err("is not a file".into());
         }
         let credential = std::env::var_os("CREDENTIALS_DIRECTORY").is_some_and(|directory| path.starts_with(directory));
-        let mode = metadata.permissions().mode() & 0o777;
-        if mode & 0o077 != 0 && !credential {
-            return Err(format!("is accessible to other users (mode {mode:03o}): restrict it with `chmod 600`"));
+        if !credential {
+            causeway_secret_file::check(&metadata).map_err(text)?;
         }
         if metadata.len() > KEY_FILE_LEN_MAX {
             return Err(format!("is longer than {KEY_FILE_LEN_MAX} bytes: expected a key of 64 hex digits"));

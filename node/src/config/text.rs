@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use causeway_proto::text::decode;
+use causeway_proto::text::{decode, lookalike_hint};
 use serde::de::DeserializeOwned;
 
 use super::error::{ConfigError, Problem};
@@ -27,7 +27,8 @@ pub fn load<T: DeserializeOwned>(path: &Path, sets: &[String]) -> Result<T, Conf
 pub fn parse<T: DeserializeOwned>(path: &Path, text: &str, sets: &[String]) -> Result<T, ConfigError> {
     // The text alone first: only then does the parser know lines.
     let refused = |error: toml::de::Error| {
-        let hint = error.span().and_then(|span| no_plain_character(text, span.start)).unwrap_or_default();
+        let hint = error.span().and_then(|span| lookalike_hint(text, span.start));
+        let hint = hint.map(|hint| format!("\n{hint}")).unwrap_or_default();
         ConfigError::new(path, vec![Problem::new("", format!("{}{hint}", error.to_string().trim_end()))])
     };
     let mut config: T = toml::from_str(text).map_err(refused)?;
@@ -57,24 +58,8 @@ fn overridden<T: DeserializeOwned>(table: &toml::Table, set: &str) -> Result<(to
 /// What may be meant by a value as it is typed, the likeliest first: as TOML, as a string without quotes, as a list without brackets.
 fn meanings(value: &str) -> Vec<toml::Value> {
     let parsed = toml::from_str::<toml::Table>(&format!("v = {value}")).ok().and_then(|mut parsed| parsed.remove("v"));
-    let list = value.split(',').map(|item| toml::Value::String(item.trim().to_owned())).collect();
+    let list = value.split(',').map(str::trim).filter(|item| !item.is_empty()).map(toml::Value::from).collect();
     parsed.into_iter().chain([toml::Value::String(value.to_owned()), toml::Value::Array(list)]).collect()
-}
-
-/// Names what looks like a quote or a space and is none, in the line of an error: nobody sees the difference.
-fn no_plain_character(text: &str, at: usize) -> Option<String> {
-    let start = text.get(..at)?.rfind('\n').map_or(0, |end| end + 1);
-    let line = text[start..].lines().next()?;
-    let found = line.chars().find_map(|c| match c {
-        '\u{2018}'..='\u{201f}' | '\u{ab}' | '\u{bb}' => Some((c, "quote", "\" or '")),
-        c if !c.is_ascii() && (c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')) => {
-            Some((c, "space", "a plain space"))
-        }
-        _ => None,
-    });
-    found.map(|(c, kind, wanted)| {
-        format!("\nthe line contains a non-ASCII {kind} (U+{:04X}): replace it with {wanted}", u32::from(c))
-    })
 }
 
 /// Puts one value into the table.

@@ -1,6 +1,7 @@
 //! What the debug pages say: the node's numbers under the names of a stock derper, the traffic of each client, and whether the node's
 //! own records agree. Who may ask, and where, is `http`'s.
 
+pub(crate) mod clients;
 pub mod derper_metrics;
 mod render;
 mod samples;
@@ -95,6 +96,15 @@ impl DebugPages {
     #[must_use]
     pub fn traffic(&self) -> TrafficPage {
         TrafficPage::new(Arc::clone(&self.parts.registry))
+    }
+
+    /// `/debug/clients/`: one page of the connections that match `query`.
+    ///
+    /// # Errors
+    /// Names the invalid parameter.
+    pub(crate) fn clients(&self, query: &str) -> Result<clients::Listing, String> {
+        let (registry, now) = (&self.parts.registry, (self.parts.clock)());
+        Ok(clients::Query::parse(query, now)?.list([registry.all(false), registry.all(true)].concat(), now))
     }
 
     fn samples(&self) -> Result<Samples, std::fmt::Error> {

@@ -1,5 +1,7 @@
 //! The debug pages (`http.md` section 2): who may open them, which there are. What they show is [`DebugPages`]'.
 
+mod clients;
+
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -70,6 +72,7 @@ impl DebugEndpoint {
             "/debug/varz" => respond(page(self.pages.varz(), VARZ_CONTENT_TYPE)),
             "/debug/vars" => respond(page(self.pages.vars(), VARS_CONTENT_TYPE)),
             "/debug/check" => Reply::Later(NAME, Box::pin(check(self.pages.clone()))),
+            "/debug/clients/" | "/debug/clients" => respond(clients::page(&self.pages, &head.query)),
             "/debug/traffic" => Reply::Traffic(self.pages.traffic()),
             _ => respond(Response::error(404, "404 page not found")),
         }
@@ -93,6 +96,7 @@ impl DebugEndpoint {
             ("/debug/varz", "Metrics (Prometheus)"),
             ("/debug/check", "Consistency check"),
             ("/debug/traffic", "Traffic check"),
+            ("/debug/clients/", "Connected clients"),
         ]
         .iter()
         .map(|(path, what)| format!("<li><a href=\"{path}\">{path}</a> ({what})</li>"))

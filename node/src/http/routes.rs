@@ -58,9 +58,10 @@ fn derp_port(port: Port, site: &Site, head: &RequestHead, path: &str, visitor: &
         "/derp/probe" | "/derp/latency-check" => ("probe", probe(head)),
         "/generate_204" => ("generate_204", generate_204(head)),
         "/bootstrap-dns" => ("bootstrap_dns", bootstrap_dns(site, head, visitor)),
-        "/derpmap" => ("derpmap", derp_map(site, head)),
+        "/derpmap" => ("derpmap", readable_from_any_origin(derp_map(site, head))),
         "/healthz" => ("healthz", Response::new(200, TEXT, "ok\n")),
         "/readyz" => ("readyz", ready(site, false)),
+        "/servingz" => ("servingz", serving(site, false)),
         "/robots.txt" => ("robots", guarded(Response::new(200, TEXT, "User-agent: *\nDisallow: /\n"))),
         _ if head.method == "CONNECT" => ("connect", connect(port)),
         _ => ("root", guarded(home(port, site, head, visitor))),
@@ -109,11 +110,12 @@ fn metrics_port(site: &Site, path: &str) -> (&'static str, Response) {
         "/metrics" => ("metrics", page(site.exporter.text(), exporter::CONTENT_TYPE)),
         "/healthz" => ("healthz", Response::new(200, TEXT, "ok\n")),
         "/readyz" => ("readyz", ready(site, true)),
-        _ => ("unknown", Response::error(404, "not found: this port serves /metrics, /healthz, /readyz and /debug/")),
+        "/servingz" => ("servingz", serving(site, true)),
+        _ => ("unknown", Response::error(404, "not found: this port serves /metrics, /healthz, /readyz, /servingz and /debug/")),
     }
 }
 
-/// Browsers measure latency across origins here, so these answers alone carry CORS.
+/// Browsers measure latency across origins here.
 fn probe(head: &RequestHead) -> Response {
     match head.method.as_str() {
         "GET" | "HEAD" => Response::empty(200).with("Access-Control-Allow-Origin", "*"),
@@ -142,9 +144,18 @@ fn acme_challenge(site: &Site, path: &str) -> Response {
     }
 }
 
+/// The map is public, and needs no credentials.
+fn readable_from_any_origin(response: Response) -> Response {
+    response.with("Access-Control-Allow-Origin", "*").with("Access-Control-Expose-Headers", "ETag")
+}
+
+/// Errors are never JSON: Headscale ignores the status, and would read one as an empty map.
 fn derp_map(site: &Site, head: &RequestHead) -> Response {
+    if head.method == "OPTIONS" {
+        return Response::empty(204).with("Access-Control-Allow-Headers", "If-None-Match");
+    }
     if !matches!(head.method.as_str(), "GET" | "HEAD") {
-        return Response::error(405, "method not allowed: use GET or HEAD").with("Allow", "GET, HEAD");
+        return Response::error(405, "method not allowed: use GET or HEAD").with("Allow", "GET, HEAD, OPTIONS");
     }
     let document = match site.derp_map.current() {
         Ok(Some(document)) => document,
@@ -158,13 +169,22 @@ fn derp_map(site: &Site, head: &RequestHead) -> Response {
     response.with("ETag", document.etag).with("Cache-Control", "no-cache")
 }
 
-/// The public answer does not say why.
+/// Whether nothing is wrong with the node, including its quorum.
 fn ready(site: &Site, with_reasons: bool) -> Response {
-    let reasons = site.health.not_ready_because();
-    match (reasons.is_empty(), with_reasons) {
-        (true, _) => Response::new(200, TEXT, "ready\n"),
-        (false, true) => Response::new(503, TEXT, format!("not ready:\n{}\n", reasons.join("\n"))),
-        (false, false) => Response::new(503, TEXT, "not ready\n"),
+    state("ready", &site.health.not_ready_because(), with_reasons)
+}
+
+/// Whether the node accepts clients, which it does without a quorum.
+fn serving(site: &Site, with_reasons: bool) -> Response {
+    state("serving", &site.health.not_serving_because(), with_reasons)
+}
+
+/// The public answer does not say why.
+fn state(name: &str, reasons_against: &[String], with_reasons: bool) -> Response {
+    match (reasons_against.is_empty(), with_reasons) {
+        (true, _) => Response::new(200, TEXT, format!("{name}\n")),
+        (false, true) => Response::new(503, TEXT, format!("not {name}:\n{}\n", reasons_against.join("\n"))),
+        (false, false) => Response::new(503, TEXT, format!("not {name}\n")),
     }
 }
 

@@ -84,7 +84,16 @@ impl Health {
     /// Everything that is amiss; empty if the node is ready.
     #[must_use]
     pub fn not_ready_because(&self) -> Vec<String> {
-        let causes = self.reasons(|cause| cause != Cause::Door);
+        self.reasons_or_closed_listener(|cause| cause != Cause::Door)
+    }
+
+    /// Why the node refuses new clients; empty if it accepts them.
+    pub(crate) fn not_serving_because(&self) -> Vec<String> {
+        self.reasons_or_closed_listener(Cause::keeps_clients_out)
+    }
+
+    fn reasons_or_closed_listener(&self, of: impl Fn(Cause) -> bool) -> Vec<String> {
+        let causes = self.reasons(of);
         // A door that is closed for one of them needs no words of its own.
         if causes.is_empty() { self.reasons(|cause| cause == Cause::Door) } else { causes }
     }

@@ -27,7 +27,8 @@ section! {
         cert_name: String;
         /// Make clients skip certificate verification. For tests only.
         insecure_for_tests: bool = false;
-        /// HOST:PORT that other nodes dial. Empty: host_name (or ipv4, if set) and the bound mesh port.
+        /// HOST:PORT that other nodes dial. Empty: the bound mesh port at ipv4 if that is set, at ipv6 on a
+        /// node without IPv4, and otherwise at host_name.
         mesh: String;
     }
 }

@@ -28,6 +28,17 @@ pub(crate) fn open(address: SocketAddr, kind: Type, protocol: Protocol) -> io::R
     }
 }
 
+/// Requests a receive buffer for the UDP socket of `listener`, and logs it if the kernel grants less.
+pub(crate) fn request_receive_buffer(socket: &Socket, bytes: usize, listener: &str) -> io::Result<()> {
+    socket.set_recv_buffer_size(bytes)?;
+    // Linux reports twice the size that it granted.
+    let granted = socket.recv_buffer_size()? / 2;
+    if granted < bytes {
+        tracing::info!(listener, granted, requested = bytes, "net.core.rmem_max limits the UDP buffer, so bursts may be dropped");
+    }
+    Ok(())
+}
+
 fn has_no_ipv6(error: &io::Error) -> bool {
     error.raw_os_error() == Some(Errno::AFNOSUPPORT.raw_os_error())
 }

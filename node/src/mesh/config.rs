@@ -10,7 +10,7 @@ section! {
     pub struct MeshSection {
         /// TCP address for connections from other nodes (mutual TLS). May be empty on a standalone node. A
         /// standalone node without mesh_key_file does not open it.
-        listen: String = "0.0.0.0:7443".into();
+        listen: String = "[::]:7443".into();
         /// TCP connections per packet link between two nodes, {range}.
         stripes: u8 = 2, range: 1..=16;
     }

@@ -229,3 +229,14 @@ async fn an_external_account_that_is_missing_or_wrong_is_told_by_the_field() {
         node.kill().await;
     }
 }
+
+#[tokio::test]
+async fn a_reload_retries_a_failed_order_without_waiting_for_the_backoff() {
+    let Some(pebble) = Pebble::start(false).await else { return };
+    let home = home(&pebble, &format!("domains = ['{BLOCKED_DOMAIN}']"));
+    let node = home.start(&[]).await;
+    node.until_sample(&renewals("failed", 1)).await;
+    node.signal(rustix::process::Signal::HUP);
+    node.until_sample(&renewals("failed", 2)).await;
+    node.kill().await;
+}

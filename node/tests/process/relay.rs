@@ -146,3 +146,25 @@ async fn the_other_doors_answer() {
     assert_eq!(parse_binding_response(&answer[..len]), Ok(([3; 12], socket.local_addr().unwrap())));
     node.stop().await;
 }
+
+#[tokio::test]
+async fn the_clients_page_counts_packets_and_escapes_app_names() {
+    let home = Home::new();
+    let node = home.start(&[]).await;
+    let (mut receiver, key) = client(&node, true).await;
+    let builder = ClientBuilder::new(NodePrivate::generate()).app_name("<script>\u{e9}");
+    let builder = builder.endpoint(Endpoint::new(&node.ready.listeners.plain_http).unwrap().plain());
+    let sender = builder.connect(&TaskTracker::new(), &CancellationToken::new()).await.unwrap();
+    sender.sender().send(&key, b"hello").await.unwrap();
+    packet(&mut receiver).await;
+
+    let response = get(node.metrics_address(), "/debug/clients/?all&sort=-rx&format=json").await;
+    let page: serde_json::Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
+    let (first, second) = (&page["clients"][0], &page["clients"][1]);
+    assert_eq!([&first["rxPkts"], &first["rxBytes"], &second["txPkts"], &second["txBytes"]], [1, 5, 1, 5], "{page}");
+    assert_eq!([&first["appName"], &second["key"]], ["<script>?", &key.to_text()]);
+    let html = get(node.metrics_address(), "/debug/clients/?app=%3Cscript%3E?").await;
+    assert!(html.contains("<td>&lt;script&gt;?</td>") && !html.contains("<script>"), "{html}");
+    assert!(get(&node.ready.listeners.plain_http, "/debug/clients/").await.starts_with("HTTP/1.1 403"));
+    node.stop().await;
+}

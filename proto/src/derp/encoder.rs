@@ -6,6 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::derp::MAGIC;
 use crate::derp::frame::{Frame, FrameType, PeerGoneReason, PingData, PresentFlags};
+use crate::derp::info::is_app_name;
 use crate::key::{KEY_LEN, NodePublic};
 use crate::limits::{DERP_CLIENT_FRAME_LEN_MAX, DERP_HEADER_LEN};
 
@@ -65,6 +66,17 @@ pub fn encode(frame: &Frame, out: &mut BytesMut) {
             out.put_u32(*reconnect_in_ms);
             out.put_u32(*try_for_ms);
         }
+    }
+}
+
+/// Appends a PeerPresent frame that ends with the peer's app name. An empty or invalid name is omitted.
+pub fn encode_peer_present(peer: &NodePublic, addr: Option<SocketAddr>, flags: PresentFlags, app_name: &str, out: &mut BytesMut) {
+    let name_len = u8::try_from(app_name.len()).ok().filter(|len| *len > 0 && is_app_name(app_name));
+    put_header(FrameType::PeerPresent, PEER_PRESENT_LEN + name_len.map_or(0, |len| 1 + usize::from(len)), out);
+    put_peer_present(peer, addr, flags, out);
+    if let Some(len) = name_len {
+        out.put_u8(len);
+        out.put_slice(app_name.as_bytes());
     }
 }
 

@@ -25,6 +25,15 @@ pub enum InfoError {
     },
 }
 
+/// The maximum length of [`ClientInfo::app_name`] in bytes.
+pub const APP_NAME_LEN_MAX: usize = 32;
+
+/// Whether servers accept `name` as [`ClientInfo::app_name`]: at most [`APP_NAME_LEN_MAX`] bytes of printable ASCII.
+#[must_use]
+pub fn is_app_name(name: &str) -> bool {
+    name.len() <= APP_NAME_LEN_MAX && name.bytes().all(|byte| matches!(byte, b' '..=b'~'))
+}
+
 /// What a client says of itself at login.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct ClientInfo {

@@ -70,7 +70,8 @@ impl RelayFile {
         let text = Zeroizing::new(text::decode(bytes).map_err(|error| RelayFileError::file(error.to_string()))?.into_owned());
         let document = yaml::read(&text).map_err(RelayFileError::file)?.document;
         let Some(Yaml::Map(entries)) = document else {
-            return Err(RelayFileError::file("is not a tx3 relay configuration: expected `tlsCertDer` and other keys"));
+            let problem = "is not a tx3 relay configuration: expected `tlsCertDer` and other keys";
+            return Err(RelayFileError::file(yaml::with_lookalike_hint(&text, problem.to_owned())));
         };
         let keys = Keys(&entries);
         let (bind, dialect) = keys.bind()?;

@@ -9,14 +9,15 @@ use causeway_tests_integration::programs::repository;
 use serde_json::Value;
 
 /// For each of our packages, those it may import (development dependencies included).
-const ARROWS: [(&str, &[&str]); 9] = [
+const ARROWS: [(&str, &[&str]); 10] = [
     ("causeway-test-entropy", &[]),
     ("causeway-test-support", &[]),
     ("causeway-proto", &[]),
+    ("causeway-secret-file", &[]),
     ("causeway-rpc", &["causeway-proto"]),
-    ("causeway-client", &["causeway-proto"]),
-    ("causeway-control", &["causeway-proto", "causeway-rpc"]),
-    ("causeway-node", &["causeway-proto", "causeway-rpc", "causeway-control", "causeway-client"]),
+    ("causeway-client", &["causeway-proto", "causeway-secret-file"]),
+    ("causeway-control", &["causeway-proto", "causeway-rpc", "causeway-secret-file"]),
+    ("causeway-node", &["causeway-proto", "causeway-rpc", "causeway-control", "causeway-client", "causeway-secret-file"]),
     ("causeway-ops", &["causeway-proto", "causeway-rpc", "causeway-client"]),
     (
         "causeway-tests-integration",

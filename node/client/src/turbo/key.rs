@@ -40,6 +40,6 @@ mod tests {
         assert!(error.contains("turbo.key") && error.contains("64 hex digits"), "{error}");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).expect("changed");
         let error = load_or_make_key(&path).expect_err("open").to_string();
-        assert!(error.contains("mode 600"), "{error}");
+        assert!(error.contains("chmod 600"), "{error}");
     }
 }

@@ -124,9 +124,7 @@ impl Identity {
         let io = |source| IdentityError::File { path: path.to_owned(), source };
         let metadata = fs::metadata(path).map_err(io)?;
         let wrong = |why: &str| IdentityError::Content { path: path.to_owned(), why: why.to_owned() };
-        if let Some(why) = private_file::openness(&metadata) {
-            return Err(wrong(&why));
-        }
+        causeway_secret_file::check(&metadata).map_err(|exposed| wrong(&exposed.to_string()))?;
         if !metadata.is_file() || metadata.len() > FILE_LEN_MAX {
             return Err(wrong("expected a PEM file with a certificate and its private key"));
         }
@@ -224,9 +222,9 @@ mod tests {
         assert_eq!(Identity::load_or_make(&path).expect("kept").digest(), made.digest());
         assert!(matches!(made.save_new(&path), Err(IdentityError::File { .. })));
 
-        fs::set_permissions(&path, Permissions::from_mode(0o640)).expect("changed");
+        fs::set_permissions(&path, Permissions::from_mode(0o644)).expect("changed");
         let error = Identity::load(&path).expect_err("others may read it").to_string();
-        assert!(error.contains("peer.pem") && error.contains("mode 600"), "{error}");
+        assert!(error.contains("peer.pem") && error.contains("chmod 600"), "{error}");
         let other = Identity::generate().expect("made");
         let mixed = made.expose_pem().split_inclusive("CERTIFICATE-----\n").take(2).collect::<String>()
             + other.expose_pem().split_once("-----END CERTIFICATE-----\n").expect("two parts").1;

@@ -137,7 +137,7 @@ fn a_start_takes_an_allow_list_without_its_bad_line_but_lets_nobody_in_that_a_de
 }
 
 #[test]
-fn an_emptied_allow_list_applies_only_if_it_had_one_key_or_has_a_comment() {
+fn an_emptied_list_applies_only_if_it_has_a_comment_or_allowed_one_key() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("keys");
     for (kind, listed, text, counts) in [
@@ -146,7 +146,9 @@ fn an_emptied_allow_list_applies_only_if_it_had_one_key_or_has_a_comment() {
         (ListKind::Allow, 2, "", false),
         (ListKind::Allow, 2, "\n", false),
         (ListKind::Allow, 2, "# nobody", true),
-        (ListKind::Deny, 2, "", true),
+        (ListKind::Deny, 1, "", false),
+        (ListKind::Deny, 2, "", false),
+        (ListKind::Deny, 2, "# nobody", true),
     ] {
         fs::write(&path, lines(&keys::<2>()[..listed])).unwrap();
         let list = KeyList::load(&path).unwrap();
@@ -155,4 +157,10 @@ fn an_emptied_allow_list_applies_only_if_it_had_one_key_or_has_a_comment() {
         assert_eq!((has_changed, result.is_ok(), list.is_empty()), (counts, counts, counts), "{kind:?} {text:?}");
         assert_eq!(list.warning().is_none(), counts, "{kind:?} {text:?}");
     }
+}
+
+#[test]
+fn a_carriage_return_ends_a_comment() {
+    let text = format!("# lost machines\n{}", lines(&keys::<2>())).replace('\n', "\r");
+    assert_eq!(parse(Path::new("deny"), &text).unwrap().keys.len(), 2);
 }

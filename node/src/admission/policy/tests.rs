@@ -18,7 +18,8 @@ use super::*;
 const FORGETFUL: Lifetimes = Lifetimes { allow: Duration::ZERO, deny: Duration::ZERO, stale: Duration::ZERO };
 
 fn policy(sources: Vec<AdmissionSource>, fail_open: bool, lifetimes: Lifetimes) -> Arc<Policy> {
-    let config = config::Admission { sources, fail_open, lifetimes, recheck: Duration::from_secs(300) };
+    let config =
+        config::Admission { sources, fail_open, lifetimes, recheck: Duration::from_secs(300), deny_app_names: Vec::new() };
     Policy::new(&config, Handle::current(), Tasks::default())
 }
 
@@ -276,7 +277,13 @@ async fn all_sources_must_admit_and_are_asked_in_order() {
     assert!(policy(vec![], false, FORGETFUL).is_open() && !last.is_open());
     // Another configuration holds at once.
     let before = last.generation();
-    let open = config::Admission { sources: vec![], fail_open: false, lifetimes: FORGETFUL, recheck: Duration::from_secs(1) };
+    let open = config::Admission {
+        sources: vec![],
+        fail_open: false,
+        lifetimes: FORGETFUL,
+        recheck: Duration::from_secs(1),
+        deny_app_names: Vec::new(),
+    };
     last.set(&open);
     assert_eq!(last.decide(stranger).await, Decision::Allow);
     assert_ne!(last.generation(), before);

@@ -87,7 +87,7 @@ fn each_mistake_names_file_field_and_what_would_be_right() {
     let dir = tempfile::tempdir().unwrap();
     let text = good(dir.path());
     let at = |name: &str| dir.path().join(name).display().to_string();
-    write_secret(&dir.path().join("open.key"), &"5a".repeat(32), 0o640);
+    write_secret(&dir.path().join("open.key"), &"5a".repeat(32), 0o644);
     write_secret(&dir.path().join("short.key"), "5a5a", 0o600);
     write_secret(&dir.path().join("zero.key"), &"00".repeat(32), 0o600);
     write_secret(&dir.path().join("long.key"), &"5a".repeat(4096), 0o600);
@@ -107,6 +107,9 @@ fn each_mistake_names_file_field_and_what_would_be_right() {
         (vec![format!("mesh_key_next_file={}", at("none.key"))], "mesh_key_next_file", "cannot read"),
         (vec!["region.id=0".into()], "region.id", "from 1"),
         (vec!["region.id=9007199254740992".into()], "region.id", "from 1"),
+        (vec!["region.code=H K".into()], "region.code", "letters"),
+        (vec!["admission.deny_app_names=ö".into()], "admission.deny_app_names", "printable ASCII"),
+        (vec!["raft.bootstrap_expect=3".into(), "standalone=true".into()], "raft.bootstrap_expect", "standalone"),
         (vec!["region.latitude=91".into()], "region.latitude", "degrees"),
         (vec!["advertise.host_name=".into()], "advertise.host_name", "DNS name"),
         (vec!["advertise.host_name=h:443".into()], "advertise.host_name", "without a port"),

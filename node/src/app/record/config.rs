@@ -9,6 +9,9 @@ use crate::config::{Check, Section, optional_path, section};
 /// Largest region id: numbers in the DERP map must survive JSON.
 const REGION_ID_MAX: u64 = (1 << 53) - 1;
 
+/// Longest region code.
+const CODE_LEN_MAX: usize = 63;
+
 section! {
     /// This node's region in the DERP map.
     pub struct RegionSection {
@@ -52,8 +55,10 @@ impl Section for RegionSection {
             }
             if self.code.is_empty() {
                 check.wrong("region.code", "is missing: set a short region code, such as fra");
-            } else {
-                check.name("region.code", &self.code);
+            } else if self.code.len() > CODE_LEN_MAX || !self.code.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+            {
+                let expected = format!("expected 1 to {CODE_LEN_MAX} ASCII letters, digits, `-`, `_` and `.`");
+                check.wrong("region.code", format!("invalid code `{}`: {expected}", self.code));
             }
         }
         for (field, degrees, most) in [("region.latitude", self.latitude, 90.0), ("region.longitude", self.longitude, 180.0)] {
@@ -120,13 +125,20 @@ section! {
         /// How long a voter must be unreachable before its vote moves to another node. Unless the move is
         /// urgent, that node must have been up to date for the same time.
         settle_seconds: u64 = 60, range: 5..=86_400;
+        /// Form the fleet automatically once this many nodes see each other, as `causeway cluster init
+        /// --expect N` does. Set it to the number of all nodes, or two groups could form two fleets. It has
+        /// no effect on a node that is in a fleet or finds one. 0: wait for `causeway cluster init`.
+        bootstrap_expect: u32 = 0, range: 0..=1_000;
     }
 }
 
 impl Section for Raft {
     type Settings = Self;
 
-    fn settings(&self, _: &mut Check) -> Self {
+    fn settings(&self, check: &mut Check) -> Self {
+        if self.bootstrap_expect > 0 && check.standalone {
+            check.wrong("raft.bootstrap_expect", "conflicts with `standalone = true`: remove one of them");
+        }
         self.clone()
     }
 }

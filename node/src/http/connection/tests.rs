@@ -381,3 +381,31 @@ async fn a_head_that_does_not_come_ends_after_its_deadline() {
     assert!(matches!(ended, Ended::Closed(Some(RefusalReason::HttpHeadTimeout))), "{ended:?}");
     assert_eq!(started.elapsed(), HEAD_DEADLINE);
 }
+
+#[tokio::test]
+async fn a_node_without_quorum_is_serving_and_a_drained_one_is_not() {
+    use crate::lifecycle::health::Cause;
+
+    let health = Health::default();
+    let (site, _maps) = site(health.clone());
+    let get = async |port, path: &str| {
+        let request = format!("GET {path} HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n");
+        exchange_as(port, &site, "192.0.2.9", request.as_bytes()).await.0
+    };
+    health.add(Cause::Fleet, || vec!["no quorum".into()]);
+    assert!(get(Port::Metrics, "/readyz").await.starts_with("HTTP/1.1 503"));
+    assert!(get(Port::Metrics, "/servingz").await.starts_with("HTTP/1.1 200"));
+    health.add(Cause::Drained, || vec!["drained".into()]);
+    let (private, public) = (get(Port::Metrics, "/servingz").await, get(Port::Derp, "/servingz").await);
+    assert!(private.starts_with("HTTP/1.1 503") && private.ends_with("not serving:\ndrained\n"), "{private}");
+    assert!(public.starts_with("HTTP/1.1 503") && public.ends_with("not serving\n"), "{public}");
+}
+
+#[tokio::test]
+async fn other_origins_may_read_the_derp_map_and_its_tag() {
+    let map = exchange("GET /derpmap HTTP/1.1\r\nHost: h\r\nOrigin: https://a.example\r\nConnection: close\r\n\r\n").await;
+    assert!(map.contains("\r\nAccess-Control-Allow-Origin: *\r\nAccess-Control-Expose-Headers: ETag\r\n"), "{map}");
+    let preflight = exchange("OPTIONS /derpmap HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n").await;
+    let allowed = "\r\nAccess-Control-Allow-Headers: If-None-Match\r\nAccess-Control-Allow-Origin: *\r\n";
+    assert!(preflight.starts_with("HTTP/1.1 204") && preflight.contains(allowed), "{preflight}");
+}

@@ -9,14 +9,14 @@ use std::time::Instant;
 use bytes::BytesMut;
 use causeway_proto::derp::handshake::Step;
 use causeway_proto::derp::handshake::server::{Login, LoginError, PendingLogin, ServerHandshake, ServerSession};
-use causeway_proto::derp::info::ServerInfo;
+use causeway_proto::derp::info::{ServerInfo, is_app_name};
 use causeway_proto::derp::upgrade::switching_protocols;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{DerpServer, connection};
 use crate::admission::{Applicant, Decision};
-use crate::clients::{ClientFacts, RegisterError, Registration};
+use crate::clients::{ClientFacts, RegisterError, Registration, Software};
 use crate::limits::bucket::{Rate, TokenBucket};
 use crate::limits::connections::{Permit, Refusal};
 use crate::listener::round_trips;
@@ -69,6 +69,10 @@ enum AcceptError {
     Replay,
     #[error("too many wrong mesh keys from this source")]
     MeshTries,
+    #[error("invalid app name")]
+    InvalidAppName,
+    #[error("the app name is in admission.deny_app_names")]
+    DeniedAppName,
     #[error("admission denied")]
     Denied,
     #[error(transparent)]
@@ -88,6 +92,8 @@ impl AcceptError {
             Self::Login(error) => error.reason(),
             Self::Replay => "replay",
             Self::MeshTries => "mesh_tries",
+            Self::InvalidAppName => "invalid_app_name",
+            Self::DeniedAppName => "denied_app_name",
             Self::Denied => "denied",
             Self::Limit(refusal) => refusal.label(),
             Self::Register(RegisterError::OwnerLogFull) => "owner_log_full",
@@ -141,7 +147,7 @@ impl DerpServer {
         let is_derper = self.check(login, applicant.source)?;
         let decided_at = self.parts.admission.generation();
         if !is_derper {
-            self.admit(applicant).await?;
+            self.admit(applicant, &login.info.app_name).await?;
         }
         stream.permit.authenticate()?;
         let facts = ClientFacts {
@@ -154,11 +160,12 @@ impl DerpServer {
             socket: stream.io.socket().and_then(round_trips::cookie_of),
             round_trip: stream.io.socket().map(distance::fit).unwrap_or_default(),
         };
+        let software = Software { app_name: login.info.app_name.as_str().into(), protocol_version: login.info.version };
         // Registered before the answer, so that whoever has the answer can be reached.
-        let registration = self.parts.registry.register(facts, self.parts.cancel.child_token(), now())?;
+        let registration = self.parts.registry.register_with(facts, software, self.parts.cancel.child_token(), now())?;
         if !is_derper && self.parts.admission.generation() != decided_at {
             // What changed meanwhile was not looked at for a connection that was not there yet.
-            self.admit(applicant).await?;
+            self.admit(applicant, &login.info.app_name).await?;
         }
         let info = if is_derper { ServerInfo::current() } else { self.parts.registry.limits().rates.server_info() };
         let (answer, session) = pending.accept(&info);
@@ -172,6 +179,9 @@ impl DerpServer {
         if !self.replays.is_fresh(&login.key, &login.nonce) {
             return Err(AcceptError::Replay);
         }
+        if !is_app_name(&login.info.app_name) {
+            return Err(AcceptError::InvalidAppName);
+        }
         let is_derper = login.is_mesh_peer && self.parts.mesh_sources.iter().any(|network| network.contains(source));
         if login.info.mesh_key.is_some() && !is_derper {
             self.metrics.mesh_tries_refused.inc();
@@ -182,7 +192,10 @@ impl DerpServer {
         Ok(is_derper)
     }
 
-    async fn admit(&self, applicant: Applicant) -> Result<(), AcceptError> {
+    async fn admit(&self, applicant: Applicant, app_name: &str) -> Result<(), AcceptError> {
+        if self.parts.admission.denies_app(app_name) {
+            return Err(AcceptError::DeniedAppName);
+        }
         match self.parts.admission.decide(applicant).await {
             Decision::Allow => Ok(()),
             Decision::Deny(_) => Err(AcceptError::Denied),

@@ -10,8 +10,9 @@ use crate::config::{Check, Section, optional_path, section};
 
 section! {
     pub struct DerpSection {
-        /// TCP address for DERP over TLS and the HTTP endpoints for clients.
-        listen: String = "0.0.0.0:443".into();
+        /// TCP address for DERP over TLS and the HTTP endpoints for clients. In every listener, `[::]`
+        /// accepts IPv4 and IPv6, and also works on a host without IPv6.
+        listen: String = "[::]:443".into();
         /// TCP address for plain HTTP: the captive portal check and redirects to HTTPS. It serves DERP only
         /// to loopback addresses and trusted proxies. Empty: off.
         plain_http_listen: String;

@@ -164,7 +164,13 @@ impl Encode for DerpEncode {
         if is_change && self.connection.facts().is_derper {
             self.mesh_updates.changes += 1;
         }
-        self.counted(out, |out| encoder::encode(&frame, out));
+        self.counted(out, |out| match &frame {
+            Frame::PeerPresent { peer, addr, flags } => {
+                let app_name = self.server.parts.registry.with_active(peer, |active| active.software.app_name.clone());
+                encoder::encode_peer_present(peer, *addr, *flags, &app_name.unwrap_or_default(), out);
+            }
+            frame => encoder::encode(frame, out),
+        });
     }
 
     fn pong(&mut self, data: [u8; 8], out: &mut BytesMut) {
@@ -173,6 +179,7 @@ impl Encode for DerpEncode {
 
     fn packet(&mut self, Delivery { packet, .. }: &Delivery, out: &mut BytesMut) {
         self.tracked.written(packet.src);
+        self.connection.traffic().packets_sent.add(packet.payload.len());
         self.counted(out, |out| {
             out.extend_from_slice(&encoder::recv_packet_header(&packet.src, packet.payload.len()));
             out.extend_from_slice(&packet.payload);
@@ -322,6 +329,7 @@ impl ConnectionHandler {
     ) -> Result<(), Violation> {
         let (parts, payload) = (&self.server.parts, Payload::new(payload));
         parts.accounting.accepted(self.connection().outbox().to(), &payload);
+        self.connection().traffic().packets_received.add(payload.len());
         if src.is_zero() {
             parts.accounting.dropped(DropReason::BadHeader, &payload);
             return Ok(());

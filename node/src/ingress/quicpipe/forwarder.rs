@@ -34,7 +34,7 @@ pub(super) fn bind(listen: SocketAddr) -> io::Result<(Vec<UdpSocket>, SocketAddr
     let share = || {
         let (socket, _) = socket::open(address, Type::DGRAM, Protocol::UDP)?;
         socket.set_reuse_port(true)?;
-        socket.set_recv_buffer_size(SOCKET_BUFFER)?;
+        socket::request_receive_buffer(&socket, SOCKET_BUFFER, "quicpipe")?;
         socket.set_send_buffer_size(SOCKET_BUFFER)?;
         socket.bind(&address.into())?;
         Ok(UdpSocket::from(socket))

@@ -9,7 +9,7 @@ use crate::config::{Check, Section, section};
 section! {
     pub struct StunSection {
         /// UDP address. Empty: off.
-        listen: String = "0.0.0.0:3478".into();
+        listen: String = "[::]:3478".into();
         /// Answer only requests that carry Tailscale's SOFTWARE attribute.
         require_software: bool = true;
     }

@@ -73,7 +73,7 @@ impl Door for StunServer {
     fn bind(StunSettings { section, answers_per_second }: StunSettings) -> Result<Self, BindError> {
         let bind = || {
             let (socket, address) = socket::open(section.listen, Type::DGRAM, Protocol::UDP)?;
-            socket.set_recv_buffer_size(SOCKET_BUFFER)?;
+            socket::request_receive_buffer(&socket, SOCKET_BUFFER, NAME)?;
             socket.bind(&address.into())?;
             let state = UdpSocketState::new((&socket).into())?;
             let socket = UdpSocket::from_std(socket.into())?;

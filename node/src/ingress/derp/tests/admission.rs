@@ -18,7 +18,7 @@ const FORGETFUL: Lifetimes = Lifetimes { allow: Duration::ZERO, deny: Duration::
 
 /// A node that asks `sources`, and decides again every `recheck`.
 async fn node(sources: Vec<AdmissionSource>, recheck: Duration) -> (TestNode, Arc<Policy>) {
-    let config = config::Admission { sources, fail_open: false, lifetimes: FORGETFUL, recheck };
+    let config = config::Admission { sources, fail_open: false, lifetimes: FORGETFUL, recheck, deny_app_names: Vec::new() };
     let policy = Policy::new(&config, Handle::current(), Tasks::default());
     let node = TestNode::start_with(Arc::<Policy>::clone(&policy)).await;
     let cancel = node.server.parts.cancel.clone();
@@ -154,4 +154,27 @@ async fn what_changes_while_a_login_is_decided_on_holds_for_it_too() {
     assert!(client.is_none());
     assert_eq!(policy.metrics().refused_for(Denial::Listed), 1);
     assert_eq!(node.server.parts.registry.key_count(), 0);
+}
+
+#[tokio::test]
+async fn invalid_and_denied_app_names_are_refused_and_a_reload_disconnects_them() {
+    let recheck = Duration::from_secs(3_600);
+    let (node, policy) = node(Vec::new(), recheck).await;
+    let login = async |app_name: &str| {
+        let info = ClientInfo { app_name: app_name.to_owned(), ..ClientInfo::current() };
+        node.login_over(Box::new(node.dial(true, None).await), NodePrivate::generate(), info).await
+    };
+    for invalid in ["a".repeat(33).as_str(), "caf\u{e9}", "a\nb"] {
+        assert!(login(invalid).await.is_none(), "{invalid:?}");
+    }
+    assert_eq!(node.server.metrics.refused_for("invalid_app_name"), 3);
+    let (mut stays, mut goes) = (login(&"~".repeat(32)).await.unwrap(), login("scanner").await.unwrap());
+    let deny_app_names = vec!["scanner".to_owned(), String::new()];
+    policy.set(&config::Admission { sources: Vec::new(), fail_open: false, lifetimes: FORGETFUL, recheck, deny_app_names });
+    assert_eq!(goes.next().await, None);
+    assert!(login("scanner").await.is_none());
+    assert_eq!(node.server.metrics.refused_for("denied_app_name"), 1);
+    stays.settle().await;
+    // Mesh peers are exempt, also from the empty name.
+    node.derper().await.settle().await;
 }

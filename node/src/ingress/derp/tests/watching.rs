@@ -35,3 +35,15 @@ async fn changes_that_watchers_are_told_are_counted_by_write_and_by_burst() {
     assert!(changes == 3.0 && (2.0..=3.0).contains(&writes), "{changes} changes in {writes} writes");
     assert_eq!(histogram(&node, "causeway_derp_mesh_update_batches").0, writes);
 }
+
+#[tokio::test]
+async fn watchers_get_the_app_name_at_the_end_of_peer_present() {
+    let node = TestNode::start().await;
+    let mut stock = node.derper().await;
+    stock.send(&Frame::WatchConns).await;
+    assert!(matches!(stock.next().await, Some(Frame::PeerPresent { .. })));
+    let client = node.login(NodePrivate::generate(), ClientInfo { app_name: "app".into(), ..ClientInfo::current() }).await;
+    let mut frame = [0; 5 + 51 + 4];
+    stock.io.read_exact(&mut frame).await.unwrap();
+    assert_eq!((&frame[..5], &frame[5..37], &frame[56..]), (&[9, 0, 0, 0, 55][..], &client.key.as_bytes()[..], &b"\x03app"[..]));
+}

@@ -106,3 +106,9 @@ proptest! {
         drop(lint_yaml(format!("{CLEAN}{text}").as_bytes()));
     }
 }
+
+#[test]
+fn a_no_break_space_is_named_with_its_own_line() {
+    let findings = lint_yaml("regions:\n  901:\n    regionid:\u{a0}901\n    regioncode: a\n".as_bytes());
+    assert!(findings[0].to_string().contains("line 3 contains a non-ASCII space (U+00A0)"), "{findings:?}");
+}
