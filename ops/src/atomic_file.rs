@@ -14,6 +14,17 @@ pub(crate) fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> 
     sync_directory_of(path)
 }
 
+/// As [`replace`], for a file that another user reads: the umask does not apply.
+pub(crate) fn replace_for_others(path: &Path, content: &[u8]) -> io::Result<()> {
+    const MODE: u32 = 0o644;
+    let file = staged(path, content, MODE)?;
+    if let Some(permissions) = platform::permissions(MODE) {
+        file.as_file().set_permissions(permissions)?;
+    }
+    file.persist(path)?;
+    sync_directory_of(path)
+}
+
 /// Creates `path`, and fails with [`io::ErrorKind::AlreadyExists`] if it exists.
 pub(crate) fn create(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     staged(path, content, mode)?.persist_noclobber(path)?;

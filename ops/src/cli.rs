@@ -1,5 +1,6 @@
 //! The command line of `causeway`: its commands, flags and help. [`crate::command`] runs the commands.
 
+mod container;
 mod enrol;
 mod examples;
 mod files;
@@ -13,6 +14,7 @@ mod reference;
 mod remote;
 mod rollout;
 mod separated;
+mod sync;
 mod terraform;
 mod transfer;
 mod tunnel;
@@ -32,6 +34,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Par
 use self::values::number;
 use crate::output::Format;
 
+pub(crate) use container::ContainerArgs;
 pub use enrol::{AnyNodeCommand, EnrolArgs};
 pub use files::{DerperArgs, ImportCommand, MeshKeyCommand, OperatorCaCommand, Role};
 pub use fleet::{
@@ -45,6 +48,7 @@ pub use machine::{
 pub use quicpipe::{QuicpipeCommand, TokenArgs, XdpCommand};
 pub use remote::{HereCommand, MachineArg, MachineCommand, MachinesArg};
 pub use rollout::RolloutArgs;
+pub(crate) use sync::SyncArgs;
 pub use terraform::TerraformCommand;
 pub use transfer::{EndArgs, ReceiveArgs, SendArgs};
 pub(crate) use tunnel::{ExposeServiceArgs, FleetTunnelCommand, TunnelCommand};
@@ -88,6 +92,10 @@ pub struct Invocation {
 pub(crate) enum Action {
     Public(Box<Command>, Additions),
     Tunnel(TunnelCommand),
+    Container(ContainerArgs),
+    DerpmapSync(SyncArgs),
+    /// `machine here forward`: the socket to create.
+    ForwardOperator(PathBuf),
 }
 
 /// Options of [`Command`]s that are not in their public types.
@@ -112,6 +120,12 @@ impl Invocation {
         let of = |path: &[&str]| path.iter().try_fold(matches, |matches, name| matches.subcommand_matches(name));
         let action = if matches.subcommand_name().is_some_and(TunnelCommand::has_subcommand) {
             Action::Tunnel(TunnelCommand::from_arg_matches(matches)?)
+        } else if let Some(matches) = of(&["container"]) {
+            Action::Container(ContainerArgs::from_arg_matches(matches)?)
+        } else if let Some(matches) = of(&["derpmap", "sync"]) {
+            Action::DerpmapSync(SyncArgs::from_arg_matches(matches)?)
+        } else if let Some(socket) = of(&["machine", "here", "forward"]).and_then(|forward| forward.get_one::<PathBuf>("path")) {
+            Action::ForwardOperator(socket.clone())
         } else {
             let additions = Additions {
                 feature_level: of(&["cluster", "init"]).and_then(|init| init.get_one(FEATURE_LEVEL).copied()),
@@ -144,6 +158,9 @@ fn definition() -> clap::Command {
         .num_args(1..)
         .action(ArgAction::Append)
         .value_parser(clap::value_parser!(PathBuf));
+    let forward = clap::Command::new("forward")
+        .about("Give the user of sudo access to the operator socket, until standard input closes")
+        .arg(Arg::new("path").required(true).help("Socket to create").value_parser(clap::value_parser!(PathBuf)));
     let add = |command: clap::Command, name: &str, arg: &Arg| {
         command.mut_subcommands(|command| if command.get_name() == name { command.arg(arg) } else { command })
     };
@@ -151,8 +168,11 @@ fn definition() -> clap::Command {
     let root = root.mut_subcommands(|command| match command.get_name() {
         "cluster" => add(command, "init", &feature_level),
         "tx3" => add(command, "expose", &replace),
+        "derpmap" => command.subcommand(SyncArgs::augment_args(clap::Command::new("sync"))),
+        "machine" => command.mut_subcommand("here", |here| here.subcommand(&forward)),
         _ => command,
     });
+    let root = root.subcommand(ContainerArgs::augment_args(clap::Command::new("container")));
     // Not `augment_subcommands` on the root, which would replace its description.
     let tunnels = TunnelCommand::augment_subcommands(clap::Command::new("causeway"));
     help::lay_out(root.subcommands(tunnels.get_subcommands().cloned()).subcommand(man::command()))

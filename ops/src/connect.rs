@@ -213,7 +213,7 @@ fn config_file(environment: &dyn Fn(&str) -> Option<OsString>) -> Option<(PathBu
 fn read_file(environment: &dyn Fn(&str) -> Option<OsString>) -> Result<FileSettings, Failure> {
     let Some((file, required)) = config_file(environment) else { return Ok(FileSettings::default()) };
     match text::read(&file) {
-        Ok(text) => toml::from_str(&text).map_err(|error| Failure::Usage(format!("{}: {error}", file.display()))),
+        Ok(text) => text::parse_toml(&text).map_err(|error| Failure::Usage(format!("{}: {error}", file.display()))),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound && !required => Ok(FileSettings::default()),
         Err(error) => Err(Failure::Usage(format!("{}: {error}", file.display()))),
     }

@@ -22,6 +22,7 @@ pub mod machine;
 pub mod operator;
 pub mod output;
 mod platform;
+mod tailscale;
 pub mod text;
 
 /// The release, and the commit it was built from if that is known, such as `0.1.0+96b31bc`; `-dirty` behind it: with changes.

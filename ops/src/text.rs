@@ -4,8 +4,9 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use anyhow::Context;
-use causeway_proto::text::{decode, pem};
+use causeway_proto::text::{decode, lookalike_hint, pem};
 use rustls_pki_types::pem::PemObject;
+use serde::de::DeserializeOwned;
 
 /// Reads a text file.
 ///
@@ -27,6 +28,14 @@ pub fn read_stdin(length_max: usize) -> io::Result<String> {
 
 fn text_of(bytes: &[u8]) -> io::Result<String> {
     decode(bytes).map(|text| text.into_owned()).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+}
+
+/// Parses TOML. The error names a character that only looks like a quote or a space.
+pub(crate) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    toml::from_str(text).map_err(|error| {
+        let hint = error.span().and_then(|span| lookalike_hint(text, span.start));
+        [error.to_string().trim_end().to_owned()].into_iter().chain(hint).collect::<Vec<_>>().join("\n")
+    })
 }
 
 /// Reads all that a PEM file holds of one kind; `what` says what is wanted.
@@ -59,6 +68,9 @@ mod tests {
         assert_eq!(read(&save(b"\xff\xfea\0")).expect("text"), "a");
         let error = read(&save(b"K\xf6ln")).expect_err("a code page").to_string();
         assert!(error.contains("line 1") && error.contains("save the file as UTF-8"), "{error}");
+
+        let error = parse_toml::<toml::Table>("a = 1\nb =\u{a0}2\n").expect_err("a no-break space");
+        assert!(error.contains("line 2 contains a non-ASCII space (U+00A0)"), "{error}");
 
         let (_, made) = crate::ca::Authority::new("test", 1).expect("a CA");
         let wide: Vec<u8> = format!("\u{feff}{}", made.certificate_pem).encode_utf16().flat_map(u16::to_le_bytes).collect();

@@ -88,6 +88,15 @@ causeway derpmap settings > map.toml
 causeway derpmap apply map.toml --dry-run
 causeway derpmap apply map.toml"
         }
+        "derpmap sync" => {
+            r"
+# Keep Headscale's file current
+causeway derpmap sync --from https://fra-1.relay.example/derpmap \
+  --headscale /etc/headscale/derp/causeway.yaml --watch
+
+# Preview the change to a tailnet policy
+causeway derpmap sync --tailscale --dry-run"
+        }
         "derpmap check" => "causeway derpmap check derpmap.json",
         "rollout" => {
             r"

@@ -147,14 +147,14 @@ pub enum NodeCommand {
     /// A drain takes the fleet's maintenance lease, which allows at most one node per region, and one voter, to be out
     /// of service at a time.
     Drain {
-        /// Name or ID of the node; only voters forward an unsigned request to another node.
+        /// Name or ID of the node, or `.` for the connected one; only voters forward an unsigned request to another node.
         node: String,
         #[command(flatten)]
         how: DrainArgs,
     },
     /// Let a drained node accept clients again.
     Undrain {
-        /// Name or ID of the node; only voters forward an unsigned request to another node.
+        /// Name or ID of the node, or `.` for the connected one; only voters forward an unsigned request to another node.
         node: String,
     },
     /// Remove a failed or compromised node permanently.

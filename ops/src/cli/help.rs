@@ -11,7 +11,7 @@ const WIDTH_MAX: usize = 100;
 /// The top-level commands by group, in the order of the help.
 pub(super) const GROUPS: [(&str, &[&str]); 5] = [
     ("Operate a fleet", &["cluster", "node", "region", "presence", "derpmap", "tunnel", "rollout", "raft", "trace", "ping"]),
-    ("Provision nodes", &["import", "mesh-key", "operator-ca", "machine", "local", "terraform"]),
+    ("Provision nodes", &["import", "container", "mesh-key", "operator-ca", "machine", "local", "terraform"]),
     ("Tunnels and files", &["login", "expose", "connect", "send", "receive", "tx3", "turbo", "quicpipe"]),
     ("Try Causeway", &["demo", "dev"]),
     ("Other commands", &["completion", "version"]),
@@ -35,7 +35,7 @@ pub(super) const NOTES: [&str; 2] = [
 fn connection_options(path: &str) -> Option<&'static [&'static str]> {
     Some(match path {
         "node enrol" | "derpmap check" | "tx3 digest" | "tx3 import-config" | "turbo id" | "quicpipe token" => &[],
-        "dev" | "demo" | "local" | "machine" | "operator-ca" | "mesh-key" | "terraform" | "import" => &[],
+        "dev" | "demo" | "local" | "machine" | "operator-ca" | "mesh-key" | "terraform" | "import" | "container" => &[],
         "version" | "completion" | "man" | "login" | "expose" => &[],
         "receive" | "connect" | "tx3 connect" | "turbo connect" => TIMEOUT,
         "local leave" | "local rollout" | "machine rollout" => SIGNING,

@@ -1,6 +1,8 @@
 //! `causeway derpmap`: the fleet's DERP map, how it is made, and a judgement of any map.
 
 pub(super) mod settings;
+mod source;
+pub(super) mod sync;
 
 use std::io::{self, Read};
 use std::path::Path;

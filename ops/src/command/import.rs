@@ -33,8 +33,8 @@ struct Report<'a> {
 /// Imports.
 ///
 /// # Errors
-/// [`Failure::Usage`] for flags that contradict themselves or that no node does; otherwise if a file cannot be written, or `causewayd`
-/// does not take the configuration. Nothing is left behind then.
+/// [`Failure::Usage`] for flags that contradict themselves or that no node does, or if `causewayd` rejects the result; otherwise if
+/// a file cannot be written. Nothing is left behind then.
 pub fn run(command: ImportCommand, output: &mut Output<'_>) -> Result<(), Failure> {
     let ImportCommand::Derper(args) = command;
     let flags = Flags::parse(&args.flags).map_err(Failure::Usage)?;
@@ -114,13 +114,14 @@ fn causewayd() -> Result<PathBuf, Failure> {
 }
 
 /// Lets `causewayd` say whether it would start from it.
-fn check(config: &Path) -> anyhow::Result<()> {
+fn check(config: &Path) -> Result<(), Failure> {
     let program: PathBuf = causewayd()?;
     let mut command = Command::new(&program);
     command.arg("--check").arg("--config").arg(config).stdin(Stdio::null());
     let checked = command.output().with_context(|| format!("failed to run {}", program.display()))?;
     if !checked.status.success() {
-        anyhow::bail!("causewayd rejects the configuration: {}", String::from_utf8_lossy(&checked.stderr).trim_end());
+        let why = String::from_utf8_lossy(&checked.stderr);
+        return Err(Failure::Usage(format!("causewayd rejects the configuration: {}", why.trim_end())));
     }
     Ok(())
 }

@@ -1,14 +1,14 @@
 //! `causeway machine`: nodes on machines that are reached by SSH, as Terraform's targets for machines and clouds want them.
 
 #[cfg(target_os = "linux")]
-mod here;
+pub(super) mod here;
 
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
 use causeway_proto::enrolment::Nonce;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::derpmap::settings::MapSettings;
 use super::enrol::{Secrets, enrol};
@@ -21,6 +21,7 @@ use crate::drain::whole_ms;
 use crate::failure::Failure;
 use crate::fleet::health::{self, Init};
 use crate::fleet::layout::make_private_dir;
+use crate::fleet::release::Release;
 use crate::fleet::{members, mesh_key};
 use crate::machine::fleet::{Fleet, Status};
 use crate::machine::spec::{Machine, NodeWanted, Wanted, parse};
@@ -29,6 +30,8 @@ use crate::output::{News, Output, Table, yes_no};
 
 /// Between tries to reach a machine that shall go.
 const REACH_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the last attempt to reach a new machine may overrun `--wait`, so that it can report its own error.
+const ATTEMPT_GRACE: Duration = Duration::from_secs(30);
 /// Between looks whether the fleet is healthy.
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -143,7 +146,7 @@ async fn install(machine: &Machine, node: &NodeWanted, wait: Duration) -> Result
     };
     let nonce = Nonce::from_typed(&std::env::var(NONCE_VARIABLE).unwrap_or_default());
     let nonce = nonce.map_err(|error| Failure::Usage(format!("{NONCE_VARIABLE}: expected the machine's nonce: {error}")))?;
-    let ssh = booted(machine, &nonce, wait).await?;
+    let ssh = booted(machine, &nonce, node.release.as_ref(), wait).await?;
     // The mesh key comes last, so that the node joins as what it shall be.
     equip(&ssh, &wanted).await?;
     enrol(&machine.name, mesh_port, &Secrets { nonce, key, next: None }, wait).await?;
@@ -151,10 +154,20 @@ async fn install(machine: &Machine, node: &NodeWanted, wait: Duration) -> Result
 }
 
 /// The way to a new machine of a cloud, once its first boot is over.
-async fn booted<'a>(machine: &'a Machine, nonce: &Nonce, wait: Duration) -> Result<Ssh<'a>, Failure> {
+async fn booted<'a>(machine: &'a Machine, nonce: &Nonce, release: Option<&Release>, wait: Duration) -> Result<Ssh<'a>, Failure> {
     let (deadline, mut news) = (Instant::now() + wait, News::default());
     loop {
-        match Ssh::to_newborn(machine, nonce).await {
+        let attempt = async {
+            Ssh::complete_first_boot(machine, release).await?;
+            Ssh::to_newborn(machine, nonce).await
+        };
+        let late = || {
+            Failure::Unreachable(format!(
+                "{}: the first boot did not finish in time; see /var/log/cloud-init-output.log there",
+                machine.name
+            ))
+        };
+        match timeout_at(deadline + ATTEMPT_GRACE, attempt).await.unwrap_or_else(|_| Err(late())) {
             Err(Failure::Unreachable(why)) if Instant::now() < deadline => {
                 news.tell(format!("waiting for {why}"));
                 sleep(REACH_INTERVAL).await;

@@ -4,6 +4,8 @@ mod byte_stream;
 pub mod cluster;
 pub mod completion;
 #[cfg(target_os = "linux")]
+mod container;
+#[cfg(target_os = "linux")]
 pub mod demo;
 pub mod derpmap;
 #[cfg(target_os = "linux")]
@@ -62,6 +64,13 @@ pub async fn invoke(Invocation { global, action }: Invocation, out: &mut dyn Wri
     let (command, Additions { feature_level, replace, more_files }) = match action {
         Action::Public(command, additions) => (*command, additions),
         Action::Tunnel(command) => return tunnel::run(command, &settings, output).await,
+        Action::DerpmapSync(args) => return derpmap::sync::run(&args, &settings, output).await,
+        #[cfg(target_os = "linux")]
+        Action::Container(args) => return container::run(&args.arguments),
+        #[cfg(target_os = "linux")]
+        Action::ForwardOperator(socket) => return Ok(machine::here::forward_operator(&socket, output).await?),
+        #[cfg(not(target_os = "linux"))]
+        Action::Container(_) | Action::ForwardOperator(_) => return Err(needs_linux()),
     };
     match command {
         #[cfg(target_os = "linux")]

@@ -11,7 +11,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::{Names, drain, node_id_text, note};
 use crate::cli::{DrainArgs, LeaveArgs, NodeCommand, RegionCommand};
-use crate::connect::Settings;
+use crate::connect::{Operator, Settings};
 use crate::failure::Failure;
 use crate::output::{Output, Table, count, milliseconds, yes_no};
 
@@ -334,12 +334,12 @@ pub async fn run(command: NodeCommand, settings: &Settings, output: &mut Output<
             }
         }
         NodeCommand::Drain { node, how } => {
-            let record = names.find(&node)?.node.clone().unwrap_or_default();
+            let record = record_of(&node, &names, &mut operator).await?;
             let (status, cut_streams) = drain::drain(&mut operator, &record, how).await?;
             drain::print(&record.name, &status, cut_streams, output)
         }
         NodeCommand::Undrain { node } => {
-            let record = names.find(&node)?.node.clone().unwrap_or_default();
+            let record = record_of(&node, &names, &mut operator).await?;
             drain::print(&record.name, operator.undrain(NodeId(record.node_id)).await?.get_ref(), 0, output)
         }
         NodeCommand::Evict { node, even_if_alive, lose_quorum } => {
@@ -365,6 +365,16 @@ pub async fn run(command: NodeCommand, settings: &Settings, output: &mut Output<
             Ok(output.one(&view, || view.text())?)
         }
     }
+}
+
+/// The node with this name or ID, or the connected node for `.`.
+async fn record_of(node: &str, names: &Names, operator: &mut Operator) -> Result<v1::NodeRecord, Failure> {
+    let record = if node == "." {
+        operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().node
+    } else {
+        names.find(node)?.node.clone()
+    };
+    Ok(record.unwrap_or_default())
 }
 
 /// Asks on the terminal whether to evict a running node. Any answer but yes fails.

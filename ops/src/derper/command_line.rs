@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use super::image;
+use super::mappings::Mappings;
+
 /// What stands before the command in a unit file.
 const UNIT_KEY: &str = "ExecStart=";
 
@@ -28,7 +31,23 @@ impl Pasted {
     /// # Errors
     /// A container's image sets the flags, and only it knows how.
     pub fn read(pasted: &[String]) -> Result<Self, String> {
-        let mut read = Self::default();
+        Reader::read(pasted, BTreeMap::new()).map(|Reader { flags, variables, .. }| Self { flags, variables })
+    }
+}
+
+/// [`Pasted`], and what a paste says about a container.
+#[derive(Debug, Default)]
+pub(super) struct Reader {
+    pub(super) flags: Vec<String>,
+    pub(super) variables: BTreeMap<String, String>,
+    pub(super) mappings: Mappings,
+    /// There is no command, so the flags are those that a derper image derives from its variables.
+    pub(super) is_from_image: bool,
+}
+
+impl Reader {
+    pub(super) fn read(pasted: &[String], variables: BTreeMap<String, String>) -> Result<Self, String> {
+        let mut read = Self { variables, ..Self::default() };
         let mut words = match pasted {
             [text] if text.contains(char::is_whitespace) => read.command_in(text),
             words => words.iter().map(|word| word.replace(is_typographic_quote, "")).collect(),
@@ -37,7 +56,15 @@ impl Pasted {
             read.leave_out_container(&mut words)?;
             read.leave_out_program(&mut words);
         }
-        read.flags = words.iter().flat_map(|word| read.filled_in(word)).map(|word| with_plain_dash(&word)).collect();
+        if image::is_configured(&read.variables) {
+            image::add_defaults(&mut read.variables);
+            read.is_from_image = words.is_empty();
+        }
+        read.flags = if read.is_from_image {
+            image::flags(&read.variables)
+        } else {
+            words.iter().flat_map(|word| read.filled_in(word)).map(|word| with_plain_dash(&word)).collect()
+        };
         Ok(read)
     }
 
@@ -52,7 +79,8 @@ impl Pasted {
         }
         let lines = || text.lines().filter(|line| !line.trim_start().starts_with(['#', ';']));
         let has_key = lines().any(|line| after_key(line.trim()).is_some());
-        let (mut words, mut key_indent) = (Vec::new(), None);
+        let is_compose = lines().any(|line| line.trim().starts_with("image:"));
+        let (mut words, mut key_indent, mut list) = (Vec::new(), None, "");
         for line in lines() {
             let (bare, indent) = (line.trim(), line.len() - line.trim_start().len());
             if let Some(rest) = after_key(bare) {
@@ -65,8 +93,23 @@ impl Pasted {
                 continue;
             }
             key_indent = key_indent.filter(|key| indent > *key || indent == *key && bare.starts_with("- "));
-            let bare = bare.strip_prefix("- ").unwrap_or(bare);
-            if !self.set(bare) && (key_indent.is_some() || !has_key) {
+            let item = bare.strip_prefix("- ");
+            let items = match (item, bare.split_once(':')) {
+                (Some(item), _) => item,
+                (None, Some((key, inline))) => {
+                    list = key;
+                    inline.trim()
+                }
+                (None, None) => "",
+            };
+            if is_compose && matches!(list, "ports" | "volumes") {
+                split(items)
+                    .iter()
+                    .take(if item.is_some() { 1 } else { usize::MAX })
+                    .for_each(|item| self.mappings.add(list, item));
+            }
+            let bare = item.unwrap_or(bare);
+            if !self.set(bare) && (key_indent.is_some() || !(has_key || is_compose)) {
                 words.extend(split(bare));
             }
         }
@@ -101,16 +144,21 @@ impl Pasted {
             let stands_alone =
                 is_switch || option.contains('=') && letters.is_none() || CONTAINER_SWITCHES.contains(&option.as_str());
             let taken: Vec<String> = words.drain(..words.len().min(if stands_alone { 1 } else { 2 })).collect();
-            let of_environment = match &taken[..] {
-                [name, value] if matches!(name.as_str(), "-e" | "--env") => Some(value.as_str()),
-                [one] => one.strip_prefix("--env="),
+            let option = match &taken[..] {
+                [name, value] => Some((name.as_str(), value.as_str())),
+                [one] => one.split_once('='),
                 _ => None,
             };
-            self.variables.extend(of_environment.and_then(assignment));
+            match option {
+                Some(("-e" | "--env", value)) => self.variables.extend(assignment(value)),
+                Some(("-p" | "--publish", value)) => self.mappings.add("ports", value),
+                Some(("-v" | "--volume" | "--mount", value)) => self.mappings.add("volumes", value),
+                _ => {}
+            }
         }
         // The image.
         words.drain(..words.len().min(1));
-        if words.is_empty() {
+        if words.is_empty() && !image::is_configured(&self.variables) {
             return Err(
                 "derper's flags are set by the container image: pass the flags that it runs with; `docker top CONTAINER -o \
                  args` prints them"
@@ -278,7 +326,7 @@ mod tests {
                 "{pasted}"
             );
         }
-        let image = Pasted::read(&["docker run -d -e DERP_DOMAIN=relay.test x/derper".to_owned()]).expect_err("no flags");
+        let image = Pasted::read(&["docker run -d -e DOMAIN=relay.test x/derper".to_owned()]).expect_err("no flags");
         assert!(image.contains("docker top"), "{image}");
     }
 

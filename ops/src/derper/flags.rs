@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::command_line::Pasted;
+use super::command_line::Reader;
+use super::mappings::Mappings;
 
 /// What a flag takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,8 +36,8 @@ const fn flag(name: &'static str, kind: Kind, default: &'static str) -> Flag {
     Flag { name, kind, default }
 }
 
-/// All flags, as of derper 1.102.
-pub const FLAGS: [Flag; 34] = [
+/// All flags, as of derper 1.106, and `-unpublished-bootstrap-dns-names` of earlier releases.
+pub const FLAGS: [Flag; 36] = [
     flag("a", Kind::Text, ":443"),
     flag("accept-connection-burst", Kind::Int, "9223372036854775807"),
     flag("accept-connection-limit", Kind::Float, "+Inf"),
@@ -51,6 +52,7 @@ pub const FLAGS: [Flag; 34] = [
     flag("certmode", Kind::Text, "letsencrypt"),
     flag("derp", Kind::Bool, "true"),
     flag("dev", Kind::Bool, "false"),
+    flag("disallow-app-names", Kind::Text, ""),
     flag("home", Kind::Text, ""),
     flag("hostname", Kind::Text, "derp.tailscale.com"),
     flag("http-port", Kind::Int, "80"),
@@ -64,6 +66,7 @@ pub const FLAGS: [Flag; 34] = [
     flag("stun", Kind::Bool, "true"),
     flag("stun-port", Kind::Int, "3478"),
     flag("tcp-keepalive-time", Kind::Duration, "10m0s"),
+    flag("tcp-save-syn", Kind::Bool, "false"),
     flag("tcp-user-timeout", Kind::Duration, "15s"),
     flag("tcp-write-timeout", Kind::Duration, "2s"),
     flag("unpublished-bootstrap-dns-names", Kind::Text, ""),
@@ -90,7 +93,12 @@ pub const VARIABLES: [&str; 9] = [
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Flags {
     given: BTreeMap<&'static str, String>,
-    variables: BTreeMap<String, String>,
+    pub(super) variables: BTreeMap<String, String>,
+    pub(super) mappings: Mappings,
+    /// The flags come from the `DERP_*` variables of a derper image.
+    pub(super) is_from_image: bool,
+    /// The node replaces derper inside its container, as an unprivileged user.
+    pub(super) is_in_container: bool,
 }
 
 impl Flags {
@@ -99,8 +107,17 @@ impl Flags {
     /// # Errors
     /// A sentence naming the argument that derper would refuse.
     pub fn parse(arguments: &[String]) -> Result<Self, String> {
+        Self::parse_with(arguments, BTreeMap::new())
+    }
+
+    /// Parses the arguments and the environment of the container that this process runs in.
+    pub(crate) fn of_container(arguments: &[String], variables: BTreeMap<String, String>) -> Result<Self, String> {
+        Ok(Self { is_in_container: true, ..Self::parse_with(arguments, variables)? })
+    }
+
+    fn parse_with(arguments: &[String], variables: BTreeMap<String, String>) -> Result<Self, String> {
         let mut given = BTreeMap::new();
-        let Pasted { flags, variables } = Pasted::read(arguments)?;
+        let Reader { flags, variables, mappings, is_from_image } = Reader::read(arguments, variables)?;
         let mut arguments = flags.iter();
         while let Some(argument) = arguments.next() {
             if argument.starts_with('$') {
@@ -130,7 +147,7 @@ impl Flags {
             }
             given.insert(flag.name, value);
         }
-        Ok(Self { given, variables })
+        Ok(Self { given, variables, mappings, is_from_image, is_in_container: false })
     }
 
     /// A variable that was set beside the command line.

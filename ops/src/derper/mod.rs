@@ -6,6 +6,8 @@
 pub mod command_line;
 pub mod convert;
 pub mod flags;
+pub(crate) mod image;
+mod mappings;
 
 pub use convert::{Fate, Imported, Note, Options, Secret};
 pub use flags::{FLAGS, Flags, VARIABLES};

@@ -9,13 +9,17 @@ if [ -n "$url" ]; then
 else
     cat >"$dir/$name"
 fi
-if ! echo "$sha256  $dir/$name" | sha256sum --status -c -; then
-    echo "$name has the SHA-256 $(sha256sum "$dir/$name" | cut -d' ' -f1), expected $sha256" >&2
+actual=$(sha256sum <"$dir/$name" | cut -d' ' -f1)
+if [ "$actual" != "$(echo "$sha256" | tr A-F a-f)" ]; then
+    echo "$name has the SHA-256 $actual, expected $sha256" >&2
     exit 1
 fi
 case $bin:$name in
 /usr/bin:*.deb)
-    DEBIAN_FRONTEND=noninteractive dpkg --force-confold -i "$dir/$name" >&2
+    # Unlike dpkg, apt waits for the lock that unattended upgrades hold. It reads the file as a user of its own.
+    chmod a+rX "$dir" "$dir/$name"
+    DEBIAN_FRONTEND=noninteractive apt-get install --yes --reinstall --allow-downgrades --allow-change-held-packages \
+        --no-install-recommends -o DPkg::Lock::Timeout=300 -o Dpkg::Options::=--force-confold "$dir/$name" >&2
     exit
     ;;
 *.deb) dpkg-deb --extract "$dir/$name" "$dir" ;;

@@ -1,6 +1,7 @@
 //! Processes known by more than a number: pids are reused, so a process is its pid, its start time and the machine's boot.
 //!
 //! Signals and waiting go through a pid descriptor, opened before the identity is checked: what is signalled is what was checked.
+//! Where the kernel offers none, the pid is used right after the check.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -12,7 +13,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -97,17 +98,25 @@ impl Identity {
         boot_id().is_ok_and(|boot| boot == self.boot_id).then_some(stat.state)
     }
 
-    /// A handle on the process, or `None` if it has ended.
+    /// A handle on the process. Linux before 5.3 has none, and some containers filter the call.
     fn open(&self) -> Option<OwnedFd> {
-        let pid = Pid::from_raw(i32::try_from(self.pid).ok()?)?;
-        let descriptor = pidfd_open(pid, PidfdFlags::NONBLOCK).ok()?;
-        self.state().map(|_| descriptor)
+        pidfd_open(self.raw_pid()?, PidfdFlags::empty()).ok()
+    }
+
+    fn raw_pid(&self) -> Option<Pid> {
+        Pid::from_raw(i32::try_from(self.pid).ok()?)
     }
 
     /// Sends a signal; returns whether the process was there to get it.
     #[must_use]
     pub fn signal(&self, signal: Signal) -> bool {
-        self.open().is_some_and(|descriptor| self.is_alive() && pidfd_send_signal(descriptor, signal).is_ok())
+        self.signal_by(self.open(), signal)
+    }
+
+    fn signal_by(&self, descriptor: Option<OwnedFd>, signal: Signal) -> bool {
+        let by_descriptor = || descriptor.is_some_and(|descriptor| pidfd_send_signal(descriptor, signal).is_ok());
+        let by_pid = || self.is_alive() && self.raw_pid().is_some_and(|pid| kill_process(pid, signal).is_ok());
+        self.is_alive() && (by_descriptor() || by_pid())
     }
 
     /// Waits until the process has ended.
@@ -115,11 +124,21 @@ impl Identity {
     /// # Cancel safety
     /// Safe: nothing is consumed.
     pub async fn ended(&self) {
-        let Some(descriptor) = self.open() else { return };
+        self.ended_by(self.open()).await;
+    }
+
+    async fn ended_by(&self, descriptor: Option<OwnedFd>) {
         // A pid descriptor becomes readable when its process ends, parent or not.
         #[expect(deprecated, reason = "its successor is unsafe for types that may swap their descriptor; an OwnedFd cannot")]
-        let Ok(descriptor) = AsyncFd::with_interest(descriptor, Interest::READABLE) else { return };
-        drop(descriptor.readable().await);
+        let descriptor = descriptor.and_then(|descriptor| AsyncFd::with_interest(descriptor, Interest::READABLE).ok());
+        match descriptor.filter(|_| self.state().is_some()) {
+            Some(descriptor) => drop(descriptor.readable().await),
+            None => {
+                while self.is_alive() {
+                    tokio::time::sleep(super::node::POLL_INTERVAL).await;
+                }
+            }
+        }
     }
 
     /// Asks the process to end (SIGTERM), kills it if it takes longer than `grace`; returns how it went.
@@ -257,5 +276,16 @@ mod tests {
         assert!(identity.is_alive());
         child.kill().expect("killed");
         child.wait().expect("reaped");
+    }
+
+    #[tokio::test]
+    async fn a_process_is_stopped_without_a_pid_descriptor() {
+        let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().expect("started");
+        let process = Identity::of(child.id()).expect("running");
+        assert!(futures::FutureExt::now_or_never(process.ended_by(None)).is_none());
+        assert!(process.signal_by(None, Signal::KILL));
+        process.ended_by(None).await;
+        assert!(!process.signal_by(None, Signal::KILL));
+        child.wait().expect("ended");
     }
 }

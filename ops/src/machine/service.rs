@@ -12,10 +12,17 @@ use crate::fleet::layout::{make_private_dir, remove_dir, remove_file, write_atom
 use crate::fleet::process::{Identity, STOP_GRACE, detached, launch};
 use crate::fleet::ready::NodeReady;
 use crate::fleet::supervisor::{self, Post, SUPERVISOR_GRACE};
+use crate::platform;
 
 const NAME: &str = "causeway";
 const UNIT: &str = include_str!("../../systemd/causeway.service");
-const ACCOUNT: &str = include_str!("../../systemd/causeway.sysusers");
+/// What a package installs besides its unit, and where it goes without a package.
+const SYSTEM_FILES: [(&str, &str); 3] = [
+    (OWN_ACCOUNT, include_str!("../../systemd/causeway.sysusers")),
+    ("/etc/modules-load.d/causeway.conf", include_str!("../../systemd/causeway.modules")),
+    ("/etc/sysctl.d/50-causeway.conf", include_str!("../../systemd/causeway.sysctl")),
+];
+const TUNE: &str = include_str!("../../systemd/tune");
 /// Where a package has its unit.
 const PACKAGED_UNIT: &str = "/usr/lib/systemd/system/causeway.service";
 const OWN_UNIT: &str = "/etc/systemd/system/causeway.service";
@@ -80,8 +87,11 @@ impl Service {
         if self == Self::Systemd {
             if !Path::new(PACKAGED_UNIT).exists() {
                 write_atomically(Path::new(OWN_UNIT), UNIT, 0o644)?;
-                std::fs::create_dir_all("/etc/sysusers.d")?;
-                write_atomically(Path::new(OWN_ACCOUNT), ACCOUNT, 0o644)?;
+                for (path, text) in SYSTEM_FILES.map(|(path, text)| (Path::new(path), text)) {
+                    std::fs::create_dir_all(platform::parent(path))?;
+                    write_atomically(path, text, 0o644)?;
+                }
+                succeed("sh", &["-c", TUNE]).await?;
                 succeed("systemd-sysusers", &[OWN_ACCOUNT]).await?;
                 succeed("systemctl", &["daemon-reload"]).await?;
             }
@@ -133,7 +143,7 @@ impl Service {
         if self == Self::Systemd && Path::new(OWN_UNIT).exists() {
             succeed("systemctl", &["disable", "--quiet", NAME]).await?;
             remove_file(Path::new(OWN_UNIT))?;
-            remove_file(Path::new(OWN_ACCOUNT))?;
+            SYSTEM_FILES.iter().try_for_each(|(path, _)| remove_file(Path::new(path)))?;
             succeed("systemctl", &["daemon-reload"]).await?;
             succeed("userdel", &[NAME]).await?;
         }

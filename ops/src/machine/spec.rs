@@ -31,7 +31,7 @@ pub struct Access {
     /// Its SSH port.
     #[serde(default = "default_port")]
     pub port: u16,
-    /// Who has the rights of root there.
+    /// Root, or a user with passwordless sudo.
     #[serde(default = "default_user")]
     pub user: String,
     /// The machine's public key. No other one is talked to.

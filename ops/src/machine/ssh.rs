@@ -3,14 +3,12 @@
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use causeway_proto::enrolment::Nonce;
 use tempfile::TempDir;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
-use tokio::time::sleep;
 
 use super::spec::{HostKey, Machine, Settled, Wanted};
 use super::voucher::Voucher;
@@ -26,8 +24,10 @@ const NO_WAY: i32 = 255;
 const NO_PROGRAM: i32 = 127;
 /// How long a machine may take to answer.
 const CONNECT_SECONDS: u32 = 10;
-/// Between looks whether the way to an operator socket is open.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Runs its arguments as root. The inner shell keeps the exit code of a missing program, which sudo would turn into 1.
+const AS_ROOT: &str = r#"[ "$(id -u)" = 0 ] || set -- sudo -n sh -c 'exec "$@"' sh "$@"; exec "$@""#;
+const FIRST_BOOT: &str = include_str!("first-boot.sh");
 
 /// What a command on a machine reads.
 enum Input<'a> {
@@ -132,12 +132,41 @@ impl<'a> Ssh<'a> {
         command
     }
 
+    /// The command line that runs `arguments` as root, for the remote shell.
+    fn as_root(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        let wrapper: &[&str] = if self.machine.ssh.user == "root" { &[] } else { &["sh", "-c", AS_ROOT, "sh"] };
+        shlex::try_join(wrapper.iter().chain(arguments).copied()).map_err(|error| anyhow!("{arguments:?}: {error}"))
+    }
+
+    /// Whether the user that logs in is not root.
+    async fn needs_sudo(&self) -> Result<bool, Failure> {
+        Ok(self.machine.ssh.user != "root"
+            && self.run(&["sh", "-c", "echo $SUDO_UID"], Input::Nothing).await?.is_some_and(|uid| !uid.trim().is_empty()))
+    }
+
+    /// Completes the first boot of a cloud machine: installs `release`, or else reruns the installation of its first-boot data.
+    ///
+    /// The host key is not verified yet, so this sends nothing but the release, and its result is not trusted.
+    pub(crate) async fn complete_first_boot(machine: &'a Machine, release: Option<&Release>) -> Result<(), Failure> {
+        machine.check()?;
+        let ssh = Self::with_key(machine, None)?;
+        let step = async |step: &str| ssh.run(&["sh", "-c", FIRST_BOOT, "sh", step, &machine.name], Input::Nothing).await;
+        if step("wait").await?.is_some_and(|state| state.trim() == "complete") {
+            return Ok(());
+        }
+        match release {
+            Some(release) => {
+                ssh.install(release).await?;
+                step("activate").await.map(drop)
+            }
+            None => step("install").await.map(drop),
+        }
+    }
+
     /// Runs a command there, and returns what it prints; `None` if there is no such program.
     async fn run(&self, arguments: &[&str], input: Input<'_>) -> Result<Option<String>, Failure> {
-        // The shell there takes it apart again.
-        let typed = shlex::try_join(arguments.iter().copied()).map_err(|error| anyhow!("{arguments:?}: {error}"))?;
         let mut command = self.command();
-        command.args(["--", &self.machine.ssh.host, &typed]);
+        command.args(["--", &self.machine.ssh.host, &self.as_root(arguments)?]);
         let (stdin, text) = match input {
             Input::Nothing => (Stdio::piped(), None),
             Input::Text(text) => (Stdio::piped(), Some(text)),
@@ -161,6 +190,9 @@ impl<'a> Ssh<'a> {
             Some(0) => Ok(Some(String::from_utf8_lossy(&ended.stdout).into_owned())),
             Some(NO_PROGRAM) => Ok(None),
             Some(NO_WAY) => Err(Failure::Unreachable(format!("{name}: SSH connection to {host} failed: {said}"))),
+            _ if said.starts_with("sudo:") => {
+                Err(Failure::Failed(anyhow!("{name}: {said}: the user `{}` needs passwordless sudo", self.machine.ssh.user)))
+            }
             _ => Err(Failure::Failed(anyhow!("{name}: {}", said.trim_start_matches("causeway: ")))),
         }
     }
@@ -210,18 +242,23 @@ impl<'a> Ssh<'a> {
     /// [`Failure::Unreachable`] if the machine does not answer.
     pub async fn operator(self) -> Result<Tunnel, Failure> {
         let socket = self.dir.path().join("operator.sock");
+        // sshd opens the remote socket as the user, who may not open the node's own.
+        let forwarded = format!("/run/causeway-operator-{:016x}.sock", rand::random::<u64>());
+        let (remote_socket, remote_command) = if self.needs_sudo().await? {
+            (forwarded.as_str(), self.as_root(&["/usr/bin/causeway", "machine", "here", "forward", &forwarded])?)
+        } else {
+            (DEFAULT_SOCKET, "echo && exec cat".to_owned())
+        };
         let mut command = self.command();
-        command.args(["-o", "ExitOnForwardFailure=yes", "-L", &format!("{}:{DEFAULT_SOCKET}", socket.display())]);
+        command.args(["-o", "ExitOnForwardFailure=yes", "-L", &format!("{}:{remote_socket}", socket.display())]);
         // It ends with its standard input, so also if this program is killed.
-        let mut ssh =
-            command.args(["--", &self.machine.ssh.host, "cat"]).stdin(Stdio::piped()).spawn().context("failed to run ssh")?;
-        while !socket.exists() {
-            if ssh.try_wait().context("ssh")?.is_some() {
-                let said = ssh.wait_with_output().await.context("ssh")?.stderr;
-                let said = String::from_utf8_lossy(&said).trim().to_owned();
-                return Err(Failure::Unreachable(format!("{}: SSH connection failed: {said}", self.machine.name)));
-            }
-            sleep(LOOK_INTERVAL).await;
+        command.args(["--", &self.machine.ssh.host, &remote_command]).stdin(Stdio::piped());
+        let mut ssh = command.spawn().context("failed to run ssh")?;
+        // Both commands print a line once the remote socket exists. ssh binds the local one before it runs them.
+        if ssh.stdout.as_mut().context("ssh has no output")?.read_u8().await.is_err() {
+            let said = ssh.wait_with_output().await.context("ssh")?.stderr;
+            let said = String::from_utf8_lossy(&said).trim().to_owned();
+            return Err(Failure::Unreachable(format!("{}: SSH connection failed: {said}", self.machine.name)));
         }
         Ok(Tunnel { socket, _ssh: ssh, _dir: self.dir })
     }

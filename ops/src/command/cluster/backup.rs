@@ -115,7 +115,7 @@ pub(super) async fn restore(file: &Path, settings: &Settings, output: &mut Outpu
     let name = file.display();
     let wrong = |why: String| Failure::Usage(format!("{name}: {why}"));
     let text = text::read(file).map_err(|error| Failure::NotFound(format!("{name}: {error}")))?;
-    let backup: Backup = toml::from_str(&text).map_err(|error| wrong(error.to_string().trim_end().to_owned()))?;
+    let backup: Backup = text::parse_toml(&text).map_err(wrong)?;
     if backup.version != VERSION {
         return Err(wrong(format!("unsupported backup version {}: this release reads version {VERSION}", backup.version)));
     }

@@ -99,7 +99,7 @@ impl MapSettings {
     /// # Errors
     /// Naming line or field.
     pub(in crate::command) fn parse(text: &str) -> Result<Self, String> {
-        let settings: Self = toml::from_str(text).map_err(|error| error.to_string().trim_end().to_owned())?;
+        let settings: Self = crate::text::parse_toml(text)?;
         settings.checked()
     }
 

@@ -1,11 +1,18 @@
 //! `causeway machine here`: what the other subcommands run on the machine itself.
 
+use std::os::unix::fs::chown;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use futures::StreamExt;
+use rustix::fs::Mode;
+use tokio::net::{UnixListener, UnixStream};
+use tokio_stream::wrappers::UnixListenerStream;
 
 use crate::cli::HereCommand;
 use crate::command::drain;
+use crate::command::signals::stop_requested;
 use crate::command::stdio::standard_input;
 use crate::connect::{DEFAULT_SOCKET, Settings};
 use crate::machine::spec::{Settled, Wanted};
@@ -42,4 +49,28 @@ pub(super) async fn run(command: HereCommand, settings: &Settings, output: &mut 
         HereCommand::Remove => host::remove().await,
         HereCommand::Supervise => service::supervise().await,
     }
+}
+
+/// Forwards `socket`, which only the user of sudo can open, to the operator socket. Prints a line once it listens.
+pub(in crate::command) async fn forward_operator(socket: &Path, output: &mut Output<'_>) -> anyhow::Result<()> {
+    let user =
+        std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok()).context("SUDO_UID is not set: run this with sudo")?;
+    let (mut input, stop) = (standard_input()?, stop_requested()?);
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    let listener = UnixListener::bind(socket).with_context(|| socket.display().to_string())?;
+    let _removed_on_drop = tempfile::TempPath::try_from_path(socket)?;
+    chown(socket, Some(user), None)?;
+    output.raw(b"\n")?;
+    let forward = UnixListenerStream::new(listener).for_each_concurrent(None, async |client| {
+        // The client sees a failure as a closed connection.
+        if let (Ok(mut client), Ok(mut node)) = (client, UnixStream::connect(DEFAULT_SOCKET).await) {
+            drop(tokio::io::copy_bidirectional(&mut client, &mut node).await);
+        }
+    });
+    tokio::select! {
+        () = forward => {}
+        None = input.recv() => {}
+        _ = stop => {}
+    }
+    Ok(())
 }

@@ -1,9 +1,16 @@
 //! Where clients come in: listeners, plain HTTP, the certificate.
 
+use std::fs::File;
+use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use rustls::client::verify_server_name;
+use rustls::server::ParsedCertificate;
+use rustls_pki_types::{CertificateDer, ServerName};
+
 use super::{Work, absolute, text_of};
+use crate::text;
 
 /// Directory of certificates, where the flag is not given, below the home directory.
 const CERT_DIR: &str = ".cache/tailscale/derper-certs";
@@ -11,7 +18,12 @@ const CERT_DIR: &str = ".cache/tailscale/derper-certs";
 impl Work<'_> {
     pub(super) fn listeners(&mut self) -> Result<(), String> {
         let (host, port) = split_listen(self.flags.text("a"))?;
-        let at = |port: u16| join(&host, port);
+        let mappings = &self.flags.mappings;
+        let published = |port: u16, is_udp: bool| match mappings.published(port, is_udp) {
+            Some((address, port)) => join(&address.map(|address| address.to_string()).unwrap_or_default(), port),
+            None => join(&host, port),
+        };
+        let at = |port: u16| published(port, false);
         if port == 443 || self.flags.text("certmode") == "manual" {
             self.set("derp.listen", at(port));
             self.kept("a", "derp.listen");
@@ -34,7 +46,7 @@ impl Work<'_> {
             }
         }
         if self.flags.is_on("stun") {
-            self.set("stun.listen", at(self.port("stun-port")?));
+            self.set("stun.listen", published(self.port("stun-port")?, true));
         } else {
             self.set("stun.listen", "");
         }
@@ -50,7 +62,7 @@ impl Work<'_> {
         }
         let port = self.port("http-port")?;
         self.set("derp.plain_http_listen", at(port));
-        self.set("advertise.can_port80", port == 80);
+        self.set("advertise.can_port80", self.host_port(port) == 80);
         self.kept("http-port", "derp.plain_http_listen, advertise.can_port80");
         Ok(())
     }
@@ -80,7 +92,7 @@ impl Work<'_> {
     fn cert_dir(&self) -> Result<PathBuf, String> {
         match self.flags.given("certdir") {
             Some("") => Err("-certdir: is empty".into()),
-            Some(dir) => Ok(PathBuf::from(dir)),
+            Some(dir) => Ok(self.host_path(dir)),
             None => Ok(PathBuf::from((self.environment)("HOME").unwrap_or_default()).join(CERT_DIR)),
         }
     }
@@ -88,19 +100,28 @@ impl Work<'_> {
     fn manual_certificate(&mut self, dir: &Path, host: &str, is_address: bool) -> Result<(), String> {
         let base: String = host.chars().filter(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-')).collect();
         let (cert, key) = (dir.join(format!("{base}.crt")), dir.join(format!("{base}.key")));
-        match (cert.is_file() && key.is_file(), is_address) {
-            (true, _) => {
+        // The images that take DERP_HOST generate a certificate if there is none, and do not check its name.
+        let is_lenient = self.flags.is_from_image && self.flags.variable("DERP_HOST").is_some();
+        let unreadable = [&cert, &key].into_iter().find_map(|file| Some((file, File::open(file).err()?)));
+        match unreadable {
+            None => {
+                if !is_lenient {
+                    check_name(&cert, host)?;
+                }
                 self.set("tls.cert_file", text_of(&absolute(&cert)));
                 self.set("tls.key_file", text_of(&absolute(&key)));
                 self.kept("certmode", "tls.cert_file, tls.key_file");
                 self.kept("certdir", "tls.cert_file, tls.key_file");
             }
-            (false, true) => {
+            Some((file, error)) if error.kind() != ErrorKind::NotFound => {
+                return Err(format!("-certdir: {}: {error}", file.display()));
+            }
+            Some(_) if is_address || is_lenient => {
                 self.set("tls.self_signed", true);
                 self.kept("certmode", "tls.self_signed: a self-signed certificate for the address, as in derper");
                 self.unused("certdir", "contains no certificate for this address; the node stores its own in data_dir");
             }
-            (false, false) => {
+            Some(_) => {
                 return Err(format!("-certdir: {} and {} must both exist", cert.display(), key.display()));
             }
         }
@@ -137,6 +158,9 @@ impl Work<'_> {
             self.unused(name, if has_account { "tls.acme" } else { "ignored with -certmode letsencrypt, as in derper" });
         }
         self.unused("certdir", "the cache format differs: the node requests a new certificate when it first starts");
+        if self.flags.is_in_container {
+            self.keep_certificate_in_volume(&self.cert_dir()?);
+        }
         let is_address = host.parse::<IpAddr>().is_ok();
         if ip_certs && is_address {
             self.set("tls.acme.profile", "shortlived");
@@ -149,7 +173,7 @@ impl Work<'_> {
         }
         // TLS-ALPN-01 comes by port 443, and is not for addresses.
         let (_, port) = split_listen(self.flags.text("a"))?;
-        if is_address || port != 443 {
+        if is_address || self.host_port(port) != 443 {
             self.set("tls.acme.challenge", "http-01");
             if self.flags.text("http-port") != "80" {
                 self.differs("-certmode", "tls.acme.challenge is http-01: port 80 must reach derp.plain_http_listen");
@@ -157,6 +181,39 @@ impl Work<'_> {
         }
         Ok(())
     }
+
+    /// CAs limit how often a certificate is issued, so it should outlive the container.
+    fn keep_certificate_in_volume(&mut self, cert_dir: &Path) {
+        if tempfile::tempfile_in(cert_dir).is_ok() {
+            self.set("tls.acme.cache_dir", text_of(&cert_dir.join("causeway")));
+        } else {
+            let (dir, data_dir) = (cert_dir.display(), self.options.data_dir.display());
+            self.differs(
+                "-certdir",
+                &format!("{dir} is not writable, so the certificate is kept in {data_dir}: mount a volume there"),
+            );
+        }
+    }
+
+    /// The TCP port of this machine that reaches derper's `port`.
+    fn host_port(&self, port: u16) -> u16 {
+        self.flags.mappings.published(port, false).map_or(port, |(_, port)| port)
+    }
+}
+
+/// derper refuses a certificate for another name. What cannot be parsed here is left to `causewayd --check`.
+fn check_name(file: &Path, host: &str) -> Result<(), String> {
+    let chain = text::read_pem::<CertificateDer<'_>>(file, "a certificate").unwrap_or_default();
+    let parsed: Vec<_> = chain.iter().filter_map(|certificate| ParsedCertificate::try_from(certificate).ok()).collect();
+    let Ok(name) = ServerName::try_from(host.trim_end_matches('.')) else { return Ok(()) };
+    // A node accepts the chain in any order.
+    if parsed.is_empty()
+        || parsed.len() < chain.len()
+        || parsed.iter().any(|certificate| verify_server_name(certificate, &name).is_ok())
+    {
+        return Ok(());
+    }
+    Err(format!("-certdir: {} is not valid for {host}: expected that name among its subject alternative names", file.display()))
 }
 
 /// `:443`, `IP:443`, `[IP6]:443`; also with the names Go takes for these ports.

@@ -1,6 +1,6 @@
 //! Whose server it is, and with whom it meshes.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use causeway_proto::key::{MeshKey, NodePrivate};
 use serde::Deserialize;
@@ -17,15 +17,13 @@ impl Work<'_> {
             #[serde(rename = "PrivateKey")]
             private_key: String,
         }
-        let path = match self.flags.given("c").filter(|path| !path.is_empty()) {
-            Some(path) => PathBuf::from(path),
-            None => PathBuf::from("/var/lib/derper/derper.key"),
-        };
-        if !path.exists() {
+        let path = self.host_path(self.flags.given("c").filter(|path| !path.is_empty()).unwrap_or("/var/lib/derper/derper.key"));
+        // Clients do not pin the server key, so a container that cannot read root's file starts with a new one.
+        if !path.exists() || self.flags.is_in_container && std::fs::File::open(&path).is_err() {
             // The node writes it, which a service may do in its data directory alone.
             let kept = text_of(&absolute(&self.options.data_dir.join(SERVER_KEY)));
             self.set("derp.server_key_file", kept);
-            self.differs("-c", &format!("{} does not exist: the node generates a key when it first starts", path.display()));
+            self.differs("-c", &format!("cannot read {}: the node generates a key when it first starts", path.display()));
             return Ok(());
         }
         // The file's text never goes into a message.
@@ -83,7 +81,7 @@ impl Work<'_> {
             Some(path) => Some(path.to_owned()),
             None => usual.into_iter().find(|path| Path::new(path).is_file()),
         };
-        let Some(path) = path.map(PathBuf::from) else { return Ok(None) };
+        let Some(path) = path.map(|path| self.host_path(&path)) else { return Ok(None) };
         let text = read(&path, "-mesh-psk-file")?;
         text.trim().parse().map(Some).map_err(|error| format!("-mesh-psk-file: {}: {error}", path.display()))
     }

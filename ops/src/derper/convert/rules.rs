@@ -1,12 +1,15 @@
 //! What clients may do and are shown: admission, limits, pages, and what a node does not let one choose.
 
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde::Deserialize;
 
 use super::super::flags::{FLAGS, VARIABLES, parse_duration, parse_float};
-use super::{Fate, Work, list, read};
+use super::{Fate, Work, list, read, text_of};
+
+/// The default socket of tailscaled, for derper and for a node.
+const SOCKET: &str = "/var/run/tailscale/tailscaled.sock";
 
 /// A node reads fewer bytes per second from nobody, and takes no smaller burst (`derp.md` section 9).
 const CLIENT_RATE_MIN: u64 = 8_192;
@@ -17,8 +20,9 @@ impl Work<'_> {
         let mut sources = Vec::new();
         if self.flags.is_on("verify-clients") {
             sources.push("tailscaled".to_owned());
-            if let Some(socket) = self.flags.given("socket").filter(|socket| !socket.is_empty()) {
-                self.set("admission.tailscaled_socket", socket);
+            let socket = self.host_path(self.flags.given("socket").filter(|socket| !socket.is_empty()).unwrap_or(SOCKET));
+            if socket != Path::new(SOCKET) {
+                self.set("admission.tailscaled_socket", text_of(&socket));
             }
         }
         self.kept("verify-clients", "admission.sources");
@@ -45,13 +49,17 @@ impl Work<'_> {
         if !sources.is_empty() {
             self.set("admission.sources", sources);
         }
+        if let Some(names) = self.flags.given("disallow-app-names").filter(|names| !names.is_empty()) {
+            self.set("admission.deny_app_names", names.split(',').collect::<Vec<_>>());
+        }
+        self.kept("disallow-app-names", "admission.deny_app_names");
     }
 
     pub(super) fn limits(&mut self) -> Result<(), String> {
         // Like a derper, which knows no limit per key.
         self.set("limits.key_rate_bits_per_second", 0);
         self.accept_limit();
-        let Some(path) = self.flags.given("rate-config").filter(|path| !path.is_empty()).map(PathBuf::from) else {
+        let Some(path) = self.flags.given("rate-config").filter(|path| !path.is_empty()).map(|path| self.host_path(path)) else {
             return Ok(());
         };
         #[derive(Deserialize, Default)]
@@ -124,6 +132,11 @@ impl Work<'_> {
 
     /// What a node does not let one choose.
     pub(super) fn timeouts(&mut self) {
+        if self.flags.is_on("tcp-save-syn") {
+            self.differs("-tcp-save-syn", "only adds a metric of the clients' MSS, which a node does not have");
+        } else {
+            self.unused("tcp-save-syn", "off, as in a node");
+        }
         for (name, ours) in [
             ("tcp-keepalive-time", "TCP keepalives are not used: a DERP keepalive at least every 65 s detects dead clients"),
             ("tcp-user-timeout", "fixed at 15 s"),
@@ -146,7 +159,7 @@ impl Work<'_> {
                     self.append("http.debug_networks", list(&value));
                     self.note(name.to_owned(), Fate::Kept, "http.debug_networks");
                 }
-                "TS_DEBUG_KEY_PATH" => match read(Path::new(&value), name) {
+                "TS_DEBUG_KEY_PATH" => match read(&self.host_path(&value), name) {
                     Ok(text) => {
                         let path = self.secret("debug.key", text);
                         self.set("http.debug_key_file", path);

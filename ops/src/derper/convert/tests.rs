@@ -115,7 +115,7 @@ fn a_plain_server_keeps_its_ports_certificate_and_key() {
 fn every_flag_that_has_a_field_sets_it() {
     let machine = Machine::new();
     let long = format!("relay.{}.{}.test", "a".repeat(40), "b".repeat(40));
-    let cases: [(&[&str], &str, &str); 40] = [
+    let cases: [(&[&str], &str, &str); 41] = [
         (&["-a", "localhost:8010"], "derp.listen", "\"127.0.0.1:8010\""),
         (&["-certmode", "letsencrypt", "-hostname", &long], "advertise.host_name", &format!("{long:?}")),
         (&["-certmode", "letsencrypt", "-hostname", &long], "name", &format!("\"relay.{}\"", "a".repeat(40))),
@@ -142,6 +142,7 @@ fn every_flag_that_has_a_field_sets_it() {
             "\"https://dv.acme-v02.api.pki.goog/directory\"",
         ),
         (&["-certmode", "gcp", "-acme-email", "a@b.c", "-acme-eab-kid", "k", "-acme-eab-key", "s"], "tls.acme.eab_kid", "\"k\""),
+        (&["-disallow-app-names", "a b,c"], "admission.deny_app_names", "[\"a b\", \"c\"]"),
         (&["-home", "blank"], "http.home", "\"blank\""),
         (&["-mesh-psk-file", "@/mesh.key"], "derp_mesh.allow", "[\"0.0.0.0/0\", \"::/0\"]"),
         (&["-mesh-psk-file", "@/mesh.key", "-mesh-with", "a,b/10.0.0.2"], "derp_mesh.with", "[\"a\", \"b/10.0.0.2\"]"),
@@ -242,6 +243,7 @@ fn every_flag_and_variable_given_is_accounted_for() {
         "-bootstrap-dns-names=a.test",
         "-derp=true",
         "-dev=false",
+        "-disallow-app-names=a",
         "-home=",
         "-http-port=80",
         "-mesh-psk-file=@/mesh.key",
@@ -254,6 +256,7 @@ fn every_flag_and_variable_given_is_accounted_for() {
         "-stun",
         "-stun-port=3478",
         "-tcp-keepalive-time=5m",
+        "-tcp-save-syn",
         "-tcp-user-timeout=15s",
         "-tcp-write-timeout=5s",
         "-unpublished-bootstrap-dns-names=b.test",
@@ -276,4 +279,47 @@ fn every_flag_and_variable_given_is_accounted_for() {
     assert!(field(&imported, "http.debug_key_file").ends_with("debug.key\"") && field(&imported, "log.filter").contains("trace"));
     let differs = |subject: &str| imported.notes.iter().any(|note| note.subject == subject && note.fate == Fate::Differs);
     assert!(differs("-tcp-write-timeout") && differs("-tcp-keepalive-time") && !differs("-tcp-user-timeout"));
+}
+
+#[test]
+fn a_certificate_for_another_name_is_refused() {
+    let machine = Machine::new();
+    for (name, is_accepted) in [("relay.test", true), ("www.test", false)] {
+        let certificate = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap().cert;
+        fs::write(machine.path("relay.test.crt"), certificate.pem()).unwrap();
+        let error = machine.convert(&[]).err();
+        assert_eq!(error.is_none(), is_accepted, "{error:?}");
+        assert!(error.is_none_or(|error| error.contains("relay.test.crt is not valid for relay.test")));
+    }
+}
+
+#[test]
+fn the_ports_volumes_and_variables_of_a_container_are_translated_or_named() {
+    let machine = Machine::new();
+    let run = "docker run -p 8443:443 --publish=192.0.2.1:13478:3478/udp -p 8080:80 -v @/.:/app/certs:ro -v state:/data \
+               --mount type=bind,source=@/.,target=/var/lib/derper -e DERP_DOMAIN=relay.test -e DERP_CERT_MODE=manual \
+               -e DERP_COLOUR=red -e DERP_HOME=blank x/derper";
+    let compose = "services:\n  derper:\n    image: x/derper\n    environment:\n      - DERP_DOMAIN=relay.test\n      \
+                   - DERP_CERT_MODE=manual\n      - DERP_COLOUR=red\n      - DERP_HOME=blank\n    \
+                   ports: [\"8443:443\", \"192.0.2.1:13478:3478/udp\", \"8080:80\"]\n    volumes:\n      - @/.:/app/certs:ro # TLS\n      \
+                   - '@/.:/var/lib/derper'\n      - state:/data\n    restart: always\n";
+    for pasted in [run, compose] {
+        let imported = machine.convert_all(&[pasted]).unwrap_or_else(|error| panic!("{error}"));
+        for (path, value) in [
+            ("derp.listen", "[::]:8443"),
+            ("derp.plain_http_listen", "[::]:8080"),
+            ("stun.listen", "192.0.2.1:13478"),
+            ("tls.cert_file", &machine.path("relay.test.crt")),
+            ("http.home", "blank"),
+        ] {
+            assert_eq!(field(&imported, path), format!("{value:?}"), "{pasted}");
+        }
+        assert!(field(&imported, "advertise.can_port80") == "false" && imported.secrets.len() == 1, "the server key is kept");
+        let differing = imported.notes.iter().filter(|note| note.fate == Fate::Differs);
+        assert_eq!(differing.map(|note| &note.subject).collect::<Vec<_>>(), ["DERP_COLOUR", "state:/data"], "{pasted}");
+    }
+    let error = machine.convert_all(&["docker run -e DERP_DOMAIN=relay.test -e DERP_ADDR=443 x/derper"]).unwrap_err();
+    assert!(error.starts_with("DERP_ADDR (-a): "), "{error}");
+    let generated = machine.convert_all(&["docker run -e DERP_HOST=relay.test -e DERP_CERTS=@/none x/derper"]).unwrap();
+    assert_eq!(field(&generated, "tls.self_signed"), "true");
 }

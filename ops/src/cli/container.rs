@@ -1,0 +1,14 @@
+//! `causeway container`.
+
+use clap::Args;
+
+/// Run a node from its environment, as the container image does.
+///
+/// Reads the DERP_* variables of the common derper images, or /etc/causeway/causewayd.toml if it exists, and then becomes
+/// causewayd. CAUSEWAYD_* variables override any configuration key.
+#[derive(Debug, Args)]
+pub(crate) struct ContainerArgs {
+    /// A derper command line, options of causewayd, or a `causeway` command to run instead.
+    #[arg(last = true, value_name = "ARGUMENT")]
+    pub(crate) arguments: Vec<String>,
+}

@@ -1,0 +1,48 @@
+//! `causeway derpmap sync`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{ArgGroup, Args};
+
+use super::parse_duration;
+
+/// Publish the fleet's DERP map to Headscale or Tailscale.
+///
+/// Takes the map from a node that is ready: first one of --from, and later any node in the map. If there is none, the
+/// published map stays as it is.
+///
+/// --tailscale needs TAILSCALE_API_KEY, or TAILSCALE_OAUTH_CLIENT_ID and TAILSCALE_OAUTH_CLIENT_SECRET.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("destination").required(true))]
+pub(crate) struct SyncArgs {
+    /// Write this file, for Headscale's `derp.paths`.
+    #[arg(long, value_name = "FILE", group = "destination")]
+    pub(crate) headscale: Option<PathBuf>,
+    /// Update the fleet's regions in the tailnet policy file.
+    #[arg(long, group = "destination")]
+    pub(crate) tailscale: bool,
+    /// A node's /derpmap URL, or a JSON map file whose nodes to ask; repeatable [default: the connected node].
+    #[arg(long, value_name = "URL|FILE")]
+    pub(crate) from: Vec<String>,
+    /// CA certificate (PEM) to verify nodes with [default: the system's roots].
+    #[arg(long, value_name = "FILE")]
+    pub(crate) tls_ca: Option<PathBuf>,
+    /// Keep running, and publish every change.
+    #[arg(long, conflicts_with = "dry_run")]
+    pub(crate) watch: bool,
+    /// How often --watch fetches the map.
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration, requires = "watch")]
+    pub(crate) interval: Duration,
+    /// Print the change as a diff, without making it.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Marks this fleet's regions in the policy file; give each fleet of a tailnet its own.
+    #[arg(long, value_name = "NAME", default_value = "relay", value_parser = parse_fleet_name, conflicts_with = "headscale")]
+    pub(crate) fleet: String,
+}
+
+fn parse_fleet_name(name: &str) -> Result<String, &'static str> {
+    let is_valid = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    is_valid.then(|| name.to_owned()).ok_or("expected ASCII letters, digits, `-`, `_` and `.`")
+}

@@ -1,0 +1,110 @@
+//! `causeway container`: the entrypoint of the container image. Derives a configuration, then becomes `causewayd`.
+
+use std::collections::BTreeMap;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Context;
+use rustix::thread::{CapabilitySet, capabilities, configure_capability_in_ambient_set, set_capabilities};
+
+use crate::derper::{Fate, Flags, Options, convert, image};
+use crate::failure::Failure;
+use crate::fleet::layout::{make_private_dir, write_atomically};
+use crate::fleet::node::causewayd;
+use crate::machine::host::{CONFIG, DATA};
+use crate::output::note;
+
+type Variables = BTreeMap<String, String>;
+
+/// derper has none of these, except `--version`, which means the same.
+const NODE_OPTIONS: [&str; 7] = ["--set", "--check", "--print-config", "--ready-file", "--leash", "--help", "--version"];
+
+/// Returns only on failure.
+pub(super) fn run(arguments: &[String]) -> Result<(), Failure> {
+    let variables = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    let mut command = command(arguments, &variables.collect())?;
+    pass_on_bind_capability();
+    let error = command.exec();
+    Err(anyhow::Error::new(error).context(format!("failed to run {}", command.get_program().display())).into())
+}
+
+fn command(arguments: &[String], variables: &Variables) -> Result<Command, Failure> {
+    let first = arguments.first().map(|first| first.split('=').next().unwrap_or_default());
+    let (program, config, arguments) = match first {
+        Some("causeway") => (std::env::current_exe().context("failed to find this executable")?, None, &arguments[1..]),
+        Some("causewayd") => (causewayd()?, None, &arguments[1..]),
+        Some(first) if !NODE_OPTIONS.contains(&first) => (causewayd()?, Some(configuration(arguments, variables)?), &[][..]),
+        _ => (causewayd()?, Some(configuration(&[], variables)?), arguments),
+    };
+    let mut command = Command::new(program);
+    if let Some(config) = config {
+        command.arg("--config").arg(config);
+    }
+    command.args(arguments);
+    Ok(command)
+}
+
+/// Returns the configuration file: the mounted one, or one that is generated in the data directory.
+fn configuration(derper_arguments: &[String], variables: &Variables) -> Result<PathBuf, Failure> {
+    let replaces_derper = !derper_arguments.is_empty() || image::is_configured(variables);
+    match (Path::new(CONFIG).exists(), replaces_derper) {
+        (true, true) => return Err(Failure::Usage(format!("{CONFIG} conflicts with derper's flags or variables: use only one"))),
+        (true, false) => return Ok(CONFIG.into()),
+        (false, _) => {}
+    }
+    if !replaces_derper && !variables.contains_key("CAUSEWAYD_ADVERTISE_HOST_NAME") {
+        return Err(Failure::Usage(format!(
+            "the node has no host name: set DERP_DOMAIN for a standalone node, set CAUSEWAYD_ADVERTISE_HOST_NAME and the other \
+             required keys, or mount {CONFIG}"
+        )));
+    }
+    let data_dir = PathBuf::from(variables.get("CAUSEWAYD_DATA_DIR").map_or(DATA, String::as_str));
+    let out = data_dir.join("container");
+    make_private_dir(&out).map_err(|error| unprivileged(&format!("the data directory must be a writable volume: {error:#}")))?;
+    let config = if replaces_derper {
+        import(derper_arguments, variables, data_dir, &out)?
+    } else {
+        format!("data_dir = {}\n", toml::Value::from(data_dir.display().to_string()))
+    };
+    let file = out.join("causewayd.toml");
+    // An unchanged file is not written, so that the node restarts on a full disk.
+    if !std::fs::read_to_string(&file).is_ok_and(|present| present == config) {
+        write_atomically(&file, &config, 0o600)?;
+    }
+    Ok(file)
+}
+
+/// Converts derper's flags or variables, writes their secrets to `out`, and returns the configuration.
+fn import(arguments: &[String], variables: &Variables, data_dir: PathBuf, out: &Path) -> Result<String, Failure> {
+    let refused = |why: String| if why.contains("Permission denied") { unprivileged(&why) } else { Failure::Usage(why) };
+    let flags = Flags::of_container(arguments, variables.clone());
+    let flags = flags.map_err(|why| Failure::Usage(if arguments.is_empty() { image::with_variable(why) } else { why }))?;
+    // The name follows the host name at first, and must stay if that changes.
+    let name = std::fs::read_to_string(data_dir.join("identity/name")).ok().map(|name| name.trim().to_owned());
+    let name = name.filter(|name| !name.is_empty());
+    let options = Options { name, region_id: 900, region_code: "derp".to_owned(), data_dir, out: out.to_owned() };
+    let imported = convert::convert(&flags, &|name| variables.get(name).cloned(), &options).map_err(refused)?;
+    for difference in imported.notes.iter().filter(|note| note.fate == Fate::Differs && note.subject != "-c") {
+        note(&format!("{}: {}", difference.subject, difference.text));
+    }
+    for secret in &imported.secrets {
+        write_atomically(&out.join(secret.file_name), &secret.text, 0o600)?;
+    }
+    Ok(imported.config)
+}
+
+fn unprivileged(why: &str) -> Failure {
+    let (user, group) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    Failure::Usage(format!("{why}. This container runs as {user}:{group}: give that user access, or run it as the files' owner"))
+}
+
+/// The image lets this executable bind ports below 1024, which matters with host networking. Only an ambient capability
+/// survives `exec` under `no-new-privileges`. Without it, `causewayd` reports the port that it cannot bind.
+fn pass_on_bind_capability() {
+    let Ok(mut sets) = capabilities(None) else { return };
+    sets.inheritable |= CapabilitySet::NET_BIND_SERVICE;
+    if sets.permitted.contains(CapabilitySet::NET_BIND_SERVICE) && set_capabilities(None, sets).is_ok() {
+        configure_capability_in_ambient_set(CapabilitySet::NET_BIND_SERVICE, true).ok();
+    }
+}

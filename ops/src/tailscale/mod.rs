@@ -1,0 +1,4 @@
+//! Tailscale's hosted control plane: its API, and the DERP regions in a tailnet policy file.
+
+pub(crate) mod api;
+pub(crate) mod policy;

@@ -1,0 +1,181 @@
+//! Edits one fleet's regions in a tailnet policy file (HuJSON), and keeps everything else as it is written.
+//!
+//! A comment inside each region marks it as the fleet's, so that a retired region can be told from another operator's.
+
+use std::ops::RangeInclusive;
+
+use causeway_proto::derpmap::{DerpMap, Region};
+use jsonc_parser::ParseOptions;
+use jsonc_parser::cst::{CstInputValue, CstObject, CstObjectProp, CstRootNode};
+use serde::Serialize;
+use serde_json::ser::PrettyFormatter;
+
+/// Tailscale reserves the other ids for its own regions.
+const CUSTOM_IDS: RangeInclusive<u64> = 900..=999;
+
+/// Followed by the fleet's name and a backtick.
+const MARKER: &str = "// Managed by `causeway derpmap sync --fleet ";
+
+/// Returns `policy` with the regions of `map`, and without the other regions that are marked as those of `fleet`.
+///
+/// # Errors
+/// The policy is invalid, or uses one of the ids for other relays.
+pub(crate) fn with_regions(policy: &str, fleet: &str, map: &DerpMap) -> Result<String, String> {
+    if let Some(id) = map.regions.keys().find(|id| !CUSTOM_IDS.contains(&id.0)) {
+        return Err(format!("the fleet has region {}, but custom regions must have ids from 900 to 999", id.0));
+    }
+    let root = CstRootNode::parse(policy, &ParseOptions::default()).map_err(|error| format!("invalid HuJSON: {error}"))?;
+    let regions = object_in(&object_in(&root.object_value().ok_or("expected an object")?, "derpMap")?, "Regions")?;
+    let marker = format!("{MARKER}{fleet}`");
+    for property in regions.properties() {
+        let is_current = map.regions.keys().any(|id| property.decoded_name() == Some(id.0.to_string()));
+        if !is_current && marker_of(&property).is_some_and(|found| found.starts_with(&marker)) {
+            property.remove();
+        }
+    }
+    for (id, region) in &map.regions {
+        let property = match regions.get(&id.0.to_string()) {
+            Some(property) if is_up_to_date(&property, region, &marker)? => continue,
+            Some(property) => property,
+            None => {
+                regions.ensure_multiline();
+                regions.append(&id.0.to_string(), CstInputValue::Null)
+            }
+        };
+        let unit = root.single_indent_text().unwrap_or_else(|| "\t".to_owned());
+        let newline =
+            format!("{}{}", if policy.contains("\r\n") { "\r\n" } else { "\n" }, property.indent_text().unwrap_or_default());
+        // A number is inserted verbatim, which is the only way to insert a comment.
+        property.set_value(CstInputValue::Number(render(region, &marker, &unit)?.replace('\n', &newline)));
+    }
+    Ok(root.to_string())
+}
+
+/// The object at `name`, which Tailscale matches without regard to case. It is created if it is missing or null.
+fn object_in(parent: &CstObject, name: &str) -> Result<CstObject, String> {
+    let mut found = parent.properties();
+    found.retain(|property| property.decoded_name().is_some_and(|found| found.eq_ignore_ascii_case(name)));
+    match &found[..] {
+        [] => Ok(parent.object_value_or_set(name)),
+        [one] if one.value().is_some_and(|value| value.as_null_keyword().is_some()) => Ok(one.object_value_or_set()),
+        [one] => one.object_value().ok_or_else(|| format!("`{name}` is not an object")),
+        _ => Err(format!("`{name}` occurs more than once: merge the occurrences")),
+    }
+}
+
+fn marker_of(region: &CstObjectProp) -> Option<String> {
+    let mut comments = region.object_value()?.children().into_iter().filter_map(|child| Some(child.as_comment()?.to_string()));
+    comments.find(|comment| comment.starts_with(MARKER))
+}
+
+/// Fails unless the region in the policy is the fleet's: marked as such, or pasted by hand with one of its host names.
+fn is_up_to_date(property: &CstObjectProp, region: &Region, marker: &str) -> Result<bool, String> {
+    let id = region.region_id.0;
+    let present =
+        property.value().and_then(|value| value.to_serde_value()).and_then(|value| serde_json::from_value::<Region>(value).ok());
+    let shares_a_host = present
+        .iter()
+        .flat_map(|present| &present.nodes)
+        .any(|present| region.nodes.iter().any(|node| node.host_name.eq_ignore_ascii_case(&present.host_name)));
+    match marker_of(property) {
+        Some(found) if found.starts_with(marker) => Ok(present.as_ref() == Some(region)),
+        Some(found) => Err(format!("region {id} belongs to another fleet ({found}): pass that --fleet, or change region.id")),
+        None if shares_a_host => Ok(false),
+        None => Err(format!("region {id} is in use, and lists no node of this fleet: remove it, or change region.id")),
+    }
+}
+
+fn render(region: &Region, marker: &str, indent: &str) -> Result<String, String> {
+    let mut json = Vec::new();
+    let mut serializer = serde_json::Serializer::with_formatter(&mut json, PrettyFormatter::with_indent(indent.as_bytes()));
+    region.serialize(&mut serializer).map_err(|error| format!("failed to encode region {}: {error}", region.region_id.0))?;
+    Ok(String::from_utf8_lossy(&json).replacen('{', &format!("{{\n{indent}{marker}"), 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    const POLICY: &str = r#"// Our policy.
+{
+	"acls": [{"action": "accept", "src": ["*"], "dst": ["*:*"]}], /* "derpMap": {} */
+	"DERPMap": {
+		"OmitDefaultRegions": true,
+		"regions": {
+			"1": null, // Not New York.
+			// The old derper.
+			"900": {"RegionID": 900, "Nodes": [{"HostName": "derper.example"}]},
+		},
+	},
+}
+"#;
+
+    fn map(regions: &[(u64, &str)]) -> DerpMap {
+        let region = |(id, host): &(u64, &str)| {
+            let node = json!({"Name": host, "RegionID": id, "HostName": host});
+            (id.to_string(), json!({"RegionID": id, "RegionCode": "a", "RegionName": "\"}, // {", "Nodes": [node]}))
+        };
+        serde_json::from_value(json!({"Regions": regions.iter().map(region).collect::<serde_json::Map<_, _>>()})).expect("a map")
+    }
+
+    fn parsed(policy: &str) -> Value {
+        CstRootNode::parse(policy, &ParseOptions::default()).expect("HuJSON").to_serde_value().expect("a value")
+    }
+
+    #[test]
+    fn only_the_fleets_regions_are_added_changed_and_removed() {
+        let first = with_regions(POLICY, "a", &map(&[(901, "a.example"), (902, "b.example")])).expect("added");
+        let mut lines = first.lines();
+        assert!(POLICY.lines().all(|line| lines.any(|kept| kept == line)), "{first}");
+        assert!(
+            first.contains(
+                "\t\t\t\"901\": {\n\t\t\t\t// Managed by `causeway derpmap sync --fleet a`\n\t\t\t\t\"RegionID\": 901,"
+            ),
+            "{first}"
+        );
+        let shared = with_regions(&first, "ab", &map(&[(903, "other.example")])).expect("another fleet");
+        let changed = parsed(&with_regions(&shared, "a", &map(&[(902, "c.example")])).expect("changed"));
+        let regions = changed["DERPMap"]["regions"].as_object().expect("regions");
+        assert_eq!(regions.keys().collect::<Vec<_>>(), ["1", "900", "902", "903"]);
+        assert_eq!(regions["902"]["Nodes"][0]["HostName"], "c.example");
+    }
+
+    #[test]
+    fn a_region_in_use_is_adopted_only_if_it_lists_one_of_the_fleets_nodes() {
+        let adopted = with_regions(POLICY, "a", &map(&[(900, "DERPER.example")])).expect("adopted");
+        assert!(adopted.contains("// The old derper.\n\t\t\t\"900\": {\n\t\t\t\t// Managed by"), "{adopted}");
+        for (policy, regions, why) in [
+            (POLICY, (900, "a.example"), "region 900 is in use"),
+            (&adopted, (900, "derper.example"), "belongs to another fleet"),
+            (POLICY, (1, "a.example"), "ids from 900 to 999"),
+            ("{\"derpMap\": []}", (900, "a.example"), "`derpMap` is not an object"),
+            ("{\"derpMap\": {}, \"derpmap\": {}}", (900, "a.example"), "more than once"),
+            ("<html>", (900, "a.example"), "invalid HuJSON"),
+        ] {
+            let error = with_regions(policy, "b", &map(&[regions])).expect_err(why);
+            assert!(error.contains(why), "{error}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn any_layout_gets_the_regions_once_and_keeps_its_rules(
+            gap in "( |\n|\r\n|\t|// c\n|/\\* c \\*/){0,3}",
+            map_field in "(|,\"derpMap\":(null|\\{\\}|\\{\"Regions\":(null|\\{\\}|\\{\"1\":null,?\\})\\})),?",
+            ids in proptest::collection::btree_set(CUSTOM_IDS, 1..4),
+        ) {
+            let policy = format!("{gap}{{{gap}\"acls\":{gap}[1]{gap}{}{gap}}}{gap}", map_field.replace('{', &format!("{{{gap}")));
+            let hosts: Vec<(u64, String)> = ids.iter().map(|id| (*id, format!("{id}.example"))).collect();
+            let map = map(&hosts.iter().map(|(id, host)| (*id, host.as_str())).collect::<Vec<_>>());
+            let updated = with_regions(&policy, "a", &map).expect("valid");
+            prop_assert_eq!(&with_regions(&updated, "a", &map).expect("valid"), &updated);
+            prop_assert_eq!(updated.matches("// c").count() + updated.matches("/* c */").count(), policy.matches(" c").count(), "{}", updated);
+            let value = parsed(&updated);
+            prop_assert_eq!(&value["acls"], &json!([1]));
+            prop_assert!(ids.iter().all(|id| value["derpMap"]["Regions"][id.to_string()]["RegionID"] == *id));
+        }
+    }
+}
