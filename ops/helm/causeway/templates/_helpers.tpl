@@ -1,0 +1,63 @@
+{{- define "causeway.selector" -}}
+app.kubernetes.io/name: causeway
+app.kubernetes.io/instance: {{ .Release.Name }}
+{{- end }}
+
+{{- define "causeway.labels" -}}
+{{ include "causeway.selector" . }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end }}
+
+{{/* The name of the headless Service. Each pod has a name below it. */}}
+{{- define "causeway.meshDomain" -}}
+{{ .Release.Name }}-mesh.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* The Secret with the certificate; empty for self-signed certificates. */}}
+{{- define "causeway.tlsSecret" -}}
+{{ .Values.tls.secretName | default (ternary (printf "%s-tls" .Release.Name) "" (not (empty .Values.tls.issuerRef))) }}
+{{- end }}
+
+{{/* Adds the keys of .config to the dict .into, as variables that start with .prefix. */}}
+{{- define "causeway.addVariables" -}}
+{{- range $key, $value := .config }}
+  {{- $name := printf "%s_%s" $.prefix (upper $key | replace "." "_") }}
+  {{- if kindIs "map" $value }}
+    {{- include "causeway.addVariables" (dict "into" $.into "prefix" $name "config" $value) }}
+  {{- else }}
+    {{- /* Kubernetes would expand $(NAME). */}}
+    {{- $_ := set $.into $name (toRawJson $value | replace "$" "$$") }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The node's configuration, as a list of variables. */}}
+{{- define "causeway.variables" -}}
+{{- $ports := .Values.ports }}
+{{- $domain := required "domain is required: clients know each pod as POD.DOMAIN" .Values.domain }}
+{{- $variables := dict
+  "CAUSEWAYD_NAME" "$(POD_NAME)"
+  "CAUSEWAYD_MESH_KEY_FILE" "/etc/causeway/mesh/mesh.key"
+  "CAUSEWAYD_ADVERTISE_HOST_NAME" (printf "$(POD_NAME).%s" $domain)
+  "CAUSEWAYD_ADVERTISE_MESH" (printf "$(POD_NAME).%s:%v" (include "causeway.meshDomain" .) $ports.mesh)
+  "CAUSEWAYD_DISCOVERY_DNS" (printf "%s:%v" (include "causeway.meshDomain" .) $ports.mesh)
+}}
+{{- range $listener, $port := $ports }}
+  {{- $_ := set $variables (printf "CAUSEWAYD_%s_LISTEN" (upper $listener)) (printf "[::]:%v" $port) }}
+{{- end }}
+{{- if and (eq .Values.exposure "hostNetwork") (ne .Values.hostAddress "none") }}
+  {{- $_ := set $variables "CAUSEWAYD_ADVERTISE_IPV4" (ternary "$(HOST_IP)" "none" (eq .Values.hostAddress "ipv4")) }}
+  {{- $_ := set $variables "CAUSEWAYD_ADVERTISE_IPV6" (ternary "$(HOST_IP)" "none" (eq .Values.hostAddress "ipv6")) }}
+{{- end }}
+{{- $tls := dict "self_signed" true }}
+{{- if include "causeway.tlsSecret" . }}
+  {{- $tls = dict "cert_file" "/etc/causeway/tls/tls.crt" "key_file" "/etc/causeway/tls/tls.key" }}
+{{- end }}
+{{- range list (dict "region" .Values.region "tls" $tls) .Values.config }}
+  {{- include "causeway.addVariables" (dict "into" $variables "prefix" "CAUSEWAYD" "config" .) }}
+{{- end }}
+{{- range $name, $value := $variables }}
+- name: {{ $name }}
+  value: {{ quote $value }}
+{{- end }}
+{{- end }}
