@@ -2,8 +2,16 @@
 
 locals {
   fleet    = merge(var.fleet, { acme = var.acme, birth = var.birth })
-  operator = { cidrs = var.operator_cidrs, mesh_key_file = var.mesh_key_file, ssh_key_file = var.ssh_key_file, state_dir = var.state_dir, release = var.release }
+  operator = { cidrs = var.operator_cidrs, mesh_key_file = var.mesh_key_file, ssh_key_file = var.ssh_key_file, state_dir = var.state_dir, release = module.release.release }
   machines = merge([for region in module.region : region.machines]...)
+
+  waits_for_dns = var.acme != null && var.zone == null
+}
+
+module "release" {
+  source = "../../modules/release"
+
+  release = var.release
 }
 
 module "topology" {
@@ -63,9 +71,11 @@ module "operate" {
   derp_map      = var.derp_map
   plan          = { voters = module.plan.voters, digest = module.plan.digest }
   mesh_key_file = var.mesh_key_file
-  release       = var.release
+  release       = module.release.release
   cli           = var.cli
   state_dir     = var.state_dir
-  wait          = "10m"
+  wait          = local.waits_for_dns ? "30m" : "10m"
   watch         = var.watch
+
+  external_dns_records = local.waits_for_dns ? module.plan.dns_records : {}
 }

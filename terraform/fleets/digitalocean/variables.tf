@@ -22,20 +22,26 @@ variable "acme" {
     directory = optional(string)
     contact   = optional(string, "")
   })
+  default = null
 }
 
 variable "birth" {
-  description = "First-boot configuration: `ssh_keys` (the public keys of everyone who runs Terraform) and `release` (a version and, per platform, the URL and SHA-256 of a Debian package or archive). Any change replaces every machine."
+  description = "First-boot configuration: `ssh_keys` (the public keys of everyone who runs Terraform) and optionally `release`, which machines download at first boot (a version and, per platform, the URL and SHA-256 of a Debian package or archive). Any change replaces every machine."
   type = object({
     ssh_keys = list(string)
-    release  = object({ version = string, artifacts = map(object({ url = string, sha256 = string })) })
+    release  = optional(object({ version = string, artifacts = map(object({ url = string, sha256 = string })) }))
   })
 }
 
 variable "release" {
-  description = "Release to run: `version` (as printed by `causewayd --version`), `source` (a local path or https URL of a release archive or Debian package) and `sha256`. A change triggers a rolling upgrade. If null, nodes run the release in `birth`."
-  type        = object({ version = string, source = string, sha256 = string })
+  description = "Release to run: `source`, the local path or https URL of a Debian package or archive. `version` defaults to that in the file name, and `sha256` to that of a local file. A change triggers a rolling upgrade. If null, nodes run the release in `birth`."
+  type        = object({ source = string, version = optional(string), sha256 = optional(string) })
   default     = null
+
+  validation {
+    condition     = var.release != null || var.birth.release != null
+    error_message = "release is required, such as { source = \"causeway_0.2.0_amd64.deb\" }, unless birth.release names a package to download."
+  }
 }
 
 variable "regions" {
@@ -68,7 +74,7 @@ variable "machines" {
 }
 
 variable "zone" {
-  description = "DigitalOcean domain that contains `fleet.domain`. If null, publish the `dns_records` output yourself."
+  description = "DigitalOcean domain that contains `fleet.domain`. If null, publish the `dns_records` output yourself; with `acme`, the apply prints the records and waits for them."
   type        = string
   default     = null
 }

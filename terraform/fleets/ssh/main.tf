@@ -3,14 +3,20 @@
 locals {
   state_dir     = abspath(var.state_dir == null ? "${path.root}/.fleet" : var.state_dir)
   mesh_key_file = abspath(var.mesh_key_file)
-  release       = merge(var.release, { source = startswith(var.release.source, "https://") ? var.release.source : abspath(var.release.source) })
+  release       = merge(module.release.release, { source = startswith(var.release.source, "https://") ? var.release.source : abspath(module.release.release.source) })
   settings = {
     hosts         = var.hosts
     release       = local.release
     mesh_key_file = local.mesh_key_file
-    key_file      = var.ssh_key_file == null ? null : abspath(var.ssh_key_file)
+    key_file      = var.ssh_key_file == null ? null : abspath(pathexpand(var.ssh_key_file))
     config        = var.config
   }
+}
+
+module "release" {
+  source = "../../modules/release"
+
+  release = var.release
 }
 
 module "topology" {

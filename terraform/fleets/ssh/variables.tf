@@ -45,8 +45,8 @@ variable "hosts" {
 }
 
 variable "release" {
-  description = "Release to run: `version` (as printed by `causewayd --version`), `source` (a local path or https URL of a release archive or Debian package) and `sha256`. A change triggers a rolling upgrade."
-  type        = object({ version = string, source = string, sha256 = string })
+  description = "Release to run: `source`, the local path or https URL of a Debian package or archive. `version` defaults to that in the file name, and `sha256` to that of a local file. A change triggers a rolling upgrade."
+  type        = object({ source = string, version = optional(string), sha256 = optional(string) })
 }
 
 variable "mesh_key_file" {

@@ -9,7 +9,7 @@ output "user_data" {
 }
 
 output "files" {
-  description = "First-boot data as a map from path to content and mode. Run `/etc/causeway/install` after writing the files."
+  description = "First-boot data as a map from path to content and mode. With a release, run `/etc/causeway/install` after writing the files."
   value       = local.files
 }
 

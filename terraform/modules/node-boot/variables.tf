@@ -9,7 +9,7 @@ variable "node" {
 }
 
 variable "births" {
-  description = "First-boot configurations in order of precedence (the node's, then the fleet's): the release, the SSH public keys with root access, and the template version (1). For each field, the first entry that sets it wins."
+  description = "First-boot configurations in order of precedence (the node's, then the fleet's): the release (optional), the SSH public keys with root access, and the template version (1). For each field, the first entry that sets it wins."
   type = list(object({
     boot     = optional(number)
     ssh_keys = optional(list(string))
@@ -26,10 +26,6 @@ variable "births" {
     error_message = "births: each entry of ssh_keys must be a one-line public key, as in ~/.ssh/id_ed25519.pub."
   }
 
-  validation {
-    condition     = anytrue([for birth in var.births : birth.release != null])
-    error_message = "births: one entry must set a release."
-  }
 
   validation {
     condition = alltrue(flatten([for birth in var.births : [for artifact in birth.release == null ? [] : values(birth.release.artifacts) :
@@ -40,8 +36,8 @@ variable "births" {
 }
 
 variable "machine" {
-  description = "Machine type and image, in the cloud's terms, and `arch` (amd64 or arm64). Changing the type or image replaces the machine."
-  type        = object({ type = string, image = string, arch = optional(string, "amd64") })
+  description = "Machine type and image, in the cloud's terms (null: the default), and `arch` (amd64 or arm64). Changing the type or image replaces the machine. `former_type` and `former_image` are the defaults of release 0.1.0."
+  type        = object({ type = string, image = string, arch = optional(string, "amd64"), former_type = optional(string), former_image = optional(string) })
 
   validation {
     condition     = alltrue([for birth in var.births : birth.release == null || can(birth.release.artifacts["linux-${var.machine.arch}"])])

@@ -15,7 +15,7 @@ locals {
     }
     advertise = {
       host_name  = var.node.fqdn
-      ipv4       = var.addresses.ipv4
+      ipv4       = var.addresses.ipv4 == null && var.addresses.ipv6 != null ? "none" : var.addresses.ipv4
       ipv6       = var.addresses.ipv6
       can_port80 = var.ports.http == 80
     }
@@ -25,7 +25,12 @@ locals {
 
     discovery = length(var.peers) == 0 ? null : { dns = var.peers }
   }
-  listeners = { for name, listener in var.listeners : name => { listen = "${local.any}:${listener.port}" } }
+  # Without DNS, tx3 clients need an address; they verify the relay by its certificate's digest, not by a name.
+  address = try(coalesce(var.addresses.ipv4), "[${var.addresses.ipv6}]", var.node.fqdn)
+  listeners = { for name, listener in var.listeners : name => merge(
+    { listen = "${local.any}:${listener.port}" },
+    name == "tx3" && length(var.peers) == 0 ? { advertise = "${local.address}:${listener.port}" } : {},
+  ) }
 
   # Without ACME or an operator's own word on TLS, clients know the node by the DERP map.
   tls = [{ self_signed = true }, { acme = var.acme }][var.acme == null ? 0 : 1]

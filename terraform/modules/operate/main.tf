@@ -79,9 +79,23 @@ resource "terraform_data" "mesh_key" {
   }
 }
 
+# Outputs appear only after a successful apply, which needs certificates, which need these records.
+resource "terraform_data" "external_dns" {
+  count            = length(var.external_dns_records) == 0 ? 0 : 1
+  triggers_replace = [var.external_dns_records]
+
+  provisioner "local-exec" {
+    interpreter = ["printf", "%s\\n"]
+    command = join("\n", flatten([
+      "Publish these DNS records now. The nodes then order their certificates, and this apply waits up to ${var.wait} for them:",
+      [for record in values(var.external_dns_records) : [for value in record.values : "${record.name}. ${record.ttl} IN ${record.type} ${value}"]],
+    ]))
+  }
+}
+
 # Repeating it on a formed fleet changes nothing, so it runs whenever a machine is new.
 resource "terraform_data" "initialise" {
-  depends_on       = [terraform_data.mesh_key, terraform_data.configuration, terraform_data.whole]
+  depends_on       = [terraform_data.mesh_key, terraform_data.configuration, terraform_data.whole, terraform_data.external_dns]
   triggers_replace = [var.fleet.name, var.state_dir, var.plan.voters, { for name, machine in var.machines : name => machine.id }]
 
   provisioner "local-exec" {

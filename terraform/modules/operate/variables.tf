@@ -103,6 +103,12 @@ variable "release" {
   default     = null
 }
 
+variable "external_dns_records" {
+  description = "DNS records that the operator must publish before the fleet can become healthy. They are printed before the wait."
+  type        = map(object({ name = string, type = string, ttl = number, values = list(string) }))
+  default     = {}
+}
+
 variable "watch" {
   description = "Time that the fleet must stay healthy before a rolling upgrade moves to the next node."
   type        = string

@@ -7,9 +7,13 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 )
+
+// gateway is the test's own address on the machines' network.
+const gateway = "192.0.2.254"
 
 // containers are machines that boot: a Debian with cloud-init each, on a bridge of this test's own network.
 type containers struct {
@@ -17,6 +21,8 @@ type containers struct {
 	debian, packages, dir string
 	running               map[string]*exec.Cmd
 	born                  int
+	// Further arguments of systemd-nspawn.
+	options []string
 }
 
 func (c *containers) start(name, address, userData string) {
@@ -29,6 +35,7 @@ func (c *containers) start(name, address, userData string) {
 	write(c.t, own+"/network/10-cloud.network", fmt.Sprintf("[Match]\nName=host0\n[Link]\nMACAddress=%s\n[Network]\nAddress=%s/24\nLinkLocalAddressing=no\n", card, address))
 	machine := exec.Command("./boot", "--network-bridge=cloud", fmt.Sprint("--machine=cloud", c.born), "--directory="+c.debian, "--bind-ro="+c.packages+":/media",
 		"--bind-ro="+own+"/seed:/var/lib/cloud/seed/nocloud", "--bind-ro="+own+"/network:/etc/systemd/network", "--bind-ro="+c.dir+"/hosts:/etc/hosts")
+	machine.Args = append(machine.Args, c.options...)
 	machine.Stderr = c.t.Output()
 	if err := machine.Start(); err != nil {
 		c.t.Error(err)
@@ -63,22 +70,45 @@ type status struct {
 	Nodes   []any
 }
 
-func TestBootedMachinesBecomeAFleetByOneApplyAndStayOne(t *testing.T) {
+// bridge is held by the test whose machines are running: all tests use the same addresses.
+var bridge sync.Mutex
+
+// booted is a workspace at Hetzner whose machines boot.
+type booted struct {
+	*workspace
+	machines  *containers
+	key       string
+	publicKey string
+}
+
+func newBooted(t *testing.T) *booted {
 	machines := &containers{t: t, debian: needs(t, "CAUSEWAY_DEBIAN"), packages: needs(t, "CAUSEWAY_PACKAGES"), dir: t.TempDir(), running: map[string]*exec.Cmd{}}
-	w := atHetzner(t)
+	w := &booted{workspace: atHetzner(t), machines: machines, key: filepath.Join(machines.dir, "operator")}
 	w.cloud.machines = machines
 	machines.publish(nil)
+	bridge.Lock()
 	t.Cleanup(func() {
+		defer bridge.Unlock()
 		for name := range machines.running {
 			machines.end(name)
 		}
+		shell(t, "ip link delete cloud")
 	})
-	shell(t, "ip link add cloud address 02:00:00:00:00:fe type bridge; ip addr add 192.0.2.254/24 dev cloud; ip link set cloud up")
-	key := filepath.Join(machines.dir, "operator")
-	there := func(node, command string) string {
-		t.Helper()
-		return shell(t, `ssh -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=ERROR -i "$1" "root@$2" "$3"`, key, ipv4(w.servers()["relay-"+node]), command)
-	}
+	shell(t, "ip link add cloud address 02:00:00:00:00:fe type bridge; ip addr add "+gateway+"/24 dev cloud; ip link set cloud up")
+	w.publicKey = shell(t, `ssh-keygen -q -t ed25519 -N "" -f "$1"; cat "$1.pub"`, w.key)
+	w.vars["cli"] = object{"path": os.Getenv("CAUSEWAY_BIN_DIR") + "/causeway"}
+	return w
+}
+
+// ssh runs a command on a node's machine.
+func (w *booted) ssh(node, command string) string {
+	w.t.Helper()
+	return shell(w.t, `ssh -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=ERROR -i "$1" "root@$2" "$3"`, w.key, ipv4(w.servers()["relay-"+node]), command)
+}
+
+func TestBootedMachinesBecomeAFleetByOneApplyAndStayOne(t *testing.T) {
+	w := newBooted(t)
+	machines, there := w.machines, w.ssh
 	whole := func(nodes int) (is status) {
 		t.Helper()
 		said := there("ash-1", "causeway -o json cluster status")
@@ -91,11 +121,18 @@ func TestBootedMachinesBecomeAFleetByOneApplyAndStayOne(t *testing.T) {
 		return shell(t, `sha256sum <"$1"`, filepath.Join(machines.packages, file))[:64]
 	}
 
-	w.vars["cli"], w.vars["acme"], w.vars["ssh_key_file"], w.vars["watch"] = object{"path": os.Getenv("CAUSEWAY_BIN_DIR") + "/causeway"}, nil, key, "1s"
-	w.vars["birth"] = birth(shell(t, `ssh-keygen -q -t ed25519 -N "" -f "$1"; cat "$1.pub"`, key), "file:///media/first.deb", digest("first.deb"))
+	w.vars["acme"], w.vars["ssh_key_file"], w.vars["watch"] = nil, w.key, "1s"
+	w.vars["birth"] = birth(w.publicKey, "file:///media/hosted.deb", digest("first.deb"))
+
+	t.Log("the first boot fails, and the next apply repairs it on the same machines")
+	write(t, machines.packages+"/hosted.deb", "an unfinished upload")
+	if code, said := w.run("apply", "-auto-approve"); code == 0 || !strings.Contains(said, "checksum") {
+		t.Fatalf("the apply ended with %d:\n%s", code, said)
+	}
+	shell(t, `cp "$1/first.deb" "$1/hosted.deb"`, machines.packages)
 	w.apply()
 	first := whole(4)
-	there("nbg-1", "cloud-init schema --system && cloud-init status --wait && systemctl is-enabled causeway && test ! -e /etc/causeway/nonce && causeway ping hel-1")
+	there("nbg-1", "cloud-init schema --system && systemctl is-enabled causeway && test ! -e /etc/causeway/nonce && causeway ping hel-1")
 	for _, output := range []string{"derp_map_json", "tailscale_policy", "headscale_yaml"} {
 		shell(t, `cd "$1"; terraform output -raw "$2" >map; grep -q sha256-raw map; "$CAUSEWAY_BIN_DIR/causeway" derpmap check map`, w.root, output)
 	}

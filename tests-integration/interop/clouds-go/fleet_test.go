@@ -198,17 +198,24 @@ func copyFolder(t *testing.T, from, to string) {
 	}
 }
 
-// run is Terraform's exit code and what it said.
-func (w *workspace) run(arguments ...string) (int, string) {
+// command prepares a run of Terraform with the current variables.
+func (w *workspace) command(arguments ...string) *exec.Cmd {
 	w.t.Helper()
 	text, err := json.Marshal(w.vars)
 	if err != nil {
 		w.t.Fatal(err)
 	}
 	write(w.t, filepath.Join(w.root, "test.auto.tfvars.json"), string(text))
-	var said bytes.Buffer
 	command := exec.Command("terraform", append(arguments, "-no-color")...)
 	command.Dir, command.Env = w.root, w.env
+	return command
+}
+
+// run is Terraform's exit code and what it said.
+func (w *workspace) run(arguments ...string) (int, string) {
+	w.t.Helper()
+	var said bytes.Buffer
+	command := w.command(arguments...)
 	command.Stdout, command.Stderr = &said, &said
 	if err := command.Run(); err != nil && command.ProcessState == nil {
 		w.t.Fatal(err)

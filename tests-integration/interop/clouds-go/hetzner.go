@@ -3,6 +3,7 @@ package main
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
 	"strconv"
@@ -28,6 +29,8 @@ type hetzner struct {
 	trouble   []refusal
 	addresses int
 	machines  machines
+	stock     map[string][]string // the locations that have each server type
+	images    []string
 }
 
 // machines are what runs where the cloud has servers.
@@ -46,7 +49,10 @@ type refusal struct {
 }
 
 func newHetzner(machines machines) *hetzner {
-	return &hetzner{things: map[string]map[string]object{}, actions: map[int]func(){}, polled: map[int]int{}, machines: machines}
+	return &hetzner{things: map[string]map[string]object{}, actions: map[int]func(){}, polled: map[int]int{}, machines: machines,
+		images: []string{"debian-12", "debian-13"},
+		stock:  map[string][]string{"cx23": {"nbg1", "hel1"}, "cpx11": {"ash"}, "cpx12": {"nbg1", "hel1", "sin"}, "cx33": {"nbg1", "hel1", "ash", "sin"}},
+	}
 }
 
 var location = object{"id": 1, "name": "", "network_zone": "eu-central", "country": "DE", "city": "", "description": "", "latitude": 0, "longitude": 0}
@@ -89,7 +95,7 @@ func (h *hetzner) answer(r *http.Request, body object) (object, *refusal) {
 	}
 	switch kind := parts[0]; {
 	case kind == "server_types" || kind == "images":
-		return catalogue(kind, r), nil
+		return h.catalogue(kind, r.URL.Query().Get("name")), nil
 	case kind == "actions":
 		return h.poll(r.URL.Query()["id"]), nil
 	case len(parts) == 1 && r.Method == http.MethodGet:
@@ -121,9 +127,28 @@ func refuse(status int, code, why string) *refusal {
 
 func singular(kind string) string { return strings.TrimSuffix(kind, "s") }
 
-func catalogue(kind string, r *http.Request) object {
-	thing := object{"id": 1, "name": r.URL.Query().Get("name"), "architecture": "x86", "type": "system", "status": "available", "labels": object{}, "os_flavor": "debian"}
-	return object{kind: []object{thing}}
+// catalogue lists the server types or images, or finds one by its name.
+func (h *hetzner) catalogue(kind, name string) object {
+	found := []object{}
+	add := func(id int, thing object) {
+		if thing["id"], thing["architecture"] = id+1, "x86"; name == "" || thing["name"] == name {
+			found = append(found, thing)
+		}
+	}
+	if kind == "images" {
+		for id, image := range h.images {
+			add(id, object{"name": image, "type": "system", "status": "available", "labels": object{}, "os_flavor": "debian"})
+		}
+		return object{kind: found}
+	}
+	for id, serverType := range slices.Sorted(maps.Keys(h.stock)) {
+		offers := []object{}
+		for _, place := range []string{"ash", "hel1", "nbg1", "sin"} {
+			offers = append(offers, object{"id": 1, "name": place, "available": slices.Contains(h.stock[serverType], place)})
+		}
+		add(id, object{"name": serverType, "locations": offers})
+	}
+	return object{kind: found}
 }
 
 func (h *hetzner) list(kind, name string) object {
@@ -255,11 +280,25 @@ func rules(given any) []any {
 	return list
 }
 
+// nameIn resolves a reference to the catalogue, which is an id or a name.
+func (h *hetzner) nameIn(kind string, reference any) string {
+	for _, thing := range h.catalogue(kind, "")[kind].([]object) {
+		if fmt.Sprint(thing["id"]) == fmt.Sprint(reference) {
+			return thing["name"].(string)
+		}
+	}
+	return fmt.Sprint(reference)
+}
+
 // createServer fills in a server, and gives it the addresses it asks for.
 func (h *hetzner) createServer(server, body object) *refusal {
 	userData, _ := body["user_data"].(string)
 	if len(userData) > 32<<10 {
 		return refuse(422, "invalid_input", "user_data is longer than 32 KiB")
+	}
+	serverType, image := h.nameIn("server_types", body["server_type"]), h.nameIn("images", body["image"])
+	if !slices.Contains(h.stock[serverType], body["location"].(string)) {
+		return refuse(412, "resource_unavailable", serverType+" is not available there")
 	}
 	net := body["public_net"].(object)
 	var addresses []object
@@ -281,8 +320,8 @@ func (h *hetzner) createServer(server, body object) *refusal {
 	server["user_data"] = userData // The cloud does not show it; the provider does not look.
 	server["placement_group"] = group
 	server["location"] = at(body["location"])
-	server["server_type"] = object{"id": 1, "name": body["server_type"], "architecture": "x86"}
-	server["image"] = object{"id": 1, "name": "debian-12", "type": "system", "status": "available", "labels": object{}}
+	server["server_type"] = object{"id": 1, "name": serverType, "architecture": "x86"}
+	server["image"] = object{"id": 1, "name": image, "type": "system", "status": "available", "labels": object{}}
 	server["protection"] = object{"delete": false, "rebuild": false}
 	server["public_net"] = object{
 		"ipv4": object{"id": addresses[0]["id"], "ip": addresses[0]["ip"]}, "ipv6": object{"id": addresses[1]["id"], "ip": addresses[1]["ip"], "dns_ptr": []object{}}, "floating_ips": []int{},

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -157,4 +158,95 @@ func TestAnApplyThatFailedIsFinishedByTheNext(t *testing.T) {
 	if servers := w.servers(); len(servers) != 4 {
 		t.Errorf("there are %d servers", len(servers))
 	}
+}
+
+// machineOf returns the type and image of a node's server.
+func (w *workspace) machineOf(node string) string {
+	server := w.servers()["relay-"+node]
+	return fmt.Sprint(server["server_type"].(object)["name"], " ", server["image"].(object)["name"])
+}
+
+// refusesPlan checks that the plan fails with a message, in which line breaks do not count.
+func (w *workspace) refusesPlan(message string) {
+	w.t.Helper()
+	code, said := w.run("plan", "-input=false")
+	if code == 0 || !strings.Contains(strings.Join(strings.Fields(said), " "), message) {
+		w.t.Fatalf("the plan ended with %d, and not with %q:\n%s", code, message, said)
+	}
+}
+
+// useModulesOf replaces the workspace's modules and keeps its state.
+func (w *workspace) useModulesOf(commit string) {
+	w.t.Helper()
+	modules := filepath.Join(w.root, "../..")
+	shell(w.t, `find "$1" -name '*.tf' -delete`, modules)
+	if commit == "" {
+		copyFolder(w.t, "../../../terraform", modules)
+	} else {
+		shell(w.t, `git -C ../../.. archive "$2:terraform" >"$1/old.tar"; tar -C "$1" -xf "$1/old.tar"`, modules, commit)
+	}
+	w.terraform("init", "-input=false")
+}
+
+func TestNewDefaultsAndSoldOutTypesAffectOnlyNewMachines(t *testing.T) {
+	w := atHetzner(t)
+	delete(w.vars, "regions")
+	delete(w.vars, "machines")
+	w.useModulesOf("1405f52")
+	w.terraform("apply", "-auto-approve", "-input=false", "-parallelism=30")
+	w.changes()
+
+	w.useModulesOf("")
+	w.cloud.stock["cx23"], w.cloud.images = nil, []string{"debian-13"}
+	w.vars["machines"] = object{"nbg": object{"server_type": "cx23", "image": "debian-12"}}
+	w.apply()
+	if changes := w.changes(); len(changes) > 0 || w.machineOf("hel-1") != "cx23 debian-12" {
+		t.Fatalf("the new modules asked for %v", changes)
+	}
+
+	w.vars["regions"] = object{"nbg": region(901, "nbg1", 1, 1), "hel": region(902, "hel1", 1, 1), "ash": region(903, "ash", 1, 1)}
+	w.region("nbg")["births"] = object{"nbg-1": object{"generation": 2}}
+	w.refusesPlan("nbg-1 cannot be created: The server type cx23 is not available in nbg1. Choose `server_type` from: cpx12, cx33. " +
+		"There is no image debian-12. Choose `image` from: debian-13.")
+
+	delete(w.region("nbg"), "births")
+	w.region("hel")["births"] = object{"hel-1": object{"generation": 2}}
+	w.apply()
+	if replaced, kept := w.machineOf("hel-1"), w.machineOf("ash-1"); replaced != "cpx12 debian-13" || kept != "cpx11 debian-12" {
+		t.Errorf("the replacement is %s, and the machine that stayed is %s", replaced, kept)
+	}
+}
+
+// usePageVariables takes the variables from the manual, with the package that they name at `deb`.
+func (w *workspace) usePageVariables(deb, publicKey string) {
+	w.t.Helper()
+	_, variables, _ := strings.Cut(shell(w.t, "cat ../../../docs/operations/clouds.md"), "```hcl\n# fleet.auto.tfvars\n")
+	variables, _, _ = strings.Cut(variables, "```")
+	if lines := strings.Count(variables, "\n"); lines == 0 || lines > 10 {
+		w.t.Fatalf("the page has %d lines of variables", lines)
+	}
+	variables = regexp.MustCompile(`ssh-ed25519 [^"]*`).ReplaceAllLiteralString(variables, publicKey)
+	variables = regexp.MustCompile(`[^"]*\.deb`).ReplaceAllLiteralString(variables, deb)
+	write(w.t, filepath.Join(w.root, "fleet.auto.tfvars"), variables)
+	w.vars = object{"cli": w.vars["cli"]}
+}
+
+func TestThePageLeadsToAFleetWithoutAHostedPackage(t *testing.T) {
+	w := atHetzner(t)
+	write(t, w.root+"/causeway_1.0.0_amd64.deb", "a package")
+	w.usePageVariables("causeway_1.0.0_amd64.deb", "ssh-ed25519 AAAAC3")
+	w.vars["regions"] = object{"nbg": region(901, "nbg", 1, 1)}
+	w.refusesPlan("Hetzner has no location nbg. Choose `location` from: ash, hel1, nbg1, sin.")
+	delete(w.vars, "regions")
+
+	said := w.terraform("apply", "-auto-approve", "-input=false", "-parallelism=30")
+	record := "ash-1.relay.example.net. 300 IN A " + ipv4(w.servers()["relay-ash-1"])
+	if at := strings.Index(said, record); at < 0 || at > strings.Index(said, "terraform_data.initialise: Creating") {
+		t.Errorf("%q was not printed before the wait:\n%s", record, said)
+	}
+	if nbg, ash := w.machineOf("nbg-1"), w.machineOf("ash-1"); nbg != "cx23 debian-13" || ash != "cpx11 debian-13" {
+		t.Errorf("the machines are %s and %s", nbg, ash)
+	}
+	w.cloud.stock = map[string][]string{"cx23": nil}
+	w.destroy()
 }

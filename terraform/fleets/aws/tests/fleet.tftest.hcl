@@ -1,6 +1,9 @@
 # With providers that make nothing.
 
 mock_provider "aws" {
+  mock_data "aws_ami_ids" {
+    defaults = { ids = ["ami-0123456789abcdef0"] }
+  }
   mock_resource "aws_vpc" {
     defaults = { ipv6_cidr_block = "2001:db8:7::/56" }
   }

@@ -10,6 +10,9 @@ mock_provider "hcloud" {
 }
 
 mock_provider "aws" {
+  mock_data "aws_ami_ids" {
+    defaults = { ids = ["ami-0123456789abcdef0"] }
+  }
   mock_resource "aws_vpc" {
     defaults = { ipv6_cidr_block = "2001:db8:7::/56" }
   }

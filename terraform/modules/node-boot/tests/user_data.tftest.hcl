@@ -74,3 +74,31 @@ run "an_archive_is_unpacked_where_there_is_no_cloud_init" {
     error_message = "wrong files: ${jsonencode(keys(output.files))}"
   }
 }
+
+run "a_machine_of_the_former_defaults_keeps_its_text" {
+  command = plan
+
+  variables {
+    machine = { type = null, image = null, former_type = "cx23", former_image = "debian-12" }
+  }
+
+  assert {
+    condition     = output.user_data == run.what_template_1_writes_never_changes.user_data
+    error_message = "another text:\n${output.user_data}"
+  }
+}
+
+# If this fails, every machine that booted without a release would be replaced.
+run "the_text_without_a_release_never_changes" {
+  command = plan
+
+  variables {
+    births  = [{ ssh_keys = ["ssh-ed25519 AAAAC3 laptop"] }]
+    machine = { type = null, image = null, former_type = "cx23", former_image = "debian-12" }
+  }
+
+  assert {
+    condition     = sha256(output.user_data) == "704001c03a58f26e275113673748d775252580d057720c784ce1470ade6e8592" && !strcontains(output.user_data, "/etc/causeway/install")
+    error_message = "another text, with the digest ${sha256(output.user_data)}:\n${output.user_data}"
+  }
+}

@@ -55,3 +55,17 @@ run "a_node_of_a_cloud_gets_its_certificate_by_acme_and_its_peers_by_dns" {
     error_message = "wrong configuration: ${jsonencode(output.config)}"
   }
 }
+
+run "a_node_with_only_ipv6_and_no_dns_advertises_its_address" {
+  command = plan
+
+  variables {
+    addresses = { ipv6 = "2001:db8::1" }
+    listeners = { tx3 = { port = 7000 } }
+  }
+
+  assert {
+    condition     = output.config.advertise.ipv4 == "none" && output.config.tx3.advertise == "[2001:db8::1]:7000"
+    error_message = "wrong configuration: ${jsonencode(output.config)}"
+  }
+}

@@ -32,7 +32,7 @@ resource "aws_vpc" "network" {
 }
 
 resource "aws_subnet" "zone" {
-  for_each = { for number, letter in var.settings.zones : letter => number }
+  for_each = { for number, letter in local.zones : letter => number }
 
   region            = local.location
   vpc_id            = aws_vpc.network.id
@@ -43,6 +43,13 @@ resource "aws_subnet" "zone" {
 
   # Public addresses need it.
   depends_on = [aws_internet_gateway.out]
+
+  lifecycle {
+    precondition {
+      condition     = length(local.offered_zones) == 0 || contains(local.offered_zones, each.key)
+      error_message = "This account has no zone ${each.key} in ${local.location}. Choose `zones` from: ${join(", ", local.offered_zones)}."
+    }
+  }
 }
 
 resource "aws_internet_gateway" "out" {
@@ -129,9 +136,10 @@ module "node" {
   node              = each.value
   births            = [for birth in [try(var.region.births[each.key], null), var.fleet.birth] : birth if birth != null]
   region            = var.region
-  subnet_id         = aws_subnet.zone[var.settings.zones[(each.value.ordinal - 1) % length(var.settings.zones)]].id
+  subnet_id         = aws_subnet.zone[local.zones[(each.value.ordinal - 1) % length(local.zones)]].id
   security_group_id = aws_security_group.node.id
   settings          = var.settings
+  offer             = local.offer
   operator          = var.operator
   cli               = var.cli
 }

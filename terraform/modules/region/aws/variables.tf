@@ -20,7 +20,7 @@ variable "fleet" {
     birth = object({
       boot     = optional(number)
       ssh_keys = list(string)
-      release  = object({ version = string, artifacts = map(object({ url = string, sha256 = string })) })
+      release  = optional(object({ version = string, artifacts = map(object({ url = string, sha256 = string })) }))
     })
   })
 }
@@ -64,21 +64,23 @@ variable "nodes" {
 }
 
 variable "settings" {
-  description = "Machine settings: `instance_type`, `arch`, `image` (the ID of a Debian 12 AMI in this region), `zones` (letters of the availability zones to spread over), `network` (the VPC's CIDR), `key_name` (a key pair in this region), `ssh_cidrs` (networks with SSH access besides the operator's) and `config` (extra node configuration sections)."
+  description = "Machine settings: `instance_type`, `arch`, `image` (an AMI ID in this region; default: the latest Debian 13), `image_owner` (the account of an AMI that is neither yours nor a verified provider's), `zones` (letters of the availability zones to spread over; default: the first two), `network` (the VPC's CIDR), `key_name` (a key pair in this region), `ssh_cidrs` (networks with SSH access besides the operator's) and `config` (extra node configuration sections)."
   type = object({
     instance_type = optional(string, "t3.micro")
     arch          = optional(string, "amd64")
-    image         = string
-    zones         = optional(list(string), ["a", "b"])
+    image         = optional(string)
+    image_owner   = optional(string)
+    zones         = optional(list(string))
     network       = optional(string, "10.90.0.0/24")
     key_name      = optional(string)
     ssh_cidrs     = optional(list(string), [])
     config        = optional(any, {})
   })
+  default = {}
 
   validation {
-    condition     = startswith(var.settings.image, "ami-")
-    error_message = "settings.image must be an AMI ID, such as ami-0123456789abcdef0. Looking up the latest AMI would replace every machine whenever a new one is published."
+    condition     = startswith(coalesce(var.settings.image, "ami-"), "ami-")
+    error_message = "settings.image must be an AMI ID, such as ami-0123456789abcdef0. Omit it for the latest Debian 13."
   }
 }
 

@@ -69,6 +69,7 @@ module "node" {
   region   = var.region
   tag      = digitalocean_tag.region.name
   settings = var.settings
+  offer    = local.offer
   operator = var.operator
   cli      = var.cli
 }

@@ -20,7 +20,7 @@ variable "fleet" {
     birth = object({
       boot     = optional(number)
       ssh_keys = list(string)
-      release  = object({ version = string, artifacts = map(object({ url = string, sha256 = string })) })
+      release  = optional(object({ version = string, artifacts = map(object({ url = string, sha256 = string })) }))
     })
   })
 }
@@ -64,10 +64,10 @@ variable "nodes" {
 }
 
 variable "settings" {
-  description = "Machine settings: `size`, `image`, `ssh_keys` (IDs or fingerprints of keys in the account), `ssh_cidrs` (networks with SSH access besides the operator's) and `config` (extra node configuration sections)."
+  description = "Machine settings: `size`, `image` (default: debian-13-x64), `ssh_keys` (IDs or fingerprints of keys in the account), `ssh_cidrs` (networks with SSH access besides the operator's) and `config` (extra node configuration sections)."
   type = object({
     size      = optional(string, "s-1vcpu-1gb")
-    image     = optional(string, "debian-12-x64")
+    image     = optional(string)
     ssh_keys  = optional(list(string), [])
     ssh_cidrs = optional(list(string), [])
     config    = optional(any, {})

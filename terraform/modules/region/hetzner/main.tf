@@ -79,6 +79,7 @@ module "node" {
   labels             = local.labels
   placement_group_id = hcloud_placement_group.spread[tostring(local.groups[each.key])].id
   settings           = var.settings
+  offer              = local.offer
   operator           = var.operator
   cli                = var.cli
 }

@@ -20,7 +20,7 @@ variable "fleet" {
     birth = object({
       boot     = optional(number)
       ssh_keys = list(string)
-      release  = object({ version = string, artifacts = map(object({ url = string, sha256 = string })) })
+      release  = optional(object({ version = string, artifacts = map(object({ url = string, sha256 = string })) }))
     })
     labels = optional(map(string), {})
   })
@@ -65,10 +65,10 @@ variable "nodes" {
 }
 
 variable "settings" {
-  description = "Machine settings: `server_type`, `image`, `arch`, `ssh_keys` (names of keys in the project), `ssh_cidrs` (networks with SSH access besides the operator's) and `config` (extra node configuration sections)."
+  description = "Machine settings: `server_type` (default: the smallest in stock), `image` (default: debian-13), `arch`, `ssh_keys` (names of keys in the project), `ssh_cidrs` (networks with SSH access besides the operator's) and `config` (extra node configuration sections)."
   type = object({
-    server_type = optional(string, "cx23")
-    image       = optional(string, "debian-12")
+    server_type = optional(string)
+    image       = optional(string)
     arch        = optional(string, "amd64")
     ssh_keys    = optional(list(string), [])
     ssh_cidrs   = optional(list(string), [])

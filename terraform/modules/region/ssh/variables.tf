@@ -55,7 +55,7 @@ variable "nodes" {
 }
 
 variable "settings" {
-  description = "Machine settings. For each node, `hosts` has the SSH `host`, `port` and `user`, the `host_key` on one line, and `ipv4` or `ipv6` if `host` is a DNS name. `release` is installed on new machines. `mesh_key_file` and `key_file` (the SSH private key; null uses the SSH agent) are local paths. `config` has extra node configuration sections."
+  description = "Machine settings. For each node, `hosts` has the SSH `host`, `port` and `user` (root, or a user with passwordless sudo), the `host_key` on one line, and `ipv4` or `ipv6` if `host` is a DNS name. `release` is installed on new machines. `mesh_key_file` and `key_file` (the SSH private key; null uses the SSH agent) are local paths. `config` has extra node configuration sections."
   type = object({
     hosts = map(object({
       host     = string

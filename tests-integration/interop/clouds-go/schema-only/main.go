@@ -95,6 +95,13 @@ func typeOf(text string) tftypes.Type {
 		return tftypes.List{ElementType: typeOf(inner)}
 	case "set":
 		return tftypes.Set{ElementType: typeOf(inner)}
+	case "object":
+		attributes := map[string]tftypes.Type{}
+		for field := range strings.SplitSeq(inner, ",") {
+			name, kind, _ := strings.Cut(field, ":")
+			attributes[name] = typeOf(kind)
+		}
+		return tftypes.Object{AttributeTypes: attributes}
 	case "map":
 		return tftypes.Map{ElementType: typeOf(inner)}
 	}

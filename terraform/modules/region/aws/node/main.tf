@@ -2,7 +2,14 @@
 # what never changes. Anything else would make several replacements in one apply wait for each other for ever.
 
 # It never changes, so the machine may refer to it.
-resource "terraform_data" "seed" {}
+resource "terraform_data" "seed" {
+  # Stays null in a state from before `cloud-order`.
+  input = "checked"
+
+  lifecycle {
+    ignore_changes = [input]
+  }
+}
 
 resource "aws_network_interface" "kept" {
   region             = var.region.location
@@ -53,7 +60,7 @@ module "commands" {
 resource "aws_instance" "machine" {
   region                      = var.region.location
   instance_type               = var.settings.instance_type
-  ami                         = var.settings.image
+  ami                         = coalesce(var.settings.image, var.offer.image)
   key_name                    = var.settings.key_name
   user_data                   = module.boot.user_data
   user_data_replace_on_change = true
@@ -73,12 +80,28 @@ resource "aws_instance" "machine" {
     encrypted = true
   }
 
+  # A new default applies only to a new machine. A change of the settings replaces it through its first-boot data.
+  lifecycle {
+    ignore_changes = [ami]
+  }
+
   # Here, for any resource after it would wait until all machines are there, and these wait for this one to serve.
   provisioner "local-exec" {
     interpreter = module.commands.install
     command     = module.commands.ssh.node
     environment = { CAUSEWAY_NONCE = local.nonce }
   }
+}
+
+module "order" {
+  source = "../../../cloud-order"
+
+  name            = var.name
+  machine_id      = aws_instance.machine.id
+  arch            = var.settings.arch
+  release         = var.operator.release
+  problems        = var.offer.problems
+  predates_checks = terraform_data.seed.input == null
 }
 
 # The place of the node in its fleet: before its machine is made anew, it makes room, when its turn has come.

@@ -2,7 +2,14 @@
 # other nodes let it in at the end of the apply.
 
 # It never changes, so the machine may refer to it.
-resource "terraform_data" "seed" {}
+resource "terraform_data" "seed" {
+  # Stays null in a state from before `cloud-order`.
+  input = "checked"
+
+  lifecycle {
+    ignore_changes = [input]
+  }
+}
 
 module "boot" {
   source = "../../../node-boot"
@@ -10,20 +17,25 @@ module "boot" {
   name    = var.name
   node    = var.node
   births  = var.births
-  machine = { type = var.settings.size, image = var.settings.image }
+  machine = { type = var.settings.size, image = var.settings.image, former_image = "debian-12-x64" }
   nonce   = local.nonce
 }
 
 resource "digitalocean_droplet" "machine" {
   name              = var.node.fqdn # Reverse DNS says it.
   size              = var.settings.size
-  image             = var.settings.image
+  image             = coalesce(var.settings.image, var.offer.image)
   region            = var.region.location
   ipv6              = true
   user_data         = module.boot.user_data
   ssh_keys          = var.settings.ssh_keys
   tags              = [var.tag]
   graceful_shutdown = true
+
+  # A new default applies only to a new machine. A change of the settings replaces it through its first-boot data.
+  lifecycle {
+    ignore_changes = [image]
+  }
 }
 
 locals {
@@ -44,6 +56,17 @@ module "commands" {
   config    = var.settings.config
   operator  = var.operator
   cli       = var.cli
+}
+
+module "order" {
+  source = "../../../cloud-order"
+
+  name            = var.name
+  machine_id      = digitalocean_droplet.machine.id
+  arch            = "amd64"
+  release         = var.operator.release
+  problems        = var.offer.problems
+  predates_checks = terraform_data.seed.input == null
 }
 
 # The place of the node in its fleet: before its machine is made anew, it makes room, when its turn has come.

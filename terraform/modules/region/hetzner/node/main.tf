@@ -9,7 +9,14 @@ locals {
 }
 
 # It never changes, so the machine may refer to it.
-resource "terraform_data" "seed" {}
+resource "terraform_data" "seed" {
+  # Stays null in a state from before `cloud-order`.
+  input = "checked"
+
+  lifecycle {
+    ignore_changes = [input]
+  }
+}
 
 # They live as long as the name, so labels that may change are not on them.
 resource "hcloud_primary_ip" "v4" {
@@ -41,11 +48,17 @@ resource "hcloud_rdns" "v6" {
 module "boot" {
   source = "../../../node-boot"
 
-  name    = var.name
-  node    = var.node
-  births  = var.births
-  machine = { type = var.settings.server_type, image = var.settings.image, arch = var.settings.arch }
-  nonce   = local.nonce
+  name   = var.name
+  node   = var.node
+  births = var.births
+  machine = {
+    type         = var.settings.server_type
+    image        = var.settings.image
+    arch         = var.settings.arch
+    former_type  = var.region.location == "ash" ? "cpx11" : "cx23"
+    former_image = "debian-12"
+  }
+  nonce = local.nonce
 }
 
 module "commands" {
@@ -63,8 +76,8 @@ module "commands" {
 
 resource "hcloud_server" "machine" {
   name                     = "${var.fleet.name}-${var.name}"
-  server_type              = var.settings.server_type
-  image                    = var.settings.image
+  server_type              = coalesce(var.settings.server_type, var.offer.type)
+  image                    = coalesce(var.settings.image, var.offer.image)
   location                 = var.region.location
   user_data                = module.boot.user_data
   ssh_keys                 = var.settings.ssh_keys
@@ -77,12 +90,28 @@ resource "hcloud_server" "machine" {
     ipv6 = hcloud_primary_ip.v6.id
   }
 
+  # A new default applies only to a new machine. A change of the settings replaces it through its first-boot data.
+  lifecycle {
+    ignore_changes = [server_type, image]
+  }
+
   # Here, for any resource after it would wait until all machines are there, and these wait for this one to serve.
   provisioner "local-exec" {
     interpreter = module.commands.install
     command     = module.commands.ssh.node
     environment = { CAUSEWAY_NONCE = local.nonce }
   }
+}
+
+module "order" {
+  source = "../../../cloud-order"
+
+  name            = var.name
+  machine_id      = hcloud_server.machine.id
+  arch            = var.settings.arch
+  release         = var.operator.release
+  problems        = var.offer.problems
+  predates_checks = terraform_data.seed.input == null
 }
 
 # The place of the node in its fleet: before its machine is made anew, it makes room, when its turn has come.

@@ -51,6 +51,12 @@ variable "settings" {
   type        = object({ server_type = string, image = string, arch = string, ssh_keys = list(string), config = any })
 }
 
+variable "offer" {
+  description = "What the cloud offers now: the `type` and `image` of a new machine whose settings name none, and the `problems` that would keep it from being created."
+  type        = object({ type = optional(string), image = optional(string), problems = optional(list(string), []) })
+  default     = {}
+}
+
 variable "operator" {
   description = "Operator settings, as passed to the region module."
   type        = object({ cidrs = list(string), mesh_key_file = string, state_dir = string, ssh_key_file = optional(string), release = optional(object({ version = string, source = string, sha256 = string })) })

@@ -1,0 +1,13 @@
+# Completes a release from its file. Pure: no resource, no provider.
+
+locals {
+  is_url = try(startswith(var.release.source, "https://"), false)
+  source = var.release == null ? null : local.is_url ? var.release.source : pathexpand(var.release.source)
+
+  # causeway_0.2.0+20261224.1530.8ab36a1_amd64.deb holds the version 0.2.0+8ab36a1.
+  named   = try(regex("^causeway_([0-9][^_+]*)(?:\\+[0-9]+\\.[0-9]+\\.([^_]+))?_", basename(local.source)), null)
+  derived = try(join("+", compact([local.named[0], try(replace(local.named[1], ".", "-"), "")])), null)
+
+  version = try(coalesce(var.release.version, local.derived), null)
+  sha256  = try(coalesce(var.release.sha256), filesha256(local.source), null)
+}
