@@ -63,7 +63,9 @@ deny:
 script-check:
 	@if command -v actionlint >/dev/null; then actionlint; else echo "skipped: actionlint is not installed"; fi
 	if ! command -v shellcheck >/dev/null; then echo "skipped: shellcheck is not installed"; exit 0; fi
-	shellcheck .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/interop/clouds-go/build
+	shellcheck .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/interop/clouds-go/build ops/package/rootfs ops/systemd/tune
+	shellcheck --shell=sh ops/src/machine/first-boot.sh
+	if command -v helm >/dev/null; then helm lint --quiet --strict ops/helm/causeway --set image.repository=causeway,domain=example.com,meshKey.secretName=key; else echo "skipped: helm is not installed"; fi
 
 .PHONY: advisories
 advisories: ## Looks for known vulnerabilities of dependencies; fetches the advisory database
@@ -131,11 +133,11 @@ api-check: ## Checks the Rust API of the six libraries against the last release 
 	@$(SCRIPTS)/api-check $(lastword $(RELEASED))
 
 .PHONY: release-check
-release-check: package ## Runs upgrade-test and fleet-test on the static programs that we ship, and api-check; a skip fails (needs root)
+release-check: package ## Runs upgrade-test, fleet-test and install-test on the static programs that we ship, and api-check; a skip fails (needs root)
 	@dir=$(abspath $(TARGET_DIR))/release-check
 	rm -rf "$$dir" && mkdir -p "$$dir"
 	tar -xzf $(TARGET_DIR)/package/*.tar.gz -C "$$dir"
-	CAUSEWAY_BIN_DIR=$$dir/usr/bin $(MAKE) --no-print-directory -j1 --keep-going upgrade-test fleet-test api-check 2>&1 | tee "$$dir/log"
+	CAUSEWAY_BIN_DIR=$$dir/usr/bin $(MAKE) --no-print-directory -j1 --keep-going upgrade-test fleet-test install-test api-check 2>&1 | tee "$$dir/log"
 	.ci/skips "$$dir/log"
 
 # Static programs, which run on any Linux, and hold no path of the machine that built them: the same commit gives the same bytes.
@@ -157,9 +159,10 @@ reproducible: ## Builds the packages twice, in two clones, and compares them
 ENGINE ?= $(shell command -v podman || command -v buildah || command -v docker)
 
 .PHONY: image
-image: package ## Builds the container image `causeway` with podman, buildah or docker (BASE=image)
+image: package ## Builds the container image `causeway` with podman, buildah or docker; needs setcap (BASE=image)
 	@[ -n "$(ENGINE)" ] || { echo "make image needs podman, buildah or docker" >&2; exit 2; }
-	$(ENGINE) build -f ops/package/Containerfile $(if $(BASE),--build-arg BASE=$(BASE)) -t causeway $(TARGET_DIR)/package
+	ops/package/rootfs $(TARGET_DIR)/$(PACKAGE_TARGET)/release $(TARGET_DIR)/image
+	$(ENGINE) build -f ops/package/Containerfile $(if $(BASE),--build-arg BASE=$(BASE)) -t causeway $(TARGET_DIR)/image
 
 .PHONY: package-test
 package-test: ## Packs the programs that `make test` has built, and checks the result
@@ -169,6 +172,11 @@ package-test: ## Packs the programs that `make test` has built, and checks the r
 .PHONY: fleet-test
 fleet-test: ## Runs the long Terraform and package tests, on machines that boot (needs root)
 	@$(SCRIPTS)/test 'test(fleet_test_)' --run-ignored only
+
+.PHONY: install-test
+install-test: ## Runs the Compose file with Headscale and tailscaled, and the Helm chart (needs root and `.ci/packages all`)
+	@$(SCRIPTS)/fixtures headscale tailscaled tailscale >/dev/null
+	$(SCRIPTS)/test 'test(install_test_)' --run-ignored only
 
 .PHONY: interop
 interop: ## Runs only the tests against upstream programs, such as Tailscale's and the ACME directory Pebble

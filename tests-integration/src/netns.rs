@@ -7,7 +7,7 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::Read as _;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsFd as _;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -37,6 +37,8 @@ pub fn is_available() -> bool {
 pub struct Network {
     hub: Host,
     clients: u8,
+    /// Whether each new [`Self::neighbour`] also gets the address [`ipv6_of`].
+    pub(crate) has_ipv6: bool,
 }
 
 impl Network {
@@ -49,7 +51,7 @@ impl Network {
         for number in 1..=addresses {
             hub.ip(&format!("addr add {}/32 dev lo", address(number)))?;
         }
-        Ok(Self { hub, clients: 0 })
+        Ok(Self { hub, clients: 0, has_ipv6: false })
     }
 
     /// Where the fleet runs.
@@ -96,7 +98,15 @@ impl Network {
         let here = self.clients;
         host.ip(&format!("route add 10.90.0.0/16 via 10.90.{here}.1 dev {UPLINK}"))?;
         self.hub.execute("sysctl", ["-qw", "net.ipv4.ip_forward=1"])?;
-        Ok((host, Ipv4Addr::new(10, 90, here, 2)))
+        let address = Ipv4Addr::new(10, 90, here, 2);
+        if self.has_ipv6 {
+            let router = ipv6_of(Ipv4Addr::new(10, 90, here, 1));
+            self.hub.execute("sysctl", ["-qw", "net.ipv6.conf.all.forwarding=1"])?;
+            self.hub.ip(&format!("addr add {router}/64 dev client{here} nodad"))?;
+            host.ip(&format!("addr add {}/64 dev {UPLINK} nodad", ipv6_of(address)))?;
+            host.ip(&format!("route add fd90::/16 via {router}"))?;
+        }
+        Ok((host, address))
     }
 }
 
@@ -104,6 +114,12 @@ impl Network {
 #[must_use]
 pub const fn address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 90, 0, number)
+}
+
+/// The IPv6 address of the neighbour at `address`.
+pub(crate) const fn ipv6_of(address: Ipv4Addr) -> Ipv6Addr {
+    let [_, _, network, host] = address.octets();
+    Ipv6Addr::new(0xfd90, network as u16, 0, 0, 0, 0, 0, host as u16)
 }
 
 /// A host of a network.

@@ -3,7 +3,7 @@
 //! A machine sees this system's files, and what it changes is in memory and its own. All of it ends with the machine, however the test ends.
 
 use std::io::Read as _;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use causeway_test_support::skip;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::netns::{Host, Network};
+use crate::netns::{Host, Network, UPLINK, ipv6_of};
 
 const SSHD: &str = "/usr/sbin/sshd";
 
@@ -58,7 +58,7 @@ pub struct Machine {
     host_key: String,
     key_file: PathBuf,
     system: System,
-    _host: Host,
+    host: Host,
 }
 
 /// The processes and files of a machine, with its SSH server. They end on drop.
@@ -79,10 +79,23 @@ impl Site {
     /// # Errors
     /// That of `test`, or it took longer than `limit`.
     pub fn run(limit: Duration, test: impl AsyncFnOnce(Self) -> anyhow::Result<()> + Send) -> anyhow::Result<()> {
+        Self::run_on(false, limit, test)
+    }
+
+    /// As [`Self::run`], with IPv6 addresses too.
+    ///
+    /// # Errors
+    /// As [`Self::run`].
+    pub fn run_dual_stack(limit: Duration, test: impl AsyncFnOnce(Self) -> anyhow::Result<()> + Send) -> anyhow::Result<()> {
+        Self::run_on(true, limit, test)
+    }
+
+    fn run_on(has_ipv6: bool, limit: Duration, test: impl AsyncFnOnce(Self) -> anyhow::Result<()> + Send) -> anyhow::Result<()> {
         if !is_available() {
             return Ok(());
         }
         let mut site = Self::new()?;
+        site.network.has_ipv6 = has_ipv6;
         let (laptop, _) = site.network.neighbour()?;
         laptop.run_within(limit, async || test(site).await)
     }
@@ -116,7 +129,7 @@ impl Site {
     pub fn boot(&mut self) -> anyhow::Result<Machine> {
         let (host, address) = self.network.neighbour()?;
         let (system, host_key) = self.boot_on(&host, &address.to_string())?;
-        Ok(Machine { address, host_key, key_file: self.key_file(), system, _host: host })
+        Ok(Machine { address, host_key, key_file: self.key_file(), system, host })
     }
 
     /// Boots a system on any host, and returns it with its host key.
@@ -157,6 +170,15 @@ impl Machine {
         let said = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "{}# {command}: {}", self.address, said.trim());
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+
+    /// Takes its IPv4 address away, and returns its IPv6 address. The site must be [`Site::run_dual_stack`].
+    ///
+    /// # Errors
+    /// `ip` failed.
+    pub fn keep_only_ipv6(&self) -> anyhow::Result<Ipv6Addr> {
+        self.host.ip(&format!("-4 addr flush dev {UPLINK}"))?;
+        Ok(ipv6_of(self.address))
     }
 
     /// As the variable `hosts` of `fleets/ssh` has it.

@@ -188,3 +188,22 @@ async fn check_applied(fleet: &Fleet, printed: &str) -> anyhow::Result<()> {
 async fn the_page_leads_from_three_servers_to_a_fleet_and_leaves_them_as_they_were() -> anyhow::Result<()> {
     Site::run(Duration::from_secs(150), follow_the_page)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hosts_with_only_ipv6_and_a_sudo_user_become_a_fleet() -> anyhow::Result<()> {
+    Site::run_dual_stack(Duration::from_secs(240), async |site| {
+        let Some(mut fleet) = Fleet::new(site, &["a-1", "b-1"])? else { return Ok(()) };
+        fleet.root.set("regions", &json!({ "a": region(901, 1, 1), "b": region(902, 1, 0) }));
+        let mut hosts = BTreeMap::new();
+        for (name, machine) in &fleet.machines {
+            machine.run("useradd --password '*' admin && echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin")?;
+            let mut host = machine.for_terraform();
+            (host["user"], host["host"]) = (json!("admin"), json!(machine.keep_only_ipv6()?));
+            hosts.insert(*name, host);
+        }
+        fleet.root.set("hosts", &json!(hosts));
+        fleet.root.shell("terraform init && terraform apply")?;
+        packet_across(&fleet.root.derp_map()?, &Trust::system()?, RegionId(901), RegionId(902)).await?;
+        fleet.root.shell("CAUSEWAY_TEARDOWN=1 terraform destroy").map(drop)
+    })
+}
