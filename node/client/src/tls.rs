@@ -61,6 +61,12 @@ impl Trust {
         Ok(SYSTEM.get_or_init(|| trust).clone())
     }
 
+    /// The system's roots, unless `cert_name` pins the certificate: that also works on a machine without any.
+    pub(crate) fn default_for(cert_name: &str) -> Result<Self, ConfigError> {
+        // `config_for` replaces the anchor with the pin.
+        if cert_name.starts_with(PIN_PREFIX) { Self::insecure_for_tests() } else { Self::system() }
+    }
+
     fn read_system() -> Result<Self, ConfigError> {
         let found = rustls_native_certs::load_native_certs();
         let mut roots = RootCertStore::empty();

@@ -60,7 +60,7 @@ where
 {
     let trust = match trust {
         Some(trust) => trust.clone(),
-        None => Trust::system()?,
+        None => Trust::default_for(&endpoint.cert_name)?,
     };
     let config = trust.config_for(&endpoint.name, &endpoint.cert_name, endpoint.insecure_for_tests)?;
     let server_name = tls::server_name(&endpoint.host_name)?;
