@@ -5,8 +5,8 @@ use std::ffi::OsString;
 use clap::{Command, CommandFactory};
 
 use super::Cli;
-use crate::derper::FLAGS;
 use crate::derper::command_line::is_derper;
+use crate::derper::flags::known_flags;
 
 /// The command line with `--` before the first word that is a derper's, if the command is `import derper` and there is none.
 pub(super) fn separate(mut arguments: Vec<OsString>) -> Vec<OsString> {
@@ -45,7 +45,7 @@ fn length_of_option(ours: &Command, word: &str) -> Option<usize> {
 
 fn is_derpers(word: &str) -> bool {
     let name = word.trim_start_matches('-').split('=').next().unwrap_or_default();
-    is_derper(word) || word.contains(char::is_whitespace) || word.starts_with('-') && FLAGS.iter().any(|flag| flag.name == name)
+    is_derper(word) || word.contains(char::is_whitespace) || word.starts_with('-') && known_flags().any(|flag| flag.name == name)
 }
 
 #[cfg(test)]

@@ -36,8 +36,14 @@ const fn flag(name: &'static str, kind: Kind, default: &'static str) -> Flag {
     Flag { name, kind, default }
 }
 
-/// All flags, as of derper 1.106, and `-unpublished-bootstrap-dns-names` of earlier releases.
-pub const FLAGS: [Flag; 36] = [
+/// The flags of derper 1.102 and later.
+pub(crate) fn known_flags() -> impl Iterator<Item = &'static Flag> {
+    const SINCE_1_106: [Flag; 2] = [flag("disallow-app-names", Kind::Text, ""), flag("tcp-save-syn", Kind::Bool, "false")];
+    FLAGS.iter().chain(&SINCE_1_106)
+}
+
+/// All flags, as of derper 1.102.
+pub const FLAGS: [Flag; 34] = [
     flag("a", Kind::Text, ":443"),
     flag("accept-connection-burst", Kind::Int, "9223372036854775807"),
     flag("accept-connection-limit", Kind::Float, "+Inf"),
@@ -52,7 +58,6 @@ pub const FLAGS: [Flag; 36] = [
     flag("certmode", Kind::Text, "letsencrypt"),
     flag("derp", Kind::Bool, "true"),
     flag("dev", Kind::Bool, "false"),
-    flag("disallow-app-names", Kind::Text, ""),
     flag("home", Kind::Text, ""),
     flag("hostname", Kind::Text, "derp.tailscale.com"),
     flag("http-port", Kind::Int, "80"),
@@ -66,7 +71,6 @@ pub const FLAGS: [Flag; 36] = [
     flag("stun", Kind::Bool, "true"),
     flag("stun-port", Kind::Int, "3478"),
     flag("tcp-keepalive-time", Kind::Duration, "10m0s"),
-    flag("tcp-save-syn", Kind::Bool, "false"),
     flag("tcp-user-timeout", Kind::Duration, "15s"),
     flag("tcp-write-timeout", Kind::Duration, "2s"),
     flag("unpublished-bootstrap-dns-names", Kind::Text, ""),
@@ -131,7 +135,7 @@ impl Flags {
                 ));
             };
             let (name, value) = named.split_once('=').map_or((named, None), |(name, value)| (name, Some(value.to_owned())));
-            let Some(flag) = FLAGS.iter().find(|flag| flag.name == name) else {
+            let Some(flag) = known_flags().find(|flag| flag.name == name) else {
                 return Err(format!("-{name}: derper has no such flag"));
             };
             let value = match (value, flag.kind) {
@@ -168,7 +172,7 @@ impl Flags {
     /// There is no such flag.
     #[must_use]
     pub fn text(&self, name: &str) -> &str {
-        let default = || FLAGS.iter().find(|flag| flag.name == name).expect("a flag of the table").default;
+        let default = || known_flags().find(|flag| flag.name == name).expect("a flag of the table").default;
         self.given(name).unwrap_or_else(default)
     }
 
@@ -321,7 +325,8 @@ mod tests {
         const EXAMPLE: &str = include_str!("../../../node/config.example.toml");
         let (flags, variables) = (rows("\n## Flags\n"), rows("\n## Environment variables\n"));
         let names: Vec<&str> = flags.iter().filter_map(|(name, _)| name.strip_prefix('-')).collect();
-        assert_eq!(names, FLAGS.map(|flag| flag.name), "the flags, in order");
+        let known: std::collections::BTreeSet<&str> = known_flags().map(|flag| flag.name).collect();
+        assert_eq!(names, Vec::from_iter(known), "the flags, in order");
         assert_eq!(variables.iter().map(|(name, _)| *name).collect::<Vec<_>>(), VARIABLES, "the variables, in order");
         let mut fields = 0;
         for (name, said) in flags.iter().chain(&variables) {

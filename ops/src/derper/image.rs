@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{FLAGS, VARIABLES};
+use super::VARIABLES;
+use super::flags::known_flags;
 
 type Variables = BTreeMap<String, String>;
 
@@ -38,7 +39,7 @@ pub(super) fn add_defaults(variables: &mut Variables) {
     let mode = if variables.contains_key("DERP_HOST") { "manual" } else { "letsencrypt" };
     let of_images = [("certmode", mode), ("certdir", "/app/certs")];
     let of_derper = ["a", "stun", "stun-port", "http-port", "verify-clients", "verify-client-url"];
-    let of_derper = FLAGS.iter().filter(|flag| of_derper.contains(&flag.name)).map(|flag| (flag.name, flag.default));
+    let of_derper = known_flags().filter(|flag| of_derper.contains(&flag.name)).map(|flag| (flag.name, flag.default));
     for (flag, default) in of_images.into_iter().chain(of_derper) {
         if value(variables, flag).is_none() {
             variables.extend(variables_of(flag).take(2).map(|name| (name, default.to_owned())));
@@ -47,7 +48,7 @@ pub(super) fn add_defaults(variables: &mut Variables) {
 }
 
 pub(super) fn flags(variables: &Variables) -> Vec<String> {
-    FLAGS.iter().filter_map(|flag| Some(format!("-{}={}", flag.name, value(variables, flag.name)?))).collect()
+    known_flags().filter_map(|flag| Some(format!("-{}={}", flag.name, value(variables, flag.name)?))).collect()
 }
 
 /// The `DERP_*` variables that have no effect.
@@ -55,7 +56,7 @@ pub(super) fn unknown_variables(variables: &Variables) -> impl Iterator<Item = &
     let is_known = |name: &str| {
         VARIABLES.contains(&name)
             || NOT_FLAGS.contains(&name)
-            || FLAGS.iter().any(|flag| variables_of(flag.name).any(|known| known == name))
+            || known_flags().any(|flag| variables_of(flag.name).any(|known| known == name))
     };
     variables.keys().map(String::as_str).filter(move |name| name.starts_with("DERP_") && !is_known(name))
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use super::super::flags::{FLAGS, VARIABLES, parse_duration, parse_float};
+use super::super::flags::{VARIABLES, known_flags, parse_duration, parse_float};
 use super::{Fate, Work, list, read, text_of};
 
 /// The default socket of tailscaled, for derper and for a node.
@@ -142,7 +142,7 @@ impl Work<'_> {
             ("tcp-user-timeout", "fixed at 15 s"),
             ("tcp-write-timeout", "fixed at 2 s for clients"),
         ] {
-            let default = FLAGS.iter().find(|flag| flag.name == name).map_or("", |flag| flag.default);
+            let default = known_flags().find(|flag| flag.name == name).map_or("", |flag| flag.default);
             if parse_duration(self.flags.text(name)) == parse_duration(default) {
                 self.unused(name, "derper's default, which is also the node's");
             } else {

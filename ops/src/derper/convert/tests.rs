@@ -5,7 +5,7 @@ use std::fs;
 
 use causeway_proto::key::NodePrivate;
 
-use super::super::flags::{FLAGS, VARIABLES};
+use super::super::flags::{VARIABLES, known_flags};
 use super::*;
 
 struct Machine {
@@ -269,7 +269,7 @@ fn every_flag_and_variable_given_is_accounted_for() {
     // Those that only mean something when they are set otherwise.
     let silent = ["ace", "acme-ip-certs", "derp", "dev", "secrets-url", "version"];
     let subjects: Vec<&str> = imported.notes.iter().map(|note| note.subject.as_str()).collect();
-    for flag in FLAGS.iter().filter(|flag| !silent.contains(&flag.name)) {
+    for flag in known_flags().filter(|flag| !silent.contains(&flag.name)) {
         assert!(subjects.contains(&format!("-{}", flag.name).as_str()), "-{} is not accounted for: {subjects:?}", flag.name);
     }
     for variable in VARIABLES {
