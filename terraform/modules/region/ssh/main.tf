@@ -5,7 +5,7 @@ locals {
   # A host that is named by its address is reached there by everybody.
   hosts = {
     for name, host in var.settings.hosts : name => merge(host, {
-      ipv4 = host.ipv4 != null ? host.ipv4 : try(cidrhost("${host.host}/32", 0), null)
+      ipv4 = host.ipv4 != null ? host.ipv4 : can(cidrnetmask("${host.host}/32")) ? host.host : null
       ipv6 = host.ipv6 != null ? host.ipv6 : strcontains(host.host, ":") ? host.host : null
     })
   }
