@@ -84,6 +84,10 @@ fix: ## Formats Rust and Terraform, applies clippy's fixes, regenerates the gene
 sim: ## Replays one run of the control plane's simulation (SEED=n), or tries a range of seeds (SEEDS="1 500")
 	@$(SCRIPTS)/sim $(or $(SEED),$(SEEDS))
 
+.PHONY: sim-test
+sim-test: ## Replays the rare seeds that once violated an invariant; `make test` has the common ones
+	@$(SCRIPTS)/test 'test(rare_seeds_)' --run-ignored only
+
 .PHONY: chaos
 chaos: ## Applies random faults to real processes in network namespaces, under traffic (SEED=1 MINUTES=20; needs root)
 	$(CARGO) $(BINARIES)
@@ -133,11 +137,11 @@ api-check: ## Checks the Rust API of the six libraries against the last release 
 	@$(SCRIPTS)/api-check $(lastword $(RELEASED))
 
 .PHONY: release-check
-release-check: package ## Runs upgrade-test, fleet-test and install-test on the static programs that we ship, and api-check; a skip fails (needs root)
+release-check: package ## Runs upgrade-test, fleet-test and install-test on the static programs that we ship, sim-test and api-check; a skip fails (needs root)
 	@dir=$(abspath $(TARGET_DIR))/release-check
 	rm -rf "$$dir" && mkdir -p "$$dir"
 	tar -xzf $(TARGET_DIR)/package/*.tar.gz -C "$$dir"
-	CAUSEWAY_BIN_DIR=$$dir/usr/bin $(MAKE) --no-print-directory -j1 --keep-going upgrade-test fleet-test install-test api-check 2>&1 | tee "$$dir/log"
+	CAUSEWAY_BIN_DIR=$$dir/usr/bin $(MAKE) --no-print-directory -j1 --keep-going upgrade-test fleet-test install-test sim-test api-check 2>&1 | tee "$$dir/log"
 	.ci/skips "$$dir/log"
 
 # Static programs, which run on any Linux, and hold no path of the machine that built them: the same commit gives the same bytes.

@@ -75,20 +75,6 @@ regressions! {
     a_recovery_does_not_fire_at_a_later_restart: 10,
     a_survivor_with_a_longer_log_does_not_keep_other_state: 15,
     of_two_recoveries_one_wins: 17,
-    a_new_node_does_not_yield_to_the_one_clock_that_it_can_compare: 1293,
-    an_evicted_node_that_has_discarded_its_log_exits: 1257,
-    two_evicted_nodes_do_not_keep_each_other_running: 1225,
-    sides_that_have_evicted_each_other_report_it: 11635,
-    a_restart_is_not_taken_for_a_clone: 11550,
-    a_node_that_only_a_discarded_log_knew_joins_again: 10644,
-    a_node_that_began_to_join_a_lost_fleet_says_so: 10998,
-    votes_do_not_move_to_nodes_that_were_just_cut_off: 21081,
-    a_seed_that_has_just_started_does_not_let_a_clone_in: 20294,
-    an_only_voter_without_its_log_does_not_elect_an_evicted_node: 12411,
-    an_evicted_node_whose_peers_were_all_replaced_exits: 43152,
-    a_node_that_joined_the_other_side_of_a_split_is_named: 60171,
-    an_evicted_node_with_an_old_mesh_key_keeps_no_member_from_starting: 61938,
-    a_second_recovery_follows_the_loss_of_the_only_recovered_log: 62339,
     a_leader_that_nobody_can_dial_steps_down: "leader-port-closed",
     a_node_cut_off_from_the_leader_stays_in_the_map: "leader-link-cut",
     packets_cross_a_chain_of_links: "chain",
@@ -99,7 +85,26 @@ regressions! {
     a_voter_without_its_log_loses_no_write: "deleted-log",
 }
 
+/// Runs that only sweeps of thousands of seeds have found.
 #[test]
-fn fixed_seeds_violate_no_invariant() {
-    (100..106).for_each(|seed| drop(timeline(seed)));
+#[ignore = "takes minutes: make sim-test"]
+fn rare_seeds_violate_no_invariant() {
+    for seed in [
+        1293,  // a new node does not yield to the one clock that it can compare
+        1257,  // an evicted node that has discarded its log exits
+        1225,  // two evicted nodes do not keep each other running
+        11635, // sides that have evicted each other report it
+        11550, // a restart is not taken for a clone
+        10644, // a node that only a discarded log knew joins again
+        10998, // a node that began to join a lost fleet says so
+        21081, // votes do not move to nodes that were just cut off
+        20294, // a seed that has just started does not let a clone in
+        12411, // an only voter without its log does not elect an evicted node
+        43152, // an evicted node whose peers were all replaced exits
+        60171, // a node that joined the other side of a split is named
+        61938, // an evicted node with an old mesh key keeps no member from starting
+        62339, // a second recovery follows the loss of the only recovered log
+    ] {
+        timeline(seed);
+    }
 }
