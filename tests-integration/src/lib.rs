@@ -23,5 +23,6 @@ pub mod programs;
 pub mod proxy;
 pub mod registering;
 pub mod ssh;
+pub mod tailscaled;
 pub mod talking;
 pub mod wire;

@@ -13,10 +13,10 @@ use causeway_proto::derpmap::DerpMap;
 use causeway_proto::id::RegionId;
 use causeway_proto::key::NodePrivate;
 use causeway_test_support::fixture;
-use causeway_tests_integration::cluster::{DEADLINE, wait_for};
 use causeway_tests_integration::container::{self, Container, Image, Spec, output_of, strings};
-use causeway_tests_integration::netns::{self, Host, Network};
+use causeway_tests_integration::netns::{self, Network};
 use causeway_tests_integration::programs::repository;
+use causeway_tests_integration::tailscaled::Tailscaled;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -109,41 +109,10 @@ fn a_derper_service_needs_only_a_new_image() -> anyhow::Result<()> {
     })
 }
 
-/// A Tailscale client on a host that reaches no other client.
-struct Tailscaled {
-    cli: std::path::PathBuf,
-    dir: tempfile::TempDir,
-    _daemon: tokio::process::Child,
-}
-
-impl Tailscaled {
-    async fn start(programs: &[std::path::PathBuf; 2], host: &Host, ca: &Path, up: &[&str]) -> anyhow::Result<Self> {
-        let dir = tempfile::tempdir()?;
-        let mut daemon = tokio::process::Command::from(host.command(&programs[0]));
-        daemon
-            .args(["--tun=userspace-networking", "--socket=socket", "--statedir=.", "--no-logs-no-support"])
-            .current_dir(dir.path());
-        daemon.env_clear().env("PATH", "/usr/bin").env("SSL_CERT_FILE", ca).env("TS_LOGS_DIR", dir.path());
-        let daemon = daemon.stderr(fs::File::create(dir.path().join("log"))?).kill_on_drop(true).spawn()?;
-        let client = Self { cli: programs[1].clone(), dir, _daemon: daemon };
-        client.until(&[&["up", "--timeout=20s"], up].concat(), "").await?;
-        Ok(client)
-    }
-
-    /// Waits until the CLI succeeds and prints `expected`.
-    async fn until(&self, arguments: &[&str], expected: &str) -> anyhow::Result<String> {
-        let printed = wait_for(&format!("`tailscale {}` to print {expected:?}", arguments[0]), DEADLINE, async || {
-            let printed = output_of(Command::new(&self.cli).arg("--socket=socket").args(arguments).current_dir(self.dir.path()));
-            Ok(printed.ok().filter(|printed| printed.contains(expected)))
-        });
-        printed.await.with_context(|| fs::read_to_string(self.dir.path().join("log")).unwrap_or_default())
-    }
-}
-
 #[test]
 #[ignore = "builds Headscale: make install-test"]
 fn install_test_of_the_compose_file_with_headscale_and_tailscale_clients() -> anyhow::Result<()> {
-    let [Some(headscale), Some(daemon), Some(cli)] = ["headscale", "tailscaled", "tailscale"].map(fixture) else { return Ok(()) };
+    let [Some(headscale), Some(_), Some(_)] = ["headscale", "tailscaled", "tailscale"].map(fixture) else { return Ok(()) };
     if !container::is_available(&["docker-compose"]) {
         return Ok(());
     }
@@ -177,9 +146,11 @@ fn install_test_of_the_compose_file_with_headscale_and_tailscale_clients() -> an
         server.until(&["headscale", "users", "create", "alice"]).await?;
         let key = server.until(&["headscale", "preauthkeys", "create", "--user=1", "--reusable"]).await?;
         let (login, key) = (format!("--login-server=https://{domain}"), format!("--auth-key={}", key.trim()));
-        let programs = [daemon, cli];
-        let first = Tailscaled::start(&programs, &hosts[0], &tls.join("ca.pem"), &[&login, &key, "--hostname=first"]).await?;
-        let _second = Tailscaled::start(&programs, &hosts[1], &tls.join("ca.pem"), &[&login, &key, "--hostname=second"]).await?;
+        let ca_file = tls.join("ca.pem");
+        let join = async |host, name| {
+            Tailscaled::start(host, "userspace-networking", Some(&ca_file), &[&login, &key, "--hostname", name]).await
+        };
+        let (first, _second) = (join(&hosts[0], "first").await?, join(&hosts[1], "second").await?);
         let ping = ["ping", "--c=1", "--until-direct=false", "second"];
         first.until(&ping, "via DERP(home)").await?;
         let stranger = ClientBuilder::new(NodePrivate::generate()).region(derp_map(&mut node).await?.into(), RegionId(900));

@@ -60,7 +60,7 @@ pub(crate) fn blocks(page: &str, prompts: &[&str]) -> anyhow::Result<Vec<Block>>
         fences.next().context("a fence is open")?;
         let (language, text) = fence.split_once('\n').context("an empty fence")?;
         if language != "console" {
-            let (first, _) = text.split_once('\n').context("a file of one line")?;
+            let first = text.lines().next().unwrap_or_default();
             let path = first.strip_prefix("# ").filter(|path| !path.contains(' '));
             blocks.extend(path.map(|path| Block::File(path.into(), format!("{text}\n"))));
             continue;

@@ -173,7 +173,11 @@ fn each_mistake_names_file_field_and_what_would_be_right() {
         (vec!["tx3.allow=['me']".into()], "tx3.allow", "43 characters"),
         (vec!["tx3.claim_ms=0".into()], "tx3.claim_ms", "100 to 600000"),
         (vec!["tx3.dialect=c".into()], "--set tx3.dialect=c", "`a`"),
-        (vec!["tx3.listen=127.0.0.1:0".into(), format!("tx3.identity_file={}", at("open.key"))], "tx3.identity_file", "mode 600"),
+        (
+            vec!["tx3.listen=127.0.0.1:0".into(), format!("tx3.identity_file={}", at("open.key"))],
+            "tx3.identity_file",
+            "chmod 600",
+        ),
         (
             vec!["tx3.listen=127.0.0.1:0".into(), format!("tx3.identity_file={}", at("mesh.key"))],
             "tx3.identity_file",

@@ -93,10 +93,10 @@ async fn a_challenge_is_echoed_only_if_it_is_well_formed() {
 }
 
 #[tokio::test]
-async fn only_probes_are_readable_across_origins_and_pages_are_guarded() {
+async fn only_probes_and_the_map_are_readable_across_origins_and_pages_are_guarded() {
     for path in ["/", "/anything", "/robots.txt", "/bootstrap-dns", "/derpmap", "/generate_204", "/healthz"] {
         let answer = exchange(&format!("GET {path} HTTP/1.0\r\n\r\n")).await;
-        assert!(!answer.contains("Access-Control"), "{path}: {answer}");
+        assert_eq!(answer.contains("Access-Control"), path == "/derpmap", "{path}: {answer}");
         assert!(answer.starts_with("HTTP/1.1 20"), "{path}: {answer}");
         let page = matches!(path, "/" | "/anything" | "/robots.txt" | "/bootstrap-dns");
         assert_eq!(answer.contains("X-Frame-Options: DENY"), page, "{path}: {answer}");
@@ -110,7 +110,7 @@ async fn a_node_without_a_derp_map_says_so_and_when_to_ask_again() {
     let request = b"GET /derpmap HTTP/1.1\r\nHost: h\r\nIf-None-Match: *\r\nConnection: close\r\n\r\n";
     let answer = exchange_as(Port::Derp, &site, "192.0.2.9", request).await.0;
     assert!(answer.starts_with("HTTP/1.1 503 Service Unavailable\r\n") && answer.contains("\r\nRetry-After: 5\r\n"), "{answer}");
-    assert!(!answer.contains("ETag") && !answer.contains("Regions"), "{answer}");
+    assert!(!answer.contains("ETag:") && !answer.contains("Regions"), "{answer}");
 }
 
 #[tokio::test]

@@ -55,7 +55,8 @@ impl<'a> Kubernetes<'a> {
     pub(super) async fn start(dir: &'a Path, image: &'a Image, hosts: &'a [(Host, Ipv4Addr)]) -> anyhow::Result<Self> {
         fs::write(dir.join("kubeconfig"), KUBECONFIG)?;
         fs::write(dir.join("tokens"), "test,admin,1,system:masters\n")?;
-        fs::write(dir.join("accounts.key"), rcgen::KeyPair::generate()?.serialize_pem())?;
+        let key = rcgen::KeyPair::generate()?;
+        fs::write(dir.join("accounts.key"), key.serialize_pem() + &key.public_key_pem())?;
         fs::write(dir.join("resolv.conf"), format!("nameserver {}\n", netns::address(1)))?;
         fs::create_dir_all(dir.join("bin"))?;
         write_program(&dir.join("bin/kubectl"), KUBECTL)?;

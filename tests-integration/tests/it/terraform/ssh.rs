@@ -192,8 +192,8 @@ async fn the_page_leads_from_three_servers_to_a_fleet_and_leaves_them_as_they_we
 #[tokio::test(flavor = "multi_thread")]
 async fn hosts_with_only_ipv6_and_a_sudo_user_become_a_fleet() -> anyhow::Result<()> {
     Site::run_dual_stack(Duration::from_secs(240), async |site| {
-        let Some(mut fleet) = Fleet::new(site, &["a-1", "b-1"])? else { return Ok(()) };
-        fleet.root.set("regions", &json!({ "a": region(901, 1, 1), "b": region(902, 1, 0) }));
+        let Some(mut fleet) = Fleet::new(site, &["fra-1", "nyc-1"])? else { return Ok(()) };
+        fleet.root.set("regions", &json!({ "fra": region(901, 1, 1), "nyc": region(902, 1, 0) }));
         let mut hosts = BTreeMap::new();
         for (name, machine) in &fleet.machines {
             machine.run("useradd --password '*' admin && echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin")?;

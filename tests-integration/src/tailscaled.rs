@@ -1,0 +1,62 @@
+//! Tailscale's own client as a process.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Context as _;
+use causeway_test_support::fixture;
+use tempfile::TempDir;
+
+use crate::cluster::{DEADLINE, wait_for};
+use crate::container::output_of;
+use crate::netns::Host;
+
+/// It must change neither the machine's DNS settings nor its services.
+const CONFINED: &str = "mount --bind -o ro /etc /etc && mount -t tmpfs none /run && exec \"$@\"";
+
+/// A `tailscaled` that is logged in. It is killed on drop.
+#[derive(Debug)]
+pub struct Tailscaled {
+    cli: PathBuf,
+    daemon: tokio::process::Child,
+    dir: TempDir,
+}
+
+impl Tailscaled {
+    /// Starts it on `host` with `--tun=TUN`, and runs `tailscale up` with these further arguments. It trusts the roots in `ca_file`.
+    ///
+    /// # Errors
+    /// It is not built, or does not log in.
+    pub async fn start(host: &Host, tun: &str, ca_file: Option<&Path>, up: &[&str]) -> anyhow::Result<Self> {
+        let (program, cli) = fixture("tailscaled").zip(fixture("tailscale")).context("tailscaled is not built")?;
+        let (dir, mut daemon) = (tempfile::tempdir()?, tokio::process::Command::from(host.command("unshare")));
+        daemon.args(["--mount", "sh", "-c", CONFINED, "sh"]).arg(program).current_dir(dir.path());
+        daemon.args(["--tun", tun, "--socket=socket", "--statedir=.", "--no-logs-no-support"]);
+        daemon.env_clear().env("PATH", "/usr/bin:/usr/sbin:/bin:/sbin").env("TS_LOGS_DIR", dir.path());
+        daemon.envs(ca_file.map(|file| ("SSL_CERT_FILE", file)));
+        let daemon = daemon.stderr(fs::File::create(dir.path().join("log"))?).kill_on_drop(true).spawn()?;
+        let client = Self { cli, daemon, dir };
+        client.until(&[&["up", "--timeout=20s", "--accept-dns=false", "--netfilter-mode=off"], up].concat(), "").await?;
+        Ok(client)
+    }
+
+    /// Waits until the CLI succeeds and prints `expected`. Returns its output.
+    ///
+    /// # Errors
+    /// The deadline passes.
+    pub async fn until(&self, arguments: &[&str], expected: &str) -> anyhow::Result<String> {
+        let what = format!("`tailscale {}` to print {expected:?}", arguments.join(" "));
+        let printed = wait_for(&what, DEADLINE, async || {
+            let printed = output_of(Command::new(&self.cli).arg("--socket=socket").args(arguments).current_dir(self.dir.path()));
+            Ok(printed.ok().filter(|printed| printed.contains(expected)))
+        });
+        printed.await.with_context(|| fs::read_to_string(self.dir.path().join("log")).unwrap_or_default())
+    }
+
+    /// Its process, while it runs.
+    #[must_use]
+    pub fn pid(&self) -> Option<u32> {
+        self.daemon.id()
+    }
+}
