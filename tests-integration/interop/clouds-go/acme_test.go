@@ -74,7 +74,7 @@ func (w *booted) startCA() <-chan string {
 func TestBootedMachinesOfThePageGetCertificatesOnceTheirRecordsArePublished(t *testing.T) {
 	w := newBooted(t)
 	ca := w.startCA()
-	version := strings.Fields(shell(t, `"$CAUSEWAY_BIN_DIR/causewayd" --version`))[1]
+	version := shell(t, `dpkg-deb --field "$1/first.deb" Version`, w.machines.packages)
 	deb := filepath.Join(w.root, "causeway_"+version+"_amd64.deb")
 	shell(t, `cp "$1/first.deb" "$2"`, w.machines.packages, deb)
 	w.usePageVariables(deb, w.publicKey)

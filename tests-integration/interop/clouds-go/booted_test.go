@@ -124,7 +124,7 @@ func TestBootedMachinesBecomeAFleetByOneApplyAndStayOne(t *testing.T) {
 	w.vars["acme"], w.vars["ssh_key_file"], w.vars["watch"] = nil, w.key, "1s"
 	w.vars["birth"] = birth(w.publicKey, "file:///media/hosted.deb", digest("first.deb"))
 
-	t.Log("the first boot fails, and the next apply repairs it on the same machines")
+	t.Log("the first boot fails, and the next apply replaces those machines")
 	write(t, machines.packages+"/hosted.deb", "an unfinished upload")
 	if code, said := w.run("apply", "-auto-approve"); code == 0 || !strings.Contains(said, "checksum") {
 		t.Fatalf("the apply ended with %d:\n%s", code, said)
@@ -160,12 +160,12 @@ func TestBootedMachinesBecomeAFleetByOneApplyAndStayOne(t *testing.T) {
 		t.Errorf("the title is not in the map, or the cloud was asked for %v", changes)
 	}
 
-	t.Log("two of three voters anew, in one apply")
+	t.Log("two of three voters are replaced in one apply")
 	for _, code := range []string{"nbg", "hel"} {
 		w.region(code)["births"] = object{code + "-1": object{"generation": 2}}
 	}
 	w.apply()
-	if last := whole(3); last.FleetID != first.FleetID || machines.born != 6 {
+	if last := whole(3); last.FleetID != first.FleetID || machines.born != 10 {
 		t.Errorf("after %d machines, %v has become %v", machines.born, first, last)
 	}
 	for _, node := range []string{"nbg-1", "ash-1"} {

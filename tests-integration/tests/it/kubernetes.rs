@@ -111,7 +111,7 @@ async fn follow_the_page(dir: &Path, cluster: &mut Kubernetes<'_>) -> anyhow::Re
     )
     .await?;
 
-    let ids = "kubectl exec relay-0 -- causeway cluster status --wait healthy=2m -o json | grep -E '\"(node|fleet)_id\"' | sort";
+    let ids = "kubectl exec relay-0 -- causeway cluster status --wait healthy=2m -o json | grep -E '\"(node|fleet)_id\"' | tr -d ' ,' | sort -u";
     let before = run(dir, ids).await?;
     // On a thread of its own, because the kubelet blocks this one.
     let (owned, rolling) = ((Arc::clone(&map), trust.clone(), dir.to_owned()), restart.to_owned());
