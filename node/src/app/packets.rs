@@ -83,7 +83,7 @@ impl PacketPath {
     pub(super) fn protocols(&self) -> Result<Protocols, ProtocolError> {
         let mut protocols = Protocols::new(Arc::clone(&self.streams));
         let links = self.acceptor.clone();
-        protocols.add_connections(Alpn::LINK, move |connection, peer| links.accept(connection, peer.node_id))?;
+        protocols.add_connections(Alpn::LINK, move |connection, peer| links.accept_tls(connection, peer.node_id))?;
         Ok(protocols)
     }
 

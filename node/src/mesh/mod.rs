@@ -8,6 +8,7 @@
 pub(crate) mod config;
 mod connection;
 mod dial;
+mod large_reads;
 mod link;
 pub mod metrics;
 pub(crate) mod protocols;
@@ -166,6 +167,11 @@ impl std::fmt::Debug for LinkAcceptor {
 }
 
 impl LinkAcceptor {
+    /// [`Self::accept`] for a connection to the mesh port.
+    pub(crate) fn accept_tls(&self, stream: causeway_control::MeshStream, peer: NodeId) {
+        self.accept(large_reads::LargeReads::new(stream), peer);
+    }
+
     /// Serves a link that `peer` dialled, on the packet runtime. `peer` is the node of the connection's certificate.
     ///
     /// As with clients, the socket should have been registered with the packet runtime's reactor.

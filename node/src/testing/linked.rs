@@ -84,7 +84,7 @@ impl LinkedNode {
         let parts = StreamParts { tls: Arc::clone(&tls), nodes: node_set, packet: here.clone(), cancel: tasks.cancel.clone() };
         let streams = Streams::new(parts);
         let mut protocols = Protocols::new(Arc::clone(&streams));
-        let take_link = move |connection, peer: causeway_control::PeerIdentity| links.accept(connection, peer.node_id);
+        let take_link = move |connection, peer: causeway_control::PeerIdentity| links.accept_tls(connection, peer.node_id);
         protocols.add_connections(Alpn::LINK, take_link).expect("it is the first");
         add(&mut protocols);
         let enrolment = EnrolmentResponder::new("linked", Incarnation::default(), MeshKeys::new(mesh_key.clone(), None));

@@ -2,6 +2,7 @@
 //! code that is generic over all of them takes minutes to compile, and it knows its socket.
 
 mod congestion;
+mod tls;
 pub mod websocket;
 
 use std::io::{self, IoSlice};
@@ -14,17 +15,17 @@ use causeway_client::turbo;
 use tokio::io::DuplexStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, split};
 use tokio::net::TcpStream;
-use tokio_rustls::server::TlsStream;
 
 use crate::pump::distance::NEAR;
 use congestion::Distant;
+pub use tls::TlsSocket;
 use websocket::WebSocketStream;
 
 /// The byte stream of a client.
 #[derive(Debug)]
 pub enum Transport {
     /// TLS.
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<TlsSocket>),
     /// Nothing but TCP.
     Plain(TcpStream),
     /// Messages of a WebSocket over one of the others.
@@ -50,7 +51,7 @@ impl Transport {
     #[must_use]
     pub fn socket(&self) -> Option<&TcpStream> {
         match self {
-            Self::Tls(io) => Some(io.get_ref().0),
+            Self::Tls(io) => Some(io.socket()),
             Self::Plain(socket) => Some(socket),
             Self::WebSocket(io) => io.get_ref().socket(),
             Self::Tunnel(_) => None,
@@ -63,7 +64,7 @@ impl Transport {
     #[must_use]
     pub fn into_halves(self) -> (Reading, Writing) {
         match self {
-            Self::Tls(io) => shared(*io),
+            Self::Tls(io) => shared(io),
             Self::Plain(socket) => {
                 let (reading, writing) = socket.into_split();
                 (Box::new(reading), Box::new(writing))

@@ -35,8 +35,8 @@ use crate::listener::metrics::IngressMetrics;
 use crate::listener::plaintext;
 use crate::listener::refusal::RefusalReason;
 use crate::protocol::websocket::{Upgrade, WebSocketService};
-use crate::transport::Transport;
 use crate::transport::websocket::{self, WebSocketStream};
+use crate::transport::{TlsSocket, Transport};
 
 /// A socket that waits longer for its turn to shake hands is closed before anything is read.
 const HANDSHAKE_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -171,7 +171,7 @@ impl Frontend {
             if plaintext::is_spoken(&socket).await? {
                 return Err(refuse_unencrypted(socket).await);
             }
-            self.parts.tls.accept(socket).await
+            TlsSocket::accept(Arc::clone(self.parts.tls.config()), socket).await
         };
         let handshake = timeout_at(by, handshake).await;
         drop(turn);
@@ -183,12 +183,12 @@ impl Frontend {
         self.parts.metrics.tls_handshake(outcome);
         match handshake {
             // The handshake was the answer, and all that there is to say (RFC 8737 section 3).
-            Ok(Ok(stream)) if stream.get_ref().1.alpn_protocol() == Some(ACME_TLS) => Ok(()),
+            Ok(Ok(stream)) if stream.state().alpn_protocol() == Some(ACME_TLS) => Ok(()),
             Ok(Ok(stream)) => {
-                let session = stream.get_ref().1;
+                let session = stream.state();
                 let _active = self.parts.metrics.tls_connection(version_label(session.protocol_version()));
                 let is_http2 = session.alpn_protocol() == Some(HTTP2);
-                let io = Transport::Tls(Box::new(stream));
+                let io = Transport::Tls(stream);
                 if is_http2 {
                     return self.serve_http2(io, remote, admitted).await;
                 }

@@ -26,7 +26,7 @@ use crate::lifecycle::descriptors::Descriptor;
 use crate::limits::connections::Permit;
 use crate::listener::acceptor::{Acceptor, Admitted};
 use crate::protocol::websocket::{Upgrade, WebSocketService};
-use crate::transport::Transport;
+use crate::transport::{TlsSocket, Transport};
 
 /// How long TLS and the first bytes may take together.
 const OPENING_DEADLINE: Duration = Duration::from_secs(5);
@@ -78,11 +78,11 @@ impl Arrival {
 
     async fn decapsulate(&self, socket: TcpStream, remote: SocketAddr) -> Result<Unwrapped, Refused> {
         let Some(tls) = &self.tls else { return Ok((Transport::Plain(socket), remote, BytesMut::new())) };
-        let stream = tls.accept(socket).await.map_err(|error| {
+        let stream = TlsSocket::accept(Arc::clone(tls.config()), socket).await.map_err(|error| {
             tracing::debug!(%remote, %error, "TLS handshake of a carrier failed");
             Refused::TlsFailed
         })?;
-        websocket::unwrap(Transport::Tls(Box::new(stream)), remote, &self.site).await
+        websocket::unwrap(Transport::Tls(stream), remote, &self.site).await
     }
 
     async fn serve(&self, begin: impl Future<Output = Result<Unwrapped, Refused>>, permit: Permit) -> Result<(), Refused> {
