@@ -35,7 +35,8 @@ pub(super) fn ensure_read_room(pending: &mut BytesMut) {
     }
     let wanted = pending.len() + READ_ROOM;
     let mut chunk = READ.with_borrow_mut(std::mem::take);
-    if chunk.capacity() < wanted {
+    // Once its frames are written, a chunk is used again from its start, which is still in the cache.
+    if !chunk.try_reclaim(CHUNK.max(wanted)) && chunk.capacity() < wanted {
         chunk = BytesMut::with_capacity(CHUNK.max(wanted));
     }
     chunk.extend_from_slice(pending);

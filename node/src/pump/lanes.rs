@@ -64,7 +64,7 @@ impl LaneLimits {
 
 /// Packets of one connection that may wait as slices of the chunk they were read into: about what one read brings. A writer that
 /// keeps up takes them from there; more than that wait for longer, and small ones are copied so that they do not hold whole chunks.
-const UNCOPIED_MAX: usize = 16;
+const UNCOPIED_MAX: usize = 32;
 
 /// What every connection of a node shares about its queues.
 #[derive(Clone, Debug)]

@@ -1,7 +1,7 @@
 //! Reads a connection: parses everything the socket gave, then wakes each touched destination once.
 
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::time::Instant;
 
 use bytes::BytesMut;
@@ -57,6 +57,7 @@ where
     R: AsyncRead + Unpin,
     H: FrameHandler,
 {
+    let mut cancelled = pin!(cancel.cancelled());
     loop {
         match handle_all(&mut pending, handler).await {
             Ok(None) => {}
@@ -64,7 +65,7 @@ where
                 buffers::release_read_room(&mut pending);
                 tokio::select! {
                     biased;
-                    () = cancel.cancelled() => return ReaderEnd::Cancelled,
+                    () = &mut cancelled => return ReaderEnd::Cancelled,
                     () = tokio::time::sleep_until(until.into()) => continue,
                 }
             }
@@ -72,7 +73,7 @@ where
         }
         let read = tokio::select! {
             biased;
-            () = cancel.cancelled() => return ReaderEnd::Cancelled,
+            () = &mut cancelled => return ReaderEnd::Cancelled,
             // Cancel safe: whatever was read is in `pending`.
             read = fill(&mut io, &mut pending) => read,
         };

@@ -2,13 +2,13 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::buffers;
@@ -155,19 +155,16 @@ where
     W: AsyncWrite + Unpin,
     E: Encode,
 {
-    let mut next_tick = Instant::now() + limits.tick;
+    // One timer for the connection's life: arming one takes a lock that all threads share.
+    let mut tick = pin!(sleep(limits.tick));
     let mut batch = Batch::default();
     loop {
         if !outbox.pop(&mut batch, limits.batch_bytes) {
             return WriterEnd::Closed;
         }
-        let ticks = Instant::now() >= next_tick;
+        let ticks = Instant::now() >= tick.deadline();
         if batch.is_empty() && batch.paces && !ticks {
-            let until = next_tick.min(Instant::now() + PACE);
-            tokio::select! {
-                () = outbox.wait() => {}
-                () = sleep_until(until) => {}
-            }
+            let _looks_again = Box::pin(timeout(PACE, outbox.wait())).await;
             continue;
         }
         if batch.is_empty() && !ticks {
@@ -175,8 +172,9 @@ where
             batch = Batch::default();
             encode.idle();
             tokio::select! {
+                biased;
                 () = outbox.wait() => {}
-                () = sleep_until(next_tick) => {}
+                () = &mut tick => {}
             }
             continue;
         }
@@ -187,7 +185,7 @@ where
         encode_batch(encode, &mut batch, &mut out, &mut in_flight.packets);
         if ticks {
             encode.tick(&mut out);
-            next_tick = Instant::now() + limits.tick;
+            tick.as_mut().reset(Instant::now() + limits.tick);
         }
         encode.batch_ends();
         in_flight.hold(out.capacity());
@@ -266,12 +264,13 @@ async fn progress<C, P: Parcel, T>(
     limits: WriterLimits,
     step: impl Future<Output = io::Result<T>>,
 ) -> Result<T, WriterEnd> {
-    let mut step = std::pin::pin!(step);
+    let mut step = pin!(step);
     if let Poll::Ready(done) = poll_fn(|cx| Poll::Ready(step.as_mut().poll(cx))).await {
         return done.map_err(WriterEnd::Io);
     }
     outbox.set_blocked(true);
-    let done = wait(outbox, limits, step).await;
+    // Boxed, so that idle connections do not hold its timer.
+    let done = Box::pin(wait(outbox, limits, step)).await;
     outbox.set_blocked(false);
     done
 }

@@ -209,7 +209,7 @@ fn a_writer_that_keeps_up_gets_payloads_where_they_were_read() {
         assert_eq!(outbox.forward(sent), Verdict::Queued);
         assert_eq!(pop(&outbox, usize::MAX).packets[0].payload.as_ptr() as usize, at);
     }
-    for _ in 0..32 {
+    for _ in 0..2 * UNCOPIED_MAX {
         assert_eq!(outbox.forward(packet(Class::Data, 1, 1_200)), Verdict::Queued);
     }
     assert_eq!(outbox.lanes.lock().uncopied, UNCOPIED_MAX);

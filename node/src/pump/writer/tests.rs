@@ -195,9 +195,9 @@ async fn a_write_without_progress_marks_a_stall_and_then_ends_with_counted_packe
         let outbox = Arc::clone(&outbox);
         async move { run(ours, &outbox, Plain, WriterLimits::LINK, CancellationToken::new()).await }
     });
-    tokio::time::sleep(Duration::from_millis(1_900)).await;
+    sleep(Duration::from_millis(1_900)).await;
     assert!(!outbox.is_stalled());
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    sleep(Duration::from_millis(200)).await;
     assert!(outbox.is_stalled() && !outbox.is_closed());
     assert!(matches!(writing.await.unwrap(), WriterEnd::Stalled));
     assert_eq!(started.elapsed().as_secs(), 5);
@@ -217,11 +217,11 @@ async fn a_stalled_reader_that_goes_on_is_not_cut() {
         let (outbox, cancel) = (Arc::clone(&outbox), cancel.clone());
         async move { run(ours, &outbox, Plain, WriterLimits::LINK, cancel).await }
     });
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    sleep(Duration::from_secs(3)).await;
     assert!(outbox.is_stalled());
     let mut frame = vec![0; 3_004];
     theirs.read_exact(&mut frame).await.unwrap();
-    tokio::time::sleep(Duration::from_millis(10)).await;
+    sleep(Duration::from_millis(10)).await;
     assert!(!outbox.is_stalled());
     cancel.cancel();
     assert!(matches!(writing.await.unwrap(), WriterEnd::Cancelled));
