@@ -1,9 +1,8 @@
 //! Distance: one TCP transfer between two hosts that reach each other over a relay only, as inside a VPN, with a long way between each host and
-//! its relay. The relays are a node of ours, two of ours with a link between, one of an earlier release and a stock derper; and the way to them
+//! its relay. The relays are a node of ours, two of ours with a link between, one of an earlier release a stock derper and a Tailscale peer relay; and the way to them
 //! is measured by itself.
 //!
-//! Every host is a network namespace, and the way to it a wire with delay, bandwidth and losses. The hosts run the stock DERP client
-//! behind the queues it has there (`interop/derp-go/carrier`).
+//! Every host is a network namespace, and the way to it a wire with delay, bandwidth and losses. The hosts run `tailscaled`.
 
 mod bulk;
 mod site;
@@ -30,16 +29,20 @@ struct Case {
     flows: u32,
     /// Congestion control of the flows, and of the hosts' own connections to the relay.
     congestion: [&'static str; 2],
+    /// Whether the sender's `tailscaled` stops for 5 to 20 ms, four times a second.
+    stalls: bool,
 }
 
-const PLAIN: Case = Case { name: "", round_trip_ms: [50; 2], loss_ppm: 0, mbit: 0, flows: 1, congestion: ["cubic"; 2] };
+const PLAIN: Case =
+    Case { name: "", round_trip_ms: [50; 2], loss_ppm: 0, mbit: 0, flows: 1, congestion: ["cubic"; 2], stalls: false };
 
-const CASES: [Case; 13] = [
+const CASES: [Case; 14] = [
     Case { name: "0 ms", round_trip_ms: [0; 2], ..PLAIN },
     Case { name: "2 ms", round_trip_ms: [2; 2], ..PLAIN },
     Case { name: "5 ms", round_trip_ms: [5; 2], ..PLAIN },
     Case { name: "20 ms", round_trip_ms: [20; 2], ..PLAIN },
     Case { name: "50 ms", ..PLAIN },
+    Case { name: "50 ms, stalls", stalls: true, ..PLAIN },
     Case { name: "100 ms", round_trip_ms: [100; 2], ..PLAIN },
     Case { name: "200 ms", round_trip_ms: [200; 2], ..PLAIN },
     Case { name: "20 + 60 ms", round_trip_ms: [20, 60], ..PLAIN },
@@ -52,7 +55,7 @@ const CASES: [Case; 13] = [
 
 /// Measures the case called `only`, or all; with the `chosen` relays, or all.
 pub(crate) fn run(derper: Option<&Path>, rounds: usize, only: Option<&str>, chosen: &[String]) -> anyhow::Result<()> {
-    let mut relays = vec![Relay::Line, Relay::Node, Relay::Link];
+    let mut relays = vec![Relay::Line, Relay::Node, Relay::Link, Relay::Peer];
     relays.extend(Programs::released().map(Relay::Released));
     relays.extend(derper.map(Relay::Derper));
     let (cases, names) = (CASES.map(|case| case.name), relays.iter().map(Relay::name).collect::<Vec<_>>());

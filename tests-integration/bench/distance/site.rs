@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use causeway_test_support::fixture;
@@ -9,15 +11,16 @@ use causeway_tests_integration::cluster::Cluster;
 use causeway_tests_integration::derper::{DERPER_NAME, Derper};
 use causeway_tests_integration::netns::{Host, Network, address};
 use causeway_tests_integration::programs::Programs;
+use causeway_tests_integration::tailscaled::Tailscaled;
 use causeway_tests_integration::talking::Talking;
 use causeway_tests_integration::wire::Wire;
-use tempfile::TempDir;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
 
 use super::Case;
 use crate::process::stolen_seconds;
 
-/// Addresses of the two hosts inside the tunnel.
-const INNER: [&str; 2] = ["10.91.0.1", "10.91.0.2"];
+const STALL_PERIOD: Duration = Duration::from_millis(250);
 
 /// What stands between the hosts.
 pub(super) enum Relay<'a> {
@@ -29,6 +32,8 @@ pub(super) enum Relay<'a> {
     /// One node of an earlier release.
     Released(Programs),
     Derper(&'a Path),
+    /// A Tailscale peer relay beside a node, which carries only the discovery.
+    Peer,
 }
 
 impl Relay<'_> {
@@ -39,6 +44,7 @@ impl Relay<'_> {
             Self::Link => "link",
             Self::Released(_) => "released",
             Self::Derper(_) => "derper",
+            Self::Peer => "peer",
         }
     }
 }
@@ -54,23 +60,15 @@ pub(super) struct Figures {
 
 /// The programs, built once.
 pub(super) struct Site {
-    carrier: PathBuf,
+    control: PathBuf,
     bench: PathBuf,
-    _dir: TempDir,
-}
-
-/// Where a host logs in, and the file of whom it trusts.
-struct Door {
-    server: SocketAddr,
-    name: String,
-    ca: PathBuf,
 }
 
 impl Site {
     pub(super) fn new() -> anyhow::Result<Self> {
-        let dir = tempfile::tempdir()?;
-        let carrier = fixture("carrier").context("needs Go")?;
-        Ok(Self { carrier, bench: std::env::current_exe()?, _dir: dir })
+        // Built here, where the module proxy is in reach.
+        fixture("tailscaled").and(fixture("tailscale")).context("needs Go")?;
+        Ok(Self { control: fixture("control").context("needs Go")?, bench: std::env::current_exe()? })
     }
 
     pub(super) fn measure(&self, case: &Case, relay: &Relay<'_>) -> anyhow::Result<Figures> {
@@ -90,28 +88,24 @@ impl Site {
                 Relay::Derper(program) => {
                     let mut derper = Derper::at(program.to_path_buf(), address(1))?;
                     derper.start(None).await?;
-                    let door = || Door { server: derper.addr(), name: DERPER_NAME.to_owned(), ca: derper.ca_file() };
-                    self.transfer(case, &hosts, [door(), door()])?
+                    self.transfer(case, relay, network.hub(), &hosts, [derper.addr(); 2]).await?
                 }
-                Relay::Node | Relay::Link | Relay::Released(_) => {
+                Relay::Node | Relay::Link | Relay::Peer | Relay::Released(_) => {
                     let regions = if matches!(relay, Relay::Link) { 2 } else { 1 };
                     let mut arguments = vec![format!("--regions={regions}"), "--nodes-per-region=1".to_owned()];
                     arguments.extend((1..=regions).map(|number| format!("--bind={}", address(number))));
                     arguments.extend(["--set", "limits.key_rate_bits_per_second=0"].map(str::to_owned));
                     let programs = if let Relay::Released(programs) = relay { programs.clone() } else { Programs::get()? };
                     let cluster = Cluster::start_by(programs, None, &arguments).await?;
-                    let (first, last) = (cluster.nodes().first(), cluster.nodes().last());
-                    let doors = [first, last].map(|node| {
-                        let node = node.context("a fleet has nodes")?;
-                        let ca = cluster.ready().ca_file.clone();
-                        anyhow::Ok(Door {
-                            server: node.listeners.derp.parse()?,
-                            name: format!("{}.causeway.test", node.name),
-                            ca,
-                        })
-                    });
-                    let [one, other] = doors;
-                    self.transfer(case, &hosts, [one?, other?])?
+                    let (first, last) = (&cluster.nodes()[0], &cluster.nodes()[usize::from(regions) - 1]);
+                    self.transfer(
+                        case,
+                        relay,
+                        network.hub(),
+                        &hosts,
+                        [first.listeners.derp.parse()?, last.listeners.derp.parse()?],
+                    )
+                    .await?
                 }
             });
             Ok(())
@@ -119,25 +113,45 @@ impl Site {
         figures.context("measured")
     }
 
-    /// Joins the hosts by a tunnel over the relay and sends through it. Blocks.
-    fn transfer(&self, case: &Case, hosts: &[Host], doors: [Door; 2]) -> anyhow::Result<Figures> {
-        let mut carriers = Vec::new();
-        for (host, door) in hosts.iter().zip(&doors) {
-            let mut command = host.command(&self.carrier);
-            command.args(["-server", &door.server.to_string(), "-name", &door.name, "-ca"]).arg(&door.ca);
-            carriers.push(Talking::start(command, "nodekey:")?);
+    /// Joins the hosts in a tailnet in which each has its own DERP server, and sends through it.
+    async fn transfer(
+        &self,
+        case: &Case,
+        relay: &Relay<'_>,
+        hub: &Host,
+        hosts: &[Host],
+        servers: [SocketAddr; 2],
+    ) -> anyhow::Result<Figures> {
+        let (maps, address) = (tempfile::tempdir()?, format!("{}:9911", address(1)));
+        let mut command = hub.command(&self.control);
+        command.arg(&address).arg(maps.path());
+        let _control = Talking::start(command, "ready")?;
+        let join = async |name: &str, host: &Host, server: SocketAddr| {
+            let node = json!({"Name": "1", "RegionID": 1, "HostName": DERPER_NAME, "IPv4": server.ip(), "IPv6": "none",
+                "DERPPort": server.port(), "STUNPort": -1, "InsecureForTests": true});
+            let map = json!({"Regions": {"1": {"RegionID": 1, "RegionCode": "one", "Nodes": [node]}}});
+            std::fs::write(maps.path().join(format!("{name}.json")), map.to_string())?;
+            Tailscaled::start(host, "tailscale0", None, &[&format!("--login-server=http://{address}"), "--hostname", name]).await
+        };
+        let (mut path, mut _peer_relay) = ("via DERP", None);
+        if matches!(relay, Relay::Peer) {
+            let client = join("relay", hub, servers[0]).await?;
+            let endpoint = format!("--relay-server-static-endpoints={}:40000", servers[0].ip());
+            client.until(&["set", "--relay-server-port=40000", &endpoint], "").await?;
+            (path, _peer_relay) = ("via peer-relay", Some(client));
         }
-        let keys = [carriers[0].said().to_owned(), carriers[1].said().to_owned()];
-        for (carrier, peer) in carriers.iter_mut().zip(keys.iter().rev()) {
-            carrier.tell(peer)?;
-        }
-        for (number, (carrier, host)) in carriers.iter_mut().zip(hosts).enumerate() {
-            carrier.line("up")?;
-            host.ip("link set inner up")?;
-            host.ip(&format!("addr add {} peer {} dev inner", INNER[number], INNER[1 - number]))?;
-            carrier.tell("")?;
-        }
-        self.send(case, &hosts[0], case.congestion[0], &hosts[1], INNER[1])
+        let (sender, receiver) = (join("sender", &hosts[0], servers[0]).await?, join("receiver", &hosts[1], servers[1]).await?);
+        let inner = receiver.until(&["ip", "-4"], "100.").await?;
+        sender.until(&["ping", "--c=1", "--until-direct=false", inner.trim()], path).await?;
+
+        let pid = sender.pid().and_then(|pid| Pid::from_raw(pid.cast_signed())).context("tailscaled has ended")?;
+        std::thread::scope(|scope| {
+            let (_running, stopped) = mpsc::sync_channel(0);
+            if case.stalls {
+                scope.spawn(move || stall(pid, &stopped));
+            }
+            self.send(case, &hosts[0], case.congestion[0], &hosts[1], inner.trim())
+        })
     }
 
     /// Sends from one host to an address of the other. Blocks.
@@ -153,4 +167,15 @@ impl Site {
         let (idle, loaded) = sender.said().split_once(' ').context("two round trips")?;
         Ok(Figures { mbit, idle_ms: idle.parse()?, loaded_ms: loaded.parse()?, stolen_s: stolen_seconds()? - stolen_before })
     }
+}
+
+/// Stops a process for 5 to 20 ms in each period, until the channel closes.
+#[expect(clippy::disallowed_methods, reason = "it has a thread of its own")]
+fn stall(pid: Pid, stopped: &mpsc::Receiver<()>) -> rustix::io::Result<()> {
+    while stopped.recv_timeout(STALL_PERIOD) == Err(mpsc::RecvTimeoutError::Timeout) {
+        kill_process(pid, Signal::STOP)?;
+        std::thread::sleep(Duration::from_micros(rand::random_range(5_000..=20_000)));
+        kill_process(pid, Signal::CONT)?;
+    }
+    Ok(())
 }
