@@ -1,8 +1,8 @@
 //! What `make bench` runs: measures whole processes and prints medians. Nothing here is a test, and nothing is judged.
 //!
-//! `bench [forward] [flood] [latency] [presence] [memory] [joined] [tunnel] [storm] [upkeep] [quicpipe] [distance] [files] [--derper FILE] [--haproxy FILE] [--croc FILE] [--rounds N] [--case NAME] [--relay NAME]... [--clients N]`;
-//! without names, everything but `distance` and `files`, which need root. With `--derper`, `--haproxy` or `--croc`, the program stands beside ours in the same run, in turns A-B-B-A.
-//! `--case` chooses one line of `distance`, `files`, `storm`, `upkeep` or `quicpipe`, `--clients` how many come in a storm, are on a node that is drained, or
+//! `bench [forward] [flood] [latency] [presence] [scale] [joined] [tunnel] [storm] [upkeep] [quicpipe] [distance] [files] [--derper FILE] [--haproxy FILE] [--croc FILE] [--rounds N] [--case NAME] [--relay NAME]... [--clients N]`;
+//! without names, everything but `scale`, which needs many cores, and `distance` and `files`, which need root. With `--derper`, `--haproxy` or `--croc`, the program stands beside ours in the same run, in turns A-B-B-A.
+//! `--case` chooses one line of `forward`, `scale`, `distance`, `files`, `storm`, `upkeep` or `quicpipe`, `--clients` how many come in a storm, are on a node that is drained, or
 //! are registered, `--relay` which ones `distance` measures.
 
 #![expect(clippy::print_stdout, reason = "printing figures is its purpose")]
@@ -14,11 +14,11 @@ mod flow;
 mod forward;
 mod joined;
 mod latency;
-mod memory;
 mod presence;
 mod process;
 mod quicpipe;
 mod relay;
+mod scale;
 mod statistics;
 mod storm;
 mod tunnel;
@@ -42,7 +42,7 @@ struct Plan {
 }
 
 const NAMES: [&str; 12] =
-    ["forward", "flood", "latency", "presence", "memory", "joined", "tunnel", "storm", "upkeep", "quicpipe", "distance", "files"];
+    ["forward", "flood", "latency", "presence", "joined", "tunnel", "storm", "upkeep", "quicpipe", "scale", "distance", "files"];
 
 impl Plan {
     fn read(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Self> {
@@ -77,7 +77,7 @@ impl Plan {
             }
         }
         if plan.names.is_empty() {
-            plan.names = NAMES[..10].iter().map(|name| (*name).to_owned()).collect();
+            plan.names = NAMES[..9].iter().map(|name| (*name).to_owned()).collect();
         }
         Ok(plan)
     }
@@ -90,6 +90,7 @@ async fn main() -> anyhow::Result<()> {
     match &arguments[..] {
         [first, rest @ ..] if first == "bulk" => return distance::bulk(rest).await,
         [first, rest @ ..] if first == "crowd" => return storm::crowd(rest).await,
+        [first, ca_file] if first == "pump" => return forward::pump(ca_file.as_ref()),
         [first] if first == "plain" => return quicpipe::plain(),
         _ => {}
     }
@@ -97,7 +98,7 @@ async fn main() -> anyhow::Result<()> {
     process::describe_machine();
     for name in &plan.names {
         match name.as_str() {
-            "forward" => forward::run(plan.derper.as_deref(), plan.rounds).await?,
+            "forward" => forward::run(plan.derper.as_deref(), plan.rounds, plan.case.as_deref()).await?,
             "flood" => flood::run(plan.derper.as_deref(), plan.rounds).await?,
             // It runs each host by itself, and blocks.
             "distance" => tokio::task::block_in_place(|| {
@@ -111,7 +112,7 @@ async fn main() -> anyhow::Result<()> {
             "upkeep" => upkeep::run(plan.clients, plan.case.as_deref()).await?,
             "quicpipe" => quicpipe::run(plan.rounds, plan.clients, plan.case.as_deref()).await?,
             "joined" => joined::run(plan.haproxy.as_deref(), plan.rounds).await?,
-            _ => memory::run(plan.derper.as_deref()).await?,
+            _ => scale::run(plan.case.as_deref()).await?,
         }
     }
     Ok(())

@@ -1,18 +1,17 @@
 //! What the kernel says of a process: CPU time and resident memory.
 
+use std::time::Duration;
+
 use anyhow::Context as _;
+use nix::time::clock_getcpuclockid;
 use rustix::io::Errno;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::{CpuSet, sched_setaffinity};
 
 /// CPU seconds a process has used, user and system.
 pub(crate) fn cpu_seconds(pid: u32) -> anyhow::Result<f64> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).with_context(|| format!("process {pid}"))?;
-    // The name in parentheses may hold anything; what follows is plain. Fields 14 and 15 are user and system time.
-    let (_, fields) = stat.rsplit_once(')').context("/proc/PID/stat")?;
-    let mut fields = fields.split_ascii_whitespace().skip(11);
-    let mut ticks = || fields.next().and_then(|field| field.parse::<u64>().ok()).context("/proc/PID/stat");
-    Ok((ticks()? + ticks()?) as f64 / rustix::param::clock_ticks_per_second() as f64)
+    let clock = clock_getcpuclockid(nix::unistd::Pid::from_raw(pid.cast_signed())).with_context(|| format!("process {pid}"))?;
+    Ok(Duration::from(clock.now()?).as_secs_f64())
 }
 
 /// CPU seconds in which the machine was not idle.
@@ -33,10 +32,10 @@ fn machine_seconds() -> anyhow::Result<[f64; 8]> {
     Ok(ticks?.first_chunk().context("/proc/stat")?.map(|ticks| ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
 }
 
-/// Keeps all threads of a process to the first core, or lets them run everywhere again.
-pub(crate) fn keep_to_first_core(pid: u32, is_kept: bool) -> anyhow::Result<()> {
+/// Keeps all threads of a process to one core, or lets them run on all again.
+pub(crate) fn pin(pid: u32, core: Option<usize>) -> anyhow::Result<()> {
     let mut cores = CpuSet::new();
-    (0..if is_kept { 1 } else { CpuSet::MAX_CPU }).for_each(|core| cores.set(core));
+    core.map_or(0..CpuSet::MAX_CPU, |core| core..core + 1).for_each(|core| cores.set(core));
     for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
         let thread = thread?.file_name().to_str().and_then(|id| id.parse().ok()).and_then(Pid::from_raw);
         match sched_setaffinity(thread, &cores) {
@@ -56,9 +55,18 @@ pub(crate) fn allow_many_files() -> anyhow::Result<()> {
 
 /// Resident memory in bytes.
 pub(crate) fn resident_bytes(pid: u32) -> anyhow::Result<u64> {
+    status_bytes(pid, "VmRSS:")
+}
+
+/// The part of it that no file backs.
+pub(crate) fn anonymous_bytes(pid: u32) -> anyhow::Result<u64> {
+    status_bytes(pid, "RssAnon:")
+}
+
+fn status_bytes(pid: u32, field: &'static str) -> anyhow::Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).with_context(|| format!("process {pid}"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("VmRSS")?;
-    let kib: u64 = line.trim().trim_end_matches(" kB").parse().context("VmRSS")?;
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).context(field)?;
+    let kib: u64 = line.trim().trim_end_matches(" kB").parse().context(field)?;
     Ok(kib * 1024)
 }
 

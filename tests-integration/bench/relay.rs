@@ -28,15 +28,14 @@ pub(crate) async fn fleet(regions: u32, nodes_per_region: u32) -> anyhow::Result
 
 /// The same with other options as well.
 pub(crate) async fn fleet_with(regions: u32, nodes_per_region: u32, sets: &[&str]) -> anyhow::Result<Cluster> {
-    Cluster::start(regions, nodes_per_region, &[&UNLIMITED, sets].concat()).await
+    fleet_of(Programs::get()?, regions, nodes_per_region, sets).await
 }
 
-/// Two regions of one node each, of the earlier release if one is named.
-pub(crate) async fn released_fleet() -> anyhow::Result<Option<Cluster>> {
-    let Some(programs) = Programs::released() else { return Ok(None) };
-    let mut arguments = ["--regions=2", "--nodes-per-region=1", "--bind=127.0.0.1"].map(str::to_owned).to_vec();
-    arguments.extend(UNLIMITED.map(|limit| format!("--set={limit}")));
-    Cluster::start_by(programs, None, &arguments).await.map(Some)
+/// The same, of these programs.
+pub(crate) async fn fleet_of(programs: Programs, regions: u32, nodes_per_region: u32, sets: &[&str]) -> anyhow::Result<Cluster> {
+    let mut arguments = vec![format!("--regions={regions}"), format!("--nodes-per-region={nodes_per_region}")];
+    arguments.extend(UNLIMITED.iter().chain(sets).map(|set| format!("--set={set}")));
+    Cluster::start_by(programs, None, &arguments).await
 }
 
 /// Where clients log in, and whom they trust there.

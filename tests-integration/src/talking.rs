@@ -35,6 +35,12 @@ impl Talking {
         &self.said
     }
 
+    /// Its process.
+    #[must_use]
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Sends SIGINT and waits for it to exit.
     ///
     /// # Errors

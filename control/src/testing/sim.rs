@@ -1,4 +1,4 @@
-//! What the simulation needs beyond [`Handles`].
+//! What the simulation and the benchmarks need beyond [`Handles`].
 
 use std::sync::Arc;
 
@@ -34,6 +34,14 @@ pub fn serve(
 ) -> impl Future<Output = Result<(), tonic::transport::Error>> + use<> {
     let incoming = tokio_stream::wrappers::ReceiverStream::new(incoming);
     mesh_server::serve_peers(Box::pin(incoming), handles.routes.clone(), tokio_util::sync::CancellationToken::new())
+}
+
+/// Starts to write a Raft snapshot.
+///
+/// # Panics
+/// If Raft has stopped.
+pub async fn trigger_snapshot(handles: &Handles) {
+    handles.status.fleet.consensus.snapshot().await.expect("Raft runs");
 }
 
 /// A node's copy of the replicated state.

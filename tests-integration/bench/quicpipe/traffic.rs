@@ -14,7 +14,7 @@ use futures::future::try_join_all;
 use socket2::SockRef;
 use tokio::time::timeout;
 
-use crate::process::keep_to_first_core;
+use crate::process::pin;
 
 /// Who sends to whom.
 pub(super) const PAIRS: usize = 8;
@@ -87,13 +87,13 @@ pub(super) async fn carry(
 ) -> anyhow::Result<(f64, f64)> {
     let own = std::process::id();
     for pid in relay.into_iter().chain([own]) {
-        keep_to_first_core(pid, true)?;
+        pin(pid, Some(0))?;
     }
     let (before, until) = (cpu()?, Instant::now() + MEASURED);
     let carried = try_join_all(pairs.iter().zip(ways).map(|(pair, way)| pair.carry(*way, traffic, until)));
     let arrived = timeout(MEASURED + STALL, carried).await.context("datagrams are lost")??;
     let (arrived, seconds) = (arrived.iter().sum::<usize>() as f64, cpu()? - before);
-    keep_to_first_core(own, false)?;
+    pin(own, None)?;
     Ok((arrived, seconds / arrived))
 }
 

@@ -1,0 +1,178 @@
+//! What a large presence table costs real nodes while 1 % of it changes each second.
+//!
+//! The entries belong to further members that run in this process: the production control plane, with claims in place of connections.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context as _, ensure};
+use causeway_control::discovery::Seeds;
+use causeway_control::testing::sim;
+use causeway_control::{Config, ControlPlane, Deps, Handles, RaftProfile, Tracing};
+use causeway_proto::key::NodePublic;
+use causeway_proto::presence::Rank;
+use causeway_rpc::v1;
+use causeway_tests_integration::cluster::{Cluster, wait_for};
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::row;
+use crate::process::{cpu_seconds, resident_bytes};
+use crate::relay::fleet_with;
+use crate::statistics::median;
+
+/// The default `limits.connections`.
+const ENTRIES_PER_OWNER: usize = 50_000;
+const TICK: Duration = Duration::from_millis(10);
+const DURATION: Duration = Duration::from_secs(15);
+const DEADLINE: Duration = Duration::from_secs(300);
+/// It is stopped while the table is filled.
+const LATE_NODE: &str = "d-1";
+
+struct Owner {
+    handles: Arc<Handles>,
+    /// Oldest first.
+    claims: VecDeque<(NodePublic, Rank)>,
+}
+
+impl Owner {
+    async fn join(cluster: &Cluster, number: usize, deps: &Deps) -> anyhow::Result<Self> {
+        let (name, listener) = (format!("owner-{number}"), TcpListener::bind("127.0.0.1:0").await?);
+        let record = v1::NodeRecord {
+            region: Some(v1::Region { id: 990, code: "owners".into(), ..Default::default() }),
+            mesh_addr: listener.local_addr()?.to_string(),
+            relay: Some(v1::RelayEndpoint { host_name: format!("{name}.test"), derp_port: 443, ..Default::default() }),
+            ..Default::default()
+        };
+        let config = Config {
+            data_dir: cluster.dir().join(&name),
+            name,
+            mesh_key: std::fs::read_to_string(&cluster.ready().mesh_key_file)?.trim().parse()?,
+            mesh_key_next: None,
+            record,
+            seeds: Seeds { static_list: vec![cluster.node("a-1").listeners.mesh.clone()], ..Seeds::default() },
+            profile: RaftProfile::Wan,
+            voter_eligible: false,
+            settle_time: Duration::from_secs(30),
+            standalone: false,
+        };
+        let handles = ControlPlane::start(config, deps.clone()).await?;
+        let (accepted, incoming) = tokio::sync::mpsc::channel(64);
+        let (tls, tasks) = (Arc::clone(&handles.mesh_tls), deps.tracker.clone());
+        let accept = async move {
+            while let Ok((socket, _)) = listener.accept().await {
+                drop(socket.set_nodelay(true));
+                let (handshake, accepted) = (sim::accept(Arc::clone(&tls), Box::new(socket)), accepted.clone());
+                tasks.spawn(async move { accepted.send(handshake.await?).await.ok() });
+            }
+        };
+        deps.tracker
+            .spawn(deps.cancel.clone().run_until_cancelled_owned(futures::future::join(accept, sim::serve(&handles, incoming))));
+        Ok(Self { handles: Arc::new(handles), claims: VecDeque::new() })
+    }
+
+    fn claim(&mut self) -> anyhow::Result<()> {
+        let (key, now_us) = (NodePublic::from_bytes(rand::random()), SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros());
+        self.claims.push_back((key, self.handles.owner_log.claim(key.into(), true, now_us as u64)?));
+        Ok(())
+    }
+
+    /// One client leaves, and another arrives.
+    fn replace(&mut self) -> anyhow::Result<()> {
+        let (key, rank) = self.claims.pop_front().context("an owner without claims")?;
+        self.handles.owner_log.release(key.into(), rank, true);
+        self.claim()
+    }
+}
+
+/// Waits until `node` routes to about `entries` keys, and has applied the log as far as a-1 has by then.
+async fn catch_up(cluster: &Cluster, node: &str, entries: usize) -> anyhow::Result<()> {
+    let operator = cluster.operator(node).await?;
+    let applied = async |node| {
+        anyhow::Ok(
+            cluster.operator(node).await?.get_raft_status(v1::GetRaftStatusRequest::default()).await?.into_inner().applied_index,
+        )
+    };
+    wait_for("all claims", DEADLINE, async || {
+        let nodes = operator.clone().list_nodes(v1::ListNodesRequest {}).await?.into_inner().nodes;
+        Ok((nodes.iter().map(|node| node.claims).sum::<u64>() >= entries as u64 * 999 / 1_000).then_some(()))
+    })
+    .await?;
+    let target = applied("a-1").await?;
+    wait_for("the log", DEADLINE, async || Ok((applied(node).await? >= target).then_some(()))).await
+}
+
+/// The median time of a command, with the start of its process, in milliseconds.
+async fn command_ms(cluster: &Cluster, arguments: &[&str], runs: usize) -> anyhow::Result<f64> {
+    let mut times = Vec::new();
+    for _ in 0..runs {
+        let began = Instant::now();
+        let output = cluster.causeway("a-1", arguments).await?;
+        times.push(began.elapsed().as_secs_f64() * 1e3);
+        ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    }
+    Ok(median(&mut times))
+}
+
+async fn measure(cluster: &Cluster, entries: usize, member: &Handles, key: &str) -> anyhow::Result<()> {
+    let status = member.status.raft();
+    let leader =
+        cluster.nodes().iter().find(|node| u64::from_str_radix(&node.node_id, 16) == Ok(status.leader)).context("no leader")?;
+    let follower = cluster.nodes().iter().find(|node| node.pid != leader.pid).context("no follower")?;
+    let (before, began) = ([cpu_seconds(leader.pid)?, cpu_seconds(follower.pid)?], Instant::now());
+    tokio::time::sleep(DURATION).await;
+    for ((role, node), before) in [("leader", leader), ("follower", follower)].into_iter().zip(before) {
+        row(&format!("CPU of the {role}, ms/s"), (cpu_seconds(node.pid)? - before) / began.elapsed().as_secs_f64() * 1e3);
+        row(&format!("memory of the {role}, MB"), resident_bytes(node.pid)? as f64 / 1e6);
+    }
+    row("presence get, ms", command_ms(cluster, &["presence", "get", key], 21).await?);
+    row("presence ls (1,000 keys), ms", command_ms(cluster, &["presence", "ls"], 5).await?);
+    row(
+        "presence ls --limit 0, ms",
+        command_ms(cluster, &["presence", "ls", "--limit=0", "--output=jsonl", "--timeout=5m"], 1).await?,
+    );
+
+    let (began, applied) = (Instant::now(), member.status.raft().applied_index);
+    sim::trigger_snapshot(member).await;
+    wait_for("the snapshot", DEADLINE, async || Ok((member.status.raft().snapshot_index >= applied).then_some(()))).await?;
+    row("snapshot, s", began.elapsed().as_secs_f64());
+
+    let began = Instant::now();
+    cluster.start_node(LATE_NODE).await?;
+    catch_up(cluster, LATE_NODE, entries).await?;
+    row("catch-up of a node without entries, s", began.elapsed().as_secs_f64());
+    Ok(())
+}
+
+pub(super) async fn run(entries: usize) -> anyhow::Result<()> {
+    let cluster = fleet_with(4, 1, &["raft.profile=wan"]).await?;
+    let cancel = CancellationToken::new();
+    let deps =
+        Deps { tracker: TaskTracker::new(), cancel: cancel.clone(), clock: Arc::new(SystemTime::now), tracing: Tracing::OFF };
+    let _stops_the_owners = cancel.drop_guard();
+    cluster.stop(LATE_NODE).await?;
+    let mut owners = Vec::new();
+    for number in 0..entries / ENTRIES_PER_OWNER {
+        owners.push(Owner::join(&cluster, number, &deps).await?);
+    }
+    for (index, owner) in owners.iter_mut().enumerate() {
+        (0..ENTRIES_PER_OWNER).try_for_each(|_| owner.claim())?;
+        catch_up(&cluster, "b-1", (index + 1) * ENTRIES_PER_OWNER).await?;
+    }
+    let member = Arc::clone(&owners[0].handles);
+    let key = owners[0].claims.pop_back().context("a claim")?.0.to_text();
+    let changes = async {
+        let mut ticks = tokio::time::interval(TICK);
+        let per_tick = (ENTRIES_PER_OWNER as f64 / 100.0 * TICK.as_secs_f64()) as usize;
+        loop {
+            ticks.tick().await;
+            owners.iter_mut().try_for_each(|owner| (0..per_tick).try_for_each(|_| owner.replace()))?;
+        }
+    };
+    tokio::select! {
+        measured = measure(&cluster, entries, &member, &key) => measured,
+        failed = changes => failed,
+    }
+}
