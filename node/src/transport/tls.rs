@@ -181,8 +181,8 @@ impl Session {
                 Ok(_) => return Ok(used),
                 Err(error) => {
                     self.has_failed = true;
-                    // rustls returns the alert before it looks at any input.
-                    if self.tls.wants_write()
+                    // rustls returns the alert, and what precedes it, before it looks at any input.
+                    while self.tls.wants_write()
                         && let Ok(ConnectionState::EncodeTlsData(alert)) = self.tls.process_tls_records(&mut []).state
                     {
                         encode(alert, &mut self.unsent)?;
