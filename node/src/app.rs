@@ -110,7 +110,8 @@ async fn live<H: Host>(
     };
     let listeners = Listeners::bind(&config, &source.file, mesh_port)?;
     let (reload, mut reloads) = ReloadHandle::new();
-    let mut node = Startup { config: &config, runtimes, tasks, metrics }.run(listeners, reload).await?;
+    let bootstrap_expect = source.file.enrolment.bootstrap_expect;
+    let mut node = Startup { config: &config, bootstrap_expect, runtimes, tasks, metrics }.run(listeners, reload).await?;
     host.serving(&node.serving)?;
     tracing::info!(ready = ?node.serving.ready, "serving");
     let mut reloader = Reloader {

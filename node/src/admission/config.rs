@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_client::Trust;
-use causeway_proto::derp::info::{APP_NAME_LEN_MAX, is_app_name};
 use http::Uri;
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
@@ -25,6 +24,7 @@ section! {
         sources: Vec<SourceName>, live: true;
         /// Files with one public key (`nodekey:` and 64 hex digits) per line; # starts a comment. They are
         /// reloaded when they change. Errors in a file are reported, and its valid lines still apply.
+        /// In deny_file, a line `app:NAME` refuses the clients that report this app name.
         allow_file: String, live: true;
         deny_file: String, live: true;
         /// URL that receives a POST request for each client, like derper's --verify-client-url, such as
@@ -47,9 +47,6 @@ section! {
         stale_seconds: u64 = 3_600, range: 0..=SECONDS_MAX, live: true;
         /// How often to recheck connected clients. Clients that are no longer admitted are disconnected.
         recheck_seconds: u64 = 300, range: 1..=SECONDS_MAX, live: true;
-        /// Refuse clients that report one of these app names, like derper's --disallow-app-names. Clients
-        /// choose the name, so this only stops software that is honest about it.
-        deny_app_names: Vec<String>, live: true;
     }
 }
 
@@ -78,8 +75,6 @@ pub struct Admission {
     pub lifetimes: Lifetimes,
     /// How often connected clients are decided on again.
     pub recheck: Duration,
-    /// App names whose clients are refused.
-    pub deny_app_names: Vec<String>,
 }
 
 /// One who decides on logins.
@@ -112,14 +107,8 @@ impl Section for AdmissionSection {
             }
             sources.extend(self.source(*named, check));
         }
-        check.list_len("admission.deny_app_names", self.deny_app_names.len());
-        for name in self.deny_app_names.iter().filter(|name| !is_app_name(name)) {
-            let expected = format!("expected at most {APP_NAME_LEN_MAX} printable ASCII characters");
-            check.wrong("admission.deny_app_names", format!("invalid app name {name:?}: {expected}"));
-        }
         Admission {
             sources,
-            deny_app_names: self.deny_app_names.clone(),
             fail_open: self.fail_open,
             lifetimes: Lifetimes {
                 allow: Duration::from_secs(self.allow_seconds),

@@ -1,4 +1,4 @@
-//! A file of client keys, one per line, as people save and type them. Text after `#` is a comment.
+//! A file of client keys, one per line, as people save and type them. Text after `#` is a comment. A deny list may also name apps.
 //!
 //! A line that cannot be read may stand for anybody who was on the list, unless its digits show for whom: whoever it may stand for stays on
 //! the list while a node runs. So what is newly listed holds at once, and a slip of the pen strikes nobody off.
@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use causeway_proto::derp::info::is_app_name;
 use causeway_proto::key::{NodePublic, TypedKeyError};
 use causeway_proto::text::{self, NotText};
 use parking_lot::Mutex;
@@ -95,7 +96,9 @@ pub enum ListKind {
 /// A file and the keys that count.
 pub struct KeyList {
     path: PathBuf,
+    kind: ListKind,
     keys: ArcSwap<HashSet<NodePublic>>,
+    apps: ArcSwap<HashSet<String>>,
     seen: Mutex<FileStamp>,
     /// What was wrong with the file when it was last read, and the effect.
     warning: Mutex<Option<String>>,
@@ -124,7 +127,7 @@ impl KeyList {
     pub fn load_as(path: &Path, kind: ListKind) -> Result<Self, ListError> {
         // Before the content: a file that changes meanwhile is read again.
         let seen = Mutex::new(FileStamp::of(path));
-        let Content { keys, bad, says_anything } = read(path)?;
+        let Content { keys, apps, bad, says_anything } = read(path, kind)?;
         let warning = match bad.map(|bad| bad.error(path)) {
             Some(error) if kind == ListKind::Deny || keys.is_empty() => return Err(error),
             Some(error) => Some(format!("{error}; the other lines apply")),
@@ -133,13 +136,19 @@ impl KeyList {
             }
             None => None,
         };
-        Ok(Self { path: path.to_owned(), keys: ArcSwap::from_pointee(keys), seen, warning: Mutex::new(warning) })
+        let (keys, apps) = (ArcSwap::from_pointee(keys), ArcSwap::from_pointee(apps));
+        Ok(Self { path: path.to_owned(), kind, keys, apps, seen, warning: Mutex::new(warning) })
     }
 
     /// Whether the key is in the list.
     #[must_use]
     pub fn contains(&self, key: &NodePublic) -> bool {
         self.keys.load().contains(key)
+    }
+
+    /// Whether the list has a line `app:NAME`.
+    pub(super) fn has_app(&self, name: &str) -> bool {
+        self.apps.load().contains(name)
     }
 
     /// How many keys it holds.
@@ -162,7 +171,7 @@ impl KeyList {
 
     /// What is wrong with the file as it is now. Blocks.
     pub(super) fn fault(&self) -> Option<ListError> {
-        match read(&self.path) {
+        match read(&self.path, self.kind) {
             Ok(Content { bad, .. }) => bad.map(|bad| bad.error(&self.path)),
             Err(error) => Some(error),
         }
@@ -188,22 +197,24 @@ impl KeyList {
     }
 
     fn apply_file(&self, kind: ListKind) -> (bool, Result<(), ListError>) {
-        let Content { mut keys, bad, says_anything } = match read(&self.path) {
+        let Content { mut keys, mut apps, bad, says_anything } = match read(&self.path, self.kind) {
             Ok(content) => content,
             Err(error) => return (false, Err(error)),
         };
-        let before = self.keys.load_full();
+        let (before, apps_before) = (self.keys.load_full(), self.apps.load_full());
         // An empty file is likely the work of a failed script. It may revoke the only allowed key, but never admits anybody.
-        if !says_anything && before.len() > usize::from(kind == ListKind::Allow) {
+        if !says_anything && before.len() + apps_before.len() > usize::from(kind == ListKind::Allow) {
             return (false, Err(ListError::Emptied { path: self.path.clone() }));
         }
         if let Some(bad) = &bad {
             let kept: Vec<NodePublic> =
                 before.iter().filter(|key| !keys.contains(*key) && bad.may_stand_for(key)).copied().collect();
             keys.extend(kept);
+            apps.extend(apps_before.iter().cloned());
         }
-        let has_changed = keys != *before;
+        let has_changed = keys != *before || apps != *apps_before;
         self.keys.store(Arc::new(keys));
+        self.apps.store(Arc::new(apps));
         (has_changed, bad.map_or(Ok(()), |bad| Err(bad.error(&self.path))))
     }
 }
@@ -211,12 +222,13 @@ impl KeyList {
 /// What a file holds.
 struct Content {
     keys: HashSet<NodePublic>,
+    apps: HashSet<String>,
     bad: Option<BadLines>,
     /// There is a key or a comment.
     says_anything: bool,
 }
 
-fn read(path: &Path) -> Result<Content, ListError> {
+fn read(path: &Path, kind: ListKind) -> Result<Content, ListError> {
     let failed = |source| ListError::Read { path: path.to_owned(), source };
     if std::fs::metadata(path).map_err(failed)?.len() > FILE_LEN_MAX {
         return Err(ListError::TooLong { path: path.to_owned() });
@@ -227,15 +239,19 @@ fn read(path: &Path) -> Result<Content, ListError> {
         Err(NotText::OtherEncoding { .. }) => String::from_utf8_lossy(&bytes),
         decoded => decoded.map_err(|source| ListError::NotText { path: path.to_owned(), source })?,
     };
-    parse(path, &text)
+    parse(path, &text, kind)
 }
 
-fn parse(path: &Path, text: &str) -> Result<Content, ListError> {
-    let mut content = Content { keys: HashSet::new(), bad: None, says_anything: !text.trim().is_empty() };
+fn parse(path: &Path, text: &str, kind: ListKind) -> Result<Content, ListError> {
+    let mut content = Content { keys: HashSet::new(), apps: HashSet::new(), bad: None, says_anything: !text.trim().is_empty() };
     let mut lines = text.split('\n').flat_map(|line| line.strip_suffix('\r').unwrap_or(line).split('\r')).enumerate().peekable();
     while let Some((index, whole)) = lines.next() {
         let line = whole.split('#').next().unwrap_or_default().trim();
         if line.is_empty() {
+            continue;
+        }
+        if let Some(name) = line.strip_prefix("app:").map(str::trim).filter(|name| kind == ListKind::Deny && is_app_name(name)) {
+            content.apps.insert(name.to_owned());
             continue;
         }
         // Most lines are as they should be, and there may be a million.

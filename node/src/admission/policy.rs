@@ -40,7 +40,6 @@ pub struct Policy {
 struct Rules {
     sources: Vec<Rule>,
     recheck: Duration,
-    deny_app_names: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -170,11 +169,7 @@ impl Rules {
                 Rule::Tailscaled(Cached::new(source, lifetimes, metrics.clone()))
             }
         };
-        Self {
-            sources: config.sources.iter().map(rule).collect(),
-            recheck: config.recheck,
-            deny_app_names: config.deny_app_names.clone(),
-        }
+        Self { sources: config.sources.iter().map(rule).collect(), recheck: config.recheck }
     }
 }
 
@@ -229,7 +224,7 @@ impl Admission for Policy {
     }
 
     fn denies_app(&self, app_name: &str) -> bool {
-        self.rules.load().deny_app_names.iter().any(|denied| denied == app_name)
+        self.rules.load().sources.iter().any(|rule| matches!(rule, Rule::List(ListKind::Deny, list) if list.has_app(app_name)))
     }
 
     fn generation(&self) -> u64 {

@@ -1,4 +1,4 @@
-//! Forms the fleet without an operator, for `raft.bootstrap_expect`.
+//! Forms the fleet without an operator, for `enrolment.bootstrap_expect`.
 
 use std::time::Duration;
 

@@ -68,6 +68,7 @@ pub(super) struct Node {
 /// What every stage needs.
 pub(super) struct Startup<'a> {
     pub(super) config: &'a Config,
+    pub(super) bootstrap_expect: u32,
     pub(super) runtimes: &'a Runtimes,
     pub(super) tasks: &'a Tasks,
     pub(super) metrics: IngressMetrics,
@@ -122,8 +123,8 @@ impl Startup<'_> {
         let mesh = self.mesh_port(&core.control, routes, context.protocols)?;
         listeners.own.serve(self.tasks, runtime, &self.metrics, Takers { metrics, mesh, operator });
         self.maintain_certificate(&core, step_aside);
-        if self.config.raft.bootstrap_expect > 0 {
-            let form = bootstrap::form_fleet(&core.control, self.config.raft.bootstrap_expect);
+        if self.bootstrap_expect > 0 {
+            let form = bootstrap::form_fleet(&core.control, self.bootstrap_expect);
             self.tasks.spawn_on(runtime, self.tasks.cancel.clone().run_until_cancelled_owned(form).map(drop));
         }
 

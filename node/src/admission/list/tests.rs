@@ -162,5 +162,5 @@ fn an_emptied_list_applies_only_if_it_has_a_comment_or_allowed_one_key() {
 #[test]
 fn a_carriage_return_ends_a_comment() {
     let text = format!("# lost machines\n{}", lines(&keys::<2>())).replace('\n', "\r");
-    assert_eq!(parse(Path::new("deny"), &text).unwrap().keys.len(), 2);
+    assert_eq!(parse(Path::new("deny"), &text, ListKind::Deny).unwrap().keys.len(), 2);
 }

@@ -18,8 +18,7 @@ use super::*;
 const FORGETFUL: Lifetimes = Lifetimes { allow: Duration::ZERO, deny: Duration::ZERO, stale: Duration::ZERO };
 
 fn policy(sources: Vec<AdmissionSource>, fail_open: bool, lifetimes: Lifetimes) -> Arc<Policy> {
-    let config =
-        config::Admission { sources, fail_open, lifetimes, recheck: Duration::from_secs(300), deny_app_names: Vec::new() };
+    let config = config::Admission { sources, fail_open, lifetimes, recheck: Duration::from_secs(300) };
     Policy::new(&config, Handle::current(), Tasks::default())
 }
 
@@ -277,13 +276,7 @@ async fn all_sources_must_admit_and_are_asked_in_order() {
     assert!(policy(vec![], false, FORGETFUL).is_open() && !last.is_open());
     // Another configuration holds at once.
     let before = last.generation();
-    let open = config::Admission {
-        sources: vec![],
-        fail_open: false,
-        lifetimes: FORGETFUL,
-        recheck: Duration::from_secs(1),
-        deny_app_names: Vec::new(),
-    };
+    let open = config::Admission { sources: vec![], fail_open: false, lifetimes: FORGETFUL, recheck: Duration::from_secs(1) };
     last.set(&open);
     assert_eq!(last.decide(stranger).await, Decision::Allow);
     assert_ne!(last.generation(), before);

@@ -125,20 +125,13 @@ section! {
         /// How long a voter must be unreachable before its vote moves to another node. Unless the move is
         /// urgent, that node must have been up to date for the same time.
         settle_seconds: u64 = 60, range: 5..=86_400;
-        /// Form the fleet automatically once this many nodes see each other, as `causeway cluster init
-        /// --expect N` does. Set it to the number of all nodes, or two groups could form two fleets. It has
-        /// no effect on a node that is in a fleet or finds one. 0: wait for `causeway cluster init`.
-        bootstrap_expect: u32 = 0, range: 0..=1_000;
     }
 }
 
 impl Section for Raft {
     type Settings = Self;
 
-    fn settings(&self, check: &mut Check) -> Self {
-        if self.bootstrap_expect > 0 && check.standalone {
-            check.wrong("raft.bootstrap_expect", "conflicts with `standalone = true`: remove one of them");
-        }
+    fn settings(&self, _: &mut Check) -> Self {
         self.clone()
     }
 }

@@ -71,7 +71,7 @@ enum AcceptError {
     MeshTries,
     #[error("invalid app name")]
     InvalidAppName,
-    #[error("the app name is in admission.deny_app_names")]
+    #[error("the app name is in admission.deny_file")]
     DeniedAppName,
     #[error("admission denied")]
     Denied,

@@ -8,11 +8,16 @@ use causeway_proto::enrolment::Nonce;
 use crate::config::{Check, Section, optional_path, section};
 
 section! {
-    /// Receive the mesh key through enrolment instead of mesh_key_file (docs/operations/enrolment.md).
+    /// How a new node gets into a fleet without an operator.
     pub struct EnrolmentSection {
+        /// Receive the mesh key through enrolment instead of mesh_key_file (docs/operations/enrolment.md).
         /// File with this machine's single-use nonce: 64 hex digits, mode 600 or a systemd credential. It
         /// is removed once the machine has the mesh key.
         nonce_file: String;
+        /// Form the fleet automatically once this many nodes see each other, as `causeway cluster init
+        /// --expect N` does. Set it to the number of all nodes, or two groups could form two fleets. It has
+        /// no effect on a node that is in a fleet or finds one. 0: wait for `causeway cluster init`.
+        bootstrap_expect: u32 = 0, range: 0..=1_000;
     }
 }
 
@@ -30,6 +35,9 @@ impl Section for EnrolmentSection {
 
     fn settings(&self, check: &mut Check) -> Option<Enrolment> {
         const FIELD: &str = "enrolment.nonce_file";
+        if self.bootstrap_expect > 0 && check.standalone {
+            check.wrong("enrolment.bootstrap_expect", "conflicts with `standalone = true`: remove one of them");
+        }
         let nonce_file = optional_path(&self.nonce_file)?;
         if check.standalone {
             check.wrong(FIELD, "conflicts with `standalone = true`: a standalone node has no fleet to enrol in");

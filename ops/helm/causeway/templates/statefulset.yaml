@@ -53,7 +53,7 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: HOST_IP
               valueFrom: { fieldRef: { fieldPath: status.hostIP } }
-            - name: CAUSEWAYD_RAFT_BOOTSTRAP_EXPECT
+            - name: CAUSEWAYD_ENROLMENT_BOOTSTRAP_EXPECT
               valueFrom: { configMapKeyRef: { name: {{ .Release.Name }}, key: replicas } }
             {{- include "causeway.variables" . | trim | nindent 12 }}
           ports:

@@ -18,6 +18,16 @@ const CLIENT_BURST_MIN: u64 = 65_568;
 impl Work<'_> {
     pub(super) fn admission(&mut self) {
         let mut sources = Vec::new();
+        if let Some(names) = self.flags.given("disallow-app-names").filter(|names| !names.is_empty()) {
+            if names.contains('#') {
+                self.differs("-disallow-app-names", "a name with `#` is not denied, because that starts a comment in a list");
+            }
+            let lines = names.split(',').filter(|name| !name.contains('#')).map(|name| format!("app:{name}\n"));
+            let file = self.secret("deny.txt", lines.collect());
+            self.set("admission.deny_file", file);
+            sources.push("deny_file".to_owned());
+        }
+        self.kept("disallow-app-names", "admission.deny_file");
         if self.flags.is_on("verify-clients") {
             sources.push("tailscaled".to_owned());
             let socket = self.host_path(self.flags.given("socket").filter(|socket| !socket.is_empty()).unwrap_or(SOCKET));
@@ -49,10 +59,6 @@ impl Work<'_> {
         if !sources.is_empty() {
             self.set("admission.sources", sources);
         }
-        if let Some(names) = self.flags.given("disallow-app-names").filter(|names| !names.is_empty()) {
-            self.set("admission.deny_app_names", names.split(',').collect::<Vec<_>>());
-        }
-        self.kept("disallow-app-names", "admission.deny_app_names");
     }
 
     pub(super) fn limits(&mut self) -> Result<(), String> {

@@ -142,7 +142,7 @@ fn every_flag_that_has_a_field_sets_it() {
             "\"https://dv.acme-v02.api.pki.goog/directory\"",
         ),
         (&["-certmode", "gcp", "-acme-email", "a@b.c", "-acme-eab-kid", "k", "-acme-eab-key", "s"], "tls.acme.eab_kid", "\"k\""),
-        (&["-disallow-app-names", "a b,c"], "admission.deny_app_names", "[\"a b\", \"c\"]"),
+        (&["-disallow-app-names", "a b,c"], "admission.sources", "[\"deny_file\"]"),
         (&["-home", "blank"], "http.home", "\"blank\""),
         (&["-mesh-psk-file", "@/mesh.key"], "derp_mesh.allow", "[\"0.0.0.0/0\", \"::/0\"]"),
         (&["-mesh-psk-file", "@/mesh.key", "-mesh-with", "a,b/10.0.0.2"], "derp_mesh.with", "[\"a\", \"b/10.0.0.2\"]"),

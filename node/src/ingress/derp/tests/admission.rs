@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use super::*;
 use crate::admission::cache::Lifetimes;
 use crate::admission::config::{self, AdmissionSource};
-use crate::admission::list::KeyList;
+use crate::admission::list::{KeyList, ListKind};
 use crate::admission::testing::{Behaviour, Server};
 use crate::admission::{Denial, Policy, watch};
 use crate::lifecycle::tasks::Tasks;
@@ -18,7 +18,7 @@ const FORGETFUL: Lifetimes = Lifetimes { allow: Duration::ZERO, deny: Duration::
 
 /// A node that asks `sources`, and decides again every `recheck`.
 async fn node(sources: Vec<AdmissionSource>, recheck: Duration) -> (TestNode, Arc<Policy>) {
-    let config = config::Admission { sources, fail_open: false, lifetimes: FORGETFUL, recheck, deny_app_names: Vec::new() };
+    let config = config::Admission { sources, fail_open: false, lifetimes: FORGETFUL, recheck };
     let policy = Policy::new(&config, Handle::current(), Tasks::default());
     let node = TestNode::start_with(Arc::<Policy>::clone(&policy)).await;
     let cancel = node.server.parts.cancel.clone();
@@ -157,9 +157,10 @@ async fn what_changes_while_a_login_is_decided_on_holds_for_it_too() {
 }
 
 #[tokio::test]
-async fn invalid_and_denied_app_names_are_refused_and_a_reload_disconnects_them() {
-    let recheck = Duration::from_secs(3_600);
-    let (node, policy) = node(Vec::new(), recheck).await;
+async fn invalid_and_denied_app_names_are_refused_and_a_changed_list_disconnects_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, list) = file(&dir, &[]);
+    let (node, _policy) = node(vec![AdmissionSource::DenyFile(list)], Duration::from_secs(3_600)).await;
     let login = async |app_name: &str| {
         let info = ClientInfo { app_name: app_name.to_owned(), ..ClientInfo::current() };
         node.login_over(Box::new(node.dial(true, None).await), NodePrivate::generate(), info).await
@@ -169,8 +170,8 @@ async fn invalid_and_denied_app_names_are_refused_and_a_reload_disconnects_them(
     }
     assert_eq!(node.server.metrics.refused_for("invalid_app_name"), 3);
     let (mut stays, mut goes) = (login(&"~".repeat(32)).await.unwrap(), login("scanner").await.unwrap());
-    let deny_app_names = vec!["scanner".to_owned(), String::new()];
-    policy.set(&config::Admission { sources: Vec::new(), fail_open: false, lifetimes: FORGETFUL, recheck, deny_app_names });
+    fs::write(&path, "app: scanner # too noisy\napp:\n").unwrap();
+    assert!(KeyList::load_as(&path, ListKind::Allow).is_err(), "only a deny list names apps");
     assert_eq!(goes.next().await, None);
     assert!(login("scanner").await.is_none());
     assert_eq!(node.server.metrics.refused_for("denied_app_name"), 1);
