@@ -437,6 +437,8 @@ pub async fn start_again(fleet: &FleetDir, node: &NodeDir) -> anyhow::Result<Fle
         None => node::spawn(&node::named_causewayd()?.unwrap_or(state.causewayd), node, &spec, &fleet.leash())?,
     };
     let ready = node::await_ready(node, &process, SERVE_WAIT + STOP_GRACE).await?;
+    await_addresses(node).await;
+    let ready = NodeReady::read(&node.ready())?.unwrap_or(ready);
     Ok(FleetNode::new(ready, node, &spec.region.code, spec.region.id))
 }
 
