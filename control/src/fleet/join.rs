@@ -87,9 +87,13 @@ pub(crate) async fn meet_and_join(fleet: Arc<Fleet>, mut sources: Vec<Box<dyn Di
 impl Fleet {
     /// Whether the fleet has this process's record. State from a discarded log does not count: the new one may never have had it.
     fn is_settled(&self) -> bool {
+        self.is_own_record_stored() == Some(true) && !self.consensus.is_rebuilding()
+    }
+
+    /// Whether the fleet's record of this node is current; `None` if it has none.
+    pub(crate) fn is_own_record_stored(&self) -> Option<bool> {
         let own = self.directory.own_record();
-        self.consensus.machine().read(|state| state.fleet.nodes.get(&self.own.id()) == Some(&own))
-            && !self.consensus.is_rebuilding()
+        self.consensus.machine().read(|state| state.fleet.nodes.get(&self.own.id()).map(|stored| *stored == own))
     }
 
     /// One round of introductions: to the seeds that no known node stands for, and to nodes that are known but not admitted.

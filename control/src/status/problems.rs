@@ -18,6 +18,7 @@ impl Status {
         problems.extend(self.split_fleet());
         problems.extend(self.replaced_fleet());
         problems.extend(self.quorum_problem(seen));
+        problems.extend(self.stale_record());
         let nodes = self.fleet.directory.nodes();
         for summary in summaries {
             let Some(node) = summary.node.as_ref().and_then(|record| nodes.get(NodeId(record.node_id))) else { continue };
@@ -56,6 +57,14 @@ impl Status {
                 "this node is cut off from the fleet ({error}; ours is {}). If it missed a key rotation, put the fleet's key into `mesh_key_file` and reload",
                 self.fleet.peers.fingerprint()
             )
+        })
+    }
+
+    /// Until the fleet stores this node's new ports or addresses, the DERP map sends clients to the old ones.
+    fn stale_record(&self) -> Option<String> {
+        (self.fleet.is_own_record_stored() == Some(false)).then(|| {
+            let cause = self.fleet.join_problem().map(|problem| format!(": {problem}")).unwrap_or_default();
+            format!("the fleet and its DERP map do not have this node's changed configuration yet{cause}")
         })
     }
 

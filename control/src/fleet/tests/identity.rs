@@ -142,3 +142,21 @@ async fn a_restored_disk_takes_an_epoch_above_the_highest_seen() {
     all_healthy(&nodes).await;
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_node_with_a_new_port_is_healthy_only_once_the_map_has_it() {
+    let fleet = TestFleet::new();
+    let mut addr = None;
+    for derp_port in [443, 8443, 9443] {
+        let config = |addr| {
+            let mut config = Config { standalone: true, ..fleet.config("a1", 1, addr) };
+            config.record.relay.as_mut().unwrap().derp_port = derp_port;
+            config
+        };
+        let node = fleet.try_start(config, addr).await.unwrap();
+        eventually("a healthy fleet", async || node.cluster().healthy).await;
+        let state = Arc::clone(&node.handles.status.fleet.consensus.machine().subscribe().borrow().fleet);
+        assert_eq!(state.nodes[&node.id()].relay.as_ref().unwrap().derp_port, derp_port);
+        addr = Some(node.kill().addr);
+    }
+}
