@@ -9,7 +9,8 @@ use causeway_tests_integration::programs::repository;
 use serde_json::Value;
 
 /// For each of our packages, those it may import (development dependencies included).
-const ARROWS: [(&str, &[&str]); 10] = [
+const ARROWS: [(&str, &[&str]); 11] = [
+    ("base2histogram", &[]),
     ("causeway-test-entropy", &[]),
     ("causeway-test-support", &[]),
     ("causeway-proto", &[]),
