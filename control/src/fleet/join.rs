@@ -22,6 +22,8 @@ use crate::watch::micros;
 const LOG_AFTER: Duration = Duration::from_secs(10);
 /// Between rounds while this node is not settled in a fleet.
 const ROUND_SEARCHING: Duration = Duration::from_millis(250);
+/// Each answer to an introduction lists all nodes, so a round among more nodes than this is followed by a longer pause.
+const ROUND_NODES: usize = 8;
 /// Between rounds once it is.
 const ROUND_SETTLED: Duration = Duration::from_secs(5);
 /// Introductions under way at a time.
@@ -72,16 +74,21 @@ pub(crate) async fn meet_and_join(fleet: Arc<Fleet>, mut sources: Vec<Box<dyn Di
             let stranger = stranger.map(|error| error.to_string());
             obstacles.note(&stranger.clone().map_or_else(|| fleet.seed_failures(), |stranger| vec![stranger]), now());
             *fleet.join_problem.lock() = problem.or(stranger);
-            let wait = if fleet.is_settled() { ROUND_SETTLED } else { ROUND_SEARCHING };
-            nodes.mark_unchanged();
-            // A newly known node is met at once.
+            let searching = searching_pause(nodes.borrow_and_update().iter().filter(|node| !node.admitted).count());
+            // A newly known node is met soon.
             tokio::select! {
-                () = tokio::time::sleep(wait) => {}
-                _ = nodes.changed() => tokio::time::sleep(ROUND_SEARCHING).await,
+                () = tokio::time::sleep(if fleet.is_settled() { ROUND_SETTLED } else { searching }) => {}
+                _ = nodes.changed() => tokio::time::sleep(searching).await,
             }
         }
     };
     cancel.run_until_cancelled(work).await;
+}
+
+/// Grows as the cost of a round does: with the square of the nodes that are not admitted yet.
+fn searching_pause(nodes: usize) -> Duration {
+    let factor = u32::try_from(nodes.div_ceil(ROUND_NODES).pow(2)).unwrap_or(u32::MAX);
+    ROUND_SEARCHING.saturating_mul(factor).clamp(ROUND_SEARCHING, ROUND_SETTLED)
 }
 
 impl Fleet {
