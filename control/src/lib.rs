@@ -44,6 +44,7 @@ mod start;
 pub mod status;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+mod ticker;
 mod usability;
 #[doc(hidden)]
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use the items at the crate root"))]

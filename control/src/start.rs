@@ -200,7 +200,8 @@ fn handles(
         Arc::clone(&deps.clock),
         metrics.watch.clone(),
         deps.cancel.clone(),
-    );
+    )
+    .with_ticker(fleet.ticker);
     let refused = metrics.calls_refused.clone();
     let known = Arc::clone(&fleet);
     let is_newest = Arc::new(move |node, epoch, boot_id| known.is_newest(node, Incarnation { epoch, boot_id }));

@@ -81,12 +81,10 @@ fn away(fleet: &FleetState, fenced: &BTreeSet<NodeId>, aside: &BTreeSet<NodeId>)
 
 /// While this node leads: proposes what is due.
 pub(crate) async fn keep_map_listing(fleet: Arc<Fleet>, cancel: CancellationToken) {
-    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let states = fleet.consensus.machine().subscribe();
     let mut keeper = MapKeeper::default();
     let mut leads_since = None;
-    while cancel.run_until_cancelled(ticks.tick()).await.is_some() {
+    while cancel.run_until_cancelled(fleet.ticker.tick(CHECK_INTERVAL)).await.is_some() {
         if !fleet.consensus.is_leader() {
             (keeper, leads_since) = (MapKeeper::default(), None);
             continue;

@@ -4,6 +4,7 @@
 //! connected to the author at all.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +14,6 @@ use futures::StreamExt;
 use futures::future::{AbortHandle, abortable};
 use futures::stream::FuturesUnordered;
 use tokio::sync::watch;
-use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
@@ -37,15 +37,9 @@ pub(crate) async fn exchange_reports(fleet: Arc<Fleet>, cancel: CancellationToke
     let work = async {
         let (condition, mut check) = (watch::Sender::new(Condition::default()), SelfCheck::default());
         let (mut tasks, mut peers) = (FuturesUnordered::new(), BTreeMap::<NodeId, AbortHandle>::new());
-        let mut ticks = tokio::time::interval(UPDATE_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for sequence in 1.. {
-            tokio::select! {
-                _ = ticks.tick() => {}
-                Some(_) = tasks.next() => continue,
-            }
             fleet.update_report(sequence, &mut check, &condition);
-            fleet.view.set_routes(&distant_nodes(fleet.own.id(), &fleet.links()));
+            fleet.update_routes();
             let nodes = fleet.directory.nodes();
             for (gone, task) in peers.extract_if(.., |peer, _| nodes.get(*peer).is_none()) {
                 task.abort();
@@ -58,6 +52,15 @@ pub(crate) async fn exchange_reports(fleet: Arc<Fleet>, cancel: CancellationToke
                     tasks.push(task);
                     handle
                 });
+            }
+            let mut tick = pin!(fleet.ticker.tick(UPDATE_INTERVAL));
+            loop {
+                tokio::select! {
+                    // Calls that are due at the same tick take the new report along.
+                    biased;
+                    () = &mut tick => break,
+                    Some(_) = tasks.next() => {}
+                }
             }
         }
     };
@@ -97,6 +100,12 @@ impl Fleet {
         published.send_if_modified(|published| std::mem::replace(published, condition) != *published);
     }
 
+    fn update_routes(&self) {
+        // The search takes quadratic time, and finds nothing in a full mesh.
+        let is_full_mesh = self.directory.nodes().others().all(|node| self.is_heard(node.id()));
+        self.view.set_routes(&if is_full_mesh { BTreeMap::new() } else { distant_nodes(self.own.id(), &self.links()) });
+    }
+
     /// Cloned out at once: the view publishes the list under its writer lock, so holding the guard while using the view can deadlock.
     fn live_nodes(&self) -> Arc<[NodeId]> {
         Arc::clone(&self.view.live_nodes().borrow())
@@ -123,7 +132,7 @@ impl Fleet {
                 self.fail(Fatal::Evicted);
             }
             self.reports.set_contact(peer, Some(contact));
-            drop(tokio::time::timeout(EXCHANGE_INTERVAL, condition.changed()).await);
+            drop(tokio::time::timeout_at(self.ticker.next(EXCHANGE_INTERVAL), condition.changed()).await);
         }
     }
 

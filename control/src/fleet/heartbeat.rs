@@ -32,7 +32,7 @@ pub(crate) async fn send_heartbeats(fleet: Arc<Fleet>, cancel: CancellationToken
             }
             // Both may be dropped: the next round asks for the leader anew.
             tokio::select! {
-                () = tokio::time::sleep(HEARTBEAT_INTERVAL) => {}
+                () = fleet.ticker.tick(HEARTBEAT_INTERVAL) => {}
                 _ = fleet.consensus.leader_other_than(leader) => {}
             }
         }
@@ -101,11 +101,9 @@ impl Fleet {
 /// While this node leads: proposes fences, unfences and drops.
 pub(crate) async fn drive_fences(fleet: Arc<Fleet>, cancel: CancellationToken) {
     let mut changes = fleet.consensus.machine().subscribe();
-    let mut ticks = tokio::time::interval(FENCE_CHECK_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut leading = false;
     let mut watched = BTreeSet::new();
-    while cancel.run_until_cancelled(ticks.tick()).await.is_some() {
+    while cancel.run_until_cancelled(fleet.ticker.tick(FENCE_CHECK_INTERVAL)).await.is_some() {
         let now = tokio::time::Instant::now().into_std();
         let leads = fleet.consensus.is_leader();
         let view = Arc::clone(&changes.borrow_and_update());

@@ -8,7 +8,6 @@ use std::time::Duration;
 use causeway_proto::id::NodeId;
 use causeway_rpc::v1;
 use causeway_rpc::v1::raft_command::Command as Kind;
-use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::Fleet;
@@ -20,11 +19,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Waits until this node's doors may claim keys of all spaces, and does what the leader has to do for it.
 pub(crate) async fn allow_all_spaces(fleet: Arc<Fleet>, cancel: CancellationToken) {
     let work = async {
-        let mut ticks = tokio::time::interval(CHECK_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while !fleet.may(Feature::KeySpaces) {
             fleet.raise_level_for_doors().await;
-            ticks.tick().await;
+            fleet.ticker.tick(CHECK_INTERVAL).await;
         }
         fleet.owner_log.allow_all_spaces();
     };

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
-use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::votes::Since;
@@ -20,11 +19,9 @@ pub(crate) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn keep_leader_connected(fleet: Arc<Fleet>, cancel: CancellationToken) {
     let work = async {
-        let mut ticks = tokio::time::interval(CHECK_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut better_since = Since::default();
         loop {
-            ticks.tick().await;
+            fleet.ticker.tick(CHECK_INTERVAL).await;
             let better = if fleet.consensus.is_leader() { fleet.better_connected_voters() } else { Vec::new() };
             better_since.keep(&better.iter().copied().collect(), now());
             if let Some(heir) = better.into_iter().find(|voter| better_since.lasts(*voter, ADVANTAGE_MIN, now())) {

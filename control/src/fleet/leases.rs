@@ -89,11 +89,9 @@ fn left(leases: &Leases, members: &[Member], aside: &BTreeSet<NodeId>, is_late: 
 
 /// While this node leads: takes back leases that are over, and removes who has left.
 pub(crate) async fn keep_leases(fleet: Arc<Fleet>, cancel: CancellationToken) {
-    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let states = fleet.consensus.machine().subscribe();
     let mut holders = Holders::default();
-    while cancel.run_until_cancelled(ticks.tick()).await.is_some() {
+    while cancel.run_until_cancelled(fleet.ticker.tick(CHECK_INTERVAL)).await.is_some() {
         if !fleet.consensus.is_leader() {
             holders = Holders::default();
             continue;

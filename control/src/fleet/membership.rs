@@ -17,7 +17,7 @@ use crate::error::AdminError;
 use crate::raft::{Group, NotDone};
 
 /// Between looks at who is a member but should not be, or the reverse.
-const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Nodes that an operator wants to vote get so long to prove that they follow.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(4);
 /// All nodes notice within this that one has fallen silent, and say so.
@@ -25,9 +25,7 @@ const SILENCE_AGREED: Duration = Duration::from_secs(5);
 
 /// Keeps Raft's members in step with the admitted nodes, one change at a time.
 pub(crate) async fn keep_members(fleet: Arc<Fleet>, cancel: CancellationToken) {
-    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    while cancel.run_until_cancelled(ticks.tick()).await.is_some() {
+    while cancel.run_until_cancelled(fleet.ticker.tick(CHECK_INTERVAL)).await.is_some() {
         if fleet.consensus.is_leader() {
             fleet.mend_members().await;
         } else {

@@ -66,6 +66,7 @@ use crate::peers::{ChannelUse, MESSAGE_SIZE_MAX, PeerChannel, PeerChannels};
 use crate::presence::{FenceMonitor, OWNERS_MAX, OwnerLog, PresenceView};
 use crate::raft::Consensus;
 use crate::reports::{DialError, Reports};
+use crate::ticker::Ticker;
 use crate::usability::UsabilityBoard;
 use crate::watch::{OpsBucket, micros};
 
@@ -131,6 +132,7 @@ impl Incarnation {
 pub(crate) struct Fleet {
     pub(crate) own: Own,
     pub(crate) clock: SharedClock,
+    pub(crate) ticker: Ticker,
     pub(crate) tracing: Tracing,
     pub(crate) consensus: Consensus,
     pub(crate) directory: Arc<Directory>,
@@ -197,6 +199,7 @@ impl Fleet {
             usability: Arc::new(UsabilityBoard::new(own.id())),
             own,
             clock: SharedClock(Arc::clone(&deps.clock)),
+            ticker: Ticker::new(),
             tracing: deps.tracing,
             consensus,
             directory,

@@ -162,7 +162,7 @@ pub(crate) async fn keep_secrets_readable(fleet: Arc<Fleet>, cancel: Cancellatio
             if fleet.consensus.is_leader() {
                 fleet.reseal().await;
             }
-            tokio::time::sleep(LOOK_PERIOD).await;
+            fleet.ticker.tick(LOOK_PERIOD).await;
         }
     };
     cancel.run_until_cancelled(work).await;

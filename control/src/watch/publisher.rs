@@ -16,6 +16,7 @@ use crate::config::WallClock;
 use crate::level::LEVEL_KNOWN;
 use crate::presence::view::Cursor;
 use crate::presence::{OwnerLog, OwnerSnapshot};
+use crate::ticker::Ticker;
 use crate::usability::Usability;
 
 /// Operations in one delta: small enough that a heartbeat never waits long behind one on a slow path.
@@ -41,15 +42,18 @@ pub(super) struct Publisher {
     phase: Phase,
     resumed: bool,
     next_seq: u64,
+    ticker: Ticker,
     heartbeat_due: Instant,
 }
 
 impl Publisher {
+    #[expect(clippy::too_many_arguments, reason = "the service passes its parts")]
     pub(super) fn new(
         log: OwnerLog,
         live: watch::Receiver<Arc<[NodeId]>>,
         usability: watch::Receiver<Arc<Usability>>,
         clock: WallClock,
+        ticker: Ticker,
         metrics: WatchMetrics,
         cancel: CancellationToken,
         cursor: Cursor,
@@ -58,9 +62,22 @@ impl Publisher {
         let same_process = (cursor.epoch, cursor.boot_id) == (own.epoch, own.boot_id);
         let resumed = same_process && log.ops_from(cursor.next_seq, 0).is_ok();
         let last_seq = log.subscribe();
-        let heartbeat_due = Instant::now() + WATCH_HEARTBEAT_INTERVAL;
+        let heartbeat_due = ticker.next(WATCH_HEARTBEAT_INTERVAL);
         let next_seq = cursor.next_seq;
-        Self { log, last_seq, live, usability, clock, metrics, cancel, phase: Phase::Hello, resumed, next_seq, heartbeat_due }
+        Self {
+            log,
+            last_seq,
+            live,
+            usability,
+            clock,
+            metrics,
+            cancel,
+            phase: Phase::Hello,
+            resumed,
+            next_seq,
+            ticker,
+            heartbeat_due,
+        }
     }
 
     /// The next message; `None` when the stream is to end.
@@ -152,7 +169,7 @@ impl Publisher {
     }
 
     fn heartbeat(&mut self) -> Message {
-        self.heartbeat_due = Instant::now() + WATCH_HEARTBEAT_INTERVAL;
+        self.heartbeat_due = self.ticker.next(WATCH_HEARTBEAT_INTERVAL);
         let hears = self.live.borrow_and_update().iter().map(|node| node.0).collect();
         let Usability { aside_because, warnings, doors } = Usability::clone(&self.usability.borrow_and_update());
         let (clock_us, seq) = (micros((self.clock)()), self.log.last_seq());

@@ -20,12 +20,14 @@ use crate::config::WallClock;
 use crate::identity::PeerIdentity;
 use crate::presence::view::Cursor;
 use crate::presence::{OWNERS_MAX, OwnerLog, PresenceView};
+use crate::ticker::Ticker;
 use crate::usability::UsabilityBoard;
 
 /// Serves this node's owner log to its peers.
 #[derive(Clone)]
 pub struct WatchService {
     inner: Arc<Inner>,
+    ticker: Ticker,
 }
 
 struct Inner {
@@ -58,7 +60,15 @@ impl WatchService {
         cancel: CancellationToken,
     ) -> Self {
         let (streams, next_stream) = (Mutex::default(), AtomicU64::new(0));
-        Self { inner: Arc::new(Inner { log, view, usability, clock, metrics, cancel, streams, next_stream }) }
+        Self {
+            inner: Arc::new(Inner { log, view, usability, clock, metrics, cancel, streams, next_stream }),
+            ticker: Ticker::new(),
+        }
+    }
+
+    /// Sends heartbeats together with the other work of `ticker`.
+    pub(crate) fn with_ticker(self, ticker: Ticker) -> Self {
+        Self { ticker, ..self }
     }
 
     /// The gRPC service, for the mesh server's routes.
@@ -143,6 +153,7 @@ impl Watch for WatchService {
             inner.view.live_nodes(),
             inner.usability.own(),
             Arc::clone(&inner.clock),
+            self.ticker,
             inner.metrics.clone(),
             open.cancel.clone(),
             cursor,

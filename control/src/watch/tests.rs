@@ -439,6 +439,7 @@ fn publisher_of(log: &OwnerLog, view: &PresenceView, cursor: Cursor) -> publishe
         view.live_nodes(),
         USABILITY.own(),
         clock,
+        crate::ticker::Ticker::new(),
         WatchMetrics::default(),
         CancellationToken::new(),
         cursor,
