@@ -11,6 +11,7 @@ use causeway_proto::link::frame::{self, ControlFrame, Hello, LinkDecoder, LinkEr
 use causeway_proto::packet::{Route, RoutedPacket};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::Mesh;
@@ -24,14 +25,17 @@ use crate::pump::writer::{self, Encode, WriterLimits};
 /// The other side's hello must have come by then.
 const HELLO_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Pings go out every second: after this much silence the connection is not used.
+/// Between checks for silence. The side that dialled also sends a ping each second.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The other side answers them. If they are late, because they wait behind packets, it sends its own.
+const PING_LATE_AFTER: Duration = Duration::from_millis(1_250);
+
+/// After this much silence the connection is not used.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 
 /// And after this much it is closed.
 const DEAD_AFTER: Duration = Duration::from_secs(6);
-
-/// How often silence is looked for.
-const WATCH_PERIOD: Duration = Duration::from_millis(500);
 
 /// Why this side ended a link.
 #[derive(Debug, thiserror::Error)]
@@ -158,9 +162,9 @@ where
     stripe.outbox.push_control(ControlFrame::Hello(connection.hello)).expect("the lane is empty");
     let (read_half, write_half) = tokio::io::split(io);
     let ends_writer = cancel.clone().drop_guard();
-    let encode = LinkEncode { since: now };
-    let writer = spawner.spawn(write(Arc::clone(&stripe), write_half, encode, cancel.clone()));
-    let heard = Arc::new(Mutex::new(Heard { at: now, hello: false }));
+    let writer = spawner.spawn(write(Arc::clone(&stripe), write_half, cancel.clone()));
+    let heard = Arc::new(Mutex::new(Heard { at: now, ping_at: now, hello: false }));
+    let (origin, is_dialled) = (connection.mesh.started_at, matches!(connection.direction, Direction::Dialled { .. }));
     let mut handler = LinkHandler {
         connection,
         stripe: Arc::clone(&stripe),
@@ -168,11 +172,10 @@ where
         decoder: LinkDecoder::new(),
         said_hello: false,
         counted: None,
-        since: now,
     };
     let end = tokio::select! {
         end = reader::run(read_half, BytesMut::new(), &mut handler, &cancel) => LinkEnd::Reader(end),
-        () = watch_silence(&heard, &stripe) => LinkEnd::Silent,
+        () = keep_alive(&heard, &stripe, origin, is_dialled) => LinkEnd::Silent,
         _ended = writer => LinkEnd::Writer,
         () = tls.evicted(peer) => LinkEnd::Evicted,
     };
@@ -181,40 +184,43 @@ where
     end
 }
 
-async fn write<W: AsyncWrite + Unpin + Send>(stripe: Arc<Stripe>, io: W, encode: LinkEncode, cancel: CancellationToken) {
-    let end = writer::run(io, &stripe.outbox, encode, WriterLimits::LINK, cancel).await;
+async fn write<W: AsyncWrite + Unpin + Send>(stripe: Arc<Stripe>, io: W, cancel: CancellationToken) {
+    let end = writer::run(io, &stripe.outbox, LinkEncode, WriterLimits::LINK, cancel).await;
     tracing::debug!(?end, "link stopped writing");
 }
 
-/// What the watch for silence looks at.
-#[derive(Debug)]
+/// What the reader tells [`keep_alive`].
+#[derive(Debug, Clone, Copy)]
 struct Heard {
     at: Instant,
+    ping_at: Instant,
     hello: bool,
 }
 
-/// Marks the stripe silent and audible again; returns when it is dead.
-async fn watch_silence(heard: &Mutex<Heard>, stripe: &Stripe) {
+/// Sends pings, which carry the time since `origin`, and marks the stripe while it is silent. Returns when it is dead.
+async fn keep_alive(heard: &Mutex<Heard>, stripe: &Stripe, origin: tokio::time::Instant, is_dialled: bool) {
     let since = now();
-    let mut ticks = tokio::time::interval(WATCH_PERIOD);
+    let mut checks = tokio::time::interval_at(origin, CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut pinged_in = None;
     loop {
-        ticks.tick().await;
-        let (at, hello) = {
-            let heard = heard.lock();
-            (heard.at, heard.hello)
-        };
-        let silent = now().saturating_duration_since(at);
-        if silent > DEAD_AFTER || (!hello && now().saturating_duration_since(since) > HELLO_DEADLINE) {
+        checks.tick().await;
+        let (now, heard) = (now(), *heard.lock());
+        let silent = now.saturating_duration_since(heard.at);
+        if silent > DEAD_AFTER || (!heard.hello && now.saturating_duration_since(since) > HELLO_DEADLINE) {
             return;
         }
         stripe.silent.store(silent > SILENT_AFTER, Ordering::Relaxed);
+        let second = now.saturating_duration_since(origin.into_std()).as_secs();
+        let must_ping = is_dialled || now.saturating_duration_since(heard.ping_at) > PING_LATE_AFTER;
+        if must_ping && pinged_in.replace(second) != Some(second) {
+            // A refusal means that the connection is ending.
+            let _refused = stripe.outbox.push_control(ControlFrame::Ping(micros(now, origin.into_std()).to_be_bytes()));
+        }
     }
 }
 
-/// Puts link frames into bytes; pings carry the time since the connection began.
-struct LinkEncode {
-    since: Instant,
-}
+struct LinkEncode;
 
 impl Encode for LinkEncode {
     type Control = ControlFrame;
@@ -232,9 +238,7 @@ impl Encode for LinkEncode {
         frame::encode_packet(packet, out);
     }
 
-    fn tick(&mut self, out: &mut BytesMut) {
-        self.control(ControlFrame::Ping(micros(now(), self.since).to_be_bytes()), out);
-    }
+    fn tick(&mut self, _: &mut BytesMut) {}
 }
 
 /// A dialled connection in the gauge of those that are up.
@@ -260,7 +264,6 @@ struct LinkHandler {
     decoder: LinkDecoder,
     said_hello: bool,
     counted: Option<CountedUp>,
-    since: Instant,
 }
 
 impl FrameHandler for LinkHandler {
@@ -294,6 +297,7 @@ impl LinkHandler {
                 }
             }
             ControlFrame::Ping(data) => {
+                self.heard.lock().ping_at = now;
                 // A ping beside a waiting pong needs no answer of its own.
                 let _queued = self.stripe.outbox.push_pong(data);
             }
@@ -343,7 +347,7 @@ impl LinkHandler {
 
     fn pong(&self, data: [u8; 8], now: Instant) {
         let sent_us = u64::from_be_bytes(data);
-        if let Some(round_trip_us) = micros(now, self.since).checked_sub(sent_us) {
+        if let Some(round_trip_us) = micros(now, self.connection.mesh.started_at.into_std()).checked_sub(sent_us) {
             self.stripe.round_trip_us.store(round_trip_us.max(1), Ordering::Relaxed);
             self.connection.mesh.metrics.round_trip(Duration::from_micros(round_trip_us));
         }

@@ -27,6 +27,7 @@ use causeway_proto::link::frame::{ControlFrame, Stale};
 use causeway_proto::packet::RoutedPacket;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::forward::links::NodeLinks;
@@ -75,6 +76,8 @@ pub struct Mesh {
     /// One writer, the supervisor; links of nodes that left are gone from it.
     links: ArcSwap<HashMap<NodeId, Arc<MeshLink>>>,
     incoming: Places<NodeId>,
+    /// The timers of all connections count from here, so that one wakeup serves them all.
+    started_at: Instant,
     metrics: MeshMetrics,
 }
 
@@ -100,7 +103,7 @@ impl Mesh {
     #[must_use]
     pub fn new(parts: MeshParts) -> Arc<Self> {
         let metrics = MeshMetrics::default();
-        Arc::new(Self { parts, links: ArcSwap::default(), incoming: Places::default(), metrics })
+        Arc::new(Self { parts, links: ArcSwap::default(), incoming: Places::default(), started_at: Instant::now(), metrics })
     }
 
     /// Starts dialling every other node, and returns what takes their incoming links. Packets go to `router`.

@@ -98,11 +98,11 @@ impl WriterLimits {
         batch_bytes: NODE_BATCH_BYTES,
     };
 
-    /// For a link to another node: routed around after 2 s, cut after 5 s, pinged every second.
+    /// For a link to another node: routed around after 2 s, cut after 5 s. There is nothing to send at a tick.
     pub const LINK: Self = Self {
         stalled_after: Duration::from_secs(2),
         closed_after: Duration::from_secs(5),
-        tick: Duration::from_secs(1),
+        tick: Duration::from_secs(60),
         batch_bytes: NODE_BATCH_BYTES,
     };
 }
