@@ -66,6 +66,10 @@ pub async fn keep_reading(
             () = cancel.cancelled() => return,
             _ = ticks.tick() => {}
         }
+        // A dump walks the kernel's whole table, which takes milliseconds even if it is empty.
+        if registry.connections().is_empty() {
+            continue;
+        }
         let listeners = listeners.clone();
         // The kernel writes down every connection there is.
         let Ok(read) = tokio::task::spawn_blocking(move || read_all(&listeners)).await else { return };
