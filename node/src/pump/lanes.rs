@@ -383,7 +383,12 @@ impl<C, P: Parcel> Outbox<C, P> {
         let control = lanes.control.len().min(BATCH_CONTROL);
         batch.control.extend(lanes.control.drain(..control));
         let held = lanes.held;
-        let max_bytes = if lanes.paused { 0 } else { max_bytes };
+        let max_bytes = match lanes.bytes {
+            _ if lanes.paused => 0,
+            // A small remainder is not worth a write of its own.
+            all if all <= max_bytes.saturating_add(max_bytes / 4) => all.max(max_bytes),
+            _ => max_bytes,
+        };
         // Liveness goes first, but leaves a quarter to data that waits.
         let first_share = if lanes.data.is_empty() { max_bytes } else { max_bytes / 4 * 3 };
         let taken = lanes.pop_liveness(first_share, batch);
