@@ -110,12 +110,18 @@ impl TrackedPeers {
         self.recent.remove(source);
         self.older.remove(source);
     }
+
+    /// Ends all subscriptions.
+    pub(crate) fn clear(&mut self) {
+        self.last = None;
+        for source in self.recent.drain().chain(self.older.drain()) {
+            self.index.unsubscribe(&source, self.connection.id);
+        }
+    }
 }
 
 impl Drop for TrackedPeers {
     fn drop(&mut self) {
-        for source in self.recent.iter().chain(&self.older) {
-            self.index.unsubscribe(source, self.connection.id);
-        }
+        self.clear();
     }
 }

@@ -66,7 +66,7 @@ where
                 tokio::select! {
                     biased;
                     () = &mut cancelled => return ReaderEnd::Cancelled,
-                    () = tokio::time::sleep_until(until.into()) => continue,
+                    () = Box::pin(tokio::time::sleep_until(until.into())) => continue,
                 }
             }
             Err(refusal) => return ReaderEnd::Refused(refusal),

@@ -135,11 +135,22 @@ where
     W: AsyncWrite + Unpin,
     E: Encode,
 {
+    run_borrowed(&mut io, outbox, &mut encode, &limits, &cancel).await
+}
+
+/// [`run`], as a smaller future.
+pub(crate) async fn run_borrowed<W: AsyncWrite + Unpin, E: Encode>(
+    io: &mut W,
+    outbox: &Outbox<E::Control, E::Packet>,
+    encode: &mut E,
+    limits: &WriterLimits,
+    cancel: &CancellationToken,
+) -> WriterEnd {
     let end = tokio::select! {
         biased;
         () = cancel.cancelled() => WriterEnd::Cancelled,
         // Dropped when cancelled: the connection ends, so a half-written frame does not matter; `InFlight` keeps the books.
-        end = write_batches(&mut io, outbox, &mut encode, limits) => end,
+        end = write_batches(io, outbox, encode, limits) => end,
     };
     outbox.close();
     end
@@ -149,7 +160,7 @@ async fn write_batches<W, E>(
     io: &mut W,
     outbox: &Outbox<E::Control, E::Packet>,
     encode: &mut E,
-    limits: WriterLimits,
+    limits: &WriterLimits,
 ) -> WriterEnd
 where
     W: AsyncWrite + Unpin,
@@ -243,7 +254,7 @@ async fn write_all<W, C, P: Parcel>(
     io: &mut W,
     mut bytes: &[u8],
     outbox: &Outbox<C, P>,
-    limits: WriterLimits,
+    limits: &WriterLimits,
 ) -> Result<(), WriterEnd>
 where
     W: AsyncWrite + Unpin,
@@ -261,7 +272,7 @@ where
 /// Waits for one step of a write: notes that the socket takes nothing now, and a stall, and gives up after the deadline.
 async fn progress<C, P: Parcel, T>(
     outbox: &Outbox<C, P>,
-    limits: WriterLimits,
+    limits: &WriterLimits,
     step: impl Future<Output = io::Result<T>>,
 ) -> Result<T, WriterEnd> {
     let mut step = pin!(step);
@@ -277,7 +288,7 @@ async fn progress<C, P: Parcel, T>(
 
 async fn wait<C, P: Parcel, T>(
     outbox: &Outbox<C, P>,
-    limits: WriterLimits,
+    limits: &WriterLimits,
     mut step: Pin<&mut impl Future<Output = io::Result<T>>>,
 ) -> Result<T, WriterEnd> {
     if let Ok(done) = timeout(limits.stalled_after, &mut step).await {

@@ -72,8 +72,8 @@ pub(super) fn start(
 ) {
     let is_tunnelled = matches!(io, Transport::Tunnel(_));
     let connection = Arc::clone(registration.connection());
-    let (reading, writing) = io.into_halves_at(connection.facts().round_trip);
-    let encode = DerpEncode {
+    let (reading, mut writing) = io.into_halves_at(connection.facts().round_trip);
+    let mut encode = DerpEncode {
         server: Arc::clone(server),
         connection: Arc::clone(&connection),
         tracked: TrackedPeers::new(Arc::clone(server.parts.registry.peer_gone()), Arc::clone(&connection)),
@@ -85,22 +85,26 @@ pub(super) fn start(
         (false, true) => WriterLimits::tunnelled(keep_alive),
         (false, false) => WriterLimits::client(keep_alive),
     };
-    server.parts.spawner.spawn(write(Arc::clone(server), writing, Arc::clone(&connection), encode, limits));
-    let handler = ConnectionHandler::new(Arc::clone(server), session, registration);
-    server.parts.spawner.spawn(read(Arc::clone(server), reading, buffered, handler, permit));
+    // The tasks own the state and lend it out: a future holds each argument of an `async fn` twice.
+    server.parts.spawner.spawn(async move { write(&mut writing, &mut encode, &limits).await });
+    let mut handler = ConnectionHandler::new(Arc::clone(server), session, registration);
+    server.parts.spawner.spawn(async move {
+        // However this task ends, the writer ends with it.
+        let _ends_writer = handler.connection().cancel().clone().drop_guard();
+        read(reading, buffered, &mut handler).await;
+        drop(handler);
+        drop(permit);
+    });
 }
 
-async fn write(
-    server: Arc<DerpServer>,
-    mut io: Writing,
-    connection: Arc<ClientConnection>,
-    encode: DerpEncode,
-    limits: WriterLimits,
-) {
+async fn write(io: &mut Writing, encode: &mut DerpEncode, limits: &WriterLimits) {
+    let (server, connection) = (Arc::clone(&encode.server), Arc::clone(&encode.connection));
     let cancel = connection.cancel().clone();
     // However this task ends, the reader ends with it.
     let _ends_reader = cancel.clone().drop_guard();
-    let end = writer::run(&mut io, connection.outbox(), encode, limits, cancel.clone()).await;
+    let end = writer::run_borrowed(io, connection.outbox(), encode, limits, &cancel).await;
+    // A notice for the closed queue would cut the reader off.
+    encode.tracked.clear();
     if matches!(end, WriterEnd::Closed) && !cancel.is_cancelled() {
         // The client hears that this is the end, and ends it too; packets that it sent before are read until then.
         let last_words = async {
@@ -118,12 +122,9 @@ async fn write(
     tracing::debug!(client = %connection.facts().key, ?end, "stopped writing");
 }
 
-async fn read(server: Arc<DerpServer>, io: Reading, buffered: BytesMut, mut handler: ConnectionHandler, permit: Permit) {
+async fn read(io: Reading, buffered: BytesMut, handler: &mut ConnectionHandler) {
     let connection = Arc::clone(handler.connection());
-    let cancel = connection.cancel().clone();
-    // However this task ends, the writer ends with it.
-    let _ends_writer = cancel.clone().drop_guard();
-    let end = reader::run(io, buffered, &mut handler, &cancel).await;
+    let end = reader::run(io, buffered, handler, connection.cancel()).await;
     let reason = match &end {
         ReaderEnd::Eof { clean: true } => {
             handler.registration.closed_cleanly();
@@ -134,10 +135,8 @@ async fn read(server: Arc<DerpServer>, io: Reading, buffered: BytesMut, mut hand
         ReaderEnd::Refused(violation) => violation.reason(),
         ReaderEnd::Cancelled => connection.closed_because().map_or("closed", CloseReason::label),
     };
-    server.metrics.ended(reason);
+    handler.server.metrics.ended(reason);
     tracing::debug!(client = %connection.facts().key, remote = %connection.facts().remote, ?end, "connection closed");
-    drop(handler);
-    drop(permit);
 }
 
 /// Puts a client's frames into bytes, counts them, and remembers whose packets it was written.
