@@ -108,9 +108,11 @@ fuzz-smoke: ## Fuzzes every decoder for a second from a fixed seed, as CI does
 	SEED=1 proto/fuzz/run $(or $(SECONDS),1)
 
 .PHONY: bench
-bench: ## Measures whole processes and prints medians (ARGS="forward --rounds 3", see docs/benchmarks.md)
-	$(CARGO) build --release -p causeway-node -p causeway-ops -p causeway-tests-integration --bins --example causeway-bench
-	CAUSEWAY_BIN_DIR=$(TARGET_DIR)/release $(TARGET_DIR)/release/examples/causeway-bench $(ARGS)
+bench: $(if $(CAUSEWAY_BIN_DIR),,static) ## Measures the static programs, beside derper if Go is installed (ARGS="forward", see docs/benchmarks.md)
+	$(CARGO) build --release -p causeway-tests-integration --example causeway-bench
+	derper=$$($(SCRIPTS)/fixtures derper)/derper
+	[ -x "$$derper" ] || derper=
+	CAUSEWAY_BIN_DIR=$(or $(CAUSEWAY_BIN_DIR),$(STATIC_DIR)) $(TARGET_DIR)/release/examples/causeway-bench $${derper:+--derper "$$derper"} $(ARGS)
 
 .PHONY: soak
 soak: ## Repeats the fleet tests in their long versions until one fails (ROUNDS=10 ARGS="failover")
@@ -147,14 +149,18 @@ release-check: package ## Runs upgrade-test, fleet-test and install-test on the 
 # Static programs, which run on any Linux, and hold no path of the machine that built them: the same commit gives the same bytes.
 PACKAGE_TARGET ?= $(shell uname -m)-unknown-linux-musl
 package_flags = --remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)=/cargo --remap-path-prefix=$(CURDIR)=/causeway
+STATIC_DIR := $(TARGET_DIR)/$(PACKAGE_TARGET)/dist
 
-.PHONY: package
-package: ## Builds the Debian package and the static archive in target/package; needs musl-gcc (musl-tools) and Debian's tools
+.PHONY: static
+static: ## Builds the static programs that we ship; needs musl-gcc (musl-tools)
 	rustup target add $(PACKAGE_TARGET)
 	# mimalloc writes down when it was compiled.
-	SOURCE_DATE_EPOCH=0 RUSTFLAGS="$(package_flags)" $(CARGO) build --locked --release --target $(PACKAGE_TARGET) -p causeway-node -p causeway-ops --bins
+	SOURCE_DATE_EPOCH=0 RUSTFLAGS="$(package_flags)" $(CARGO) build --locked --profile dist --target $(PACKAGE_TARGET) -p causeway-node -p causeway-ops --bins
+
+.PHONY: package
+package: static ## Builds the Debian package and the static archive in target/package; needs Debian's tools
 	rm -rf $(TARGET_DIR)/package
-	ops/package/build $(TARGET_DIR)/$(PACKAGE_TARGET)/release $(TARGET_DIR)/package
+	ops/package/build $(STATIC_DIR) $(TARGET_DIR)/package
 
 .PHONY: reproducible
 reproducible: ## Builds the packages twice, in two clones, and compares them
@@ -165,7 +171,7 @@ ENGINE ?= $(shell command -v podman || command -v buildah || command -v docker)
 .PHONY: image
 image: package ## Builds the container image `causeway` with podman, buildah or docker; needs setcap (BASE=image)
 	@[ -n "$(ENGINE)" ] || { echo "make image needs podman, buildah or docker" >&2; exit 2; }
-	ops/package/rootfs $(TARGET_DIR)/$(PACKAGE_TARGET)/release $(TARGET_DIR)/image
+	ops/package/rootfs $(STATIC_DIR) $(TARGET_DIR)/image
 	$(ENGINE) build -f ops/package/Containerfile $(if $(BASE),--build-arg BASE=$(BASE)) -t causeway $(TARGET_DIR)/image
 
 .PHONY: package-test

@@ -98,7 +98,12 @@ async fn main() -> anyhow::Result<()> {
     process::describe_machine();
     for name in &plan.names {
         match name.as_str() {
-            "forward" => forward::run(plan.derper.as_deref(), plan.rounds, plan.case.as_deref()).await?,
+            "forward" => {
+                forward::run(plan.derper.as_deref(), plan.rounds, plan.case.as_deref()).await?;
+                if plan.case.is_none() {
+                    scale::run(Some("6 nodes")).await?;
+                }
+            }
             "flood" => flood::run(plan.derper.as_deref(), plan.rounds).await?,
             // It runs each host by itself, and blocks.
             "distance" => tokio::task::block_in_place(|| {

@@ -21,7 +21,8 @@ fn loopback_bytes() -> anyhow::Result<f64> {
 }
 
 pub(super) async fn run(nodes: u32) -> anyhow::Result<()> {
-    let (began, regions) = (Instant::now(), (nodes / 2).min(8));
+    let regions = (1..=(nodes / 2).min(8)).rfind(|regions| nodes.is_multiple_of(*regions)).unwrap_or(1);
+    let began = Instant::now();
     let cluster = fleet_with(regions, nodes / regions, &["raft.profile=wan"]).await?;
     row("start until healthy, s", began.elapsed().as_secs_f64());
     tokio::time::sleep(SETTLE_TIME).await;

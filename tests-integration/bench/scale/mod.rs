@@ -3,24 +3,23 @@
 mod fleets;
 mod presence;
 
-use anyhow::ensure;
+use anyhow::bail;
+
+use crate::process::{allow_many_files, stolen_seconds};
 
 const CASES: [&str; 5] = ["6 nodes", "24 nodes", "64 nodes", "100000 entries", "1000000 entries"];
 
 pub(crate) async fn run(only: Option<&str>) -> anyhow::Result<()> {
-    ensure!(only.is_none_or(|only| CASES.contains(&only)), "--case needs one of {CASES:?}");
-    crate::process::allow_many_files()?;
-    for (count, unit) in
-        CASES.iter().filter(|case| only.is_none_or(|only| **case == only)).filter_map(|case| case.split_once(' '))
-    {
-        println!("\nscale: {count} {unit}");
-        let stolen = crate::process::stolen_seconds()?;
-        if unit == "nodes" {
-            fleets::run(count.parse()?).await?
-        } else {
-            presence::run(count.parse()?).await?
+    allow_many_files()?;
+    for case in only.map_or(CASES.to_vec(), |only| vec![only]) {
+        println!("\nscale: {case}");
+        let stolen = stolen_seconds()?;
+        match case.split_once(' ').and_then(|(count, unit)| Some((count.parse::<u32>().ok()?, unit))) {
+            Some((count @ 2.., "nodes")) => fleets::run(count).await?,
+            Some((count @ 50_000.., "entries")) => presence::run(count as usize).await?,
+            _ => bail!("--case needs at least 2 nodes or 50000 entries, as in {CASES:?}"),
         }
-        row("steal, s", crate::process::stolen_seconds()? - stolen);
+        row("steal, s", stolen_seconds()? - stolen);
     }
     Ok(())
 }

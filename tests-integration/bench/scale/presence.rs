@@ -19,13 +19,14 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::row;
-use crate::process::{cpu_seconds, resident_bytes};
+use crate::process::{cpu_seconds, machine_cpu_seconds, resident_bytes};
 use crate::relay::fleet_with;
 use crate::statistics::median;
 
 /// The default `limits.connections`.
 const ENTRIES_PER_OWNER: usize = 50_000;
-const TICK: Duration = Duration::from_millis(10);
+/// One owner changes its claims at each tick, so the rate of messages is the same for any size of the table.
+const TICK: Duration = Duration::from_millis(5);
 const DURATION: Duration = Duration::from_secs(15);
 const DEADLINE: Duration = Duration::from_secs(300);
 /// It is stopped while the table is filled.
@@ -58,7 +59,10 @@ impl Owner {
             settle_time: Duration::from_secs(30),
             standalone: false,
         };
-        let handles = ControlPlane::start(config, deps.clone()).await?;
+        let handles = Arc::new(ControlPlane::start(config, deps.clone()).await?);
+        // Before any peer follows, so that they travel as one snapshot instead of at the rate limit for changes.
+        let mut owner = Self { handles: Arc::clone(&handles), claims: VecDeque::new() };
+        (0..ENTRIES_PER_OWNER).try_for_each(|_| owner.claim())?;
         let (accepted, incoming) = tokio::sync::mpsc::channel(64);
         let (tls, tasks) = (Arc::clone(&handles.mesh_tls), deps.tracker.clone());
         let accept = async move {
@@ -70,7 +74,7 @@ impl Owner {
         };
         deps.tracker
             .spawn(deps.cancel.clone().run_until_cancelled_owned(futures::future::join(accept, sim::serve(&handles, incoming))));
-        Ok(Self { handles: Arc::new(handles), claims: VecDeque::new() })
+        Ok(owner)
     }
 
     fn claim(&mut self) -> anyhow::Result<()> {
@@ -122,7 +126,9 @@ async fn measure(cluster: &Cluster, entries: usize, member: &Handles, key: &str)
         cluster.nodes().iter().find(|node| u64::from_str_radix(&node.node_id, 16) == Ok(status.leader)).context("no leader")?;
     let follower = cluster.nodes().iter().find(|node| node.pid != leader.pid).context("no follower")?;
     let (before, began) = ([cpu_seconds(leader.pid)?, cpu_seconds(follower.pid)?], Instant::now());
+    let machine_before = machine_cpu_seconds()?;
     tokio::time::sleep(DURATION).await;
+    row("CPU of the machine, ms/s", (machine_cpu_seconds()? - machine_before) / began.elapsed().as_secs_f64() * 1e3);
     for ((role, node), before) in [("leader", leader), ("follower", follower)].into_iter().zip(before) {
         row(&format!("CPU of the {role}, ms/s"), (cpu_seconds(node.pid)? - before) / began.elapsed().as_secs_f64() * 1e3);
         row(&format!("memory of the {role}, MB"), resident_bytes(node.pid)? as f64 / 1e6);
@@ -156,19 +162,18 @@ pub(super) async fn run(entries: usize) -> anyhow::Result<()> {
     let mut owners = Vec::new();
     for number in 0..entries / ENTRIES_PER_OWNER {
         owners.push(Owner::join(&cluster, number, &deps).await?);
-    }
-    for (index, owner) in owners.iter_mut().enumerate() {
-        (0..ENTRIES_PER_OWNER).try_for_each(|_| owner.claim())?;
-        catch_up(&cluster, "b-1", (index + 1) * ENTRIES_PER_OWNER).await?;
+        catch_up(&cluster, "b-1", owners.len() * ENTRIES_PER_OWNER).await?;
     }
     let member = Arc::clone(&owners[0].handles);
     let key = owners[0].claims.pop_back().context("a claim")?.0.to_text();
     let changes = async {
         let mut ticks = tokio::time::interval(TICK);
-        let per_tick = (ENTRIES_PER_OWNER as f64 / 100.0 * TICK.as_secs_f64()) as usize;
+        let per_tick = (entries as f64 / 100.0 * TICK.as_secs_f64()) as usize;
         loop {
-            ticks.tick().await;
-            owners.iter_mut().try_for_each(|owner| (0..per_tick).try_for_each(|_| owner.replace()))?;
+            for owner in &mut owners {
+                ticks.tick().await;
+                (0..per_tick).try_for_each(|_| owner.replace())?;
+            }
         }
     };
     tokio::select! {
