@@ -239,6 +239,18 @@ impl PresenceView {
         }
     }
 
+    /// Up to `limit` keys of a space that have a `wanted` claim, in no particular order. Looks no further than it must.
+    #[doc(hidden)]
+    pub fn find_keys(&self, space: KeySpace, limit: usize, wanted: impl Fn(&Candidate) -> bool) -> Vec<ClaimKey> {
+        let is_wanted = |(key, claims): &(ClaimKey, &Claims)| {
+            let owners = self.owners.load();
+            claims.as_slice().iter().filter_map(|claim| self.candidate(&owners, key, claim)).any(|claim| wanted(&claim))
+        };
+        let table = self.claims[space].pin();
+        let entries = table.iter().map(|(bytes, claims)| (ClaimKey::new(space, *bytes), claims));
+        entries.filter(is_wanted).map(|(key, _)| key).take(limit).collect()
+    }
+
     /// What is known of each node, by node id.
     #[must_use]
     pub fn owners(&self) -> Vec<OwnerStatus> {

@@ -106,12 +106,7 @@ pub(super) fn list(
             let in_region = || nodes.region_of(claim.node).is_some_and(|of| of.0 == region);
             (node == 0 || claim.node.0 == node) && (region == 0 || in_region())
         };
-        let mut keys = Vec::new();
-        own.view.for_each(space, |key, claims| {
-            if keys.len() < limit && claims.iter().any(wanted) {
-                keys.push(key);
-            }
-        });
+        let mut keys = own.view.find_keys(space, limit, wanted);
         keys.sort_unstable();
         for key in keys {
             let claims = own.view.claims(&key);

@@ -531,3 +531,16 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_search_ends_at_its_limit() {
+    let (view, looked_at) = (view(), std::cell::Cell::new(0));
+    hello(&view, X);
+    delta(&view, X, 1, (1..=100).map(|n| claim(n, n)).collect());
+    let wanted = |claim: &Candidate| {
+        looked_at.set(looked_at.get() + 1);
+        claim.node == X
+    };
+    assert_eq!((view.find_keys(KeySpace::Derp, 7, wanted).len(), looked_at.get()), (7, 7));
+    assert_eq!(view.find_keys(KeySpace::Derp, 7, |claim| claim.rank.clock_us == 42), [key(42)]);
+}
