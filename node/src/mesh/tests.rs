@@ -262,6 +262,20 @@ async fn a_hello_of_another_node_ends_the_link() {
 }
 
 #[tokio::test]
+async fn the_accepting_side_pings_when_no_pings_arrive() {
+    let [a, b] = nodes();
+    let mut stream = intrude(&a, &b, Hello::new(b.id, EPOCH, 0, 1)).await;
+    let (mut decoder, mut buffer) = (LinkDecoder::new(), BytesMut::new());
+    loop {
+        match decoder.decode(&mut buffer).unwrap() {
+            Some(LinkFrame::Ping(_)) => return,
+            Some(_) => {}
+            None => assert!(stream.read_buf(&mut buffer).await.unwrap() > 0, "closed without a ping"),
+        }
+    }
+}
+
+#[tokio::test]
 async fn headers_that_contradict_themselves_or_their_sender_are_dropped() {
     let [a, b] = nodes();
     let y = key();

@@ -85,6 +85,16 @@ fn liveness_leaves_a_quarter_of_a_batch_to_data() {
 }
 
 #[test]
+fn a_batch_takes_a_small_remainder_along() {
+    let (outbox, shared) = outbox(LaneLimits::CLIENT);
+    let cost = 1_000 + Waiting::<ClientPacket>::OVERHEAD;
+    for tag in 0..18 {
+        assert_eq!(push(&outbox, &shared, packet(Class::Data, tag, 1_000)), Verdict::Queued);
+    }
+    assert_eq!([(); 2].map(|()| pop(&outbox, 8 * cost).packets.len()), [8, 10]);
+}
+
+#[test]
 fn a_full_control_lane_closes_and_closing_accounts_for_what_waits() {
     let (outbox, shared) = outbox(LaneLimits { control: 2, ..LaneLimits::CLIENT });
     assert_eq!(push(&outbox, &shared, packet(Class::Data, 1, 10)), Verdict::Queued);
