@@ -118,6 +118,7 @@ async fn live<H: Host>(
         source,
         doors: Arc::clone(&node.doors),
         admission: Arc::clone(&node.admission),
+        networks: node.networks.clone(),
         certificate: Arc::clone(&node.certificate),
         log_filter,
         admin: node.control.admin.clone(),

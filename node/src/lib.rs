@@ -45,6 +45,7 @@ mod listener;
 pub mod mesh;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 mod mesh_port;
+mod networks;
 #[doc(hidden)]
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod operator;
@@ -61,6 +62,7 @@ pub mod telemetry;
 pub mod testing;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 mod transport;
+mod usage;
 
 pub use lifecycle::ready_file::Ready;
 pub use telemetry::stderr::StandardError;

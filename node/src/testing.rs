@@ -29,6 +29,7 @@ use crate::clients::{Announce, ClientFacts, Registration, Registry, RegistryPart
 use crate::derp_mesh::Derpers;
 use crate::forward::Verdict;
 use crate::forward::links::NodeLinks;
+use crate::networks::Networks;
 use crate::pump::lanes::PumpShared;
 use crate::router::{Router, RouterParts};
 pub use linked::LinkedNode;
@@ -85,16 +86,27 @@ impl LoneNode {
     /// A node in its first epoch, with default limits.
     #[must_use]
     pub fn new(id: NodeId, region: RegionId) -> Self {
+        Self::with_networks(id, region, Networks::default())
+    }
+
+    /// A node whose meters can be read.
+    #[cfg(test)]
+    pub(crate) fn metered() -> Self {
+        Self::with_networks(NodeId(1), RegionId(1), Networks::metered())
+    }
+
+    fn with_networks(id: NodeId, region: RegionId, networks: Networks) -> Self {
         let view = Arc::new(PresenceView::new(id, region));
         let log = OwnerLog::new(id, EPOCH, BootId(u128::from(id.0).to_be_bytes()), Arc::clone(&view));
         let pump = PumpShared::new();
-        let registry = Registry::new(RegistryParts {
+        let parts = RegistryParts {
             owner_log: log.clone(),
             view: Arc::clone(&view),
             clock: Arc::new(SystemTime::now),
             pump: pump.clone(),
             announce: Announce::Region,
-        });
+        };
+        let registry = Registry::with_networks(parts, Arc::new(networks));
         let derpers = Derpers::new(Arc::clone(&registry), DERPER_KEYS_MAX);
         Self { id, view, log, registry, derpers, pump }
     }
@@ -113,6 +125,8 @@ impl LoneNode {
         })
     }
 }
+
+pub use crate::usage::synthetic::write_usage;
 
 /// Logs a client in.
 ///

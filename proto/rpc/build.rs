@@ -11,7 +11,8 @@ const GROWING: [&str; 8] =
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = ["identity", "watch", "raft", "fleet", "routing", "configuration", "tx3", "maintenance", "operator"]
         .map(|name| format!("causeway/v1/{name}.proto"));
-    let descriptors = protox::compile(files.into_iter().chain(["causeway/tunnels/tunnels.proto".to_owned()]), ["schema"])?;
+    let hidden = ["tunnels", "networks"].map(|name| format!("causeway/{name}/{name}.proto"));
+    let descriptors = protox::compile(files.into_iter().chain(hidden), ["schema"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
     let schema = GROWING.iter().fold(tonic_prost_build::configure(), |schema, name| {

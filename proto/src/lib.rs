@@ -38,6 +38,8 @@ pub mod key_hash;
 pub mod limits;
 pub mod link;
 pub mod netcheck;
+#[doc(hidden)]
+pub mod network;
 pub mod packet;
 pub mod presence;
 pub mod proxy_protocol;

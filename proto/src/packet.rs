@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::id::NodeId;
 use crate::key::NodePublic;
+use crate::network::NetworkId;
 use crate::presence::Rank;
 
 /// First bytes of a disco packet (Tailscale's path discovery): `TS` and the UTF-8 speech balloon.
@@ -135,6 +136,7 @@ pub struct Payload {
     bytes: Bytes,
     class: Class,
     is_disco: bool,
+    network: NetworkId,
 }
 
 impl Payload {
@@ -142,13 +144,28 @@ impl Payload {
     #[must_use]
     pub fn new(bytes: Bytes) -> Self {
         let is_disco = is_disco(&bytes);
-        Self { class: Class::given(is_disco, &bytes), bytes, is_disco }
+        Self { class: Class::given(is_disco, &bytes), bytes, is_disco, network: NetworkId::DEFAULT }
     }
 
     /// A payload whose class was told by the node that it comes from.
     #[must_use]
     pub fn of_class(bytes: Bytes, class: Class) -> Self {
-        Self { is_disco: is_disco(&bytes), bytes, class }
+        Self { is_disco: is_disco(&bytes), bytes, class, network: NetworkId::DEFAULT }
+    }
+
+    /// The same payload, from a client of `network`.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn in_network(mut self, network: NetworkId) -> Self {
+        self.network = network;
+        self
+    }
+
+    /// The network of its sender.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn network(&self) -> NetworkId {
+        self.network
     }
 
     /// Which lane it waits in.

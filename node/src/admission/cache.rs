@@ -18,7 +18,7 @@ use super::{Applicant, Decision, Denial};
 use crate::limits::bucket::{Rate, TokenBucket};
 
 /// Decisions remembered of each kind.
-const REMEMBERED_MAX: usize = 131_072;
+pub(super) const REMEMBERED_MAX: usize = 131_072;
 
 /// Questions on their way to one source.
 const ASKING_MAX: usize = 256;
@@ -135,6 +135,10 @@ impl<S: Source> Cached<S> {
         let answer = self.shared.answer(applicant).await;
         self.shared.note(&answer);
         answer
+    }
+
+    pub(super) fn source(&self) -> &S {
+        &self.shared.source
     }
 
     /// Its field in the configuration.
@@ -262,18 +266,19 @@ impl Memory {
 }
 
 /// A bounded map that forgets what was not looked for lately: two generations, the older one dropped whole.
-struct Generations<K, V> {
+#[derive(Debug)]
+pub(super) struct Generations<K, V> {
     recent: HashMap<K, V>,
     older: HashMap<K, V>,
     max: usize,
 }
 
 impl<K: Hash + Eq + Copy, V: Copy> Generations<K, V> {
-    fn with_max(max: usize) -> Self {
+    pub(super) fn with_max(max: usize) -> Self {
         Self { recent: HashMap::new(), older: HashMap::new(), max }
     }
 
-    fn find(&mut self, key: &K) -> Option<V> {
+    pub(super) fn find(&mut self, key: &K) -> Option<V> {
         if let Some(value) = self.recent.get(key) {
             return Some(*value);
         }
@@ -282,7 +287,7 @@ impl<K: Hash + Eq + Copy, V: Copy> Generations<K, V> {
         Some(value)
     }
 
-    fn insert(&mut self, key: K, value: V) {
+    pub(super) fn insert(&mut self, key: K, value: V) {
         self.older.remove(&key);
         self.recent.insert(key, value);
         if self.recent.len() >= self.max.div_ceil(2) {

@@ -1,5 +1,7 @@
 //! `[admission]`: sources in order, each with what it needs; list files are read here, so that a bad one is told before the start.
 
+mod networks;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +12,10 @@ use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 
 use super::cache::Lifetimes;
+use super::devices::DeviceApi;
 use super::list::{KeyList, ListKind};
 use crate::config::{Check, Section, has_authority, optional_path, section, without_credentials};
+use networks::{NetworkList, NetworkSection};
 
 /// Longest time that a decision is remembered or that passes until the next one, in seconds.
 const SECONDS_MAX: u64 = 30 * 24 * 3600;
@@ -19,11 +23,12 @@ const SECONDS_MAX: u64 = 30 * 24 * 3600;
 section! {
     pub struct AdmissionSection {
         /// Admission checks, run in this order; a client must pass all of them. One or more of
-        /// "allow_file", "deny_file", "verify_url" and "tailscaled". Empty: any client may log in. Meshing
-        /// derpers are not checked. See docs/operations/admission.md.
+        /// "allow_file", "deny_file", "verify_url", "tailscaled" and "tailscale_api". Empty: any client may
+        /// log in. Meshing derpers are not checked. See docs/operations/admission.md.
         sources: Vec<SourceName>, live: true;
-        /// Files with one public key (`nodekey:` and 64 hex digits) per line; # starts a comment. They are
-        /// reloaded when they change. Errors in a file are reported, and its valid lines still apply.
+        /// Files with one public key (`nodekey:` and 64 hex digits) per line, optionally followed by
+        /// `NAME, USER`; # starts a comment. They are reloaded when they change. Errors in a file are
+        /// reported, and its valid lines still apply.
         /// In deny_file, a line `app:NAME` refuses the clients that report this app name.
         allow_file: String, live: true;
         deny_file: String, live: true;
@@ -39,7 +44,14 @@ section! {
         fail_open: bool = false, live: true;
         /// Unix socket of the local Tailscale daemon.
         tailscaled_socket: String = "/var/run/tailscale/tailscaled.sock".into(), live: true;
-        /// How long to cache an allow decision of verify_url or tailscaled.
+        /// OAuth client for Tailscale's API, with the scope devices:core:read. The file holds its secret, and
+        /// must not be accessible to other users.
+        tailscale_client_id: String, live: true;
+        tailscale_client_secret_file: String, live: true;
+        /// Base URL of Tailscale's API, for all networks.
+        tailscale_api_url: String = "https://api.tailscale.com".into(), live: true;
+        /// How long to cache an allow decision of verify_url or tailscaled, or the device list of
+        /// tailscale_api.
         allow_seconds: u64 = 300, range: 0..=SECONDS_MAX, live: true;
         /// How long to cache a deny decision.
         deny_seconds: u64 = 30, range: 0..=SECONDS_MAX, live: true;
@@ -47,6 +59,17 @@ section! {
         stale_seconds: u64 = 3_600, range: 0..=SECONDS_MAX, live: true;
         /// How often to recheck connected clients. Clients that are no longer admitted are disconnected.
         recheck_seconds: u64 = 300, range: 1..=SECONDS_MAX, live: true;
+        /// The sources above define the network "default". Set this to false to admit only the clients of
+        /// the named networks.
+        default_network: bool = true, live: true;
+        /// Limits of the default network on this node: its connections, and the rate at which its clients
+        /// may send together. 0: no limit; a rate is otherwise at least 65536.
+        connections: usize = 0, live: true;
+        rate_bits_per_second: u64 = 0, live: true;
+        /// Named networks, which are isolated from each other. A client belongs to the first one that admits
+        /// it; the default network comes last. Each takes the source fields and the limits above, but not
+        /// `sources`. See docs/operations/networks.md.
+        networks: Vec<NetworkSection>, live: true, example: "[[admission.networks]]\nname = \"acme\"\nverify_url = \"https://headscale.acme.example/verify\"";
     }
 }
 
@@ -62,6 +85,8 @@ pub enum SourceName {
     VerifyUrl,
     /// The Tailscale daemon of this machine.
     Tailscaled,
+    /// The device list of Tailscale's API.
+    TailscaleApi,
 }
 
 /// Who may log in.
@@ -75,6 +100,15 @@ pub struct Admission {
     pub lifetimes: Lifetimes,
     /// How often connected clients are decided on again.
     pub recheck: Duration,
+    /// The named networks, and the limits of the default one.
+    pub networks: NetworkList,
+}
+
+impl Admission {
+    /// Whether any DERP client may log in.
+    pub(crate) const fn is_open(&self) -> bool {
+        self.sources.is_empty() && !self.networks.is_default_closed
+    }
 }
 
 /// One who decides on logins.
@@ -93,22 +127,16 @@ pub enum AdmissionSource {
     },
     /// Whom the Tailscale daemon behind this socket knows.
     Tailscaled(PathBuf),
+    /// The devices of a tailnet.
+    TailscaleApi(DeviceApi),
 }
 
 impl Section for AdmissionSection {
     type Settings = Admission;
 
     fn settings(&self, check: &mut Check) -> Admission {
-        self.check_use(check);
-        let mut sources = Vec::new();
-        for (index, named) in self.sources.iter().enumerate() {
-            if self.sources[..index].contains(named) {
-                check.wrong("admission.sources", "lists a source twice");
-            }
-            sources.extend(self.source(*named, check));
-        }
         Admission {
-            sources,
+            sources: self.checked_sources("admission", check),
             fail_open: self.fail_open,
             lifetimes: Lifetimes {
                 allow: Duration::from_secs(self.allow_seconds),
@@ -116,21 +144,38 @@ impl Section for AdmissionSection {
                 stale: Duration::from_secs(self.stale_seconds),
             },
             recheck: Duration::from_secs(self.recheck_seconds),
+            networks: self.network_list(check),
         }
     }
 
     fn redact(&mut self) {
         self.verify_url = without_credentials(&self.verify_url);
+        self.tailscale_api_url = without_credentials(&self.tailscale_api_url);
+        self.networks.iter_mut().for_each(|network| network.verify_url = without_credentials(&network.verify_url));
     }
 }
 
 impl AdmissionSection {
+    /// `at` is the path of the section, for errors.
+    fn checked_sources(&self, at: &str, check: &mut Check) -> Vec<AdmissionSource> {
+        self.check_use(at, check);
+        let mut sources = Vec::new();
+        for (index, named) in self.sources.iter().enumerate() {
+            if self.sources[..index].contains(named) {
+                check.wrong("admission.sources", "lists a source twice");
+            }
+            sources.extend(self.source(*named, at, check));
+        }
+        sources
+    }
+
     /// What is set must be in use: a forgotten name in the list would let everybody in.
-    fn check_use(&self, check: &mut Check) {
+    fn check_use(&self, at: &str, check: &mut Check) {
         for (field, value, named, name) in [
             ("admission.allow_file", &self.allow_file, SourceName::AllowFile, "allow_file"),
             ("admission.deny_file", &self.deny_file, SourceName::DenyFile, "deny_file"),
             ("admission.verify_url", &self.verify_url, SourceName::VerifyUrl, "verify_url"),
+            ("admission.tailscale_client_id", &self.tailscale_client_id, SourceName::TailscaleApi, "tailscale_api"),
         ] {
             match (value.is_empty(), self.sources.contains(&named)) {
                 (true, true) => check.wrong(field, format!("is missing: admission.sources includes \"{name}\"")),
@@ -141,26 +186,46 @@ impl AdmissionSection {
         if self.tailscaled_socket.is_empty() && self.sources.contains(&SourceName::Tailscaled) {
             check.wrong("admission.tailscaled_socket", "is missing: admission.sources includes \"tailscaled\"");
         }
-    }
-
-    fn source(&self, named: SourceName, check: &mut Check) -> Option<AdmissionSource> {
-        match named {
-            SourceName::AllowFile => {
-                key_list(check, "admission.allow_file", &self.allow_file, ListKind::Allow).map(AdmissionSource::AllowFile)
-            }
-            SourceName::DenyFile => {
-                key_list(check, "admission.deny_file", &self.deny_file, ListKind::Deny).map(AdmissionSource::DenyFile)
-            }
-            SourceName::VerifyUrl => {
-                let url = self.verify_url(check)?;
-                let tls = self.verify_url_tls(&url, check)?;
-                Some(AdmissionSource::VerifyUrl { url, tls })
-            }
-            SourceName::Tailscaled => optional_path(&self.tailscaled_socket).map(AdmissionSource::Tailscaled),
+        if self.tailscale_client_id.is_empty() != self.tailscale_client_secret_file.is_empty() {
+            check.wrong(&format!("{at}.tailscale_client_secret_file"), "must be set together with tailscale_client_id");
         }
     }
 
-    fn verify_url(&self, check: &mut Check) -> Option<Uri> {
+    fn source(&self, named: SourceName, at: &str, check: &mut Check) -> Option<AdmissionSource> {
+        match named {
+            SourceName::AllowFile => {
+                key_list(check, &format!("{at}.allow_file"), &self.allow_file, ListKind::Allow).map(AdmissionSource::AllowFile)
+            }
+            SourceName::DenyFile => {
+                key_list(check, &format!("{at}.deny_file"), &self.deny_file, ListKind::Deny).map(AdmissionSource::DenyFile)
+            }
+            SourceName::VerifyUrl => {
+                let url = self.verify_url(at, check)?;
+                let tls = client_tls(&url, &format!("{at}.verify_url_ca_file"), &self.verify_url_ca_file, check)?;
+                Some(AdmissionSource::VerifyUrl { url, tls })
+            }
+            SourceName::Tailscaled => optional_path(&self.tailscaled_socket).map(AdmissionSource::Tailscaled),
+            SourceName::TailscaleApi => self.device_api(at, check).map(AdmissionSource::TailscaleApi),
+        }
+    }
+
+    fn device_api(&self, at: &str, check: &mut Check) -> Option<DeviceApi> {
+        const URL_FIELD: &str = "admission.tailscale_api_url";
+        let is_secret =
+            |text: &str| (!text.trim().is_empty()).then_some(()).ok_or("is empty: expected the OAuth client's secret");
+        check.secret(&format!("{at}.tailscale_client_secret_file"), &self.tailscale_client_secret_file, is_secret)?;
+        let base_url = self.tailscale_api_url.trim_end_matches('/').to_owned();
+        let is_private = |url: &Uri| url.scheme_str() == Some("https") || url.host().is_some_and(is_loopback);
+        let Some(url) = base_url.parse().ok().filter(|url| has_authority(&base_url) && is_private(url)) else {
+            check.wrong(URL_FIELD, "expected an https URL, such as https://api.tailscale.com");
+            return None;
+        };
+        let (client_id, secret_file) =
+            (self.tailscale_client_id.trim().to_owned(), self.tailscale_client_secret_file.clone().into());
+        Some(DeviceApi { tls: client_tls(&url, URL_FIELD, "", check)?, base_url, client_id, secret_file })
+    }
+
+    fn verify_url(&self, at: &str, check: &mut Check) -> Option<Uri> {
         let text = &self.verify_url;
         if text.is_empty() {
             return None;
@@ -183,20 +248,21 @@ impl AdmissionSection {
                 _ => "expected https://",
             },
         };
-        check.wrong("admission.verify_url", problem);
+        check.wrong(&format!("{at}.verify_url"), problem);
         None
     }
+}
 
-    fn verify_url_tls(&self, url: &Uri, check: &mut Check) -> Option<Arc<ClientConfig>> {
-        let ca_file = optional_path(&self.verify_url_ca_file);
-        let trust = if ca_file.is_some() || url.scheme_str() == Some("https") {
-            check.files.trust(ca_file.as_deref())
-        } else {
-            // Never used.
-            Trust::insecure_for_tests().map_err(|error| error.to_string())
-        };
-        trust.map(|trust| trust.client_config()).map_err(|why| check.wrong("admission.verify_url_ca_file", why)).ok()
-    }
+/// Trusts the CA in `ca_file`, or else the system's. An error names `field`.
+fn client_tls(url: &Uri, field: &str, ca_file: &str, check: &mut Check) -> Option<Arc<ClientConfig>> {
+    let ca_file = optional_path(ca_file);
+    let trust = if ca_file.is_some() || url.scheme_str() == Some("https") {
+        check.files.trust(ca_file.as_deref())
+    } else {
+        // Never used.
+        Trust::insecure_for_tests().map_err(|error| error.to_string())
+    };
+    trust.map(|trust| trust.client_config()).map_err(|why| check.wrong(field, why)).ok()
 }
 
 fn key_list(check: &mut Check, field: &str, path: &str, kind: ListKind) -> Option<Arc<KeyList>> {

@@ -14,10 +14,12 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use causeway_proto::derp::info::is_app_name;
 use causeway_proto::key::{NodePublic, TypedKeyError};
+use causeway_proto::network::names_in_line;
 use causeway_proto::text::{self, NotText};
 use parking_lot::Mutex;
 
 use crate::lifecycle::file_stamp::FileStamp;
+use crate::networks::{Machine, Roster, SharedRoster};
 use bad_lines::BadLines;
 
 /// Most keys of a list.
@@ -99,6 +101,8 @@ pub struct KeyList {
     kind: ListKind,
     keys: ArcSwap<HashSet<NodePublic>>,
     apps: ArcSwap<HashSet<String>>,
+    /// Of the keys that have a name beside them.
+    pub(super) names: SharedRoster,
     seen: Mutex<FileStamp>,
     /// What was wrong with the file when it was last read, and the effect.
     warning: Mutex<Option<String>>,
@@ -127,7 +131,7 @@ impl KeyList {
     pub fn load_as(path: &Path, kind: ListKind) -> Result<Self, ListError> {
         // Before the content: a file that changes meanwhile is read again.
         let seen = Mutex::new(FileStamp::of(path));
-        let Content { keys, apps, bad, says_anything } = read(path, kind)?;
+        let Content { keys, apps, roster, bad, says_anything } = read(path, kind)?;
         let warning = match bad.map(|bad| bad.error(path)) {
             Some(error) if kind == ListKind::Deny || keys.is_empty() => return Err(error),
             Some(error) => Some(format!("{error}; the other lines apply")),
@@ -137,7 +141,13 @@ impl KeyList {
             None => None,
         };
         let (keys, apps) = (ArcSwap::from_pointee(keys), ArcSwap::from_pointee(apps));
-        Ok(Self { path: path.to_owned(), kind, keys, apps, seen, warning: Mutex::new(warning) })
+        let names = SharedRoster::default();
+        names.replace(roster);
+        Ok(Self { path: path.to_owned(), kind, keys, apps, names, seen, warning: Mutex::new(warning) })
+    }
+
+    pub(super) const fn kind(&self) -> ListKind {
+        self.kind
     }
 
     /// Whether the key is in the list.
@@ -190,20 +200,20 @@ impl KeyList {
 
     /// Reads the file again; returns whether that changed who is listed, and what is wrong with it: what could be read counts, and whoever
     /// the rest may stand for stays as he was. Blocks.
-    pub(super) fn reload(&self, kind: ListKind) -> (bool, Result<(), ListError>) {
-        let (has_changed, result) = self.apply_file(kind);
+    pub(super) fn reload(&self) -> (bool, Result<(), ListError>) {
+        let (has_changed, result) = self.apply_file();
         *self.warning.lock() = result.as_ref().err().map(|error| format!("{error}; keys that remain listed: {}", self.len()));
         (has_changed, result)
     }
 
-    fn apply_file(&self, kind: ListKind) -> (bool, Result<(), ListError>) {
-        let Content { mut keys, mut apps, bad, says_anything } = match read(&self.path, self.kind) {
+    fn apply_file(&self) -> (bool, Result<(), ListError>) {
+        let Content { mut keys, mut apps, roster, bad, says_anything } = match read(&self.path, self.kind) {
             Ok(content) => content,
             Err(error) => return (false, Err(error)),
         };
         let (before, apps_before) = (self.keys.load_full(), self.apps.load_full());
         // An empty file is likely the work of a failed script. It may revoke the only allowed key, but never admits anybody.
-        if !says_anything && before.len() + apps_before.len() > usize::from(kind == ListKind::Allow) {
+        if !says_anything && before.len() + apps_before.len() > usize::from(self.kind == ListKind::Allow) {
             return (false, Err(ListError::Emptied { path: self.path.clone() }));
         }
         if let Some(bad) = &bad {
@@ -215,14 +225,17 @@ impl KeyList {
         let has_changed = keys != *before || apps != *apps_before;
         self.keys.store(Arc::new(keys));
         self.apps.store(Arc::new(apps));
+        self.names.replace(roster);
         (has_changed, bad.map_or(Ok(()), |bad| Err(bad.error(&self.path))))
     }
 }
 
 /// What a file holds.
+#[derive(Default)]
 struct Content {
     keys: HashSet<NodePublic>,
     apps: HashSet<String>,
+    roster: Roster,
     bad: Option<BadLines>,
     /// There is a key or a comment.
     says_anything: bool,
@@ -235,7 +248,7 @@ fn read(path: &Path, kind: ListKind) -> Result<Content, ListError> {
     }
     let bytes = std::fs::read(path).map_err(failed)?;
     let text = match text::decode(&bytes) {
-        // Keys read the same in every code page, and names do not count.
+        // Keys read the same in every code page, and a garbled name must not lock anybody out.
         Err(NotText::OtherEncoding { .. }) => String::from_utf8_lossy(&bytes),
         decoded => decoded.map_err(|source| ListError::NotText { path: path.to_owned(), source })?,
     };
@@ -243,7 +256,7 @@ fn read(path: &Path, kind: ListKind) -> Result<Content, ListError> {
 }
 
 fn parse(path: &Path, text: &str, kind: ListKind) -> Result<Content, ListError> {
-    let mut content = Content { keys: HashSet::new(), apps: HashSet::new(), bad: None, says_anything: !text.trim().is_empty() };
+    let mut content = Content { says_anything: !text.trim().is_empty(), ..Content::default() };
     let mut lines = text.split('\n').flat_map(|line| line.strip_suffix('\r').unwrap_or(line).split('\r')).enumerate().peekable();
     while let Some((index, whole)) = lines.next() {
         let line = whole.split('#').next().unwrap_or_default().trim();
@@ -256,7 +269,12 @@ fn parse(path: &Path, text: &str, kind: ListKind) -> Result<Content, ListError> 
         }
         // Most lines are as they should be, and there may be a million.
         match line.parse().or_else(|_| NodePublic::from_typed(line)) {
-            Ok(key) => drop(content.keys.insert(key)),
+            Ok(key) => {
+                content.keys.insert(key);
+                // Text beside a denied key is a reason rather than a name.
+                let [name, user] = if kind == ListKind::Allow { names_in_line(whole) } else { [""; 2] };
+                content.roster.extend((!name.is_empty()).then(|| (key, Machine::new("", name, user))));
+            }
             Err(why) => {
                 // Where the last line is not ended the rest of the file may be missing.
                 let is_cut = lines.peek().is_none();

@@ -1,22 +1,29 @@
 //! Who may log in: decides on a proven key before it is registered, and again while it is connected (`derp.md` section 10).
 //!
-//! [`policy`] asks the configured sources in order; [`list`], [`verify_url`] and [`tailscaled`] are the sources, the latter two
-//! behind [`cache`]; [`watch`] looks at changed files and at the clients that are connected.
+//! [`policy`] holds the configured networks, `placement` chooses among them, and `rules` asks the sources of one. The sources are
+//! [`list`], and behind [`cache`] also [`verify_url`], [`tailscaled`] and `devices`. [`watch`] follows changes of the sources,
+//! and rechecks the clients that are connected.
 
 pub mod cache;
 pub(crate) mod config;
+mod devices;
 pub mod list;
 pub mod metrics;
+mod placement;
 pub mod policy;
+mod rules;
 pub mod tailscaled;
 #[cfg(test)]
 pub(crate) mod testing;
+#[cfg(test)]
+mod tests;
 pub mod verify_url;
 pub mod watch;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use causeway_proto::key::NodePublic;
+use causeway_proto::network::NetworkId;
 use futures::future::BoxFuture;
 
 pub use policy::Policy;
@@ -30,6 +37,13 @@ pub struct Applicant {
     pub source: IpAddr,
 }
 
+impl Applicant {
+    /// For a source that is asked about keys alone, so that one answer holds wherever a client comes from.
+    const fn anywhere(self) -> Self {
+        Self { source: IpAddr::V4(Ipv4Addr::UNSPECIFIED), ..self }
+    }
+}
+
 /// What was decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
@@ -37,6 +51,13 @@ pub enum Decision {
     Allow,
     /// Closed without a word.
     Deny(Denial),
+}
+
+impl Decision {
+    /// Whether it is a denial for another reason than an outage.
+    const fn is_refusal(self) -> bool {
+        matches!(self, Self::Deny(denial) if !denial.is_outage())
+    }
 }
 
 /// Why a client is not let in; each is a value of the metric label `reason`.
@@ -111,6 +132,17 @@ impl Denial {
 pub trait Admission: Send + Sync {
     /// Decides within the login deadline; whoever takes longer has denied.
     fn decide(&self, applicant: Applicant) -> BoxFuture<'_, Decision>;
+
+    /// As [`Self::decide`], with the network that admits the client.
+    #[doc(hidden)]
+    fn network_of<'a>(&'a self, applicant: Applicant, _app_name: &'a str) -> BoxFuture<'a, Result<NetworkId, Denial>> {
+        Box::pin(async move {
+            match self.decide(applicant).await {
+                Decision::Allow => Ok(NetworkId::DEFAULT),
+                Decision::Deny(denial) => Err(denial),
+            }
+        })
+    }
 
     /// Which of those who decide cannot at the moment, and why, in sentences: each is asked about `key`, which is nobody's. Nothing is
     /// remembered of it.

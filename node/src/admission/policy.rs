@@ -1,25 +1,25 @@
-//! The configured sources, asked in order: all must admit.
+//! The configured networks, and their sources.
 
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use arc_swap::ArcSwap;
 use causeway_proto::key::NodePublic;
-use futures::future::BoxFuture;
+use causeway_proto::network::{DEFAULT_NETWORK, NetworkId};
+use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::cache::{Cached, Failure};
-use super::config::{self, AdmissionSource};
-use super::list::{KeyList, ListKind};
+use super::cache::{Generations, REMEMBERED_MAX};
+use super::config::{self, AdmissionSection};
+use super::list::KeyList;
 use super::metrics::AdmissionMetrics;
-use super::tailscaled::Tailscaled;
-use super::verify_url::VerifyUrl;
+use super::placement::place;
+use super::rules::{NetworkRules, RuleParts};
 use super::{Admission, Applicant, Decision, Denial};
 use crate::lifecycle::tasks::Tasks;
 use crate::limits::bucket::{Rate, TokenBucket};
+use crate::networks::Networks;
 
 /// Lines in the log about clients that were not admitted.
 const REFUSAL_LINES: Rate = Rate { per_second: 1, burst: 10 };
@@ -27,7 +27,10 @@ const REFUSAL_LINES: Rate = Rate { per_second: 1, burst: 10 };
 /// Who may log in, as configured.
 #[derive(Debug)]
 pub struct Policy {
-    rules: ArcSwap<Rules>,
+    rules: watch::Sender<Arc<Rules>>,
+    networks: Arc<Networks>,
+    /// The network that each client was last assigned to. Unused while there is only one.
+    assigned: Mutex<Generations<NodePublic, NetworkId>>,
     /// Raised whenever a decision may differ from the last one.
     generation: watch::Sender<u64>,
     refusals: Mutex<Refusals>,
@@ -36,17 +39,14 @@ pub struct Policy {
     tasks: Tasks,
 }
 
-#[derive(Debug)]
-struct Rules {
-    sources: Vec<Rule>,
-    recheck: Duration,
-}
-
-#[derive(Debug)]
-enum Rule {
-    List(ListKind, Arc<KeyList>),
-    VerifyUrl(Cached<VerifyUrl>),
-    Tailscaled(Cached<Tailscaled>),
+#[derive(Debug, Default)]
+pub(super) struct Rules {
+    /// The networks that admit DERP clients, in the order in which they are asked.
+    pub(super) networks: Vec<Arc<NetworkRules>>,
+    /// Its deny list applies to all networks, even if it is not among them.
+    default: Option<Arc<NetworkRules>>,
+    /// How often connected clients are decided on again.
+    pub(super) recheck: Duration,
 }
 
 #[derive(Debug)]
@@ -59,23 +59,60 @@ impl Policy {
     /// Asks the sources of `config`; what that needs runs on `runtime`.
     #[must_use]
     pub fn new(config: &config::Admission, runtime: Handle, tasks: Tasks) -> Arc<Self> {
-        let metrics = AdmissionMetrics::default();
-        let rules = ArcSwap::from_pointee(Rules::new(config, &[], &metrics, &runtime, &tasks));
-        let refusals = Mutex::new(Refusals { lines: TokenBucket::new(REFUSAL_LINES, now()), unsaid: 0 });
-        Arc::new(Self { rules, generation: watch::Sender::new(0), refusals, metrics, runtime, tasks })
+        Self::with_networks(config, Arc::default(), runtime, tasks)
     }
 
-    /// Goes on with another configuration; nothing is remembered of what the sources before decided. Lists that stay are those in use, which
-    /// know more than a file that is bad just now.
+    /// As [`Self::new`], and keeps `networks` configured.
+    pub(crate) fn with_networks(config: &config::Admission, networks: Arc<Networks>, runtime: Handle, tasks: Tasks) -> Arc<Self> {
+        let policy = Self {
+            rules: watch::Sender::default(),
+            networks,
+            assigned: Mutex::new(Generations::with_max(REMEMBERED_MAX)),
+            generation: watch::Sender::new(0),
+            refusals: Mutex::new(Refusals { lines: TokenBucket::new(REFUSAL_LINES, now()), unsaid: 0 }),
+            metrics: AdmissionMetrics::default(),
+            runtime,
+            tasks,
+        };
+        policy.configure(config);
+        Arc::new(policy)
+    }
+
+    /// Applies another configuration. A network whose sources have changed forgets their decisions.
     pub fn set(&self, config: &config::Admission) {
-        self.rules.store(Arc::new(Rules::new(config, &self.lists(), &self.metrics, &self.runtime, &self.tasks)));
+        self.configure(config);
         self.changed();
+    }
+
+    fn configure(&self, config: &config::Admission) {
+        let (before, lists_in_use, list) = (self.rules(), &self.lists(), &config.networks);
+        let Self { metrics, runtime, tasks, .. } = self;
+        let parts = RuleParts { lifetimes: config.lifetimes, lists_in_use, metrics, runtime, tasks };
+        let rules = |name: &str, sources, definition: Option<&AdmissionSection>| {
+            let is_same =
+                |old: &&Arc<NetworkRules>| old.name == name && definition.is_some() && old.definition.as_ref() == definition;
+            before.all().find(is_same).cloned().unwrap_or_else(|| Arc::new(NetworkRules::new(name, sources, definition, &parts)))
+        };
+        let default = rules(DEFAULT_NETWORK, (&config.sources[..], config.fail_open), list.definition.as_ref());
+        let named: Vec<_> = list
+            .named
+            .iter()
+            .map(|named| rules(&named.settings.name, (&named.sources[..], false), Some(&named.definition)))
+            .collect();
+
+        let settings = list.named.iter().map(|named| &named.settings).chain([&list.default]);
+        let rosters = named.iter().chain([&default]).map(|network| network.rosters());
+        self.networks.configure(&settings.zip(rosters).collect::<Vec<_>>(), now());
+
+        let named = named.into_iter().filter(|network| network.has_sources());
+        let networks = named.chain((!list.is_default_closed).then(|| Arc::clone(&default))).collect();
+        self.rules.send_replace(Arc::new(Rules { networks, default: Some(default), recheck: config.recheck }));
     }
 
     /// Whether anybody is let in.
     #[must_use]
     pub fn is_open(&self) -> bool {
-        self.rules.load().sources.is_empty()
+        self.rules().networks.iter().any(|network| !network.has_sources())
     }
 
     /// This area's metrics.
@@ -84,43 +121,41 @@ impl Policy {
         &self.metrics
     }
 
-    /// Asks every source in order until one says no. One that cannot decide is a no too, but only once nobody else has one.
-    pub(super) async fn judge(&self, applicant: Applicant) -> Decision {
-        let rules = self.rules.load_full();
-        let mut decision = Decision::Allow;
-        for rule in &rules.sources {
-            match (rule.decide(applicant).await, decision) {
-                (Decision::Allow, _) => {}
-                (Decision::Deny(denial), Decision::Deny(_)) if denial.is_outage() => {}
-                (denied @ Decision::Deny(denial), _) => {
-                    decision = denied;
-                    if !denial.is_outage() {
-                        break;
-                    }
-                }
-            }
-        }
-        decision
+    pub(super) fn rules(&self) -> Arc<Rules> {
+        Arc::clone(&self.rules.borrow())
     }
 
-    /// How often connected clients are decided on again.
-    pub(super) fn recheck(&self) -> Duration {
-        self.rules.load().recheck
+    /// Notifies of each new configuration.
+    pub(super) fn reconfigurations(&self) -> watch::Receiver<Arc<Rules>> {
+        self.rules.subscribe()
     }
 
     /// The list files in use.
-    pub(super) fn lists(&self) -> Vec<(ListKind, Arc<KeyList>)> {
-        let rules = self.rules.load();
-        let list = |rule: &Rule| match rule {
-            Rule::List(kind, list) => Some((*kind, Arc::clone(list))),
-            Rule::VerifyUrl(_) | Rule::Tailscaled(_) => None,
-        };
-        rules.sources.iter().filter_map(list).collect()
+    pub(super) fn lists(&self) -> Vec<Arc<KeyList>> {
+        self.rules().all().flat_map(|network| network.lists()).cloned().collect()
     }
 
-    /// One warning for each list file that is not applied as written.
+    /// One warning for each source that does not work as configured.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        self.lists().iter().filter_map(|(_, list)| list.warning()).map(|warning| format!("admission list {warning}")).collect()
+        self.rules().all().flat_map(|network| network.warnings()).collect()
+    }
+
+    /// Makes the next login of `key` wait for `network`.
+    pub(super) fn assign(&self, key: NodePublic, network: NetworkId) {
+        self.assigned.lock().insert(key, network);
+    }
+
+    async fn choose_network(&self, applicant: Applicant, app_name: &str) -> Result<NetworkId, Denial> {
+        let rules = self.rules();
+        if rules.bans(&applicant.key) {
+            return Err(Denial::Listed);
+        }
+        let previous = self.assigned.lock().find(&applicant.key);
+        let network = place(&rules.networks, applicant, app_name, previous).await?;
+        if rules.networks.len() > 1 {
+            self.assign(applicant.key, network);
+        }
+        Ok(network)
     }
 
     /// A decision may differ from now on.
@@ -133,98 +168,54 @@ impl Policy {
     }
 
     /// Says who is not let in and why, now and then.
-    pub(super) fn say(&self, applicant: &Applicant, denial: Denial, what: &'static str) {
+    pub(super) fn say(&self, key: &NodePublic, machine: Option<&str>, reason: &'static str, what: &'static str) {
         let mut refusals = self.refusals.lock();
         if !refusals.lines.take(1, now()) {
             refusals.unsaid += 1;
             return;
         }
         let unsaid = std::mem::take(&mut refusals.unsaid);
-        tracing::info!(client = %applicant.key.to_text(), reason = denial.label(), unsaid, "{what}");
+        tracing::info!(client = %key.to_text(), machine, reason, unsaid, "{what}");
     }
 }
 
 impl Rules {
-    fn new(
-        config: &config::Admission,
-        in_use: &[(ListKind, Arc<KeyList>)],
-        metrics: &AdmissionMetrics,
-        runtime: &Handle,
-        tasks: &Tasks,
-    ) -> Self {
-        let lifetimes = config.lifetimes;
-        let list = |kind, list: &Arc<KeyList>| {
-            let same = in_use.iter().find(|(used_as, used)| (*used_as, used.path()) == (kind, list.path()));
-            Rule::List(kind, Arc::clone(same.map_or(list, |(_, used)| used)))
-        };
-        let rule = |source: &AdmissionSource| match source {
-            AdmissionSource::AllowFile(file) => list(ListKind::Allow, file),
-            AdmissionSource::DenyFile(file) => list(ListKind::Deny, file),
-            AdmissionSource::VerifyUrl { url, tls } => {
-                let source = VerifyUrl::new(url.clone(), config.fail_open, Arc::clone(tls), runtime.clone(), tasks.clone());
-                Rule::VerifyUrl(Cached::new(source, lifetimes, metrics.clone()))
-            }
-            AdmissionSource::Tailscaled(socket) => {
-                let source = Tailscaled::new(socket.clone(), runtime.clone(), tasks.clone());
-                Rule::Tailscaled(Cached::new(source, lifetimes, metrics.clone()))
-            }
-        };
-        Self { sources: config.sources.iter().map(rule).collect(), recheck: config.recheck }
-    }
-}
-
-impl Rule {
-    async fn decide(&self, applicant: Applicant) -> Decision {
-        match self {
-            Self::List(kind, list) => match (kind, list.contains(&applicant.key)) {
-                (ListKind::Allow, true) | (ListKind::Deny, false) => Decision::Allow,
-                (ListKind::Allow, false) => Decision::Deny(Denial::NotListed),
-                (ListKind::Deny, true) => Decision::Deny(Denial::Listed),
-            },
-            Self::VerifyUrl(source) => source.decide(applicant).await,
-            Self::Tailscaled(source) => source.decide(Tailscaled::about_key(applicant)).await,
-        }
+    /// Each network that has rules, once.
+    fn all(&self) -> impl Iterator<Item = &Arc<NetworkRules>> {
+        self.networks.iter().filter(|network| network.id != NetworkId::DEFAULT).chain(&self.default)
     }
 
-    /// Why it cannot decide at the moment.
-    async fn fault(&self, applicant: Applicant) -> Option<String> {
-        let (label, answer) = match self {
-            Self::List(_, list) => {
-                let list = Arc::clone(list);
-                // It may be long. A task that is cut short at the end of the process has found nothing.
-                return tokio::task::spawn_blocking(move || list.fault()).await.ok()?.map(|fault| fault.to_string());
-            }
-            Self::VerifyUrl(source) => (source.label(), source.ask(applicant).await),
-            Self::Tailscaled(source) => (source.label(), source.ask(Tailscaled::about_key(applicant)).await),
-        };
-        let Err(Failure { why, .. }) = answer else { return None };
-        Some(format!("admission by {label}: {why}"))
+    /// Whether `admission.deny_file` has the key.
+    pub(super) fn bans(&self, key: &NodePublic) -> bool {
+        self.default.iter().any(|default| default.denies_key(key))
     }
 }
 
 impl Admission for Policy {
     fn faults(&self, key: NodePublic) -> BoxFuture<'_, Vec<String>> {
         Box::pin(async move {
-            let rules = self.rules.load_full();
-            let applicant = Applicant { key, source: IpAddr::V4(Ipv4Addr::LOCALHOST) };
-            let faults = rules.sources.iter().map(|rule| rule.fault(applicant));
-            futures::future::join_all(faults).await.into_iter().flatten().collect()
+            let rules = self.rules();
+            let probes: Vec<_> = rules.all().map(|network| network.faults(key)).collect();
+            join_all(probes).await.concat()
         })
     }
 
     fn decide(&self, applicant: Applicant) -> BoxFuture<'_, Decision> {
+        Box::pin(async move { self.network_of(applicant, "").await.map_or_else(Decision::Deny, |_| Decision::Allow) })
+    }
+
+    fn network_of<'a>(&'a self, applicant: Applicant, app_name: &'a str) -> BoxFuture<'a, Result<NetworkId, Denial>> {
         Box::pin(async move {
-            let decision = self.judge(applicant).await;
-            if let Decision::Deny(denial) = decision {
-                self.metrics.refused(denial);
-                self.say(&applicant, denial, "login denied");
-            }
-            decision
+            self.choose_network(applicant, app_name).await.inspect_err(|denial| {
+                self.metrics.refused(*denial);
+                let machine = self.networks.all().iter().find_map(|network| network.machine(&applicant.key));
+                self.say(&applicant.key, machine.as_ref().map(|machine| &*machine.name), denial.label(), "login denied");
+            })
         })
     }
 
     fn denies_app(&self, app_name: &str) -> bool {
-        self.rules.load().sources.iter().any(|rule| matches!(rule, Rule::List(ListKind::Deny, list) if list.has_app(app_name)))
+        self.rules().default.iter().any(|default| default.denies_app(app_name))
     }
 
     fn generation(&self) -> u64 {

@@ -22,6 +22,8 @@ pub(crate) enum Behaviour {
     Answer(u16, String),
     /// A Tailscale daemon in this state, which answers every question about a key with this status.
     Daemon(&'static str, u16),
+    /// Tailscale's API, which issues a token for the secret `sesame`, and lists the devices in this JSON array.
+    TailscaleApi(String),
     /// Answers with these bytes and closes.
     Raw(Vec<u8>),
     /// Never answers.
@@ -46,6 +48,17 @@ impl Behaviour {
                 Self::Answer(200, format!(r#"{{"Version":"1.90.0","BackendState":"{state}","Peer":null}}"#))
             }
             Self::Daemon(_, status) => Self::Answer(status, "no match for IP:port".to_owned()),
+            Self::TailscaleApi(_)
+                if request.starts_with("POST /api/v2/oauth/token") && request.ends_with("client_secret=sesame") =>
+            {
+                Self::Answer(200, r#"{"access_token":"t0ken","expires_in":3600}"#.to_owned())
+            }
+            Self::TailscaleApi(devices)
+                if request.starts_with("GET /api/v2/tailnet/-/devices") && request.contains("Bearer t0ken") =>
+            {
+                Self::Answer(200, format!(r#"{{"devices":{devices}}}"#))
+            }
+            Self::TailscaleApi(_) => Self::Answer(401, r#"{"message":"invalid credentials"}"#.to_owned()),
             other => other,
         }
     }
@@ -155,7 +168,7 @@ impl Server {
                         told.notified().await;
                         io.write_all(ALLOWED).await
                     }
-                    Behaviour::Silence | Behaviour::Daemon(..) => std::future::pending().await,
+                    Behaviour::Silence | Behaviour::Daemon(..) | Behaviour::TailscaleApi(_) => std::future::pending().await,
                     Behaviour::Hangup if !is_used => io.write_all(ALLOWED).await,
                     Behaviour::Close | Behaviour::Hangup => return,
                 };

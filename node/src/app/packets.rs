@@ -16,6 +16,7 @@ use crate::lifecycle::tasks::Tasks;
 use crate::mesh::protocols::{ProtocolError, Protocols};
 use crate::mesh::streams::{StreamParts, Streams};
 use crate::mesh::{LinkAcceptor, Mesh, MeshParts};
+use crate::networks::Networks;
 use crate::operator::PacketParts;
 use crate::pump::PacketSpawner;
 use crate::pump::lanes::{MemoryBudget, PumpShared};
@@ -40,13 +41,14 @@ impl PacketPath {
         let budget = MemoryBudget::new(config.limits.queue_bytes_total);
         let pump = PumpShared { accounting: Arc::default(), budget: Arc::new(budget) };
         let own = control.identity.node_id;
-        let registry = Registry::new(RegistryParts {
+        let parts = RegistryParts {
             owner_log: control.owner_log.clone(),
             view: Arc::clone(&control.view),
             clock: Arc::new(wall_clock),
             pump: pump.clone(),
             announce: config.derp_mesh.as_ref().map_or(Announce::Region, |mesh| mesh.announce),
-        });
+        };
+        let registry = Registry::with_networks(parts, Arc::new(Networks::metered()));
         let derpers = Derpers::new(Arc::clone(&registry), config.derp_mesh.as_ref().map_or(0, |mesh| mesh.keys_max));
         let mesh = Mesh::new(MeshParts {
             own,
@@ -95,6 +97,7 @@ impl PacketPath {
     pub(super) fn register(&self, registry: &mut MetricsRegistry) {
         self.router.metrics().register(registry);
         self.registry.metrics().register(registry);
+        self.registry.networks().register_metrics(registry);
         self.mesh.metrics().register(registry);
         self.streams.metrics().register(registry);
         self.derpers.metrics().register(registry);

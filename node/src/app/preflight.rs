@@ -41,7 +41,7 @@ pub fn check(path: &Path, config: &Config) -> Result<Vec<Problem>, ConfigError> 
     found.lists(config);
     found.keys(config);
     found.doubts.extend(reach::loopback_mesh_address(config));
-    let open_listener = config.tx3.as_ref().and_then(|tx3| tx3.warning(config.admission.sources.is_empty()));
+    let open_listener = config.tx3.as_ref().and_then(|tx3| tx3.warning(config.admission.is_open()));
     found.doubts.extend(open_listener.map(|warning| Problem::new("tx3.listen", warning)));
     found.doubts.extend(logs::fault(&config.log.filter).map(|fault| Problem::new("log.filter", fault)));
     if let Some(file) = &config.discovery.file {
@@ -118,12 +118,16 @@ impl Findings {
     }
 
     fn lists(&mut self, config: &Config) {
-        for source in &config.admission.sources {
+        let named = config.admission.networks.named.iter().enumerate();
+        let named = named.flat_map(|(index, network)| {
+            network.sources.iter().map(move |source| (format!("admission.networks[{index}]"), source))
+        });
+        for (at, source) in config.admission.sources.iter().map(|source| ("admission".to_owned(), source)).chain(named) {
             if let AdmissionSource::AllowFile(list) = source {
                 let nobody =
                     || list.is_empty().then(|| format!("{}: lists no keys, so no client can log in", list.path().display()));
                 let fault = nobody().or_else(|| list.warning());
-                self.doubts.extend(fault.map(|fault| Problem::new("admission.allow_file", fault)));
+                self.doubts.extend(fault.map(|fault| Problem::new(format!("{at}.allow_file"), fault)));
             }
         }
     }

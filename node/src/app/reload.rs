@@ -10,7 +10,7 @@ use super::config::{Config, Source};
 use super::doors::OpenDoors;
 use crate::admission::Policy;
 use crate::certificates::ServerCertificate;
-use crate::operator::Reloaded;
+use crate::operator::{NetworksService, Reloaded};
 use crate::telemetry::logs::LogFilter;
 use metrics::ConfigMetrics;
 
@@ -19,6 +19,7 @@ pub(super) struct Reloader {
     pub(super) source: Source,
     pub(super) doors: Arc<OpenDoors>,
     pub(super) admission: Arc<Policy>,
+    pub(super) networks: NetworksService,
     pub(super) certificate: Arc<ServerCertificate>,
     /// `None` in an embedded node, whose program owns the subscriber.
     pub(super) log_filter: Option<LogFilter>,
@@ -61,9 +62,11 @@ impl Reloader {
     fn take_up(&self, config: &Config, changed: &[String]) {
         self.doors.reload(config, &self.source.file);
         self.admin.describe_region(&config.region.name, config.region.latitude, config.region.longitude);
-        // Otherwise what was decided so far stays remembered.
+        self.networks.usage.reload(&config.limits);
+        // Otherwise no client needs a recheck.
         if changed.iter().any(|field| field.starts_with("admission.")) {
             self.admission.set(&config.admission);
+            self.networks.pushed.load(self.networks.registry.networks());
             warn_if_open(&self.admission);
         }
         if let Some(Err(error)) = self.log_filter.as_ref().map(|filter| filter.set(&config.log.filter)) {
@@ -76,8 +79,8 @@ impl Reloader {
 pub(super) fn warn_if_open(admission: &Policy) {
     if admission.is_open() {
         tracing::warn!(
-            "admission is open: any client can relay through this node; restrict access in [admission], or limit each key \
-             with limits.key_rate_bits_per_second"
+            "admission is open: any client can relay through this node; restrict access in [admission] (with named networks: \
+             default_network = false), or limit each key with limits.key_rate_bits_per_second"
         );
     }
 }

@@ -45,19 +45,25 @@ use crate::listener::gate::Gate;
 use crate::listener::metrics::IngressMetrics;
 use crate::mesh::protocols::Protocols;
 use crate::mesh_port::{MeshPort, MeshPortParts};
+use crate::networks::pushed::PushedNames;
 use crate::operator::server::{OperatorPort, OperatorServer, OperatorSocket};
-use crate::operator::{ConfigurationService, MaintenanceService, OperatorParts, OperatorService, ReloadHandle, Tx3Service};
+use crate::operator::{
+    ConfigurationService, MaintenanceService, NetworksService, OperatorParts, OperatorService, OtherNodes, ReloadHandle,
+    Tx3Service,
+};
 use crate::protocol::context::NodeContext;
 use crate::protocol::handles::ProtocolHandles;
 use crate::router::explain::RoutingService;
 use crate::telemetry::exporter::{Exporter, registry};
 use crate::telemetry::grpc::TraceLayer;
+use crate::usage::Usage;
 
 /// What must be kept while the node runs.
 pub(super) struct Node {
     pub(super) control: Handles,
     pub(super) certificate: Arc<ServerCertificate>,
     pub(super) admission: Arc<Policy>,
+    pub(super) networks: NetworksService,
     pub(super) doors: Arc<OpenDoors>,
     pub(super) drainer: Drainer,
     pub(super) config_metrics: ConfigMetrics,
@@ -87,6 +93,7 @@ struct Core {
     control: Handles,
     packets: PacketPath,
     admission: Arc<Policy>,
+    networks: NetworksService,
     health: Health,
     exporter: Exporter,
     config_metrics: ConfigMetrics,
@@ -128,7 +135,7 @@ impl Startup<'_> {
             self.tasks.spawn_on(runtime, self.tasks.cancel.clone().run_until_cancelled_owned(form).map(drop));
         }
 
-        let Core { identity, control, packets, admission, config_metrics, .. } = core;
+        let Core { identity, control, packets, admission, networks, config_metrics, .. } = core;
         let serving = Serving {
             ready: ready(self.config, &control, listing.now(), &identity.server_key.public()),
             view: Arc::clone(&control.view),
@@ -136,7 +143,17 @@ impl Startup<'_> {
             derpers: packets.derpers,
             accounting: packets.pump.accounting,
         };
-        Ok(Node { control, certificate: identity.certificate, admission, doors, drainer, config_metrics, listing, serving })
+        Ok(Node {
+            control,
+            certificate: identity.certificate,
+            admission,
+            networks,
+            doors,
+            drainer,
+            config_metrics,
+            listing,
+            serving,
+        })
     }
 
     async fn core(&self, bound: &Bound) -> anyhow::Result<Core> {
@@ -150,7 +167,22 @@ impl Startup<'_> {
         let health = health(&control, &identity.certificate, reach, &admission);
         let config_metrics = ConfigMetrics::default();
         let exporter = Exporter::new(metrics_registry(&self.metrics, &control, &packets, &admission, &config_metrics));
-        Ok(Core { identity, control, packets, admission, health, exporter, config_metrics })
+        let networks = self.usage_and_names(&control, &packets, &health, &exporter);
+        Ok(Core { identity, control, packets, admission, networks, health, exporter, config_metrics })
+    }
+
+    /// Starts recording usage, loads the pushed machine names, and returns the service that reports both.
+    fn usage_and_names(&self, control: &Handles, packets: &PacketPath, health: &Health, exporter: &Exporter) -> NetworksService {
+        let (node, registry) = (&self.config.node, Arc::clone(&packets.registry));
+        let pushed = Arc::new(PushedNames::new(&node.data_dir));
+        pushed.load(registry.networks());
+        let usage = Usage::new(&node.data_dir, &self.config.limits, Arc::clone(&registry), Arc::clone(&packets.pump.accounting));
+        exporter.add(|metrics| usage.budget.register_metrics(metrics));
+        let watched = Arc::clone(&usage);
+        health.add_warning(move || watched.warnings());
+        self.tasks.spawn_on(self.runtimes.control(), Arc::clone(&usage).run(self.tasks.cancel.clone()));
+        let fleet = OtherNodes { nodes: control.nodes.clone(), view: Arc::clone(&control.view), peers: control.peers.clone() };
+        NetworksService { name: node.name.clone(), registry, usage, pushed, fleet: Some(fleet) }
     }
 
     fn identity(&self) -> anyhow::Result<Identity> {
@@ -175,9 +207,11 @@ impl Startup<'_> {
     /// Starts the admission policy, and the tasks that reload its lists and recheck connected clients.
     fn admission(&self, clients: &Arc<Registry>) -> Arc<Policy> {
         let (runtime, tasks) = (self.runtimes.control(), self.tasks);
-        let policy = Policy::new(&self.config.admission, runtime.clone(), tasks.clone());
+        let policy =
+            Policy::with_networks(&self.config.admission, Arc::clone(clients.networks()), runtime.clone(), tasks.clone());
         warn_if_open(&policy);
         tasks.spawn_on(runtime, admission::watch::lists(Arc::clone(&policy), tasks.cancel.clone()));
+        tasks.spawn_on(runtime, admission::watch::services(Arc::clone(&policy), tasks.cancel.clone()));
         let recheck = admission::watch::clients(Arc::clone(&policy), Arc::clone(clients), tasks.cancel.clone());
         tasks.spawn_on(runtime, recheck);
         policy
@@ -238,6 +272,8 @@ impl Startup<'_> {
     /// What the protocols receive when they start.
     fn context(&self, core: &Core, site: Arc<Site>) -> anyhow::Result<NodeContext> {
         let Core { identity, control, packets, .. } = core;
+        let handles = ProtocolHandles::default();
+        handles.register(core.networks.clone());
         Ok(NodeContext {
             control: self.runtimes.control().clone(),
             packet: self.runtimes.packet().clone(),
@@ -253,8 +289,9 @@ impl Startup<'_> {
             certificate: Arc::clone(&identity.certificate),
             tls: identity.tls.clone(),
             site,
-            handles: ProtocolHandles::default(),
+            handles,
             admission: Arc::<Policy>::clone(&core.admission),
+            networks: Arc::clone(packets.registry.networks()),
             claims: control.owner_log.clone(),
             view: Arc::clone(&control.view),
             protocols: packets.protocols()?,
@@ -348,6 +385,7 @@ fn mesh_routes(core: &Core, operator: &OperatorParts) -> Routes {
         .add_service(RoutingService::new(Arc::clone(&packets.router), control.peers.clone()).server())
         .add_service(ConfigurationService::new(operator.reload.clone(), control.status.clone()).server())
         .add_service(MaintenanceService::new(operator.drain.clone(), control.status.clone()).server())
+        .add_service(core.networks.mesh_server())
         .add_service(Tx3Service::new(operator.handles.clone(), control.status.clone()).server());
     TraceLayer::CONTINUES.on(routes)
 }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use causeway_control::presence::{CloneAlarm, CloneAlarmChange, PresenceView};
-use causeway_proto::derp::frame::Frame;
 use causeway_proto::id::NodeId;
 use causeway_proto::key::NodePublic;
 
@@ -92,13 +91,14 @@ impl CloneWatch {
     fn report(&self, changes: impl IntoIterator<Item = CloneAlarmChange>) {
         for change in changes {
             let (key, problem) = match change {
-                CloneAlarmChange::Raised(key) => (key, PROBLEM),
-                CloneAlarmChange::Cleared(key) => (key, ""),
+                CloneAlarmChange::Raised(key) => (key, Some(PROBLEM)),
+                CloneAlarmChange::Cleared(key) => (key, None),
             };
-            let raised = !problem.is_empty();
-            tracing::warn!(client = %key, raised, "clone alarm");
+            let (raised, machine) =
+                (problem.is_some(), self.registry.with_active(&key, |active| active.meter.machine()).flatten());
+            tracing::warn!(client = %key, machine = machine.as_ref().map(|machine| &*machine.name), raised, "clone alarm");
             self.registry.metrics().clone_alarm(raised);
-            self.registry.send_to_key(&key, &Frame::Health { problem: problem.to_owned() });
+            self.registry.notify_key(key, problem);
         }
     }
 }

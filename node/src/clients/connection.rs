@@ -1,18 +1,25 @@
 //! One connection of a client, as the router and the registry see it.
 
 use std::net::SocketAddr;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use causeway_proto::derp::frame::{Frame, PresentFlags};
+use causeway_proto::derp::frame::{Frame, PeerGoneReason, PresentFlags};
 use causeway_proto::key::NodePublic;
+use causeway_proto::network::NetworkId;
 use causeway_proto::packet::{ClientPacket, Payload};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::proven::{Doubt, Proof};
 use super::traffic::Traffic;
+use crate::limits::bucket::{Rate, TokenBucket};
+use crate::networks::Meter;
 use crate::pump::lanes::{ControlRefused, Outbox, Parcel};
+
+/// PeerGone (not here) answers to one connection (`derp.md` section 5.5).
+pub(super) const NOT_HERE_RATE: Rate = Rate { per_second: 1, burst: 3 };
 
 /// What a login says of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -122,6 +129,10 @@ pub struct ClientConnection {
     pub(super) is_questioned: AtomicBool,
     pub(super) closed_because: OnceLock<CloseReason>,
     pub(super) traffic: Traffic,
+    /// That of `meter`, at hand for the router.
+    pub(crate) network: NetworkId,
+    pub(crate) meter: Arc<Meter>,
+    pub(super) not_here: Mutex<TokenBucket>,
 }
 
 impl PartialEq for ClientConnection {
@@ -212,6 +223,14 @@ impl ClientConnection {
             ControlRefused::Full => self.close(CloseReason::ControlLane),
             ControlRefused::Closed => self.cancel.cancel(),
         })
+    }
+
+    /// Notifies the client that there is no route to `peer`, at a limited rate. Returns whether it did.
+    pub(crate) fn notify_not_here(&self, peer: NodePublic, now: Instant) -> Result<bool, ControlRefused> {
+        if !self.not_here.lock().take(1, now) {
+            return Ok(false);
+        }
+        self.send(Frame::PeerGone { peer, reason: PeerGoneReason::NotHere }).map(|()| true)
     }
 
     /// Another claim of its key was seen, which is older than the connection: one that was silent for long is suspect, and is probed.

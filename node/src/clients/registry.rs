@@ -5,6 +5,7 @@
 
 mod check;
 mod departures;
+mod notices;
 mod overlap;
 mod shutdown;
 
@@ -27,7 +28,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::behind_derpers::BehindDerpers;
-use super::connection::{ClientConnection, ClientFacts, Software};
+use super::connection::{ClientConnection, ClientFacts, NOT_HERE_RATE, Software};
 use super::departed::Departed;
 use super::limits::ClientLimits;
 use super::metrics::ClientMetrics;
@@ -39,7 +40,10 @@ use super::set::ClientSet;
 use super::traffic::Traffic;
 use super::watchers::{Announce, Elsewhere, TooManyWatchers, Watchers};
 use crate::forward::Neighbour;
+use crate::limits::bucket::TokenBucket;
+use crate::networks::{Client, Membership, Meter, Networks};
 use crate::pump::lanes::{Outbox, PumpShared};
+use notices::Notices;
 
 /// Locks of the writers' side.
 const SHARDS: usize = 64;
@@ -99,6 +103,8 @@ pub struct Registry {
     peer_gone: Arc<PeerGoneIndex>,
     questions: Questions,
     departed: Departed,
+    networks: Arc<Networks>,
+    notices: Mutex<Notices>,
     /// Registrations of clients and of derpers.
     clients: watch::Sender<usize>,
     derpers: watch::Sender<usize>,
@@ -109,6 +115,11 @@ impl Registry {
     /// An empty registry with default limits.
     #[must_use]
     pub fn new(parts: RegistryParts) -> Arc<Self> {
+        Self::with_networks(parts, Arc::default())
+    }
+
+    /// As [`Self::new`], for the clients of `networks`.
+    pub(crate) fn with_networks(parts: RegistryParts, networks: Arc<Networks>) -> Arc<Self> {
         Arc::new(Self {
             limits: ArcSwap::default(),
             parts,
@@ -121,6 +132,8 @@ impl Registry {
             peer_gone: Arc::default(),
             questions: Questions::default(),
             departed: Departed::default(),
+            networks,
+            notices: Mutex::default(),
             clients: watch::Sender::new(0),
             derpers: watch::Sender::new(0),
             metrics: ClientMetrics::default(),
@@ -138,20 +151,21 @@ impl Registry {
         cancel: CancellationToken,
         now: Instant,
     ) -> Result<Registration, RegisterError> {
-        self.register_with(facts, Software::default(), cancel, now)
+        self.register_with(facts, Software::default(), self.networks.exempt(Client::Derp(facts.key)), cancel, now)
     }
 
-    /// As [`Self::register`], for a client that reported its software.
+    /// As [`Self::register`], for a client that reported its software and has joined a network.
     pub(crate) fn register_with(
         self: &Arc<Self>,
         facts: ClientFacts,
         software: Software,
+        membership: Membership,
         cancel: CancellationToken,
         now: Instant,
     ) -> Result<Registration, RegisterError> {
         let mut shard = self.shard(&facts.key).lock();
         let newest_elsewhere = self.newest_elsewhere(&facts.key);
-        let connection = Arc::new(self.connection(facts, software, cancel, now));
+        let connection = Arc::new(self.connection(facts, software, Arc::clone(&membership.meter), cancel, now));
         let state = match shard.entry(facts.key) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(self.first_state(&connection)?),
@@ -174,11 +188,17 @@ impl Registry {
         drop(shard);
         if let Some(evicted) = evicted {
             self.metrics.evicted.inc();
+            evicted.meter.close("replaced");
             evicted.cancel.cancel();
         }
         self.registrations(facts.is_derper).send_modify(|registrations| *registrations += 1);
         self.arrived(&facts.key);
-        Ok(Registration { registry: Arc::clone(self), connection, pace, clean: false })
+        self.notify_new(&connection);
+        Ok(Registration { registry: Arc::clone(self), connection, pace, membership, clean: false })
+    }
+
+    pub(crate) const fn networks(&self) -> &Arc<Networks> {
+        &self.networks
     }
 
     /// Goes on with other limits. Rates hold at once, the rest for connections to come.
@@ -390,7 +410,14 @@ impl Registry {
         &self.shards[self.hasher.hash_one(key) as usize % SHARDS]
     }
 
-    fn connection(&self, facts: ClientFacts, software: Software, cancel: CancellationToken, now: Instant) -> ClientConnection {
+    fn connection(
+        &self,
+        facts: ClientFacts,
+        software: Software,
+        meter: Arc<Meter>,
+        cancel: CancellationToken,
+        now: Instant,
+    ) -> ClientConnection {
         let to = if facts.is_derper { Neighbour::Derper } else { Neighbour::Client };
         let outbox = Outbox::new(self.limits.load().lanes, to, self.parts.pump.clone());
         outbox.set_round_trip(facts.round_trip);
@@ -411,6 +438,9 @@ impl Registry {
             is_questioned: AtomicBool::new(false),
             closed_because: OnceLock::new(),
             traffic: Traffic::default(),
+            network: meter.network.id,
+            meter,
+            not_here: Mutex::new(TokenBucket::new(NOT_HERE_RATE, now)),
         }
     }
 
@@ -508,6 +538,7 @@ pub struct Registration {
     registry: Arc<Registry>,
     connection: Arc<ClientConnection>,
     pace: Pace,
+    membership: Membership,
     clean: bool,
 }
 
@@ -524,7 +555,9 @@ impl Registration {
         if self.connection.facts.is_derper {
             return None;
         }
-        let until = self.pace.spend(bytes as u64, self.registry.limits.load().rates, now);
+        let by_network = Some(self.membership.meter.network.rate.spend(bytes as u64, now)).filter(|pause| !pause.is_zero());
+        let until =
+            self.pace.spend(bytes as u64, self.registry.limits.load().rates, now).max(by_network.map(|pause| now + pause));
         if until.is_some() {
             self.registry.metrics.rate_pauses.inc();
         }

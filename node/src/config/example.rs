@@ -24,7 +24,12 @@ fn write_section(lines: &mut Vec<String>, path: &str, section: &Declaration) {
         }
         let range = format!("{} to {}", field.range.start(), field.range.end());
         lines.extend(field.text.iter().map(|text| format!("#{}", text.replace("{range}", &range))));
-        lines.push(format!("{off}{} = {}", field.name, shown(field, defaults.get(field.name))));
+        if field.example.starts_with("[[") {
+            // An array of tables cannot be extended once it is assigned, not even an empty one.
+            lines.extend(field.example.lines().map(|line| format!("# {line}")));
+        } else {
+            lines.push(format!("{off}{} = {}", field.name, shown(field, defaults.get(field.name))));
+        }
     }
     for (name, inner) in section.sections {
         lines.push(String::new());

@@ -86,6 +86,10 @@ pub(crate) struct Client {
     pub(crate) tx_pkts: u64,
     pub(crate) tx_bytes: u64,
     senders: u64,
+    /// These three are not in derper's JSON.
+    pub(crate) network: String,
+    pub(crate) machine: String,
+    pub(crate) user: String,
 }
 
 impl Query {
@@ -211,6 +215,7 @@ impl Client {
     fn new(connection: &ClientConnection, now: SystemTime) -> Self {
         let (facts, traffic) = (connection.facts(), connection.traffic());
         let connected_at = UNIX_EPOCH + Duration::from_micros(connection.connected_us);
+        let machine = connection.meter.machine().unwrap_or_default();
         Self {
             conn_num: connection.id(),
             key: facts.key.to_text(),
@@ -231,6 +236,9 @@ impl Client {
             tx_pkts: traffic.packets_sent.packets(),
             tx_bytes: traffic.packets_sent.bytes(),
             senders: traffic.unique_senders(),
+            network: connection.meter.network.name.clone(),
+            machine: machine.name.into(),
+            user: machine.user.into(),
         }
     }
 }
@@ -266,8 +274,17 @@ mod tests {
         let connect = |n: u8| {
             let facts = ClientFacts::ordinary(NodePublic::from_bytes([n; 32]), SocketAddr::from(([192, 0, 2, 6 - n], 1)));
             let software = Software { app_name: if n.is_multiple_of(2) { "even" } else { "" }.into(), protocol_version: 2 };
-            let client =
-                pages.parts.registry.register_with(facts, software, CancellationToken::new(), Instant::now()).expect("room");
+            let client = pages
+                .parts
+                .registry
+                .register_with(
+                    facts,
+                    software,
+                    pages.parts.registry.networks().exempt(crate::networks::Client::Derp(facts.key)),
+                    CancellationToken::new(),
+                    Instant::now(),
+                )
+                .expect("room");
             (0..n / 2).for_each(|_| client.connection().traffic().packets_received.add(100));
             client
         };

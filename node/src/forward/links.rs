@@ -17,6 +17,9 @@ pub trait NodeLinks: Send + Sync {
 
     /// Tells `node` that a claim it used does not hold; false if there is no way to tell it.
     fn tell_stale(&self, node: NodeId, stale: Stale) -> bool;
+
+    /// Asks `node` to notify its client `src` that there is no route to `dst`. The request may be lost.
+    fn send_not_here(&self, _node: NodeId, _src: NodePublic, _dst: NodePublic) {}
 }
 
 /// The same for every packet of one sender to one receiver.

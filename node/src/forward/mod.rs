@@ -10,6 +10,7 @@ pub mod drop_reason;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod links;
 
+use causeway_proto::key::NodePublic;
 use causeway_proto::packet::Packet;
 
 pub use accounting::{Accounting, Books, Neighbour};
@@ -31,6 +32,9 @@ impl<P, F: PacketForwarder<P> + ?Sized> PacketForwarder<P> for &F {
 pub trait PacketTaker<P>: Send + Sync {
     /// Takes a packet that the books have as accepted.
     fn take(&self, packet: P);
+
+    /// Another node found no route for a packet from `src`, a client of this node, to `dst`.
+    fn not_here(&self, _src: NodePublic, _dst: NodePublic) {}
 }
 
 /// What became of an offered packet.

@@ -67,6 +67,15 @@ section! {
         client_burst_bytes: u64 = CLIENT_QUEUE_BYTES as u64, range: 0..=GIB, live: true;
         /// Maximum STUN responses per second.
         stun_answers_per_second: u64 = 100_000, range: 1..=100_000_000;
+        /// Payload bytes that this node may send in a billing period, to clients and to other nodes. It warns
+        /// at 80 %, and throttles data when they are spent. 0: no budget. See docs/operations/usage.md.
+        egress_bytes_per_month: u64 = 0, live: true;
+        /// Day of the month on which a billing period starts, at 00:00 UTC.
+        egress_billing_day: u8 = 1, range: 1..=31, live: true;
+        /// Rate of all relayed data while the budget is spent.
+        egress_throttle_bits_per_second: u64 = 1_000_000, range: 8 * RATE_MIN..=1_000_000_000_000, live: true;
+        /// How long usage records are kept.
+        usage_retention_days: u32 = 400, range: 31..=3_660, live: true;
     }
 }
 
@@ -74,14 +83,20 @@ impl Section for Limits {
     type Settings = Self;
 
     fn settings(&self, check: &mut Check) -> Self {
-        for (field, rate, least) in [
-            ("limits.key_rate_bits_per_second", self.key_rate_bits_per_second, 8 * RATE_MIN),
-            ("limits.client_rate_bytes_per_second", self.client_rate_bytes_per_second, RATE_MIN),
-        ] {
-            if rate > 0 && rate < least {
-                check.wrong(field, format!("{rate} is too low: expected 0 (no limit) or at least {least}"));
-            }
-        }
+        check_bit_rate(check, "limits.key_rate_bits_per_second", self.key_rate_bits_per_second);
+        check_rate(check, "limits.client_rate_bytes_per_second", self.client_rate_bytes_per_second, RATE_MIN);
         self.clone()
+    }
+}
+
+/// Checks a rate limit in bits per second, and returns it in bytes per second.
+pub(crate) fn check_bit_rate(check: &mut Check, field: &str, rate: u64) -> u64 {
+    check_rate(check, field, rate, 8 * RATE_MIN);
+    rate / 8
+}
+
+fn check_rate(check: &mut Check, field: &str, rate: u64, least: u64) {
+    if rate > 0 && rate < least {
+        check.wrong(field, format!("{rate} is too low: expected 0 (no limit) or at least {least}"));
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod config;
 pub mod connections;
 pub(crate) mod places;
 mod queue;
+pub(crate) mod shared_rate;
 pub(crate) mod turn;
 
 pub use causeway_proto::token_bucket as bucket;

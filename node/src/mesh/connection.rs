@@ -296,6 +296,11 @@ impl LinkHandler {
                     self.connection.mesh.parts.view.hide(client.into(), stale.rank_used);
                 }
             }
+            ControlFrame::NotHere { src, dst } => {
+                if let Direction::Incoming(router) = &self.connection.direction {
+                    router.not_here(src, dst);
+                }
+            }
             ControlFrame::Ping(data) => {
                 self.heard.lock().ping_at = now;
                 // A ping beside a waiting pong needs no answer of its own.

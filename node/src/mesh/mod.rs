@@ -23,6 +23,7 @@ use arc_swap::ArcSwap;
 use causeway_control::presence::PresenceView;
 use causeway_control::{MeshTls, NodeSet};
 use causeway_proto::id::{Epoch, NodeId};
+use causeway_proto::key::NodePublic;
 use causeway_proto::link::frame::{ControlFrame, Stale};
 use causeway_proto::packet::RoutedPacket;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -151,6 +152,12 @@ impl NodeLinks for Mesh {
 
     fn tell_stale(&self, node: NodeId, stale: Stale) -> bool {
         self.links.load().get(&node).is_some_and(|link| link.send(ControlFrame::Stale(stale)))
+    }
+
+    fn send_not_here(&self, node: NodeId, src: NodePublic, dst: NodePublic) {
+        if let Some(link) = self.links.load().get(&node) {
+            link.send(ControlFrame::NotHere { src, dst });
+        }
     }
 }
 

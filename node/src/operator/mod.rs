@@ -3,6 +3,7 @@
 mod audit;
 pub(crate) mod config;
 mod drain;
+mod networks;
 mod presence;
 mod reload;
 pub(crate) mod server;
@@ -42,6 +43,7 @@ use crate::protocol::handles::ProtocolHandles;
 use crate::router::Router;
 
 pub use drain::{DrainDesk, DrainOrders, MaintenanceService, ask_other};
+pub(crate) use networks::{NetworksService, OtherNodes};
 pub use reload::{ConfigurationService, ReloadHandle, Reloaded};
 pub use tx3::Tx3Service;
 
@@ -124,10 +126,12 @@ impl OperatorService {
             .build_v1()?;
         let parts = Arc::new(parts);
         let tunnels = TunnelsServer::new(tunnels::TunnelsService(Arc::clone(&parts))).max_decoding_message_size(MESSAGE_LEN_MAX);
+        let networks = parts.handles.get().map(NetworksService::server);
         let service = OperatorServer::new(Self { parts })
             .max_decoding_message_size(MESSAGE_LEN_MAX)
             .max_encoding_message_size(ANSWER_LEN_MAX);
-        Ok(Routes::new(service).add_service(tunnels).add_service(health).add_service(reflection))
+        let routes = Routes::new(service).add_service(tunnels).add_service(health).add_service(reflection);
+        Ok(networks.into_iter().fold(routes, Routes::add_service))
     }
 
     fn own_record(&self) -> Option<v1::NodeRecord> {

@@ -188,8 +188,7 @@ impl Watcher {
         let keys = match self.key {
             Some(key) => vec![key],
             None => {
-                let mut keys = Vec::new();
-                self.parts.view.for_each(self.space, |key, _| keys.push(key));
+                let mut keys = self.parts.view.find_keys(self.space, usize::MAX, |_| true);
                 keys.sort_unstable();
                 keys
             }

@@ -110,6 +110,8 @@ fn role_needed(method: &str) -> Option<Role> {
         ) => Some(Role::Operator),
         ("causeway.tunnels.Tunnels", "GetTunnels") => Some(Role::Viewer),
         ("causeway.tunnels.Tunnels", "ChangeTunnels") => Some(Role::Operator),
+        ("causeway.networks.Networks", "FindClients" | "GetUsage" | "GetBudgets" | "GetNamesDigest") => Some(Role::Viewer),
+        ("causeway.networks.Networks", "SetNames") => Some(Role::Operator),
         ("grpc.health.v1.Health", "Check" | "Watch" | "List") => Some(Role::Viewer),
         ("grpc.reflection.v1.ServerReflection", "ServerReflectionInfo") => Some(Role::Viewer),
         _ => None,

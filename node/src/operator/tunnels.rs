@@ -10,7 +10,7 @@ use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::{OperatorParts, asked_by, audit};
-use crate::ingress::tx3::Tx3Admin;
+use crate::ingress::tx3::{Tx3Admin, invitation_holder};
 
 const NAME_LEN_MAX: usize = 63;
 
@@ -42,6 +42,9 @@ impl Tunnels for TunnelsService {
         let signed = (!signed.is_empty()).then(|| v1::SignedOrder::decode(&signed[..])).transpose();
         let signed = signed.map_err(|error| Status::invalid_argument(format!("field signed: {error}")))?;
         check(action, &self.status()?)?;
+        if let Action::Invite(new) = action {
+            self.0.registry.networks().require(invitation_holder(&new.name).0).map_err(Status::not_found)?;
+        }
         let caller = asked_by(&self.0, &request, signed.as_ref());
         let details = match action {
             Action::Enabled(enabled) => format!("enabled={enabled}"),
@@ -58,7 +61,7 @@ fn check(action: &Action, status: &TunnelStatus) -> Result<(), Status> {
         (1..=NAME_LEN_MAX).contains(&name.len()) && name.chars().all(|c| c.is_ascii_alphanumeric() || "._@-".contains(c))
     };
     match action {
-        Action::Invite(new) if !is_name(&new.name) => Err(Status::invalid_argument(format!(
+        Action::Invite(new) if !is_name(invitation_holder(&new.name).1) => Err(Status::invalid_argument(format!(
             "invalid invitation name: expected 1 to {NAME_LEN_MAX} letters, digits, `.`, `_`, `@` or `-`"
         ))),
         Action::Invite(new) if new.secret_hash.len() != 32 => {

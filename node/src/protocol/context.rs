@@ -26,6 +26,7 @@ use crate::listener::gate::Gate;
 use crate::listener::metrics::IngressMetrics;
 use crate::mesh::protocols::Protocols;
 use crate::mesh::streams::Streams;
+use crate::networks::Networks;
 use crate::pump::PacketSpawner;
 use crate::router::Router;
 use crate::telemetry::exporter::Exporter;
@@ -67,6 +68,8 @@ pub struct NodeContext {
     pub handles: ProtocolHandles,
     /// Who may log in.
     pub admission: Arc<dyn Admission>,
+    /// The networks, which count and limit the traffic of their clients.
+    pub(crate) networks: Arc<Networks>,
     /// What this node claims.
     pub claims: OwnerLog,
     /// Who holds which key.

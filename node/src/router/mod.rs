@@ -14,14 +14,18 @@ use causeway_control::presence::PresenceView;
 use causeway_proto::id::NodeId;
 use causeway_proto::key::NodePublic;
 use causeway_proto::link::frame::Stale;
+use causeway_proto::network::NetworkId;
 use causeway_proto::packet::{ClientPacket, Path, Route, RoutedPacket, TraceContext};
 use causeway_proto::presence::{PresenceKey, Rank};
+use parking_lot::Mutex;
 
 use crate::clients::{ClientConnection, Delivery, NotKept, Registry};
 use crate::derp_mesh::Derpers;
 use crate::forward::links::NodeLinks;
 use crate::forward::{Accounting, DropReason, PacketForwarder, PacketTaker, Verdict};
-use decide::{Action, Arrival, Claimed, Decision, Local, Question, Tables, decide};
+use crate::limits::bucket::{Rate, TokenBucket};
+use crate::networks::Network;
+use decide::{Action, Arrival, Claimed, Decision, Local, Question, Role, Tables, decide};
 use metrics::RouterMetrics;
 pub use trace::Sampler;
 
@@ -55,16 +59,24 @@ impl std::fmt::Debug for RouterParts {
 pub struct Router {
     parts: RouterParts,
     metrics: RouterMetrics,
+    not_here: Mutex<TokenBucket>,
 }
 
 /// Decisions tried for one packet when connections or links go away in between.
 const ATTEMPTS_MAX: usize = 4;
 
+/// NotHere frames to all other nodes. A flood of isolated packets must not fill the control queue of a link.
+const NOT_HERE_FRAMES: Rate = Rate { per_second: 100, burst: 20 };
+
 impl Router {
     /// A router.
     #[must_use]
     pub fn new(parts: RouterParts) -> Arc<Self> {
-        let router = Arc::new(Self { parts, metrics: RouterMetrics::default() });
+        let router = Arc::new(Self {
+            parts,
+            metrics: RouterMetrics::default(),
+            not_here: Mutex::new(TokenBucket::new(NOT_HERE_FRAMES, now())),
+        });
         let weak: Weak<Self> = Arc::downgrade(&router);
         router.parts.registry.send_on(weak);
         router
@@ -87,12 +99,19 @@ impl Router {
     /// # Errors
     /// The reason under which it was dropped and counted.
     pub fn route(&self, arrival: &Arrival, mut packet: ClientPacket) -> Result<(), DropReason> {
-        let (src, dst) = (packet.src, packet.dst);
+        if !self.parts.registry.networks().egress().admits_packet(&packet, now) {
+            return Err(self.drop_packet(DropReason::QueueTail, &packet));
+        }
+        let (src, dst, network) = (packet.src, packet.dst, packet.payload.network());
         let mut question = Question { src: &src, dst: &dst, arrival, ignore_local: false };
         for _ in 0..ATTEMPTS_MAX {
             let verdict = self.parts.registry.look_up(&dst, |connection| {
-                let decision = self.decide(&question, connection);
-                self.execute(decision, arrival, packet, connection)
+                let reachable = connection.filter(|to| to.network == network || to.meter.network.accepts(network));
+                let decision = self.decide(&question, network, reachable);
+                match self.isolating(&decision, &packet, connection) {
+                    Some(isolating) => Verdict::Dropped(self.drop_isolated(isolating, arrival, &packet)),
+                    None => self.execute(decision, arrival, packet, reachable),
+                }
             });
             packet = match verdict {
                 Verdict::Queued => return Ok(()),
@@ -107,14 +126,42 @@ impl Router {
         Err(self.drop_packet(DropReason::LinkDown, &packet))
     }
 
-    /// What [`Self::route`] would do.
+    /// What [`Self::route`] would do if the sender were in the destination's network.
     #[must_use]
     pub fn explain(&self, question: &Question<'_>) -> Decision {
-        self.parts.registry.look_up(question.dst, |connection| self.decide(question, connection))
+        self.parts.registry.look_up(question.dst, |connection| self.decide(question, NetworkId::DEFAULT, connection))
     }
 
-    fn decide(&self, question: &Question<'_>, connection: Option<&Arc<ClientConnection>>) -> Decision {
-        decide(self.parts.own, &Seen { parts: &self.parts, connection }, question)
+    fn decide(&self, question: &Question<'_>, network: NetworkId, connection: Option<&Arc<ClientConnection>>) -> Decision {
+        decide(self.parts.own, &Seen { parts: &self.parts, network, connection }, question)
+    }
+
+    /// The destination's network, if the packet is dropped because that does not accept the sender's. Derpers are in the default network.
+    fn isolating<'a>(
+        &'a self,
+        decision: &Decision,
+        packet: &ClientPacket,
+        connection: Option<&'a Arc<ClientConnection>>,
+    ) -> Option<&'a Network> {
+        if !matches!(decision.action, Action::Drop { .. }) || decision.role == Role::Transit {
+            return None;
+        }
+        let behind_derper =
+            || self.parts.derpers.can_reach(&packet.dst).then(|| self.parts.registry.networks().default_network());
+        let network = connection.map(|to| &to.meter.network).or_else(behind_derper)?;
+        (!network.accepts(packet.payload.network())).then_some(&**network)
+    }
+
+    /// To the sender, the destination is not connected. The claim is valid for others, so it is not reported as stale.
+    fn drop_isolated(&self, isolating: &Network, arrival: &Arrival, packet: &ClientPacket) -> DropReason {
+        isolating.counters.isolated.inc();
+        if let Arrival::Link(route) = arrival
+            && packet.payload.is_disco()
+            && self.not_here.lock().take(1, now())
+        {
+            self.parts.links.send_not_here(route.origin, packet.src, packet.dst);
+        }
+        self.drop_packet(DropReason::UnknownDest, packet)
     }
 
     fn execute(
@@ -217,6 +264,11 @@ impl PacketTaker<RoutedPacket> for Router {
         // Counted already, if it was dropped.
         let _dropped = self.route(&Arrival::Link(route), packet);
     }
+
+    fn not_here(&self, src: NodePublic, dst: NodePublic) {
+        // A connection that cannot take it is closed.
+        let _refused = self.parts.registry.with_active(&src, |sender| sender.notify_not_here(dst, now()));
+    }
 }
 
 /// What waited in vain for a client here: it begins anew, as if it had just come in.
@@ -231,6 +283,8 @@ impl PacketTaker<Delivery> for Router {
 /// What a decision about one destination reads.
 struct Seen<'a> {
     parts: &'a RouterParts,
+    /// The sender's.
+    network: NetworkId,
     /// The destination's active connection here.
     connection: Option<&'a Arc<ClientConnection>>,
 }
@@ -252,7 +306,7 @@ impl Tables for Seen<'_> {
     }
 
     fn derper_holds(&self, key: &NodePublic) -> bool {
-        self.parts.derpers.can_reach(key)
+        self.parts.derpers.can_reach(key) && self.parts.registry.networks().default_network().accepts(self.network)
     }
 
     fn link_is_up(&self, node: NodeId) -> bool {

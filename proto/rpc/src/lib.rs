@@ -12,6 +12,8 @@ mod listeners;
 pub mod maintenance;
 pub mod naming;
 pub mod order;
+#[doc(hidden)]
+pub mod report;
 mod words;
 
 pub use convert::MalformedMessage;
@@ -34,6 +36,13 @@ pub mod peer {
 #[allow(clippy::all, clippy::allow_attributes_without_reason, clippy::use_self, unused_qualifications, reason = "generated code")]
 pub mod tunnels {
     tonic::include_proto!("causeway.tunnels");
+}
+
+/// Generated from `schema/causeway/networks/networks.proto`. Only nodes and the CLI use it.
+#[doc(hidden)]
+#[allow(clippy::all, clippy::allow_attributes_without_reason, clippy::use_self, unused_qualifications, reason = "generated code")]
+pub mod networks {
+    tonic::include_proto!("causeway.networks");
 }
 
 /// The schema as an encoded `FileDescriptorSet`, for gRPC reflection.

@@ -7,6 +7,7 @@ use crate::id::{Epoch, NodeId};
 use crate::key::NodePublic;
 use crate::limits::{LINK_BODY_LEN_MAX, LINK_HEADER_LEN, LINK_PACKET_FIXED_LEN, LINK_TRACE_LEN, PACKET_LEN_MAX};
 use crate::link::PROTOCOL_VERSION;
+use crate::network::NetworkId;
 use crate::packet::{Class, ClientPacket, PATH_LEN_MAX, Packet, Path, Payload, REDIRECTS_MAX, Route, RoutedPacket, TraceContext};
 use crate::presence::{PresenceKey, Rank};
 
@@ -14,6 +15,11 @@ use crate::presence::{PresenceKey, Rank};
 const HELLO_LEN: usize = 1 + 8 + 8 + 1 + 1;
 const STALE_LEN: usize = 32 + 8 + 8 + 8;
 const PING_LEN: usize = 8;
+const NOT_HERE_LEN: usize = 32 + 32;
+
+/// Frame types that [`LinkFrameType`] was released without. Older nodes skip them, so they never deliver a packet of a named network.
+const NETWORK_PACKET: u8 = 7;
+const NOT_HERE: u8 = 8;
 
 const FLAG_TRACE: u8 = 0x01;
 const FLAG_FROM_DERPER: u8 = 0x02;
@@ -69,6 +75,13 @@ pub enum ControlFrame {
     Pong([u8; 8]),
     /// Sign of life.
     KeepAlive,
+    /// Asks the origin of a packet to notify its sender that the destination is not connected.
+    NotHere {
+        /// The sender.
+        src: NodePublic,
+        /// The destination.
+        dst: NodePublic,
+    },
 }
 
 /// What arrives on a link.
@@ -105,7 +118,7 @@ impl From<Received> for LinkFrame {
             Received::Control(ControlFrame::Stale(stale)) => Self::Stale(stale),
             Received::Control(ControlFrame::Ping(data)) => Self::Ping(data),
             Received::Control(ControlFrame::Pong(data)) => Self::Pong(data),
-            Received::Control(ControlFrame::KeepAlive) => Self::KeepAlive,
+            Received::Control(ControlFrame::KeepAlive | ControlFrame::NotHere { .. }) => Self::KeepAlive,
         }
     }
 }
@@ -127,7 +140,7 @@ impl LinkFrameType {
     const fn from_byte(byte: u8) -> Option<Self> {
         Some(match byte {
             1 => Self::Hello,
-            2 => Self::Packet,
+            2 | NETWORK_PACKET => Self::Packet,
             3 => Self::Stale,
             4 => Self::Ping,
             5 => Self::Pong,
@@ -263,6 +276,9 @@ impl LinkDecoder {
             if len as usize > LINK_BODY_LEN_MAX {
                 return Err(LinkError::TooLong(len));
             }
+            if (byte, len as usize) == (NOT_HERE, NOT_HERE_LEN) {
+                return Ok(take_not_here(buf).map(Received::Control));
+            }
             let Some(frame_type) = LinkFrameType::from_byte(byte) else {
                 buf.advance(LINK_HEADER_LEN);
                 self.skip = len as usize;
@@ -276,7 +292,7 @@ impl LinkDecoder {
                 return Ok(None);
             }
             buf.advance(LINK_HEADER_LEN);
-            return parse(frame_type, buf.split_to(len as usize)).map(Some);
+            return parse(frame_type, byte == NETWORK_PACKET, buf.split_to(len as usize)).map(Some);
         }
     }
 
@@ -292,12 +308,20 @@ impl LinkDecoder {
     }
 }
 
-fn parse(frame_type: LinkFrameType, body: BytesMut) -> Result<Received, LinkError> {
+/// `None` if the frame is incomplete.
+fn take_not_here(buf: &mut BytesMut) -> Option<ControlFrame> {
+    let mut reader = Reader::new(buf.get(LINK_HEADER_LEN..)?);
+    let frame = ControlFrame::NotHere { src: reader.key().ok()?, dst: reader.key().ok()? };
+    buf.advance(LINK_HEADER_LEN + NOT_HERE_LEN);
+    Some(frame)
+}
+
+fn parse(frame_type: LinkFrameType, has_network: bool, body: BytesMut) -> Result<Received, LinkError> {
     let len = u32::try_from(body.len()).unwrap_or(u32::MAX);
     let short = |UnexpectedEnd| LinkError::Length { frame_type, len };
     let mut reader = Reader::new(&body);
     let control = match frame_type {
-        LinkFrameType::Packet => return parse_packet(body).map(Received::Packet),
+        LinkFrameType::Packet => return parse_packet(body, has_network).map(Received::Packet),
         LinkFrameType::Hello => ControlFrame::Hello(parse_hello(&mut reader).map_err(short)??),
         LinkFrameType::Stale => ControlFrame::Stale(parse_stale(&mut reader).map_err(short)?),
         LinkFrameType::Ping => ControlFrame::Ping(reader.array().map_err(short)?),
@@ -360,6 +384,12 @@ impl PacketHead {
         })
     }
 
+    /// A NetworkPacket has the network where a Packet repeats its target as the node of the rank.
+    fn take_network(&mut self) -> NetworkId {
+        let NodeId(field) = std::mem::replace(&mut self.rank_used.node, self.target);
+        NetworkId(field as u32)
+    }
+
     /// The lane. Classes to come are data to this release.
     const fn class(&self) -> Class {
         if self.class == Class::Liveness as u8 { Class::Liveness } else { Class::Data }
@@ -379,12 +409,13 @@ impl PacketHead {
     }
 }
 
-fn parse_packet(mut body: BytesMut) -> Result<RoutedPacket, LinkError> {
+fn parse_packet(mut body: BytesMut, has_network: bool) -> Result<RoutedPacket, LinkError> {
     let len = u32::try_from(body.len()).unwrap_or(u32::MAX);
     let short = |UnexpectedEnd| LinkError::Length { frame_type: LinkFrameType::Packet, len };
     let mut reader = Reader::new(&body);
-    let head = PacketHead::read(&mut reader).map_err(short)?;
+    let mut head = PacketHead::read(&mut reader).map_err(short)?;
     head.check()?;
+    let network = if has_network { head.take_network() } else { NetworkId::DEFAULT };
     let class = head.class();
     let mut path = Path::default();
     for _ in 0..head.path_len {
@@ -408,7 +439,7 @@ fn parse_packet(mut body: BytesMut) -> Result<RoutedPacket, LinkError> {
     let payload = if body.is_empty() { Bytes::new() } else { body.freeze() };
     let from_derper = flags & FLAG_FROM_DERPER != 0;
     let route = Route { origin, target, rank_used, redirects, path, from_derper, trace };
-    Ok(RoutedPacket { packet: ClientPacket { src, dst, payload: Payload::of_class(payload, class) }, route })
+    Ok(RoutedPacket { packet: ClientPacket { src, dst, payload: Payload::of_class(payload, class).in_network(network) }, route })
 }
 
 fn read_trace(reader: &mut Reader<'_>) -> Result<TraceContext, UnexpectedEnd> {
@@ -451,6 +482,11 @@ pub fn encode_control(frame: &ControlFrame, out: &mut BytesMut) {
         ControlFrame::Ping(data) => put_fixed(LinkFrameType::Ping, data, out),
         ControlFrame::Pong(data) => put_fixed(LinkFrameType::Pong, data, out),
         ControlFrame::KeepAlive => put_fixed(LinkFrameType::KeepAlive, &[], out),
+        ControlFrame::NotHere { src, dst } => {
+            put_header(NOT_HERE, NOT_HERE_LEN, out);
+            out.put_slice(src.as_bytes());
+            out.put_slice(dst.as_bytes());
+        }
     }
 }
 
@@ -463,22 +499,33 @@ pub fn packet_header_len(route: &Route) -> usize {
 
 /// Appends everything of a packet's frame but the payload, which has to follow. `route` stands in for the packet's own.
 pub fn encode_packet_header(packet: &Packet, route: &Route, out: &mut BytesMut) {
-    put_packet_header(&packet.src, &packet.dst, packet.class, packet.payload.len(), route, out);
+    put_packet_header([&packet.src, &packet.dst], packet.class, NetworkId::DEFAULT, packet.payload.len(), route, out);
 }
 
 /// Appends a packet with its payload.
 pub fn encode_packet(RoutedPacket { packet, route }: &RoutedPacket, out: &mut BytesMut) {
     let ClientPacket { src, dst, payload } = packet;
-    put_packet_header(src, dst, payload.class(), payload.len(), route, out);
+    put_packet_header([src, dst], payload.class(), payload.network(), payload.len(), route, out);
     out.put_slice(payload);
 }
 
-fn put_packet_header(src: &NodePublic, dst: &NodePublic, class: Class, payload_len: usize, route: &Route, out: &mut BytesMut) {
+fn put_packet_header(
+    [src, dst]: [&NodePublic; 2],
+    class: Class,
+    network: NetworkId,
+    payload_len: usize,
+    route: &Route,
+    out: &mut BytesMut,
+) {
+    let (frame_type, rank) = match network {
+        NetworkId::DEFAULT => (LinkFrameType::Packet as u8, route.rank_used),
+        NetworkId(id) => (NETWORK_PACKET, Rank { node: NodeId(id.into()), ..route.rank_used }),
+    };
     // Put together on the stack: one check of the buffer's room instead of one per field.
     let mut header = [0; PACKET_HEADER_LEN_MAX];
     let mut rest = &mut header[..];
     let body_len = packet_header_len(route) - LINK_HEADER_LEN + payload_len;
-    put_header(LinkFrameType::Packet, body_len, &mut rest);
+    put_header(frame_type, body_len, &mut rest);
     rest.put_slice(src.as_bytes());
     rest.put_slice(dst.as_bytes());
     rest.put_u8(class as u8);
@@ -488,7 +535,7 @@ fn put_packet_header(src: &NodePublic, dst: &NodePublic, class: Class, payload_l
     rest.put_u8(u8::try_from(path.len()).unwrap_or(u8::MAX));
     rest.put_u64(route.origin.0);
     rest.put_u64(route.target.0);
-    put_rank(&route.rank_used, &mut rest);
+    put_rank(&rank, &mut rest);
     for node in path {
         rest.put_u64(node.0);
     }
@@ -508,7 +555,7 @@ const fn flags_of(route: &Route) -> u8 {
 
 /// Appends a Hello frame.
 pub fn encode_hello(hello: &Hello, out: &mut BytesMut) {
-    put_header(LinkFrameType::Hello, HELLO_LEN, out);
+    put_header(LinkFrameType::Hello as u8, HELLO_LEN, out);
     out.put_u8(hello.version);
     out.put_u64(hello.node.0);
     out.put_u64(hello.epoch.0);
@@ -518,7 +565,7 @@ pub fn encode_hello(hello: &Hello, out: &mut BytesMut) {
 
 /// Appends a Stale frame.
 pub fn encode_stale(stale: &Stale, out: &mut BytesMut) {
-    put_header(LinkFrameType::Stale, STALE_LEN, out);
+    put_header(LinkFrameType::Stale as u8, STALE_LEN, out);
     out.put_slice(&stale.key.0);
     out.put_u64(stale.target.0);
     put_rank(&stale.rank_used, out);
@@ -530,13 +577,13 @@ fn put_rank(rank: &Rank, out: &mut impl BufMut) {
 }
 
 fn put_fixed(frame_type: LinkFrameType, body: &[u8], out: &mut BytesMut) {
-    put_header(frame_type, body.len(), out);
+    put_header(frame_type as u8, body.len(), out);
     out.put_slice(body);
 }
 
-fn put_header(frame_type: LinkFrameType, body_len: usize, out: &mut impl BufMut) {
+fn put_header(frame_type: u8, body_len: usize, out: &mut impl BufMut) {
     out.put_u32(u32::try_from(body_len).unwrap_or(u32::MAX));
-    out.put_u8(frame_type as u8);
+    out.put_u8(frame_type);
 }
 
 #[cfg(test)]

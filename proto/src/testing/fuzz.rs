@@ -28,6 +28,7 @@ use crate::limits::{
     TURBO_PACKET_LEN_TAKEN_MAX,
 };
 use crate::link::frame::{LinkDecoder, LinkFrame, encode as encode_link};
+use crate::network::{NAME_LEN_MAX, clean_name, names_in_line, resembles_key};
 use crate::presence::{LogOp, pack_log, pack_ops, unpack_log, unpack_ops};
 use crate::proxy_protocol::ProxyHeader;
 use crate::quicpipe::direct::{ADDRESSES_MAX, IDS_MAX, Reach};
@@ -53,7 +54,7 @@ use crate::websocket::{self, Handshake};
 pub type Target = fn(&[u8]);
 
 /// All targets by name: `proto/fuzz/src/bin/NAME.rs`, corpus in `proto/fuzz/corpus/NAME`.
-pub const TARGETS: [(&str, Target); 30] = [
+pub const TARGETS: [(&str, Target); 31] = [
     ("derp_server_frames", derp_server_frames),
     ("derp_client_frames", derp_client_frames),
     ("login", login),
@@ -84,6 +85,7 @@ pub const TARGETS: [(&str, Target); 30] = [
     ("tunnel_ticket", tunnel_ticket),
     ("tunnel_frame", tunnel_frame),
     ("enrolment", enrolment),
+    ("key_list_names", key_list_names),
 ];
 
 /// The first byte says where the rest is cut; so a fuzzer finds splits that matter.
@@ -137,6 +139,15 @@ pub fn link_frames(data: &[u8]) {
     }
     let mut decoder = LinkDecoder::new();
     assert_reads_back(&frames, &again, |buf| decoder.decode(buf));
+}
+
+/// The names on a line of a key list: they hold no key, and become single lines of bounded length.
+pub fn key_list_names(data: &[u8]) {
+    for name in names_in_line(&String::from_utf8_lossy(data)) {
+        assert!(!resembles_key(name), "a key was read as a name");
+        let clean = clean_name(name);
+        assert!(clean.len() <= NAME_LEN_MAX && !clean.contains(char::is_control), "{clean:?} is not safe to show");
+    }
 }
 
 fn assert_reads_back<F: PartialEq + Debug, E: PartialEq + Debug>(

@@ -70,7 +70,7 @@ fn a_changed_file_is_noticed_once_and_a_bad_one_changes_nothing() {
     fs::write(&path, key.to_text()).unwrap();
     let list = KeyList::load(&path).unwrap();
     let reload = || {
-        let (has_changed, result) = list.reload(ListKind::Deny);
+        let (has_changed, result) = list.reload();
         (has_changed, result.is_ok())
     };
     assert!(!list.has_changed());
@@ -104,16 +104,16 @@ fn beside_a_bad_line_what_is_new_holds_and_nobody_is_struck_off_by_accident() {
             (slipped(40..72), false),
         ] {
             fs::write(&path, lines(&[stays, slips, goes])).unwrap();
-            let list = KeyList::load(&path).unwrap();
+            let list = KeyList::load_as(&path, kind).unwrap();
             fs::write(&path, lines(&[stays, new]) + &bad).unwrap();
-            let (has_changed, result) = list.reload(kind);
+            let (has_changed, result) = list.reload();
             let error = result.unwrap_err().to_string();
             assert!(has_changed && error.contains("keys, line 3: expected"), "{error}");
             assert!([stays, slips, new].iter().all(|key| list.contains(key)), "{bad}");
             assert_eq!(list.contains(&goes), !shows, "{bad}");
             // Mended: what it says is what counts.
             fs::write(&path, lines(&[stays])).unwrap();
-            assert!(list.reload(kind).1.is_ok() && list.len() == 1);
+            assert!(list.reload().1.is_ok() && list.len() == 1);
         }
     }
 }
@@ -151,9 +151,9 @@ fn an_emptied_list_applies_only_if_it_has_a_comment_or_allowed_one_key() {
         (ListKind::Deny, 2, "# nobody", true),
     ] {
         fs::write(&path, lines(&keys::<2>()[..listed])).unwrap();
-        let list = KeyList::load(&path).unwrap();
+        let list = KeyList::load_as(&path, kind).unwrap();
         fs::write(&path, text).unwrap();
-        let (has_changed, result) = list.reload(kind);
+        let (has_changed, result) = list.reload();
         assert_eq!((has_changed, result.is_ok(), list.is_empty()), (counts, counts, counts), "{kind:?} {text:?}");
         assert_eq!(list.warning().is_none(), counts, "{kind:?} {text:?}");
     }

@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::fs;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
 use causeway_client::Trust;
@@ -10,6 +10,7 @@ use rustls_pki_types::PrivatePkcs8KeyDer;
 use tokio_rustls::TlsAcceptor;
 
 use super::super::cache::Lifetimes;
+use super::super::config::AdmissionSource;
 use super::super::metrics::Came;
 use super::super::testing::{Behaviour, Server};
 use super::*;
@@ -18,7 +19,8 @@ use super::*;
 const FORGETFUL: Lifetimes = Lifetimes { allow: Duration::ZERO, deny: Duration::ZERO, stale: Duration::ZERO };
 
 fn policy(sources: Vec<AdmissionSource>, fail_open: bool, lifetimes: Lifetimes) -> Arc<Policy> {
-    let config = config::Admission { sources, fail_open, lifetimes, recheck: Duration::from_secs(300) };
+    let config =
+        config::Admission { sources, fail_open, lifetimes, recheck: Duration::from_secs(300), networks: Default::default() };
     Policy::new(&config, Handle::current(), Tasks::default())
 }
 
@@ -276,7 +278,13 @@ async fn all_sources_must_admit_and_are_asked_in_order() {
     assert!(policy(vec![], false, FORGETFUL).is_open() && !last.is_open());
     // Another configuration holds at once.
     let before = last.generation();
-    let open = config::Admission { sources: vec![], fail_open: false, lifetimes: FORGETFUL, recheck: Duration::from_secs(1) };
+    let open = config::Admission {
+        sources: vec![],
+        fail_open: false,
+        lifetimes: FORGETFUL,
+        recheck: Duration::from_secs(1),
+        networks: Default::default(),
+    };
     last.set(&open);
     assert_eq!(last.decide(stranger).await, Decision::Allow);
     assert_ne!(last.generation(), before);

@@ -34,6 +34,7 @@ impl Registry {
             let frame = Frame::Restarting { reconnect_in_ms: rand::random_range(0..RECONNECT_SPREAD_MS), try_for_ms: TRY_FOR_MS };
             // A connection that cannot take it ends anyway.
             let _refused = connection.send(frame);
+            connection.meter.close("node_drained");
             self.departs(connection);
             connection.outbox.finish();
         };

@@ -5,7 +5,8 @@ use crate::debug::clients::{Client, Listing};
 use crate::http::reply::{escape, guarded};
 use crate::http::response::{HTML, Response};
 
-const COLUMNS: [&str; 10] = ["conn", "key", "ip", "connected", "home", "app", "rxpkts", "rx", "txpkts", "tx"];
+const COLUMNS: [&str; 13] =
+    ["conn", "key", "network", "machine", "user", "ip", "connected", "home", "app", "rxpkts", "rx", "txpkts", "tx"];
 
 pub(super) fn page(pages: &DebugPages, query: &str) -> Response {
     let format = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "format").map(|(_, format)| format);
@@ -37,6 +38,9 @@ fn row(client: &Client) -> String {
     let cells: [&dyn ToString; COLUMNS.len()] = [
         &client.conn_num,
         &client.key,
+        &client.network,
+        &client.machine,
+        &client.user,
         &client.remote,
         &client.connected_at,
         &client.home,

@@ -11,15 +11,18 @@ use causeway_proto::derp::handshake::Step;
 use causeway_proto::derp::handshake::server::{Login, LoginError, PendingLogin, ServerHandshake, ServerSession};
 use causeway_proto::derp::info::{ServerInfo, is_app_name};
 use causeway_proto::derp::upgrade::switching_protocols;
+use causeway_proto::key::NodePublic;
+use causeway_proto::network::NetworkId;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{DerpServer, connection};
-use crate::admission::{Applicant, Decision};
+use crate::admission::Applicant;
 use crate::clients::{ClientFacts, RegisterError, Registration, Software};
 use crate::limits::bucket::{Rate, TokenBucket};
 use crate::limits::connections::{Permit, Refusal};
 use crate::listener::round_trips;
+use crate::networks::{Client, Membership, NetworkFull};
 use crate::pump::distance;
 use crate::transport::Transport;
 
@@ -76,6 +79,8 @@ enum AcceptError {
     #[error("admission denied")]
     Denied,
     #[error(transparent)]
+    NetworkFull(#[from] NetworkFull),
+    #[error(transparent)]
     Limit(#[from] Refusal),
     #[error(transparent)]
     Register(#[from] RegisterError),
@@ -95,6 +100,7 @@ impl AcceptError {
             Self::InvalidAppName => "invalid_app_name",
             Self::DeniedAppName => "denied_app_name",
             Self::Denied => "denied",
+            Self::NetworkFull(_) => "network_full",
             Self::Limit(refusal) => refusal.label(),
             Self::Register(RegisterError::OwnerLogFull) => "owner_log_full",
             Self::Io(_) => "io",
@@ -146,10 +152,9 @@ impl DerpServer {
         let applicant = Applicant { key: login.key, source: stream.remote.ip().to_canonical() };
         let is_derper = self.check(login, applicant.source)?;
         let decided_at = self.parts.admission.generation();
-        if !is_derper {
-            self.admit(applicant, &login.info.app_name).await?;
-        }
+        let network = if is_derper { None } else { Some(self.admit(applicant, &login.info.app_name).await?) };
         stream.permit.authenticate()?;
+        let membership = self.join(login.key, network)?;
         let facts = ClientFacts {
             key: login.key,
             remote: stream.remote,
@@ -162,10 +167,14 @@ impl DerpServer {
         };
         let software = Software { app_name: login.info.app_name.as_str().into(), protocol_version: login.info.version };
         // Registered before the answer, so that whoever has the answer can be reached.
-        let registration = self.parts.registry.register_with(facts, software, self.parts.cancel.child_token(), now())?;
-        if !is_derper && self.parts.admission.generation() != decided_at {
-            // What changed meanwhile was not looked at for a connection that was not there yet.
-            self.admit(applicant, &login.info.app_name).await?;
+        let registration =
+            self.parts.registry.register_with(facts, software, membership, self.parts.cancel.child_token(), now())?;
+        // What changed meanwhile was not looked at for a connection that was not there yet.
+        if !is_derper
+            && self.parts.admission.generation() != decided_at
+            && Some(self.admit(applicant, &login.info.app_name).await?) != network
+        {
+            return Err(AcceptError::Denied);
         }
         let info = if is_derper { ServerInfo::current() } else { self.parts.registry.limits().rates.server_info() };
         let (answer, session) = pending.accept(&info);
@@ -192,14 +201,20 @@ impl DerpServer {
         Ok(is_derper)
     }
 
-    async fn admit(&self, applicant: Applicant, app_name: &str) -> Result<(), AcceptError> {
+    async fn admit(&self, applicant: Applicant, app_name: &str) -> Result<NetworkId, AcceptError> {
         if self.parts.admission.denies_app(app_name) {
             return Err(AcceptError::DeniedAppName);
         }
-        match self.parts.admission.decide(applicant).await {
-            Decision::Allow => Ok(()),
-            Decision::Deny(_) => Err(AcceptError::Denied),
-        }
+        self.parts.admission.network_of(applicant, app_name).await.map_err(|_| AcceptError::Denied)
+    }
+
+    /// A derper has no `network`.
+    fn join(&self, key: NodePublic, network: Option<NetworkId>) -> Result<Membership, AcceptError> {
+        let (registry, networks) = (&self.parts.registry, self.parts.registry.networks());
+        let Some(id) = network else { return Ok(networks.exempt(Client::Derp(key))) };
+        let is_connected = registry.with_active(&key, |active| active.network == id) == Some(true);
+        // A reload may have removed the network.
+        Ok(networks.join(networks.get(id).ok_or(AcceptError::Denied)?, Client::Derp(key), is_connected)?)
     }
 }
 

@@ -20,13 +20,11 @@ use crate::clients::{ClientConnection, CloseReason, Delivery, Registration, TooM
 use crate::forward::DropReason;
 use crate::limits::bucket::{Rate, TokenBucket};
 use crate::limits::connections::Permit;
+use crate::networks::Direction;
 use crate::pump::reader::{self, FrameHandler, ReaderEnd};
 use crate::pump::writer::{self, Encode, WriterEnd, WriterLimits};
 use crate::router::decide::Arrival;
 use crate::transport::{Reading, Transport, Writing};
-
-/// PeerGone (not here) answers to one connection (`derp.md` section 5.5).
-const NOT_HERE_RATE: Rate = Rate { per_second: 1, burst: 3 };
 
 /// Pongs to one connection.
 const PONG_RATE: Rate = Rate { per_second: 10, burst: 20 };
@@ -114,8 +112,8 @@ async fn write(io: &mut Writing, encode: &mut DerpEncode, limits: &WriterLimits)
         drop(timeout(LAST_WORDS, last_words).await);
     }
     match &end {
-        WriterEnd::Stalled => server.metrics.ended("write_stalled"),
-        WriterEnd::Io(_) => server.metrics.ended("write_error"),
+        WriterEnd::Stalled => server.ended(&connection, "write_stalled"),
+        WriterEnd::Io(_) => server.ended(&connection, "write_error"),
         // Counted by the reader, or by whoever closed.
         WriterEnd::Closed | WriterEnd::Cancelled => {}
     }
@@ -135,8 +133,15 @@ async fn read(io: Reading, buffered: BytesMut, handler: &mut ConnectionHandler) 
         ReaderEnd::Refused(violation) => violation.reason(),
         ReaderEnd::Cancelled => connection.closed_because().map_or("closed", CloseReason::label),
     };
-    handler.server.metrics.ended(reason);
+    handler.server.ended(&connection, reason);
     tracing::debug!(client = %connection.facts().key, remote = %connection.facts().remote, ?end, "connection closed");
+}
+
+impl DerpServer {
+    fn ended(&self, connection: &ClientConnection, reason: &'static str) {
+        self.metrics.ended(reason);
+        connection.meter.close(reason);
+    }
 }
 
 /// Puts a client's frames into bytes, counts them, and remembers whose packets it was written.
@@ -179,6 +184,7 @@ impl Encode for DerpEncode {
     fn packet(&mut self, Delivery { packet, .. }: &Delivery, out: &mut BytesMut) {
         self.tracked.written(packet.src);
         self.connection.traffic().packets_sent.add(packet.payload.len());
+        self.connection.meter.count(Direction::Received, packet.payload.len() as u64);
         self.counted(out, |out| {
             out.extend_from_slice(&encoder::recv_packet_header(&packet.src, packet.payload.len()));
             out.extend_from_slice(&packet.payload);
@@ -233,7 +239,6 @@ struct ConnectionHandler {
     server: Arc<DerpServer>,
     session: ServerSession,
     registration: Registration,
-    not_here: TokenBucket,
     pongs: TokenBucket,
     paused_until: Option<Instant>,
 }
@@ -273,8 +278,7 @@ impl FrameHandler for ConnectionHandler {
 impl ConnectionHandler {
     fn new(server: Arc<DerpServer>, session: ServerSession, registration: Registration) -> Self {
         let now = tokio::time::Instant::now().into_std();
-        let (not_here, pongs) = (TokenBucket::new(NOT_HERE_RATE, now), TokenBucket::new(PONG_RATE, now));
-        Self { server, session, registration, not_here, pongs, paused_until: None }
+        Self { server, session, registration, pongs: TokenBucket::new(PONG_RATE, now), paused_until: None }
     }
 
     const fn connection(&self) -> &Arc<ClientConnection> {
@@ -318,17 +322,11 @@ impl ConnectionHandler {
         if self.connection().facts().is_derper { Ok(()) } else { Err(Violation::Privilege(frame)) }
     }
 
-    fn packet(
-        &mut self,
-        arrival: &Arrival,
-        src: NodePublic,
-        dst: NodePublic,
-        payload: Bytes,
-        now: Instant,
-    ) -> Result<(), Violation> {
-        let (parts, payload) = (&self.server.parts, Payload::new(payload));
+    fn packet(&self, arrival: &Arrival, src: NodePublic, dst: NodePublic, payload: Bytes, now: Instant) -> Result<(), Violation> {
+        let (parts, payload) = (&self.server.parts, Payload::new(payload).in_network(self.connection().network));
         parts.accounting.accepted(self.connection().outbox().to(), &payload);
         self.connection().traffic().packets_received.add(payload.len());
+        self.connection().meter.count(Direction::Sent, payload.len() as u64);
         if src.is_zero() {
             parts.accounting.dropped(DropReason::BadHeader, &payload);
             return Ok(());
@@ -341,12 +339,11 @@ impl ConnectionHandler {
     }
 
     /// Tells the sender that there is no route to `peer`, now and then.
-    fn not_here(&mut self, peer: NodePublic, now: Instant) -> Result<(), Violation> {
-        if !self.not_here.take(1, now) {
-            return Ok(());
+    fn not_here(&self, peer: NodePublic, now: Instant) -> Result<(), Violation> {
+        if self.connection().notify_not_here(peer, now).map_err(|_| Violation::ControlLane)? {
+            self.server.metrics.not_here.inc();
         }
-        self.server.metrics.not_here.inc();
-        self.send(Frame::PeerGone { peer, reason: PeerGoneReason::NotHere })
+        Ok(())
     }
 
     fn ping(&mut self, data: [u8; 8], now: Instant) -> Result<(), Violation> {
@@ -366,9 +363,5 @@ impl ConnectionHandler {
             self.server.parts.registry.watch(self.connection())?;
         }
         Ok(())
-    }
-
-    fn send(&self, frame: Frame) -> Result<(), Violation> {
-        self.connection().send(frame).map_err(|_| Violation::ControlLane)
     }
 }

@@ -94,13 +94,22 @@ impl Door for QuicpipeDoor {
             claims: Claims::new(node.claims.clone(), Arc::clone(&node.view)),
             streams: Arc::clone(&node.streams),
             links: Links::new(Arc::clone(&node.streams), node.packet.clone(), node.tasks.clone()),
-            registrations: Registrations::new(settings.registrations, Instant::now()).with_ways(ways),
+            registrations: Registrations::new(settings.registrations, Instant::now())
+                .with_ways(ways)
+                .with_networks(Arc::clone(&node.networks)),
             port: Arc::clone(&first),
             xdp,
             metrics: metrics.clone(),
         });
         node.handles.register(QuicpipeAdmin(Arc::clone(&fleet)));
         take_datagrams(node, &fleet)?;
+        let metered = Arc::downgrade(&fleet);
+        node.networks.on_meter_update(move || {
+            if let Some(fleet) = metered.upgrade() {
+                fleet.count_kernel();
+                fleet.registrations.meter_xdp();
+            }
+        });
         let inbox = Arc::new(Inbox::new(first));
         let tls = Tls { certificate: node.certificate.clone(), client_ca_file: settings.client_ca_file.clone() };
         let read = tls.stamp();

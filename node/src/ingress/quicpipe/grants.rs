@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
+use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_proto::quicpipe::mesh::NameId;
 use causeway_proto::quicpipe::token::{Claims, Signed, TokenError};
 
@@ -86,6 +87,11 @@ impl TokenKeys {
         life(&claims, date).ok().filter(|_| rates.iter().all(Option::is_none))
     }
 
+    /// The tenant and the subject of a token.
+    pub(crate) fn holder(&self, token: &str) -> Option<(String, String)> {
+        self.signed(token).ok().map(|claims| (claims.tenant, claims.sub))
+    }
+
     /// What a token says, if it is signed by somebody who is known here.
     fn signed(&self, token: &str) -> Result<Claims, Denied> {
         let Signed { message, signature, claims } = Signed::parse(token)?;
@@ -132,6 +138,7 @@ impl Grants {
         let grant = Grant {
             subject: claims.sub.into(),
             tenant: NameId::of(&claims.tenant),
+            network: claims.tenant.as_str().into(),
             peers: claims.peers.iter().map(|tenant| NameId::of(tenant)).collect(),
             until: now + left.min(LIFE_MAX),
             registrations: claims.max_regs.map_or(REGISTRATIONS, |most| most as usize),
@@ -152,6 +159,7 @@ fn anonymous(source: IpAddr, now: Instant) -> Allowed {
         // No token can name this subject or tenant together with a signature of ours, for who issues tokens knows whom he names.
         subject: format!("anonymous at {}", source.to_canonical()).into(),
         tenant: NameId::of("anonymous"),
+        network: DEFAULT_NETWORK.into(),
         peers: Arc::new([]),
         until: now + LIFE_MAX,
         registrations: ANONYMOUS_REGISTRATIONS,

@@ -47,7 +47,7 @@ impl From<Lost> for Outcome {
 
 const FORWARDED: &str = "forwarded";
 
-const OUTCOMES: [(Outcome, &str); 16] = [
+const OUTCOMES: [(Outcome, &str); 17] = [
     (Outcome::Forwarded, FORWARDED),
     (Outcome::Relay, "relay"),
     (Outcome::Busy, "busy"),
@@ -59,6 +59,7 @@ const OUTCOMES: [(Outcome, &str); 16] = [
     (Outcome::Lost(Lost::NotAllowed), "not_allowed"),
     (Outcome::Lost(Lost::Rate), "rate"),
     (Outcome::Lost(Lost::TenantRate), "tenant_rate"),
+    (Outcome::Lost(Lost::Throttled), "throttled"),
     (Outcome::Unsent, "unsent"),
     (Outcome::ToNode, "to_node"),
     (Outcome::FromNode, "from_node"),

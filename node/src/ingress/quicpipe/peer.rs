@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use super::budget::{Budget, Rates, TenantLimits};
 use super::verdict::Lost;
 use crate::limits::bucket::TokenBucket;
+use crate::networks::{Direction, Membership};
 
 /// Ids older than the newest one used that still hold, for the other connections of a peer; more if it asked for more at first.
 pub(super) const IDS_BEHIND: u32 = 64;
@@ -32,6 +33,8 @@ pub(super) struct Grant {
     pub(super) subject: Arc<str>,
     /// Peers of one tenant reach each other.
     pub(super) tenant: NameId,
+    /// The tenant's name. The network of that name counts and limits its traffic, or else the default network.
+    pub(super) network: Arc<str>,
     /// Other tenants whose peers may send to his.
     pub(super) peers: Arc<[NameId]>,
     /// Whoever knows an id may send to it, registered or not.
@@ -60,6 +63,7 @@ pub(super) struct Registered {
     pub(super) tenant: Arc<Budget>,
     /// How often other nodes may be asked for whom it sends to.
     pub(super) seeks: Mutex<TokenBucket>,
+    pub(super) membership: Membership,
 }
 
 impl Registered {
@@ -84,9 +88,9 @@ impl Registered {
         }
     }
 
-    /// Whether what it sends and is sent has to be counted.
+    /// Whether what it sends and is sent is subject to a rate.
     pub(super) fn is_limited(&self) -> bool {
-        self.budget.is_limited() || self.tenant.is_limited()
+        self.budget.is_limited() || self.tenant.is_limited() || self.membership.meter.network.is_limited()
     }
 }
 
@@ -98,7 +102,21 @@ pub(super) fn spend(ends: [Option<&Registered>; 2], packets: usize, bytes: usize
     }
     let [from, to] = ends.map(|end| end.map(|end| &end.tenant));
     let to = to.filter(|to| !from.is_some_and(|from| Arc::ptr_eq(from, to)));
-    if from.into_iter().chain(to).all(is_within) { Ok(()) } else { Err(Lost::TenantRate) }
+    if from.into_iter().chain(to).all(is_within) { meter(ends, packets as u64, bytes as u64, now) } else { Err(Lost::TenantRate) }
+}
+
+/// Applies the rate of the sender's network and the node's throttle, and counts what passes both.
+fn meter(ends: [Option<&Registered>; 2], packets: u64, bytes: u64, now: Instant) -> Result<(), Lost> {
+    let [from, to] = ends.map(|end| end.map(|end| &end.membership.meter));
+    if from.is_some_and(|from| !from.network.rate.admits(bytes, now)) {
+        return Err(Lost::TenantRate);
+    }
+    if from.or(to).is_some_and(|end| !end.network.egress.admits_datagrams(packets, bytes, now)) {
+        return Err(Lost::Throttled);
+    }
+    from.inspect(|from| from.count(Direction::Sent, bytes));
+    to.inspect(|to| to.count(Direction::Received, bytes));
+    Ok(())
 }
 
 /// What is known of a peer, here or elsewhere. Its ids hold from `oldest` to `newest`; these change only with the table locked.

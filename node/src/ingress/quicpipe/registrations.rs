@@ -14,6 +14,7 @@ use causeway_proto::quicpipe::{ConnectionId, PeerKey, RegistrationId};
 use causeway_rpc::v1;
 use parking_lot::{Mutex, RwLock};
 
+use super::NAME;
 use super::peer::{Grant, IDS_AHEAD, IDS_BEHIND, Peer, Place, Registered, spend};
 use super::table::Table;
 use super::verdict::{Lost, Refusal};
@@ -21,6 +22,7 @@ use super::ways::Ways;
 use crate::limits::bucket::{Rate, TokenBucket};
 use crate::limits::buckets::Buckets;
 use crate::limits::places::network_of;
+use crate::networks::{Client, Networks};
 
 /// Until a peer has sent something it may wait so long: whoever it calls has yet to come.
 const FIRST_LIFE: Duration = Duration::from_secs(600);
@@ -33,6 +35,9 @@ const HOPS_MAX: u8 = 2;
 /// Packets for ids that this node does not know: every other node is asked. So often for one peer, and for all of one network.
 const SEEKS: Rate = Rate { per_second: 10, burst: 10 };
 const NETWORK_SEEKS: Rate = Rate { per_second: 500, burst: 500 };
+
+/// XDP flow entries that are read under one lock of the table.
+const FLOWS_AT_ONCE: usize = 256;
 
 /// Where a packet goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,11 +58,45 @@ pub(super) struct Registrations {
     most: usize,
     /// By networks ([`network_of`]).
     seeks: Buckets<IpAddr>,
+    networks: Arc<Networks>,
+    /// [`Networks::limit_changes`] when the XDP flow entries were last removed.
+    limit_changes: AtomicU64,
 }
 
 impl Registrations {
     pub(super) fn new(most: usize, now: Instant) -> Self {
-        Self { table: RwLock::default(), start: now, most, seeks: Buckets::new(NETWORK_SEEKS) }
+        Self {
+            table: RwLock::default(),
+            start: now,
+            most,
+            seeks: Buckets::new(NETWORK_SEEKS),
+            networks: Arc::default(),
+            limit_changes: AtomicU64::new(0),
+        }
+    }
+
+    /// Counts and limits traffic by these networks.
+    pub(super) fn with_networks(self, networks: Arc<Networks>) -> Self {
+        Self { limit_changes: AtomicU64::new(networks.limit_changes()), networks, ..self }
+    }
+
+    /// Adds what XDP has forwarded to the meters of its senders and receivers.
+    pub(super) fn meter_xdp(&self) {
+        let flows: Vec<ConnectionId> = self.table.read().ways.all().map(|(to, _)| *to).collect();
+        for flows in flows.chunks(FLOWS_AT_ONCE) {
+            let table = self.table.read();
+            flows.iter().for_each(|to| table.ways.meter(to));
+        }
+    }
+
+    /// Counts what XDP has forwarded as the node's egress. XDP knows no limits, so a change of them removes all flow entries; the
+    /// next datagram of each flow that is still unlimited adds its entry again.
+    pub(super) fn account_for_xdp(&self, bytes: u64) {
+        self.networks.egress().count(bytes);
+        let changes = self.networks.limit_changes();
+        if self.limit_changes.swap(changes, Ordering::Relaxed) != changes {
+            self.table.write().ways.end_all();
+        }
     }
 
     /// Lets the kernel pass on what goes by `ways`.
@@ -119,6 +158,8 @@ impl Registrations {
                 return Err(Refusal::TooMany);
             }
         }
+        let (network, client) = (self.networks.of_tenant(&grant.network), Client::other(NAME, &grant.subject, &grant.subject));
+        let membership = self.networks.join(network, client, before.is_some()).map_err(|_| Refusal::TenantFull)?;
         // Somebody who moves goes on with the ids that he had come to.
         let (oldest, newest) = known.as_ref().map_or((1, 0), |peer| peer.window());
         let window = (oldest.max(asked.first), newest.max(asked.first.saturating_add(asked.ids - 1 + IDS_AHEAD)));
@@ -130,7 +171,7 @@ impl Registrations {
         let budget = before.map_or_else(Arc::default, |before| Arc::clone(&before.budget));
         budget.set(grant.rates, now);
         let (ends_ms, seeks) = (AtomicU64::new(ends_ms), Mutex::new(TokenBucket::new(SEEKS, now)));
-        let here = Registered { id, grant, only: asked.peer, place, idle, ends_ms, budget, tenant, seeks };
+        let here = Registered { id, grant, only: asked.peer, place, idle, ends_ms, budget, tenant, seeks, membership };
         let peer = Peer::new(asked.key, asked.ids.max(IDS_BEHIND), window, Some(Arc::new(here)), self.ms(now));
         known.iter().for_each(|known| table.remove(known));
         table.ended.remove(&id);
@@ -193,8 +234,8 @@ impl Registrations {
         };
         if is_new {
             let mut table = self.table.write();
-            if let Some(way) = table.way(from, at, to) {
-                table.ways.add(from, *to, way);
+            if let Some((way, meters)) = table.way(from, at, to) {
+                table.ways.add(from, *to, way, meters);
             }
         }
     }

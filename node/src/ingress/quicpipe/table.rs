@@ -13,7 +13,7 @@ use super::budget::{Budget, Tenant};
 use super::ids::Ids;
 use super::peer::{Grant, Peer, Registered};
 use super::verdict::Refusal;
-use super::ways::{Way, Ways};
+use super::ways::{Meters, Way, Ways};
 
 /// Ended registrations remembered.
 const ENDED_MAX: usize = 100_000;
@@ -88,7 +88,7 @@ impl Table {
     }
 
     /// What the tenant of somebody who registers may send. Limits that his token names hold from now on, also if there is no room under them. The
-    /// kernel counts for nobody, so it lets go of those who have got one.
+    /// kernel enforces no limit, so it lets go of those who have got one.
     pub(super) fn tenant(&mut self, grant: &Grant, is_new: bool, now: Instant) -> Result<Arc<Budget>, Refusal> {
         let tenant = self.tenants.entry(grant.tenant).or_default();
         let was_limited = tenant.budget.is_limited();
@@ -110,11 +110,12 @@ impl Table {
     }
 
     /// The way by which the kernel may pass on what comes from `from` to our address `at`, for this id. None leads past a rate.
-    pub(super) fn way(&self, from: SocketAddr, at: IpAddr, to: &ConnectionId) -> Option<Way> {
+    pub(super) fn way(&self, from: SocketAddr, at: IpAddr, to: &ConnectionId) -> Option<(Way, Meters)> {
         let (receiver, _) = self.ids.get(to)?;
         let here = receiver.here.as_ref().filter(|here| !here.is_limited())?;
         let sender = self.sources.get(&from)?.iter().find(|sender| here.lets_in(&sender.party()))?;
-        if sender.is_limited() { None } else { self.ways.way(from, at, here.place) }
+        let way = self.ways.way(from, at, here.place).filter(|_| !sender.is_limited())?;
+        Some((way, [sender, here].map(|end| Arc::clone(&end.membership.meter))))
     }
 
     /// A peer is at another node now. What is still on its way here follows it.

@@ -26,8 +26,10 @@ pub(super) enum Lost {
     NotAllowed,
     /// More than the sender or the receiver may have.
     Rate,
-    /// More than all peers of a tenant may have.
+    /// More than all peers of a tenant, or all clients of a network, may have.
     TenantRate,
+    /// The node's egress budget is spent.
+    Throttled,
     /// It has gone through too many nodes.
     Hops,
 }

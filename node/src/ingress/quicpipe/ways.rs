@@ -3,6 +3,8 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aya::maps::{HashMap as KernelMap, MapData};
@@ -11,9 +13,25 @@ use causeway_proto::quicpipe::ConnectionId;
 use nix::time::ClockId;
 
 use super::peer::Place;
+use crate::networks::{Direction, Meter};
 
 /// `struct way` of `xdp/forward.c`.
-pub(super) type Way = [u8; 80];
+pub(super) type Way = [u8; 88];
+
+/// The offsets of its fields `used_ns` and `bytes`.
+const USED_AT: usize = 72;
+const BYTES_AT: usize = 80;
+
+/// Of a flow's sender and of its receiver.
+pub(super) type Meters = [Arc<Meter>; 2];
+
+#[derive(Debug)]
+struct Flow {
+    from: SocketAddr,
+    meters: Meters,
+    /// How many of its bytes the meters have.
+    metered: AtomicU64,
+}
 
 /// The kernel's copy, by ids.
 pub(super) type KernelWays = KernelMap<MapData, [u8; size_of::<ConnectionId>()], Way>;
@@ -37,7 +55,7 @@ struct Kernel {
 pub(super) struct Ways {
     kernel: Option<Kernel>,
     /// Who sends to an id: one at a time, or the other one's datagrams go through the node.
-    senders: HashMap<ConnectionId, SocketAddr, KeyHash>,
+    senders: HashMap<ConnectionId, Flow, KeyHash>,
     ids: HashMap<SocketAddr, Vec<ConnectionId>>,
 }
 
@@ -53,12 +71,13 @@ impl Ways {
 
     /// Ids, and who sends to them.
     pub(super) fn all(&self) -> impl Iterator<Item = (&ConnectionId, &SocketAddr)> {
-        self.senders.iter()
+        self.senders.iter().map(|(to, flow)| (to, &flow.from))
     }
 
     /// Whether the kernel could take a way from there to this id, and has none.
     pub(super) fn lacks(&self, from: SocketAddr, to: &ConnectionId) -> bool {
-        self.kernel.as_ref().is_some_and(|kernel| self.count() < kernel.most) && self.senders.get(to) != Some(&from)
+        self.kernel.as_ref().is_some_and(|kernel| self.count() < kernel.most)
+            && self.senders.get(to).is_none_or(|flow| flow.from != from)
     }
 
     /// The way of what comes from `from` to our address `at`, and leaves for `place`. None leads from IPv4 to IPv6.
@@ -75,17 +94,18 @@ impl Ways {
             ends.iter().for_each(|(_, port)| way.extend(port.to_be_bytes()));
         }
         way.extend(u64::try_from(now().as_nanos()).ok()?.to_ne_bytes());
+        way.extend(0u64.to_ne_bytes());
         way.try_into().ok()
     }
 
     /// Lets the kernel take this way.
-    pub(super) fn add(&mut self, from: SocketAddr, to: ConnectionId, way: Way) {
+    pub(super) fn add(&mut self, from: SocketAddr, to: ConnectionId, way: Way, meters: Meters) {
         self.end(&to);
         self.make_room(from);
         let Some(kernel) = &mut self.kernel else { return };
         match kernel.ways.insert(to.as_bytes(), way, 0) {
             Ok(()) => {
-                self.senders.insert(to, from);
+                self.senders.insert(to, Flow { from, meters, metered: AtomicU64::new(0) });
                 self.ids.entry(from).or_default().push(to);
             }
             Err(error) => tracing::debug!(%error, "failed to add an XDP flow entry"),
@@ -102,8 +122,7 @@ impl Ways {
 
     /// Nothing goes to this id any more.
     pub(super) fn end(&mut self, to: &ConnectionId) {
-        let Some(from) = self.senders.remove(to) else { return };
-        self.forget(to);
+        let Some(from) = self.forget(to) else { return };
         if let Some(ids) = self.ids.get_mut(&from) {
             ids.retain(|id| id != to);
             if ids.is_empty() {
@@ -115,15 +134,39 @@ impl Ways {
     /// Nobody sends from there any more.
     pub(super) fn end_from(&mut self, from: &SocketAddr) {
         for to in self.ids.remove(from).unwrap_or_default() {
-            self.senders.remove(&to);
             self.forget(&to);
         }
     }
 
-    fn forget(&mut self, to: &ConnectionId) {
+    pub(super) fn end_all(&mut self) {
+        for to in std::mem::take(&mut self.ids).into_values().flatten() {
+            self.forget(&to);
+        }
+    }
+
+    /// Removes a flow after metering the rest of its bytes, and returns its sender.
+    fn forget(&mut self, to: &ConnectionId) -> Option<SocketAddr> {
+        self.meter(to);
+        let flow = self.senders.remove(to)?;
         if let Some(Err(error)) = self.kernel.as_mut().map(|kernel| kernel.ways.remove(to.as_bytes())) {
             tracing::warn!(%error, "failed to remove an XDP flow entry");
         }
+        Some(flow.from)
+    }
+
+    /// Adds what the kernel has forwarded to this id to the meters of both ends.
+    pub(super) fn meter(&self, to: &ConnectionId) {
+        let Some(Flow { meters: [sender, receiver], metered, .. }) = self.senders.get(to) else { return };
+        let Some(total) = self.field(to, BYTES_AT) else { return };
+        let new = total.saturating_sub(metered.fetch_max(total, Ordering::Relaxed));
+        sender.count(Direction::Sent, new);
+        receiver.count(Direction::Received, new);
+    }
+
+    /// The `u64` at `offset` in the kernel's entry.
+    fn field(&self, to: &ConnectionId, offset: usize) -> Option<u64> {
+        let way = self.kernel.as_ref()?.ways.get(to.as_bytes(), 0).ok()?;
+        way[offset..].first_chunk().map(|bytes| u64::from_ne_bytes(*bytes))
     }
 
     /// For how long the kernel has passed on nothing from there; `None` if it would not.
@@ -132,14 +175,18 @@ impl Ways {
     }
 
     fn silence_of(&self, to: &ConnectionId) -> Option<Duration> {
-        let way = self.kernel.as_ref()?.ways.get(to.as_bytes(), 0).ok()?;
-        let (_, used) = way.split_last_chunk()?;
-        Some(now().saturating_sub(Duration::from_nanos(u64::from_ne_bytes(*used))))
+        Some(now().saturating_sub(Duration::from_nanos(self.field(to, USED_AT)?)))
     }
 }
 
 #[cfg(test)]
 impl Ways {
+    /// As [`Self::add`], with meters that nobody reads.
+    pub(super) fn add_unmetered(&mut self, from: SocketAddr, to: ConnectionId, way: Way) {
+        let membership = crate::networks::Networks::default().exempt(crate::networks::Client::other(super::NAME, "", ""));
+        self.add(from, to, way, [Arc::clone(&membership.meter), Arc::clone(&membership.meter)]);
+    }
+
     pub(super) fn count_in_kernel(&self) -> usize {
         self.kernel.as_ref().map_or(0, |kernel| kernel.ways.keys().count())
     }

@@ -70,6 +70,7 @@ impl Door for TurboDoor {
             packet: node.packet.clone(),
             tasks: node.tasks.clone(),
             fleet: node.fleet(),
+            networks: Arc::clone(&node.networks),
         });
         // Asks for it, so that it is allowed before the first session comes.
         if let Err(why) = node.claims.may_claim(KeySpace::Session) {

@@ -13,10 +13,12 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, simple
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::NAME;
 use super::config::{Dialect, ECHO, Live};
 use super::metrics::Outcome;
 use super::sessions::Sessions;
 use crate::lifecycle::descriptors::Descriptor;
+use crate::networks::{Client, Metered};
 use crate::transport::Transport;
 
 /// How long a stream may take to name its service: it may lie behind others.
@@ -52,7 +54,7 @@ impl Service {
     }
 
     /// The service sees a reset unless both directions end in order.
-    async fn forward(self, channel: Channel<Stream>) -> io::Result<()> {
+    async fn forward(self, channel: Channel<Metered<Stream>>) -> io::Result<()> {
         match self {
             Self::Echo => {
                 let (from, to) = simplex(ECHO_LEN);
@@ -70,13 +72,19 @@ impl Sessions {
         metrics.streams.inc();
         let served = match self.dialect {
             Dialect::Causeway => self.serve_by_name(stream, &hello).await,
-            Dialect::Stock => self.serve_stock(stream).await,
+            Dialect::Stock => self.serve_stock(self.metered(stream, &hello)).await,
         };
         metrics.streams.dec();
         if let Err(outcome) = served {
             tracing::debug!(remote = %hello.remote, ?outcome, "turbo stream refused");
             metrics.stream(outcome);
         }
+    }
+
+    /// Streams to services count for the default network. Tunnelled DERP counts as DERP.
+    fn metered(&self, stream: Stream, hello: &Hello) -> Metered<Stream> {
+        let id = hello.client.map_or_else(|| hello.remote.ip().to_canonical().to_string(), |client| client.to_string());
+        Metered::new(stream, self.networks.meter(Arc::clone(self.networks.default_network()), Client::other(NAME, &id, "")))
     }
 
     async fn serve_by_name(&self, mut stream: Stream, hello: &Hello) -> Result<(), Outcome> {
@@ -96,6 +104,7 @@ impl Sessions {
             }
         };
         self.answer(&mut stream, Answer::Joined).await?;
+        let stream = self.metered(stream, hello);
         let channel = if is_checked { Channel::Checked(stream) } else { Channel::Plain(stream) };
         tokio::select! {
             forwarded = service.forward(channel) => if let Err(error) = forwarded {
@@ -132,7 +141,7 @@ impl Sessions {
         Ok(())
     }
 
-    async fn serve_stock(&self, stream: Stream) -> Result<(), Outcome> {
+    async fn serve_stock(&self, stream: Metered<Stream>) -> Result<(), Outcome> {
         let live = self.live();
         let name = live.services.keys().next().ok_or(Outcome::Unknown)?;
         let service = self.connect(name, None).await.map_err(|(_, outcome)| outcome)?;
@@ -159,7 +168,7 @@ async fn read_name(stream: &mut Stream) -> io::Result<String> {
 }
 
 /// Older clients take one end of a stream for both, so the service's end is the end, as with stock servers.
-pub(super) async fn join_stock(stream: Stream, service: impl AsyncRead + AsyncWrite) -> io::Result<()> {
+pub(super) async fn join_stock(stream: impl AsyncRead + AsyncWrite, service: impl AsyncRead + AsyncWrite) -> io::Result<()> {
     let ((mut from_client, mut to_client), (mut from_service, mut to_service)) = (split(stream), split(service));
     let to_service = async {
         copy(&mut from_client, &mut to_service).await?;

@@ -26,6 +26,7 @@ use crate::ingress::derp::frontend::Frontend;
 use crate::lifecycle::tasks::Tasks;
 use crate::limits::places::{Place, Places, source_of};
 use crate::listener::gate::Gate;
+use crate::networks::Networks;
 use crate::protocol::claims::Fleet;
 use crate::protocol::contract::DrainPlan;
 
@@ -53,6 +54,7 @@ pub(super) struct SessionsParts {
     pub(super) packet: Handle,
     pub(super) tasks: Tasks,
     pub(super) fleet: Fleet,
+    pub(super) networks: Arc<Networks>,
 }
 
 /// Whose sessions are counted together.
@@ -87,6 +89,7 @@ pub(super) struct Sessions {
     pub(super) packet: Handle,
     pub(super) tasks: Tasks,
     pub(super) fleet: Fleet,
+    pub(super) networks: Arc<Networks>,
     /// Other nodes have told of sessions.
     pub(super) news: Notify,
     /// What other nodes have now.
@@ -109,7 +112,7 @@ impl std::fmt::Debug for Sessions {
 
 impl Sessions {
     pub(super) fn new(parts: SessionsParts) -> Arc<Self> {
-        let SessionsParts { dialect, live, buffer_bytes_total, derp, accepting, packet, tasks, fleet } = parts;
+        let SessionsParts { dialect, live, buffer_bytes_total, derp, accepting, packet, tasks, fleet, networks } = parts;
         Arc::new(Self {
             table: Mutex::default(),
             places: Places::default(),
@@ -122,6 +125,7 @@ impl Sessions {
             packet,
             tasks,
             fleet,
+            networks,
             news: Notify::new(),
             away: Mutex::default(),
             running: TaskTracker::new(),

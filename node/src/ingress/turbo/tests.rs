@@ -80,6 +80,7 @@ impl Open {
             packet: Handle::current(),
             tasks: tasks.clone(),
             fleet,
+            networks: Arc::default(),
         });
         tasks.spawn_on(&Handle::current(), Arc::clone(&sessions).follow());
         Self { sessions, gate: ConnectionGate::new(connections()), accepting, tasks }

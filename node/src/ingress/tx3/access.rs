@@ -1,10 +1,11 @@
 //! Who may register at the relay. Access that is withdrawn also ends the registration and its streams.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::time::Duration;
 
 use causeway_client::tx3::{Admitted, CertDigest};
 use causeway_control::{TunnelSettings, TunnelWatch};
+use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_proto::tunnel::ticket::{SECRET_LEN, secret_hash};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -43,7 +44,8 @@ enum Invitations {
     /// The node does not have the state of a fleet yet.
     Unknown,
     Disabled,
-    Enabled(HashSet<[u8; 32]>),
+    /// Their names, by the hash of their secret.
+    Enabled(HashMap<[u8; 32], String>),
 }
 
 #[derive(Debug)]
@@ -59,7 +61,7 @@ impl Policy {
             (Grant::Anonymous { on_derp_port: true }, _) if !self.is_anonymous_on_derp_port() => Err(Refused::NoCredential),
             (Grant::Anonymous { .. }, _) if !self.allow.has(target) => Err(Refused::NotAllowed),
             (Grant::Anonymous { .. } | Grant::Token(_), _) => Ok(()),
-            (Grant::Invitation(hash), Invitations::Enabled(valid)) if valid.contains(&hash) => Ok(()),
+            (Grant::Invitation(hash), Invitations::Enabled(valid)) if valid.contains_key(&hash) => Ok(()),
             (Grant::Invitation(_), Invitations::Unknown) => Err(Refused::Ending),
             (Grant::Invitation(_), _) => Err(Refused::Credential),
         }
@@ -98,7 +100,8 @@ impl Access {
     }
 
     pub(super) fn set_tunnels(&self, TunnelSettings { enabled, invitations }: TunnelSettings) {
-        let new = if enabled { Invitations::Enabled(invitations.into_values().collect()) } else { Invitations::Disabled };
+        let by_hash = invitations.into_iter().map(|(name, hash)| (hash, name));
+        let new = if enabled { Invitations::Enabled(by_hash.collect()) } else { Invitations::Disabled };
         self.0.send_if_modified(|policy| std::mem::replace(&mut policy.invitations, new) != policy.invitations);
     }
 
@@ -134,6 +137,22 @@ impl Access {
         policy.check(target, grant).map(|()| grant)
     }
 
+    /// The network and the user that the traffic of a registration counts for.
+    pub(super) fn holder(&self, grant: Grant, credential: Option<&[u8]>) -> (String, String) {
+        let policy = self.0.borrow();
+        let holder = match (grant, &policy.invitations) {
+            (Grant::Invitation(hash), Invitations::Enabled(names)) => {
+                names.get(&hash).map(|name| invitation_holder(name)).map(|(network, user)| (network.to_owned(), user.to_owned()))
+            }
+            (Grant::Token(_), _) => {
+                let token = credential.and_then(|token| str::from_utf8(token).ok());
+                policy.settings.tokens.as_ref().zip(token).and_then(|(keys, token)| keys.holder(token))
+            }
+            _ => None,
+        };
+        holder.unwrap_or_else(|| (DEFAULT_NETWORK.to_owned(), String::new()))
+    }
+
     /// Waits until `grant` is no longer valid.
     pub(super) async fn withdrawn(&self, target: &CertDigest, grant: Grant) {
         match grant {
@@ -146,6 +165,11 @@ impl Access {
         // The sender is `self`, so this cannot fail.
         drop(self.0.subscribe().wait_for(condition).await);
     }
+}
+
+/// The network and the user of the invitation called `NETWORK/USER` or `USER`.
+pub(crate) fn invitation_holder(name: &str) -> (&str, &str) {
+    name.split_once('/').unwrap_or((DEFAULT_NETWORK, name))
 }
 
 /// The warning for a tx3 listener with this allow list, if it is open although DERP is not.

@@ -87,6 +87,7 @@ impl Door for Tx3Door {
             access,
             ephemeral: Served::new(&Identity::generate()?)?,
             fleet: node.fleet(),
+            networks: Arc::clone(&node.networks),
         });
         attach(&relay, node)?;
         let (published, dialect) = (node.published.clone(), section.dialect);

@@ -33,6 +33,8 @@ pub(super) enum Refused {
     Credential,
     /// The target has none, and needs one.
     NoCredential,
+    /// The target's network has as many connections as it may.
+    NetworkFull,
     /// A rule of the relay.
     Rule(Refusal),
     /// The target does not take what it is told.
@@ -68,6 +70,7 @@ impl Refused {
             Self::Rule(Refusal::WaitingForTarget) => "waiting_for_target",
             Self::Rule(Refusal::WaitingOfSource) => "waiting_of_source",
             Self::Rule(Refusal::Splices) => "splices",
+            Self::NetworkFull => "network_full",
             Self::Deaf => "deaf_target",
             Self::Unreachable => "node_unreachable",
             Self::Elsewhere => "elsewhere",

@@ -11,7 +11,7 @@
 //! | `identities` | the relay's certificates |
 //! | `fleet` | targets and callers at other nodes |
 //! | `control`, `mailbox` | one target's control stream, and what it is to say |
-//! | `splice`, `pipe`, `pace` | two connections joined, by the kernel where it can, and how fast |
+//! | `splice`, `pipe` | two connections joined, by the kernel where it can, and how fast |
 //! | `metrics` | what is counted |
 
 mod access;
@@ -23,7 +23,6 @@ mod fleet;
 mod identities;
 mod mailbox;
 mod metrics;
-mod pace;
 mod pipe;
 mod relay;
 mod rules;
@@ -33,6 +32,7 @@ mod splice;
 mod tests;
 
 pub use access::AccessSettings;
+pub(crate) use access::invitation_holder;
 pub use admin::Tx3Admin;
 pub use door::{Tx3Door, Tx3Settings};
 

@@ -23,13 +23,14 @@ use super::config::Live;
 use super::fleet::{HandoverError, answer, hand_over, key};
 use super::mailbox::{Farewell, MailboxSender};
 use super::metrics::{Refused, Tx3Metrics, Waited};
-use super::pace::Pace;
 use super::rules::{Refusal, Rules};
 use super::served::Served;
 use super::splice::{Flow, Leg, Parted, splice};
 use crate::lifecycle::tasks::Tasks;
 use crate::limits::connections::{ConnectionLimits, Permit};
+use crate::limits::shared_rate::SharedRate;
 use crate::listener::acceptor::Acceptor;
+use crate::networks::{Meter, Networks};
 use crate::protocol::claims::Fleet;
 use crate::protocol::contract::DrainPlan;
 use crate::transport::Transport;
@@ -55,6 +56,7 @@ pub(super) struct RelayParts {
     pub(super) ephemeral: Served,
     /// The way to other nodes.
     pub(super) fleet: Fleet,
+    pub(super) networks: Arc<Networks>,
 }
 
 /// A client's connection.
@@ -71,6 +73,7 @@ pub(super) struct Connection {
 struct Target {
     mailbox: MailboxSender,
     grant: Grant,
+    meter: Arc<Meter>,
 }
 
 /// A caller that waits. He is not read from: what he has sent stays in the kernel.
@@ -127,6 +130,7 @@ pub(super) struct Relay {
     metrics: Tx3Metrics,
     tasks: Tasks,
     fleet: Fleet,
+    networks: Arc<Networks>,
     /// Counts control streams.
     controls: TaskTracker,
     /// Counts the streams that a drain waits for.
@@ -144,7 +148,7 @@ impl std::fmt::Debug for Relay {
 impl Relay {
     /// A relay that has only its ephemeral certificate so far.
     pub(super) fn new(parts: RelayParts) -> Arc<Self> {
-        let RelayParts { dialect, acceptor, live, access, ephemeral, fleet } = parts;
+        let RelayParts { dialect, acceptor, live, access, ephemeral, fleet, networks } = parts;
         let tasks = acceptor.tasks.clone();
         Arc::new(Self {
             dialect,
@@ -160,6 +164,7 @@ impl Relay {
             cuts: ArcSwap::new(Cuts::new(&tasks)),
             tasks,
             fleet,
+            networks,
             controls: TaskTracker::new(),
             splices: TaskTracker::new(),
         })
@@ -262,20 +267,23 @@ impl Relay {
         target.permit.authenticate().map_err(Refused::Limit)?;
         let mut rules = self.rules.lock();
         let claimed = rules.claim(token, Instant::now().into_std());
-        let grant = claimed.as_ref().ok().and_then(|claimed| Some(rules.told(&claimed.target)?.grant));
+        let registered = claimed.as_ref().ok().and_then(|claimed| rules.told(&claimed.target));
+        let registered = registered.map(|target| (target.grant, Arc::clone(&target.meter)));
         self.count(&rules);
         drop(rules);
         let claimed = claimed.map_err(Refused::Rule)?;
         let joined = Joined::new(self, claimed.target);
-        let grant = grant.ok_or(Refused::Rule(Refusal::Unknown))?;
+        let (grant, meter) = registered.ok_or(Refused::Rule(Refusal::Unknown))?;
         self.metrics.waited(Waited::Joined);
         let (live, now) = (self.live.load_full(), Instant::now().into_std());
         claimed.pace.set(live.target_bytes_per_second, now);
         let flow = Flow {
-            own: Pace::new(live.splice_bytes_per_second, now),
+            own: SharedRate::new(live.splice_bytes_per_second, now),
             target: claimed.pace,
             idle: live.idle,
             written: self.metrics.bytes(),
+            meter: Some(meter),
+            egress: None,
         };
         let ((drained, counted), kicked, caller) = (self.drain_handles(&target), claimed.cut, claimed.caller);
         self.tasks.spawn_on(&self.acceptor.packet, async move {
@@ -299,9 +307,10 @@ impl Relay {
     /// Passes bytes on between a caller here and the node that has his target: there they are counted, and keep their pace.
     fn pass_on(&self, stream: PeerStream, caller: Connection) {
         let ((drained, counted), Connection { io, permit, .. }) = (self.drain_handles(&caller), caller);
+        let flow = Flow { egress: Some(Arc::clone(self.networks.egress())), ..Flow::default() };
         self.tasks.spawn_on(&self.acceptor.packet, async move {
             let _until_over = (counted, permit);
-            drained.run_until_cancelled(splice(Leg::Layered(Box::new(stream)), io.into(), &Flow::default())).await;
+            drained.run_until_cancelled(splice(Leg::Layered(Box::new(stream)), io.into(), &flow)).await;
         });
     }
 

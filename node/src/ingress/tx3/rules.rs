@@ -12,8 +12,8 @@ use causeway_proto::tx3::opening::OPENING_LEN;
 use causeway_proto::tx3::{CertDigest, Notice, Opening, Token};
 use tokio_util::sync::CancellationToken;
 
-use super::pace::Pace;
 use crate::limits::places::source_of;
+use crate::limits::shared_rate::SharedRate;
 
 /// Numbers of the rules; each is an option of `[tx3]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +64,7 @@ pub(super) struct Claimed<C> {
     pub(super) target: CertDigest,
     pub(super) caller: C,
     /// What all streams of the target share.
-    pub(super) pace: Arc<Pace>,
+    pub(super) pace: Arc<SharedRate>,
     /// Ends them all.
     pub(super) cut: CancellationToken,
 }
@@ -82,7 +82,7 @@ struct Target<T> {
     registered: Option<Registered<T>>,
     waiting: BTreeSet<Token>,
     splices: usize,
-    pace: Arc<Pace>,
+    pace: Arc<SharedRate>,
     cut: CancellationToken,
 }
 

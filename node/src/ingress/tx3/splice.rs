@@ -13,8 +13,9 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::either::Either;
 
-use super::pace::Pace;
 use super::pipe::pass;
+use crate::limits::shared_rate::SharedRate;
+use crate::networks::{Direction, Egress, Meter};
 use crate::transport::Transport;
 
 /// Bytes that are on the way in one direction, beside what the kernel holds. Nothing more is read until they are written.
@@ -27,13 +28,29 @@ const SMALL_BUFFER_LEN: usize = 1024;
 #[derive(Debug, Default)]
 pub(super) struct Flow {
     /// Of this stream alone.
-    pub(super) own: Pace,
+    pub(super) own: SharedRate,
     /// Of all streams of its target.
-    pub(super) target: Arc<Pace>,
+    pub(super) target: Arc<SharedRate>,
     /// It ends when nothing moves for so long; zero: never.
     pub(super) idle: Duration,
     /// Bytes written to the target, and to the caller.
     pub(super) written: [Counter; 2],
+    /// Of the target, if that is registered here.
+    pub(super) meter: Option<Arc<Meter>>,
+    /// Counts the bytes if there is no meter.
+    pub(super) egress: Option<Arc<Egress>>,
+}
+
+impl Flow {
+    /// Counts bytes that the target has sent or received, and returns how long the stream must pause.
+    fn spend(&self, direction: Direction, bytes: u64, now: std::time::Instant) -> Duration {
+        self.written[usize::from(direction == Direction::Sent)].inc_by(bytes);
+        let by_node = match (&self.meter, &self.egress) {
+            (Some(meter), _) => meter.spend(direction, bytes, now),
+            (None, egress) => egress.as_ref().map(|egress| egress.spend(bytes, now)).unwrap_or_default(),
+        };
+        by_node.max(self.own.spend(bytes, now)).max(self.target.spend(bytes, now))
+    }
 }
 
 /// How a stream ended; each is a value of a metric's label.
@@ -130,11 +147,10 @@ where
     W2: AsyncWrite + End,
 {
     let moved = Moved::new();
-    let [to_target, to_caller] = &flow.written;
     let both = async {
         tokio::try_join!(
-            one_way(caller.0, target.1, flow, &moved, to_target),
-            one_way(target.0, caller.1, flow, &moved, to_caller)
+            one_way(caller.0, target.1, flow, &moved, Direction::Received),
+            one_way(target.0, caller.1, flow, &moved, Direction::Sent)
         )
     };
     tokio::select! {
@@ -144,7 +160,7 @@ where
 }
 
 /// One direction to its end. What is little is copied; the kernel moves the rest by itself, where both ends are its own.
-async fn one_way<R, W>(mut from: R, mut to: W, flow: &Flow, moved: &Moved, written: &Counter) -> io::Result<()>
+async fn one_way<R, W>(mut from: R, mut to: W, flow: &Flow, moved: &Moved, direction: Direction) -> io::Result<()>
 where
     R: AsyncRead + End,
     W: AsyncWrite + End,
@@ -175,9 +191,7 @@ where
         }
         is_much = len >= SMALL_BUFFER_LEN;
         moved.now();
-        written.inc_by(len as u64);
-        let now = Instant::now().into_std();
-        let pause = flow.own.spend(len as u64, now).max(flow.target.spend(len as u64, now));
+        let pause = flow.spend(direction, len as u64, Instant::now().into_std());
         if !pause.is_zero() {
             sleep(pause).await;
         }
@@ -225,7 +239,7 @@ mod tests {
 
     fn flow(own: u64, target: u64, idle: Duration) -> Flow {
         let now = Instant::now().into_std();
-        Flow { own: Pace::new(own, now), target: Arc::new(Pace::new(target, now)), idle, written: Default::default() }
+        Flow { own: SharedRate::new(own, now), target: Arc::new(SharedRate::new(target, now)), idle, ..Flow::default() }
     }
 
     /// Both ends of a connection.

@@ -63,7 +63,8 @@ impl Open {
         let acceptor =
             Acceptor::new("tx3", ConnectionGate::new(connections), [&Handle::current(); 2], &tasks, &IngressMetrics::default());
         let ephemeral = Served::new(&self::identity()).expect("a certificate");
-        let parts = RelayParts { dialect, acceptor, live, access: AccessSettings::default(), ephemeral, fleet };
+        let parts =
+            RelayParts { dialect, acceptor, live, access: AccessSettings::default(), ephemeral, fleet, networks: Arc::default() };
         let relay = Relay::new(parts);
         relay.serve_as(vec![Served::new(&identity).expect("a certificate")]);
         let listener = Listener::bind("tx3.listen", (Ipv4Addr::LOCALHOST, 0).into()).expect("a free port");

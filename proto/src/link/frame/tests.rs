@@ -98,7 +98,7 @@ fn lengths_are_judged_one_byte_around_each_limit() {
     ];
     let header = |frame_type: LinkFrameType, len: usize| {
         let mut out = BytesMut::new();
-        put_header(frame_type, len, &mut out);
+        put_header(frame_type as u8, len, &mut out);
         LinkDecoder::new().decode(&mut out)
     };
     for (frame_type, len) in fixed {
@@ -199,4 +199,26 @@ fn hostile_bytes() -> impl Strategy<Value = Vec<u8>> {
         bytes
     });
     prop_oneof![vec(any::<u8>(), 0..400), changed]
+}
+
+proptest! {
+    #[test]
+    fn a_packet_keeps_its_network_in_a_frame_that_older_nodes_skip(id in 1..=u32::MAX) {
+        let Packet { src, dst, payload, route, .. } = sample();
+        let payload = Payload::new(payload).in_network(NetworkId(id));
+        let sent = RoutedPacket { packet: ClientPacket { src, dst, payload }, route: route.unwrap() };
+        let mut bytes = BytesMut::new();
+        encode_packet(&sent, &mut bytes);
+        prop_assert_eq!((bytes[4], bytes.len()), (7, to_bytes(&LinkFrame::Packet(sample())).len()));
+        prop_assert_eq!(LinkDecoder::new().receive(&mut bytes), Ok(Some(Received::Packet(sent))));
+    }
+
+    #[test]
+    fn not_here_reads_back_however_it_is_split(src: [u8; 32], dst: [u8; 32], cut in 0..69usize) {
+        let frame = ControlFrame::NotHere { src: NodePublic::from_bytes(src), dst: NodePublic::from_bytes(dst) };
+        let mut bytes = BytesMut::new();
+        encode_control(&frame, &mut bytes);
+        let (frames, rest, error) = decode_pieces(&bytes, &[cut], |buf| LinkDecoder::new().receive(buf));
+        prop_assert_eq!((frames, rest.len(), error), (vec![Received::Control(frame)], 0, None));
+    }
 }

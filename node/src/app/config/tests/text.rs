@@ -67,11 +67,12 @@ fn a_bad_override_names_itself() {
 
 #[test]
 fn the_printed_configuration_parses_back_and_hides_credentials() {
-    let text = "name = 'x'\n[otlp]\nendpoint = 'http://user:secret@host:4317/v1'\n\
-                [admission]\nverify_url = 'https://host/verify?token=secret'\n";
+    let text = "name = 'x'\n[otlp]\nendpoint = 'http://user:hunter2@host:4317/v1'\n\
+                [admission]\nverify_url = 'https://host/verify?token=hunter2'\n\
+                networks = [{ name = 'acme', verify_url = 'https://acme/verify?token=hunter2' }]\n";
     let config = parse(text, &["region.id=7"]).expect("valid");
     let printed = config.to_string();
-    assert!(!printed.contains("secret") && printed.contains("redacted@host:4317/v1"), "{printed}");
+    assert!(!printed.contains("hunter2") && printed.contains("redacted@host:4317/v1"), "{printed}");
     assert!(printed.contains("https://host/verify?redacted"), "{printed}");
     let mut back = parse(&printed, &[]).expect("printed form is valid");
     back.otlp = config.otlp.clone();

@@ -12,6 +12,7 @@ fn grant(subject: &str, now: Instant) -> Grant {
     Grant {
         subject: subject.into(),
         tenant: NameId::of("t"),
+        network: "t".into(),
         peers: Arc::new([]),
         until: now + DAY,
         registrations: 100,
@@ -312,11 +313,11 @@ fn ways_that_nothing_goes_make_room() {
     let fresh = ways.way(from, OURS, at(2)).expect("one family");
     let mut old = fresh;
     // Before the machine has started.
-    old[72..].copy_from_slice(&0u64.to_ne_bytes());
-    (1..=7).for_each(|counter| ways.add(from, key.id(counter), old));
-    ways.add(from, key.id(8), fresh);
+    old[72..80].copy_from_slice(&0u64.to_ne_bytes());
+    (1..=7).for_each(|counter| ways.add_unmetered(from, key.id(counter), old));
+    ways.add_unmetered(from, key.id(8), fresh);
     assert_eq!(ways.count(), 8);
-    ways.add(from, key.id(9), fresh);
+    ways.add_unmetered(from, key.id(9), fresh);
     assert_eq!((ways.count(), ways.count_in_kernel()), (2, 2));
     assert!(ways.silence(&from).is_some_and(|silence| silence < IDLE) && ways.silence(&at(2).address).is_none());
 }

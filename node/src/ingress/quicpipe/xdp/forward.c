@@ -32,6 +32,8 @@ struct ends {
 struct way {
 	struct ends in, out;
 	__u64 used_ns;
+	// UDP payload that was forwarded, for usage records.
+	__u64 bytes;
 };
 
 // How a datagram leaves that goes by an interface: VLANs are interfaces of their own, on top of another one.
@@ -231,6 +233,7 @@ int forward(struct xdp_md *ctx)
 	__builtin_memcpy(ethernet->h_source, next.smac, ETH_ALEN);
 
 	way->used_ns = bpf_ktime_get_ns();
+	__sync_fetch_and_add(&way->bytes, len - sizeof(*udp));
 	count(FORWARDED, 1);
 	count(FORWARDED_BYTES, len - sizeof(*udp));
 	return exit->interface == ctx->ingress_ifindex ? XDP_TX : bpf_redirect(exit->interface, 0);

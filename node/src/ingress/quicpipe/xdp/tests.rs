@@ -128,7 +128,7 @@ impl Site {
     fn way(&mut self, from: &str, at: &str, to: &str) {
         let [from, at, to] = [from, at, to].map(|address| address.parse::<SocketAddr>().expect("an address"));
         let way = self.ways.way(from, at.ip(), Place { address: to, ours: Some(at.ip()) }).expect("one family");
-        self.ways.add(from, ConnectionId::from_bytes(ID), way);
+        self.ways.add_unmetered(from, ConnectionId::from_bytes(ID), way);
     }
 
     /// Frames that go by `out` leave by interface `by` (0: itself) in this VLAN.

@@ -20,6 +20,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use zeroize::Zeroizing;
 
+use super::super::NAME;
 use super::super::access::Grant;
 use super::super::control::{Control, refuse};
 use super::super::fleet::key;
@@ -28,6 +29,7 @@ use super::super::metrics::{Refused, Waited};
 use super::super::rules::Refusal;
 use super::{Connection, Relay, Target};
 use crate::limits::connections::Permit;
+use crate::networks::{Client, Membership};
 use crate::transport::Transport;
 
 /// TCP keepalive of a control stream. These are the values of upstream programs.
@@ -60,9 +62,10 @@ impl Relay {
             tracing::debug!(%remote, %error, "TLS handshake of a tx3 target failed");
             Refused::TlsFailed
         })?;
-        let grant = self.access.grant(&target, credential.as_ref().map(|credential| &credential[..]), on_derp_port);
+        let shown = credential.as_ref().map(|credential| &credential[..]);
+        let grant = self.access.grant(&target, shown, on_derp_port).map(|grant| (grant, self.access.holder(grant, shown)));
         drop(credential);
-        match grant.and_then(|grant| self.register(target, grant, remote, &mut permit)) {
+        match grant.and_then(|(grant, holder)| self.register(target, grant, holder, remote, &mut permit)) {
             Ok((mut registered, missed, receiver)) => {
                 tracing::debug!(%target, %remote, ?dialect, "tx3 target registered");
                 let end = tokio::select! {
@@ -104,6 +107,7 @@ impl Relay {
         self: &Arc<Self>,
         target: CertDigest,
         grant: Grant,
+        (network, user): (String, String),
         remote: SocketAddr,
         permit: &mut Permit,
     ) -> Result<(Registered, Vec<Notice>, MailboxReceiver), Refused> {
@@ -113,9 +117,13 @@ impl Relay {
         if self.controls.is_closed() {
             return Err(Refused::Ending);
         }
+        let (client, is_registered) = (Client::other(NAME, &target.to_string(), &user), rules.told(&target).is_some());
+        let membership =
+            self.networks.join(self.networks.of_tenant(&network), client, is_registered).map_err(|_| Refused::NetworkFull)?;
         // The limit per source protects against strangers; an office of invited users shares one address.
         let source = matches!(grant, Grant::Anonymous { .. }).then_some(remote.ip());
-        let registration = rules.register(target, source, Target { mailbox: mailbox.clone(), grant }).map_err(Refused::Rule)?;
+        let registered = Target { mailbox: mailbox.clone(), grant, meter: Arc::clone(&membership.meter) };
+        let registration = rules.register(target, source, registered).map_err(Refused::Rule)?;
         // Under the lock, so that the newest registration has the newest claim.
         let claim = self.fleet.claim(key(&target));
         self.count(&rules);
@@ -125,7 +133,11 @@ impl Relay {
             before.mailbox.close(Farewell::Replaced);
         }
         let (relay, generation, _counted) = (Arc::clone(self), registration.generation, self.controls.token());
-        Ok((Registered { relay, target, grant, mailbox, generation, claim, _counted }, registration.missed, receiver))
+        Ok((
+            Registered { relay, target, grant, mailbox, generation, claim, _counted, _membership: membership },
+            registration.missed,
+            receiver,
+        ))
     }
 }
 
@@ -150,6 +162,7 @@ struct Registered {
     /// By which other nodes know of it.
     claim: Option<Rank>,
     _counted: TaskTrackerToken,
+    _membership: Membership,
 }
 
 impl Registered {

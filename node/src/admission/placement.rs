@@ -1,0 +1,95 @@
+//! Assigns a client to the first network that admits it, without letting one network's outage hold up the clients of the others.
+//!
+//! Networks are asked in order, so a source normally learns only the keys that no earlier network admits. One that is slow is
+//! overtaken. If it admits the client later, `watch` disconnects the client, which then logs in to the right network.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use causeway_proto::network::NetworkId;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::time::timeout;
+
+use super::rules::{NetworkRules, Occasion};
+use super::{Applicant, Decision, Denial};
+
+/// How long a network has to itself before the next one is asked as well.
+const HEAD_START: Duration = Duration::from_millis(100);
+
+/// What the networks have answered so far.
+struct Answers<'a> {
+    networks: &'a [Arc<NetworkRules>],
+    /// The position of the network that the client was last assigned to.
+    previous: Option<usize>,
+    /// Of those that were asked. `None`: no answer yet.
+    decisions: Vec<Option<Decision>>,
+}
+
+impl Answers<'_> {
+    fn first_approval(&self) -> Option<usize> {
+        self.decisions.iter().position(|decision| *decision == Some(Decision::Allow))
+    }
+
+    /// The network to assign the client to, once there is no reason to wait for an earlier one.
+    fn winner(&self) -> Option<usize> {
+        let winner = self.first_approval()?;
+        let is_known_there = self.networks[winner].identifies_clients || self.previous == Some(winner);
+        (is_known_there || self.decisions[..winner].iter().all(Option::is_some)).then_some(winner)
+    }
+
+    /// An outage if there was one, because that network might have admitted the client.
+    fn denial(&self) -> Denial {
+        let denials = self.decisions.iter().filter_map(|decision| match decision {
+            Some(Decision::Deny(denial)) => Some(*denial),
+            _ => None,
+        });
+        denials.max_by_key(|denial| denial.is_outage()).unwrap_or(Denial::NotListed)
+    }
+}
+
+/// `previous` is the network that the client was last assigned to.
+pub(super) async fn place(
+    networks: &[Arc<NetworkRules>],
+    applicant: Applicant,
+    app_name: &str,
+    previous: Option<NetworkId>,
+) -> Result<NetworkId, Denial> {
+    let previous = networks.iter().position(|network| Some(network.id) == previous);
+    let (mut answers, mut pending) = (Answers { networks, previous, decisions: Vec::new() }, FuturesUnordered::new());
+    for (index, network) in networks.iter().enumerate() {
+        answers.decisions.push(None);
+        let occasion = if previous > Some(index) { Occasion::Recheck } else { Occasion::Login };
+        pending.push(async move { (index, network.judge(applicant, app_name, occasion).await) });
+        let answered = async {
+            while answers.decisions[index].is_none()
+                && answers.winner().is_none()
+                && let Some((index, decision)) = pending.next().await
+            {
+                answers.decisions[index] = Some(decision);
+            }
+        };
+        match previous {
+            // Its own network is never overtaken: during an outage it has the old approval.
+            Some(previous) if previous == index => answered.await,
+            // Only a cached answer is taken.
+            Some(previous) if previous > index => drop(timeout(Duration::ZERO, answered).await),
+            _ => drop(timeout(HEAD_START, answered).await),
+        }
+        if answers.first_approval().is_some() {
+            break;
+        }
+    }
+    while answers.winner().is_none()
+        && let Some((index, decision)) = pending.next().await
+    {
+        answers.decisions[index] = Some(decision);
+    }
+    let winner = answers.winner().ok_or_else(|| answers.denial())?;
+    for (network, decision) in networks.iter().zip(&answers.decisions[..winner]) {
+        if !decision.is_some_and(Decision::is_refusal) {
+            network.note_undecided(applicant.key);
+        }
+    }
+    Ok(networks[winner].id)
+}

@@ -1,0 +1,60 @@
+//! The names that one source has for client keys.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use causeway_proto::key::NodePublic;
+use causeway_proto::network::clean_name;
+
+/// A client's identity in its control plane. Any field may be empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Machine {
+    /// Stays the same when the client gets a new key.
+    pub(crate) id: Box<str>,
+    pub(crate) name: Box<str>,
+    pub(crate) user: Box<str>,
+}
+
+impl Machine {
+    /// Takes untrusted text.
+    pub(crate) fn new(id: &str, name: &str, user: &str) -> Self {
+        Self { id: clean_name(id).into(), name: clean_name(name).into(), user: clean_name(user).into() }
+    }
+
+    /// As [`Self::new`], for a Tailscale device. Its name is the first label of its MagicDNS name, or else its host name.
+    pub(crate) fn of_tailscale(id: &str, dns_name: &str, host_name: &str, user: &str) -> Self {
+        Self::new(id, dns_name.split('.').next().filter(|label| !label.is_empty()).unwrap_or(host_name), user)
+    }
+}
+
+pub(crate) type Roster = HashMap<NodePublic, Machine>;
+
+/// A roster that its source replaces as a whole. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct SharedRoster(Arc<ArcSwap<Roster>>);
+
+impl std::fmt::Debug for SharedRoster {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} machines", self.load().len())
+    }
+}
+
+impl SharedRoster {
+    pub(crate) fn load(&self) -> arc_swap::Guard<Arc<Roster>> {
+        self.0.load()
+    }
+
+    pub(crate) fn load_full(&self) -> Arc<Roster> {
+        self.0.load_full()
+    }
+
+    /// Returns whether `roster` differs. An equal one is not stored, so that readers can detect changes by comparing pointers.
+    pub(crate) fn replace(&self, roster: Roster) -> bool {
+        let has_changed = **self.load() != roster;
+        if has_changed {
+            self.0.store(Arc::new(roster));
+        }
+        has_changed
+    }
+}

@@ -1,0 +1,34 @@
+//! Adds up usage rows.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+
+use causeway_rpc::networks::{Grouping, UsageRow};
+
+/// One row for each group, with the largest total first. Rows that are grouped already can be grouped again with those of other nodes.
+pub(crate) fn group(rows: impl IntoIterator<Item = UsageRow>, by: Grouping) -> Vec<UsageRow> {
+    let mut groups: HashMap<(String, String), UsageRow> = HashMap::new();
+    for UsageRow { node, network, protocol, user, machine, id, sent_bytes, received_bytes } in rows {
+        let bytes = UsageRow { sent_bytes, received_bytes, ..UsageRow::default() };
+        let (name, row) = match by {
+            Grouping::Network => (String::new(), UsageRow { network, ..bytes }),
+            Grouping::User => (user.clone(), UsageRow { network, user, ..bytes }),
+            Grouping::Machine => (id.clone(), UsageRow { network, protocol, user, machine, id, ..bytes }),
+            Grouping::Node => (node.clone(), UsageRow { node, ..bytes }),
+            Grouping::Protocol => (protocol.clone(), UsageRow { protocol, ..bytes }),
+        };
+        match groups.entry((row.network.clone(), name)) {
+            Entry::Vacant(group) => drop(group.insert(row)),
+            Entry::Occupied(mut group) => {
+                let group = group.get_mut();
+                group.sent_bytes = group.sent_bytes.saturating_add(sent_bytes);
+                group.received_bytes = group.received_bytes.saturating_add(received_bytes);
+            }
+        }
+    }
+    let mut groups: Vec<_> = groups.into_iter().collect();
+    let total = |row: &UsageRow| Reverse(row.sent_bytes.saturating_add(row.received_bytes));
+    groups.sort_unstable_by(|(a_key, a), (b_key, b)| (total(a), a_key).cmp(&(total(b), b_key)));
+    groups.into_iter().map(|(_, row)| row).collect()
+}

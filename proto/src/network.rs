@@ -1,0 +1,133 @@
+//! Networks that share a fleet, and the names of their machines (`networks.md`).
+
+use sha2::{Digest, Sha256};
+
+use crate::key::KEY_LEN;
+use crate::text::printable;
+
+/// The name of the network that `[admission]` itself defines.
+pub const DEFAULT_NETWORK: &str = "default";
+
+/// The longest machine or user name in bytes. Longer ones are truncated.
+pub const NAME_LEN_MAX: usize = 255;
+
+const KEY_PREFIX: &str = "nodekey:";
+
+/// Identifies a network on packet links. It is derived from the name, so nodes agree on it without coordination.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct NetworkId(pub u32);
+
+impl NetworkId {
+    /// The default network, which is also that of every client of an older release.
+    pub const DEFAULT: Self = Self(0);
+
+    /// The ID of the network called `name`.
+    #[must_use]
+    pub fn of(name: &str) -> Self {
+        if name == DEFAULT_NETWORK {
+            return Self::DEFAULT;
+        }
+        let [a, b, c, d, ..]: [u8; 32] = Sha256::digest(name).into();
+        Self(u32::from_be_bytes([a, b, c, d]).max(1))
+    }
+}
+
+/// Turns an untrusted name into one bounded line, with control characters escaped.
+#[must_use]
+pub fn clean_name(name: &str) -> String {
+    let name = name.trim();
+    let mut clean = printable(&name[..name.floor_char_boundary(NAME_LEN_MAX)]).replace('\n', "\\n").replace('\t', "\\t");
+    clean.truncate(clean.floor_char_boundary(NAME_LEN_MAX));
+    clean
+}
+
+/// The machine name and the user on a line of a key list; either may be empty.
+///
+/// They are the first two fields beside the key, or else those of the comment.
+#[must_use]
+pub fn names_in_line(line: &str) -> [&str; 2] {
+    let (entry, comment) = line.split_once('#').unwrap_or((line, ""));
+    let beside_key = hex_run(entry, 2 * KEY_LEN).map_or(["", ""], |start| {
+        let before = &entry[..start];
+        let prefix = before.len().saturating_sub(KEY_PREFIX.len());
+        let has_prefix = before.get(prefix..).is_some_and(|end| end.eq_ignore_ascii_case(KEY_PREFIX));
+        [if has_prefix { &before[..prefix] } else { before }, &entry[start + 2 * KEY_LEN..]]
+    });
+    let mut names = beside_key.into_iter().flat_map(fields).peekable();
+    let mut comments = fields(comment);
+    let names: &mut dyn Iterator<Item = &str> = if names.peek().is_some() { &mut names } else { &mut comments };
+    [(); 2].map(|()| names.next().unwrap_or_default())
+}
+
+/// Whether `text` is probably a key or a part of one. It may then be a secret, and must not be shown as a name.
+#[must_use]
+pub fn resembles_key(text: &str) -> bool {
+    text.to_ascii_lowercase().contains("key:") || hex_run(text, KEY_LEN).is_some()
+}
+
+fn fields(text: &str) -> impl Iterator<Item = &str> {
+    let is_padding = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '=' | ':' | '\u{2018}'..='\u{201f}');
+    // `PublicKey` labels a key that was pasted from `tailscale status --json`.
+    let is_name = |field: &&str| field.contains(char::is_alphanumeric) && *field != "PublicKey" && !resembles_key(field);
+    text.split([',', ';', '\t', '|']).map(move |field| field.trim_matches(is_padding)).filter(is_name)
+}
+
+/// Where the first run of at least `len` hex digits starts.
+fn hex_run(text: &str, len: usize) -> Option<usize> {
+    let mut run = 0;
+    let end = text.bytes().position(|byte| {
+        run = if byte.is_ascii_hexdigit() { run + 1 } else { 0 };
+        run == len
+    });
+    end.map(|end| end + 1 - len)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn ids_never_change() {
+        assert_eq!(NetworkId::of("default"), NetworkId(0));
+        assert_eq!(NetworkId::of("abc"), NetworkId(0xba78_16bf));
+    }
+
+    #[test]
+    fn names_are_read_as_people_write_them() {
+        let hex = "0a".repeat(32);
+        for (line, names) in [
+            ("nodekey:HEX", ["", ""]),
+            ("nodekey:HEX laptop", ["laptop", ""]),
+            ("nodekey:HEX Ann's laptop, ann@example.com # bought in May", ["Ann's laptop", "ann@example.com"]),
+            ("nodekey:HEX # laptop, ann", ["laptop", "ann"]),
+            ("laptop;NODEKEY:HEX;ann", ["laptop", "ann"]),
+            ("HEX\tlaptop\tann\tmore", ["laptop", "ann"]),
+            ("\u{201c}Küche\u{201d} = \"nodekey:HEX\",", ["Küche", ""]),
+            ("\"PublicKey\": \"nodekey:HEX\",", ["", ""]),
+            ("[nodekey:HEX] # privkey:HEX", ["", ""]),
+        ] {
+            assert_eq!(names_in_line(&line.replace("HEX", &hex)), names, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_name_cannot_control_a_terminal_or_forge_a_row() {
+        assert_eq!(clean_name(" a\u{1b}[2J\nb\t\u{202e}c\r\n"), "a\\u{1b}[2J\\nb\\t\\u{202e}c");
+        assert_eq!(clean_name(&"é".repeat(1_000)).len(), 254);
+    }
+
+    proptest! {
+        #[test]
+        fn a_written_name_reads_back(name in "[g-z][a-z0-9 .-]{0,20}[g-z]", user in "[g-z][a-z@.]{0,20}", separator in "[,;\t] ?") {
+            let line = format!("nodekey:{} {name}{separator}{user}", "5c".repeat(32));
+            prop_assert_eq!(names_in_line(&line), [name.as_str(), user.as_str()]);
+        }
+
+        #[test]
+        fn any_line_gives_clean_names(before in "(?s).{0,300}", after in "(?s).{0,300}") {
+            crate::testing::fuzz::key_list_names(format!("{before}{}{after}", "5c".repeat(32)).as_bytes());
+        }
+    }
+}
