@@ -1,5 +1,6 @@
 //! The command line of `causeway`: its commands, flags and help. [`crate::command`] runs the commands.
 
+mod clients;
 mod container;
 mod enrol;
 mod examples;
@@ -20,6 +21,7 @@ mod transfer;
 mod tunnel;
 mod turbo;
 mod tx3;
+mod usage;
 mod values;
 
 use std::borrow::Cow;
@@ -34,6 +36,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Par
 use self::values::number;
 use crate::output::Format;
 
+pub(crate) use clients::{ClientArg, ClientCommand, ClientFilter};
 pub(crate) use container::ContainerArgs;
 pub use enrol::{AnyNodeCommand, EnrolArgs};
 pub use files::{DerperArgs, ImportCommand, MeshKeyCommand, OperatorCaCommand, Role};
@@ -55,6 +58,7 @@ pub(crate) use tunnel::{ExposeServiceArgs, FleetTunnelCommand, TunnelCommand};
 pub use turbo::{TurboCommand, TurboConnectArgs, TurboKeyArgs};
 pub(crate) use tx3::parse_relay_address;
 pub use tx3::{ConnectArgs, ExposeArgs, IdentityArgs, Service, Tx3Command};
+pub(crate) use usage::{By, UsageArgs, UsageCommand};
 pub use values::{AnyKeyArg, KeyArg, parse_duration};
 
 const FEATURE_LEVEL: &str = "feature-level";
@@ -77,7 +81,7 @@ impl Cli {
     /// Parses a command line. Exits the process after printing help, the version or a usage error.
     #[must_use]
     pub fn typed(arguments: impl Iterator<Item = OsString>) -> Self {
-        Self::from_arg_matches(&matches(arguments)).unwrap_or_else(|error| end(&error))
+        Self::from_arg_matches(&matches(help::lay_out(commands()), arguments)).unwrap_or_else(|error| end(&error))
     }
 }
 
@@ -91,6 +95,8 @@ pub struct Invocation {
 #[derive(Debug)]
 pub(crate) enum Action {
     Public(Box<Command>, Additions),
+    Clients(ClientCommand),
+    Usage(UsageCommand),
     Tunnel(TunnelCommand),
     Container(ContainerArgs),
     DerpmapSync(SyncArgs),
@@ -113,12 +119,16 @@ impl Invocation {
     /// Parses a command line. Exits the process after printing help, the version or a usage error.
     #[must_use]
     pub fn parse(arguments: impl Iterator<Item = OsString>) -> Self {
-        Self::of(&matches(arguments)).unwrap_or_else(|error| end(&error))
+        Self::of(&matches(definition(), arguments)).unwrap_or_else(|error| end(&error))
     }
 
     fn of(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let of = |path: &[&str]| path.iter().try_fold(matches, |matches, name| matches.subcommand_matches(name));
-        let action = if matches.subcommand_name().is_some_and(TunnelCommand::has_subcommand) {
+        let action = if let Some(command) = ClientCommand::of(matches) {
+            Action::Clients(command)
+        } else if matches.subcommand_name().is_some_and(UsageCommand::has_subcommand) {
+            Action::Usage(UsageCommand::from_arg_matches(matches)?)
+        } else if matches.subcommand_name().is_some_and(TunnelCommand::has_subcommand) {
             Action::Tunnel(TunnelCommand::from_arg_matches(matches)?)
         } else if let Some(matches) = of(&["container"]) {
             Action::Container(ContainerArgs::from_arg_matches(matches)?)
@@ -138,8 +148,8 @@ impl Invocation {
     }
 }
 
-fn matches(arguments: impl Iterator<Item = OsString>) -> ArgMatches {
-    let matches = definition().try_get_matches_from(separated::separate(arguments.collect()));
+fn matches(definition: clap::Command, arguments: impl Iterator<Item = OsString>) -> ArgMatches {
+    let matches = definition.try_get_matches_from(separated::separate(arguments.collect()));
     let matches = matches.unwrap_or_else(|error| end(&error));
     if let Some(matches) = matches.subcommand_matches(man::COMMAND) {
         man::run(&documentation(), matches)
@@ -147,8 +157,18 @@ fn matches(arguments: impl Iterator<Item = OsString>) -> ArgMatches {
     matches
 }
 
-/// The complete command line: [`Cli`], the parts that are not in the public types, and the layout of the help.
+/// The complete command line, with the layout of its help.
 fn definition() -> clap::Command {
+    help::lay_out(all_commands())
+}
+
+/// [`commands`], with names in place of keys. [`Cli`] cannot be built from its matches.
+pub(crate) fn all_commands() -> clap::Command {
+    clients::accept_names(commands())
+}
+
+/// [`Cli`], and the commands and options that are not in its public types.
+fn commands() -> clap::Command {
     let feature_level = Arg::new(FEATURE_LEVEL).long(FEATURE_LEVEL).value_name("N").value_parser(number::<u32>(1..=1000)).help(
         "Start at this feature level, so that nodes of older releases can join [default: the highest that all nodes support]",
     );
@@ -174,8 +194,8 @@ fn definition() -> clap::Command {
     });
     let root = root.subcommand(ContainerArgs::augment_args(clap::Command::new("container")));
     // Not `augment_subcommands` on the root, which would replace its description.
-    let tunnels = TunnelCommand::augment_subcommands(clap::Command::new("causeway"));
-    help::lay_out(root.subcommands(tunnels.get_subcommands().cloned()).subcommand(man::command()))
+    let added = UsageCommand::augment_subcommands(TunnelCommand::augment_subcommands(clap::Command::new("causeway")));
+    root.subcommands(added.get_subcommands().cloned()).subcommand(man::command())
 }
 
 /// [`definition`] as the man pages and the reference describe it.
@@ -287,9 +307,9 @@ pub enum Command {
     ///
     /// Queries each node that a packet from SRC to DST would pass, and prints its routing decision.
     Trace {
-        /// Public key of the sender: `nodekey:HEX` or 64 hex digits.
+        /// The sender: a machine name, NETWORK/NAME, or a public key (`nodekey:HEX` or 64 hex digits).
         src: KeyArg,
-        /// Public key of the receiver.
+        /// The receiver.
         dst: KeyArg,
     },
     /// Measure the round-trip time (RTT) between two nodes.
@@ -387,7 +407,7 @@ mod tests {
         let mut fields = std::collections::BTreeSet::new();
         for line in EXAMPLE.lines().map(|line| line.trim_start_matches("# ")) {
             if let Some(name) = line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
-                name.clone_into(&mut section);
+                name.trim_matches(['[', ']']).clone_into(&mut section);
             } else if let Some((field, _)) = line.split_once(" = ") {
                 fields.insert(format!("{section}.{field}"));
             }

@@ -262,7 +262,7 @@ pub async fn connect(target: &Target, timeout: Duration) -> Result<Operator, Fai
     match channel {
         Ok(channel) => {
             let client = OperatorClient::new(channel.clone()).max_decoding_message_size(ANSWER_LEN_MAX);
-            Ok(Operator::new(client, signs).with_tunnels(channel).signing_if_required(credentials_from_environment()))
+            Ok(Operator::new(client, signs).with_channel(channel).signing_if_required(credentials_from_environment()))
         }
         Err(error) if is_untrusted(innermost(&error)) => Err(Failure::Unreachable(format!(
             "the certificate of {place} was not issued by the CA in --ca ({}): the fleet CA changes with the mesh key, so after a \

@@ -24,6 +24,7 @@ pub mod output;
 mod platform;
 mod tailscale;
 pub mod text;
+mod web;
 
 /// The release, and the commit it was built from if that is known, such as `0.1.0+96b31bc`; `-dirty` behind it: with changes.
 pub const VERSION: &str = env!("CAUSEWAY_VERSION");

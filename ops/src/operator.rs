@@ -7,6 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use causeway_proto::id::NodeId;
+use causeway_rpc::networks::networks_client::NetworksClient;
 use causeway_rpc::order::signed_bytes;
 use causeway_rpc::tunnels::tunnels_client::TunnelsClient;
 use causeway_rpc::tunnels::{ChangeTunnelsRequest, GetTunnelsRequest, TunnelChange, TunnelOrder, TunnelStatus, tunnel_change};
@@ -39,7 +40,7 @@ type Answer<T> = Result<Response<T>, Status>;
 pub struct Operator {
     client: OperatorClient<Channel>,
     /// The same connection. `None` if a program supplied only `client`.
-    tunnels: Option<TunnelsClient<Channel>>,
+    channel: Option<Channel>,
     identity: Option<Arc<CertifiedKey>>,
     /// Certificate and key files that are read only if the fleet requires signatures.
     if_required: Option<(PathBuf, PathBuf)>,
@@ -80,7 +81,7 @@ impl Operator {
     /// A client that signs if there is an `identity`.
     #[must_use]
     pub const fn new(client: OperatorClient<Channel>, identity: Option<Arc<CertifiedKey>>) -> Self {
-        Self { client, tunnels: None, identity, if_required: None }
+        Self { client, channel: None, identity, if_required: None }
     }
 
     /// The same client, which signs from now on.
@@ -157,13 +158,21 @@ impl Operator {
         Ok(maintenance::details(answer.metadata()).rollout)
     }
 
-    /// The same client, which also reaches the `Tunnels` service over `channel`.
-    pub(crate) fn with_tunnels(self, channel: Channel) -> Self {
-        Self { tunnels: Some(TunnelsClient::new(channel)), ..self }
+    /// The same client, which also reaches the other services of the operator API over `channel`.
+    pub(crate) fn with_channel(self, channel: Channel) -> Self {
+        Self { channel: Some(channel), ..self }
+    }
+
+    fn channel(&self) -> Result<Channel, Status> {
+        self.channel.clone().ok_or_else(|| Status::internal("this client reaches only the Operator service"))
     }
 
     fn tunnels_client(&self) -> Result<TunnelsClient<Channel>, Status> {
-        self.tunnels.clone().ok_or_else(|| Status::internal("this client has no connection for tunnels"))
+        self.channel().map(TunnelsClient::new)
+    }
+
+    pub(crate) fn networks(&self) -> Result<NetworksClient<Channel>, Status> {
+        self.channel().map(NetworksClient::new)
     }
 
     /// The fleet's tunnel settings.

@@ -142,7 +142,12 @@ impl Table {
 
     /// Adds a row; an empty cell is shown as `-`.
     pub fn row<const N: usize>(&mut self, cells: [String; N]) -> &mut Self {
-        self.rows.push(cells.map(|cell| if cell.is_empty() { "-".to_owned() } else { cell }).to_vec());
+        self.push(cells)
+    }
+
+    /// As [`Self::row`], for any number of cells.
+    pub(crate) fn push(&mut self, cells: impl IntoIterator<Item = String>) -> &mut Self {
+        self.rows.push(cells.into_iter().map(|cell| if cell.is_empty() { "-".to_owned() } else { cell }).collect());
         self
     }
 

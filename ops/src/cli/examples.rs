@@ -70,10 +70,24 @@ causeway node enrol fra-1 --internal 192.0.2.10:7443 \
         "region ls" => "causeway region ls",
         "presence get" => {
             r"
-# Find a Tailscale client by its node key (nodekey:...)
+# Find a machine by its name, or by its node key (nodekey:...)
+causeway presence get laptop
 causeway presence get $KEY"
         }
-        "presence ls" => "causeway presence ls --region fra --limit 20",
+        "presence ls" => {
+            r"
+causeway presence ls --region fra --limit 20
+causeway presence ls --user alice"
+        }
+        "usage" => {
+            r"
+# The heaviest machines of the last 30 days
+causeway usage --by machine
+
+# One month by user, for a spreadsheet
+causeway usage --by user --since 2026-11-01 --until 2026-11-30 --csv"
+        }
+        "budget" => "causeway budget",
         "presence watch" => "causeway presence watch --changes-only -o jsonl",
         "derpmap" => "causeway derpmap -o json > derpmap.json",
         "derpmap show" => {
@@ -93,6 +107,10 @@ causeway derpmap apply map.toml"
 # Keep Headscale's file current
 causeway derpmap sync --from https://fra-1.relay.example/derpmap \
   --headscale /etc/headscale/derp/causeway.yaml --watch
+
+# Also push the names of its machines (needs HEADSCALE_API_KEY)
+causeway derpmap sync --headscale /etc/headscale/derp/causeway.yaml \
+  --names https://headscale.example.com --network acme --watch
 
 # Preview the change to a tailnet policy
 causeway derpmap sync --tailscale --dry-run"
@@ -115,7 +133,8 @@ causeway raft recover --accept-loss"
         }
         "trace" => {
             r"
-# Both arguments are node keys (nodekey:...)
+# By machine names, or by node keys (nodekey:...)
+causeway trace laptop nas
 causeway trace $SRC $DST"
         }
         "ping" => "causeway ping nyc-1 --count 5",

@@ -231,11 +231,13 @@ pub enum RegionCommand {
 /// Subcommands of `causeway presence`.
 #[derive(Debug, Subcommand)]
 pub enum PresenceCommand {
-    /// Show where a key is connected.
+    /// Show where a client is connected.
     ///
-    /// Lists all claims on the key, and shows which one is preferred and why.
+    /// Lists all claims on its key, and shows which one is preferred and why. For a client that has left, prints where and when
+    /// it was last seen and why it disconnected, and exits with 3.
     Get {
-        /// A client key (`nodekey:HEX` or 64 hex digits), a tx3 target's digest, or a Turbo Tunnel session name.
+        /// A machine name, NETWORK/NAME, a client key (`nodekey:HEX` or 64 hex digits), a tx3 target's digest, or a Turbo Tunnel
+        /// session name.
         // An id of its own: `key` is the global flag.
         #[arg(id = "client_key", value_name = "KEY", allow_hyphen_values = true)]
         key: AnyKeyArg,
@@ -261,7 +263,7 @@ pub enum PresenceCommand {
     },
     /// Print presence changes as they happen, until Ctrl-C.
     Watch {
-        /// Watch only this key.
+        /// Watch only this machine or key.
         #[arg(id = "client_key", value_name = "KEY", allow_hyphen_values = true)]
         key: Option<AnyKeyArg>,
         /// Omit the claims that exist at the start.

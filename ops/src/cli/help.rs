@@ -10,7 +10,10 @@ const WIDTH_MAX: usize = 100;
 
 /// The top-level commands by group, in the order of the help.
 pub(super) const GROUPS: [(&str, &[&str]); 5] = [
-    ("Operate a fleet", &["cluster", "node", "region", "presence", "derpmap", "tunnel", "rollout", "raft", "trace", "ping"]),
+    (
+        "Operate a fleet",
+        &["cluster", "node", "region", "presence", "usage", "budget", "derpmap", "tunnel", "rollout", "raft", "trace", "ping"],
+    ),
     ("Provision nodes", &["import", "container", "mesh-key", "operator-ca", "machine", "local", "terraform"]),
     ("Tunnels and files", &["login", "expose", "connect", "send", "receive", "tx3", "turbo", "quicpipe"]),
     ("Try Causeway", &["demo", "dev"]),
@@ -66,6 +69,12 @@ pub(super) fn exit_codes(path: &str) -> &'static [(u8, &'static str)] {
             (2, "Invalid usage"),
             (3, "The name was never in the fleet, or the node did not leave in time"),
             (4, "The connected node is unreachable, or is not a voter"),
+        ],
+        "usage" | "budget" => &[
+            (0, "The report is complete"),
+            (2, "Invalid usage"),
+            (3, "The network is unknown"),
+            (4, "A node did not answer; the report of the others is printed"),
         ],
         "terraform guard" => {
             &[(0, "The plan is safe to apply"), (2, "Invalid usage, or FILE is not a plan"), (6, "The plan is rejected")]

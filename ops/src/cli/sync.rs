@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use causeway_proto::network::DEFAULT_NETWORK;
 use clap::{ArgGroup, Args};
 
 use super::parse_duration;
@@ -12,7 +13,8 @@ use super::parse_duration;
 /// Takes the map from a node that is ready: first one of --from, and later any node in the map. If there is none, the
 /// published map stays as it is.
 ///
-/// --tailscale needs TAILSCALE_API_KEY, or TAILSCALE_OAUTH_CLIENT_ID and TAILSCALE_OAUTH_CLIENT_SECRET.
+/// --tailscale needs TAILSCALE_API_KEY, or TAILSCALE_OAUTH_CLIENT_ID and TAILSCALE_OAUTH_CLIENT_SECRET. --names needs
+/// HEADSCALE_API_KEY, and a connected node.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("destination").required(true))]
 pub(crate) struct SyncArgs {
@@ -22,6 +24,15 @@ pub(crate) struct SyncArgs {
     /// Update the fleet's regions in the tailnet policy file.
     #[arg(long, group = "destination")]
     pub(crate) tailscale: bool,
+    /// Also push the names of the machines of the Headscale server at this URL to the fleet.
+    #[arg(long, value_name = "URL", conflicts_with_all = ["tailscale", "dry_run"])]
+    pub(crate) names: Option<String>,
+    /// The network that these machines are in.
+    #[arg(long, value_name = "NAME", default_value = DEFAULT_NETWORK, requires = "names")]
+    pub(crate) network: String,
+    /// CA certificate (PEM) to verify Headscale with [default: the system's roots].
+    #[arg(long, value_name = "FILE", requires = "names")]
+    pub(crate) names_ca: Option<PathBuf>,
     /// A node's /derpmap URL, or a JSON map file whose nodes to ask; repeatable [default: the connected node].
     #[arg(long, value_name = "URL|FILE")]
     pub(crate) from: Vec<String>,
@@ -31,7 +42,7 @@ pub(crate) struct SyncArgs {
     /// Keep running, and publish every change.
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) watch: bool,
-    /// How often --watch fetches the map.
+    /// How often --watch fetches the map and the names.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration, requires = "watch")]
     pub(crate) interval: Duration,
     /// Print the change as a diff, without making it.

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_proto::tunnel::ticket::parse_relay;
 use causeway_proto::tx3::Place;
 use clap::{Args, Subcommand};
@@ -63,6 +64,9 @@ pub(crate) enum FleetTunnelCommand {
     Invite {
         /// Name by which to revoke it, such as the user's.
         name: String,
+        /// The network that counts and limits the user's traffic. The invitation is then named NETWORK/NAME.
+        #[arg(long, value_name = "NAME", default_value = DEFAULT_NETWORK)]
+        network: String,
         /// DERP ports that the user can reach, such as those of a proxy [default: up to four nodes, from different regions].
         #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',', value_parser = parse_derp_port)]
         relay: Vec<Place>,

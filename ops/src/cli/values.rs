@@ -55,6 +55,12 @@ impl FromStr for AnyKeyArg {
 #[derive(Debug, Clone, Copy)]
 pub struct KeyParser<Key>(PhantomData<Key>);
 
+impl<Key> KeyParser<Key> {
+    pub(super) const fn new() -> Self {
+        Self(PhantomData)
+    }
+}
+
 impl<Key> TypedValueParser for KeyParser<Key>
 where
     Key: FromStr<Err = TypedKeyError> + Clone + Send + Sync + 'static,
@@ -73,7 +79,7 @@ impl clap::builder::ValueParserFactory for KeyArg {
     type Parser = KeyParser<Self>;
 
     fn value_parser() -> Self::Parser {
-        KeyParser(PhantomData)
+        KeyParser::new()
     }
 }
 
@@ -81,7 +87,7 @@ impl clap::builder::ValueParserFactory for AnyKeyArg {
     type Parser = KeyParser<Self>;
 
     fn value_parser() -> Self::Parser {
-        KeyParser(PhantomData)
+        KeyParser::new()
     }
 }
 

@@ -1,9 +1,8 @@
 //! `causeway completion` and `causeway version`.
 
-use clap::CommandFactory;
 use serde::Serialize;
 
-use crate::cli::{Cli, Shell};
+use crate::cli::{Shell, all_commands};
 use crate::failure::Failure;
 use crate::output::Output;
 
@@ -35,6 +34,6 @@ pub fn print(shell: Shell, output: &mut Output<'_>) -> Result<(), Failure> {
         Shell::Fish => clap_complete::Shell::Fish,
     };
     let mut script = Vec::new();
-    clap_complete::generate(generator, &mut Cli::command(), "causeway", &mut script);
+    clap_complete::generate(generator, &mut all_commands(), "causeway", &mut script);
     Ok(output.raw(&script)?)
 }

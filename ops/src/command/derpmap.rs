@@ -1,5 +1,6 @@
 //! `causeway derpmap`: the fleet's DERP map, how it is made, and a judgement of any map.
 
+mod names;
 pub(super) mod settings;
 mod source;
 pub(super) mod sync;

@@ -18,6 +18,7 @@ pub mod keys;
 #[cfg(target_os = "linux")]
 pub mod local;
 pub mod machine;
+mod machines;
 pub mod node;
 pub mod presence;
 mod provisioning;
@@ -34,6 +35,7 @@ pub mod transfer;
 mod tunnel;
 pub mod turbo;
 pub mod tx3;
+mod usage;
 
 use std::io::Write;
 
@@ -63,6 +65,8 @@ pub async fn invoke(Invocation { global, action }: Invocation, out: &mut dyn Wri
     let output = &mut output;
     let (command, Additions { feature_level, replace, more_files }) = match action {
         Action::Public(command, additions) => (*command, additions),
+        Action::Clients(command) => return presence::run_for_clients(command, &settings, output).await,
+        Action::Usage(command) => return usage::run(command, &settings, output).await,
         Action::Tunnel(command) => return tunnel::run(command, &settings, output).await,
         Action::DerpmapSync(args) => return derpmap::sync::run(&args, &settings, output).await,
         #[cfg(target_os = "linux")]

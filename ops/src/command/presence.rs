@@ -1,14 +1,26 @@
 //! `causeway presence`: who holds which key.
 
+use std::collections::HashMap;
+use std::time::Duration;
+
+use bytes::Bytes;
 use causeway_proto::turbo::mesh::SessionName;
 use causeway_rpc::v1;
+use futures::StreamExt;
 use serde::Serialize;
 
-use super::{Names, interrupted, key_text, kind_text};
-use crate::cli::{KeyArg, PresenceCommand, Space};
+use super::machines::{self, History, Identity, LastSeen, Unanswered};
+use super::{Names, interrupted, key_text, kind_text, routing};
+use crate::cli::{ClientCommand, ClientFilter, KeyArg, PresenceCommand, Space};
 use crate::connect::{Operator, Settings};
 use crate::failure::Failure;
 use crate::output::{Format, Output, Table, count, timestamp, yes_no};
+
+/// The most entries or changes whose names are looked up at once.
+const BATCH_LEN: usize = 10_000;
+
+/// The pause after a lookup during a watch, which keeps it below the request limit of the operator port.
+const LOOKUP_PAUSE: Duration = Duration::from_millis(200);
 
 /// One key and all claims on it, preferred first.
 #[derive(Debug, Clone, Serialize)]
@@ -52,8 +64,7 @@ impl Entry {
     /// # Errors
     /// [`Failure::NotFound`] if nobody does; others see [`Failure`].
     pub async fn ask(operator: &mut Operator, key: KeyArg, space: Space, consistent: bool) -> Result<Self, Failure> {
-        let key = bytes::Bytes::copy_from_slice(key.0.as_bytes());
-        let request = v1::GetPresenceRequest { key, consistent, space: number(space) };
+        let request = v1::GetPresenceRequest { key: bytes_of(key), consistent, space: number(space) };
         Self::new(operator.get_presence(request).await?.into_inner(), space)
     }
 
@@ -96,16 +107,38 @@ impl Entry {
         }
         format!("{}\n{table}", self.key)
     }
+}
 
-    fn summary(&self) -> [String; 3] {
-        let preferred = self.claims.iter().find(|claim| claim.preferred);
-        let others: Vec<String> = self.claims.iter().filter(|claim| !claim.preferred).map(|claim| claim.node.clone()).collect();
-        [
-            self.key.clone(),
-            preferred.map(|claim| format!("{} ({})", claim.node, claim.region)).unwrap_or_default(),
-            others.join(", "),
-        ]
+/// An [`Entry`] with the names of its client.
+#[derive(Serialize)]
+struct NamedEntry {
+    #[serde(flatten)]
+    entry: Entry,
+    #[serde(flatten)]
+    identity: Identity,
+    /// Only if there are no claims.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_seen: Option<LastSeen>,
+}
+
+impl NamedEntry {
+    fn summary(&self) -> [String; 6] {
+        let Self { entry: Entry { key, claims, .. }, identity, .. } = self;
+        let preferred = claims.iter().find(|claim| claim.preferred);
+        let others: Vec<String> = claims.iter().filter(|claim| !claim.preferred).map(|claim| claim.node.clone()).collect();
+        let Identity { name, user, network } = identity.clone();
+        let preferred = preferred.map(|claim| format!("{} ({})", claim.node, claim.region)).unwrap_or_default();
+        [key.clone(), preferred, others.join(", "), name, user, network]
     }
+}
+
+fn bytes_of(key: KeyArg) -> Bytes {
+    Bytes::copy_from_slice(key.0.as_bytes())
+}
+
+/// Only DERP clients have names.
+fn with_names(space: Space, keys: impl Iterator<Item = Bytes>) -> Vec<Bytes> {
+    keys.filter(|key| space == Space::Derp && !key.is_empty()).collect()
 }
 
 fn number(space: Space) -> i32 {
@@ -146,6 +179,7 @@ struct Change {
     kind: &'static str,
     clock_us: u64,
     space: &'static str,
+    name: String,
 }
 
 #[derive(Serialize)]
@@ -169,29 +203,44 @@ struct NodeCount {
 /// # Errors
 /// See [`Failure`].
 pub async fn run(command: PresenceCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    run_for_clients(command.into(), settings, output).await
+}
+
+pub(super) async fn run_for_clients(command: ClientCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let mut operator = settings.connect().await?;
     match command {
-        PresenceCommand::Get { key, consistent, of } => {
-            let entry = Entry::ask(&mut operator, key.key, of.space.of(&key), consistent).await?;
-            Ok(output.one(&entry, || entry.text())?)
+        ClientCommand::Get { client, consistent, space } => {
+            let key = machines::resolve(&operator, client).await?;
+            get(&mut operator, key.key, space.of(&key), consistent, output).await
         }
-        PresenceCommand::Ls { node, region, limit, of } => {
+        ClientCommand::Ls { node, region, limit, space, filter } => {
             let asked = v1::ListPresenceRequest {
                 node_id: find_node(&mut operator, node).await?,
                 region_id: find_region(&mut operator, region).await?,
                 limit,
-                space: number(of.space),
+                space: number(space),
             };
-            list(&mut operator, asked, of.space, output).await
+            list(&mut operator, asked, space, filter, output).await
         }
-        PresenceCommand::Watch { key, changes_only, of } => {
-            let space = key.as_ref().map_or(of.space, |key| of.space.of(key));
+        ClientCommand::Watch { client, changes_only, space } => {
+            let key = match client {
+                Some(client) => Some(machines::resolve(&operator, client).await?),
+                None => None,
+            };
+            let space = key.as_ref().map_or(space, |key| space.of(key));
             watch(&mut operator, key.map(|key| key.key), space, changes_only, output).await
         }
-        PresenceCommand::Count { of } => {
-            let request = v1::CountPresenceRequest { space: number(of.space) };
+        ClientCommand::Trace { src, dst } => {
+            let (src, dst) = tokio::try_join!(machines::resolve(&operator, src), machines::resolve(&operator, dst))?;
+            if src.space.or(dst.space).is_some() {
+                return Err(Failure::Usage("only DERP packets can be traced: expected machine names or node keys".to_owned()));
+            }
+            routing::print_trace(&mut operator, [src.key, dst.key], output).await
+        }
+        ClientCommand::Count { space } => {
+            let request = v1::CountPresenceRequest { space: number(space) };
             let counts = operator.count_presence(request).await?.into_inner();
-            check_space(of.space, counts.space)?;
+            check_space(space, counts.space)?;
             let by_node = counts.by_node.into_iter().map(|node| NodeCount {
                 node: node.name,
                 node_id: super::node_id_text(node.node_id),
@@ -202,7 +251,7 @@ pub async fn run(command: PresenceCommand, settings: &Settings, output: &mut Out
                 claims: counts.claims,
                 home_claims: counts.home_claims,
                 by_node: by_node.collect(),
-                space: of.space.name(),
+                space: space.name(),
             };
             Ok(output.one(&counts, || counts_text(&counts))?)
         }
@@ -218,34 +267,76 @@ fn counts_text(counts: &Counts) -> String {
     format!("{keys} keys, {claims} claims, {home} of them home\n\n{table}")
 }
 
+async fn get(
+    operator: &mut Operator,
+    key: KeyArg,
+    space: Space,
+    consistent: bool,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let entry = match Entry::ask(operator, key, space, consistent).await {
+        Err(Failure::NotFound(why)) if space == Space::Derp => return explain_absence(operator, key, why, output).await,
+        entry => entry?,
+    };
+    let identity = machines::identify(operator, with_names(space, [bytes_of(key)].into_iter())).await.into_values().next();
+    let named = NamedEntry { entry, identity: identity.unwrap_or_default(), last_seen: None };
+    Ok(output.one(&named, || {
+        named.entry.text().replacen('\n', &format!("{}\n", format!("  {}", named.identity.text()).trim_end()), 1)
+    })?)
+}
+
+/// Prints what the nodes remember of a client without claims, and fails with `why`.
+async fn explain_absence(operator: &Operator, key: KeyArg, why: String, output: &mut Output<'_>) -> Result<(), Failure> {
+    let History { identity, last_seen, unanswered } = machines::history(operator, bytes_of(key)).await;
+    if let Some(identity) = identity {
+        let entry = Entry { key: key.0.to_text(), claims: Vec::new(), space: Space::Derp.name() };
+        let seen = last_seen.as_ref().map_or_else(|| "no node remembers a connection".to_owned(), LastSeen::text);
+        let text = format!("{}  {}\n{seen}", entry.key, identity.text());
+        output.one(&NamedEntry { entry, identity, last_seen }, || text)?;
+    }
+    let silent = Unanswered::list(&unanswered).map(|nodes| format!("; it may have been on a node that did not answer: {nodes}"));
+    Err(Failure::NotFound(why + &silent.unwrap_or_default()))
+}
+
 async fn list(
     operator: &mut Operator,
     asked: v1::ListPresenceRequest,
     space: Space,
+    filter: ClientFilter,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let limit = asked.limit;
+    let limit = if asked.limit == 0 { usize::MAX } else { asked.limit as usize };
+    let is_filtered = filter != ClientFilter::default();
+    let mut identities =
+        if is_filtered { machines::connected(operator, filter.user, filter.network).await? } else { HashMap::new() };
     // One more than is shown tells whether there are more.
-    let one_more = if limit == 0 { 0 } else { limit.saturating_add(1) };
-    let mut stream = operator.list_presence(v1::ListPresenceRequest { limit: one_more, ..asked }).await?.into_inner();
+    let one_more = if is_filtered || asked.limit == 0 { 0 } else { asked.limit.saturating_add(1) };
+    let mut stream =
+        operator.list_presence(v1::ListPresenceRequest { limit: one_more, ..asked }).await?.into_inner().chunks(BATCH_LEN);
     let (mut entries, mut shown, mut more) = (Vec::new(), 0, false);
-    while let Some(entry) = stream.message().await? {
-        if limit != 0 && shown == limit {
-            more = true;
-            break;
-        }
-        shown += 1;
-        let entry = Entry::new(entry, space)?;
-        // Lines go out as they come, so that a million keys need no memory here; the other formats need the whole list.
-        if output.format() == Format::Jsonl {
-            output.event(&entry, String::new)?;
+    while !more && let Some(batch) = stream.next().await {
+        let mut batch = batch.into_iter().collect::<Result<Vec<_>, _>>()?;
+        if is_filtered {
+            batch.retain(|entry| identities.contains_key(&entry.key));
         } else {
-            entries.push(entry);
+            identities = machines::identify(operator, with_names(space, batch.iter().map(|entry| entry.key.clone()))).await;
+        }
+        more = batch.len() > limit - shown;
+        for entry in batch.into_iter().take(limit - shown) {
+            shown += 1;
+            let identity = identities.remove(&entry.key).unwrap_or_default();
+            let entry = NamedEntry { entry: Entry::new(entry, space)?, identity, last_seen: None };
+            // Lines go out as they come, so that a million keys need no memory here; the other formats need the whole list.
+            if output.format() == Format::Jsonl {
+                output.event(&entry, String::new)?;
+            } else {
+                entries.push(entry);
+            }
         }
     }
     if output.format() != Format::Jsonl {
         output.list(&entries, |entries| {
-            let mut table = Table::new(["KEY", "PREFERRED", "OTHER NODES"]);
+            let mut table = Table::new(["KEY", "PREFERRED", "OTHER NODES", "NAME", "USER", "NETWORK"]);
             for entry in entries {
                 table.row(entry.summary());
             }
@@ -253,7 +344,7 @@ async fn list(
         })?;
     }
     if more {
-        super::note(&format!("only the first {} keys are shown: `--limit 0` lists all", count(limit.into())));
+        super::note(&format!("only the first {} keys are shown: `--limit 0` lists all", count(asked.limit.into())));
     }
     Ok(())
 }
@@ -294,30 +385,36 @@ async fn watch(
 ) -> Result<(), Failure> {
     let stop = interrupted()?;
     let names = Names::fetch(operator).await?;
-    let key = key.map(|key| bytes::Bytes::copy_from_slice(key.0.as_bytes())).unwrap_or_default();
-    let mut stream =
-        operator.watch_presence(v1::WatchPresenceRequest { key, changes_only, space: number(space) }).await?.into_inner();
-    while let Some(message) = stop.run_until_cancelled(stream.message()).await {
-        let Some(change) = message? else {
-            return Err(Failure::Unreachable("the node closed the stream".to_owned()));
-        };
-        check_space(space, change.space)?;
-        let rank = change.rank.unwrap_or_default();
-        let change = Change {
-            at_us: change.at_us,
-            change: v1::PresenceChangeKind::told(change.what, &change.change),
-            key: if change.key.is_empty() { String::new() } else { text_of(space, &change.key) },
-            node: names.of(rank.node_id),
-            node_id: super::node_id_text(rank.node_id),
-            home: change.home,
-            kind: kind_text(change.kind),
-            clock_us: rank.clock_us,
-            space: space.name(),
-        };
-        output.event(&change, || {
-            let home = if change.home { " home" } else { "" };
-            format!("{}  {:<10} {} {}{home}", timestamp(change.at_us), change.change, change.key, change.node)
-        })?;
+    let request = v1::WatchPresenceRequest { key: key.map(bytes_of).unwrap_or_default(), changes_only, space: number(space) };
+    let mut stream = operator.watch_presence(request).await?.into_inner().ready_chunks(BATCH_LEN);
+    while let Some(batch) = stop.run_until_cancelled(stream.next()).await {
+        let batch = batch.ok_or_else(|| Failure::Unreachable("the node closed the stream".to_owned()))?;
+        let keys = with_names(space, batch.iter().flatten().map(|change| change.key.clone()));
+        let pause = if keys.is_empty() { Duration::ZERO } else { LOOKUP_PAUSE };
+        let identities = machines::identify_quickly(operator, keys).await;
+        for change in batch {
+            let change = change?;
+            check_space(space, change.space)?;
+            let rank = change.rank.unwrap_or_default();
+            let change = Change {
+                at_us: change.at_us,
+                change: v1::PresenceChangeKind::told(change.what, &change.change),
+                key: if change.key.is_empty() { String::new() } else { text_of(space, &change.key) },
+                node: names.of(rank.node_id),
+                node_id: super::node_id_text(rank.node_id),
+                home: change.home,
+                kind: kind_text(change.kind),
+                clock_us: rank.clock_us,
+                space: space.name(),
+                name: identities.get(&change.key).map(|identity| identity.name.clone()).unwrap_or_default(),
+            };
+            output.event(&change, || {
+                let home = if change.home { " home" } else { "" };
+                let name = if change.name.is_empty() { String::new() } else { format!("  {}", change.name) };
+                format!("{}  {:<10} {} {}{home}{name}", timestamp(change.at_us), change.change, change.key, change.node)
+            })?;
+        }
+        tokio::time::sleep(pause).await;
     }
     Ok(())
 }

@@ -3,9 +3,10 @@
 use causeway_rpc::v1;
 use serde::Serialize;
 
+use super::machines::{self, Identity};
 use super::{Names, key_text, node_id_text};
 use crate::cli::KeyArg;
-use crate::connect::Settings;
+use crate::connect::{Operator, Settings};
 use crate::failure::Failure;
 use crate::output::{Output, Table, microseconds};
 
@@ -62,7 +63,7 @@ impl Trace {
     ///
     /// # Errors
     /// See [`Failure`].
-    pub async fn ask(operator: &mut crate::connect::Operator, src: KeyArg, dst: KeyArg) -> Result<Self, Failure> {
+    pub async fn ask(operator: &mut Operator, src: KeyArg, dst: KeyArg) -> Result<Self, Failure> {
         let names = Names::fetch(operator).await?;
         let key = |key: KeyArg| bytes::Bytes::copy_from_slice(key.0.as_bytes());
         let response = operator.trace(v1::TraceRequest { src: key(src), dst: key(dst) }).await?.into_inner();
@@ -122,9 +123,30 @@ impl Trace {
 /// # Errors
 /// See [`Failure`].
 pub async fn trace(src: KeyArg, dst: KeyArg, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let mut operator = settings.connect().await?;
-    let trace = Trace::ask(&mut operator, src, dst).await?;
-    Ok(output.one(&trace, || trace.text())?)
+    print_trace(&mut settings.connect().await?, [src, dst], output).await
+}
+
+/// A [`Trace`] with the names of its ends.
+#[derive(Serialize)]
+struct NamedTrace {
+    #[serde(flatten)]
+    trace: Trace,
+    src_machine: Identity,
+    dst_machine: Identity,
+}
+
+pub(super) async fn print_trace(
+    operator: &mut Operator,
+    [src, dst]: [KeyArg; 2],
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let trace = Trace::ask(operator, src, dst).await?;
+    let keys = [src, dst].map(|key| bytes::Bytes::copy_from_slice(key.0.as_bytes()));
+    let identities = machines::identify(operator, keys.to_vec()).await;
+    let [src_machine, dst_machine] = keys.map(|key| identities.get(&key).cloned().unwrap_or_default());
+    let ends = [("from", &src_machine), ("to", &dst_machine)].into_iter().filter(|(_, end)| !end.name.is_empty());
+    let text = ends.map(|(label, end)| format!("{label} {}\n", end.text())).collect::<String>() + &trace.text();
+    Ok(output.one(&NamedTrace { trace, src_machine, dst_machine }, || text)?)
 }
 
 #[derive(Serialize)]

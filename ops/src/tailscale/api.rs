@@ -1,16 +1,14 @@
 //! The policy file endpoints of Tailscale's API. The variables are those of Tailscale's Terraform provider.
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use causeway_client::Trust;
-use causeway_proto::text::with_causes;
 use reqwest::header::{ACCEPT, CONTENT_TYPE, ETAG, HeaderValue, IF_MATCH};
-use reqwest::{Client, Method, RequestBuilder, StatusCode, Url, redirect};
+use reqwest::{Client, Method, RequestBuilder, StatusCode, Url};
 use serde_json::Value;
 
 use crate::failure::Failure;
+use crate::web;
 
 const BASE_URL: &str = "https://api.tailscale.com";
 const HUJSON: &str = "application/hujson";
@@ -58,19 +56,11 @@ impl Api {
                 return Err(Failure::Usage(format!("--tailscale: {expected}")));
             }
         };
-        let base = Url::parse(&variable("TAILSCALE_BASE_URL").unwrap_or(BASE_URL.to_owned())).ok();
-        let base = base.filter(|url| url.scheme() == "https" || url.scheme() == "http" && is_loopback(url));
+        let base = web::secure_url(&variable("TAILSCALE_BASE_URL").unwrap_or(BASE_URL.to_owned()));
         let base =
             base.ok_or_else(|| Failure::Usage(format!("TAILSCALE_BASE_URL: expected an https URL, such as {BASE_URL}")))?;
-        let tls = Trust::system().context("failed to load the system's root certificates")?.client_config();
-        let mut client = Client::builder().tls_backend_preconfigured(rustls::ClientConfig::clone(&tls));
-        if is_loopback(&base) {
-            client = client.no_proxy();
-        }
-        let client =
-            client.redirect(redirect::Policy::none()).timeout(timeout).user_agent(format!("causeway/{}", crate::VERSION));
         let tailnet = variable("TAILSCALE_TAILNET").unwrap_or("-".to_owned());
-        Ok(Self { client: client.build().context("failed to create an HTTP client")?, base, tailnet, credentials })
+        Ok(Self { client: web::client(&base, None, timeout)?, base, tailnet, credentials })
     }
 
     pub(crate) async fn log_in(&self) -> Result<Session<'_>, Failure> {
@@ -86,12 +76,7 @@ impl Api {
     }
 
     fn request(&self, method: Method, path: &[&str]) -> RequestBuilder {
-        let mut url = self.base.clone();
-        // Every http or https URL has path segments.
-        if let Ok(mut segments) = url.path_segments_mut() {
-            segments.pop_if_empty().extend(["api", "v2"]).extend(path);
-        }
-        self.client.request(method, url)
+        self.client.request(method, web::below(&self.base, ["api", "v2"].iter().chain(path).copied()))
     }
 }
 
@@ -146,20 +131,7 @@ impl Response {
 }
 
 async fn send(request: RequestBuilder) -> Result<Response, Failure> {
-    let unreachable = |error: reqwest::Error| Failure::Unreachable(format!("Tailscale's API: {}", with_causes(&error)));
-    let mut response = request.send().await.map_err(unreachable)?;
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
-        body.extend_from_slice(&chunk);
-        if body.len() > RESPONSE_LEN_MAX {
-            return Err(Failure::Failed(anyhow!("Tailscale's API: the response exceeds {RESPONSE_LEN_MAX} bytes")));
-        }
-    }
+    let (status, headers, body) = web::send("Tailscale's API", request, RESPONSE_LEN_MAX).await?;
     let body = String::from_utf8(body).context("Tailscale's API: the response is not UTF-8")?;
-    Ok(Response { status: response.status(), etag: response.headers().get(ETAG).cloned(), body })
-}
-
-fn is_loopback(url: &Url) -> bool {
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+    Ok(Response { status, etag: headers.get(ETAG).cloned(), body })
 }

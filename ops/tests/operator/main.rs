@@ -105,7 +105,8 @@ async fn json_is_stable() {
         stdout(&output),
         format!(
             "{{\"key\":\"{key}\",\"claims\":[{{\"node\":\"b-1\",\"node_id\":\"0000000000000b01\",\"region\":\"b\",\"home\":true,\
-             \"kind\":\"derp\",\"clock_us\":1700000000123456,\"epoch\":3,\"valid\":true,\"preferred\":true,\"why\":\"the only claim\"}}],\"space\":\"derp\"}}\n"
+             \"kind\":\"derp\",\"clock_us\":1700000000123456,\"epoch\":3,\"valid\":true,\"preferred\":true,\"why\":\"the only claim\"}}],\"space\":\"derp\",\
+             \"name\":\"\",\"user\":\"\",\"network\":\"\"}}\n"
         )
     );
     assert_eq!(stdout(&at(&socket, &["-o", "jsonl", "presence", "ls", "--region", "901"]).await), "");
@@ -177,7 +178,8 @@ async fn every_failure_has_its_exit_code_and_says_why() {
         (&["cluster", "access", "--join", "closed"], 1, "nothing was changed: this node runs an older release"),
         (&["cluster", "status", "--wait", "healthy=1ms"], 1, "b-1 is not heard"),
         (&["mesh-key", "new", file], 1, "already exists"),
-        (&["presence", "get", "12"], 2, "64 hex digits"),
+        (&["presence", "get", "nodekey:12"], 2, "64 hex digits"),
+        (&["presence", "get", "laptop"], 1, "upgrade the fleet"),
         (&["operator-ca", "issue", "alice", "--role", "viewer", "--dir", "/nonexistent"], 3, "operator-ca new"),
     ];
     for (arguments, code, why) in cases {

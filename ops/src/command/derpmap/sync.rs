@@ -1,23 +1,25 @@
 //! `causeway derpmap sync`: publishes the fleet's DERP map to Headscale's file or to a tailnet policy.
 
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
 use causeway_client::Trust;
 use causeway_proto::derpmap::DerpMap;
+use futures::future::OptionFuture;
 use serde::Serialize;
 use similar::TextDiff;
 use tokio::time::{Instant, sleep};
 
+use super::names::NamePusher;
 use super::source::Sources;
 use crate::cli::SyncArgs;
 use crate::command::interrupted;
 use crate::connect::Settings;
 use crate::failure::Failure;
-use crate::headscale::{HEADER, for_headscale};
-use crate::output::{News, Output};
+use crate::headscale::{self, HEADER, for_headscale};
+use crate::output::{News, Output, note};
 use crate::tailscale::api::Api;
 use crate::tailscale::policy::with_regions;
 use crate::{atomic_file, text};
@@ -45,18 +47,32 @@ struct Published {
 }
 
 pub(in crate::command) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let trust =
-        args.tls_ca.as_ref().map(Trust::ca_file).transpose().map_err(|error| Failure::Usage(format!("--tls-ca: {error}")))?;
+    let trust = |flag: &str, file: &Option<PathBuf>| {
+        file.as_ref().map(Trust::ca_file).transpose().map_err(|error| Failure::Usage(format!("{flag}: {error}")))
+    };
+    let headscale = |url| headscale::api::Api::from_environment(url, trust("--names-ca", &args.names_ca)?, settings.timeout);
+    let names = args.names.as_deref().map(headscale).transpose()?;
+    let names = names.map(|headscale| NamePusher { headscale, network: &args.network, settings });
     let destination = match &args.headscale {
         Some(file) => Destination::Headscale(file),
         None => Destination::Tailscale(Api::from_environment(settings.timeout)?),
     };
-    let mut sources = Sources::new(&args.from, trust, settings).await?;
+    let mut sources = Sources::new(&args.from, trust("--tls-ca", &args.tls_ca)?, settings).await?;
     if args.watch {
-        return interrupted()?.run_until_cancelled(watch(args, sources, &destination, output)).await.unwrap_or(Ok(()));
+        // Side by side, so that an outage of Headscale's API does not hold up the map.
+        let stop = interrupted()?;
+        return tokio::select! {
+            () = stop.cancelled() => Ok(()),
+            ended = watch(args, sources, &destination, output) => ended,
+            Some(mistake) = OptionFuture::from(names.as_ref().map(|names| names.keep_pushing(args.interval))) => Err(mistake),
+        };
     }
     let published = destination.publish(&sources.fetch().await?, args).await?;
-    Ok(output.one(&published, || if args.dry_run { format!("{}{published}", published.diff) } else { published.to_string() })?)
+    output.one(&published, || if args.dry_run { format!("{}{published}", published.diff) } else { published.to_string() })?;
+    if let Some(names) = names {
+        note(&names.push().await?);
+    }
+    Ok(())
 }
 
 /// Retries every failure, except a usage error before the first success.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_proto::tunnel::ticket::{Kind, RELAYS_MAX, SECRET_LEN, Ticket, secret_hash};
 use causeway_proto::tx3::{CertDigest, Place, Stack};
 use causeway_rpc::tunnels::tunnel_change::Action;
@@ -36,7 +37,10 @@ struct Invited {
 pub(super) async fn run(command: FleetTunnelCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let operator = &mut settings.connect().await?;
     let (status, done) = match command {
-        FleetTunnelCommand::Invite { name, relay } => return invite(operator, name, relay, settings.timeout, output).await,
+        FleetTunnelCommand::Invite { name, network, relay } => {
+            let name = if network == DEFAULT_NETWORK { name } else { format!("{network}/{name}") };
+            return invite(operator, name, relay, settings.timeout, output).await;
+        }
         FleetTunnelCommand::Status => (operator.tunnels().await?, None),
         FleetTunnelCommand::Enable => {
             let status = operator.change_tunnels(Action::Enabled(true)).await?;
