@@ -1,9 +1,9 @@
 //! What `make bench` runs: measures whole processes and prints medians. Nothing here is a test, and nothing is judged.
 //!
-//! `bench [forward] [flood] [latency] [presence] [scale] [joined] [tunnel] [storm] [upkeep] [quicpipe] [distance] [files] [--derper FILE] [--haproxy FILE] [--croc FILE] [--rounds N] [--case NAME] [--relay NAME]... [--clients N]`;
+//! `bench [forward] [flood] [latency] [presence] [scale] [joined] [tunnel] [storm] [upkeep] [quicpipe] [names] [distance] [files] [--derper FILE] [--haproxy FILE] [--croc FILE] [--rounds N] [--case NAME] [--relay NAME]... [--clients N]`;
 //! without names, everything but `scale`, which needs many cores, and `distance` and `files`, which need root. With `--derper`, `--haproxy` or `--croc`, the program stands beside ours in the same run, in turns A-B-B-A.
 //! `--case` chooses one line of `forward`, `scale`, `distance`, `files`, `storm`, `upkeep` or `quicpipe`, `--clients` how many come in a storm, are on a node that is drained, or
-//! are registered, `--relay` which ones `distance` measures.
+//! are registered or named, `--relay` which ones `distance` measures.
 
 #![expect(clippy::print_stdout, reason = "printing figures is its purpose")]
 
@@ -14,6 +14,7 @@ mod flow;
 mod forward;
 mod joined;
 mod latency;
+mod names;
 mod presence;
 mod process;
 mod quicpipe;
@@ -41,8 +42,10 @@ struct Plan {
     clients: Option<usize>,
 }
 
-const NAMES: [&str; 12] =
-    ["forward", "flood", "latency", "presence", "joined", "tunnel", "storm", "upkeep", "quicpipe", "scale", "distance", "files"];
+const NAMES: [&str; 13] = [
+    "forward", "flood", "latency", "presence", "joined", "tunnel", "storm", "upkeep", "quicpipe", "names", "scale", "distance",
+    "files",
+];
 
 impl Plan {
     fn read(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Self> {
@@ -77,7 +80,7 @@ impl Plan {
             }
         }
         if plan.names.is_empty() {
-            plan.names = NAMES[..9].iter().map(|name| (*name).to_owned()).collect();
+            plan.names = NAMES[..10].iter().map(|name| (*name).to_owned()).collect();
         }
         Ok(plan)
     }
@@ -111,6 +114,7 @@ async fn main() -> anyhow::Result<()> {
             })?,
             "files" => tokio::task::block_in_place(|| files::run(plan.croc.as_deref(), plan.rounds, plan.case.as_deref()))?,
             "latency" => latency::run(plan.derper.as_deref(), plan.rounds).await?,
+            "names" => names::run(plan.clients).await?,
             "presence" => presence::run().await?,
             "tunnel" => tunnel::run(plan.rounds).await?,
             "storm" => storm::run(plan.clients, plan.case.as_deref()).await?,

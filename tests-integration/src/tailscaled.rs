@@ -1,11 +1,14 @@
 //! Tailscale's own client as a process.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context as _;
+use causeway_proto::key::NodePrivate;
 use causeway_test_support::fixture;
+use data_encoding::BASE64;
 use tempfile::TempDir;
 
 use crate::cluster::{DEADLINE, wait_for};
@@ -48,10 +51,29 @@ impl Tailscaled {
     pub async fn until(&self, arguments: &[&str], expected: &str) -> anyhow::Result<String> {
         let what = format!("`tailscale {}` to print {expected:?}", arguments.join(" "));
         let printed = wait_for(&what, DEADLINE, async || {
-            let printed = output_of(Command::new(&self.cli).arg("--socket=socket").args(arguments).current_dir(self.dir.path()));
+            let printed = output_of(&mut self.command(arguments));
             Ok(printed.ok().filter(|printed| printed.contains(expected)))
         });
         printed.await.with_context(|| fs::read_to_string(self.dir.path().join("log")).unwrap_or_default())
+    }
+
+    /// Its CLI with these arguments.
+    #[must_use]
+    pub fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(&self.cli);
+        command.arg("--socket=socket").args(arguments).current_dir(self.dir.path());
+        command
+    }
+
+    /// Its node key, from its state file.
+    ///
+    /// # Errors
+    /// The file has none.
+    pub fn node_key(&self) -> anyhow::Result<NodePrivate> {
+        let state: BTreeMap<String, String> = serde_json::from_slice(&fs::read(self.dir.path().join("tailscaled.state"))?)?;
+        let (_, profile) = state.iter().find(|(name, _)| name.starts_with("profile-")).context("no profile")?;
+        let profile: serde_json::Value = serde_json::from_slice(&BASE64.decode(profile.as_bytes())?)?;
+        Ok(profile["Config"]["PrivateNodeKey"].as_str().context("no node key")?.parse()?)
     }
 
     /// Its process, while it runs.

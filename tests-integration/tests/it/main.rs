@@ -34,6 +34,7 @@ mod machine_faults;
 mod machines;
 mod maintenance;
 mod mesh;
+mod networks;
 mod operator;
 mod presence;
 mod proxies;

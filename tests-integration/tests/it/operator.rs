@@ -97,7 +97,7 @@ async fn exit_codes_say_what_kind_of_failure_it_was() -> anyhow::Result<()> {
     let absent = NodePrivate::generate().public().to_text();
     failed_with(&cluster.causeway("a-1", &["presence", "get", &absent]).await?, 3, "");
     failed_with(&cluster.causeway("a-1", &["node", "get", "z-9"]).await?, 3, "z-9");
-    failed_with(&cluster.causeway("a-1", &["presence", "get", "abc"]).await?, 2, "nodekey:");
+    failed_with(&cluster.causeway("a-1", &["presence", "get", "nodekey:abc"]).await?, 2, "nodekey:");
     failed_with(&cluster.causeway("a-1", &["dance"]).await?, 2, "dance");
     cluster.stop("a-1").await?;
     failed_with(&cluster.causeway("a-1", &["cluster", "status"]).await?, 4, "operator.sock");

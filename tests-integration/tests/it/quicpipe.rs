@@ -255,3 +255,24 @@ async fn whoever_is_connected_by_derp_can_be_called() -> anyhow::Result<()> {
     peers.end().await;
     cluster.finish(&["a-1"], &Expected::default()).await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_is_the_network_of_its_name() -> anyhow::Result<()> {
+    let (cluster, peers) = fleet(1, 1, &["admission.networks=[{ name = 'acme', connections = 2 }]"]).await?;
+    let register = async |subject: &str| {
+        let mut claims = Peers::claims(subject);
+        "acme".clone_into(&mut claims.tenant);
+        let peer = Peer::at(relay(&cluster, "a-1")?).trust(peers.trust.clone()).token(peers.tokens.sign(&claims));
+        anyhow::Ok(peer.register(&peers.tasks, &peers.cancel).await?)
+    };
+    let (caller, called) = (register("laptop").await?, register("nas").await?);
+    ensure!(register("third").await.is_err(), "the network has three registrations");
+    let (there, here) = peers.join(&caller, &called).await?;
+    exchange(&there, &here, 1_000_000).await?;
+
+    // With QUIC's headers, acknowledgements and retransmissions.
+    let used = crate::networks::used_by(&cluster, "acme", "nas").await?;
+    ensure!(used.iter().all(|bytes| (1_000_000..1_300_000).contains(bytes)), "{used:?}");
+    peers.end().await;
+    cluster.finish(&["a-1"], &Expected::default()).await
+}

@@ -143,6 +143,9 @@ async fn every_byte_arrives_however_connections_are_cut() -> anyhow::Result<()> 
     }
     let metrics = cluster.metrics("a-1").await?;
     ensure!(metrics.sum("causeway_turbo_opened_streams_total", &[("outcome", "joined")]) == Some(4.0));
+    let usage = cluster.causeway_json("a-1", &["usage", "--by=protocol"]).await?;
+    let is_counted = |column: &str| usage["rows"][0][column].as_u64().is_some_and(|bytes| bytes.abs_diff(12_000_000) < 120_000);
+    ensure!(usage["rows"][0]["protocol"] == "turbotunnel" && is_counted("sent_bytes") && is_counted("received_bytes"), "{usage}");
     cluster.finish(&["a-1"], &Expected::default()).await
 }
 

@@ -80,6 +80,9 @@ fn packets_go_past_the_node(mode: &str) -> anyhow::Result<()> {
         };
         // The first ones show the way.
         ensure!(count("user") > 1.0 && count("xdp") > 8000.0, "{} and {}", count("user"), count("xdp"));
+        // 12 MB, with QUIC's headers, acknowledgements and retransmissions.
+        let used = crate::networks::used_by(&cluster, "default", "somebody").await?;
+        ensure!(used.iter().all(|bytes| (12_000_000..15_000_000).contains(bytes)), "{used:?}");
 
         // The program goes with the process, however that ends.
         let has_program = || {

@@ -109,3 +109,21 @@ async fn a_closed_node_warns_of_its_open_tx3_listener() -> anyhow::Result<()> {
     ensure!(std::fs::read_to_string(&cluster.node("a-1").log)?.contains(WARNING), "the log has no warning");
     cluster.finish(&["a-1"], &Expected::default().line(WARNING)).await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_invitation_counts_for_its_network() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, 1, &["admission.networks=[{ name = 'acme' }]"]).await?;
+    let (service, alice, guest) =
+        (Service::start().await?, User::new(cluster.dir(), "alice")?, User::new(cluster.dir(), "guest")?);
+    cluster.causeway_json("a-1", &["tunnel", "enable"]).await?;
+    failed_with(&cluster.causeway("a-1", &["tunnel", "invite", "alice", "--network=acne"]).await?, "acme")?;
+    let invited = cluster.causeway_json("a-1", &["tunnel", "invite", "alice", "--network=acme"]).await?;
+    alice.login(invited["invitation"].as_str().context("an invitation")?).await?;
+    let (_exposed, address) = alice.start(&["expose", &service.address]).await?;
+    succeeded(&guest.run(&["connect", &address], &vec![7; 1_000_000]).await?)?;
+
+    // With the overhead of the tunnel's TLS and session frames.
+    let used = crate::networks::used_by(&cluster, "acme", "alice").await?;
+    ensure!(used.iter().all(|bytes| (1_000_000..1_050_000).contains(bytes)), "{used:?}");
+    cluster.finish(&["a-1"], &Expected::default()).await
+}

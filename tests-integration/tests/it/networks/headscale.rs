@@ -1,0 +1,175 @@
+//! Two real Headscale servers and their `tailscaled` clients on one fleet.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use causeway_test_support::fixture;
+use causeway_tests_integration::container::output_of;
+use causeway_tests_integration::netns::{self, Host, Network};
+use causeway_tests_integration::programs::Programs;
+use causeway_tests_integration::tailscaled::Tailscaled;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::Child;
+
+use super::*;
+
+const NETWORKS: [(&str, u16); 2] = [("acme", 8081), ("home", 8082)];
+const NODES: [&str; 2] = ["a-1", "b-1"];
+const TRANSFER_LEN: usize = 10_000_000;
+
+/// A Headscale server with the user `ann`, and the `derpmap sync` that serves it.
+struct Headscale {
+    login: [String; 2],
+    _processes: [Child; 2],
+}
+
+impl Headscale {
+    async fn start(program: &Path, cluster: &Cluster, (network, port): (&str, u16)) -> anyhow::Result<Self> {
+        let (dir, url) = (cluster.dir().join(network), format!("http://{}:{port}", netns::address(1)));
+        let (config, map) = (dir.join("config.json"), dir.join("derp.yaml"));
+        let settings = json!({
+            "server_url": url, "listen_addr": format!("0.0.0.0:{port}"), "metrics_listen_addr": "",
+            "unix_socket": dir.join("socket"), "disable_check_updates": true,
+            "noise": { "private_key_path": dir.join("noise.key") },
+            "database": { "type": "sqlite", "sqlite": { "path": dir.join("db.sqlite") } },
+            "prefixes": { "v4": "100.64.0.0/10", "v6": "fd7a:115c:a1e0::/48" },
+            "dns": { "magic_dns": false, "override_local_dns": false },
+            "derp": { "urls": [], "paths": [map] },
+        });
+        fs::create_dir(&dir)?;
+        fs::write(&config, settings.to_string())?;
+        let command = |program: &Path, option: &str, file: &Path, arguments: &[&str]| {
+            let mut command = Command::new(program);
+            command.arg(option).arg(file).args(arguments).current_dir(&dir);
+            command
+        };
+        let headscale = |arguments: &[&str]| command(program, "--config", &config, arguments);
+        let socket = PathBuf::from(&cluster.node("a-1").listeners.operator_socket);
+        let sync = || command(&cluster.programs().causeway(), "--socket", &socket, &["derpmap", "sync", "--headscale=derp.yaml"]);
+        let spawn = |command: Command, log: &str| {
+            anyhow::Ok(
+                tokio::process::Command::from(command).stderr(fs::File::create(dir.join(log))?).kill_on_drop(true).spawn()?,
+            )
+        };
+
+        output_of(&mut sync())?;
+        let server = spawn(headscale(&["serve"]), "log")?;
+        let created = wait_for("Headscale", DEADLINE, async || Ok(output_of(&mut headscale(&["users", "create", "ann"])).ok()));
+        created.await.with_context(|| fs::read_to_string(dir.join("log")).unwrap_or_default())?;
+        let auth_key = output_of(&mut headscale(&["preauthkeys", "create", "--user=1", "--reusable"]))?;
+        let mut watch = sync();
+        watch.args(["--watch", "--interval=1s", "--network", network, "--names", &format!("http://127.0.0.1:{port}")]);
+        watch.env("HEADSCALE_API_KEY", output_of(&mut headscale(&["apikeys", "create"]))?);
+        let login = [format!("--login-server={url}"), format!("--auth-key={}", auth_key.trim())];
+        Ok(Self { login, _processes: [server, spawn(watch, "sync.log")?] })
+    }
+
+    async fn join(&self, cluster: &Cluster, host: &Host, name: &str) -> anyhow::Result<Tailscaled> {
+        let up = [&self.login[0], &self.login[1], "--hostname", name];
+        Tailscaled::start(host, "userspace-networking", Some(&cluster.ready().ca_file), &up).await
+    }
+}
+
+/// Sends [`TRANSFER_LEN`] bytes through the tailnet to its machine `nas`, which runs on `host`.
+async fn back_up(from: &Tailscaled, host: &Host) -> anyhow::Result<()> {
+    let mut bound = None;
+    host.run(async || Ok(bound = Some(tokio::net::TcpListener::bind("127.0.0.1:0").await?.into_std()?)))?;
+    let listener = tokio::net::TcpListener::from_std(bound.context("a listener")?)?;
+    from.until(&["ping", "--c=1", "--tsmp", "nas"], "pong").await?;
+    let address = from.until(&["ip", "-4", "nas"], "100.").await?;
+    let mut nc = tokio::process::Command::from(from.command(&["nc", address.trim(), &listener.local_addr()?.port().to_string()]));
+    let mut nc = nc.stdin(std::process::Stdio::piped()).kill_on_drop(true).spawn()?;
+    let (data, mut received) = (vec![7; TRANSFER_LEN], vec![0; TRANSFER_LEN]);
+    let receive = async { listener.accept().await?.0.read_exact(&mut received).await };
+    tokio::try_join!(nc.stdin.as_mut().context("piped")?.write_all(&data), receive)?;
+    Ok(())
+}
+
+/// The bytes that the client has sent and received through DERP, by its own count.
+async fn counted_by(client: &Tailscaled) -> anyhow::Result<[f64; 2]> {
+    let metrics = causeway_tests_integration::metrics::Scrape::parse(&client.until(&["metrics", "print"], "derp").await?)?;
+    let count = |direction| metrics.sum(&format!("tailscaled_{direction}_bytes_total"), &[("path", "derp")]).unwrap_or_default();
+    Ok(["outbound", "inbound"].map(count))
+}
+
+async fn restart_nodes(cluster: &Cluster, sets: &[&str]) -> anyhow::Result<()> {
+    for node in NODES {
+        cluster.stop(node).await?;
+        cluster.reconfigure(node, sets)?;
+        cluster.start_node(node).await?;
+        cluster.wait_healthy(node, DEADLINE).await?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "builds Headscale: make install-test"]
+fn install_test_of_two_headscale_servers_on_one_fleet() -> anyhow::Result<()> {
+    let [Some(program), Some(_), Some(_)] = ["headscale", "tailscaled", "tailscale"].map(fixture) else { return Ok(()) };
+    if !netns::is_available() {
+        return Ok(());
+    }
+    Programs::get()?;
+    let (program, mut network) = (program.canonicalize()?, Network::new(1)?);
+    let hosts = [network.client()?, network.client()?, network.client()?, network.client()?];
+    network.hub().run_within(Duration::from_secs(400), async || {
+        let tables = NETWORKS.map(|(name, port)| format!("{{ name = '{name}', verify_url = 'http://127.0.0.1:{port}/verify' }}"));
+        let (networks, bind) = (format!("admission.networks=[{}]", tables.join(",")), format!("--bind={}", netns::address(1)));
+        let arguments =
+            ["--regions=2", "--nodes-per-region=1", &bind, "--set=admission.default_network=false", "--set", &networks];
+        let cluster = Cluster::start_with(&arguments.map(str::to_owned)).await?;
+        let acme = Headscale::start(&program, &cluster, NETWORKS[0]).await?;
+        let home = Headscale::start(&program, &cluster, NETWORKS[1]).await?;
+
+        // Admission.
+        let (laptop, nas) = (acme.join(&cluster, &hosts[0], "laptop").await?, acme.join(&cluster, &hosts[1], "nas").await?);
+        let (phone, _nas) = (home.join(&cluster, &hosts[2], "phone").await?, home.join(&cluster, &hosts[3], "nas").await?);
+        let ping = ["ping", "--c=1", "--until-direct=false", "nas"];
+        laptop.until(&ping, "via DERP(").await?;
+        phone.until(&ping, "via DERP(").await?;
+        ensure!(TestClient::connect(&cluster, "a-1").await.is_err(), "a stranger was admitted");
+
+        // Names.
+        let get = async |name: &str| {
+            wait_for(name, DEADLINE, async || Ok(cluster.causeway_json("b-1", &["presence", "get", name]).await.ok())).await
+        };
+        let (acme_nas, home_nas) = (get("acme/nas").await?, get("home/nas").await?);
+        ensure!(acme_nas["key"] == nas.node_key()?.public().to_text() && acme_nas["user"] == "ann", "{acme_nas}");
+        let (code, _, errors) = outcome(&cluster.causeway("a-1", &["presence", "get", "nas"]).await?);
+        ensure!(code == Some(2) && errors.contains(home_nas["key"].as_str().context("a key")?), "{errors}");
+        ensure!(cluster.causeway_json("a-1", &["trace", "laptop", "acme/nas"]).await?["delivered"] == true);
+        ensure!(cluster.causeway_json("a-1", &["trace", "laptop", "home/nas"]).await?["delivered"] == false);
+
+        // Isolation. No stock client addresses another tailnet, so ours does it with the phone's key.
+        let key = phone.node_key()?;
+        drop(phone);
+        for node in NODES {
+            is_hidden(&cluster, &mut TestClient::connect_as(&cluster, node, key.clone()).await?, nas.node_key()?.public())
+                .await?;
+        }
+
+        // Usage, against the clients' own counts.
+        back_up(&laptop, &hosts[1]).await?;
+        restart_nodes(&cluster, &[]).await?;
+        back_up(&laptop, &hosts[1]).await?;
+        for (client, name, direction) in [(&laptop, "laptop", 0), (&nas, "nas", 1)] {
+            let reported = f64::from(u32::try_from(used_by(&cluster, "acme", name).await?[direction])?);
+            let counted = counted_by(client).await?[direction];
+            println!("{name}: the fleet reports {reported} bytes, tailscaled {counted}");
+            ensure!(counted > 20e6 && (reported / counted - 1.0).abs() < 0.01, "{name}: {reported} and {counted}");
+        }
+        ensure!(used_by(&cluster, "home", "nas").await?[1] < 100_000);
+
+        // A spent budget: clients show the warning, and disco and handshakes still pass.
+        restart_nodes(&cluster, &["limits.egress_bytes_per_month=1"]).await?;
+        let phone = home.join(&cluster, &hosts[2], "tablet").await?;
+        phone.until(&ping, "via DERP(").await?;
+        phone.until(&["status"], "spent its monthly traffic budget").await?;
+        phone.until(&["ping", "--c=1", "--tsmp", "nas"], "pong").await?;
+        let budgets = cluster.causeway_json("a-1", &["budget"]).await?;
+        ensure!(budgets.to_string().contains("\"spent\""), "{budgets}");
+        Ok(())
+    })
+}
