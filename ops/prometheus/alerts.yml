@@ -44,6 +44,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot query its admission source {{ $labels.source }}"
+      - alert: CausewayEgressBudgetRunningOut
+        expr: causeway_egress_used_bytes >= 0.8 * (causeway_egress_budget_bytes > 0)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has used 80% of its monthly egress budget; run causeway budget"
       - alert: CausewayPacketsDropped
         expr: rate(causeway_packets_dropped_total{reason=~"link_down|queue_memory"}[5m]) > 0
         for: 10m
