@@ -31,7 +31,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 fn settings(text: &str) -> Result<config::Admission, String> {
     let (data_dir, host_name, problems, listeners) = Default::default();
     let mut check = Check { data_dir, host_name, standalone: true, has_mesh_key: false, files: Files::Here, problems, listeners };
-    let settings = check.section("admission", &toml::from_str::<AdmissionSection>(text).unwrap());
+    let settings = check.section("admission", &toml::from_str::<AdmissionSection>(text).map_err(|error| error.to_string())?);
     check.problems.first().map_or(Ok(settings), |problem| Err(problem.to_string()))
 }
 

@@ -75,7 +75,10 @@ impl Headscale {
 /// Sends [`TRANSFER_LEN`] bytes through the tailnet to its machine `nas`, which runs on `host`.
 async fn back_up(from: &Tailscaled, host: &Host) -> anyhow::Result<()> {
     let mut bound = None;
-    host.run(async || Ok(bound = Some(tokio::net::TcpListener::bind("127.0.0.1:0").await?.into_std()?)))?;
+    host.run(async || {
+        bound = Some(tokio::net::TcpListener::bind("127.0.0.1:0").await?.into_std()?);
+        Ok(())
+    })?;
     let listener = tokio::net::TcpListener::from_std(bound.context("a listener")?)?;
     from.until(&["ping", "--c=1", "--tsmp", "nas"], "pong").await?;
     let address = from.until(&["ip", "-4", "nas"], "100.").await?;

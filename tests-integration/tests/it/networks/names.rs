@@ -1,5 +1,6 @@
 //! Machine names in the CLI and in the debug pages.
 
+use causeway_tests_integration::metrics::http_get;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
@@ -34,6 +35,9 @@ async fn names_work_wherever_keys_do() -> anyhow::Result<()> {
     ensure!(printed.lines().count() == 3 && printed.contains("laptop") && printed.contains("<script>\\u{1b}[2J"), "{printed}");
     let home = cluster.causeway_json("b-1", &["presence", "ls", "--network", "home"]).await?;
     ensure!(home.as_array().is_some_and(|list| list.len() == 1) && home[0]["user"] == "carol", "{home}");
+
+    let page = http_get(&cluster.node("b-1").listeners.metrics.replace("/metrics", "/debug/clients/?all")).await?;
+    ensure!(page.contains("&lt;script&gt;") && !page.contains("<script>"), "{page}");
 
     let key = laptop.key();
     laptop.close().await;
