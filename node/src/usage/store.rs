@@ -2,7 +2,7 @@
 //!
 //! The tables and [`Record`] are a stored format. Later releases must read them; a change needs a new [`FORMAT`].
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io;
 use std::ops::RangeInclusive;
@@ -290,17 +290,23 @@ impl Store {
     pub(super) fn rows(&self, days: RangeInclusive<u32>) -> Result<Vec<UsageRow>> {
         let transaction = self.database.begin_read()?;
         let (traffic, clients) = (transaction.open_table(TRAFFIC)?, transaction.open_table(CLIENTS)?);
-        let mut totals: HashMap<ClientId, (u64, u64)> = HashMap::new();
+        let ids: Vec<ClientId> = clients.iter()?.map(|entry| Ok(entry?.0.value())).collect::<Result<_>>()?;
+        let (mut totals, mut at, mut current_day) = (vec![(0, 0); ids.len()], 0, *days.start());
+        // Each day has its clients in the order of `ids`, so a merge needs no lookup.
         for entry in traffic.range((*days.start(), 0, 0)..=(*days.end(), u64::MAX, u32::MAX))? {
             let (key, bytes) = entry?;
-            let ((_, hash, network), (sent, received)) = (key.value(), bytes.value());
-            let total = totals.entry((hash, network)).or_default();
-            *total = (total.0 + sent, total.1 + received);
+            let ((day, hash, network), (sent, received)) = (key.value(), bytes.value());
+            if day != current_day {
+                (at, current_day) = (0, day);
+            }
+            at += ids[at..].iter().take_while(|id| **id < (hash, network)).count();
+            if ids.get(at) == Some(&(hash, network)) {
+                totals[at] = (totals[at].0 + sent, totals[at].1 + received);
+            }
         }
-        let mut rows = Vec::with_capacity(totals.len());
-        for entry in clients.iter()? {
-            let (id, encoded) = entry?;
-            let Some(&(sent_bytes, received_bytes)) = totals.get(&id.value()) else { continue };
+        let mut rows = Vec::new();
+        for (entry, (sent_bytes, received_bytes)) in clients.iter()?.zip(totals).filter(|(_, total)| *total != (0, 0)) {
+            let (_, encoded) = entry?;
             let Record { network, protocol, client, machine_id, machine, user, .. } = decode(encoded.value())?;
             let id = if machine_id.is_empty() { client } else { machine_id };
             rows.push(UsageRow { node: String::new(), network, protocol, user, machine, id, sent_bytes, received_bytes });
