@@ -2,6 +2,7 @@
 
 mod clients;
 mod container;
+mod doctor;
 mod enrol;
 mod examples;
 mod files;
@@ -38,6 +39,7 @@ use crate::output::Format;
 
 pub(crate) use clients::{ClientArg, ClientCommand, ClientFilter};
 pub(crate) use container::ContainerArgs;
+pub(crate) use doctor::DoctorArgs;
 pub use enrol::{AnyNodeCommand, EnrolArgs};
 pub use files::{DerperArgs, ImportCommand, MeshKeyCommand, OperatorCaCommand, Role};
 pub use fleet::{
@@ -99,6 +101,7 @@ pub(crate) enum Action {
     Usage(UsageCommand),
     Tunnel(TunnelCommand),
     Container(ContainerArgs),
+    Doctor(DoctorArgs),
     DerpmapSync(SyncArgs),
     /// `machine here forward`: the socket to create.
     ForwardOperator(PathBuf),
@@ -132,6 +135,8 @@ impl Invocation {
             Action::Tunnel(TunnelCommand::from_arg_matches(matches)?)
         } else if let Some(matches) = of(&["container"]) {
             Action::Container(ContainerArgs::from_arg_matches(matches)?)
+        } else if let Some(matches) = of(&["doctor"]) {
+            Action::Doctor(DoctorArgs::from_arg_matches(matches)?)
         } else if let Some(matches) = of(&["derpmap", "sync"]) {
             Action::DerpmapSync(SyncArgs::from_arg_matches(matches)?)
         } else if let Some(socket) = of(&["machine", "here", "forward"]).and_then(|forward| forward.get_one::<PathBuf>("path")) {
@@ -193,6 +198,7 @@ fn commands() -> clap::Command {
         _ => command,
     });
     let root = root.subcommand(ContainerArgs::augment_args(clap::Command::new("container")));
+    let root = root.subcommand(DoctorArgs::augment_args(clap::Command::new("doctor")));
     // Not `augment_subcommands` on the root, which would replace its description.
     let added = UsageCommand::augment_subcommands(TunnelCommand::augment_subcommands(clap::Command::new("causeway")));
     root.subcommands(added.get_subcommands().cloned()).subcommand(man::command())

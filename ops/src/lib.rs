@@ -13,6 +13,7 @@ pub mod connect;
 #[cfg(target_os = "linux")]
 pub mod demo;
 pub mod derper;
+mod doctor;
 mod drain;
 pub mod failure;
 pub mod fleet;

@@ -70,11 +70,15 @@ async fn fetch(url: &str, trust: Option<&Trust>) -> Result<Vec<u8>, MapError> {
 ///
 /// Returns a [`MapError`] if there is no complete response.
 pub async fn get(endpoint: &Endpoint, path: &str, url: &str, trust: Option<&Trust>) -> Result<(u16, Vec<u8>), MapError> {
+    get_by(&Route { trust: trust.cloned(), ..Route::default() }, endpoint, path, url).await
+}
+
+pub(crate) async fn get_by(route: &Route, endpoint: &Endpoint, path: &str, url: &str) -> Result<(u16, Vec<u8>), MapError> {
     let failed = |source| MapError::Connect { url: url.to_owned(), source: Box::new(source) };
     let exchange = async {
         let connect = async {
-            let reached = Route::default().reach(endpoint).await?;
-            Transport::new(reached.socket, endpoint, trust).await
+            let reached = route.reach(endpoint).await?;
+            Transport::new(reached.socket, endpoint, route.trust.as_ref()).await
         };
         let (mut transport, _) = connect.await.map_err(failed)?;
         let response = http::get(&mut transport, &endpoint.host_header(), path, DERP_MAP_LEN_MAX).await;

@@ -46,10 +46,14 @@ pub(crate) struct Reached {
 }
 
 impl Route {
+    /// The proxy that `endpoint` is behind. Without TLS only loopback is dialled, which is behind none.
+    pub(crate) fn proxy_for(&self, endpoint: &Endpoint) -> Option<&Proxy> {
+        self.proxy.as_deref().filter(|proxy| !endpoint.plain && proxy.is_for(&endpoint.host_name, endpoint.port))
+    }
+
     /// Opens a stream to the endpoint's port: directly within [`NODE_DIAL_TIMEOUT`], or through the proxy, as long as that takes.
     pub(crate) async fn reach(&self, endpoint: &Endpoint) -> Result<Reached, ConnectError> {
-        // Without TLS only loopback is dialled, which is behind no proxy.
-        let proxy = self.proxy.as_deref().filter(|proxy| !endpoint.plain && proxy.is_for(&endpoint.host_name, endpoint.port));
+        let proxy = self.proxy_for(endpoint);
         let (stream, remote_addr) = match proxy {
             Some(proxy) => race(proxy.endpoint()).await?,
             None => dial(endpoint).await?,

@@ -64,6 +64,8 @@ mod login;
 mod netcheck;
 mod outbox;
 mod private_file;
+#[doc(hidden)]
+pub mod probe;
 mod proxy;
 #[cfg(feature = "quicpipe")]
 pub mod quicpipe;

@@ -131,6 +131,17 @@ causeway rollout --to 0.2.0 -- ssh root@{node} 'apt-get install -y causeway'"
 causeway raft recover
 causeway raft recover --accept-loss"
         }
+        "doctor" => {
+            r"
+# One server, which may also be a derper
+causeway doctor derp.example.com
+
+# This machine's relays, if they admit only its tailnet
+tailscale debug derp-map | causeway doctor - --expect-refusal
+
+# In a script: wait for a new fleet
+causeway doctor https://fra-1.relay.example/derpmap --wait 5m -o json"
+        }
         "trace" => {
             r"
 # By machine names, or by node keys (nodekey:...)

@@ -12,7 +12,10 @@ const WIDTH_MAX: usize = 100;
 pub(super) const GROUPS: [(&str, &[&str]); 5] = [
     (
         "Operate a fleet",
-        &["cluster", "node", "region", "presence", "usage", "budget", "derpmap", "tunnel", "rollout", "raft", "trace", "ping"],
+        &[
+            "cluster", "node", "region", "presence", "usage", "budget", "derpmap", "tunnel", "rollout", "raft", "doctor",
+            "trace", "ping",
+        ],
     ),
     ("Provision nodes", &["import", "container", "mesh-key", "operator-ca", "machine", "local", "terraform"]),
     ("Tunnels and files", &["login", "expose", "connect", "send", "receive", "tx3", "turbo", "quicpipe"]),
@@ -39,7 +42,7 @@ fn connection_options(path: &str) -> Option<&'static [&'static str]> {
     Some(match path {
         "node enrol" | "derpmap check" | "tx3 digest" | "tx3 import-config" | "turbo id" | "quicpipe token" => &[],
         "dev" | "demo" | "local" | "machine" | "operator-ca" | "mesh-key" | "terraform" | "import" | "container" => &[],
-        "version" | "completion" | "man" | "login" | "expose" => &[],
+        "version" | "completion" | "man" | "login" | "expose" | "doctor" => &[],
         "receive" | "connect" | "tx3 connect" | "turbo connect" => TIMEOUT,
         "local leave" | "local rollout" | "machine rollout" => SIGNING,
         _ => return None,

@@ -10,6 +10,7 @@ pub mod demo;
 pub mod derpmap;
 #[cfg(target_os = "linux")]
 pub mod dev;
+mod doctor;
 mod drain;
 pub mod enrol;
 mod fleet_status;
@@ -68,6 +69,7 @@ pub async fn invoke(Invocation { global, action }: Invocation, out: &mut dyn Wri
         Action::Clients(command) => return presence::run_for_clients(command, &settings, output).await,
         Action::Usage(command) => return usage::run(command, &settings, output).await,
         Action::Tunnel(command) => return tunnel::run(command, &settings, output).await,
+        Action::Doctor(args) => return doctor::run(&args, output).await,
         Action::DerpmapSync(args) => return derpmap::sync::run(&args, &settings, output).await,
         #[cfg(target_os = "linux")]
         Action::Container(args) => return container::run(&args.arguments),

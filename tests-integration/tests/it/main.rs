@@ -18,6 +18,7 @@ mod derpmap_sync;
 mod dev;
 mod distance;
 mod dns;
+mod doctor;
 mod doors;
 mod drain;
 mod embed;

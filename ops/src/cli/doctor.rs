@@ -1,0 +1,39 @@
+//! `causeway doctor`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+
+use super::parse_duration;
+use super::values::number;
+
+/// Find out why clients cannot use a relay.
+///
+/// Checks any DERP server as a client would, and needs no operator credentials: the map, DNS, ports, the certificate,
+/// proxies, the clock, STUN over IPv4 and IPv6, a login and a relayed packet. Prints the first cause of failure with its
+/// remedy, and then exits with 1. Uses HTTPS_PROXY, as Tailscale does.
+#[derive(Debug, Args)]
+pub(crate) struct DoctorArgs {
+    /// A server as `HOST[:PORT]`, or a DERP map in JSON: a URL, a file, or `-` for standard input.
+    #[arg(value_name = "HOST|MAP")]
+    pub(crate) target: String,
+    /// CA certificate (PEM) to verify the servers with [default: the system's roots].
+    #[arg(long, value_name = "FILE")]
+    pub(crate) tls_ca: Option<PathBuf>,
+    /// The STUN port of HOST, or 0 if it has none [default: 3478].
+    #[arg(long, value_name = "PORT", value_parser = number::<u16>(0..=u16::MAX))]
+    pub(crate) stun_port: Option<u16>,
+    /// Log in with the key in this file, which is created if it is missing [default: a random key].
+    #[arg(long, value_name = "FILE")]
+    pub(crate) node_key: Option<PathBuf>,
+    /// Check that the servers refuse the login, as they should if they admit only your tailnet.
+    #[arg(long, conflicts_with = "speed")]
+    pub(crate) expect_refusal: bool,
+    /// Also measure the throughput of each server, for 3 s or 100 MB.
+    #[arg(long)]
+    pub(crate) speed: bool,
+    /// Repeat the checks until they pass, for at most this long.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub(crate) wait: Option<Duration>,
+}

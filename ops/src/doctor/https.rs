@@ -1,0 +1,184 @@
+//! The certificate, the HTTP upgrade through any reverse proxy, and the server's clock.
+
+use std::io;
+use std::ops::Range;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::BytesMut;
+use causeway_client::{ClientBuilder, ConfigError, ConnectError, Endpoint, Phase, probe};
+use causeway_proto::derp::upgrade::{ResponseHead, UpgradeRequest};
+use humantime::{format_duration, format_rfc3339_seconds};
+use rustls::CertificateError;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
+use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
+
+use super::addresses::{self, within_time};
+use super::{Check, Code, STEP_TIMEOUT, Step};
+
+/// The `Date` header has whole seconds, and a response takes time.
+const SKEW_MAX: Duration = Duration::from_secs(10);
+
+/// A certificate is overdue once it has less than this left, and less than a sixth of its life. ACME renews with a third left.
+const VALIDITY_LEFT_MIN: Duration = Duration::from_secs(14 * 24 * 3600);
+
+struct Certificate {
+    issuer: String,
+    valid: Range<SystemTime>,
+}
+
+impl Certificate {
+    fn parse(der: &[u8]) -> Option<Self> {
+        let (_, parsed) = X509Certificate::from_der(der).ok()?;
+        let time = |time: ASN1Time| UNIX_EPOCH + Duration::from_secs(time.timestamp().try_into().unwrap_or(0));
+        Some(Self {
+            issuer: parsed.issuer().to_string(),
+            valid: time(parsed.validity().not_before)..time(parsed.validity().not_after),
+        })
+    }
+
+    fn is_overdue(&self) -> bool {
+        let [left, life] =
+            [SystemTime::now(), self.valid.start].map(|from| self.valid.end.duration_since(from).unwrap_or_default());
+        left < VALIDITY_LEFT_MIN.min(life / 6)
+    }
+
+    fn text(&self) -> String {
+        let [from, until] = [self.valid.start, self.valid.end].map(format_rfc3339_seconds);
+        format!("valid from {from:.10} until {until}, issued by {}", self.issuer, from = from.to_string())
+    }
+}
+
+pub(super) async fn examine(client: &ClientBuilder, endpoint: &Endpoint) -> Vec<Check> {
+    let opened = open(client, endpoint).await;
+    let mut checks = Vec::new();
+    if let Some(proxy) = probe::proxy_for(client, endpoint) {
+        match &opened {
+            Err(error) if !is_handshake(error) => return vec![Step::Port.found(Code::HttpsProxyFailed, error)],
+            _ => checks.push(Step::Port.ok(format_args!("through the proxy {proxy}"))),
+        }
+    }
+    match opened {
+        Err(error) => checks.push(explain(client, endpoint, &error).await),
+        Ok((stream, certificate)) => {
+            checks.push(match certificate {
+                _ if endpoint.insecure_for_tests => Step::Certificate.skipped("the map turns verification off"),
+                Some(certificate) if certificate.is_overdue() => {
+                    Step::Certificate.found(Code::CertificateExpiring, certificate.text())
+                }
+                certificate => Step::Certificate.ok(certificate.as_ref().map(Certificate::text).unwrap_or_default()),
+            });
+            checks.push(check_upgrade(stream, endpoint).await);
+            checks.push(check_clock(visit(client, endpoint).await.and_then(|(_, date)| date)));
+        }
+    }
+    checks
+}
+
+async fn open(
+    client: &ClientBuilder,
+    endpoint: &Endpoint,
+) -> Result<(impl AsyncRead + AsyncWrite + Unpin + use<>, Option<Certificate>), ConnectError> {
+    let late = ConnectError::Timeout { limit: STEP_TIMEOUT, phase: Phase::Tls };
+    let (stream, certificate) = timeout(STEP_TIMEOUT, probe::open(client, endpoint)).await.unwrap_or(Err(late))?;
+    Ok((stream, certificate.and_then(|der| Certificate::parse(&der))))
+}
+
+/// The server's certificate and its time, from a connection of its own: a response that switches protocols has no date.
+async fn visit(client: &ClientBuilder, endpoint: &Endpoint) -> Option<(Option<Certificate>, Option<SystemTime>)> {
+    let (stream, certificate) = open(client, endpoint).await.ok()?;
+    let request = format!("GET /derp/probe HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", probe::host_header(endpoint));
+    let response = exchange(stream, request.as_bytes()).await.ok();
+    Some((certificate, response.and_then(|response| httpdate::parse_http_date(response.header("Date")?).ok())))
+}
+
+async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &[u8]) -> io::Result<ResponseHead> {
+    within_time(async {
+        stream.write_all(request).await?;
+        stream.flush().await?;
+        let mut received = BytesMut::new();
+        loop {
+            match ResponseHead::take(&mut received).map_err(io::Error::other)? {
+                Some(response) => return Ok(response),
+                None if stream.read_buf(&mut received).await? == 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                None => {}
+            }
+        }
+    })
+    .await
+}
+
+/// Looks at a rejected certificate without verifying it, to describe it, and to tell its expiry from a wrong clock.
+async fn explain(client: &ClientBuilder, endpoint: &Endpoint, error: &ConnectError) -> Check {
+    let code = classify(error, endpoint);
+    let unverified = Endpoint { insecure_for_tests: true, cert_name: String::new(), ..endpoint.clone() };
+    let is_described = matches!(code, Code::CertificateExpired | Code::CertificateUntrusted | Code::CertificateNotPinned);
+    let visited = if is_described { visit(client, &unverified).await } else { None };
+    match visited {
+        Some((Some(certificate), Some(date))) if code == Code::CertificateExpired && certificate.valid.contains(&date) => {
+            Step::Certificate.found(Code::ClockWrong, skew(date).1)
+        }
+        Some((Some(certificate), _)) => Step::Certificate.found(code, certificate.text()),
+        _ => Step::Certificate.found(code, error),
+    }
+}
+
+const fn is_handshake(error: &ConnectError) -> bool {
+    matches!(error, ConnectError::Tls { .. } | ConnectError::Config(_))
+}
+
+/// Why a connection failed before its first request.
+pub(super) fn classify(error: &ConnectError, endpoint: &Endpoint) -> Code {
+    use CertificateError::{Expired, ExpiredContext, NotValidForName, NotValidForNameContext, NotValidYet, NotValidYetContext};
+    match error {
+        ConnectError::Resolve { .. } => Code::DnsNoAddress,
+        ConnectError::Dial { source, .. } => addresses::classify(source),
+        ConnectError::DialTimeout { .. } | ConnectError::Timeout { phase: Phase::Dial, .. } => Code::PortUnreachable,
+        ConnectError::Proxy { .. } => Code::HttpsProxyFailed,
+        ConnectError::PlainNotLoopback(_) => Code::MapUnavailable,
+        ConnectError::Config(ConfigError::NoSystemRoots(_)) => Code::CertificateUntrusted,
+        ConnectError::Tls { source, .. } => match source.get_ref().and_then(|source| source.downcast_ref()) {
+            Some(rustls::Error::InvalidCertificate(error)) => match error {
+                Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. } => Code::CertificateExpired,
+                NotValidForName | NotValidForNameContext { .. } => Code::CertificateWrongName,
+                _ if endpoint.cert_name.starts_with(probe::PIN_PREFIX) => Code::CertificateNotPinned,
+                _ => Code::CertificateUntrusted,
+            },
+            _ => Code::TlsFailed,
+        },
+        _ => Code::TlsFailed,
+    }
+}
+
+async fn check_upgrade(stream: impl AsyncRead + AsyncWrite + Unpin, endpoint: &Endpoint) -> Check {
+    let request = UpgradeRequest { host: &probe::host_header(endpoint), fast_start: false, ideal_node: None }.to_bytes();
+    let response = match exchange(stream, &request.unwrap_or_default()).await {
+        Ok(response) => response,
+        Err(error) => return Step::Proxy.found(Code::NotDerp, format_args!("no HTTP response: {error}")),
+    };
+    let code = match response.status {
+        101 => return Step::Proxy.ok("the upgrade to DERP passes"),
+        426 => Code::UpgradeDropped,
+        300..400 => Code::Redirected,
+        500.. => Code::ServerUnavailable,
+        _ => Code::NotDerp,
+    };
+    let header = |name: &str, label: &str| response.header(name).map(|value| format!(" {label} {value}")).unwrap_or_default();
+    Step::Proxy
+        .found(code, format_args!("HTTP status {}{}{}", response.status, header("Server", "from"), header("Location", "to")))
+}
+
+fn check_clock(date: Option<SystemTime>) -> Check {
+    match date.map(skew) {
+        None => Step::Clock.skipped("the server sends no date"),
+        Some((skew, text)) if skew > SKEW_MAX => Step::Clock.found(Code::ClockSkew, text),
+        Some(_) => Step::Clock.ok(format_args!("within {SKEW_MAX:?} of this machine's")),
+    }
+}
+
+/// How far the server's `date` is from now, and that as text.
+fn skew(date: SystemTime) -> (Duration, String) {
+    let (skew, side) =
+        date.duration_since(SystemTime::now()).map_or_else(|past| (past.duration(), "behind"), |skew| (skew, "ahead of"));
+    (skew, format!("the server is {} {side} this machine", format_duration(Duration::from_secs(skew.as_secs()))))
+}

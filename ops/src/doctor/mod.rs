@@ -1,0 +1,118 @@
+//! Checks DERP servers from outside, as a client would (`troubleshooting.md`).
+
+mod addresses;
+mod catalogue;
+mod check;
+mod https;
+mod relay;
+mod stun;
+mod target;
+
+use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
+
+use causeway_client::{ClientBuilder, Endpoint, NodePrivate, probe};
+use causeway_proto::derpmap::Node;
+use causeway_proto::network::clean_name;
+use futures::{StreamExt, stream};
+
+pub(crate) use catalogue::Code;
+pub(crate) use check::{Check, Status, Step};
+pub(crate) use target::Target;
+
+/// The time limit of each step.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+const NODES_AT_ONCE: usize = 16;
+
+#[derive(Debug)]
+pub(crate) struct Doctor {
+    /// Has the proxy and the trusted roots.
+    pub(crate) client: ClientBuilder,
+    /// `None`: each login has a new key.
+    pub(crate) key: Option<NodePrivate>,
+    pub(crate) expects_refusal: bool,
+    pub(crate) measures_speed: bool,
+}
+
+impl Doctor {
+    /// The checks of the map, and then those of each node.
+    pub(crate) async fn examine(&self, target: &Target) -> Vec<Check> {
+        let (map_check, regions) = target.load(&self.client).await;
+        let (nodes, neighbours) = distinct(&regions);
+        // One key at several nodes at once would raise their clone alarms.
+        let at_once = if self.key.is_some() { 1 } else { NODES_AT_ONCE };
+        let mut checks: Vec<Vec<Check>> =
+            stream::iter(&nodes).map(|node| self.examine_node(node)).buffered(at_once).collect().await;
+
+        let relays = |index: usize| checks[index].iter().any(|check| check.step == Step::Relay && !check.has_failed());
+        let endpoints: Vec<_> =
+            nodes.iter().enumerate().map(|(index, node)| Endpoint::of_node(node).filter(|_| relays(index))).collect();
+        let pairs = neighbours.iter().filter_map(|&(from, to)| Some((from, endpoints[from].as_ref()?, endpoints[to].as_ref()?)));
+        let mut meshes =
+            stream::iter(pairs).map(async |(index, from, to)| (index, self.check_mesh(from, to).await)).buffered(at_once);
+        while let Some((index, check)) = meshes.next().await {
+            checks[index].push(check);
+        }
+        // One by one, so that they do not share this machine's bandwidth.
+        for (checks, endpoint) in checks.iter_mut().zip(&endpoints).filter(|_| self.measures_speed) {
+            if let Some(endpoint) = endpoint {
+                checks.push(self.measure_speed(endpoint).await);
+            }
+        }
+        let named = nodes
+            .iter()
+            .zip(checks)
+            .flat_map(|(node, checks)| checks.into_iter().map(move |check| Check { node: clean_name(&node.name), ..check }));
+        map_check.into_iter().chain(named).collect()
+    }
+
+    /// Leaves out the steps that depend on one that failed.
+    async fn examine_node(&self, node: &Node) -> Vec<Check> {
+        let endpoint = Endpoint::of_node(node);
+        let proxy = endpoint.as_ref().and_then(|endpoint| probe::proxy_for(&self.client, endpoint));
+        let (dns, addresses) = addresses::resolve(node).await;
+        let mut checks =
+            vec![if dns.has_failed() && proxy.is_some() { Step::Dns.skipped("the proxy resolves the name") } else { dns }];
+        if checks[0].has_failed() {
+            return checks;
+        }
+        let derp = async {
+            let Some(endpoint) = &endpoint else { return Vec::new() };
+            let mut checks = Vec::new();
+            if proxy.is_none() {
+                checks.push(addresses::connect(&addresses, endpoint.port).await);
+            }
+            if !checks.iter().any(Check::has_failed) {
+                checks.extend(https::examine(&self.client, endpoint).await);
+            }
+            if !checks.iter().any(Check::has_failed) {
+                checks.extend(self.check_relaying(endpoint).await);
+            }
+            checks
+        };
+        let (derp, stun) = tokio::join!(derp, stun::examine(&addresses, node.stun_port()));
+        checks.extend(derp.into_iter().chain(stun));
+        checks.sort_by_key(|check| check.step);
+        checks
+    }
+}
+
+/// The nodes of `regions` without those that are listed again under another name, and the pairs of them that form a ring in each region.
+fn distinct(regions: &[Vec<Node>]) -> (Vec<&Node>, BTreeSet<(usize, usize)>) {
+    let (mut nodes, mut indices, mut neighbours) = (Vec::new(), HashMap::new(), BTreeSet::new());
+    for region in regions {
+        let mut ring = Vec::new();
+        for node in region {
+            let server =
+                (&node.host_name, &node.ipv4, &node.ipv6, &node.cert_name, node.derp_port(), node.stun_port(), node.stun_only);
+            let index = *indices.entry(server).or_insert_with(|| {
+                nodes.push(node);
+                nodes.len() - 1
+            });
+            ring.extend((!node.stun_only).then_some(index));
+        }
+        neighbours.extend(ring.iter().copied().zip(ring.iter().copied().cycle().skip(1)).filter(|(from, to)| from != to));
+    }
+    (nodes, neighbours)
+}

@@ -1,0 +1,70 @@
+//! STUN over IPv4 and IPv6.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use causeway_proto::limits::STUN_DATAGRAM_LEN_MAX;
+use causeway_proto::stun::message::{TransactionId, binding_request, parse_binding_response};
+use tokio::net::UdpSocket;
+use tokio::time::{Instant, timeout};
+
+use super::addresses::udp_socket_to;
+use super::{Check, Code, Status, Step};
+
+const ATTEMPTS: usize = 3;
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A family without an answer is only a warning if the other one has one.
+pub(super) async fn examine(addresses: &[IpAddr], port: Option<u16>) -> [Check; 2] {
+    let check = async |step: Step| {
+        let Some(port) = port else { return step.skipped("it has no STUN port") };
+        let Some(ip) = addresses.iter().find(|ip| ip.is_ipv4() == (step == Step::Stun4)) else {
+            return step.skipped("it has no address in this family");
+        };
+        let server = SocketAddr::new(*ip, port);
+        let Some(socket) = udp_socket_to(server).await else { return step.skipped("this machine has no route to it") };
+        match ask(&socket).await {
+            Some((seen, _))
+                if is_private(seen.ip()) && !is_private(*ip) && socket.local_addr().is_ok_and(|own| own.ip() != seen.ip()) =>
+            {
+                step.found(Code::StunAddressPrivate, format_args!("{server} sees this machine at {seen}"))
+            }
+            Some((seen, rtt)) => step.ok_in(rtt, format_args!("this machine is at {seen}")),
+            None => step.found(Code::StunUnanswered, format_args!("no answer from {server}")),
+        }
+    };
+    let checks = <[Check; 2]>::from(tokio::join!(check(Step::Stun4), check(Step::Stun6)));
+    let is_answered = checks.iter().any(|check| matches!(check.status, Status::Ok | Status::Warning));
+    checks.map(
+        |check| if is_answered && check.has_failed() { check.step.found(Code::AddressUnreachable, check.detail) } else { check },
+    )
+}
+
+/// The address at which the server sees `socket`, and the RTT.
+async fn ask(socket: &UdpSocket) -> Option<(SocketAddr, Duration)> {
+    let mut datagram = [0; STUN_DATAGRAM_LEN_MAX];
+    for _ in 0..ATTEMPTS {
+        let (transaction, started): (TransactionId, _) = (rand::random(), Instant::now());
+        let exchange = async {
+            socket.send(&binding_request(&transaction)).await.ok()?;
+            loop {
+                let len = socket.recv(&mut datagram).await.ok()?;
+                match parse_binding_response(&datagram[..len]) {
+                    Ok((answered, seen)) if answered == transaction => return Some((seen, started.elapsed())),
+                    _ => {}
+                }
+            }
+        };
+        if let Ok(Some(answer)) = timeout(ATTEMPT_TIMEOUT, exchange).await {
+            return Some(answer);
+        }
+    }
+    None
+}
+
+fn is_private(ip: IpAddr) -> bool {
+    match ip.to_canonical() {
+        IpAddr::V4(ip) => ip.is_private() || ip.is_loopback() || ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback() || ip.is_unicast_link_local(),
+    }
+}

@@ -1,0 +1,137 @@
+//! What is examined: one server, or the nodes of a DERP map.
+
+use std::io::{self, Read};
+use std::net::{IpAddr, Ipv6Addr};
+use std::path::{Path, PathBuf};
+
+use causeway_client::{ClientBuilder, Endpoint, MapError, parse_http_url, probe};
+use causeway_proto::derpmap::lint::{Level, is_yaml, lint};
+use causeway_proto::derpmap::{DERP_PORT_DEFAULT, DerpMap, Node, is_host_name};
+use causeway_proto::limits::DERP_MAP_LEN_MAX;
+
+use super::{Check, Code, Step, https};
+use crate::failure::Failure;
+use crate::text;
+
+#[derive(Debug)]
+pub(crate) enum Target {
+    Server(Node),
+    Url {
+        url: String,
+        endpoint: Endpoint,
+        path: String,
+    },
+    /// Read for each attempt, since `--wait` may be waiting for it to change.
+    File(PathBuf),
+    Json(String),
+}
+
+impl Target {
+    pub(crate) fn parse(typed: &str, stun_port: Option<u16>) -> Result<Self, Failure> {
+        let invalid =
+            || Failure::Usage(format!("invalid target {typed:?}: expected HOST[:PORT], or the URL or file of a DERP map"));
+        let path = Path::new(typed);
+        let is_file =
+            typed.contains(['/', '\\']) || path.extension().is_some_and(|end| end == "json" || end == "yaml") || path.is_file();
+        let target = if typed.contains("://") {
+            match parse_http_url(typed).ok_or_else(invalid)? {
+                (endpoint, path) if !endpoint.plain && matches!(&*path, "/" | "/derp") => {
+                    Self::server(&endpoint.name, stun_port).ok_or_else(invalid)?
+                }
+                (endpoint, path) => Self::Url { url: typed.to_owned(), endpoint, path },
+            }
+        } else if typed == "-" {
+            Self::Json(text::read_stdin(DERP_MAP_LEN_MAX).map_err(|error| Failure::Usage(format!("standard input: {error}")))?)
+        } else if is_file {
+            Self::File(path.to_owned())
+        } else {
+            Self::server(typed, stun_port).ok_or_else(invalid)?
+        };
+        if stun_port.is_some() && !matches!(target, Self::Server(_)) {
+            return Err(Failure::Usage("--stun-port applies only to HOST: a map has its own ports".to_owned()));
+        }
+        Ok(target)
+    }
+
+    fn server(address: &str, stun_port: Option<u16>) -> Option<Self> {
+        let address = if address.parse::<Ipv6Addr>().is_ok() { format!("[{address}]") } else { address.to_owned() };
+        let Endpoint { host_name, port, .. } =
+            Endpoint::new(&address).or_else(|_| Endpoint::new(&format!("{address}:{DERP_PORT_DEFAULT}"))).ok()?;
+        let (ipv4, ipv6) = match host_name.parse() {
+            Ok(IpAddr::V4(ip)) => (ip.to_string(), "none".to_owned()),
+            Ok(IpAddr::V6(ip)) => ("none".to_owned(), ip.to_string()),
+            Err(_) if is_host_name(&host_name) => Default::default(),
+            Err(_) => return None,
+        };
+        // In a map, 0 is the default port and -1 is none.
+        let stun_port = stun_port.map_or(0, |port| if port == 0 { -1 } else { port.into() });
+        let node = Node { name: address, host_name, ipv4, ipv6, derp_port: port.into(), stun_port, ..Node::default() };
+        (port > 0).then_some(Self::Server(node))
+    }
+
+    /// The check of the map, if there is one, and the nodes of each region.
+    pub(super) async fn load(&self, client: &ClientBuilder) -> (Option<Check>, Vec<Vec<Node>>) {
+        let unavailable = |why: String| Step::Map.found(Code::MapUnavailable, why);
+        let json = match self {
+            Self::Server(node) => return (None, vec![vec![node.clone()]]),
+            Self::Json(json) => Ok(json.clone().into_bytes()),
+            Self::File(file) => read(file).map_err(|error| unavailable(format!("{}: {error}", file.display()))),
+            Self::Url { url, endpoint, path } => match probe::get(client, endpoint, path, url).await {
+                Ok((200, json)) => Ok(json),
+                Ok((status, _)) => Err(unavailable(format!("HTTP status {status}"))),
+                Err(MapError::Connect { source, .. }) => Err(Step::Map.found(https::classify(&source, endpoint), source)),
+                Err(error) => Err(unavailable(error.to_string())),
+            },
+        };
+        let (check, regions) = json.map_or_else(|check| (check, Vec::new()), |json| examine(&json));
+        (Some(check), regions)
+    }
+}
+
+/// The file as UTF-8, however it was saved.
+fn read(file: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    // One byte more than allowed is enough to see that it is too long.
+    std::fs::File::open(file)?.take(DERP_MAP_LEN_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    Ok(causeway_proto::text::decode(&bytes).map_err(io::Error::other)?.as_bytes().to_vec())
+}
+
+fn examine(json: &[u8]) -> (Check, Vec<Vec<Node>>) {
+    let map = DerpMap::from_json(json).ok().filter(|map| map.validate().is_ok()).unwrap_or_default();
+    let regions: Vec<Vec<Node>> = map.regions.into_values().map(|region| region.nodes).collect();
+    let check = match lint(json).into_iter().min_by_key(|finding| finding.level) {
+        _ if is_yaml(json) => Step::Map.found(Code::MapInvalid, "expected JSON, but this is YAML"),
+        Some(finding) if finding.level == Level::Error => Step::Map.found(Code::MapInvalid, finding),
+        _ if regions.iter().flatten().all(|node| node.stun_only) => Step::Map.found(Code::MapInvalid, "it has no usable relay"),
+        Some(finding) if finding.level == Level::Warning => Step::Map.found(Code::MapDoubtful, finding),
+        _ => Step::Map.ok(format_args!("regions: {}", regions.len())),
+    };
+    (check, regions)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn servers_are_read_as_people_type_them() {
+        for (typed, host, port) in [
+            ("derp.example.com", "derp.example.com", 443),
+            ("derp.example.com:8443", "derp.example.com", 8443),
+            ("https://derp.example.com", "derp.example.com", 443),
+            ("https://derp.example.com:8443/derp", "derp.example.com", 8443),
+            ("192.0.2.1", "192.0.2.1", 443),
+            ("2001:db8::1", "2001:db8::1", 443),
+            ("[2001:db8::1]", "2001:db8::1", 443),
+            ("[2001:db8::1]:8443", "2001:db8::1", 8443),
+        ] {
+            let Ok(Target::Server(node)) = Target::parse(typed, None) else { panic!("{typed}") };
+            assert_eq!((&*node.host_name, node.derp_port(), node.stun_port()), (host, Some(port), Some(3478)), "{typed}");
+        }
+        assert!(matches!(Target::parse("https://derp.example.com/derpmap", None), Ok(Target::Url { .. })));
+        assert!(matches!(Target::parse("map.json", None), Ok(Target::File(_))));
+        for typed in ["", "a b", "derp.example.com:0", "derp.example.com:99999", "ftp://derp.example.com"] {
+            assert_eq!(Target::parse(typed, None).expect_err(typed).code(), 2);
+        }
+    }
+}
