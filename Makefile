@@ -184,7 +184,7 @@ fleet-test: ## Runs the long Terraform and package tests, on machines that boot 
 	@$(SCRIPTS)/test 'test(fleet_test_)' --run-ignored only
 
 .PHONY: install-test
-install-test: ## Runs the Compose file with Headscale and tailscaled, and the Helm chart (needs root and `.ci/packages all`)
+install-test: ## Runs the Compose file and two networks with Headscale and tailscaled, and the Helm chart (needs root and `.ci/packages all`)
 	@$(SCRIPTS)/fixtures headscale tailscaled tailscale >/dev/null
 	$(SCRIPTS)/test 'test(install_test_)' --run-ignored only
 
