@@ -54,6 +54,15 @@ config: {}
 # How long a stopping pod may wait for its turn and move its clients.
 drainSeconds: 90
 
+monitoring:
+  # A PodMonitor and a PrometheusRule, for the Prometheus Operator.
+  podMonitor: false
+  alerts: false
+  # A ConfigMap with the dashboard, for Grafana's sidecar.
+  dashboard: false
+  # Added to all three, such as {release: kube-prometheus-stack}.
+  labels: {}
+
 persistence:
   size: 1Gi
   # Empty: the cluster's default.

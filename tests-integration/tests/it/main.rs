@@ -38,6 +38,7 @@ mod mesh;
 mod networks;
 mod operator;
 mod presence;
+mod prometheus;
 mod proxies;
 mod quicpipe;
 mod report;

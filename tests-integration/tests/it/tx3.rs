@@ -2,7 +2,7 @@
 
 mod faults;
 mod interop;
-mod regions;
+pub(crate) mod regions;
 
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};

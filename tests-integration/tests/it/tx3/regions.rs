@@ -13,12 +13,12 @@ async fn three_regions() -> anyhow::Result<Cluster> {
     Cluster::start(3, 1, &["tx3.listen=127.0.0.1:0"]).await
 }
 
-pub(super) fn relay(cluster: &Cluster, node: &str) -> anyhow::Result<Address> {
+pub(crate) fn relay(cluster: &Cluster, node: &str) -> anyhow::Result<Address> {
     cluster.node(node).tx3.parse().with_context(|| format!("the relay of {node}"))
 }
 
 /// Registers at a node, and sends back what each caller says until he has ended.
-async fn echo(cluster: &Cluster, node: &str, tasks: &TaskTracker) -> anyhow::Result<Address> {
+pub(crate) async fn echo(cluster: &Cluster, node: &str, tasks: &TaskTracker) -> anyhow::Result<Address> {
     let mut inbound = Peer::new(Identity::generate()?)?.bind(&relay(cluster, node)?).await?;
     let address = inbound.address().clone();
     let callers = tasks.clone();

@@ -1,0 +1,168 @@
+# Unit tests of alerts.yml: `promtool test rules alerts.test.yml`. The instance `bad` must alert, and `good` must not.
+rule_files: [alerts.yml]
+tests:
+  - name: a node is down for longer than a restart
+    interval: 1m
+    input_series:
+      - { series: 'up{job="causeway", instance="bad"}', values: 0x5 }
+      - { series: 'up{job="causeway", instance="good"}', values: 1 1 1 0 0 1 }
+      - { series: 'up{job="other", instance="good"}', values: 0x5 }
+    promql_expr_test:
+      - &firing
+        expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: [{ labels: '{alertname="CausewayNodeDown", instance="bad"}', value: 1 }]
+    alert_rule_test:
+      - alertname: CausewayNodeDown
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: causeway, instance: bad }
+            exp_annotations:
+              summary: bad cannot be scraped
+              description: Start the node, or check metrics.listen and the firewall.
+
+  - name: no node is scraped as the job causeway
+    interval: 1m
+    input_series:
+      - { series: 'up{job="relays", instance="good"}', values: 1x15 }
+    promql_expr_test:
+      - <<: *firing
+        eval_time: 15m
+        exp_samples: [{ labels: '{alertname="CausewayNotScraped"}', value: 1 }]
+
+  - name: quorum is lost for longer than an election
+    interval: 1m
+    input_series:
+      - { series: 'causeway_raft_quorum{instance="bad"}', values: 0x5 }
+      - { series: 'causeway_raft_quorum{instance="good"}', values: 1 1 1 1 0 1 }
+    promql_expr_test:
+      - <<: *firing
+        eval_time: 4m
+        exp_samples: [{ labels: '{alertname="CausewayNoQuorum", instance="bad"}', value: 1 }]
+
+  - name: Raft has stopped
+    interval: 1m
+    input_series:
+      - { series: 'causeway_raft_stopped{instance="bad"}', values: 0 1 }
+      - { series: 'causeway_raft_stopped{instance="good"}', values: 0 0 }
+    promql_expr_test:
+      - <<: *firing
+        eval_time: 1m
+        exp_samples: [{ labels: '{alertname="CausewayRaftStopped", instance="bad"}', value: 1 }]
+
+  - name: a peer is unreachable for longer than a restart
+    interval: 1m
+    input_series:
+      - &scraped { series: 'up{job="causeway"}', values: 1x300 }
+      - { series: 'causeway_fleet_nodes{instance="bad"}', values: 3x15 }
+      - { series: 'causeway_fleet_nodes{instance="good"}', values: 3x15 }
+      - { series: 'causeway_fleet_nodes_heard{instance="bad"}', values: 2x15 }
+      - { series: 'causeway_fleet_nodes_heard{instance="good"}', values: 3x7 2x7 }
+    promql_expr_test:
+      - <<: *firing
+        eval_time: 12m
+        exp_samples: [{ labels: '{alertname="CausewayPeerUnreachable", instance="bad"}', value: 1 }]
+
+  - name: a certificate expires soon, and 0 means that there is none
+    interval: 1m
+    input_series:
+      - *scraped
+      - { series: 'causeway_ingress_certificate_expiry_timestamp_seconds{instance="bad"}', values: 86400x15 }
+      - { series: 'causeway_ingress_certificate_expiry_timestamp_seconds{instance="good"}', values: 172800x15 }
+      - { series: 'causeway_ingress_certificate_expiry_timestamp_seconds{instance="none"}', values: 0x15 }
+    promql_expr_test:
+      - <<: *firing
+        eval_time: 12m
+        exp_samples: [{ labels: '{alertname="CausewayCertificateExpiring", instance="bad"}', value: 1 }]
+
+  - name: renewal fails again and again
+    interval: 1m
+    input_series:
+      - *scraped
+      - { series: 'causeway_ingress_certificate_renewals_total{instance="bad", outcome="failed"}', values: 0+1x240 }
+      - { series: 'causeway_ingress_certificate_renewals_total{instance="good", outcome="failed"}', values: 0 1x240 }
+    promql_expr_test:
+      - <<: *firing
+        eval_time: 240m
+        exp_samples: [{ labels: '{alertname="CausewayRenewalFailing", instance="bad"}', value: 1 }]
+
+  - name: an admission source is unavailable
+    interval: 1m
+    input_series:
+      - *scraped
+      - { series: 'causeway_admission_questions_total{instance="bad", outcome="stale"}', values: 0+1x15 }
+      - { series: 'causeway_admission_questions_total{instance="good", outcome="denied"}', values: 0+1x15 }
+    promql_expr_test:
+      - <<: *firing
+        eval_time: 14m
+        exp_samples: [{ labels: '{alertname="CausewayAdmissionUnavailable", instance="bad"}', value: 1 }]
+
+  - name: a budget is used to 80%, and 0 means that there is none
+    interval: 1m
+    input_series:
+      - { series: 'causeway_egress_used_bytes{instance="bad"}', values: 80x1 }
+      - { series: 'causeway_egress_used_bytes{instance="good"}', values: 79x1 }
+      - { series: 'causeway_egress_budget_bytes{instance="bad"}', values: 100x1 }
+      - { series: 'causeway_egress_budget_bytes{instance="good"}', values: 100x1 }
+      - { series: 'causeway_egress_used_bytes{instance="none"}', values: 80x1 }
+      - { series: 'causeway_egress_budget_bytes{instance="none"}', values: 0x1 }
+    promql_expr_test:
+      - <<: *firing
+        eval_time: 1m
+        exp_samples: [{ labels: '{alertname="CausewayEgressBudgetRunningOut", instance="bad"}', value: 1 }]
+
+  - name: a spent budget replaces the warning
+    interval: 1m
+    input_series:
+      - { series: 'causeway_egress_used_bytes{instance="bad"}', values: 90 100 }
+      - { series: 'causeway_egress_used_bytes{instance="good"}', values: 90 0 }
+      - { series: 'causeway_egress_budget_bytes{instance="bad"}', values: 100x1 }
+      - { series: 'causeway_egress_budget_bytes{instance="good"}', values: 100x1 }
+    promql_expr_test:
+      - <<: *firing
+        eval_time: 1m
+        exp_samples: [{ labels: '{alertname="CausewayEgressBudgetSpent", instance="bad"}', value: 1 }]
+
+  - name: a network is full
+    interval: 1m
+    input_series:
+      - *scraped
+      - { series: 'causeway_network_connections_refused_total{instance="bad", network="acme"}', values: 0+1x15 }
+      - { series: 'causeway_network_connections_refused_total{instance="good", network="acme"}', values: 0 1x15 }
+    promql_expr_test:
+      - <<: *firing
+        eval_time: 14m
+        exp_samples: [{ labels: '{alertname="CausewayNetworkFull", instance="bad"}', value: 1 }]
+
+  - name: packets are dropped by a fault, not because a client has left
+    interval: 1m
+    input_series:
+      - *scraped
+      - { series: 'causeway_packets_dropped_total{instance="bad", reason="link_down"}', values: 0+1x15 }
+      - { series: 'causeway_packets_dropped_total{instance="good", reason="unknown_dest"}', values: 0+1x15 }
+    promql_expr_test:
+      - <<: *firing
+        eval_time: 14m
+        exp_samples: [{ labels: '{alertname="CausewayPacketsDropped", instance="bad"}', value: 1 }]
+
+  - name: file descriptors run out
+    interval: 1m
+    input_series:
+      - { series: 'causeway_process_open_fds{instance="bad"}', values: 95x6 }
+      - { series: 'causeway_process_open_fds{instance="good"}', values: 85x6 }
+      - { series: 'causeway_process_max_fds{instance="bad"}', values: 100x6 }
+      - { series: 'causeway_process_max_fds{instance="good"}', values: 100x6 }
+    promql_expr_test:
+      - <<: *firing
+        eval_time: 6m
+        exp_samples: [{ labels: '{alertname="CausewayFileDescriptorsLow", instance="bad"}', value: 1 }]
+
+  - name: a key is cloned
+    interval: 1m
+    input_series:
+      - { series: 'causeway_clients_clone_alarms{instance="bad"}', values: 1x6 }
+      - { series: 'causeway_clients_clone_alarms{instance="good"}', values: 0 1 0x4 }
+    promql_expr_test:
+      - <<: *firing
+        eval_time: 6m
+        exp_samples: [{ labels: '{alertname="CausewayClonedKey", instance="bad"}', value: 1 }]
