@@ -64,8 +64,8 @@ fn door(cluster: &Cluster, node: &str) -> anyhow::Result<SocketAddr> {
 }
 
 /// For a port that must be the same after a restart, and for nobody.
-async fn unused_address() -> anyhow::Result<SocketAddr> {
-    Ok(TcpListener::bind(ANYWHERE).await?.local_addr()?)
+fn unused_address() -> anyhow::Result<SocketAddr> {
+    causeway_tests_integration::ports::spare(std::net::Ipv4Addr::LOCALHOST)
 }
 
 async fn through(door: SocketAddr, faults: &str) -> anyhow::Result<CuttingProxy> {
@@ -175,8 +175,8 @@ async fn programs_here_reach_a_service_there_for_as_long_as_they_like() -> anyho
 #[tokio::test(flavor = "multi_thread")]
 async fn what_does_not_work_is_told_with_an_exit_code() -> anyhow::Result<()> {
     let tasks = TaskTracker::new();
-    let nobody = unused_address().await?;
-    let (cluster, door) = fleet(&nobody.to_string(), &[&format!("turbo.listen={}", unused_address().await?)]).await?;
+    let nobody = unused_address()?;
+    let (cluster, door) = fleet(&nobody.to_string(), &[&format!("turbo.listen={}", unused_address()?)]).await?;
     let person = Person::new(&cluster, "person")?;
     let derp: SocketAddr = cluster.node("a-1").listeners.derp.parse()?;
     for (place, arguments, code, text) in [

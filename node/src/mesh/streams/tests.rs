@@ -149,7 +149,7 @@ async fn eviction_ends_an_open_stream_for_whoever_reads_and_whoever_writes() {
         let error = soon(ended).await.unwrap();
         assert_eq!((error.kind(), error.to_string().as_str()), (ErrorKind::ConnectionAborted, "the peer is evicted"));
     }
-    soon(async { while at_a.read_u8().await.is_ok() {} }).await;
+    drop(soon(tokio::io::copy(&mut at_a, &mut tokio::io::sink())).await);
 }
 
 #[tokio::test]

@@ -44,7 +44,7 @@ async fn packet(connection: &mut Connection) -> anyhow::Result<(NodePublic, Vec<
 /// A node that ends says so, and one that was killed is noticed: the client comes back by itself.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_comes_back_when_its_node_does() -> anyhow::Result<()> {
-    let (cluster, door) = fleet("127.0.0.1:1", &[&format!("turbo.listen={}", unused_address().await?)]).await?;
+    let (cluster, door) = fleet("127.0.0.1:1", &[&format!("turbo.listen={}", unused_address()?)]).await?;
     let (tasks, cancel) = (TaskTracker::new(), CancellationToken::new());
     let trust = Trust::ca_file(&cluster.ready().ca_file)?;
     let tunnel = Tunnel::to(Endpoint::at(door, "a-1.causeway.test")).trust(trust).start(&tasks, &cancel);
