@@ -1,11 +1,13 @@
 //! What operators see of the control plane: from what this node knows, without waiting for anybody.
 
+mod probes;
 mod problems;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use causeway_proto::checks::{Finding, Severity};
 use causeway_proto::id::{NodeId, RegionId};
 use causeway_proto::presence::KeySpace;
 use causeway_rpc::v1;
@@ -69,14 +71,24 @@ impl Status {
     /// The fleet as this node sees it.
     #[must_use]
     pub fn cluster(&self) -> v1::ClusterStatus {
+        self.cluster_with_findings().0
+    }
+
+    /// As [`Self::cluster`], with the findings behind its problems and warnings.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cluster_with_findings(&self) -> (v1::ClusterStatus, Vec<Finding>) {
         let seen = self.group();
         let nodes = self.nodes();
-        let problems = self.problems(&seen, &nodes);
-        let warnings = self.warnings(&seen.group);
+        let findings = [self.problems(&seen, &nodes), self.failed_probes(&seen), self.warnings(&seen.group)].concat();
+        // Maintenance is among the problems, because rollouts and scripts wait for `healthy` before they take the next node.
+        let (warnings, problems): (Vec<_>, Vec<_>) = findings.iter().partition(|finding| finding.severity == Severity::Warning);
+        let [problems, warnings]: [Vec<String>; 2] =
+            [problems, warnings].map(|findings| findings.into_iter().map(|finding| finding.message.clone()).collect());
         let healthy = problems.is_empty() && seen.leader.is_some() && !self.fleet_id().is_empty();
         let state = Arc::clone(&self.fleet.consensus.machine().subscribe().borrow().fleet);
         let joining = if state.join_closed { v1::JoinPolicy::Closed } else { v1::JoinPolicy::Open };
-        v1::ClusterStatus {
+        let status = v1::ClusterStatus {
             fleet_id: self.fleet_id(),
             leader: seen.leader.map_or(0, |leader| leader.0),
             term: seen.group.term,
@@ -96,7 +108,8 @@ impl Status {
             leases: state.leases.values().cloned().collect(),
             signed_changes: state.signed_changes,
             former_operator_ca_der: state.former_operator_ca.clone(),
-        }
+        };
+        (status, findings)
     }
 
     /// All nodes, in the order of their names.
@@ -257,7 +270,7 @@ impl Status {
         reasons.extend(
             self.fleet.raft_fault(self.own()).filter(|_| !self.fleet_id().is_empty()).map(|fault| format!("this node {fault}")),
         );
-        reasons.extend(self.quorum_problem(&seen));
+        reasons.extend(self.quorum_problem(&seen).map(|finding| finding.message));
         reasons
     }
 

@@ -11,7 +11,7 @@ const GROWING: [&str; 8] =
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = ["identity", "watch", "raft", "fleet", "routing", "configuration", "tx3", "maintenance", "operator"]
         .map(|name| format!("causeway/v1/{name}.proto"));
-    let hidden = ["tunnels", "networks"].map(|name| format!("causeway/{name}/{name}.proto"));
+    let hidden = ["tunnels", "networks", "monitor"].map(|name| format!("causeway/{name}/{name}.proto"));
     let descriptors = protox::compile(files.into_iter().chain(hidden), ["schema"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
@@ -24,6 +24,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // Ready files name the listeners as this message does.
         .message_attribute(LISTENERS, "#[derive(Eq, Hash, ::serde::Serialize, ::serde::Deserialize)] #[serde(default)]")
         .field_attribute(format!("{LISTENERS}.by_name"), "#[serde(rename = \"listeners\")]")
+        // The console and `--output json` show these messages as they are.
+        .message_attribute(".causeway.monitor", "#[derive(::serde::Serialize, ::serde::Deserialize)] #[serde(default)]")
         .compile_fds(descriptors)?;
     tonic_prost_build::configure().bytes(".").compile_fds(protox::compile(["causeway/peer/peer.proto"], ["schema"])?)?;
     println!("cargo::rerun-if-changed=schema");

@@ -27,6 +27,8 @@
 #![warn(missing_docs)]
 
 pub mod backoff;
+#[doc(hidden)]
+pub mod checks;
 pub mod codec;
 pub mod derp;
 pub mod derpmap;

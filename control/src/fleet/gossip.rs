@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::id::{Epoch, NodeId};
-use causeway_rpc::peer::{self, Condition, DialFailure};
+use causeway_rpc::peer::{self, Condition, DialFailure, Probe};
 use futures::StreamExt;
 use futures::future::{AbortHandle, abortable};
 use futures::stream::FuturesUnordered;
@@ -92,6 +92,7 @@ impl Fleet {
             mesh_key: keys.0,
             next_mesh_key: keys.1.unwrap_or_default(),
             presented_key: self.peers.fingerprint(),
+            probes: self.probes.lock().iter().map(|probe| Probe { detail: shortened(&probe.detail), ..probe.clone() }).collect(),
         };
         let (node_id, epoch) = (self.own.id().0, self.own.epoch.0);
         let report =

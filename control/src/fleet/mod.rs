@@ -143,6 +143,8 @@ pub(crate) struct Fleet {
     pub(crate) mesh_keys: MeshKeys,
     keyring: Keyring,
     reports: Reports,
+    /// This node's latest probes of others, for its report.
+    pub(crate) probes: Mutex<Vec<causeway_rpc::peer::Probe>>,
     /// The highest epoch that each node has shown, and by which process first.
     seen: Mutex<BTreeMap<NodeId, Incarnation>>,
     fences: Mutex<FenceMonitor>,
@@ -209,6 +211,7 @@ impl Fleet {
             mesh_keys: MeshKeys::new(config.mesh_key.clone(), config.mesh_key_next.clone()),
             keyring: Keyring::open(dir.path().join(SEALING_KEYS_FILE), &config.mesh_key, config.mesh_key_next.as_ref()),
             reports: Reports::default(),
+            probes: Mutex::default(),
             failed_seeds: Mutex::default(),
             started_at: now(),
             seen: Mutex::default(),

@@ -3,6 +3,7 @@
 
 mod away;
 mod disks;
+mod findings;
 mod formation;
 mod identity;
 mod leases;
@@ -21,6 +22,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use causeway_proto::checks::Code;
 use causeway_proto::id::{Epoch, NodeId};
 use causeway_proto::key::MeshKey;
 use causeway_proto::presence::{ClaimKey, KeySpace};
@@ -45,6 +47,8 @@ struct TestFleet {
     mesh_key: MeshKey,
     seeds: Vec<String>,
     settle_time: Duration,
+    /// Nodes that start from now on refuse this one's connections.
+    refused: Option<NodeId>,
 }
 
 struct TestNode {
@@ -58,7 +62,7 @@ struct TestNode {
 impl TestFleet {
     fn new() -> Self {
         let settle_time = Duration::from_secs(60);
-        Self { dir: tempfile::tempdir().unwrap(), mesh_key: MeshKey::generate(), seeds: Vec::new(), settle_time }
+        Self { dir: tempfile::tempdir().unwrap(), mesh_key: MeshKey::generate(), seeds: Vec::new(), settle_time, refused: None }
     }
 
     fn config(&self, name: &str, region: u64, addr: SocketAddr) -> Config {
@@ -102,9 +106,10 @@ impl TestFleet {
         let config = config(addr);
         let (name, region) = (config.name.clone(), config.record.region.as_ref().map_or(0, |region| region.id));
         let deps = Deps { tracker: TaskTracker::new(), cancel: CancellationToken::new(), clock, tracing: crate::Tracing::OFF };
+        let refused = self.refused;
         let started = runtime.spawn(async move {
             let handles = ControlPlane::start(config, deps.clone()).await?;
-            serve(listener, &handles, &deps);
+            serve(listener, &handles, &deps, refused);
             Ok(handles)
         });
         match started.await.unwrap() {
@@ -174,6 +179,17 @@ impl TestNode {
         self.handles.status.cluster()
     }
 
+    /// Waits for a finding with this code, and returns its message.
+    async fn finds(&self, code: Code) -> String {
+        let mut found = None;
+        eventually(code.entry().name, async || {
+            found = self.handles.status.cluster_with_findings().1.into_iter().find(|finding| finding.code == code);
+            found.is_some()
+        })
+        .await;
+        found.unwrap().message
+    }
+
     async fn committed(&self, key: ClaimKey) -> Option<Vec<(NodeId, Epoch)>> {
         let claims = self.handles.admin.consistent_claims(key).await.ok()?;
         Some(claims.iter().map(|claim| (claim.rank.node, claim.epoch)).collect())
@@ -192,7 +208,7 @@ async fn listen(addr: SocketAddr) -> TcpListener {
     }
 }
 
-fn serve(listener: TcpListener, handles: &Handles, deps: &Deps) {
+fn serve(listener: TcpListener, handles: &Handles, deps: &Deps, refused: Option<NodeId>) {
     let (connections, incoming) = mpsc::channel(64);
     let tls = Arc::clone(&handles.mesh_tls);
     let tracker = deps.tracker.clone();
@@ -200,7 +216,9 @@ fn serve(listener: TcpListener, handles: &Handles, deps: &Deps) {
         while let Ok((socket, _)) = listener.accept().await {
             let (tls, connections) = (Arc::clone(&tls), connections.clone());
             tracker.spawn(async move {
-                if let Ok((stream, peer, _)) = tls.accept(socket, &[Alpn::GRPC]).await {
+                if let Ok((stream, peer, _)) = tls.accept(socket, &[Alpn::GRPC]).await
+                    && Some(peer.node_id) != refused
+                {
                     drop(connections.send((stream, peer)).await);
                 }
             });

@@ -1,7 +1,8 @@
-//! The sentences of `cluster status`. A problem makes the fleet unhealthy; a warning is about what works, but would not survive a loss.
+//! The findings of `cluster status`. A problem makes the fleet unhealthy; a warning is about what works, but would not survive a loss.
 
 use std::time::Duration;
 
+use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::NodeId;
 use causeway_rpc::v1;
 
@@ -12,13 +13,17 @@ use crate::raft::Group;
 use crate::raft::history::Branch;
 
 impl Status {
-    pub(super) fn problems(&self, seen: &Seen, summaries: &[v1::NodeSummary]) -> Vec<String> {
-        let mut problems = if self.fleet_id().is_empty() { self.why_in_no_fleet() } else { Vec::new() };
-        problems.extend(self.wrong_mesh_key());
-        problems.extend(self.split_fleet());
-        problems.extend(self.replaced_fleet());
+    /// Failures, and nodes that are away for maintenance.
+    pub(super) fn problems(&self, seen: &Seen, summaries: &[v1::NodeSummary]) -> Vec<Finding> {
+        let of_this_node = |code: Code| move |message| code.of_node(self.own(), message);
+        let mut problems = Vec::new();
+        if self.fleet_id().is_empty() {
+            problems.extend(self.why_in_no_fleet().into_iter().map(of_this_node(Code::NoFleet)));
+        }
+        problems.extend(self.wrong_mesh_key().map(of_this_node(Code::MeshKeyWrong)));
+        problems.extend(self.split_fleet().into_iter().chain(self.replaced_fleet()).map(|why| Code::FleetSplit.of_fleet(why)));
         problems.extend(self.quorum_problem(seen));
-        problems.extend(self.stale_record());
+        problems.extend(self.stale_record().map(of_this_node(Code::NodeNotSynced)));
         let nodes = self.fleet.directory.nodes();
         for summary in summaries {
             let Some(node) = summary.node.as_ref().and_then(|record| nodes.get(NodeId(record.node_id))) else { continue };
@@ -27,10 +32,13 @@ impl Status {
             } else {
                 Some(self.unreachable(node, &nodes, seen))
             };
+            // A lease explains that a node goes away and comes back, but no fault that it reports.
+            let is_planned = |code| seen.leased.contains(&node.id()) && code != Code::ReleaseTooOld;
+            let connection = connection.map(|(code, fault)| (if is_planned(code) { Code::NodeMaintenance } else { code }, fault));
             let faults = connection.into_iter().chain(self.reported_faults(node));
-            problems.extend(faults.map(|fault| format!("node `{}` {fault}", node.record.name)));
+            problems.extend(faults.map(|(code, fault)| code.of_node(node.id(), format!("node `{}` {fault}", node.record.name))));
         }
-        problems.extend(self.fleet.unreadable_secrets());
+        problems.extend(self.fleet.unreadable_secrets().into_iter().map(of_this_node(Code::SecretUnreadable)));
         problems
     }
 
@@ -93,14 +101,14 @@ impl Status {
         ))
     }
 
-    pub(super) fn quorum_problem(&self, seen: &Seen) -> Option<String> {
+    pub(super) fn quorum_problem(&self, seen: &Seen) -> Option<Finding> {
         let Group { voters, stopped, .. } = &seen.group;
         if voters.is_empty() || seen.quorum || stopped.is_some() {
             return None;
         }
         let tally = seen.group.tally(|voter| self.fleet.can_vote(voter));
         let elsewhere = self.fleet.leader_elsewhere();
-        Some(match elsewhere {
+        let message = match elsewhere {
             Some(leader) => format!(
                 "this node is not connected with the leader, {}: its settings and DERP map may be stale",
                 self.fleet.name_of(leader)
@@ -125,10 +133,15 @@ impl Status {
                     changing.unwrap_or_default()
                 )
             }
+        };
+        Some(if elsewhere.is_some() {
+            Code::LeaderUnreachable.of_node(self.own(), message)
+        } else {
+            Code::NoQuorum.of_fleet(message)
         })
     }
 
-    fn unreachable(&self, node: &NodeEntry, nodes: &NodeSet, seen: &Seen) -> String {
+    fn unreachable(&self, node: &NodeEntry, nodes: &NodeSet, seen: &Seen) -> (Code, String) {
         let (id, address) = (node.id(), &node.record.mesh_addr);
         let role = if seen.group.voters.contains(&id) { "(a voter) " } else { "" };
         let cause = self.fleet.dial_failure(id).map_or_else(
@@ -155,83 +168,98 @@ impl Status {
             None if !node.admitted => "it is not in the fleet yet".to_owned(),
             None => format!("start it, or if it is gone permanently, evict it (`causeway node evict {id}`)"),
         };
-        format!("{role}is unreachable {cause}: {remedy}")
+        let code = if self.fleet.is_reachable(id) { Code::LinkDown } else { Code::NodeUnreachable };
+        (code, format!("{role}is unreachable {cause}: {remedy}"))
     }
 
-    fn connected_node_problem(&self, node: &NodeEntry, summary: &v1::NodeSummary, seen: &Seen) -> Option<String> {
+    fn connected_node_problem(&self, node: &NodeEntry, summary: &v1::NodeSummary, seen: &Seen) -> Option<(Code, String)> {
         let (id, fleet) = (node.id(), &self.fleet);
         let failures = fleet.dial_failures_at_peers(id);
+        let not_synced = |fault: &str| Some((Code::NodeNotSynced, fault.to_owned()));
         if let Some((_, error)) = failures.first() {
             let peers = fleet.names_of(&failures.iter().map(|(peer, _)| *peer).collect::<Vec<_>>());
-            Some(format!(
-                "is unreachable from {peers} at {} ({error}): check firewalls and `advertise.mesh`",
-                node.record.mesh_addr
-            ))
+            let address = &node.record.mesh_addr;
+            let fault = format!("is unreachable from {peers} at {address} ({error}): check firewalls and `advertise.mesh`");
+            Some((Code::LinkDown, fault))
         } else if summary.fenced {
-            Some("is running but fenced: the leader has had no heartbeat from it".to_owned())
+            not_synced("is running but fenced: the leader has had no heartbeat from it")
         } else if (1..fleet.level()).contains(&summary.feature_level) {
-            Some(format!("runs a release that is too old for this fleet ({}): upgrade it", node.record.version))
+            let fault = format!("runs a release that is too old for this fleet ({}): upgrade it", node.record.version);
+            Some((Code::ReleaseTooOld, fault))
         } else if summary.role() == v1::RaftRole::None && !seen.group.voters.is_empty() {
-            Some("is not in the fleet yet".to_owned())
+            not_synced("is not in the fleet yet")
+        } else if fleet.has_been_tried(id) {
+            None
         } else {
-            (!fleet.has_been_tried(id)).then(|| "has not reported its health yet".to_owned())
+            not_synced("has not reported its health yet")
         }
     }
 
     /// What a node knows to be wrong with itself.
-    fn reported_faults(&self, node: &NodeEntry) -> Vec<String> {
+    fn reported_faults(&self, node: &NodeEntry) -> Vec<(Code, String)> {
         let (id, fleet) = (node.id(), &self.fleet);
         if !fleet.is_running(id) {
             return Vec::new();
         }
-        let mut faults: Vec<String> = fleet.raft_fault(id).filter(|_| node.admitted).into_iter().collect();
+        let mut faults = Vec::from_iter(fleet.raft_fault(id).filter(|_| node.admitted).map(|fault| (Code::RaftFault, fault)));
         if let Some(known) = fleet.report_of(id) {
-            faults.extend(Some(known.condition.clock_fault.clone()).filter(|fault| !fault.is_empty()));
+            let clock_fault = &known.condition.clock_fault;
+            faults.extend((!clock_fault.is_empty()).then(|| (Code::NodeClockWrong, clock_fault.clone())));
             let history = known.condition.history.as_ref().map(Branch::id);
             if node.admitted
                 && id != fleet.own.id()
                 && (history != Some(fleet.consensus.history().id()) || !known.progress.in_history)
             {
-                faults.push("has not caught up with the latest recovery yet".to_owned());
+                faults.push((Code::NodeNotSynced, "has not caught up with the latest recovery yet".to_owned()));
             }
         }
-        let aside_because = &fleet.usability.of(id).aside_because;
-        if fleet.is_heard(id) && !aside_because.is_empty() {
-            faults.push(format!("takes no new clients: {}", aside_because.join("; ")));
+        let usability = fleet.usability.of(id);
+        let (codes, reasons): (Vec<Code>, Vec<&str>) =
+            usability.aside_because.iter().map(|reason| Code::untag(reason, Code::NodeNotServing)).unzip();
+        if let Some(worst) = codes.into_iter().min_by_key(|code| code.entry().severity).filter(|_| fleet.is_heard(id)) {
+            faults.push((worst, format!("takes no new clients: {}", reasons.join("; "))));
         }
         faults
     }
 
-    pub(super) fn warnings(&self, group: &Group) -> Vec<String> {
+    pub(super) fn warnings(&self, group: &Group) -> Vec<Finding> {
         let nodes = self.fleet.directory.nodes();
         let alive: Vec<&NodeEntry> = nodes.iter().filter(|node| self.fleet.is_heard(node.id())).collect();
-        let mut warnings = conflicts::among(alive.iter().map(|node| &node.record));
+        let conflicts = conflicts::among(alive.iter().map(|node| &node.record));
+        let mut warnings: Vec<Finding> = conflicts.into_iter().map(|conflict| Code::NodesConflict.of_fleet(conflict)).collect();
         for node in &alive {
-            let reported = &self.fleet.usability.of(node.id()).warnings;
-            warnings.extend(reported.iter().map(|warning| format!("node `{}`: {warning}", node.record.name)));
+            for reported in &self.fleet.usability.of(node.id()).warnings {
+                let (code, warning) = Code::untag(reported, Code::NodeWarning);
+                let finding = code.of_node(node.id(), format!("node `{}`: {warning}", node.record.name));
+                warnings.push(Finding { severity: Severity::Warning, ..finding });
+            }
         }
-        warnings.extend(self.fleet.doors_wait_because().map(|why| format!("a tunnel protocol refuses its clients: {why}")));
-        warnings.extend(self.fleet.mesh_key_change());
-        warnings.extend(self.fleet.unfinished_rotation());
+        let waiting = self.fleet.doors_wait_because().map(|why| format!("a tunnel protocol refuses its clients: {why}"));
+        warnings.extend(waiting.map(|why| Code::TunnelsWaiting.of_fleet(why)));
+        let rotation = self.fleet.mesh_key_change().into_iter().chain(self.fleet.unfinished_rotation());
+        warnings.extend(rotation.map(|state| Code::MeshKeyRotating.of_fleet(state)));
         let name = |id: &NodeId| nodes.get(*id).map_or_else(|| id.to_string(), |node| node.record.name.clone());
         let voters: Vec<String> = group.voters.iter().map(name).collect();
-        match voters.as_slice() {
+        let fragile = match voters.as_slice() {
             [only] if nodes.len() > 1 => {
                 let better = choose_voters(alive.into_iter());
                 let remedy = match better.len() {
                     0 | 1 => "add nodes until three may vote (`raft.voter_eligible`)".to_owned(),
                     count => format!("let {count} nodes vote: `causeway cluster voters {}`", nodes.typed(better.iter())),
                 };
-                warnings.push(format!("`{only}` is the only voter: if it fails, membership, settings and the DERP map are frozen; {remedy}"));
+                Some(format!(
+                    "`{only}` is the only voter: if it fails, membership, settings and the DERP map are frozen; {remedy}"
+                ))
             }
-            several if !several.is_empty() && several.len().is_multiple_of(2) => warnings.push(format!(
+            several if !several.is_empty() && several.len().is_multiple_of(2) => Some(format!(
                 "{} nodes vote ({}), which tolerates no more failures than {}: the next eligible node that is up to date becomes a voter",
                 several.len(),
                 several.join(", "),
                 several.len() - 1
             )),
-            _ => {}
-        }
+            _ => None,
+        };
+        warnings.extend(fragile.map(|why| Code::VotersFragile.of_fleet(why)));
         warnings
     }
 }

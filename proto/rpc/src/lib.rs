@@ -5,6 +5,7 @@ pub mod audit;
 pub mod convert;
 #[doc(hidden)]
 pub mod eviction;
+mod health;
 #[doc(hidden)]
 pub mod initial_level;
 mod listeners;
@@ -43,6 +44,13 @@ pub mod tunnels {
 #[allow(clippy::all, clippy::allow_attributes_without_reason, clippy::use_self, unused_qualifications, reason = "generated code")]
 pub mod networks {
     tonic::include_proto!("causeway.networks");
+}
+
+/// Generated from `schema/causeway/monitor/monitor.proto`. Only nodes and the CLI use it.
+#[doc(hidden)]
+#[allow(clippy::all, clippy::allow_attributes_without_reason, clippy::use_self, unused_qualifications, reason = "generated code")]
+pub mod monitor {
+    tonic::include_proto!("causeway.monitor");
 }
 
 /// The schema as an encoded `FileDescriptorSet`, for gRPC reflection.

@@ -90,6 +90,7 @@ async fn the_first_claim_of_another_door_raises_the_level_once_every_node_knows_
     // The door's node told the leader, which says what is in the way.
     let reason = format!("node `{}` must be upgraded first", old.name);
     eventually("the reason", async || nodes[leader].cluster().warnings.iter().any(|warning| warning.contains(&reason))).await;
+    nodes[leader].finds(Code::TunnelsWaiting).await;
     assert!(claim().is_err() && !door.handles.status.may(Feature::KeySpaces));
 
     old_knows(LEVEL_KNOWN);

@@ -45,6 +45,7 @@ async fn a_node_that_missed_a_rotation_names_the_key_and_cannot_recover() {
     eventually("the new key", async || nodes.iter().all(|node| node.handles.mesh_tls.fingerprint() == print)).await;
     let late = fleet.restart(off).await;
     eventually("the key is named", async || late.handles.status.wrong_mesh_key().is_some_and(|why| why.contains(&print))).await;
+    late.finds(Code::MeshKeyWrong).await;
     assert!(!late.cluster().problems.join(" ").contains("raft recover"));
     let refusal = late.handles.admin.recover(true).unwrap_err().to_string();
     assert!(refusal.contains("is not lost (wrong mesh key"), "{refusal}");
@@ -52,6 +53,7 @@ async fn a_node_that_missed_a_rotation_names_the_key_and_cannot_recover() {
     assert!(late.handles.mesh_keys.take_up(&fleet.mesh_key, Some(&new)));
     nodes.push(late);
     all_healthy(&nodes).await;
+    nodes[0].finds(Code::MeshKeyRotating).await;
     let names_it = |warning: &String| warning.starts_with("the old mesh key is still trusted by node `c1`");
     eventually("the forgotten step is named", async || nodes[0].cluster().warnings.iter().any(names_it)).await;
     nodes.into_iter().for_each(|node| drop(node.kill()));

@@ -94,6 +94,7 @@ async fn every_node_reports_a_member_whose_state_differs() {
     for node in &nodes {
         let is_named = |problem: &String| problem.starts_with("node `c1` has different state from the leader, node `a1`");
         eventually("the difference is reported", async || node.cluster().problems.iter().any(is_named)).await;
+        node.finds(Code::RaftFault).await;
     }
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }

@@ -8,7 +8,7 @@ use crate::{AdminError, Secret};
 
 const VALUE: &str = "nobody else reads this";
 
-fn secret(name: &str) -> Secret {
+pub(super) fn secret(name: &str) -> Secret {
     Secret { name: name.to_owned(), value: Zeroizing::new(VALUE.into()) }
 }
 
