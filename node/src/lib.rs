@@ -25,6 +25,7 @@ mod debug;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod derp_mesh;
 pub mod embed;
+mod fanout;
 #[doc(hidden)]
 pub mod forward;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
@@ -45,10 +46,12 @@ mod listener;
 pub mod mesh;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 mod mesh_port;
+mod monitor;
 mod networks;
 #[doc(hidden)]
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod operator;
+mod prober;
 mod protocol;
 #[doc(hidden)]
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_control::{Published, Usability, UsabilityBoard};
+use causeway_proto::checks::Code;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -89,7 +90,7 @@ impl StepAside {
 /// Makes what is wrong with the certificate count by what it means for clients.
 pub(super) fn add_certificate(health: &Health, certificate: &Arc<ServerCertificate>) {
     let told_by_clients = Arc::clone(certificate);
-    health.add_warning(move || told_by_clients.warnings());
+    health.add_check(Code::CertificateDoubtful, move || told_by_clients.warnings());
     for cause in [Cause::Certificate, Cause::UnseenCertificate] {
         let (certificate, standing) = (Arc::clone(certificate), certificate.standing());
         health.add(cause, move || {

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use causeway_control::{ControlPlane, Handles, Published, incarnation};
+use causeway_proto::checks::Code;
 use causeway_proto::key::{NodePrivate, NodePublic};
 use causeway_rpc::v1;
 use futures::FutureExt;
@@ -30,6 +31,7 @@ use crate::admission::{self, Policy};
 use crate::certificates::{Expected, ServerCertificate};
 use crate::clients::Registry;
 use crate::debug::{DebugPages, DebugParts};
+use crate::fanout::OtherNodes;
 use crate::http::bootstrap_dns::SystemResolver;
 use crate::http::metrics_port::{METRICS, MetricsPort};
 use crate::http::{BootstrapDns, DebugEndpoint, DerpMapDocument, Site};
@@ -45,12 +47,13 @@ use crate::listener::gate::Gate;
 use crate::listener::metrics::IngressMetrics;
 use crate::mesh::protocols::Protocols;
 use crate::mesh_port::{MeshPort, MeshPortParts};
+use crate::monitor::{EventLog, Monitor, MonitorService};
 use crate::networks::pushed::PushedNames;
 use crate::operator::server::{OperatorPort, OperatorServer, OperatorSocket};
 use crate::operator::{
-    ConfigurationService, MaintenanceService, NetworksService, OperatorParts, OperatorService, OtherNodes, ReloadHandle,
-    Tx3Service,
+    ConfigurationService, MaintenanceService, NetworksService, OperatorParts, OperatorService, ReloadHandle, Tx3Service,
 };
+use crate::prober;
 use crate::protocol::context::NodeContext;
 use crate::protocol::handles::ProtocolHandles;
 use crate::router::explain::RoutingService;
@@ -110,11 +113,14 @@ impl Startup<'_> {
 
         // The operator socket can fail to bind, so it comes before the first client.
         let (packets, standalone) = (core.packets.for_operators(), self.config.node.standalone);
+        let events = EventLog::open(&self.config.node.data_dir, &self.config.node.name);
+        let monitor = Monitor::start(&core.control, Arc::clone(&packets.mesh), &context, listing.clone(), events);
         let operator_parts = OperatorParts::new(&core.control, packets, &context, listing.clone(), reload, standalone);
-        let routes = mesh_routes(&core, &operator_parts);
+        let routes = mesh_routes(&core, &operator_parts, monitor);
         let drain = operator_parts.drain.clone();
         let operator = self.operator_server(operator_parts, &core.control).await?;
 
+        prober::start(self.config.prober.as_ref(), &core.control, &context);
         let doors = Arc::new(listeners.doors.open(&mut context)?);
         let drainer = Drainer {
             doors: Arc::clone(&doors),
@@ -179,10 +185,11 @@ impl Startup<'_> {
         let usage = Usage::new(&node.data_dir, &self.config.limits, Arc::clone(&registry), Arc::clone(&packets.pump.accounting));
         exporter.add(|metrics| usage.budget.register_metrics(metrics));
         let watched = Arc::clone(&usage);
-        health.add_warning(move || watched.warnings());
+        health.add_check(Code::UsageLost, move || watched.warnings());
+        let watched = Arc::clone(&usage);
+        health.add_warning(move || watched.budget.warning().into_iter().collect());
         self.tasks.spawn_on(self.runtimes.control(), Arc::clone(&usage).run(self.tasks.cancel.clone()));
-        let fleet = OtherNodes { nodes: control.nodes.clone(), view: Arc::clone(&control.view), peers: control.peers.clone() };
-        NetworksService { name: node.name.clone(), registry, usage, pushed, fleet: Some(fleet) }
+        NetworksService { name: node.name.clone(), registry, usage, pushed, fleet: Some(OtherNodes::new(control)) }
     }
 
     fn identity(&self) -> anyhow::Result<Identity> {
@@ -356,9 +363,9 @@ fn health(control: &Handles, certificate: &Arc<ServerCertificate>, reach: Reach,
     let status = control.status.clone();
     health.add(Cause::MeshKey, move || status.wrong_mesh_key().into_iter().collect());
     aside::add_certificate(&health, certificate);
-    health.add_warning(move || reach.warnings.clone());
+    health.add_check(Code::ListenerMismatch, move || reach.warnings.clone());
     let admission = Arc::clone(admission);
-    health.add_warning(move || admission.warnings());
+    health.add_check(Code::AdmissionUnavailable, move || admission.warnings());
     health
 }
 
@@ -377,7 +384,7 @@ fn drain_gate(health: &Health) -> Arc<Gate> {
 }
 
 /// The gRPC services for other nodes.
-fn mesh_routes(core: &Core, operator: &OperatorParts) -> Routes {
+fn mesh_routes(core: &Core, operator: &OperatorParts, monitor: MonitorService) -> Routes {
     let Core { control, packets, .. } = core;
     let routes = control
         .routes
@@ -387,7 +394,7 @@ fn mesh_routes(core: &Core, operator: &OperatorParts) -> Routes {
         .add_service(MaintenanceService::new(operator.drain.clone(), control.status.clone()).server())
         .add_service(core.networks.mesh_server())
         .add_service(Tx3Service::new(operator.handles.clone(), control.status.clone()).server());
-    TraceLayer::CONTINUES.on(routes)
+    monitor.serve_peers(TraceLayer::CONTINUES.on(routes))
 }
 
 fn metrics_registry(

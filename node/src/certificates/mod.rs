@@ -332,6 +332,11 @@ impl ServerCertificate {
         self.standing.borrow().fault().map(|(fault, _)| fault.to_string()).into_iter().collect()
     }
 
+    /// When the certificate in use expires.
+    pub(crate) fn expires(&self) -> Option<SystemTime> {
+        self.leaf().map(|leaf| leaf.validity.not_after)
+    }
+
     fn leaf(&self) -> Option<Leaf> {
         Leaf::of(&self.current.load().cert)
     }

@@ -2,9 +2,12 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
 
 use causeway_proto::key::NodePublic;
+
+use crate::forward::DropCounts;
 
 /// Counters of one connection. Reading and writing it are two tasks, each of which writes its own counter.
 #[derive(Debug, Default)]
@@ -14,6 +17,10 @@ pub struct Traffic {
     senders: OnceLock<Box<SenderEstimate>>,
     pub(crate) packets_received: PacketCount,
     pub(crate) packets_sent: PacketCount,
+    /// Packets from the client that this node dropped.
+    pub(crate) drops: DropCounts,
+    /// 0: not read yet.
+    round_trip_us: AtomicU32,
 }
 
 /// Packets in one direction, and the bytes of their payloads.
@@ -56,6 +63,15 @@ impl Traffic {
     #[must_use]
     pub fn unique_senders(&self) -> u64 {
         self.senders.get().map_or(0, |senders| senders.estimate())
+    }
+
+    /// TCP's smoothed RTT, as last read.
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
+        Some(Duration::from_micros(self.round_trip_us.load(Ordering::Relaxed).into())).filter(|time| !time.is_zero())
+    }
+
+    pub(crate) fn set_round_trip(&self, round_trip: Duration) {
+        self.round_trip_us.store(u32::try_from(round_trip.as_micros()).unwrap_or(u32::MAX), Ordering::Relaxed);
     }
 
     /// Called by the reader only.

@@ -6,6 +6,7 @@
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod accounting;
 pub mod chain;
+mod drop_counts;
 pub mod drop_reason;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod links;
@@ -14,6 +15,7 @@ use causeway_proto::key::NodePublic;
 use causeway_proto::packet::Packet;
 
 pub use accounting::{Accounting, Books, Neighbour};
+pub(crate) use drop_counts::DropCounts;
 pub use drop_reason::DropReason;
 
 /// Takes packets towards somewhere. Only enqueues: never waits, never blocks.

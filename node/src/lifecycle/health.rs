@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use causeway_proto::checks::Code;
 use parking_lot::RwLock;
 
 /// What can be amiss. The list is closed, because each entry decides whether the node goes on taking clients.
@@ -39,12 +40,23 @@ impl Cause {
     pub const fn is_fault(self) -> bool {
         !matches!(self, Self::Full)
     }
+
+    const fn code(self) -> Code {
+        match self {
+            Self::Fleet | Self::Door => Code::NodeNotSynced,
+            Self::MeshKey => Code::MeshKeyWrong,
+            Self::Certificate => Code::CertificateUnusable,
+            Self::UnseenCertificate => Code::CertificateDoubtful,
+            Self::Full => Code::NodeFull,
+            Self::Drained => Code::NodeMaintenance,
+        }
+    }
 }
 
 /// Says what is amiss; nothing if all is well.
 pub type Condition = Box<dyn Fn() -> Vec<String> + Send + Sync>;
 
-/// The node's conditions. Cheap to clone.
+/// The node's conditions. What it reports to its peers is [tagged](Code::tag) with a code. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Health {
     conditions: Arc<RwLock<Vec<(Cause, Condition)>>>,
@@ -68,17 +80,22 @@ impl Health {
         self.warnings.write().push(Box::new(condition));
     }
 
+    /// As [`Self::add_warning`], for a condition whose sentences all have this code.
+    pub(crate) fn add_check(&self, code: Code, condition: impl Fn() -> Vec<String> + Send + Sync + 'static) {
+        self.add_warning(move || condition().iter().map(|warning| code.tag(warning)).collect());
+    }
+
     /// What clients could have better of this node, and what keeps out new ones although nothing is wrong with it.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        let passing = self.reasons(|cause| cause.keeps_clients_out() && !cause.is_fault());
+        let passing = self.tagged_reasons(|cause| cause.keeps_clients_out() && !cause.is_fault());
         self.warnings.read().iter().flat_map(|condition| condition()).chain(passing).collect()
     }
 
     /// What is wrong for whoever reaches the node itself, and may be mended by a proxy in front.
     #[must_use]
     pub fn doubts(&self) -> Vec<String> {
-        self.reasons(|cause| cause == Cause::UnseenCertificate)
+        self.tagged_reasons(|cause| cause == Cause::UnseenCertificate)
     }
 
     /// Everything that is amiss; empty if the node is ready.
@@ -101,13 +118,22 @@ impl Health {
     /// What of it must be mended before clients can use the node.
     #[must_use]
     pub fn faults_for_clients(&self) -> Vec<String> {
-        self.reasons(|cause| cause.keeps_clients_out() && cause.is_fault())
+        self.tagged_reasons(|cause| cause.keeps_clients_out() && cause.is_fault())
     }
 
     /// Whether new clients can use the node.
     #[must_use]
     pub fn lets_clients_in(&self) -> bool {
         self.reasons(Cause::keeps_clients_out).is_empty()
+    }
+
+    fn tagged_reasons(&self, of: impl Fn(Cause) -> bool) -> Vec<String> {
+        let conditions = self.conditions.read();
+        let tagged = |(cause, condition): &(Cause, Condition)| {
+            let code = cause.code();
+            condition().into_iter().map(move |reason| code.tag(&reason))
+        };
+        conditions.iter().filter(|(cause, _)| of(*cause)).flat_map(tagged).collect()
     }
 
     fn reasons(&self, of: impl Fn(Cause) -> bool) -> Vec<String> {
@@ -138,12 +164,12 @@ mod tests {
         health.add(Cause::Fleet, || vec!["no quorum".into()]);
         health.add(Cause::UnseenCertificate, || vec!["expired behind a proxy".into()]);
         assert!(health.lets_clients_in());
-        assert_eq!(health.doubts(), ["expired behind a proxy"]);
+        assert_eq!(health.doubts(), ["certificate_doubtful: expired behind a proxy"]);
         health.add(Cause::Full, || vec!["full".into()]);
         assert!(!health.lets_clients_in() && health.faults_for_clients().is_empty());
-        assert_eq!(health.warnings(), ["full"]);
+        assert_eq!(health.warnings(), ["node_full: full"]);
         health.add(Cause::Certificate, || vec!["expired".into()]);
-        assert_eq!(health.faults_for_clients(), ["expired"]);
+        assert_eq!(health.faults_for_clients(), ["certificate_unusable: expired"]);
         assert_eq!(health.not_ready_because().len(), 4);
     }
 }

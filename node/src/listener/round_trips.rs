@@ -67,7 +67,7 @@ pub async fn keep_reading(
             _ = ticks.tick() => {}
         }
         // A dump walks the kernel's whole table, which takes milliseconds even if it is empty.
-        if registry.connections().is_empty() {
+        if registry.key_count() == 0 {
             continue;
         }
         let listeners = listeners.clone();
@@ -98,6 +98,7 @@ fn count(registry: &Registry, read: &HashMap<u64, TcpInfo>, metrics: &RoundTripM
         match connection.facts().socket.and_then(|socket| read.get(&socket)) {
             Some(info) => {
                 connection.outbox().set_round_trip(info.distance);
+                connection.traffic().set_round_trip(info.round_trip);
                 metrics.seconds.observe(info.round_trip.as_secs_f64());
             }
             None => {

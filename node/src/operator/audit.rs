@@ -1,14 +1,30 @@
 //! The audit log: one line under the log target `audit` for each change that an operator asks for: who, what, and what came of it.
 
+use std::sync::Arc;
+
+use tonic::service::Routes;
+use tower::util::MapFutureLayer;
+
 use super::server::{AUDIT_TARGET, Caller};
+use crate::monitor::EventLog;
+
+tokio::task_local! {
+    static EVENTS: Arc<EventLog>;
+}
+
+/// Makes the actions of these services events of the fleet too. The mesh port has none, because the node that an operator asks
+/// has recorded what it forwards.
+pub(super) fn with_events(events: Arc<EventLog>, routes: Routes) -> Routes {
+    let layer = MapFutureLayer::new(move |call| EVENTS.scope(Arc::clone(&events), call));
+    Routes::from(routes.into_axum_router().layer(layer))
+}
 
 /// Writes the line of an action that is done or has failed, and passes its result on.
 pub(super) fn record<T, E: std::fmt::Display>(caller: &Caller, action: &str, details: &str, done: Result<T, E>) -> Result<T, E> {
-    let result = match &done {
-        Ok(_) => "done".to_owned(),
-        Err(error) => format!("failed: {error}"),
-    };
+    let failure = done.as_ref().err().map(E::to_string);
+    let result = failure.as_ref().map_or_else(|| "done".to_owned(), |error| format!("failed: {error}"));
     tracing::info!(target: AUDIT_TARGET, who = %caller.who, action, details, result, "an operator's action");
+    EVENTS.try_with(|events| events.record_action(&caller.who, action, details, failure.as_deref())).unwrap_or_default();
     done
 }
 

@@ -37,13 +37,14 @@ use crate::ingress::quicpipe::QuicpipeAdmin;
 use crate::lifecycle::clock::wall_clock_us;
 use crate::listener::addresses::Listing;
 use crate::mesh::{LinkStatus, Mesh};
+use crate::monitor::MonitorService;
 use crate::operator::server::{Caller, Role};
 use crate::protocol::context::NodeContext;
 use crate::protocol::handles::ProtocolHandles;
 use crate::router::Router;
 
 pub use drain::{DrainDesk, DrainOrders, MaintenanceService, ask_other};
-pub(crate) use networks::{NetworksService, OtherNodes};
+pub(crate) use networks::NetworksService;
 pub use reload::{ConfigurationService, ReloadHandle, Reloaded};
 pub use tx3::Tx3Service;
 
@@ -127,11 +128,16 @@ impl OperatorService {
         let parts = Arc::new(parts);
         let tunnels = TunnelsServer::new(tunnels::TunnelsService(Arc::clone(&parts))).max_decoding_message_size(MESSAGE_LEN_MAX);
         let networks = parts.handles.get().map(NetworksService::server);
+        let monitor = parts.handles.get::<MonitorService>();
         let service = OperatorServer::new(Self { parts })
             .max_decoding_message_size(MESSAGE_LEN_MAX)
             .max_encoding_message_size(ANSWER_LEN_MAX);
         let routes = Routes::new(service).add_service(tunnels).add_service(health).add_service(reflection);
-        Ok(networks.into_iter().fold(routes, Routes::add_service))
+        let routes = networks.into_iter().fold(routes, Routes::add_service);
+        Ok(match monitor {
+            Some(monitor) => audit::with_events(monitor.events(), routes.add_service(monitor.server())),
+            None => routes,
+        })
     }
 
     fn own_record(&self) -> Option<v1::NodeRecord> {

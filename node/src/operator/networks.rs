@@ -3,10 +3,8 @@
 mod clients;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use causeway_control::presence::PresenceView;
-use causeway_control::{ChannelUse, NodeSet, PeerChannel, PeerChannels, PeerIdentity};
+use causeway_control::{PeerChannel, PeerIdentity};
 use causeway_proto::key::{KEY_LEN, NodePublic};
 use causeway_rpc::networks::networks_client::NetworksClient;
 use causeway_rpc::networks::networks_server::{self, NetworksServer};
@@ -14,28 +12,19 @@ use causeway_rpc::networks::{
     FindClientsRequest, GetBudgetsRequest, GetNamesDigestRequest, GetUsageRequest, NameList, NamesDigest, Report, Unanswered,
     UsageRow,
 };
-use futures::future::{join, join_all};
+use futures::future::join;
 use futures::stream::{self, BoxStream};
-use futures::{StreamExt, TryFutureExt};
-use tokio::sync::watch;
-use tokio::time::timeout;
-use tonic::{Code, Request, Response, Status, Streaming};
+use futures::{FutureExt, StreamExt, TryFutureExt};
+use tonic::{Request, Response, Status, Streaming};
 
 use super::audit;
 use super::server::{Caller, Role};
 use crate::clients::Registry;
+use crate::fanout::{BULK, LOOKUP, OtherNodes, Pace, answer_within};
 use crate::lifecycle::clock::wall_clock;
 use crate::networks::Network;
 use crate::networks::pushed::{MACHINES_MAX, PushedNames};
 use crate::usage::{Usage, report};
-
-/// Which connection a call to another node uses, and how long a node may take.
-type Pace = (ChannelUse, Duration);
-
-const LOOKUP: Pace = (ChannelUse::Fleet, Duration::from_secs(2));
-
-/// Megabytes go over the connection for snapshots, where they delay no heartbeat.
-const BULK: Pace = (ChannelUse::RaftSnapshot, Duration::from_secs(20));
 
 type Reports = BoxStream<'static, Result<Report, Status>>;
 
@@ -50,41 +39,18 @@ pub(crate) struct NetworksService {
     pub(crate) fleet: Option<OtherNodes>,
 }
 
-#[derive(Clone, Debug)]
-pub(crate) struct OtherNodes {
-    pub(crate) nodes: watch::Receiver<Arc<NodeSet>>,
-    pub(crate) view: Arc<PresenceView>,
-    pub(crate) peers: PeerChannels,
-}
-
-impl OtherNodes {
-    /// Asks all other nodes at once. One that is known to be down is not waited for.
-    async fn ask<F>(&self, (channel, deadline): Pace, ask: &impl Fn(NetworksClient<PeerChannel>) -> F) -> Vec<Report>
-    where
-        F: Future<Output = Result<Report, Status>>,
-    {
-        let (nodes, owners) = (Arc::clone(&self.nodes.borrow()), self.view.owners());
-        let mut calls = Vec::new();
-        for node in nodes.others() {
-            let is_up = owners.iter().any(|owner| owner.node == node.id() && owner.validity.is_heard());
-            let channel = is_up.then(|| self.peers.channel(node.id(), channel).ok()).flatten();
-            let call = channel.map(|channel| ask(NetworksClient::new(channel)));
-            let call = async move { call.ok_or_else(|| Status::unavailable("unreachable"))?.await };
-            calls.push(report_of(&node.record.name, deadline, call));
-        }
-        join_all(calls).await
-    }
+/// The reports of all other nodes.
+async fn ask_all<F>(fleet: &OtherNodes, pace: Pace, ask: &impl Fn(NetworksClient<PeerChannel>) -> F) -> Vec<Report>
+where
+    F: Future<Output = Result<Report, Status>>,
+{
+    let answers = fleet.ask(pace, |channel| ask(NetworksClient::new(channel))).await;
+    answers.into_iter().map(|(node, answer)| report_of(&node.record.name, answer)).collect()
 }
 
 /// The node's report, or one that says why there is none.
-async fn report_of(node: &str, deadline: Duration, call: impl Future<Output = Result<Report, Status>>) -> Report {
-    let why = match timeout(deadline, call).await {
-        Ok(Ok(report)) => return report,
-        Ok(Err(status)) if status.code() == Code::Unimplemented => "it runs an older release".to_owned(),
-        Ok(Err(status)) => status.message().to_owned(),
-        Err(_) => format!("no response within {} s", deadline.as_secs()),
-    };
-    Report { unanswered: vec![Unanswered { node: node.to_owned(), why }], ..Report::default() }
+fn report_of(node: &str, answer: Result<Report, String>) -> Report {
+    answer.unwrap_or_else(|why| Report { unanswered: vec![Unanswered { node: node.to_owned(), why }], ..Report::default() })
 }
 
 async fn received(call: impl Future<Output = Result<Response<Streaming<Report>>, Status>>) -> Result<Report, Status> {
@@ -128,9 +94,9 @@ impl NetworksService {
     where
         F: Future<Output = Result<Report, Status>>,
     {
-        let own = report_of(&self.name, pace.1, self.here(own));
+        let own = answer_within(pace.1, self.here(own)).map(|answer| report_of(&self.name, answer));
         let Some(fleet) = &self.fleet else { return own.await };
-        let (own, others) = join(own, fleet.ask(pace, &ask)).await;
+        let (own, others) = join(own, ask_all(fleet, pace, &ask)).await;
         joined(std::iter::once(own).chain(others))
     }
 
@@ -182,7 +148,7 @@ impl NetworksService {
                 node.set_names(stream::iter(chunks)).map_ok(Response::into_inner).await
             }
         };
-        Ok(joined(fleet.ask(BULK, &pass_on).await))
+        Ok(joined(ask_all(fleet, BULK, &pass_on).await))
     }
 }
 

@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use super::pacer::{Pacer, slots};
 use super::{buffers, wake};
 use crate::forward::accounting::{Accounting, Neighbour, Tally};
-use crate::forward::{DropReason, PacketForwarder, Verdict};
+use crate::forward::{DropCounts, DropReason, PacketForwarder, Verdict};
 use crate::limits::config::Limits;
 pub use crate::limits::config::{CLIENT_QUEUE_BYTES, MEMORY_BUDGET_BYTES};
 pub use budget::MemoryBudget;
@@ -112,6 +112,8 @@ struct Lanes<C, P> {
     /// Packets in them that are slices of read chunks.
     uncopied: usize,
     pacer: Pacer,
+    /// How long the first data packet of the last batch had waited.
+    last_wait: Duration,
     control_max: usize,
     writer_sleeps: bool,
     /// Packets wait for their time, which the writer knows.
@@ -186,6 +188,7 @@ pub struct Outbox<C, P: Parcel> {
     stalled: AtomicBool,
     /// To the other side and back, in microseconds; 0: not known.
     round_trip_us: AtomicU32,
+    drops: DropCounts,
     limits: LaneLimits,
     to: Neighbour,
     shared: PumpShared,
@@ -195,6 +198,16 @@ impl<C, P: Parcel> std::fmt::Debug for Outbox<C, P> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Outbox").field("to", &self.to).finish_non_exhaustive()
     }
+}
+
+/// The packets that wait for one connection, for operators.
+#[derive(Debug)]
+pub(crate) struct Queue {
+    pub(crate) bytes: usize,
+    /// How long the oldest has waited so far.
+    pub(crate) oldest: Duration,
+    /// How long the last ones that were written had waited.
+    pub(crate) last_wait: Duration,
 }
 
 /// What the writer takes at once.
@@ -264,6 +277,7 @@ impl<C, P: Parcel> Outbox<C, P> {
             held: 0,
             uncopied: 0,
             pacer: Pacer::default(),
+            last_wait: Duration::ZERO,
             control_max: limits.control,
             writer_sleeps: false,
             paces: false,
@@ -273,7 +287,7 @@ impl<C, P: Parcel> Outbox<C, P> {
         };
         let (blocked, stalled) = (AtomicBool::new(false), AtomicBool::new(false));
         let (lanes, wakes, round_trip_us) = (Mutex::new(lanes), Arc::default(), AtomicU32::new(0));
-        Self { lanes, wakes, blocked, stalled, round_trip_us, limits, to, shared }
+        Self { lanes, wakes, blocked, stalled, round_trip_us, drops: DropCounts::default(), limits, to, shared }
     }
 
     /// Queues a control frame; one that comes after [`Self::finish`] is forgotten.
@@ -354,6 +368,18 @@ impl<C, P: Parcel> Outbox<C, P> {
         self.round_trip_us.store(u32::try_from(round_trip.as_micros()).unwrap_or(u32::MAX), Ordering::Relaxed);
     }
 
+    pub(crate) fn queue(&self) -> Queue {
+        let lanes = self.lanes.lock();
+        let since = lanes.liveness.iter().chain(lanes.data.iter()).map(|waiting| waiting.since).min();
+        let oldest = since.map_or(Duration::ZERO, |since| wake::clock().saturating_duration_since(since));
+        Queue { bytes: lanes.bytes, oldest, last_wait: lanes.last_wait }
+    }
+
+    /// The packets that these queues have dropped or refused.
+    pub(crate) const fn drops(&self) -> &DropCounts {
+        &self.drops
+    }
+
     pub(crate) const fn to(&self) -> Neighbour {
         self.to
     }
@@ -399,6 +425,7 @@ impl<C, P: Parcel> Outbox<C, P> {
         lanes.pop_data(max_bytes.saturating_sub(taken), round_trip, batch, &mut dropped);
         let freed = held - lanes.held;
         let waited = batch.waited.take();
+        lanes.last_wait = waited.unwrap_or(lanes.last_wait);
         batch.paces = lanes.paces;
         lanes.writer_sleeps = batch.is_empty();
         if lanes.writer_sleeps && !lanes.paces {
@@ -413,10 +440,15 @@ impl<C, P: Parcel> Outbox<C, P> {
         if let Some(waited) = waited {
             self.shared.accounting.waited(waited);
         }
-        if dropped.packets() > 0 {
-            self.shared.accounting.dropped_from_queue(DropReason::QueueHead, &dropped);
-        }
+        self.count_dropped_oldest(&dropped);
         goes_on
+    }
+
+    fn count_dropped_oldest(&self, dropped: &Tally) {
+        if dropped.packets() > 0 {
+            self.shared.accounting.dropped_from_queue(DropReason::QueueHead, dropped);
+            self.drops.add(DropReason::QueueHead, dropped.packets());
+        }
     }
 
     fn wake(&self, lanes: &mut Lanes<C, P>) {
@@ -465,9 +497,7 @@ impl<C, P: Parcel> Outbox<C, P> {
             self.shared.budget.give_back(victim.held());
             dropped.add(victim.packet.payload());
         };
-        if dropped.packets() > 0 {
-            self.shared.accounting.dropped_from_queue(DropReason::QueueHead, &dropped);
-        }
+        self.count_dropped_oldest(&dropped);
         fits
     }
 
@@ -499,6 +529,7 @@ impl<C, P: Parcel> Outbox<C, P> {
 
     fn refuse(&self, reason: DropReason, packet: &P) -> Verdict<P> {
         self.shared.accounting.dropped(reason, packet.payload());
+        self.drops.add(reason, 1);
         Verdict::Dropped(reason)
     }
 }

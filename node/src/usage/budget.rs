@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use causeway_proto::checks::Code;
 use causeway_rpc::networks;
 use causeway_rpc::report::{DAY_SECONDS, day_of};
 use parking_lot::Mutex;
@@ -141,19 +142,19 @@ impl Budget {
         self.state.lock().status(now).0
     }
 
-    /// Has no figures, because each new text is logged.
-    pub(super) fn warning(&self) -> Option<String> {
-        let (what, remedy) = match self.state.lock().level {
-            Level::Unlimited | Level::Ok => return None,
-            Level::Warning => {
-                (format!("{WARNING_PERCENT} % of the monthly egress budget is used"), "`causeway budget` has a forecast")
-            }
-            Level::Spent => (
-                "the monthly egress budget is spent, so relayed data is throttled".to_owned(),
-                "raise limits.egress_bytes_per_month, or wait for the billing day",
+    /// Tagged with its code. Has no figures, because each new text is logged.
+    pub(crate) fn warning(&self) -> Option<String> {
+        match self.state.lock().level {
+            Level::Unlimited | Level::Ok => None,
+            Level::Warning => Some(
+                Code::EgressBudgetLow
+                    .tag(&format!("{WARNING_PERCENT} % of the monthly egress budget is used: `causeway budget` has a forecast")),
             ),
-        };
-        Some(format!("{what}: {remedy}"))
+            Level::Spent => Some(Code::EgressBudgetSpent.tag(
+                "the monthly egress budget is spent, so relayed data is throttled: raise limits.egress_bytes_per_month, or \
+                 wait for the billing day",
+            )),
+        }
     }
 
     pub(crate) fn register_metrics(&self, registry: &mut MetricsRegistry) {

@@ -98,7 +98,7 @@ impl Usage {
                 "the usage database was damaged, so usage and the egress budget restarted from zero: delete {file} to confirm"
             )
         });
-        self.budget.warning().into_iter().chain(failure).chain(reset).collect()
+        failure.into_iter().chain(reset).collect()
     }
 
     /// Reads the meters, checks the budget and writes the database until cancelled, and then once more.
@@ -148,7 +148,8 @@ impl Usage {
     /// Brings the budget up to date.
     fn count_egress(&self, now: SystemTime) {
         let derp: u64 = self.accounting.books().delivered_bytes.iter().sum();
-        self.budget.count(derp + self.networks.egress().bytes(), now);
+        let egress = self.networks.egress();
+        self.budget.count(derp.saturating_sub(egress.probe_bytes()) + egress.bytes(), now);
     }
 
     fn read_meters(&self, now: SystemTime) {

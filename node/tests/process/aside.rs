@@ -12,7 +12,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
 use crate::harness::{DEADLINE, Home, Node, write_secret};
-use crate::operator::until_warned;
+use crate::operator::{until_found, until_warned};
 use crate::relay::{client, packet};
 
 /// Long enough to start a node and to connect to it on a busy machine.
@@ -63,6 +63,7 @@ async fn a_node_whose_certificate_expires_steps_aside_until_it_has_a_good_one() 
     until(true, &node).await;
     assert!(!answers_stun(&node).await, "nobody shall take it for near");
     node.until_answer("/readyz", |answer| answer.starts_with("HTTP/1.1 503 ") && answer.contains("expired")).await;
+    until_found(&node, "certificate_unusable", "failure").await;
     let _turbo = TcpStream::connect(&node.ready.listeners.by_name["turbotunnel"]).await.unwrap();
     node.until_sample(r#"causeway_turbo_refused_connections_total{reason="own_certificate"} 1"#).await;
     // Who is connected stays, and the plain door has no certificate.
@@ -88,6 +89,7 @@ async fn a_full_node_refuses_until_there_is_room_again() {
     }
     until(true, &node).await;
     node.until_answer("/readyz", |answer| answer.contains("limits.connections is 4")).await;
+    until_found(&node, "node_full", "warning").await;
     clients.truncate(1);
     until(false, &node).await;
     client(&node, false).await;
@@ -111,6 +113,7 @@ async fn what_the_map_tells_clients_and_nobody_serves_is_told() {
             socket.send_to(&binding_request(&[3; 12]), ("127.0.0.1", port)).await.unwrap();
         }
         until_warned(&node, &["node `a-1`: ", told]).await;
+        until_found(&node, if told.contains("STUN") { "stun_address_private" } else { "listener_mismatch" }, "warning").await;
         node.until_log(&["WARN", told]).await;
         node.until_ready().await;
         node.kill().await;

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::harness::{Home, Node};
-use crate::operator::until_warned;
+use crate::operator::{until_found, until_warned};
 use crate::relay::client;
 
 /// Where distributions put the library that shifts a process's clock.
@@ -94,6 +94,7 @@ async fn clients_that_do_not_know_who_signed_the_certificate_are_heard() {
     let told = "clients reject the DERP certificate and none has accepted it yet";
     node.until_log(&["WARN", told, "trust store"]).await;
     until_warned(&node, &["node `a-1`: ", told]).await;
+    until_found(&node, "certificate_doubtful", "warning").await;
     node.until_ready().await;
     node.kill().await;
 }

@@ -46,6 +46,11 @@ pub(crate) async fn until_warned(node: &Node, all: &[&str]) {
     }
 }
 
+/// Waits until the node exports a finding about itself.
+pub(crate) async fn until_found(node: &Node, code: &str, severity: &str) {
+    node.until_sample(&format!(r#"causeway_health_finding{{code="{code}",severity="{severity}",node_name="a-1"}} 1"#)).await;
+}
+
 /// An operators' CA.
 struct OperatorCa {
     issuer: Issuer<'static, KeyPair>,

@@ -297,6 +297,25 @@ fn alert_rules_use_documented_metrics() {
     assert!(!used.is_empty() && used.is_subset(&known), "unknown: {:?}", used.difference(&known));
 }
 
+/// An alert counts, because `prometheus::` requires a unit test for each.
+#[test]
+fn every_code_of_the_catalogue_is_expected_by_some_test() {
+    use causeway_proto::checks::Code;
+    const TESTS: [&str; 4] =
+        ["control/src/fleet/tests", "node/tests/", "tests-integration/tests/it/", "ops/prometheus/alerts.yml"];
+    if files().is_none() {
+        return;
+    }
+    let mut grep = Command::new("git");
+    let patterns = Code::ALL.iter().flat_map(|code| [format!("-e{}", code.entry().name), format!("-eCode::{code:?}")]);
+    grep.args(["grep", "-ohwF"]).args(patterns).arg("--").args(TESTS);
+    let words = String::from_utf8(grep.current_dir(repository()).output().expect("git").stdout).expect("UTF-8");
+    let tests: BTreeSet<&str> = words.lines().collect();
+    let is_tested = |code: &&Code| tests.contains(code.entry().name) || tests.contains(&*format!("Code::{code:?}"));
+    let untested: Vec<&Code> = Code::ALL.iter().filter(|code| !is_tested(code)).collect();
+    assert!(untested.is_empty(), "{untested:?}");
+}
+
 /// Documents of others whose sections may be cited, by the words before the number.
 const FOREIGN: [&str; 2] = ["RFC", "PROXY"];
 
@@ -350,6 +369,7 @@ fn sections_that_are_cited_exist() {
     let Some(files) = files() else { return };
     let texts: Vec<_> = files
         .iter()
+        .filter(|file| !file.starts_with("ops/web/vendor/"))
         // What is no text cites nothing; what is listed and not there was just removed.
         .filter_map(|file| Some((file.as_str(), std::fs::read_to_string(repository().join(file)).ok()?)))
         .collect();

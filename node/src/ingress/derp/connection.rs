@@ -332,7 +332,8 @@ impl ConnectionHandler {
             return Ok(());
         }
         let is_disco = payload.is_disco();
-        match parts.router.route(arrival, ClientPacket { src, dst, payload }) {
+        let routed = parts.router.route(arrival, ClientPacket { src, dst, payload });
+        match routed.inspect_err(|reason| self.connection().traffic().drops.add(*reason, 1)) {
             Err(DropReason::UnknownDest | DropReason::UnknownDestOnForward) if is_disco => self.not_here(dst, now),
             Ok(()) | Err(_) => Ok(()),
         }

@@ -9,6 +9,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use causeway_client::probe::STUN_PREFIX;
+use causeway_proto::checks::Code;
 use causeway_proto::stun::message::{binding_response, parse_binding_request};
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
 use socket2::{Protocol, Type};
@@ -100,7 +102,7 @@ impl Door for StunServer {
 
     fn open(self, node: &mut NodeContext) -> anyhow::Result<()> {
         node.exporter.add(|registry| self.metrics.register(registry));
-        node.health.add_warning(self.sources.hidden_clients(&node.advertise));
+        node.health.add_check(Code::StunAddressPrivate, self.sources.hidden_clients(&node.advertise));
         let run = self.run(node.tasks.cancel.clone(), Arc::clone(&node.gate), Instant::now);
         node.tasks.spawn_on(&node.control, run);
         Ok(())
@@ -163,7 +165,9 @@ impl StunServer {
         };
         let family = if from.ip().to_canonical().is_ipv4() { &self.metrics.ipv4 } else { &self.metrics.ipv6 };
         family.inc();
-        self.sources.note(from, now);
+        if !transaction.starts_with(&STUN_PREFIX) {
+            self.sources.note(from, now);
+        }
         if !self.limiter.take(1, now) {
             self.metrics.limited.inc();
             return;

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use causeway_client::tx3::{Address, Identity, Place, Stack};
+use causeway_proto::checks::Code;
 use causeway_proto::presence::KeySpace;
 use causeway_proto::tunnel::TX3_PATH;
 use causeway_proto::tx3::AddressError;
@@ -98,7 +99,7 @@ impl Door for Tx3Door {
         };
         let (fleet, missing) = (section.shares.then(|| node.tx3_identities.clone()), Missing::default());
         let why = Arc::clone(&missing);
-        node.health.add_warning(move || why.lock().iter().cloned().collect());
+        node.health.add_check(Code::TunnelsWaiting, move || why.lock().iter().cloned().collect());
         let identities = Identities { relay: Arc::clone(&relay), own, own_file: section.identity_file, fleet, missing, publish };
         identities.serve(&[]);
         let (cancel, followed, tunnels) = (node.tasks.cancel.clone(), Arc::clone(&relay), node.tunnels.clone());
@@ -123,8 +124,9 @@ fn attach(relay: &Arc<Relay>, node: &mut NodeContext) -> anyhow::Result<()> {
     }
     node.exporter.add(|registry| relay.metrics().register(registry));
     let watched = Arc::downgrade(relay);
-    node.health
-        .add_warning(move || watched.upgrade().and_then(|relay| relay.access.warning()).map(str::to_owned).into_iter().collect());
+    node.health.add_check(Code::Tx3Open, move || {
+        watched.upgrade().and_then(|relay| relay.access.warning()).map(str::to_owned).into_iter().collect()
+    });
     node.tasks.spawn_on(&node.control, Arc::clone(relay).keep_time());
     Ok(())
 }

@@ -59,7 +59,7 @@ async fn a_budget_warns_and_then_throttles_data_without_quorum() -> anyhow::Resu
     ensure!(budget["forecast_bytes"].as_u64() >= Some(850_000), "{budget}");
     wait_for("the warning", DEADLINE, async || {
         let (_, status, _) = outcome(&cluster.causeway("b-1", &["cluster", "status"]).await?);
-        Ok(status.contains("80 % of the monthly egress budget").then_some(()))
+        Ok((status.contains("80 % of the monthly egress budget") && status.contains("[egress_budget_low]")).then_some(()))
     })
     .await?;
 

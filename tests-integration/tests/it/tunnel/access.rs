@@ -103,7 +103,10 @@ async fn a_closed_node_warns_of_its_open_tx3_listener() -> anyhow::Result<()> {
     let (cluster, _list) = closed_fleet(1, &["tx3.listen=127.0.0.1:0"]).await?;
     wait_for("the warning in the status", DEADLINE, async || {
         let status = cluster.causeway("a-1", &["cluster", "status"]).await?;
-        Ok(String::from_utf8_lossy(&status.stdout).contains(WARNING).then_some(()))
+        Ok(String::from_utf8_lossy(&status.stdout)
+            .lines()
+            .any(|line| line.contains(WARNING) && line.ends_with("[tx3_open]"))
+            .then_some(()))
     })
     .await?;
     ensure!(std::fs::read_to_string(&cluster.node("a-1").log)?.contains(WARNING), "the log has no warning");

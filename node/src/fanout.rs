@@ -1,0 +1,66 @@
+//! Asks all other nodes at once, for calls that one node answers for the whole fleet.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use causeway_control::presence::PresenceView;
+use causeway_control::{ChannelUse, Handles, NodeEntry, NodeSet, PeerChannel, PeerChannels};
+use futures::future::join_all;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+/// Which connection a call to another node uses, and how long a node may take.
+pub(crate) type Pace = (ChannelUse, Duration);
+
+pub(crate) const LOOKUP: Pace = (ChannelUse::Fleet, Duration::from_secs(2));
+
+/// Megabytes go over the connection for snapshots, where they delay no heartbeat.
+pub(crate) const BULK: Pace = (ChannelUse::RaftSnapshot, Duration::from_secs(20));
+
+#[derive(Clone, Debug)]
+pub(crate) struct OtherNodes {
+    nodes: watch::Receiver<Arc<NodeSet>>,
+    view: Arc<PresenceView>,
+    pub(crate) peers: PeerChannels,
+}
+
+impl OtherNodes {
+    pub(crate) fn new(control: &Handles) -> Self {
+        Self { nodes: control.nodes.clone(), view: Arc::clone(&control.view), peers: control.peers.clone() }
+    }
+
+    /// All known nodes, this one included.
+    pub(crate) fn all(&self) -> Arc<NodeSet> {
+        Arc::clone(&self.nodes.borrow())
+    }
+
+    /// Whether this node has a working connection to `node`.
+    pub(crate) fn is_up(&self, node: &NodeEntry) -> bool {
+        self.view.hears(node.id())
+    }
+
+    /// Each other node's answer, or why there is none. A node that is known to be down is not waited for.
+    pub(crate) async fn ask<T, F>(&self, pace: Pace, ask: impl Fn(PeerChannel) -> F) -> Vec<(NodeEntry, Result<T, String>)>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let ((channel, deadline), mut calls) = (pace, Vec::new());
+        for node in self.all().others().cloned() {
+            let call = self.is_up(&node).then(|| self.peers.channel(node.id(), channel).ok()).flatten().map(&ask);
+            let call = async move { call.ok_or_else(|| Status::unavailable("unreachable"))?.await };
+            calls.push(async move { (node, answer_within(deadline, call).await) });
+        }
+        join_all(calls).await
+    }
+}
+
+/// A node's answer, or why there is none.
+pub(crate) async fn answer_within<T>(deadline: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<T, String> {
+    match timeout(deadline, call).await {
+        Ok(Ok(answer)) => Ok(answer),
+        Ok(Err(status)) if status.code() == Code::Unimplemented => Err("it runs an older release".to_owned()),
+        Ok(Err(status)) => Err(status.message().to_owned()),
+        Err(_) => Err(format!("no response within {} s", deadline.as_secs())),
+    }
+}

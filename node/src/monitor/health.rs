@@ -1,0 +1,80 @@
+//! The fleet's health as this node sees it.
+
+use causeway_control::Status;
+use causeway_proto::checks::{Code, Finding, Severity};
+use causeway_proto::id::NodeId;
+use causeway_rpc::{monitor, v1};
+
+/// The status and its findings at one moment.
+pub(super) struct Snapshot {
+    pub(super) own: NodeId,
+    pub(super) cluster: v1::ClusterStatus,
+    /// The worst first.
+    pub(super) findings: Vec<Finding>,
+}
+
+impl Snapshot {
+    pub(super) fn take(status: &Status) -> Self {
+        let (cluster, mut findings) = status.cluster_with_findings();
+        findings.sort_by_key(|finding| finding.severity);
+        Self { own: status.own(), cluster, findings }
+    }
+
+    /// Each node's record with the rest of its summary, by name.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = (&v1::NodeRecord, &v1::NodeSummary)> {
+        self.cluster.nodes.iter().filter_map(|summary| Some((summary.node.as_ref()?, summary)))
+    }
+
+    /// Empty for no node, and for an unknown one.
+    pub(super) fn name_of(&self, node: Option<NodeId>) -> &str {
+        self.nodes().find(|(record, _)| Some(NodeId(record.node_id)) == node).map_or("", |(record, _)| &record.name)
+    }
+
+    pub(super) fn leader(&self) -> &str {
+        self.name_of(Some(NodeId(self.cluster.leader)))
+    }
+
+    /// `monitor::Node::state`. A node that is reachable through others is failing, but not down.
+    pub(super) fn state_of(&self, node: NodeId) -> &'static str {
+        let findings = || self.findings.iter().filter(|finding| finding.node == Some(node));
+        let has = |severity| findings().any(|finding| finding.severity == severity);
+        if findings().any(|finding| finding.code == Code::NodeUnreachable) {
+            "down"
+        } else if has(Severity::Failure) {
+            "failing"
+        } else if has(Severity::Maintenance) {
+            "maintenance"
+        } else {
+            "up"
+        }
+    }
+
+    pub(super) fn health(&self) -> monitor::Health {
+        let has = |severity| self.findings.iter().any(|finding| finding.severity == severity);
+        let state = match self.cluster.healthy {
+            true => "healthy",
+            false if has(Severity::Maintenance) && !has(Severity::Failure) => "maintenance",
+            false => "failing",
+        };
+        let finding = |finding: &Finding| monitor::Finding {
+            code: finding.code.entry().name.to_owned(),
+            severity: finding.severity.name().to_owned(),
+            node: self.name_of(finding.node).to_owned(),
+            message: finding.message.clone(),
+            cause: finding.code.entry().cause.to_owned(),
+            remedy: finding.code.entry().remedy.to_owned(),
+        };
+        let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        monitor::Health {
+            state: state.to_owned(),
+            findings: self.findings.iter().map(finding).collect(),
+            view_of: self.name_of(Some(self.own)).to_owned(),
+            fleet_id: self.cluster.fleet_id.clone(),
+            leader: self.leader().to_owned(),
+            quorum: self.cluster.quorum,
+            voters: count(self.cluster.voters.len()),
+            voters_may_fail: count(self.cluster.failure_tolerance()),
+            feature_level: self.cluster.feature_level,
+        }
+    }
+}
