@@ -16,10 +16,41 @@ tests:
       - alertname: CausewayNodeDown
         eval_time: 4m
         exp_alerts:
-          - exp_labels: { severity: warning, job: causeway, instance: bad }
+          - exp_labels: { severity: warning, code: node_unreachable, job: causeway, instance: bad }
             exp_annotations:
               summary: bad cannot be scraped
               description: Start the node, or check metrics.listen and the firewall.
+
+  - name: a node is stopped for maintenance, and stays away after its lease has ended
+    interval: 1m
+    input_series:
+      - { series: 'up{job="causeway", instance="peer"}', values: 1x15 }
+      - { series: 'up{job="causeway", instance="bad"}', values: 1 0x14 }
+      - { series: 'causeway_health_node{instance="bad", node_name="a-1"}', values: 1 stale }
+      - { series: 'causeway_health_finding{instance="peer", code="node_maintenance", severity="maintenance", node_name="a-1"}', values: 1x10 stale }
+    promql_expr_test:
+      - { <<: *firing, eval_time: 10m, exp_samples: [] }
+      - { <<: *firing, eval_time: 14m }
+
+  - name: a health check keeps failing
+    interval: 1m
+    input_series:
+      - { series: 'causeway_health_finding{instance="a", code="port_refused", severity="failure", node_name="bad"}', values: 1x6 }
+      - { series: 'causeway_health_finding{instance="b", code="port_refused", severity="failure", node_name="bad"}', values: 1x6 }
+      - { series: 'causeway_health_finding{instance="a", code="port_refused", severity="warning", node_name="good"}', values: 1x6 }
+      - { series: 'causeway_health_finding{instance="a", code="node_maintenance", severity="maintenance", node_name="good"}', values: 1x6 }
+    promql_expr_test:
+      - <<: *firing
+        eval_time: 6m
+        exp_samples: [{ labels: '{alertname="CausewayCheckFailing"}', value: 1 }]
+    alert_rule_test:
+      - alertname: CausewayCheckFailing
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: critical, code: port_refused, node_name: bad }
+            exp_annotations:
+              summary: The health check port_refused fails for bad
+              description: Run causeway cluster status, which has the details and the remedy.
 
   - name: no node is scraped as the job causeway
     interval: 1m

@@ -1,100 +1,112 @@
 # Prometheus alert rules for a Causeway fleet. The scrape job must be named `causeway`. alerts.test.yml tests each rule.
+# The label `code` names the entry in docs/operations/troubleshooting.md.
 groups:
   - name: causeway
     rules:
       - alert: CausewayNodeDown
-        expr: up{job="causeway"} == 0
+        # A node in planned maintenance is exempt until its lease ends.
+        expr: >-
+          up{job="causeway"} == 0 unless on (instance)
+          (last_over_time(causeway_health_node[15m]) and on (node_name) causeway_health_finding{severity="maintenance"})
         for: 2m
-        labels: { severity: warning }
+        labels: { severity: warning, code: node_unreachable }
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped"
           description: Start the node, or check metrics.listen and the firewall.
       - alert: CausewayNotScraped
         expr: absent(max(up{job="causeway"}))
         for: 10m
-        labels: { severity: warning }
+        labels: { severity: warning, code: metrics_not_scraped }
         annotations:
           summary: "No scrape job is named causeway, so a dead node raises no alert"
           description: Rename the job that scrapes the nodes, or change the name in these rules.
       - alert: CausewayNoQuorum
         expr: causeway_raft_quorum == 0
         for: 2m
-        labels: { severity: critical }
+        labels: { severity: critical, code: no_quorum }
         annotations:
           summary: "{{ $labels.instance }} sees no Raft quorum"
           description: Nodes keep relaying. Start the voters; if they are gone, see docs/operations/recovery.md.
       - alert: CausewayRaftStopped
         expr: causeway_raft_stopped == 1
-        labels: { severity: critical }
+        labels: { severity: critical, code: raft_fault }
         annotations:
           summary: "{{ $labels.instance }} left Raft after a failure"
           description: Check its disk and its log. It rejoins when there is space.
       - alert: CausewayPeerUnreachable
         expr: causeway_fleet_nodes_heard < causeway_fleet_nodes
         for: 10m
-        labels: { severity: warning }
+        labels: { severity: warning, code: link_down }
         annotations:
           summary: "{{ $labels.instance }} cannot reach every node"
           description: Run causeway cluster status there, which names the node and the cause.
+      - alert: CausewayCheckFailing
+        # Every failure in causeway cluster status that no rule above reports, failed probes among them.
+        expr: max by (code, node_name) (causeway_health_finding{severity="failure", code!~"node_unreachable|no_quorum|link_down"})
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The health check {{ $labels.code }} fails for {{ or $labels.node_name \"the fleet\" }}"
+          description: Run causeway cluster status, which has the details and the remedy.
       - alert: CausewayCertificateExpiring
         # Let's Encrypt's six-day certificates are renewed with two days left. Raise this for longer lifetimes.
         expr: (causeway_ingress_certificate_expiry_timestamp_seconds > 0) - time() < 36 * 3600
         for: 10m
-        labels: { severity: critical }
+        labels: { severity: critical, code: certificate_expiring }
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires within 36 hours"
           description: Renew it, because the node refuses new clients once it has expired.
       - alert: CausewayRenewalFailing
         expr: increase(causeway_ingress_certificate_renewals_total{outcome="failed"}[2h]) > 0
         for: 3h
-        labels: { severity: warning }
+        labels: { severity: warning, code: certificate_renewal_failing }
         annotations:
           summary: "ACME renewal keeps failing on {{ $labels.instance }}"
           description: The node's log has the CA's error. See docs/operations/certificates.md.
       - alert: CausewayAdmissionUnavailable
         expr: rate(causeway_admission_questions_total{outcome=~"failed|stale"}[5m]) > 0
         for: 10m
-        labels: { severity: warning }
+        labels: { severity: warning, code: admission_unavailable }
         annotations:
           summary: "{{ $labels.instance }} cannot query its admission source {{ $labels.source }}"
           description: New clients cannot log in. /debug/check shows the error.
       - alert: CausewayEgressBudgetRunningOut
         expr: causeway_egress_used_bytes / causeway_egress_budget_bytes >= 0.8 < 1
-        labels: { severity: warning }
+        labels: { severity: warning, code: egress_budget_low }
         annotations:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its monthly egress budget"
           description: causeway budget has a forecast, and causeway usage shows who used it.
       - alert: CausewayEgressBudgetSpent
         expr: causeway_egress_used_bytes >= (causeway_egress_budget_bytes > 0)
-        labels: { severity: critical }
+        labels: { severity: critical, code: egress_budget_spent }
         annotations:
           summary: "{{ $labels.instance }} has spent its monthly egress budget, and throttles its clients"
           description: Raise limits.egress_bytes_per_month and reload, or wait for the billing day.
       - alert: CausewayNetworkFull
         expr: rate(causeway_network_connections_refused_total[5m]) > 0
         for: 10m
-        labels: { severity: warning }
+        labels: { severity: warning, code: network_full }
         annotations:
           summary: "{{ $labels.instance }} refuses clients of the network {{ $labels.network }}"
           description: Raise the network's connections, or add a node.
       - alert: CausewayPacketsDropped
         expr: rate(causeway_packets_dropped_total{reason=~"link_down|queue_memory"}[5m]) > 0
         for: 10m
-        labels: { severity: warning }
+        labels: { severity: warning, code: packets_dropped }
         annotations:
           summary: "{{ $labels.instance }} is dropping packets: {{ $labels.reason }}"
           description: For link_down run causeway cluster status; for queue_memory raise limits.queue_bytes_total.
       - alert: CausewayFileDescriptorsLow
         expr: causeway_process_open_fds / causeway_process_max_fds > 0.9
         for: 5m
-        labels: { severity: warning }
+        labels: { severity: warning, code: file_descriptors_low }
         annotations:
           summary: "{{ $labels.instance }} uses over 90% of its file descriptors"
           description: Raise its limit on open files, or add a node.
       - alert: CausewayClonedKey
         expr: causeway_clients_clone_alarms > 0
         for: 5m
-        labels: { severity: warning }
+        labels: { severity: warning, code: key_cloned }
         annotations:
           summary: "A client key on {{ $labels.instance }} is also in use on another machine"
           description: The node's log has the key. Log one of the machines out of the tailnet, and in again.

@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use causeway_proto::checks::Severity;
 use causeway_proto::id::NodeId;
 use causeway_rpc::v1::operator_client::OperatorClient;
-use causeway_rpc::{initial_level, v1};
+use causeway_rpc::{initial_level, monitor, v1};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -78,6 +79,10 @@ struct Status {
     healthy: bool,
     problems: Vec<String>,
     warnings: Vec<String>,
+    /// Unlike `healthy`, it tells planned maintenance from a failure.
+    state: String,
+    /// The problems and warnings with their codes. Empty if the node runs an older release.
+    findings: Vec<monitor::Finding>,
     leader: String,
     leader_id: String,
     term: u64,
@@ -100,12 +105,18 @@ impl Status {
     async fn ask(operator: &mut Operator) -> Result<Self, Failure> {
         let status = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
         let asked = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().node;
-        let names = Names(status.nodes);
-        let available = status.voters.len().saturating_sub(status.voters_unreachable.len());
+        let health = operator.monitor()?.get_health(monitor::GetHealthRequest {}).await.map(tonic::Response::into_inner);
+        // The fleet may have changed between the two answers.
+        let health = health.ok().filter(|health| (health.state == "healthy") == status.healthy).unwrap_or_else(|| {
+            monitor::Health { state: if status.healthy { "healthy" } else { "failing" }.to_owned(), ..Default::default() }
+        });
+        let (failure_tolerance, names) = (status.failure_tolerance(), Names(status.nodes));
         Ok(Self {
             fleet_id: status.fleet_id,
             view_of: asked.map(|node| node.name).unwrap_or_default(),
-            failure_tolerance: if status.quorum { available.saturating_sub(status.voters.len() / 2 + 1) } else { 0 },
+            failure_tolerance,
+            state: health.state,
+            findings: health.findings,
             healthy: status.healthy,
             problems: status.problems,
             warnings: status.warnings,
@@ -125,11 +136,14 @@ impl Status {
         })
     }
 
-    /// Whether every problem is about a node that is in maintenance.
-    fn is_only_in_maintenance(&self) -> bool {
-        let is_planned =
-            |problem: &String| self.maintenance.iter().any(|lease| problem.starts_with(&format!("node `{}` ", lease.name)));
-        !self.problems.is_empty() && self.problems.iter().all(is_planned)
+    /// The problems and warnings, each with its label.
+    fn finding_rows(&self) -> Vec<(&str, String)> {
+        if self.findings.is_empty() {
+            let problems = self.problems.iter().map(|problem| ("problem", problem.clone()));
+            return problems.chain(self.warnings.iter().map(|warning| ("warning", warning.clone()))).collect();
+        }
+        let label = |severity| if severity == Severity::Failure.name() { "problem" } else { severity };
+        self.findings.iter().map(|found| (label(&*found.severity), format!("{} [{}]", found.message, found.code))).collect()
     }
 
     fn text(&self) -> String {
@@ -147,7 +161,7 @@ impl Status {
             .property("view of", &*self.view_of)
             .property(
                 "healthy",
-                if self.is_only_in_maintenance() { "no (planned maintenance)".to_owned() } else { yes_no(self.healthy) },
+                if self.state == "maintenance" { "in planned maintenance".to_owned() } else { yes_no(self.healthy) },
             )
             .property("leader", format!("{} (term {})", if self.leader.is_empty() { "none" } else { &*self.leader }, self.term))
             .property("quorum", quorum)
@@ -167,11 +181,8 @@ impl Status {
         if !self.voters_unreachable.is_empty() {
             properties.property("unavailable", self.voters_unreachable.join(", "));
         }
-        for problem in &self.problems {
-            properties.property("problem", &**problem);
-        }
-        for warning in &self.warnings {
-            properties.property("warning", &**warning);
+        for (label, text) in self.finding_rows() {
+            properties.property(label, text);
         }
         format!("{properties}\n{}", node_table(&self.nodes))
     }

@@ -9,6 +9,7 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 use causeway_client::TaskTracker;
 use causeway_client::tx3::{Identity, Peer};
+use causeway_proto::checks::Code;
 use causeway_test_support::{own_loopback, skip};
 use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
@@ -132,6 +133,11 @@ async fn an_alert_fires_and_clears_and_every_panel_has_data() -> anyhow::Result<
     prometheus.wait_alerts("firing", &["CausewayEgressBudgetRunningOut a-1"]).await?;
     set_budget(&cluster, &config, 900).await?;
     prometheus.wait_alerts("firing", &["CausewayEgressBudgetSpent a-1"]).await?;
+    let finding = "ALERTS and on (code) causeway_health_finding{instance='b-1', code='egress_budget_spent', node_name='a-1'}";
+    wait_for("the same code in the status", DEADLINE, async || {
+        Ok(prometheus.query(finding).await?.filter(|found| !found.is_empty()))
+    })
+    .await?;
     set_budget(&cluster, &config, 1 << 40).await?;
     prometheus.wait_alerts("firing", &[]).await?;
 
@@ -164,6 +170,12 @@ fn each_rule_passes_its_unit_test() -> anyhow::Result<()> {
     let (rules, tests) = (read(RULES)?, read(RULE_TESTS)?);
     let mut alerts = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
     ensure!(alerts.all(|alert| tests.contains(&format!("alertname=\"{alert}\""))), "an alert has no test");
+    for labels in rules.lines().filter(|line| line.trim().starts_with("labels: ")) {
+        // Only CausewayCheckFailing takes its code from the metric.
+        let code = labels.split_once("code: ").map(|(_, code)| code.trim_end_matches(" }"));
+        ensure!(code.is_none_or(|code| Code::named(code).is_some()), "not in the catalogue: {labels}");
+    }
+    ensure!(rules.matches("- alert: ").count() == rules.matches(", code: ").count() + 1, "an alert has no code");
     Ok(())
 }
 
