@@ -129,15 +129,26 @@ where
         let source = io::Error::new(io::ErrorKind::NotFound, "no address in an IP family that the node supports");
         ConnectError::Resolve { host: host.to_owned(), source }
     };
-    match address {
-        NodeAddress::Fixed(ip) => Ok(vec![SocketAddr::new(ip.into(), endpoint.port)]),
-        NodeAddress::Disabled => Err(none()),
-        NodeAddress::Dns => {
-            let found = tokio::net::lookup_host((host, endpoint.port)).await;
-            let found = found.map_err(|source| ConnectError::Resolve { host: host.to_owned(), source })?;
-            let found: Vec<_> = found.filter(of_family).take(ADDRESSES_PER_FAMILY_MAX).collect();
-            if found.is_empty() { Err(none()) } else { Ok(found) }
-        }
+    let mut in_dns = Vec::new();
+    if matches!(address, NodeAddress::Dns) {
+        let found = tokio::net::lookup_host((host, endpoint.port)).await;
+        in_dns.extend(found.map_err(|source| ConnectError::Resolve { host: host.to_owned(), source })?);
+    }
+    let chosen = choose(address, endpoint.port, &in_dns, of_family);
+    if chosen.is_empty() { Err(none()) } else { Ok(chosen) }
+}
+
+/// The addresses of one family that a client tries, given the map's entry and the answer of DNS.
+pub(crate) fn choose(
+    listed: NodeAddress<impl Into<IpAddr>>,
+    port: u16,
+    in_dns: &[SocketAddr],
+    of_family: fn(&SocketAddr) -> bool,
+) -> Vec<SocketAddr> {
+    match listed {
+        NodeAddress::Fixed(ip) => vec![SocketAddr::new(ip.into(), port)],
+        NodeAddress::Dns => in_dns.iter().copied().filter(of_family).take(ADDRESSES_PER_FAMILY_MAX).collect(),
+        NodeAddress::Disabled => Vec::new(),
     }
 }
 

@@ -1,38 +1,33 @@
-//! The steps of a connection one by one, for `causeway doctor`. They use the proxy and the trust of a [`ClientBuilder`].
+//! The checks of a DERP server that `causeway doctor` and the nodes' prober share. They use the proxy and the trust of a
+//! [`ClientBuilder`].
+
+mod addresses;
+mod check;
+mod https;
+mod stun;
+mod visitor;
 
 use std::path::Path;
+use std::time::Duration;
 
 use causeway_proto::key::NodePrivate;
-use rustls::pki_types::CertificateDer;
-use tokio::io::{AsyncRead, AsyncWrite};
 use zeroize::Zeroizing;
 
-use crate::error::{ConfigError, ConnectError, MapError};
-use crate::transport::secure;
+use crate::error::{ConfigError, MapError};
 use crate::{ClientBuilder, Endpoint, derpmap, private_file};
+pub use addresses::{check_port, resolve};
+pub use check::{Check, Status, Step};
+pub use https::{check_certificate, check_https, classify};
+pub use stun::{STUN_PREFIX, check_stun};
+pub use visitor::{PACKET_LEN, RESEND_PAUSE, Visitor, classify_login};
 
-/// What a `CertName` that pins a certificate starts with.
-pub const PIN_PREFIX: &str = crate::tls::PIN_PREFIX;
+/// The time limit of each step.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The proxy through which `client` reaches `endpoint`, as `HOST:PORT`.
 #[must_use]
 pub fn proxy_for<'a>(client: &'a ClientBuilder, endpoint: &Endpoint) -> Option<&'a str> {
     client.login.route.proxy_for(endpoint).map(|proxy| proxy.endpoint().name.as_str())
-}
-
-/// Opens a TLS connection, and returns it with the server's certificate. The caller sets the time limit.
-///
-/// # Errors
-///
-/// Returns a [`ConnectError`] if the connection or the handshake fails.
-pub async fn open(
-    client: &ClientBuilder,
-    endpoint: &Endpoint,
-) -> Result<(impl AsyncRead + AsyncWrite + Unpin + use<>, Option<CertificateDer<'static>>), ConnectError> {
-    let route = &client.login.route;
-    let stream = secure(route.reach(endpoint).await?.socket, endpoint, route.trust.as_ref()).await?;
-    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
-    Ok((stream, certificate))
 }
 
 /// Requests `path`, and returns the status and the body. `url` names the request in errors.
@@ -53,10 +48,4 @@ pub fn load_or_make_key(path: &Path) -> Result<NodePrivate, ConfigError> {
     let text = private_file::load_or_make(path, || Zeroizing::new(NodePrivate::generate().expose_text() + "\n"))?;
     let invalid = |_| ConfigError::KeyFile { path: path.to_owned(), why: "expected `privkey:` and 64 hex digits".to_owned() };
     text.trim_start_matches('\u{feff}').trim().parse().map_err(invalid)
-}
-
-/// The `Host` header of a request to `endpoint`.
-#[must_use]
-pub fn host_header(endpoint: &Endpoint) -> String {
-    endpoint.host_header()
 }

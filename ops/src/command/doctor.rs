@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
-use causeway_client::{ClientBuilder, NodePrivate, Trust, probe};
+use causeway_client::probe::{self, Check, Status};
+use causeway_client::{ClientBuilder, NodePrivate, Trust};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::DoctorArgs;
-use crate::doctor::{Check, Doctor, Status, Target};
+use crate::doctor::{Doctor, Target};
 use crate::failure::Failure;
 use crate::output::{News, Output, Table};
 

@@ -1,27 +1,17 @@
 //! Checks DERP servers from outside, as a client would (`troubleshooting.md`).
 
-mod addresses;
-mod catalogue;
-mod check;
-mod https;
 mod relay;
-mod stun;
 mod target;
 
 use std::collections::{BTreeSet, HashMap};
-use std::time::Duration;
 
-use causeway_client::{ClientBuilder, Endpoint, NodePrivate, probe};
+use causeway_client::probe::{self, Check, Step};
+use causeway_client::{ClientBuilder, Endpoint, NodePrivate};
 use causeway_proto::derpmap::Node;
 use causeway_proto::network::clean_name;
 use futures::{StreamExt, stream};
 
-pub(crate) use catalogue::Code;
-pub(crate) use check::{Check, Status, Step};
 pub(crate) use target::Target;
-
-/// The time limit of each step.
-const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 const NODES_AT_ONCE: usize = 16;
 
@@ -71,7 +61,7 @@ impl Doctor {
     async fn examine_node(&self, node: &Node) -> Vec<Check> {
         let endpoint = Endpoint::of_node(node);
         let proxy = endpoint.as_ref().and_then(|endpoint| probe::proxy_for(&self.client, endpoint));
-        let (dns, addresses) = addresses::resolve(node).await;
+        let (dns, addresses) = probe::resolve(node).await;
         let mut checks =
             vec![if dns.has_failed() && proxy.is_some() { Step::Dns.skipped("the proxy resolves the name") } else { dns }];
         if checks[0].has_failed() {
@@ -81,17 +71,17 @@ impl Doctor {
             let Some(endpoint) = &endpoint else { return Vec::new() };
             let mut checks = Vec::new();
             if proxy.is_none() {
-                checks.push(addresses::connect(&addresses, endpoint.port).await);
+                checks.push(probe::check_port(&addresses, endpoint.port).await);
             }
             if !checks.iter().any(Check::has_failed) {
-                checks.extend(https::examine(&self.client, endpoint).await);
+                checks.extend(probe::check_https(&self.client, endpoint).await);
             }
             if !checks.iter().any(Check::has_failed) {
                 checks.extend(self.check_relaying(endpoint).await);
             }
             checks
         };
-        let (derp, stun) = tokio::join!(derp, stun::examine(&addresses, node.stun_port()));
+        let (derp, stun) = tokio::join!(derp, probe::check_stun(&addresses, node.stun_port()));
         checks.extend(derp.into_iter().chain(stun));
         checks.sort_by_key(|check| check.step);
         checks

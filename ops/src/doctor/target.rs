@@ -1,15 +1,15 @@
 //! What is examined: one server, or the nodes of a DERP map.
 
-use std::io::{self, Read};
 use std::net::{IpAddr, Ipv6Addr};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use causeway_client::{ClientBuilder, Endpoint, MapError, parse_http_url, probe};
+use causeway_client::probe::{self, Check, Step};
+use causeway_client::{ClientBuilder, Endpoint, MapError, load_map_json, parse_http_url};
+use causeway_proto::checks::Code;
 use causeway_proto::derpmap::lint::{Level, is_yaml, lint};
 use causeway_proto::derpmap::{DERP_PORT_DEFAULT, DerpMap, Node, is_host_name};
 use causeway_proto::limits::DERP_MAP_LEN_MAX;
 
-use super::{Check, Code, Step, https};
 use crate::failure::Failure;
 use crate::text;
 
@@ -22,7 +22,7 @@ pub(crate) enum Target {
         path: String,
     },
     /// Read for each attempt, since `--wait` may be waiting for it to change.
-    File(PathBuf),
+    File(String),
     Json(String),
 }
 
@@ -43,7 +43,7 @@ impl Target {
         } else if typed == "-" {
             Self::Json(text::read_stdin(DERP_MAP_LEN_MAX).map_err(|error| Failure::Usage(format!("standard input: {error}")))?)
         } else if is_file {
-            Self::File(path.to_owned())
+            Self::File(typed.to_owned())
         } else {
             Self::server(typed, stun_port).ok_or_else(invalid)?
         };
@@ -75,11 +75,11 @@ impl Target {
         let json = match self {
             Self::Server(node) => return (None, vec![vec![node.clone()]]),
             Self::Json(json) => Ok(json.clone().into_bytes()),
-            Self::File(file) => read(file).map_err(|error| unavailable(format!("{}: {error}", file.display()))),
+            Self::File(file) => read(file).await.map_err(|why| unavailable(format!("{file}: {why}"))),
             Self::Url { url, endpoint, path } => match probe::get(client, endpoint, path, url).await {
                 Ok((200, json)) => Ok(json),
                 Ok((status, _)) => Err(unavailable(format!("HTTP status {status}"))),
-                Err(MapError::Connect { source, .. }) => Err(Step::Map.found(https::classify(&source, endpoint), source)),
+                Err(MapError::Connect { source, .. }) => Err(Step::Map.found(probe::classify(&source, endpoint), source)),
                 Err(error) => Err(unavailable(error.to_string())),
             },
         };
@@ -89,11 +89,12 @@ impl Target {
 }
 
 /// The file as UTF-8, however it was saved.
-fn read(file: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    // One byte more than allowed is enough to see that it is too long.
-    std::fs::File::open(file)?.take(DERP_MAP_LEN_MAX as u64 + 1).read_to_end(&mut bytes)?;
-    Ok(causeway_proto::text::decode(&bytes).map_err(io::Error::other)?.as_bytes().to_vec())
+async fn read(file: &str) -> Result<Vec<u8>, String> {
+    let bytes = load_map_json(file, None).await.map_err(|error| match error {
+        MapError::File { source, .. } => source.to_string(),
+        error => error.to_string(),
+    })?;
+    Ok(causeway_proto::text::decode(&bytes).map_err(|error| error.to_string())?.as_bytes().to_vec())
 }
 
 fn examine(json: &[u8]) -> (Check, Vec<Vec<Node>>) {

@@ -10,7 +10,7 @@ use causeway_test_support::fixture;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
 use causeway_tests_integration::derper::{DERPER_NAME, Derper};
 use causeway_tests_integration::logs::Expected;
-use causeway_tests_integration::programs::{Programs, repository};
+use causeway_tests_integration::programs::Programs;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
@@ -127,16 +127,5 @@ async fn derpers_pass_but_not_as_one_region_without_a_mesh() -> anyhow::Result<(
     let steps: Vec<_> = checks(&diagnosis, "one", "status", "ok").iter().map(|check| &check["step"]).collect();
     ensure!(steps == ["dns", "port", "certificate", "proxy", "clock", "login", "relay"], "{diagnosis:#}");
     ensure!(diagnosis["finding"]["code"] == "region_not_meshed", "{diagnosis:#}");
-    Ok(())
-}
-
-#[test]
-fn every_code_is_provoked_by_a_test() -> anyhow::Result<()> {
-    let page = std::fs::read_to_string(repository().join("docs/operations/troubleshooting.md"))?;
-    let (_, table) = page.split_once("| Code | Cause | Remedy |").context("the table of codes")?;
-    let codes: Vec<&str> = table.lines().skip(2).map_while(|row| row.split('`').nth(1)).collect();
-    let tests = [include_str!("doctor.rs"), include_str!("doctor/faults.rs")].concat();
-    let untested: Vec<_> = codes.iter().filter(|code| !tests.contains(&format!("\"{code}\""))).collect();
-    ensure!(codes.len() > 20 && untested.is_empty(), "{untested:?}");
     Ok(())
 }

@@ -1,16 +1,17 @@
 //! The result of one step for one node.
 
+#![expect(missing_docs, reason = "the names are those of the doctor's output")]
+
 use std::fmt::Display;
 use std::time::Duration;
 
+use causeway_proto::checks::{Code, Severity};
 use causeway_proto::network::clean_name;
 use serde::{Serialize, Serializer};
 
-use super::Code;
-
 /// In the order in which a failure explains later ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Step {
+pub enum Step {
     Map,
     Dns,
     Port,
@@ -26,7 +27,7 @@ pub(crate) enum Step {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Status {
+pub enum Status {
     Ok,
     Skipped,
     Warning,
@@ -34,21 +35,22 @@ pub(crate) enum Status {
 }
 
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct Check {
+pub struct Check {
     /// Empty for the map.
-    pub(crate) node: String,
-    pub(crate) step: Step,
-    pub(crate) status: Status,
-    pub(crate) code: Option<Code>,
-    pub(crate) detail: String,
+    pub node: String,
+    pub step: Step,
+    pub status: Status,
+    pub code: Option<Code>,
+    pub detail: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) rtt_us: Option<u128>,
+    pub rtt_us: Option<u128>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) bits_per_second: Option<u128>,
+    pub bits_per_second: Option<u128>,
 }
 
 impl Step {
-    pub(crate) const fn name(self) -> &'static str {
+    #[must_use]
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Map => "map",
             Self::Dns => "dns",
@@ -65,27 +67,33 @@ impl Step {
         }
     }
 
-    pub(super) fn ok(self, detail: impl Display) -> Check {
+    #[must_use]
+    pub fn ok(self, detail: impl Display) -> Check {
         // It may quote a server.
         let detail = clean_name(&detail.to_string());
         Check { node: String::new(), step: self, status: Status::Ok, code: None, detail, rtt_us: None, bits_per_second: None }
     }
 
-    pub(super) fn ok_in(self, rtt: Duration, detail: impl Display) -> Check {
+    #[must_use]
+    pub fn ok_in(self, rtt: Duration, detail: impl Display) -> Check {
         Check { rtt_us: Some(rtt.as_micros()), ..self.ok(format_args!("{detail}, RTT {rtt:.1?}")) }
     }
 
-    pub(super) fn skipped(self, why: impl Display) -> Check {
+    #[must_use]
+    pub fn skipped(self, why: impl Display) -> Check {
         Check { status: Status::Skipped, ..self.ok(why) }
     }
 
-    pub(super) fn found(self, code: Code, detail: impl Display) -> Check {
-        Check { status: code.entry().severity, code: Some(code), ..self.ok(detail) }
+    #[must_use]
+    pub fn found(self, code: Code, detail: impl Display) -> Check {
+        let status = if code.entry().severity == Severity::Failure { Status::Failed } else { Status::Warning };
+        Check { status, code: Some(code), ..self.ok(detail) }
     }
 }
 
 impl Status {
-    pub(crate) const fn name(self) -> &'static str {
+    #[must_use]
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Ok => "ok",
             Self::Skipped => "skipped",
@@ -97,11 +105,13 @@ impl Status {
 
 impl Check {
     /// What it is about.
-    pub(crate) fn place(&self) -> &str {
+    #[must_use]
+    pub fn place(&self) -> &str {
         if self.node.is_empty() { "map" } else { &self.node }
     }
 
-    pub(super) fn has_failed(&self) -> bool {
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
         self.status == Status::Failed
     }
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::BytesMut;
-use causeway_client::{ClientBuilder, ConfigError, ConnectError, Endpoint, Phase, probe};
+use causeway_proto::checks::Code;
 use causeway_proto::derp::upgrade::{ResponseHead, UpgradeRequest};
 use humantime::{format_duration, format_rfc3339_seconds};
 use rustls::CertificateError;
@@ -14,7 +14,10 @@ use tokio::time::timeout;
 use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
 
 use super::addresses::{self, within_time};
-use super::{Check, Code, STEP_TIMEOUT, Step};
+use super::{Check, STEP_TIMEOUT, Step, proxy_for};
+use crate::tls::PIN_PREFIX;
+use crate::transport::secure;
+use crate::{ClientBuilder, ConfigError, ConnectError, Endpoint, Phase};
 
 /// The `Date` header has whole seconds, and a response takes time.
 const SKEW_MAX: Duration = Duration::from_secs(10);
@@ -49,10 +52,11 @@ impl Certificate {
     }
 }
 
-pub(super) async fn examine(client: &ClientBuilder, endpoint: &Endpoint) -> Vec<Check> {
+/// Checks the certificate, the upgrade and the clock. The server sees a connection that closes before its login.
+pub async fn check_https(client: &ClientBuilder, endpoint: &Endpoint) -> Vec<Check> {
     let opened = open(client, endpoint).await;
     let mut checks = Vec::new();
-    if let Some(proxy) = probe::proxy_for(client, endpoint) {
+    if let Some(proxy) = proxy_for(client, endpoint) {
         match &opened {
             Err(error) if !is_handshake(error) => return vec![Step::Port.found(Code::HttpsProxyFailed, error)],
             _ => checks.push(Step::Port.ok(format_args!("through the proxy {proxy}"))),
@@ -61,13 +65,7 @@ pub(super) async fn examine(client: &ClientBuilder, endpoint: &Endpoint) -> Vec<
     match opened {
         Err(error) => checks.push(explain(client, endpoint, &error).await),
         Ok((stream, certificate)) => {
-            checks.push(match certificate {
-                _ if endpoint.insecure_for_tests => Step::Certificate.skipped("the map turns verification off"),
-                Some(certificate) if certificate.is_overdue() => {
-                    Step::Certificate.found(Code::CertificateExpiring, certificate.text())
-                }
-                certificate => Step::Certificate.ok(certificate.as_ref().map(Certificate::text).unwrap_or_default()),
-            });
+            checks.push(check_validity(certificate, endpoint));
             checks.push(check_upgrade(stream, endpoint).await);
             checks.push(check_clock(visit(client, endpoint).await.and_then(|(_, date)| date)));
         }
@@ -75,21 +73,47 @@ pub(super) async fn examine(client: &ClientBuilder, endpoint: &Endpoint) -> Vec<
     checks
 }
 
+/// Checks the port and the certificate with one complete request, which a server counts as no failure.
+pub async fn check_certificate(client: &ClientBuilder, endpoint: &Endpoint) -> Check {
+    match open(client, endpoint).await {
+        Err(error) => explain(client, endpoint, &error).await,
+        Ok((stream, certificate)) => {
+            drop(request_probe(stream, endpoint).await);
+            check_validity(certificate, endpoint)
+        }
+    }
+}
+
+fn check_validity(certificate: Option<Certificate>, endpoint: &Endpoint) -> Check {
+    match certificate {
+        _ if endpoint.insecure_for_tests => Step::Certificate.skipped("the map turns verification off"),
+        Some(certificate) if certificate.is_overdue() => Step::Certificate.found(Code::CertificateExpiring, certificate.text()),
+        certificate => Step::Certificate.ok(certificate.as_ref().map(Certificate::text).unwrap_or_default()),
+    }
+}
+
 async fn open(
     client: &ClientBuilder,
     endpoint: &Endpoint,
 ) -> Result<(impl AsyncRead + AsyncWrite + Unpin + use<>, Option<Certificate>), ConnectError> {
     let late = ConnectError::Timeout { limit: STEP_TIMEOUT, phase: Phase::Tls };
-    let (stream, certificate) = timeout(STEP_TIMEOUT, probe::open(client, endpoint)).await.unwrap_or(Err(late))?;
-    Ok((stream, certificate.and_then(|der| Certificate::parse(&der))))
+    let route = &client.login.route;
+    let connect = async { secure(route.reach(endpoint).await?.socket, endpoint, route.trust.as_ref()).await };
+    let stream = timeout(STEP_TIMEOUT, connect).await.unwrap_or(Err(late))?;
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).and_then(|der| Certificate::parse(der));
+    Ok((stream, certificate))
 }
 
 /// The server's certificate and its time, from a connection of its own: a response that switches protocols has no date.
 async fn visit(client: &ClientBuilder, endpoint: &Endpoint) -> Option<(Option<Certificate>, Option<SystemTime>)> {
     let (stream, certificate) = open(client, endpoint).await.ok()?;
-    let request = format!("GET /derp/probe HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", probe::host_header(endpoint));
-    let response = exchange(stream, request.as_bytes()).await.ok();
+    let response = request_probe(stream, endpoint).await.ok();
     Some((certificate, response.and_then(|response| httpdate::parse_http_date(response.header("Date")?).ok())))
+}
+
+async fn request_probe(stream: impl AsyncRead + AsyncWrite + Unpin, endpoint: &Endpoint) -> io::Result<ResponseHead> {
+    let request = format!("GET /derp/probe HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", endpoint.host_header());
+    exchange(stream, request.as_bytes()).await
 }
 
 async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &[u8]) -> io::Result<ResponseHead> {
@@ -128,7 +152,8 @@ const fn is_handshake(error: &ConnectError) -> bool {
 }
 
 /// Why a connection failed before its first request.
-pub(super) fn classify(error: &ConnectError, endpoint: &Endpoint) -> Code {
+#[must_use]
+pub fn classify(error: &ConnectError, endpoint: &Endpoint) -> Code {
     use CertificateError::{Expired, ExpiredContext, NotValidForName, NotValidForNameContext, NotValidYet, NotValidYetContext};
     match error {
         ConnectError::Resolve { .. } => Code::DnsNoAddress,
@@ -141,7 +166,7 @@ pub(super) fn classify(error: &ConnectError, endpoint: &Endpoint) -> Code {
             Some(rustls::Error::InvalidCertificate(error)) => match error {
                 Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. } => Code::CertificateExpired,
                 NotValidForName | NotValidForNameContext { .. } => Code::CertificateWrongName,
-                _ if endpoint.cert_name.starts_with(probe::PIN_PREFIX) => Code::CertificateNotPinned,
+                _ if endpoint.cert_name.starts_with(PIN_PREFIX) => Code::CertificateNotPinned,
                 _ => Code::CertificateUntrusted,
             },
             _ => Code::TlsFailed,
@@ -151,7 +176,7 @@ pub(super) fn classify(error: &ConnectError, endpoint: &Endpoint) -> Code {
 }
 
 async fn check_upgrade(stream: impl AsyncRead + AsyncWrite + Unpin, endpoint: &Endpoint) -> Check {
-    let request = UpgradeRequest { host: &probe::host_header(endpoint), fast_start: false, ideal_node: None }.to_bytes();
+    let request = UpgradeRequest { host: &endpoint.host_header(), fast_start: false, ideal_node: None }.to_bytes();
     let response = match exchange(stream, &request.unwrap_or_default()).await {
         Ok(response) => response,
         Err(error) => return Step::Proxy.found(Code::NotDerp, format_args!("no HTTP response: {error}")),

@@ -4,35 +4,28 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use causeway_proto::checks::Code;
 use causeway_proto::derpmap::{Node, NodeAddress};
 use futures::future::join_all;
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::{Instant, timeout};
 
-use super::{Check, Code, STEP_TIMEOUT, Step};
+use super::{Check, STEP_TIMEOUT, Step};
+use crate::dial::choose;
 
-/// As many as a client tries.
-const ADDRESSES_PER_FAMILY_MAX: usize = 4;
-
-pub(super) async fn resolve(node: &Node) -> (Check, Vec<IpAddr>) {
+/// The addresses of `node` that a client tries.
+pub async fn resolve(node: &Node) -> (Check, Vec<IpAddr>) {
     let uses_dns = node.ipv4() == NodeAddress::Dns || node.ipv6() == NodeAddress::Dns;
     let found = if uses_dns { within_time(lookup_host((&*node.host_name, 0))).await.map(Vec::from_iter) } else { Ok(Vec::new()) };
-    let in_dns = |is_ipv4: bool| found.iter().flatten().map(SocketAddr::ip).filter(move |ip| ip.is_ipv4() == is_ipv4);
-    let addresses = [of_family(node.ipv4(), in_dns(true)), of_family(node.ipv6(), in_dns(false))].concat();
+    let in_dns = found.as_deref().unwrap_or_default();
+    let families = [choose(node.ipv4(), 0, in_dns, SocketAddr::is_ipv4), choose(node.ipv6(), 0, in_dns, SocketAddr::is_ipv6)];
+    let addresses: Vec<IpAddr> = families.iter().flatten().map(SocketAddr::ip).collect();
     let check = match found {
         Err(error) if addresses.is_empty() => Step::Dns.found(Code::DnsNoAddress, format_args!("{}: {error}", node.host_name)),
         _ if addresses.is_empty() => Step::Dns.found(Code::DnsNoAddress, "none in an address family that the map allows"),
         _ => Step::Dns.ok(addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(", ")),
     };
     (check, addresses)
-}
-
-fn of_family(listed: NodeAddress<impl Into<IpAddr>>, in_dns: impl Iterator<Item = IpAddr>) -> Vec<IpAddr> {
-    match listed {
-        NodeAddress::Fixed(ip) => vec![ip.into()],
-        NodeAddress::Dns => in_dns.take(ADDRESSES_PER_FAMILY_MAX).collect(),
-        NodeAddress::Disabled => Vec::new(),
-    }
 }
 
 /// A socket that is connected to `server`, or `None` if this machine has no route there. Sends nothing.
@@ -43,7 +36,7 @@ pub(super) async fn udp_socket_to(server: SocketAddr) -> Option<UdpSocket> {
 }
 
 /// Tries every address that this machine has a route to.
-pub(super) async fn connect(addresses: &[IpAddr], port: u16) -> Check {
+pub async fn check_port(addresses: &[IpAddr], port: u16) -> Check {
     let attempt = async |ip: &IpAddr| {
         let server = SocketAddr::new(*ip, port);
         udp_socket_to(server).await?;

@@ -3,19 +3,23 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use causeway_proto::checks::Code;
 use causeway_proto::limits::STUN_DATAGRAM_LEN_MAX;
 use causeway_proto::stun::message::{TransactionId, binding_request, parse_binding_response};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout};
 
 use super::addresses::udp_socket_to;
-use super::{Check, Code, Status, Step};
+use super::{Check, Status, Step};
+
+/// Starts the transaction IDs of checks, so that a node does not take their many source ports for clients behind a proxy.
+pub const STUN_PREFIX: [u8; 4] = *b"cway";
 
 const ATTEMPTS: usize = 3;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A family without an answer is only a warning if the other one has one.
-pub(super) async fn examine(addresses: &[IpAddr], port: Option<u16>) -> [Check; 2] {
+pub async fn check_stun(addresses: &[IpAddr], port: Option<u16>) -> [Check; 2] {
     let check = async |step: Step| {
         let Some(port) = port else { return step.skipped("it has no STUN port") };
         let Some(ip) = addresses.iter().find(|ip| ip.is_ipv4() == (step == Step::Stun4)) else {
@@ -44,7 +48,8 @@ pub(super) async fn examine(addresses: &[IpAddr], port: Option<u16>) -> [Check; 
 async fn ask(socket: &UdpSocket) -> Option<(SocketAddr, Duration)> {
     let mut datagram = [0; STUN_DATAGRAM_LEN_MAX];
     for _ in 0..ATTEMPTS {
-        let (transaction, started): (TransactionId, _) = (rand::random(), Instant::now());
+        let (mut transaction, started): (TransactionId, _) = (rand::random(), Instant::now());
+        transaction[..STUN_PREFIX.len()].copy_from_slice(&STUN_PREFIX);
         let exchange = async {
             socket.send(&binding_request(&transaction)).await.ok()?;
             loop {
