@@ -32,6 +32,9 @@ const POLL_MAX: Duration = Duration::from_millis(200);
 /// How many lines of output an error shows.
 const TAIL_LINES: usize = 30;
 
+/// Probes would show in the counters that tests compare. A test that needs them sets `prober.enabled=true`.
+pub(crate) const NO_PROBES: (&str, &str) = ("CAUSEWAYD_PROBER_ENABLED", "false");
+
 /// The same fleet at a loopback address of its own, if it has none: a node that was stopped finds its ports free again, whatever else the machine
 /// does meanwhile.
 fn at_own_address(arguments: &[String]) -> Vec<String> {
@@ -100,6 +103,7 @@ impl Cluster {
             .arg("dev")
             // Tests enable the protocols that they use.
             .env(DERP_ONLY_VARIABLE, "1")
+            .envs([NO_PROBES])
             .envs(stand_in.map(|program| (CAUSEWAYD_VARIABLE, program)))
             .args(&arguments)
             .arg("--dir")
@@ -192,6 +196,7 @@ impl Cluster {
     async fn dev_action(&self, action: &str, node: &str) -> anyhow::Result<()> {
         let output = tokio::process::Command::new(self.programs.causeway())
             .envs(self.stand_in.as_ref().map(|program| (CAUSEWAYD_VARIABLE, program)))
+            .envs([NO_PROBES])
             .args(["dev", action, node, "--dir"])
             .arg(self.fleet_dir())
             .stdin(Stdio::null())
@@ -462,6 +467,14 @@ impl Drop for Cluster {
 /// # Errors
 /// Nobody answers there.
 pub async fn operator_at(socket: &Path) -> anyhow::Result<OperatorClient<Channel>> {
+    channel_to(socket).await.map(OperatorClient::new)
+}
+
+/// A gRPC channel to a Unix socket.
+///
+/// # Errors
+/// Nothing listens there.
+pub async fn channel_to(socket: &Path) -> anyhow::Result<Channel> {
     let path = socket.to_owned();
     let connector = tower::service_fn(move |_: Uri| {
         let path = path.clone();
@@ -469,7 +482,7 @@ pub async fn operator_at(socket: &Path) -> anyhow::Result<OperatorClient<Channel
     });
     // The name is never resolved: the connector knows the socket.
     let channel = Endpoint::from_static("http://operator.invalid").connect_with_connector(connector).await;
-    Ok(OperatorClient::new(channel.with_context(|| format!("connect {}", socket.display()))?))
+    channel.with_context(|| format!("connect {}", socket.display()))
 }
 
 /// Looks at `condition` again and again until it gives a value.

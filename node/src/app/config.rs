@@ -17,7 +17,7 @@ use causeway_proto::key::MeshKey;
 
 use crate::certificates::config::{AcmeChallenge, Tls};
 use crate::config::{Check, ConfigError, Files, Listening, Section, section};
-use crate::{admission, certificates, derp_mesh, http, ingress, lifecycle, limits, listener, mesh, operator, telemetry};
+use crate::{admission, certificates, derp_mesh, http, ingress, lifecycle, limits, listener, mesh, operator, prober, telemetry};
 
 #[doc(hidden)]
 pub use environment::environment_overrides;
@@ -102,6 +102,7 @@ sections! {
     discovery: super::record::config::DiscoverySection,
     raft: super::record::config::Raft,
     operator: operator::config::OperatorSection,
+    prober: prober::config::ProberSection,
     metrics: telemetry::config::MetricsSection,
     otlp: telemetry::config::OtlpSection,
     limits: limits::config::Limits,

@@ -20,6 +20,8 @@ const EXEMPT_LEN_MAX: usize = 1_500;
 pub(crate) struct Egress {
     /// Payload of all protocols but DERP, whose packet accounting counts it already.
     bytes: AtomicU64,
+    /// Payload of probes, which the packet accounting counts and the budget does not.
+    probe_bytes: AtomicU64,
     pub(super) throttle: SharedRate,
     exempt: Buckets<NodePublic>,
     pub(super) dropped: Counter,
@@ -28,13 +30,27 @@ pub(crate) struct Egress {
 impl Default for Egress {
     fn default() -> Self {
         let exempt = Buckets::new(EXEMPT_PACKETS);
-        Self { bytes: AtomicU64::new(0), throttle: SharedRate::default(), exempt, dropped: Counter::default() }
+        Self {
+            bytes: AtomicU64::new(0),
+            probe_bytes: AtomicU64::new(0),
+            throttle: SharedRate::default(),
+            exempt,
+            dropped: Counter::default(),
+        }
     }
 }
 
 impl Egress {
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn probe_bytes(&self) -> u64 {
+        self.probe_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn count_probe(&self, bytes: u64) {
+        self.probe_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn is_throttled(&self) -> bool {

@@ -5,6 +5,7 @@
 pub mod decide;
 pub mod explain;
 pub mod metrics;
+pub(crate) mod probes;
 mod trace;
 
 use std::sync::{Arc, Weak};
@@ -60,6 +61,7 @@ pub struct Router {
     parts: RouterParts,
     metrics: RouterMetrics,
     not_here: Mutex<TokenBucket>,
+    mailboxes: probes::Mailboxes,
 }
 
 /// Decisions tried for one packet when connections or links go away in between.
@@ -76,6 +78,7 @@ impl Router {
             parts,
             metrics: RouterMetrics::default(),
             not_here: Mutex::new(TokenBucket::new(NOT_HERE_FRAMES, now())),
+            mailboxes: probes::Mailboxes::default(),
         });
         let weak: Weak<Self> = Arc::downgrade(&router);
         router.parts.registry.send_on(weak);
@@ -198,6 +201,7 @@ impl Router {
             }
             Action::ToDerper => self.parts.derpers.forward(packet),
             Action::Drop { reason, tell_origin } => {
+                let Some(packet) = self.deliver_probe(arrival, packet) else { return Verdict::Queued };
                 let packet = match self.keep(reason, arrival, packet) {
                     Ok(()) => return Verdict::Queued,
                     Err(NotKept { packet, has_arrived: false }) => packet.packet,

@@ -1,11 +1,12 @@
 //! One node as a process: finding `causewayd`, starting it, waiting until it serves, ending it.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 
-use super::layout::{NodeDir, remove_file, write_atomically};
+use super::layout::{FleetDir, NodeDir, remove_file, write_atomically};
 use super::process::{Identity, STOP_GRACE, Stopped, detached, launch};
 use super::ready::NodeReady;
 use super::spec::NodeSpec;
@@ -72,10 +73,18 @@ pub fn spawn(program: &Path, node: &NodeDir, spec: &NodeSpec, leash: &Path) -> a
     remove_file(&node.stopped())?;
     let mut command = detached(program, &node.log())?;
     command.arg("--config").arg(node.config()).arg("--ready-file").arg(node.ready()).arg("--leash").arg(leash);
+    command.envs(prober_defaults(node).filter(|(name, _)| std::env::var_os(name).is_none()));
     for set in spec.overrides() {
         command.arg("--set").arg(set);
     }
     launch(command, &node.process())
+}
+
+/// Makes a node trust the fleet's CA in its probes, and show results soon. These are variables, which releases without a prober
+/// ignore; they would refuse the same fields in their configuration.
+fn prober_defaults(node: &NodeDir) -> impl Iterator<Item = (&'static str, OsString)> {
+    let ca = node.path().parent().and_then(|fleet| FleetDir::new(fleet).ok()).map(|fleet| fleet.ca());
+    ca.map(|ca| ("CAUSEWAYD_PROBER_CA_FILE", ca.into())).into_iter().chain([("CAUSEWAYD_PROBER_INTERVAL_SECONDS", "5".into())])
 }
 
 /// Waits until the process serves.

@@ -16,7 +16,7 @@ use causeway_proto::network::NetworkId;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{DerpServer, connection};
+use super::{DerpServer, connection, probe_session};
 use crate::admission::Applicant;
 use crate::clients::{ClientFacts, RegisterError, Registration, Software};
 use crate::limits::bucket::{Rate, TokenBucket};
@@ -132,12 +132,17 @@ impl DerpServer {
             // Dropped with whatever it has registered when one of the others comes first.
             login = tokio::time::timeout_at(deadline, self.log_in(&mut stream)) => login.map_err(|_| AcceptError::Timeout)??,
         };
+        let Some(registration) = registration else {
+            probe_session::start(self, stream, session);
+            return Ok(());
+        };
         self.metrics.logged_in();
         connection::start(self, stream.io, stream.buffered, session, registration, stream.permit);
         Ok(())
     }
 
-    async fn log_in(&self, stream: &mut UpgradedStream) -> Result<(ServerSession, Registration), AcceptError> {
+    /// The prober of a node gets no registration.
+    async fn log_in(&self, stream: &mut UpgradedStream) -> Result<(ServerSession, Option<Registration>), AcceptError> {
         let handshake = ServerHandshake::new(Arc::clone(&self.parts.identity));
         let mut greeting = BytesMut::new();
         if stream.opening == Opening::Upgrade {
@@ -151,6 +156,9 @@ impl DerpServer {
         let login = pending.login();
         let applicant = Applicant { key: login.key, source: stream.remote.ip().to_canonical() };
         let is_derper = self.check(login, applicant.source)?;
+        if self.probers.as_ref().is_some_and(|probers| probers.is_prober(login)) {
+            return Ok((answer_login(pending, &ServerInfo::current(), &mut stream.io).await?, None));
+        }
         let decided_at = self.parts.admission.generation();
         let network = if is_derper { None } else { Some(self.admit(applicant, &login.info.app_name).await?) };
         stream.permit.authenticate()?;
@@ -177,10 +185,7 @@ impl DerpServer {
             return Err(AcceptError::Denied);
         }
         let info = if is_derper { ServerInfo::current() } else { self.parts.registry.limits().rates.server_info() };
-        let (answer, session) = pending.accept(&info);
-        stream.io.write_all(&answer).await?;
-        stream.io.flush().await?;
-        Ok((session, registration))
+        Ok((answer_login(pending, &info, &mut stream.io).await?, Some(registration)))
     }
 
     /// Decides on a proven login; whether it has the rights of a derper.
@@ -234,6 +239,13 @@ async fn read_login(
             return Err(AcceptError::Eof);
         }
     }
+}
+
+async fn answer_login(pending: PendingLogin, info: &ServerInfo, io: &mut Transport) -> io::Result<ServerSession> {
+    let (answer, session) = pending.accept(info);
+    io.write_all(&answer).await?;
+    io.flush().await?;
+    Ok(session)
 }
 
 /// Wrong mesh keys that one source may offer.

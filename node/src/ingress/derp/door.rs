@@ -82,7 +82,7 @@ impl Door for DerpDoor {
         let listeners = self.listeners().into_iter().map(|(_, address)| address).collect();
         let Self { tls, plain_http, settings } = self;
         node.clients.set_limits(settings.clients);
-        let server = DerpServer::new(DerpParts {
+        let parts = DerpParts {
             identity: Arc::new(ServerIdentity::new(node.server_key.clone(), settings.mesh_keys)),
             mesh_sources: settings.mesh_sources,
             admission: Arc::clone(&node.admission),
@@ -92,7 +92,8 @@ impl Door for DerpDoor {
             spawner: node.spawner.clone(),
             cancel: node.tasks.cancel.clone(),
             keep_alive: KEEP_ALIVE,
-        });
+        };
+        let server = DerpServer::with_probers(parts, node.handles.get());
         node.exporter.add(|registry| server.metrics().register(registry));
         let gate = ConnectionGate::new(settings.connections);
         node.health.add(Cause::Full, full(Arc::clone(&gate)));

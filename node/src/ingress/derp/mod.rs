@@ -7,6 +7,7 @@ mod connection;
 mod door;
 pub(crate) mod frontend;
 mod metrics;
+mod probe_session;
 mod replay;
 pub(crate) mod server_key;
 
@@ -25,6 +26,7 @@ use crate::admission::Admission;
 use crate::clients::Registry;
 use crate::config::Cidr;
 use crate::forward::Accounting;
+use crate::prober::keys::ProberKeys;
 use crate::pump::PacketSpawner;
 use crate::router::Router;
 use accept::MeshTries;
@@ -66,6 +68,8 @@ pub const KEEP_ALIVE: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct DerpServer {
     parts: DerpParts,
+    /// `None`: no login is a prober's.
+    probers: Option<ProberKeys>,
     replays: ReplayCache,
     mesh_tries: MeshTries,
     metrics: DerpMetrics,
@@ -75,8 +79,13 @@ impl DerpServer {
     /// A door that is open.
     #[must_use]
     pub fn new(parts: DerpParts) -> Arc<Self> {
+        Self::with_probers(parts, None)
+    }
+
+    fn with_probers(parts: DerpParts, probers: Option<ProberKeys>) -> Arc<Self> {
         Arc::new(Self {
             parts,
+            probers,
             replays: ReplayCache::default(),
             mesh_tries: MeshTries::default(),
             metrics: DerpMetrics::default(),

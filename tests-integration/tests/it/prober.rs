@@ -1,0 +1,133 @@
+//! The nodes' probes of each other.
+
+use std::net::SocketAddrV4;
+
+use anyhow::ensure;
+use causeway_client::{ClientBuilder, Endpoint};
+use causeway_proto::key::{MeshKey, NodePrivate};
+use causeway_rpc::v1::{ClusterStatus, GetClusterStatusRequest};
+use causeway_tests_integration::client::TestClient;
+use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
+use causeway_tests_integration::logs::Expected;
+use causeway_tests_integration::ports;
+
+const NODES: [&str; 3] = ["a-1", "b-1", "c-1"];
+
+async fn total(cluster: &Cluster, metric: &str, labels: &[(&str, &str)]) -> anyhow::Result<f64> {
+    let mut total = 0.0;
+    for node in NODES {
+        total += cluster.metrics(node).await?.sum(metric, labels).unwrap_or_default();
+    }
+    Ok(total)
+}
+
+/// Waits until every node has had a packet back from each of the others, twice.
+async fn wait_two_rounds(cluster: &Cluster) -> anyhow::Result<()> {
+    let round_trips = async |node| {
+        anyhow::Ok(cluster.metrics(node).await?.sum("causeway_probe_round_trip_seconds_count", &[]).unwrap_or_default())
+    };
+    let mut wanted = Vec::new();
+    for node in NODES {
+        wanted.push(round_trips(node).await? + 4.0);
+    }
+    for (node, wanted) in NODES.into_iter().zip(wanted) {
+        wait_for(&format!("probes by {node}"), DEADLINE, async || Ok((round_trips(node).await? >= wanted).then_some(()))).await?;
+    }
+    Ok(())
+}
+
+async fn status(cluster: &Cluster) -> anyhow::Result<ClusterStatus> {
+    Ok(cluster.operator("a-1").await?.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner())
+}
+
+async fn restart_with(cluster: &Cluster, node: &str, set: &str) -> anyhow::Result<()> {
+    cluster.stop(node).await?;
+    cluster.reconfigure(node, &[set])?;
+    cluster.start_node(node).await
+}
+
+/// Leaves `a-1` with only a new mesh key, while the others still have the old one beside it.
+async fn rotate_halfway(cluster: &Cluster) -> anyhow::Result<()> {
+    let next = cluster.dir().join("next.key");
+    causeway_ops::fleet::layout::write_atomically(&next, &MeshKey::generate().expose_hex(), 0o600)?;
+    let set = async |node: &str, field: &str| {
+        let config = cluster.node_dir(node).join("node.toml");
+        let text = std::fs::read_to_string(&config)?;
+        let others: Vec<&str> =
+            text.lines().filter(|line| !line.starts_with("mesh_key_next") && !line.starts_with(field)).collect();
+        std::fs::write(&config, format!("{field} = {next:?}\n{}", others.join("\n")))?;
+        cluster.causeway_json(node, &["node", "reload"]).await
+    };
+    for node in NODES {
+        set(node, "mesh_key_next_file").await?;
+    }
+    wait_for("all nodes to use the next key", DEADLINE, async || {
+        Ok(status(cluster).await?.warnings.iter().any(|text| text.contains(ClusterStatus::NEXT_MESH_KEY_IN_USE)).then_some(()))
+    })
+    .await?;
+    set("a-1", "mesh_key_file").await.map(drop)
+}
+
+/// Makes the logins for region `c` arrive at `a-1`, which is one of the nodes that probe it.
+async fn balance_c_to_a(cluster: &Cluster) -> anyhow::Result<()> {
+    let listeners = &cluster.node("a-1").listeners;
+    let (derp, stun): (SocketAddrV4, SocketAddrV4) = (listeners.derp.parse()?, listeners.stun.parse()?);
+    let balancer = format!("ipv4 = '{}', derp_port = {}, stun_port = {}", derp.ip(), derp.port(), stun.port());
+    let file = cluster.dir().join("map.toml");
+    std::fs::write(
+        &file,
+        format!("[regions.903]\nmode = 'balanced'\nbalancer = {{ host_name = 'a-1.causeway.test', {balancer} }}"),
+    )?;
+    cluster.causeway_json("a-1", &["derpmap", "apply", &file.to_string_lossy()]).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn probes_pass_closed_admission_uncounted_and_find_a_wrong_port() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let list = dir.path().join("allow");
+    std::fs::write(&list, NodePrivate::generate().public().to_text())?;
+    let file = format!("admission.allow_file={}", list.display());
+    let sets = ["prober.enabled=true", "prober.interval_seconds=1", "admission.sources=allow_file", &file];
+    let cluster = Cluster::start(3, 1, &sets).await?;
+
+    wait_two_rounds(&cluster).await?;
+    let seen = status(&cluster).await?;
+    ensure!(seen.healthy && seen.warnings.is_empty() && seen.clients == 0, "{seen:?}");
+    let usage = cluster.causeway_json("a-1", &["usage"]).await?;
+    ensure!(usage["rows"] == serde_json::json!([]), "{usage}");
+    let budgets = cluster.causeway_json("a-1", &["budget"]).await?;
+    ensure!(budgets["nodes"].as_array().is_some_and(|all| all.iter().all(|one| one["used_bytes"] == 0)), "{budgets}");
+    let scrape = cluster.metrics("a-1").await?;
+    let is_trace =
+        |name: &&str| ["refus", "dropped", "admission_decisions", "derp_logins", "stale"].iter().any(|part| name.contains(part));
+    let traces: Vec<&str> = scrape.names().filter(is_trace).filter(|name| scrape.sum(name, &[]) != Some(0.0)).collect();
+    ensure!(traces.is_empty(), "{traces:?}");
+
+    let endpoint = Endpoint::at(cluster.node("a-1").listeners.derp.parse()?, "a-1.causeway.test");
+    let key = NodePrivate::generate();
+    let stranger = ClientBuilder::new(key.clone()).endpoint(endpoint).prober(true).app_name("causeway-prober/0123456789abcdef");
+    ensure!(TestClient::connect_by(stranger.ca_file(&cluster.ready().ca_file)?, "a-1", key).await.is_err());
+
+    let refused = async || total(&cluster, "causeway_derp_logins_refused_total", &[("reason", "denied")]).await;
+    wait_for("the stranger's refusal", DEADLINE, async || Ok((refused().await? > 0.0).then_some(()))).await?;
+
+    let derp: SocketAddrV4 = cluster.node("c-1").listeners.derp.parse()?;
+    restart_with(&cluster, "c-1", &format!("advertise.derp_port={}", ports::spare(*derp.ip())?.port())).await?;
+    wait_for("a failure of c-1", DEADLINE, async || {
+        let seen = status(&cluster).await?;
+        let is_cause =
+            |text: &String| text.contains("`c-1` fails the probes of") && text.contains("nothing listens on the DERP port");
+        Ok((!seen.healthy && seen.problems.iter().any(is_cause)).then_some(()))
+    })
+    .await?;
+    restart_with(&cluster, "c-1", &format!("advertise.derp_port={}", derp.port())).await?;
+    wait_two_rounds(&cluster).await?;
+    cluster.wait_healthy("a-1", DEADLINE).await?;
+
+    balance_c_to_a(&cluster).await?;
+    rotate_halfway(&cluster).await?;
+    wait_two_rounds(&cluster).await?;
+    ensure!(refused().await? < 2.0, "a prober was refused during the rotation");
+    // Nodes try the next key on each other before all have it.
+    cluster.finish(&NODES, &Expected::default().line("wrong mesh key")).await
+}
