@@ -10,6 +10,7 @@ mod fleet;
 mod help;
 mod machine;
 mod man;
+mod monitor;
 mod quicpipe;
 #[cfg(test)]
 mod reference;
@@ -50,6 +51,7 @@ pub use machine::{
     BirthArgs, DemoArgs, DemoBy, DevAction, DevArgs, DevNode, DevRunArgs, GoArgs, LocalCommand, MeshKeyArgs, ReleaseArgs,
     StateDir, StatusArgs,
 };
+pub(crate) use monitor::{EventsArgs, InspectCommand, MonitorCommand};
 pub use quicpipe::{QuicpipeCommand, TokenArgs, XdpCommand};
 pub use remote::{HereCommand, MachineArg, MachineCommand, MachinesArg};
 pub use rollout::RolloutArgs;
@@ -99,6 +101,7 @@ pub(crate) enum Action {
     Public(Box<Command>, Additions),
     Clients(ClientCommand),
     Usage(UsageCommand),
+    Monitor(MonitorCommand),
     Tunnel(TunnelCommand),
     Container(ContainerArgs),
     Doctor(DoctorArgs),
@@ -131,6 +134,8 @@ impl Invocation {
             Action::Clients(command)
         } else if matches.subcommand_name().is_some_and(UsageCommand::has_subcommand) {
             Action::Usage(UsageCommand::from_arg_matches(matches)?)
+        } else if matches.subcommand_name().is_some_and(MonitorCommand::has_subcommand) {
+            Action::Monitor(MonitorCommand::from_arg_matches(matches)?)
         } else if matches.subcommand_name().is_some_and(TunnelCommand::has_subcommand) {
             Action::Tunnel(TunnelCommand::from_arg_matches(matches)?)
         } else if let Some(matches) = of(&["container"]) {
@@ -201,6 +206,7 @@ fn commands() -> clap::Command {
     let root = root.subcommand(DoctorArgs::augment_args(clap::Command::new("doctor")));
     // Not `augment_subcommands` on the root, which would replace its description.
     let added = UsageCommand::augment_subcommands(TunnelCommand::augment_subcommands(clap::Command::new("causeway")));
+    let added = MonitorCommand::augment_subcommands(added);
     root.subcommands(added.get_subcommands().cloned()).subcommand(man::command())
 }
 
@@ -259,7 +265,8 @@ pub enum Command {
     Dev(DevArgs),
     /// Run a guided demo of relaying and failover on this machine.
     ///
-    /// Starts a fleet, sends packets between all its regions, kills a node and shows the result. Linux only.
+    /// Starts a fleet, sends packets between all its regions, kills a node and shows the result. Then serves the
+    /// web console, with some traffic, until Ctrl-C. Linux only.
     Demo(DemoArgs),
     /// Manage background nodes on this machine (used by Terraform).
     ///

@@ -34,8 +34,12 @@ pub const DEFAULT_SOCKET: &str = "/var/lib/causeway/operator.sock";
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a connection may take to come up.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a monitored connection may be silent during a call before it is pinged.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the answer to that ping may take.
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// Largest answer taken: as large as nodes send, such as the DERP map of a large fleet.
-const ANSWER_LEN_MAX: usize = 16 << 20;
+pub(crate) const ANSWER_LEN_MAX: usize = 16 << 20;
 /// The name asked for in TLS. Node certificates carry no DNS name; the chain to the fleet's CA is the check.
 const SERVER_NAME: &str = "node.causeway.internal";
 
@@ -226,17 +230,34 @@ fn read_file(environment: &dyn Fn(&str) -> Option<OsString>) -> Result<FileSetti
 /// # Errors
 /// [`Failure::Unreachable`] if nothing answers there, [`Failure::Usage`] for unusable credentials.
 pub async fn connect(target: &Target, timeout: Duration) -> Result<Operator, Failure> {
-    // The authority is never resolved: the connectors below know where to go.
-    let endpoint =
-        Endpoint::from_static("http://operator.causeway.internal").timeout(timeout).connect_timeout(CONNECT_TIMEOUT.min(timeout));
+    connect_with(target, endpoint(timeout), usize::MAX).await
+}
+
+/// As [`connect`], but calls fail within seconds if the node hangs, and a lost connection stays lost: another fleet's node may
+/// have taken over the address.
+pub(crate) async fn connect_monitored(target: &Target, timeout: Duration) -> Result<Operator, Failure> {
+    connect_with(target, endpoint(timeout).http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT), 1).await
+}
+
+fn endpoint(timeout: Duration) -> Endpoint {
+    // The authority is never resolved: the connectors know where to go.
+    Endpoint::from_static("http://operator.causeway.internal").timeout(timeout).connect_timeout(CONNECT_TIMEOUT.min(timeout))
+}
+
+async fn connect_with(target: &Target, endpoint: Endpoint, connections_max: usize) -> Result<Operator, Failure> {
+    let mut connections = 0..connections_max;
+    let mut permit = move || connections.next().ok_or(std::io::ErrorKind::NotConnected);
     let mut signs = None;
     let (channel, place) = match target {
         Target::Socket(path) => {
             let place = format!("the operator socket {}", path.display());
             let path = path.clone();
             let connector = tower::service_fn(move |_: http::Uri| {
-                let path = path.clone();
-                async move { connect_socket(path).await.map(TokioIo::new) }
+                let (path, permit) = (path.clone(), permit());
+                async move {
+                    permit?;
+                    connect_socket(path).await.map(TokioIo::new)
+                }
             });
             (endpoint.connect_with_connector(connector).await, place)
         }
@@ -248,8 +269,9 @@ pub async fn connect(target: &Target, timeout: Duration) -> Result<Operator, Fai
             signs = Some(Arc::new(identity));
             let address = address.clone();
             let connector = tower::service_fn(move |_: http::Uri| {
-                let (address, tls) = (address.clone(), tls.clone());
+                let (address, tls, permit) = (address.clone(), tls.clone(), permit());
                 async move {
+                    permit?;
                     let stream = TcpStream::connect(address).await?;
                     stream.set_nodelay(true)?;
                     let name = ServerName::try_from(SERVER_NAME).map_err(std::io::Error::other)?;

@@ -7,6 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use causeway_proto::id::NodeId;
+use causeway_rpc::monitor::monitor_client::MonitorClient;
 use causeway_rpc::networks::networks_client::NetworksClient;
 use causeway_rpc::order::signed_bytes;
 use causeway_rpc::tunnels::tunnels_client::TunnelsClient;
@@ -22,6 +23,7 @@ use rustls::sign::CertifiedKey;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
+use crate::connect::ANSWER_LEN_MAX;
 use crate::{ca, text};
 
 /// How keys sign, whatever kind they are.
@@ -173,6 +175,10 @@ impl Operator {
 
     pub(crate) fn networks(&self) -> Result<NetworksClient<Channel>, Status> {
         self.channel().map(NetworksClient::new)
+    }
+
+    pub(crate) fn monitor(&self) -> Result<MonitorClient<Channel>, Status> {
+        Ok(MonitorClient::new(self.channel()?).max_decoding_message_size(ANSWER_LEN_MAX))
     }
 
     /// The fleet's tunnel settings.

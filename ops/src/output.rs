@@ -55,8 +55,8 @@ impl<'a> Output<'a> {
                 let text = printable(&text);
                 write!(self.out, "{text}{}", if text.is_empty() || text.ends_with('\n') { "" } else { "\n" })?;
             }
-            Format::Json => writeln!(self.out, "{}", serde_json::to_string_pretty(value)?)?,
-            Format::Jsonl => writeln!(self.out, "{}", serde_json::to_string(value)?)?,
+            Format::Json => writeln!(self.out, "{}", printable_json(serde_json::to_string_pretty(value)?))?,
+            Format::Jsonl => writeln!(self.out, "{}", printable_json(serde_json::to_string(value)?))?,
         }
         self.out.flush()
     }
@@ -69,7 +69,7 @@ impl<'a> Output<'a> {
         match self.format {
             Format::Jsonl => {
                 for item in items {
-                    writeln!(self.out, "{}", serde_json::to_string(item)?)?;
+                    writeln!(self.out, "{}", printable_json(serde_json::to_string(item)?))?;
                 }
                 self.out.flush()
             }
@@ -93,10 +93,24 @@ impl<'a> Output<'a> {
     pub fn event(&mut self, value: &impl Serialize, human: impl FnOnce() -> String) -> io::Result<()> {
         match self.format {
             Format::Table => writeln!(self.out, "{}", printable(&human()))?,
-            Format::Json | Format::Jsonl => writeln!(self.out, "{}", serde_json::to_string(value)?)?,
+            Format::Json | Format::Jsonl => writeln!(self.out, "{}", printable_json(serde_json::to_string(value)?))?,
         }
         self.out.flush()
     }
+}
+
+/// Escapes DEL and the C1 controls too, which JSON permits and terminals obey. They can occur only inside strings.
+fn printable_json(json: String) -> String {
+    let controls = '\u{7f}'..='\u{9f}';
+    if !json.contains(|c| controls.contains(&c)) {
+        return json;
+    }
+    json.chars().map(|c| if controls.contains(&c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() }).collect()
+}
+
+/// Untrusted text for a table cell or a log line, where it must not start a line of its own either.
+pub(crate) fn one_line(text: &str) -> String {
+    printable(text).replace('\n', "\\n").replace('\t', "\\t")
 }
 
 /// Tells people something beside the result, on standard error.
@@ -213,6 +227,11 @@ pub fn bytes(number: u64) -> String {
     }
 }
 
+/// Such as `1.5 kB/s`.
+pub(crate) fn byte_rate(per_second: f64) -> String {
+    format!("{}/s", bytes(per_second.round() as u64))
+}
+
 /// A span of time in the unit that suits it: `850 ms`, `12.3 s`, `4 min 5 s`, `3 h 20 min`, `12 d 4 h`.
 #[must_use]
 pub fn milliseconds(ms: u64) -> String {
@@ -276,6 +295,14 @@ mod tests {
             printed(Format::Json),
             "[\n  {\n    \"name\": \"a-1\",\n    \"clients\": 12345\n  },\n  {\n    \"name\": \"longer\",\n    \"clients\": 0\n  }\n]\n"
         );
+    }
+
+    #[test]
+    fn control_characters_are_escaped_in_json_and_in_cells() {
+        let (hostile, mut bytes) = ("a\x1b\u{9b}\x7f\n", Vec::new());
+        Output::new(Format::Json, &mut bytes).one(&hostile, String::new).expect("memory");
+        assert_eq!(bytes.trim_ascii_end(), br#""a\u001b\u009b\u007f\n""#);
+        assert_eq!(one_line(hostile), r"a\u{1b}\u{9b}\u{7f}\n");
     }
 
     #[test]

@@ -131,6 +131,26 @@ causeway rollout --to 0.2.0 -- ssh root@{node} 'apt-get install -y causeway'"
 causeway raft recover
 causeway raft recover --accept-loss"
         }
+        "ui" => "causeway ui --port 8080",
+        "top" => {
+            r"
+causeway top
+causeway top -o json"
+        }
+        "events" => {
+            r"
+# Everything that happened in the last day
+causeway events --since 1d --limit 0
+
+# Only new events, for a program
+causeway events --follow --since 0s -o json"
+        }
+        "client get" => {
+            r"
+# By machine name, or by node key (nodekey:...)
+causeway client get laptop
+causeway client get $KEY -o json"
+        }
         "doctor" => {
             r"
 # One server, which may also be a derper

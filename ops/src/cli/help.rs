@@ -9,14 +9,9 @@ use super::examples::examples;
 const WIDTH_MAX: usize = 100;
 
 /// The top-level commands by group, in the order of the help.
-pub(super) const GROUPS: [(&str, &[&str]); 5] = [
-    (
-        "Operate a fleet",
-        &[
-            "cluster", "node", "region", "presence", "usage", "budget", "derpmap", "tunnel", "rollout", "raft", "doctor",
-            "trace", "ping",
-        ],
-    ),
+pub(super) const GROUPS: [(&str, &[&str]); 6] = [
+    ("Operate a fleet", &["cluster", "node", "region", "presence", "usage", "budget", "derpmap", "tunnel", "rollout", "raft"]),
+    ("Monitor and diagnose", &["ui", "top", "events", "client", "doctor", "trace", "ping"]),
     ("Provision nodes", &["import", "container", "mesh-key", "operator-ca", "machine", "local", "terraform"]),
     ("Tunnels and files", &["login", "expose", "connect", "send", "receive", "tx3", "turbo", "quicpipe"]),
     ("Try Causeway", &["demo", "dev"]),
@@ -78,6 +73,12 @@ pub(super) fn exit_codes(path: &str) -> &'static [(u8, &'static str)] {
             (2, "Invalid usage"),
             (3, "The network is unknown"),
             (4, "A node did not answer; the report of the others is printed"),
+        ],
+        "client get" => &[
+            (0, "The client is connected"),
+            (2, "Invalid usage, or the name is ambiguous"),
+            (3, "The client is not connected"),
+            (4, "The client was not found, but a node did not answer"),
         ],
         "terraform guard" => {
             &[(0, "The plan is safe to apply"), (2, "Invalid usage, or FILE is not a plan"), (6, "The plan is rejected")]

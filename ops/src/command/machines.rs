@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::Bytes;
 use causeway_proto::key::NodePublic;
 use causeway_proto::network::clean_name;
+use causeway_rpc::monitor;
 use causeway_rpc::networks::{self, Client, FindClientsRequest, Report};
 use serde::Serialize;
 use tonic::{Code, Response, Status, Streaming};
@@ -47,6 +48,12 @@ pub(super) struct Unanswered {
     why: String,
 }
 
+impl From<monitor::Unanswered> for Unanswered {
+    fn from(monitor::Unanswered { node, why }: monitor::Unanswered) -> Self {
+        Self { node, why }
+    }
+}
+
 impl Unanswered {
     pub(super) fn of(nodes: Vec<networks::Unanswered>) -> Vec<Self> {
         nodes.into_iter().map(|networks::Unanswered { node, why }| Self { node, why }).collect()
@@ -69,7 +76,11 @@ pub(super) struct LastSeen {
 }
 
 impl LastSeen {
-    pub(super) fn text(&self) -> String {
+    pub(super) fn describe(seen: Option<&Self>) -> String {
+        seen.map_or_else(|| "no node remembers a connection".to_owned(), Self::text)
+    }
+
+    fn text(&self) -> String {
         let why = match self.reason.as_str() {
             "eof" | "eof_in_frame" => "the client closed the connection",
             "read_error" | "write_error" => "the connection broke",
@@ -86,7 +97,7 @@ impl LastSeen {
 }
 
 /// Reads the answer to a call of the `Networks` service.
-pub(super) async fn receive(answer: Result<Response<Streaming<Report>>, Status>) -> Result<Report, Failure> {
+pub(crate) async fn receive(answer: Result<Response<Streaming<Report>>, Status>) -> Result<Report, Failure> {
     Ok(Report::receive(answer.map_err(explain)?.into_inner()).await?)
 }
 

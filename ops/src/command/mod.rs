@@ -1,6 +1,7 @@
 //! Doing what was typed.
 
 mod byte_stream;
+mod client;
 pub mod cluster;
 pub mod completion;
 #[cfg(target_os = "linux")]
@@ -13,13 +14,14 @@ pub mod dev;
 mod doctor;
 mod drain;
 pub mod enrol;
+mod events;
 mod fleet_status;
 pub mod import;
 pub mod keys;
 #[cfg(target_os = "linux")]
 pub mod local;
 pub mod machine;
-mod machines;
+pub(crate) mod machines;
 pub mod node;
 pub mod presence;
 mod provisioning;
@@ -32,10 +34,12 @@ mod signals;
 mod stdio;
 mod target;
 pub mod terraform;
+mod top;
 pub mod transfer;
 mod tunnel;
 pub mod turbo;
 pub mod tx3;
+mod ui;
 mod usage;
 
 use std::io::Write;
@@ -43,7 +47,9 @@ use std::io::Write;
 use causeway_rpc::naming::{self, Named, NotOneNode};
 
 use self::signals::interrupted;
-use crate::cli::{Action, Additions, AnyNodeCommand, Cli, Command, DerpmapCommand, Invocation, Tx3Command};
+use crate::cli::{
+    Action, Additions, AnyNodeCommand, Cli, Command, DerpmapCommand, InspectCommand, Invocation, MonitorCommand, Tx3Command,
+};
 use crate::connect::Settings;
 use crate::failure::Failure;
 use crate::output::{Output, note};
@@ -68,6 +74,12 @@ pub async fn invoke(Invocation { global, action }: Invocation, out: &mut dyn Wri
         Action::Public(command, additions) => (*command, additions),
         Action::Clients(command) => return presence::run_for_clients(command, &settings, output).await,
         Action::Usage(command) => return usage::run(command, &settings, output).await,
+        Action::Monitor(MonitorCommand::Ui { port }) => return ui::run(port, &settings, output).await,
+        Action::Monitor(MonitorCommand::Top { once }) => return top::run(once, &settings, output).await,
+        Action::Monitor(MonitorCommand::Events(args)) => return events::run(&args, &settings, output).await,
+        Action::Monitor(MonitorCommand::Client(InspectCommand::Get { client })) => {
+            return client::get(&client, &settings, output).await;
+        }
         Action::Tunnel(command) => return tunnel::run(command, &settings, output).await,
         Action::Doctor(args) => return doctor::run(&args, output).await,
         Action::DerpmapSync(args) => return derpmap::sync::run(&args, &settings, output).await,

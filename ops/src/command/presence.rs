@@ -290,7 +290,7 @@ async fn explain_absence(operator: &Operator, key: KeyArg, why: String, output: 
     let History { identity, last_seen, unanswered } = machines::history(operator, bytes_of(key)).await;
     if let Some(identity) = identity {
         let entry = Entry { key: key.0.to_text(), claims: Vec::new(), space: Space::Derp.name() };
-        let seen = last_seen.as_ref().map_or_else(|| "no node remembers a connection".to_owned(), LastSeen::text);
+        let seen = LastSeen::describe(last_seen.as_ref());
         let text = format!("{}  {}\n{seen}", entry.key, identity.text());
         output.one(&NamedEntry { entry, identity, last_seen }, || text)?;
     }

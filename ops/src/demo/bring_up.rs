@@ -2,21 +2,29 @@
 
 use std::net::TcpListener;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Context;
 
 use super::terraform::{self, Terraform};
 use crate::cli::{DemoArgs, DemoBy, DevRunArgs};
 use crate::failure::Failure;
-use crate::fleet::dev::DevFleet;
+use crate::fleet::dev::{self, DevFleet};
 use crate::fleet::layout::{FileLock, FleetDir, NodeDir, remove_dir};
 use crate::fleet::process::Identity;
 use crate::fleet::progress::Progress;
 use crate::fleet::ready::{FleetReady, VERSION};
-use crate::fleet::{leash, local, node, sweeper};
+use crate::fleet::spec::RegionSpec;
+use crate::fleet::{leash, local, node, prepare, sweeper};
 
-/// Regions and nodes of each.
-const SHAPE: (u32, u32) = (3, 2);
+/// Code, name, latitude and longitude, as in `terraform/fleets/local`.
+const REGIONS: [(&str, &str, f64, f64); 3] =
+    [("fra", "Frankfurt", 50.1, 8.7), ("nyc", "New York", 40.7, -74.0), ("sin", "Singapore", 1.4, 103.8)];
+const NODES_PER_REGION: u32 = 2;
+/// How long a restarted node may take until it serves.
+const RESTART_WAIT: Duration = Duration::from_secs(60);
+/// The leash of a [`TerraformFleet`], in its base directory.
+const LEASH: &str = "leash";
 
 /// The demo's fleet; end it with [`DemoFleet::down`].
 #[derive(Debug)]
@@ -57,15 +65,26 @@ impl DemoFleet {
 
     fn dev(progress: Progress) -> anyhow::Result<Self> {
         let args = DevRunArgs {
-            regions: SHAPE.0,
-            nodes_per_region: SHAPE.1,
+            regions: REGIONS.len() as u32,
+            nodes_per_region: NODES_PER_REGION,
             dir: None,
             ready_file: None,
             set: Vec::new(),
             derp_mesh_key_file: None,
             bind: vec![[127, 0, 0, 1].into()],
         };
-        Ok(Self::Dev(DevFleet::lay_out(&args, progress)?))
+        let mut specs = dev::specs(&args)?;
+        for (nodes, (code, name, latitude, longitude)) in specs.chunks_mut(NODES_PER_REGION as usize).zip(REGIONS) {
+            for (spec, ordinal) in nodes.iter_mut().zip(1..) {
+                let (latitude, longitude) = (Some(latitude), Some(longitude));
+                spec.region =
+                    RegionSpec { id: spec.region.id, code: code.to_owned(), name: name.to_owned(), latitude, longitude };
+                spec.name = format!("{code}-{ordinal}");
+                spec.host_name.clear();
+                spec.complete()?;
+            }
+        }
+        Ok(Self::Dev(DevFleet::lay_out_nodes(&args, specs, progress)?))
     }
 
     /// Starts everything and waits until the fleet is healthy.
@@ -87,6 +106,17 @@ impl DemoFleet {
         match self {
             Self::Dev(fleet) => node::kill(&fleet.dir().node(name)?).await.map(drop),
             Self::Terraform(fleet) => fleet.crash(&fleet.dir.node(name)?).await,
+        }
+    }
+
+    /// Starts a crashed node again, and waits until it serves.
+    pub(super) async fn restart(&self, name: &str) -> anyhow::Result<()> {
+        match self {
+            Self::Dev(fleet) => dev::start_again(fleet.dir(), &fleet.dir().node(name)?).await.map(drop),
+            Self::Terraform(fleet) => {
+                let spec = prepare::read_spec(&fleet.dir.node(name)?)?;
+                local::start(&fleet.dir, spec, Some(&fleet.base.join(LEASH)), RESTART_WAIT).await.map(drop)
+            }
         }
     }
 
@@ -122,7 +152,7 @@ impl TerraformFleet {
         let base =
             tempfile::Builder::new().prefix("causeway-demo-").tempdir().context("failed to create a temporary directory")?.keep();
         let dir = FleetDir::new(&base.join("fleet"))?;
-        let leash_file = base.join("leash");
+        let leash_file = base.join(LEASH);
         let leash = leash::hold(&leash_file)?;
         let sweeper = sweeper::start(&leash_file, &dir, Some(&base))?;
         let terraform = Terraform::prepare(program, source, &base, dir.path(), &leash_file, &free_network()?)?;
@@ -132,7 +162,7 @@ impl TerraformFleet {
     async fn bring_up(&mut self) -> anyhow::Result<FleetReady> {
         self.terraform.apply(self.progress).await?;
         let status = local::status(&self.dir).await?;
-        crate::fleet::dev::enable_tunnels(status.operator_socket.clone()).await?;
+        dev::enable_tunnels(status.operator_socket.clone()).await?;
         self.progress.say(&format!("healthy: {} nodes, leader {}", status.nodes.len(), status.leader));
         Ok(FleetReady {
             version: VERSION,

@@ -70,18 +70,23 @@ impl Drop for Guests {
 pub async fn arrive(derpmap_url: &str, ca_file: &Path) -> anyhow::Result<(Arc<DerpMap>, Guests)> {
     let trust = Trust::ca_file(ca_file)?;
     let map = Arc::new(load_map(derpmap_url, Some(&trust)).await?);
+    let guests = connect_to_each_region(&map, &trust).await?;
+    Ok((map, guests))
+}
+
+pub(super) async fn connect_to_each_region(map: &Arc<DerpMap>, trust: &Trust) -> anyhow::Result<Guests> {
     let (tasks, cancel) = (TaskTracker::new(), CancellationToken::new());
     let mut guests = Guests { all: Vec::new(), cancel: cancel.clone() };
     for (id, region) in &map.regions {
         let key = NodePrivate::generate();
         let public = key.public();
-        let builder = ClientBuilder::new(key).app_name("causeway demo").trust(trust.clone()).region(Arc::clone(&map), *id);
+        let builder = ClientBuilder::new(key).app_name("causeway demo").trust(trust.clone()).region(Arc::clone(map), *id);
         guests.all.push(Guest::start(&region.region_code, public, builder, &tasks, &cancel)?);
     }
     for guest in &mut guests.all {
         guest.connected_elsewhere(None).await?;
     }
-    Ok((map, guests))
+    Ok(guests)
 }
 
 impl Guest {
@@ -117,6 +122,11 @@ impl Guest {
         }
         let (wait, failure) = (CONNECT_WAIT.as_secs(), &self.place.borrow().failure);
         bail!("the client in region {} did not connect within {wait} s: {failure}", self.region)
+    }
+
+    /// Drops the packet if the client is disconnected or its queue is full.
+    pub(super) fn send_and_forget(&self, dst: &Self, payload: &[u8]) {
+        drop(self.handle.sender().and_then(|sender| sender.try_send(&dst.key, payload)));
     }
 
     /// Sends one packet to `dst` and waits for it there; returns how long it took, or `None` if it was lost.

@@ -4,3 +4,4 @@ pub mod bring_up;
 pub mod guests;
 pub mod terraform;
 pub mod tour;
+mod traffic;

@@ -7,13 +7,17 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::bring_up::DemoFleet;
 use super::guests::{Guest, Guests, arrive};
+use super::traffic::Traffic;
 use crate::cli::{KeyArg, Space};
 use crate::command::presence::Entry;
 use crate::command::routing::Trace;
-use crate::connect::{Operator, Target, connect};
+use crate::connect::{DEFAULT_TIMEOUT, Operator, Target, connect};
 use crate::failure::Failure;
+use crate::fleet::health::{Asked, wait_healthy};
 use crate::fleet::ready::{FleetNode, FleetReady};
+use crate::monitor::FleetClient;
 use crate::output::{Output, Table, microseconds};
+use crate::ui::Console;
 
 /// Packets per ordered pair of regions.
 const PACKETS: u64 = 20;
@@ -24,12 +28,14 @@ const PACKET_INTERVAL: Duration = Duration::from_millis(5);
 const KNOWN_WAIT: Duration = Duration::from_secs(5);
 /// How long the fleet may take to notice a dead node.
 const NOTICED_WAIT: Duration = Duration::from_secs(10);
+/// How long the fleet may take to be healthy after that node has restarted.
+const RECOVERY_WAIT: Duration = Duration::from_secs(60);
 /// How long a call to a node may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a condition is looked at.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Takes the tour; with `hold` stays at its end until dropped.
+/// Takes the tour; with `hold` it then serves the console and relays traffic until dropped.
 ///
 /// # Errors
 /// If the fleet does not do what the demo shows.
@@ -38,12 +44,11 @@ pub async fn run(fleet: &DemoFleet, ready: &FleetReady, hold: bool, output: &mut
     let mut guests = tour.connect().await?;
     tour.send_across(&mut guests).await?;
     tour.ask_presence(&guests).await?;
-    tour.lose_a_node(fleet, &mut guests).await?;
-    tour.say_what_next(hold)?;
-    if hold {
-        std::future::pending::<()>().await;
-    }
-    Ok(())
+    let victim = tour.lose_a_node(fleet, &mut guests).await?;
+    drop(guests);
+    tour.recover(fleet, &victim).await?;
+    tour.say_what_next()?;
+    if hold { tour.serve_console().await } else { Ok(()) }
 }
 
 struct Tour<'a, 'o> {
@@ -138,7 +143,8 @@ impl Tour<'_, '_> {
         self.say(&format!("   {} clients are connected to the fleet.\n", counts.keys))
     }
 
-    async fn lose_a_node(&mut self, fleet: &DemoFleet, guests: &mut Guests) -> Result<(), Failure> {
+    /// Returns the node that was killed.
+    async fn lose_a_node(&mut self, fleet: &DemoFleet, guests: &mut Guests) -> Result<FleetNode, Failure> {
         let last = guests.all.len() - 1;
         let victim = self.node_of(&guests.all[last])?.clone();
         self.say(&format!(
@@ -174,7 +180,8 @@ impl Tour<'_, '_> {
             back_after.as_millis()
         ))?;
         self.reach_again(guests, last).await?;
-        self.notice(&victim).await
+        self.notice(&victim).await?;
+        Ok(victim)
     }
 
     /// Shows that the client that moved is reachable from everywhere.
@@ -224,16 +231,37 @@ impl Tour<'_, '_> {
         self.say("")
     }
 
-    fn say_what_next(&mut self, hold: bool) -> Result<(), Failure> {
+    async fn recover(&mut self, fleet: &DemoFleet, victim: &FleetNode) -> Result<(), Failure> {
+        self.say(&format!("5. Restarting node {}:", victim.name))?;
+        let began = Instant::now();
+        fleet.restart(&victim.name).await?;
+        let asked = |node: &FleetNode| Asked { name: node.name.clone(), socket: node.listeners.operator_socket.clone().into() };
+        wait_healthy(&self.ready.nodes.iter().map(asked).collect::<Vec<_>>(), RECOVERY_WAIT).await?;
+        self.say(&format!("   The fleet is healthy again after {} ms.\n", began.elapsed().as_millis()))
+    }
+
+    async fn serve_console(&mut self) -> Result<(), Failure> {
+        let target = Target::Socket(self.ready.operator_socket.clone());
+        let traffic = Traffic::connect(self.ready, &connect(&target, DEFAULT_TIMEOUT).await?).await?;
+        let console = Console::bind(FleetClient::connect_to(target, DEFAULT_TIMEOUT).await?, 0).await?;
+        self.say(&format!("\nConsole   {}\n\nPress Ctrl-C to stop the demo and remove the fleet.", console.url()))?;
+        tokio::select! {
+            served = console.serve() => served,
+            never = traffic.run() => match never {},
+        }
+    }
+
+    fn say_what_next(&mut self) -> Result<(), Failure> {
         let Some(node) = self.ready.nodes.first() else { return Ok(()) };
         let text = format!(
             "DERP map  {}  (CA certificate: {})\n\
              Try       export CAUSEWAY_SOCKET={}\n\
+             \x20         causeway top\n\
+             \x20         causeway events --follow\n\
+             \x20         causeway client get nas\n\
              \x20         causeway cluster status\n\
              \x20         causeway node ls\n\
              \x20         causeway presence ls\n\
-             \x20         causeway presence watch\n\
-             \x20         causeway raft status\n\
              \x20         causeway tunnel invite me | causeway login && causeway expose 22\n\
              \x20         curl --cacert {} {}",
             self.ready.derpmap_url,
@@ -242,8 +270,7 @@ impl Tour<'_, '_> {
             self.ready.ca_file.display(),
             self.ready.derpmap_url,
         );
-        self.say(&text)?;
-        if hold { self.say("\nPress Ctrl-C to stop the demo and remove the fleet.") } else { Ok(()) }
+        self.say(&text)
     }
 }
 

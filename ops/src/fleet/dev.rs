@@ -150,12 +150,16 @@ impl DevFleet {
     /// # Errors
     /// If the directory is in use or not empty, or a file cannot be made.
     pub fn lay_out(args: &DevRunArgs, progress: Progress) -> anyhow::Result<Self> {
+        Self::lay_out_nodes(args, specs(args)?, progress)
+    }
+
+    /// As [`Self::lay_out`], with these nodes.
+    pub(crate) fn lay_out_nodes(args: &DevRunArgs, specs: Vec<NodeSpec>, progress: Progress) -> anyhow::Result<Self> {
         if let Some(file) = &args.derp_mesh_key_file
             && !file.is_file()
         {
             return Err(Failure::NotFound(format!("--derp-mesh-key-file {}: no such file", file.display())).into());
         }
-        let specs = specs(args)?;
         let causewayd = node::causewayd()?;
         let (dir, made_dir) = choose_dir(args.dir.as_deref())?;
         prepare::fleet(&dir)?;
