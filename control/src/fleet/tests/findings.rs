@@ -4,7 +4,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
 use crate::Usability;
-use crate::data_dir::SEALING_KEYS_FILE;
 
 fn only_voter(name: &str, expected_nodes: u32) -> v1::InitClusterRequest {
     v1::InitClusterRequest { voters: vec![name.to_owned()], ..init(expected_nodes) }
@@ -76,21 +75,23 @@ async fn a_dead_leader_and_a_cut_link_to_it_have_different_codes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn two_recoveries_that_evict_each_other_are_a_split() {
     let mut fleet = TestFleet::new();
-    let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2)]).await;
-    let voters = ["a1", "b1"].map(str::to_owned).to_vec();
-    nodes[0].handles.admin.init_cluster(v1::InitClusterRequest { voters, ..init(2) }).await.unwrap();
+    let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
+    nodes[0].handles.admin.init_cluster(init(3)).await.unwrap();
     all_healthy(&nodes).await;
-    let mut away = nodes.pop().unwrap().kill();
-    for _ in 0..2 {
-        recovery::longest_log(&nodes).await;
+    let recover_alone = async |nodes: &[TestNode]| {
+        recovery::longest_log(nodes).await;
         nodes[0].handles.admin.recover(true).unwrap();
-        all_healthy(&nodes).await;
-        let recovered = nodes.pop().unwrap().kill();
-        nodes.push(fleet.restart(std::mem::replace(&mut away, recovered)).await);
-    }
-    let second = fleet.restart(away).await;
-    assert!(second.finds(Code::FleetSplit).await.contains(&nodes[0].addr.to_string()));
-    nodes.into_iter().chain([second]).for_each(|node| drop(node.kill()));
+        all_healthy(nodes).await;
+    };
+    nodes.pop().unwrap().kill();
+    let b = nodes.pop().unwrap().kill();
+    recover_alone(&nodes).await;
+    let a = nodes.pop().unwrap().kill();
+    nodes.push(fleet.restart(b).await);
+    recover_alone(&nodes).await;
+    nodes.push(fleet.restart(a).await);
+    assert!(nodes[0].finds(Code::FleetSplit).await.contains(&nodes[1].addr.to_string()));
+    nodes.into_iter().for_each(|node| drop(node.kill()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -101,7 +102,6 @@ async fn a_secret_whose_mesh_key_is_lost_is_reported() {
     all_healthy(std::slice::from_ref(&node)).await;
     node.handles.tx3_identities.put_first(&secrets::secret("it")).await.unwrap();
     let killed = node.kill();
-    fs::remove_file(fleet.data_dir("a1").join(SEALING_KEYS_FILE)).unwrap();
     fleet.mesh_key = MeshKey::generate();
     let node = fleet.restart(killed).await;
     assert!(node.finds(Code::SecretUnreadable).await.contains("tx3 certificate it"));
