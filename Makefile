@@ -1,5 +1,5 @@
 # The recipes of this repository; `.ci/run` calls only these. Needs a Rust toolchain, a C compiler and make;
-# Terraform (or OpenTofu), Go and cargo-deny are used where they are installed and skipped with a line where not.
+# Terraform (or OpenTofu), Go, Node.js and cargo-deny are used where they are installed and skipped with a line where not.
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
@@ -41,7 +41,7 @@ fixtures: ## Builds the peer programs that tests run: derper, Pebble, Go clients
 	@$(SCRIPTS)/fixtures
 
 .PHONY: check
-check: fmt-check clippy doc deny script-check terraform-check ## Formatting, lints, documentation, licences, Terraform; writes nothing
+check: fmt-check clippy doc deny script-check web-check terraform-check ## Formatting, lints, documentation, licences, the console, Terraform; changes no source
 
 .PHONY: fmt-check
 fmt-check:
@@ -63,20 +63,27 @@ deny:
 script-check:
 	@if command -v actionlint >/dev/null; then actionlint; else echo "skipped: actionlint is not installed"; fi
 	if ! command -v shellcheck >/dev/null; then echo "skipped: shellcheck is not installed"; exit 0; fi
-	shellcheck .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/interop/clouds-go/build ops/package/rootfs ops/systemd/tune
+	shellcheck .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/interop/clouds-go/build ops/package/rootfs ops/systemd/tune ops/web/{install,tests/run}
 	shellcheck --shell=sh ops/src/machine/first-boot.sh
 	if command -v helm >/dev/null; then helm lint --quiet --strict ops/helm/causeway --set image.repository=causeway,domain=example.com,meshKey.secretName=key; else echo "skipped: helm is not installed"; fi
+
+.PHONY: web-check
+web-check: ## Lints and type-checks the console, and compares its vendored libraries with the lock file; needs Node.js 20
+	@if ! command -v npm >/dev/null; then echo "skipped: npm is not installed"; exit 0; fi
+	ops/web/install
+	npm --prefix ops/web run --silent check
 
 .PHONY: advisories
 advisories: ## Looks for known vulnerabilities of dependencies; fetches the advisory database
 	$(CARGO) deny check advisories
 
 .PHONY: fix
-fix: ## Formats Rust and Terraform, applies clippy's fixes, regenerates the generated files
+fix: ## Formats Rust, the console and Terraform, applies clippy's fixes, regenerates the generated files
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 	CAUSEWAY_WRITE_EXAMPLE=1 $(CARGO) test -q -p causeway-node --lib -- the_example_file_says
 	CAUSEWAY_WRITE_EXAMPLE=1 $(CARGO) test -q -p causeway-ops --lib -- the_reference_is_current
+	if command -v npm >/dev/null; then ops/web/install && npm --prefix ops/web run --silent fix; fi
 	terraform/tests/readme-tables --write terraform
 	if [ -n "$(TERRAFORM)" ]; then $(terraform_env) $(TERRAFORM) fmt -recursive terraform; fi
 

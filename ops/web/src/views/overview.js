@@ -1,0 +1,110 @@
+import { html } from "htm/preact";
+import { Card, Empty, Tile } from "../components/basics.js";
+import { Chart } from "../components/chart.js";
+import { Findings } from "../components/findings.js";
+import { Icon } from "../components/icon.js";
+import { WorldMap } from "../components/map.js";
+import { Table } from "../components/table.js";
+import { regionName, regionsOf, toneOf, total, worstFirst } from "../fleet.js";
+import { compact, count, plural, rate } from "../format.js";
+import { href } from "../route.js";
+
+/** @import { Health, Traffic, ViewProps } from "../types.d.ts" */
+/** @import { RegionView } from "../fleet.js" */
+
+/** @type {{ title: string, format: (value: number) => string, series: [string, (sample: Traffic) => number][] }[]} */
+const CHARTS = [
+  {
+    title: "Traffic",
+    format: rate,
+    series: [
+      ["To clients", (sample) => sample.out_bytes_per_second],
+      ["From clients", (sample) => sample.in_bytes_per_second],
+      ["Between nodes", (sample) => sample.mesh_bytes_per_second],
+    ],
+  },
+  {
+    title: "Packets per second",
+    format: compact,
+    series: [
+      ["Delivered", (sample) => sample.packets_per_second],
+      ["Dropped", (sample) => sample.drops_per_second],
+    ],
+  },
+  { title: "Connections", format: count, series: [["DERP clients", (sample) => sample.clients]] },
+];
+
+/** @type {import("../components/table.js").Column<RegionView>[]} */
+const REGION_COLUMNS = [
+  [
+    "Region",
+    ({ region, tone }) => html`<a class="name with-icon ${tone}" href=${href("nodes", { region: region.code })}>
+      <${Icon} name=${tone} />${regionName(region)}
+    </a>`,
+  ],
+  ["Up", ({ up, nodes }) => `${up}/${nodes.length}`, "number"],
+  ["Clients", ({ nodes }) => count(total(nodes, "clients")), "number"],
+  ["Traffic", ({ nodes }) => rate(total(nodes, "out_bytes_per_second")), "number"],
+];
+
+/** @param {ViewProps} props */
+export function Overview({ fleet }) {
+  const { health, nodes, history } = fleet;
+  const regions = regionsOf(fleet);
+  const states = Map.groupBy(nodes, (node) => node.state);
+  const others = [...states].filter(([state]) => state !== "up").map(([state, { length }]) => `${length} ${state}`);
+  const silent = nodes.filter((node) => !node.stats).length;
+  // A node that does not answer is also missing from the past that the charts show.
+  const partial = silent > 0 && `on ${nodes.length - silent} of ${nodes.length} nodes`;
+  return html`
+    <div class="summary">
+      <${Verdict} health=${health} />
+      <${Tile} label="Nodes up" value="${states.get("up")?.length ?? 0} of ${nodes.length}">
+        ${others.join(", ").replace("maintenance", "in maintenance") || `in ${plural(regions.length, "region")}`}
+      <//>
+      <${Tile} label="Voters that may fail" value=${health.quorum ? `${health.voters_may_fail} of ${health.voters}` : "No quorum"}>
+        ${health.leader ? `${health.leader} is the leader` : "there is no leader"}
+      <//>
+      <${Tile} label="Clients" value=${count(total(nodes, "clients"))}>
+        ${partial || "connected now"}
+      <//>
+      <${Tile} label="Relayed" value=${rate(total(nodes, "out_bytes_per_second"))}>
+        ${compact(Math.round(total(nodes, "packets_per_second")))} packets/s
+      <//>
+    </div>
+    <div class="overview">
+      <${Card} title="Map"><${WorldMap} regions=${regions} /><//>
+      <div class="side">
+        <${Card} title="Health checks">
+          ${
+            health.findings.length > 0
+              ? html`<div class="scroll" role="group" aria-label="Findings" tabindex="0">
+                <${Findings} findings=${health.findings} />
+              </div>`
+              : html`<${Empty} icon="ok" tone="ok" title="All checks pass">
+                  Problems appear here, each with its cause and remedy.
+                <//>`
+          }
+        <//>
+        <${Card} title="Regions"><${Table} label="Regions" columns=${REGION_COLUMNS} rows=${regions.toSorted((a, b) => worstFirst(a.tone, b.tone))} /><//>
+      </div>
+    </div>
+    <div class="charts">${CHARTS.map((chart) => html`<${Chart} ...${chart} samples=${history} note=${partial} />`)}</div>
+  `;
+}
+
+/** @param {{ health: Health }} props */
+function Verdict({ health: { state, findings } }) {
+  const counts = Map.groupBy(findings, (finding) => finding.severity);
+  const problems = ["failure", "warning"].flatMap((severity) => {
+    const found = counts.get(severity);
+    return found ? plural(found.length, severity) : [];
+  });
+  const tone = toneOf(state);
+  const title = { healthy: "Healthy", maintenance: "In maintenance", failing: "Failing" }[state] ?? state;
+  const otherwise = state === "maintenance" ? "Planned work; nothing has failed" : "Nothing needs attention";
+  return html`<div class="verdict ${tone}" role="status">
+    <${Icon} name=${tone} />
+    <div><h1>${title}</h1><p>${problems.join(", ") || otherwise}</p></div>
+  </div>`;
+}
