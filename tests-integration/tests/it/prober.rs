@@ -74,10 +74,7 @@ async fn balance_c_to_a(cluster: &Cluster) -> anyhow::Result<()> {
     let (derp, stun): (SocketAddrV4, SocketAddrV4) = (listeners.derp.parse()?, listeners.stun.parse()?);
     let balancer = format!("ipv4 = '{}', derp_port = {}, stun_port = {}", derp.ip(), derp.port(), stun.port());
     let file = cluster.dir().join("map.toml");
-    std::fs::write(
-        &file,
-        format!("[regions.903]\nmode = 'balanced'\nbalancer = {{ host_name = 'a-1.causeway.test', {balancer} }}"),
-    )?;
+    std::fs::write(&file, format!("[regions.903]\nmode = 'balanced'\nbalancer = {{ host_name = 'localhost', {balancer} }}"))?;
     cluster.causeway_json("a-1", &["derpmap", "apply", &file.to_string_lossy()]).await.map(drop)
 }
 
