@@ -24,6 +24,7 @@ use crate::listener::addresses::Listing;
 use crate::mesh::Mesh;
 use crate::protocol::context::NodeContext;
 use crate::protocol::handles::ProtocolHandles;
+use crate::router::Router;
 pub(crate) use events::EventLog;
 pub(crate) use service::MonitorService;
 
@@ -36,6 +37,7 @@ pub(crate) struct Monitor {
     others: OtherNodes,
     registry: Arc<Registry>,
     mesh: Arc<Mesh>,
+    router: Arc<Router>,
     accounting: Arc<Accounting>,
     certificate: Arc<ServerCertificate>,
     listeners: Listing,
@@ -61,6 +63,7 @@ impl Monitor {
             others: OtherNodes::new(control),
             registry: Arc::clone(&node.clients),
             mesh,
+            router: Arc::clone(&node.router),
             accounting: Arc::clone(&node.accounting),
             certificate: Arc::clone(&node.certificate),
             listeners,

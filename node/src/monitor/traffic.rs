@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::Monitor;
-use crate::forward::accounting::{Books, Neighbour, Tally};
+use crate::forward::accounting::{Neighbour, Tally};
 use crate::lifecycle::clock::wall_clock_us;
 
 /// All nodes take their samples at multiples of this on the wall clock, so that they can be added.
@@ -43,28 +43,37 @@ impl History {
 
 impl Monitor {
     pub(super) async fn sample_traffic(&self) {
-        let (mut before, mut since) = (self.accounting.books(), Instant::now());
+        let (mut before, mut since) = (self.totals(), Instant::now());
         loop {
             let at_us = nearest_period(wall_clock_us()) + PERIOD_US;
             sleep(Duration::from_micros(at_us.saturating_sub(wall_clock_us()))).await;
-            let (books, now) = (self.accounting.books(), Instant::now());
-            let clients = self.registry.key_count() as u64;
-            self.traffic.push(TrafficSample { at_us, clients, ..rates(&before, &books, now - since) });
+            let (totals, now) = (self.totals(), Instant::now());
+            let [in_bytes_per_second, out_bytes_per_second, mesh_bytes_per_second, packets_per_second, drops_per_second] =
+                std::array::from_fn(|index| totals[index].saturating_sub(before[index]) as f64 / (now - since).as_secs_f64());
+            self.traffic.push(TrafficSample {
+                at_us,
+                clients: self.registry.key_count() as u64,
+                in_bytes_per_second,
+                out_bytes_per_second,
+                mesh_bytes_per_second,
+                packets_per_second,
+                drops_per_second,
+            });
             self.baselines.expire();
-            (before, since) = (books, now);
+            (before, since) = (totals, now);
         }
     }
-}
 
-fn rates(before: &Books, after: &Books, time: Duration) -> TrafficSample {
-    let rate = |count: fn(&Books) -> u64| count(after).saturating_sub(count(before)) as f64 / time.as_secs_f64();
-    TrafficSample {
-        in_bytes_per_second: rate(|books| books.accepted_bytes[Neighbour::Client as usize]),
-        out_bytes_per_second: rate(|books| books.delivered_bytes[Neighbour::Client as usize]),
-        mesh_bytes_per_second: rate(|books| books.delivered_bytes[Neighbour::Node as usize]),
-        packets_per_second: rate(|books| books.delivered[Neighbour::Client as usize]),
-        drops_per_second: rate(|books| books.dropped.iter().map(Tally::packets).sum()),
-        ..TrafficSample::default()
+    /// The counters behind the rates of a sample, in their order, without probes.
+    fn totals(&self) -> [u64; 5] {
+        let (books, probe_bytes) = (self.accounting.books(), self.registry.networks().egress().probe_bytes());
+        [
+            books.accepted_bytes[Neighbour::Client as usize].saturating_sub(probe_bytes),
+            books.delivered_bytes[Neighbour::Client as usize],
+            books.delivered_bytes[Neighbour::Node as usize].saturating_sub(probe_bytes),
+            books.delivered[Neighbour::Client as usize].saturating_sub(self.router.probe_packets()),
+            books.dropped.iter().map(Tally::packets).sum(),
+        ]
     }
 }
 

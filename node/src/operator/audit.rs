@@ -21,10 +21,21 @@ pub(super) fn with_events(events: Arc<EventLog>, routes: Routes) -> Routes {
 
 /// Writes the line of an action that is done or has failed, and passes its result on.
 pub(super) fn record<T, E: std::fmt::Display>(caller: &Caller, action: &str, details: &str, done: Result<T, E>) -> Result<T, E> {
+    record_for("", caller, action, details, done)
+}
+
+/// As [`record`], for an action on the node of this name.
+pub(super) fn record_for<T, E: std::fmt::Display>(
+    node: &str,
+    caller: &Caller,
+    action: &str,
+    details: &str,
+    done: Result<T, E>,
+) -> Result<T, E> {
     let failure = done.as_ref().err().map(E::to_string);
     let result = failure.as_ref().map_or_else(|| "done".to_owned(), |error| format!("failed: {error}"));
     tracing::info!(target: AUDIT_TARGET, who = %caller.who, action, details, result, "an operator's action");
-    EVENTS.try_with(|events| events.record_action(&caller.who, action, details, failure.as_deref())).unwrap_or_default();
+    EVENTS.try_with(|events| events.record_action(&caller.who, node, action, details, failure.as_deref())).unwrap_or_default();
     done
 }
 

@@ -183,7 +183,7 @@ pub(super) async fn ask(
         Some(action) if wish.is_none() => ask_all(parts, caller, action).await,
         action => ask_one(parts, node, call, action).await,
     };
-    recorded(caller, &format!("node={node:?} "), wish.as_ref(), answer)
+    recorded(&parts.name_of(node), caller, &format!("node={node:?} "), wish.as_ref(), answer)
 }
 
 async fn ask_one(parts: &OperatorParts, node: &str, call: v1::DrainCall, action: Option<Action>) -> Answer {
@@ -224,16 +224,22 @@ async fn ask_all(parts: &OperatorParts, caller: &Caller, mut action: Action) -> 
     Ok(own)
 }
 
-fn recorded(caller: &Caller, target: &str, wish: Option<&Wish>, answer: Answer) -> Result<Response<v1::DrainStatus>, Status> {
+fn recorded(
+    name: &str,
+    caller: &Caller,
+    target: &str,
+    wish: Option<&Wish>,
+    answer: Answer,
+) -> Result<Response<v1::DrainStatus>, Status> {
     let outcome = answer.as_ref().map(drop).map_err(|status| status.message().to_owned());
     match wish {
         None => {}
         Some(Wish::Drain(v1::Drain { why, over_ms, without_lease, even_if_crowded, signed: _ })) => {
             let details =
                 format!("{target}why={why:?} over_ms={over_ms} without_lease={without_lease} even_if_crowded={even_if_crowded}");
-            drop(audit::record(caller, "drain_node", &details, outcome));
+            drop(audit::record_for(name, caller, "drain_node", &details, outcome));
         }
-        Some(Wish::Undrain(_)) => drop(audit::record(caller, "undrain_node", target, outcome)),
+        Some(Wish::Undrain(_)) => drop(audit::record_for(name, caller, "undrain_node", target, outcome)),
     }
     let State { status, details, cut_streams } = answer?;
     let mut response = Response::new(status);
@@ -281,6 +287,6 @@ impl Maintenance for MaintenanceService {
             Err(refused) if call.wish.is_some() && !is_signed() => Err(refused),
             Ok(()) | Err(_) => self.desk.ask(self.status.own(), call.clone(), action).await,
         };
-        recorded(&caller, "", call.wish.as_ref(), answer)
+        recorded("", &caller, "", call.wish.as_ref(), answer)
     }
 }

@@ -227,9 +227,10 @@ impl Operator for OperatorService {
         let even_if_alive = causeway_rpc::eviction::allows_running(&request);
         let v1::EvictNodeRequest { node, lose_quorum, signed, .. } = request.into_inner();
         let accepted = EvictionCost { alive: even_if_alive, lose_quorum };
+        let name = self.parts.name_of(&node);
         let done = self.parts.admin.signed(signed).evict_accepting(&node, accepted).await;
         let details = format!("node={node:?} even_if_alive={even_if_alive} lose_quorum={lose_quorum}");
-        let evicted = audit::record(&caller, "evict_node", &details, done)?;
+        let evicted = audit::record_for(&name, &caller, "evict_node", &details, done)?;
         Ok(Response::new(v1::EvictNodeResponse { node_id: evicted.0 }))
     }
 
@@ -418,6 +419,13 @@ fn passed_on<T>(status: &ControlStatus, request: &Request<T>, who: &str) -> Resu
 }
 
 impl OperatorParts {
+    /// The name of the node that a request gives by name or ID, or of this node if it gives none.
+    fn name_of(&self, given: &str) -> String {
+        let nodes = self.nodes.borrow();
+        let node = if given.is_empty() { nodes.get(nodes.own()) } else { nodes.find(given) };
+        node.map_or(given, |node| &node.record.name).to_owned()
+    }
+
     /// The control plane's part of it.
     #[must_use]
     pub fn new(

@@ -61,7 +61,7 @@ fn outcome(own: NodeId, reloaded: Reloaded) -> v1::ReloadOutcome {
 
 /// Reloads the configuration of `node`, which is this one if it has no name, and writes it into the audit log.
 pub(super) async fn reload(parts: &OperatorParts, caller: &Caller, node: &str) -> Result<v1::ReloadOutcome, Status> {
-    recorded(caller, &format!("node={node:?}"), reload_node(parts, caller, node).await)
+    recorded(&parts.name_of(node), caller, &format!("node={node:?}"), reload_node(parts, caller, node).await)
 }
 
 async fn reload_node(parts: &OperatorParts, caller: &Caller, node: &str) -> Result<v1::ReloadOutcome, Status> {
@@ -88,7 +88,12 @@ async fn reload_node(parts: &OperatorParts, caller: &Caller, node: &str) -> Resu
 }
 
 /// A configuration that is refused is an answer, but no success.
-fn recorded(caller: &Caller, details: &str, done: Result<v1::ReloadOutcome, Status>) -> Result<v1::ReloadOutcome, Status> {
+fn recorded(
+    name: &str,
+    caller: &Caller,
+    details: &str,
+    done: Result<v1::ReloadOutcome, Status>,
+) -> Result<v1::ReloadOutcome, Status> {
     let told = match &done {
         Ok(outcome) => match outcome.problems.first() {
             None => Ok(()),
@@ -97,7 +102,7 @@ fn recorded(caller: &Caller, details: &str, done: Result<v1::ReloadOutcome, Stat
         },
         Err(status) => Err(status.message().to_owned()),
     };
-    drop(audit::record(caller, "reload_configuration", details, told));
+    drop(audit::record_for(name, caller, "reload_configuration", details, told));
     done
 }
 
@@ -130,6 +135,6 @@ impl Configuration for ConfigurationService {
             Ok(()) => self.reload.reload(self.status.own()).await,
             Err(refused) => Err(refused),
         };
-        recorded(&caller, "", done).map(Response::new)
+        recorded("", &caller, "", done).map(Response::new)
     }
 }

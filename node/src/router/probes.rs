@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use causeway_proto::id::NodeId;
@@ -24,7 +25,10 @@ const NETWORK: NetworkId = NetworkId(u32::MAX);
 const MAILBOX_PACKETS: usize = 4;
 
 #[derive(Debug, Default)]
-pub(super) struct Mailboxes(Mutex<HashMap<NodePublic, mpsc::Sender<ProbePacket>>>);
+pub(super) struct Mailboxes {
+    open: Mutex<HashMap<NodePublic, mpsc::Sender<ProbePacket>>>,
+    received: AtomicU64,
+}
 
 #[derive(Debug)]
 pub(crate) struct ProbePacket {
@@ -45,7 +49,7 @@ pub(crate) struct Mailbox {
 impl Mailbox {
     pub(crate) fn open(router: Arc<Router>, key: NodePublic) -> Self {
         let (sender, packets) = mpsc::channel(MAILBOX_PACKETS);
-        router.mailboxes.0.lock().insert(key, sender);
+        router.mailboxes.open.lock().insert(key, sender);
         Self { router, key, packets }
     }
 
@@ -80,20 +84,25 @@ impl Mailbox {
 
 impl Drop for Mailbox {
     fn drop(&mut self) {
-        self.router.mailboxes.0.lock().remove(&self.key);
+        self.router.mailboxes.open.lock().remove(&self.key);
     }
 }
 
 impl Mailboxes {
     fn put(&self, origin: NodeId, ClientPacket { src, dst, mut payload }: ClientPacket) {
         payload.detach();
-        if let Some(mailbox) = self.0.lock().get(&dst) {
+        if let Some(mailbox) = self.open.lock().get(&dst) {
             drop(mailbox.try_send(ProbePacket { origin, src, payload: payload.into_bytes() }));
         }
     }
 }
 
 impl Router {
+    /// The packets of probes that the accounting counts as delivered to clients.
+    pub(crate) fn probe_packets(&self) -> u64 {
+        self.mailboxes.received.load(Ordering::Relaxed)
+    }
+
     /// Delivers the packet if it is of a probe and has reached its target. Returns any other.
     pub(super) fn deliver_probe(&self, arrival: &Arrival, packet: ClientPacket) -> Option<ClientPacket> {
         match arrival {
@@ -101,6 +110,7 @@ impl Router {
                 // A late repeat counts as delivered too, since it is no fault. Without its bytes, which the budget would count.
                 self.parts.accounting.queued();
                 self.parts.accounting.delivered(Neighbour::Client, 1, 0);
+                self.mailboxes.received.fetch_add(1, Ordering::Relaxed);
                 self.mailboxes.put(route.origin, packet);
                 None
             }

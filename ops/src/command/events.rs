@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use causeway_rpc::monitor::{Cursor, Event, EventPage, ListEventsRequest};
+use causeway_rpc::monitor::{Event, EventPage, ListEventsRequest};
 use tokio::time::sleep;
 
 use super::interrupted;
@@ -54,7 +54,7 @@ async fn list(client: &FleetClient, request: ListEventsRequest, output: &mut Out
 
 /// Fails only if the first request does, or the output.
 async fn follow(client: &FleetClient, request: ListEventsRequest, output: &mut Output<'_>) -> Result<(), Failure> {
-    let (since_us, mut cursor) = (request.since_us, Cursor::default());
+    let since_us = request.since_us;
     let mut page = client.events(request).await?;
     loop {
         for event in &page.events {
@@ -66,17 +66,8 @@ async fn follow(client: &FleetClient, request: ListEventsRequest, output: &mut O
         if page.events.iter().any(|event| matches!(event.kind.as_str(), "started" | "member")) {
             client.discover().await;
         }
-        advance(&mut cursor, page.cursor.unwrap_or_default());
         sleep(PAUSE).await;
-        page = next_page(client, ListEventsRequest { after: Some(cursor.clone()), since_us, limit: 0, wait_ms: WAIT_MS }).await;
-    }
-}
-
-/// Never moves back, although the node that answers after a failover may lack events that were already printed.
-fn advance(cursor: &mut Cursor, to: Cursor) {
-    for (origin, sequence) in to.sequences {
-        let highest = cursor.sequences.entry(origin).or_default();
-        *highest = sequence.max(*highest);
+        page = next_page(client, ListEventsRequest { after: page.cursor, since_us, limit: 0, wait_ms: WAIT_MS }).await;
     }
 }
 
@@ -122,18 +113,4 @@ async fn stdout_closed() {
         }
     }
     std::future::pending().await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_that_lags_does_not_move_the_cursor_back() {
-        let of =
-            |pairs: &[(&str, u64)]| Cursor { sequences: pairs.iter().map(|&(origin, at)| (origin.to_owned(), at)).collect() };
-        let mut cursor = of(&[("a", 5), ("b", 2), ("c", 1)]);
-        advance(&mut cursor, of(&[("a", 3), ("b", 4), ("d", 1)]));
-        assert_eq!(cursor, of(&[("a", 5), ("b", 4), ("c", 1), ("d", 1)]));
-    }
 }

@@ -60,7 +60,7 @@ async fn maintenance_is_no_failure_and_the_events_outlive_every_node() -> anyhow
     wait_event(&cluster, "a-1", ["raised", "node_unreachable", "b-1"]).await?;
     let before = wait_event(&cluster, "a-1", ["raised", "no_quorum", ""]).await?;
     let drain = before.iter().find(|event| event.code == "drain_node").context("the action of the dead node")?;
-    ensure!(drain.recorded_by == "b-1" && !drain.operator.is_empty(), "{drain:?}");
+    ensure!(drain.recorded_by == "b-1" && drain.node == "c-1" && !drain.operator.is_empty(), "{drain:?}");
 
     cluster.stop("a-1").await?;
     fs::write(cluster.node_dir("c-1").join("data/events"), "damaged")?;

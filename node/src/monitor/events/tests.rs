@@ -30,7 +30,7 @@ proptest! {
     fn copies_agree_after_any_exchanges(steps in proptest::collection::vec((0..3usize, 0..3usize), 0..40)) {
         let logs = ["a", "b", "c"].map(log);
         for &(from, to) in &steps {
-            if from == to { logs[from].record_action("root", "reload", "", None) } else { copy(&logs[from], &logs[to]) }
+            if from == to { logs[from].record_action("root", "", "reload", "", None) } else { copy(&logs[from], &logs[to]) }
         }
         [(0, 1), (1, 2), (2, 0), (0, 1)].into_iter().for_each(|(from, to)| copy(&logs[from], &logs[to]));
         prop_assert_eq!(all(&logs[0]).len(), logs.len() + steps.iter().filter(|(from, to)| from == to).count());
@@ -53,7 +53,7 @@ fn the_oldest_events_and_long_texts_are_cut() {
 fn a_command_that_retries_records_its_failure_once() {
     let log = log("a");
     for failure in [Some("not yet"), Some("not yet"), None] {
-        log.record_action("root", "drain_node", "node=\"b\"", failure);
+        log.record_action("root", "", "drain_node", "node=\"b\"", failure);
     }
     let messages: Vec<String> = all(&log).into_iter().skip(1).map(|event| event.message).collect();
     assert_eq!(messages, ["drain_node node=\"b\" failed: not yet", "drain_node node=\"b\""]);
@@ -69,7 +69,7 @@ async fn a_follower_that_moves_to_a_lagging_node_sees_each_event_once() {
     let second = next(&behind, first.cursor).await;
     assert_eq!((first.events.len(), second.events.len()), (2, 0));
     let record = async {
-        ahead.record_action("root", "reload", "", None);
+        ahead.record_action("root", "", "reload", "", None);
         copy(&ahead, &behind);
     };
     let (third, ()) = tokio::join!(next(&behind, second.cursor), record);
@@ -81,7 +81,7 @@ async fn events_survive_a_restart_and_a_damaged_file_stops_nothing() {
     let (dir, cancel) = (tempfile::tempdir().unwrap(), CancellationToken::new());
     let first = EventLog::open(dir.path(), "a");
     tokio::join!(first.keep_saved(&cancel), async {
-        first.record_action("root", "reload", "", None);
+        first.record_action("root", "", "reload", "", None);
         cancel.cancel();
     });
     assert_eq!(all(&EventLog::open(dir.path(), "a"))[..2], all(&first));
