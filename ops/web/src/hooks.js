@@ -25,7 +25,8 @@ const TIMEOUT_MS = 60_000;
 export function usePoll(endpoint, params = {}, interval = POLL_MS) {
   const url = `api/${endpoint}?${new URLSearchParams(Object.entries(params).map(([name, value]) => [name, `${value}`]))}`;
   const [poll, setPoll] = useState(/** @type {Poll<T>} */ ({ at: 0 }));
-  useEffect(() => {
+  // A plain effect would start the first request only after the empty page is painted.
+  useLayoutEffect(() => {
     const stop = new AbortController();
     let timer = 0;
     const update = async () => {
