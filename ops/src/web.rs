@@ -13,7 +13,9 @@ use crate::failure::Failure;
 
 /// Parses the URL of an API. Plain HTTP is accepted only on this machine.
 pub(crate) fn secure_url(text: &str) -> Option<Url> {
-    Url::parse(text).ok().filter(|url| url.scheme() == "https" || url.scheme() == "http" && is_loopback(url))
+    Url::parse(text)
+        .ok()
+        .filter(|url| url.scheme() == "https" || url.scheme() == "http" && url.host_str().is_some_and(is_loopback))
 }
 
 /// `base` with `path` appended.
@@ -30,7 +32,7 @@ pub(crate) fn below<'a>(base: &Url, path: impl IntoIterator<Item = &'a str>) -> 
 pub(crate) fn client(base: &Url, trust: Option<Trust>, timeout: Duration) -> Result<Client, Failure> {
     let trust = trust.map_or_else(Trust::system, Ok).context("failed to load the system's root certificates")?;
     let mut client = Client::builder().tls_backend_preconfigured(rustls::ClientConfig::clone(&trust.client_config()));
-    if is_loopback(base) {
+    if base.host_str().is_some_and(is_loopback) {
         client = client.no_proxy();
     }
     let client = client.redirect(redirect::Policy::none()).timeout(timeout).user_agent(format!("causeway/{}", crate::VERSION));
@@ -55,7 +57,7 @@ pub(crate) async fn send(
     Ok((response.status(), std::mem::take(response.headers_mut()), body))
 }
 
-fn is_loopback(url: &Url) -> bool {
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+/// Whether the host of a URL, or of a `Host` header, is this machine.
+pub(crate) fn is_loopback(host: &str) -> bool {
+    host.eq_ignore_ascii_case("localhost") || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }

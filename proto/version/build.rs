@@ -10,7 +10,10 @@ use std::{env, fs, io};
 /// The folders that each package is compiled from.
 const SOURCES: [(&str, &[&str]); 2] = [
     ("causeway-node", &["node/src", "node/client/src", "control/src", "proto/src", "proto/rpc/src", "proto/rpc/schema"]),
-    ("causeway-ops", &["ops/src", "node/client/src", "proto/src", "proto/rpc/src", "proto/rpc/schema"]),
+    (
+        "causeway-ops",
+        &["ops/src", "ops/web/src", "ops/web/vendor", "node/client/src", "proto/src", "proto/rpc/src", "proto/rpc/schema"],
+    ),
 ];
 
 /// `git archive` writes the commit into this file, and so do the source archives of GitHub and GitLab.

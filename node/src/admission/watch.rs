@@ -147,7 +147,7 @@ impl Recheck<'_> {
 
     async fn recheck_member(&self, network: &NetworkRules, connection: Arc<ClientConnection>) {
         match self.judge(network, &connection).await {
-            // Whoever is connected stays while nobody can be asked.
+            // Connected clients stay while no source can be queried.
             Decision::Deny(denial) if !denial.is_outage() => self.disconnect(&connection, denial.label()),
             Decision::Allow | Decision::Deny(_) => {}
         }

@@ -1,6 +1,5 @@
 //! Keeps other local users, and other sites in the operator's browser, out of the console.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -15,6 +14,7 @@ use subtle::ConstantTimeEq;
 
 use super::api::ApiError;
 use super::assets;
+use crate::web;
 
 /// The secret of one run.
 #[derive(Clone)]
@@ -49,10 +49,7 @@ pub(super) async fn require_loopback_host(request: Request, next: Next) -> Respo
 }
 
 fn is_loopback(host: &[u8]) -> bool {
-    Authority::try_from(host).is_ok_and(|authority| {
-        let host = authority.host();
-        host.eq_ignore_ascii_case("localhost") || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-    })
+    Authority::try_from(host).is_ok_and(|authority| web::is_loopback(authority.host()))
 }
 
 /// The headers of every response.
