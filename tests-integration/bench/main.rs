@@ -1,12 +1,13 @@
 //! What `make bench` runs: measures whole processes and prints medians. Nothing here is a test, and nothing is judged.
 //!
-//! `bench [forward] [flood] [latency] [presence] [scale] [joined] [tunnel] [storm] [upkeep] [quicpipe] [names] [distance] [files] [--derper FILE] [--haproxy FILE] [--croc FILE] [--rounds N] [--case NAME] [--relay NAME]... [--clients N]`;
-//! without names, everything but `scale`, which needs many cores, and `distance` and `files`, which need root. With `--derper`, `--haproxy` or `--croc`, the program stands beside ours in the same run, in turns A-B-B-A.
+//! `bench [forward] [flood] [latency] [presence] [scale] [console] [joined] [tunnel] [storm] [upkeep] [quicpipe] [names] [distance] [files] [--derper FILE] [--haproxy FILE] [--croc FILE] [--rounds N] [--case NAME] [--relay NAME]... [--clients N]`;
+//! without names, everything but `scale` and `console`, which need many cores, and `distance` and `files`, which need root. With `--derper`, `--haproxy` or `--croc`, the program stands beside ours in the same run, in turns A-B-B-A.
 //! `--case` chooses one line of `forward`, `scale`, `distance`, `files`, `storm`, `upkeep` or `quicpipe`, `--clients` how many come in a storm, are on a node that is drained, or
-//! are registered or named, `--relay` which ones `distance` measures.
+//! are registered, named or listed, `--relay` which ones `distance` measures.
 
 #![expect(clippy::print_stdout, reason = "printing figures is its purpose")]
 
+mod console;
 mod distance;
 mod files;
 mod flood;
@@ -42,9 +43,9 @@ struct Plan {
     clients: Option<usize>,
 }
 
-const NAMES: [&str; 13] = [
-    "forward", "flood", "latency", "presence", "joined", "tunnel", "storm", "upkeep", "quicpipe", "names", "scale", "distance",
-    "files",
+const NAMES: [&str; 14] = [
+    "forward", "flood", "latency", "presence", "joined", "tunnel", "storm", "upkeep", "quicpipe", "names", "scale", "console",
+    "distance", "files",
 ];
 
 impl Plan {
@@ -115,6 +116,7 @@ async fn main() -> anyhow::Result<()> {
             "files" => tokio::task::block_in_place(|| files::run(plan.croc.as_deref(), plan.rounds, plan.case.as_deref()))?,
             "latency" => latency::run(plan.derper.as_deref(), plan.rounds).await?,
             "names" => names::run(plan.clients).await?,
+            "console" => console::run(plan.clients).await?,
             "presence" => presence::run().await?,
             "tunnel" => tunnel::run(plan.rounds).await?,
             "storm" => storm::run(plan.clients, plan.case.as_deref()).await?,
