@@ -45,14 +45,13 @@ impl Probes {
     }
 }
 
-/// Registers [`Probes`] and the keys by which the DERP listener recognises probers, and starts probing unless that is off.
-pub(crate) fn start(settings: Option<&ProberSettings>, control: &Handles, node: &NodeContext) {
+/// Registers the keys by which the DERP listener recognises probers, and starts probing unless that is off.
+pub(crate) fn start(settings: Option<&ProberSettings>, control: &Handles, node: &NodeContext) -> Probes {
     let keys = ProberKeys { mesh_keys: control.mesh_keys.clone(), tls: Arc::clone(&control.mesh_tls) };
     let (probes, metrics) = (Probes::default(), ProbeMetrics::default());
     node.handles.register(keys.clone());
-    node.handles.register(probes.clone());
     node.exporter.add(|registry| metrics.register(registry));
-    let Some(settings) = settings else { return };
+    let Some(settings) = settings else { return probes };
 
     let mut client = ClientBuilder::new(NodePrivate::generate()).preferred(false).prober(true);
     if let Some(trust) = &settings.trust {
@@ -64,11 +63,12 @@ pub(crate) fn start(settings: Option<&ProberSettings>, control: &Handles, node: 
         releases: Releases::new(control.status.own(), control.peers.clone()),
         steps: Steps { client, keys, router: Arc::clone(&node.router) },
         records: BTreeMap::new(),
-        probes,
+        probes: probes.clone(),
         metrics,
     };
     let run = node.tasks.cancel.clone().run_until_cancelled_owned(prober.run(settings.interval));
     node.tasks.spawn_on(&node.control, run.map(drop));
+    probes
 }
 
 struct Prober {

@@ -113,14 +113,14 @@ impl Startup<'_> {
 
         // The operator socket can fail to bind, so it comes before the first client.
         let (packets, standalone) = (core.packets.for_operators(), self.config.node.standalone);
+        let probes = prober::start(self.config.prober.as_ref(), &core.control, &context);
         let events = EventLog::open(&self.config.node.data_dir, &self.config.node.name);
-        let monitor = Monitor::start(&core.control, Arc::clone(&packets.mesh), &context, listing.clone(), events);
+        let monitor = Monitor::start(&core.control, Arc::clone(&packets.mesh), &context, listing.clone(), probes, events);
         let operator_parts = OperatorParts::new(&core.control, packets, &context, listing.clone(), reload, standalone);
         let routes = mesh_routes(&core, &operator_parts, monitor);
         let drain = operator_parts.drain.clone();
         let operator = self.operator_server(operator_parts, &core.control).await?;
 
-        prober::start(self.config.prober.as_ref(), &core.control, &context);
         let doors = Arc::new(listeners.doors.open(&mut context)?);
         let drainer = Drainer {
             doors: Arc::clone(&doors),

@@ -22,8 +22,8 @@ use crate::fanout::OtherNodes;
 use crate::forward::Accounting;
 use crate::listener::addresses::Listing;
 use crate::mesh::Mesh;
+use crate::prober::Probes;
 use crate::protocol::context::NodeContext;
-use crate::protocol::handles::ProtocolHandles;
 use crate::router::Router;
 pub(crate) use events::EventLog;
 pub(crate) use service::MonitorService;
@@ -41,7 +41,7 @@ pub(crate) struct Monitor {
     accounting: Arc<Accounting>,
     certificate: Arc<ServerCertificate>,
     listeners: Listing,
-    handles: ProtocolHandles,
+    probes: Probes,
     traffic: traffic::History,
     baselines: clients::Baselines,
     events: Arc<EventLog>,
@@ -54,6 +54,7 @@ impl Monitor {
         mesh: Arc<Mesh>,
         node: &NodeContext,
         listeners: Listing,
+        probes: Probes,
         events: EventLog,
     ) -> MonitorService {
         let monitor = Arc::new(Self {
@@ -67,7 +68,7 @@ impl Monitor {
             accounting: Arc::clone(&node.accounting),
             certificate: Arc::clone(&node.certificate),
             listeners,
-            handles: node.handles.clone(),
+            probes,
             traffic: traffic::History::default(),
             baselines: clients::Baselines::default(),
             events: Arc::new(events),

@@ -14,7 +14,6 @@ use super::{Monitor, micros, traffic};
 use crate::fanout::LOOKUP;
 use crate::lifecycle::clock::{wall_clock, wall_clock_us};
 use crate::mesh::LinkStatus;
-use crate::prober::Probes;
 
 impl Monitor {
     /// This node's part: its statistics and its history.
@@ -59,7 +58,7 @@ impl Monitor {
                 fault: self.certificate.not_ready_because(wall_clock()).join("; "),
             }),
             links: self.mesh.status().into_iter().map(link).collect(),
-            probes: self.handles.get::<Probes>().map(|probes| probes.latest()).unwrap_or_default(),
+            probes: self.probes.latest(),
             operator_addr: self.operator_addr().unwrap_or_default(),
         }
     }
