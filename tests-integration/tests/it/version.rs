@@ -23,7 +23,9 @@ impl Sources {
         let sources = Self { dir, script };
         copy_files(&repository().join("proto/version"), &sources.root().join("proto/version"), |_| true)?;
         std::fs::copy(repository().join(".gitattributes"), sources.root().join(".gitattributes"))?;
-        for folder in ["ops/src", "node/client/src", "proto/src", "proto/rpc/src", "proto/rpc/schema"] {
+        for folder in
+            ["ops/src", "ops/web/src", "ops/web/vendor", "node/client/src", "proto/src", "proto/rpc/src", "proto/rpc/schema"]
+        {
             std::fs::create_dir_all(sources.root().join(folder))?;
             std::fs::write(sources.root().join(folder).join("lib.rs"), "//! Old.\n")?;
         }
