@@ -15,6 +15,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{Acceptor, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
 use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -97,6 +98,8 @@ pub enum MeshTlsError {
 #[derive(Debug)]
 pub struct MeshTls {
     key: NodeKey,
+    /// `key`, parsed once: that takes a scalar multiplication.
+    signer: Arc<dyn SigningKey>,
     provider: Arc<CryptoProvider>,
     in_force: ArcSwap<InForce>,
     members: watch::Sender<Members>,
@@ -156,7 +159,9 @@ impl MeshTls {
     pub fn new(trust: FleetTrust, key: NodeKey) -> Self {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let in_force = ArcSwap::from_pointee(InForce::new(trust, &key, &provider));
-        Self { key, provider, in_force, members: watch::Sender::default() }
+        let signer =
+            provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.pkcs8())).expect("a node key is an Ed25519 key");
+        Self { key, signer, provider, in_force, members: watch::Sender::default() }
     }
 
     /// Takes other mesh keys from now on. Connections stay open, but those of nodes that have proven themselves by none of these.
@@ -363,6 +368,10 @@ impl MeshTls {
         Some(self.explain(error, &SeenIssuer::default()))
     }
 
+    fn presenting(&self, certificate: CertificateDer<'static>) -> Arc<SingleCertAndKey> {
+        Arc::new(CertifiedKey::new(vec![certificate], Arc::clone(&self.signer)).into())
+    }
+
     fn server_config(&self, issuer: &SeenIssuer, refused: &Arc<OnceLock<NodeId>>, spoken: &[Alpn]) -> ServerConfig {
         let in_force = self.in_force.load();
         let verifier = Arc::new(MemberVerifier {
@@ -374,8 +383,7 @@ impl MeshTls {
             .with_protocol_versions(&[&rustls::version::TLS13])
             .expect("the provider has TLS 1.3")
             .with_client_cert_verifier(verifier)
-            .with_single_cert(vec![in_force.certificate(&self.key)], PrivateKeyDer::Pkcs8(self.key.pkcs8()))
-            .expect("the certificate was minted for this key");
+            .with_cert_resolver(self.presenting(in_force.certificate(&self.key)));
         config.alpn_protocols = spoken.iter().map(|alpn| alpn.0.into()).collect();
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
@@ -390,8 +398,7 @@ impl MeshTls {
             .expect("the provider has TLS 1.3")
             .dangerous()
             .with_custom_certificate_verifier(verifier)
-            .with_client_auth_cert(vec![certificate], PrivateKeyDer::Pkcs8(self.key.pkcs8()))
-            .expect("the certificate was minted for this key");
+            .with_client_cert_resolver(self.presenting(certificate));
         config.alpn_protocols = vec![alpn.0.into()];
         config.resumption = rustls::client::Resumption::disabled();
         config
