@@ -8,6 +8,7 @@
 //! DATA_DIR/identity/epoch       counter raised at each start
 //! DATA_DIR/identity/incarnation  of the nonce that the machine was enrolled by, if it was
 //! DATA_DIR/identity/voter       exists once the node has voted in a fleet with other nodes
+//! DATA_DIR/identity/evicted     exists once the node has learned that it is evicted
 //! DATA_DIR/identity/sealing-keys  keys for secrets that earlier mesh keys sealed, themselves sealed with the current one
 //! DATA_DIR/mesh.key             the mesh key, if the machine was enrolled; mesh.key.next as well while it is being changed
 //! DATA_DIR/raft/0/              log, snapshots and history of Raft group 0
@@ -28,6 +29,7 @@ use crate::raft::types::GROUP_ID;
 /// Files below the directory.
 const VERSION_FILE: &str = "version";
 const NAME_FILE: &str = "identity/name";
+const EVICTED_FILE: &str = "identity/evicted";
 pub(crate) const NODE_KEY_FILE: &str = "identity/node.key";
 pub(crate) const EPOCH_FILE: &str = "identity/epoch";
 pub(crate) const INCARNATION_FILE: &str = "identity/incarnation";
@@ -167,6 +169,14 @@ impl DataDir {
         &self.path
     }
 
+    /// Makes the node's eviction final. Otherwise, evicted voters that restart out of the fleet's reach could run as a second fleet.
+    pub(crate) fn mark_evicted(&self) {
+        let file = self.path.join(EVICTED_FILE);
+        if let Err(error) = write_durably(&file, b"") {
+            tracing::warn!(file = %file.display(), %error, "failed to record the eviction: do not start this node again");
+        }
+    }
+
     /// Where the epoch counter is kept.
     #[must_use]
     pub fn epoch_file(&self) -> PathBuf {
@@ -188,6 +198,11 @@ impl DataDir {
 
 fn raft_dir(path: &Path, group: u32) -> PathBuf {
     path.join("raft").join(group.to_string())
+}
+
+/// Whether the node of the data directory at `path` has learned that it is evicted.
+pub(crate) fn is_marked_evicted(path: &Path) -> bool {
+    path.join(EVICTED_FILE).exists()
 }
 
 /// The Raft files of the data directory at `path`.

@@ -49,7 +49,7 @@ pub enum StartError {
         "this node is already running on another machine, from which its data directory was copied: stop that process first, or give this copy an empty data directory"
     )]
     AlreadyRunning,
-    /// The fleet evicted this node while it was off.
+    /// The fleet has evicted this node.
     #[error("{}", Fatal::Evicted)]
     Evicted,
     /// A setting cannot be used.

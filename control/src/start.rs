@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tonic::service::Routes;
 
 use crate::config::{Config, Deps};
-use crate::data_dir::{DataDir, DataDirError, EPOCH_FILE, NODE_KEY_FILE, is_of, raft_storage};
+use crate::data_dir::{DataDir, DataDirError, EPOCH_FILE, NODE_KEY_FILE, is_marked_evicted, is_of, raft_storage};
 use crate::derpmap::keeper::keep_map_listing;
 use crate::derpmap::serve::{MapFile, ServedMap};
 use crate::discovery::{Directory, DiscoveryMetrics, sources};
@@ -37,6 +37,7 @@ use crate::{Admin, ControlMetrics, Handles, PeerChannels, Status};
 /// As its start would have.
 pub fn check_data_dir(path: &Path, name: &str) -> Result<(), StartError> {
     if is_of(path, name)? {
+        refuse_evicted(path)?;
         let key = path.join(NODE_KEY_FILE);
         if key.exists() {
             NodeKey::load_or_create(&key)?;
@@ -51,6 +52,10 @@ pub fn check_data_dir(path: &Path, name: &str) -> Result<(), StartError> {
         }
     }
     Ok(())
+}
+
+fn refuse_evicted(data_dir: &Path) -> Result<(), StartError> {
+    if is_marked_evicted(data_dir) { Err(StartError::Evicted) } else { Ok(()) }
 }
 
 /// Starts the control plane.
@@ -76,6 +81,7 @@ impl ControlPlane {
 
     async fn start_parts(config: Config, deps: Deps) -> Result<Handles, StartError> {
         let dir = DataDir::open(&config.data_dir, &config.name)?;
+        refuse_evicted(dir.path())?;
         let key = NodeKey::load_or_create(&dir.node_key_file())?;
         let mut counter = EpochCounter::raise(dir.epoch_file())?;
         let mut own = describe_ourselves(&config, &key, &counter)?;
@@ -89,6 +95,8 @@ impl ControlPlane {
         let mut seeds: BTreeSet<String> = sources.iter_mut().flat_map(|source| source.seeds()).collect();
         seeds.remove(&own.record.mesh_addr);
         let storage = raft_storage(dir.path());
+        // Until Raft has loaded the evictions. The voters that a recovery gave up must not be able to evict this node in turn.
+        mesh_tls.set_evicted(storage.lost_voters()?);
         let starting = Starting {
             seeds: &seeds,
             own: &own,
@@ -102,6 +110,10 @@ impl ControlPlane {
         if let Some(next) = config.mesh_key_next.as_ref().filter(|_| answers.refuse_our_key()) {
             mesh_tls.set_trust(FleetTrust::new(next, Some(&config.mesh_key)));
             answers = starting.ask_seeds().await?;
+        }
+        if answers.show_eviction() {
+            dir.mark_evicted();
+            return Err(StartError::Evicted);
         }
         starting.judge(&answers)?;
         if let Some(seen) = answers.highest.filter(|seen| seen.boot_id != own.boot_id) {

@@ -49,6 +49,18 @@ impl Answers {
     pub(crate) fn refuse_our_key(&self) -> bool {
         self.clock_offsets_us.is_empty() && self.refusals.contains(&DialError::MeshKey(None))
     }
+
+    /// Whether the seeds have evicted this node. If it has evicted one of them too, the fleet has split, which it reports once it runs.
+    pub(crate) fn show_eviction(&self) -> bool {
+        self.is_refused_by_all()
+            && self.refusals.contains(&DialError::Evicted)
+            && !self.refusals.contains(&DialError::MutualEviction)
+    }
+
+    /// A silent seed may be a node of this fleet that is starting too.
+    const fn is_refused_by_all(&self) -> bool {
+        self.all_answered && self.clock_offsets_us.is_empty()
+    }
 }
 
 impl Starting<'_> {
@@ -86,16 +98,11 @@ impl Starting<'_> {
     /// Decides whether the node may start.
     ///
     /// # Errors
-    /// [`StartError::ClockOff`], [`StartError::WrongMeshKey`], [`StartError::Evicted`].
+    /// [`StartError::ClockOff`], [`StartError::WrongMeshKey`].
     pub(crate) fn judge(&self, answers: &Answers) -> Result<(), StartError> {
-        // A silent seed may be a node of this fleet that is starting too.
-        let is_refused_by_all = answers.all_answered && answers.clock_offsets_us.is_empty();
-        if is_refused_by_all && answers.refusals.contains(&DialError::Evicted) {
-            return Err(StartError::Evicted);
-        }
         match answers.refusals.iter().find_map(|refusal| wrong_mesh_key(self.peers, refusal)) {
             // A member cannot tell its fleet from an evicted node that kept an old key. It reports the key once it knows who has it.
-            Some(error) if is_refused_by_all && self.is_new => return Err(error),
+            Some(error) if answers.is_refused_by_all() && self.is_new => return Err(error),
             Some(_) => tracing::warn!("ignoring a seed that has another mesh key"),
             None => {}
         }

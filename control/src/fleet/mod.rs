@@ -57,7 +57,7 @@ pub(crate) use service::FleetService;
 pub use tunnels::{TunnelSettings, TunnelWatch};
 
 use crate::config::{Config, Deps, Tracing, WallClock};
-use crate::data_dir::{DataDir, SEALING_KEYS_FILE};
+use crate::data_dir::{DataDir, SEALING_KEYS_FILE, is_marked_evicted};
 use crate::discovery::Directory;
 use crate::error::Fatal;
 use crate::identity::{Keyring, PeerIdentity};
@@ -171,7 +171,7 @@ pub(crate) struct Fleet {
     /// What each node may still propose.
     proposal_rates: Mutex<BTreeMap<NodeId, OpsBucket>>,
     /// Locked until the last task has ended.
-    _dir: DataDir,
+    dir: DataDir,
 }
 
 /// A wall clock that can stand in a type with `Debug`.
@@ -226,7 +226,7 @@ impl Fleet {
             changing_voters: tokio::sync::Mutex::default(),
             steadiness: Mutex::new(votes::Steadiness::new(config.settle_time)),
             proposal_rates: Mutex::default(),
-            _dir: dir,
+            dir,
         }
     }
 
@@ -236,6 +236,9 @@ impl Fleet {
 
     /// Tells the process to stop; the first reason stands.
     pub(crate) fn fail(&self, reason: Fatal) {
+        if reason == Fatal::Evicted && !is_marked_evicted(self.dir.path()) {
+            self.dir.mark_evicted();
+        }
         self.fatal.send_if_modified(|fatal| {
             let first = fatal.is_none();
             if first {

@@ -1,5 +1,6 @@
 //! A group's files as a whole: opening them, and moving them to another [`History`] while Raft is stopped.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -91,6 +92,11 @@ impl Storage {
             io::ErrorKind::InvalidData => LogError::Damaged { path: file.0.clone(), source },
             _ => LogError::Io { path: file.0.clone(), source },
         })
+    }
+
+    /// The voters that the latest recovery gave up.
+    pub(crate) fn lost_voters(&self) -> Result<BTreeSet<NodeId>, OpenError> {
+        Ok(self.read_history()?.history.unwrap_or_default().lost.into_iter().map(NodeId).collect())
     }
 
     /// Finds what would make [`Self::open`] fail, without changing anything.

@@ -83,6 +83,7 @@ regressions! {
     a_quick_key_rotation_loses_no_secret: "quick-rotation",
     a_forgotten_rotation_step_keeps_no_node_from_starting: "forgotten-rotation-step",
     a_voter_without_its_log_loses_no_write: "deleted-log",
+    an_evicted_majority_stays_out_after_a_restart: "evicted-majority",
 }
 
 /// Runs that only sweeps of thousands of seeds have found.

@@ -107,6 +107,8 @@ impl Plan {
             "quick-rotation" => &[(RotateKey(None), 3), (RestartAll, 5)],
             "forgotten-rotation-step" => &[(RotateKey(Some(1)), 6), (RestartAll, 20)],
             "deleted-log" => &[(Kill(Any(2)), 6), (Kill(Any(0)), 0), (DeleteLog(Any(1)), 0), (Start(2), 20)],
+            // The old majority has met the recovered fleet and exited. Its supervisors keep restarting it.
+            "evicted-majority" => &[(LoseMajority(0), 6), (Recover(Any(0)), 3), (StartAll, 20), (Partition(0b0110), 20)],
             _ => return None,
         };
         let steps = steps.iter().map(|(action, seconds)| (*action, Duration::from_secs(*seconds))).collect();

@@ -46,6 +46,12 @@ pub(crate) enum Exit {
     Fatal(Fatal),
 }
 
+impl Exit {
+    pub(crate) const fn is_eviction(&self) -> bool {
+        matches!(self, Self::AtStart(StartError::Evicted) | Self::Fatal(Fatal::Evicted))
+    }
+}
+
 /// What the machine's runtime and the simulation share.
 pub(crate) struct Slot {
     pub(crate) config: Config,

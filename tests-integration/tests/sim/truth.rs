@@ -128,7 +128,7 @@ impl World {
                 self.running().iter().any(|(_, process)| self.has_evicted(process, machine))
             }
             Exit::Fatal(Fatal::OwnEpochSuperseded { .. }) => false,
-            Exit::AtStart(StartError::Evicted) | Exit::Fatal(Fatal::Evicted) => self.operator.has_removed_nodes,
+            exit if exit.is_eviction() => self.operator.has_removed_nodes,
             exit => hardware.machines[machine].disk_full || exit.to_string().contains("Raft log is missing"),
         };
         invariant!(justified, "availability: n{machine} exits although it is not at fault");

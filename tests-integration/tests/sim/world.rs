@@ -47,6 +47,8 @@ pub(crate) struct Machine {
     pub(crate) slot: Rc<RefCell<Slot>>,
     /// The node that last ran on this disk.
     pub(crate) id: Option<NodeId>,
+    /// The node that has exited here because it was evicted, and could record that.
+    evicted_as: Option<NodeId>,
     restart_at: Option<Duration>,
     /// Why it is down, if it exited by itself and has not started since.
     pub(crate) last_exit: Option<String>,
@@ -111,7 +113,7 @@ impl World {
             let slot = Rc::new(RefCell::new(Slot { config, enabled: machine < size, process: None, exit: None }));
             let (hardware, shared) = (hardware.clone(), Rc::clone(&slot));
             sim.host(name, move || process::run(machine, hardware.clone(), Rc::clone(&shared)));
-            machines.push(Machine { slot, id: None, restart_at: None, last_exit: None });
+            machines.push(Machine { slot, id: None, evicted_as: None, restart_at: None, last_exit: None });
         }
         Self {
             sim,
@@ -210,6 +212,8 @@ impl World {
             let name = host_name(machine);
             if let Some(process) = self.process(machine).filter(|process| process.started_at + TICK == self.now()) {
                 self.log(format_args!("{name} runs as {}, epoch {}", process.id(), process.handles.epoch));
+                let is_back = self.machines[machine].evicted_as == Some(process.id());
+                invariant!(!is_back, "one history: {name} runs again after it has learned that it is evicted");
                 (self.machines[machine].id, self.machines[machine].last_exit) = (Some(process.id()), None);
                 self.disturb();
             }
@@ -220,6 +224,9 @@ impl World {
                     self.log(format_args!("{name} exits: {message}"));
                 }
                 self.check_exit(machine, &exit)?;
+                if exit.is_eviction() && !self.hardware.lock().machines[machine].disk_full {
+                    self.machines[machine].evicted_as = self.machines[machine].id;
+                }
                 self.stop(machine);
                 self.machines[machine].last_exit = Some(message);
                 self.machines[machine].restart_at = (machine < self.size()).then(|| self.now() + RESTART_DELAY);

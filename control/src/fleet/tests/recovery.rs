@@ -63,6 +63,31 @@ async fn a_survivor_that_was_ahead_of_the_recovery_rebuilds_its_state() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_voters_that_a_recovery_gave_up_cannot_keep_its_survivor_from_starting() {
+    let mut fleet = TestFleet::new();
+    let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
+    nodes[0].handles.admin.init_cluster(init(3)).await.unwrap();
+    all_healthy(&nodes).await;
+    let lost: Vec<Killed> = nodes.drain(1..).map(TestNode::kill).collect();
+    longest_log(&nodes).await;
+    nodes[0].handles.admin.recover(true).unwrap();
+    nodes[0].handles.admin.await_recovery().await.unwrap();
+    let (id, survivor) = (nodes[0].id().to_string(), nodes.remove(0).kill());
+    for killed in lost {
+        nodes.push(fleet.restart(killed).await);
+    }
+    eventually("the old majority evicts the survivor", async || {
+        drop(nodes[0].handles.admin.evict(&id).await);
+        nodes.iter().all(|node| node.handles.admin.was_evicted(&id))
+    })
+    .await;
+    fleet.seeds = nodes.iter().map(|node| node.addr.to_string()).collect();
+    nodes.push(fleet.restart(survivor).await);
+    nodes[2].finds(Code::FleetSplit).await;
+    nodes.into_iter().for_each(|node| drop(node.kill()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_restart_neither_fires_an_old_recovery_nor_lets_a_voter_without_its_log_vote() {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;

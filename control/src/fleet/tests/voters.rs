@@ -313,10 +313,16 @@ async fn a_node_that_was_evicted_while_it_was_off_says_so_and_ends() {
     // Its seeds tell before it serves anybody.
     let error = start(vec![nodes[0].addr.to_string()]).await.err().expect("evicted").to_string();
     assert!(error.contains("was evicted from the fleet"), "{error}");
-    // Without any it finds the voters it knew.
+    // That is final, whoever answers from now on.
+    assert!(matches!(start(Vec::new()).await, Err(StartError::Evicted)));
+    assert!(matches!(crate::check_data_dir(&fleet.data_dir("b1"), "b1"), Err(StartError::Evicted)));
+    let marker = fleet.data_dir("b1").join("identity/evicted");
+    fs::remove_file(&marker).unwrap();
+    // Without seeds it finds the voters it knew.
     let again = start(Vec::new()).await.unwrap();
     let mut fatal = again.handles.fatal.clone();
     tokio::time::timeout(PATIENCE, fatal.wait_for(|fatal| *fatal == Some(Fatal::Evicted))).await.unwrap().unwrap();
+    assert!(marker.exists());
     nodes.push(again);
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
