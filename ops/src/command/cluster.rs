@@ -107,9 +107,8 @@ impl Status {
         let asked = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().node;
         let health = operator.monitor()?.get_health(monitor::GetHealthRequest {}).await.map(tonic::Response::into_inner);
         // The fleet may have changed between the two answers.
-        let health = health.ok().filter(|health| (health.state == "healthy") == status.healthy).unwrap_or_else(|| {
-            monitor::Health { state: if status.healthy { "healthy" } else { "failing" }.to_owned(), ..Default::default() }
-        });
+        let health = health.ok().filter(|health| (health.state == "healthy") == status.healthy);
+        let health = health.unwrap_or_else(|| monitor::Health { state: state_of(&status).to_owned(), ..Default::default() });
         let (failure_tolerance, names) = (status.failure_tolerance(), Names(status.nodes));
         Ok(Self {
             fleet_id: status.fleet_id,
@@ -185,6 +184,18 @@ impl Status {
             properties.property(label, text);
         }
         format!("{properties}\n{}", node_table(&self.nodes))
+    }
+}
+
+/// `monitor::Health::state`, from a status alone. Problems that all concern holders of a lease count as maintenance.
+fn state_of(status: &v1::ClusterStatus) -> &'static str {
+    let records = status.nodes.iter().filter_map(|summary| summary.node.as_ref());
+    let leased = records.filter(|record| status.leases.iter().any(|lease| lease.node_id == record.node_id));
+    let is_planned = |problem: &String| leased.clone().any(|record| problem.starts_with(&format!("node `{}` ", record.name)));
+    match status.healthy {
+        true => "healthy",
+        false if !status.problems.is_empty() && status.problems.iter().all(is_planned) => "maintenance",
+        false => "failing",
     }
 }
 
@@ -327,4 +338,25 @@ async fn status(wait: Option<Duration>, settings: &Settings, output: &mut Output
         return Err(Failure::Failed(anyhow::anyhow!("the fleet is not healthy: {}", status.problems.join("; "))));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_without_findings_still_shows_planned_maintenance() {
+        let record = v1::NodeRecord { node_id: 7, name: "a-1".to_owned(), ..Default::default() };
+        let state = |problems: &[&str]| {
+            state_of(&v1::ClusterStatus {
+                nodes: vec![v1::NodeSummary { node: Some(record.clone()), ..Default::default() }],
+                leases: vec![v1::Lease { node_id: 7, ..Default::default() }],
+                problems: problems.iter().map(ToString::to_string).collect(),
+                ..Default::default()
+            })
+        };
+        assert_eq!(state(&["node `a-1` takes no new clients"]), "maintenance");
+        assert_eq!(state(&["node `a-1` takes no new clients", "node `a-10` is unreachable"]), "failing");
+        assert_eq!(state(&[]), "failing");
+    }
 }
