@@ -1,6 +1,7 @@
 //! A read-only client of a whole fleet, for views that outlive the node they started with.
 
 mod candidates;
+mod drops;
 
 use std::error::Error;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,6 +15,7 @@ use tokio::time::Instant;
 use tonic::{Code, Response, Status};
 
 use self::candidates::Candidates;
+pub(crate) use self::drops::drop_cause;
 use crate::command::machines::receive;
 use crate::connect::{Operator, Settings, Target, connect_monitored};
 use crate::failure::{Failure, innermost};

@@ -9,7 +9,7 @@ use super::machines::{self, History, Identity, LastSeen, Unanswered};
 use crate::cli::ClientArg;
 use crate::connect::Settings;
 use crate::failure::Failure;
-use crate::monitor::FleetClient;
+use crate::monitor::{FleetClient, drop_cause};
 use crate::output::{Output, Table, byte_rate, bytes, count, microseconds, note, one_line, timestamp};
 
 #[derive(Serialize)]
@@ -120,19 +120,4 @@ fn describe(connection: &monitor::Client) -> String {
         table.property("dropped", format!("{} {direction}: {} ({})", count(packets), drop_cause(reason), one_line(reason)));
     }
     table.to_string()
-}
-
-/// Explains a reason of `causeway_packets_dropped_total`.
-fn drop_cause(reason: &str) -> &'static str {
-    match reason {
-        "unknown_dest" | "unknown_dest_on_fwd" => "the destination is not connected, or is in another network",
-        "stale" => "the destination has moved to another node",
-        "queue_head" => "the receiver reads more slowly than packets arrive",
-        "queue_tail" => "the queue had no room, or the node's egress budget is spent",
-        "queue_memory" => "the node's queue memory was full",
-        "gone_disconnected" | "write_error" => "the connection closed with packets queued",
-        "link_down" => "there was no path to the destination's node",
-        "loop" | "path_full" | "bad_header" => "another node sent an invalid route",
-        _ => "see the troubleshooting page of the node's release",
-    }
 }

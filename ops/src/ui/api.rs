@@ -1,5 +1,6 @@
 //! The JSON that the front end polls. It is private to the console: `ops/web/src/types.d.ts` describes it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -10,7 +11,7 @@ use axum::{Json, Router};
 use bytes::Bytes;
 use causeway_proto::id::NodeId;
 use causeway_proto::key::NodePublic;
-use causeway_rpc::monitor::{ListClientsRequest, ListEventsRequest};
+use causeway_rpc::monitor::{ClientPage, ListClientsRequest, ListEventsRequest};
 use causeway_rpc::networks::{GetUsageRequest, Grouping, Report, UsageRow};
 use causeway_rpc::report::day_of;
 use causeway_rpc::v1;
@@ -20,7 +21,7 @@ use serde_json::{Value, json};
 
 use super::cache::Cache;
 use crate::failure::Failure;
-use crate::monitor::FleetClient;
+use crate::monitor::{FleetClient, drop_cause};
 
 /// How long live data is shared. A little less than the interval at which a tab polls it.
 const LIVE: Duration = Duration::from_millis(1500);
@@ -128,7 +129,10 @@ async fn clients(State(api): State<Arc<Api>>, Query(query): Query<ClientsQuery>)
     let ClientsQuery { search, exact, offset, limit } = query.clone();
     let call = async {
         let request = ListClientsRequest { search, exact, offset, limit: at_most("limit", limit, MAX_ROWS)? };
-        encode(&api.client.clients(request).await?)
+        let ClientPage { clients, total, unanswered } = api.client.clients(request).await?;
+        let reasons = clients.iter().flat_map(|client| client.drops_to.keys().chain(client.drops_from.keys()));
+        let drop_causes: BTreeMap<&String, &str> = reasons.map(|reason| (reason, drop_cause(reason))).collect();
+        encode(&json!({ "clients": clients, "total": total, "unanswered": unanswered, "drop_causes": drop_causes }))
     };
     respond(api.clients.get(query, call).await)
 }

@@ -72,6 +72,8 @@ export interface ClientPage {
   clients: Client[];
   total: number;
   unanswered: Unanswered[];
+  /** For each reason among the clients' drops. */
+  drop_causes: Record<string, string>;
 }
 
 export interface Client extends Record<"key" | "name" | "user" | "network" | "node" | "remote" | "software", string> {

@@ -3,7 +3,7 @@ import { useEffect, useState } from "preact/hooks";
 import { Card, Empty, Facts, Heading, Loaded, NodeLink, Tile } from "../components/basics.js";
 import { Chart } from "../components/chart.js";
 import { Table } from "../components/table.js";
-import { bytes, count, latency, NONE, rate, rtt, shortKey, since } from "../format.js";
+import { bytes, capitalise, count, latency, NONE, rate, rtt, shortKey, since } from "../format.js";
 import { usePoll } from "../hooks.js";
 import { href } from "../route.js";
 import { connectionKey, owner } from "./clients.js";
@@ -12,19 +12,6 @@ import { connectionKey, owner } from "./clients.js";
 
 const MAX_CONNECTIONS = 64;
 const MAX_SAMPLES = 150;
-
-/** As on the troubleshooting page. */
-const DROP_CAUSES = new Map([
-  ["unknown_dest", "The destination is not connected, or is in another network"],
-  ["unknown_dest_on_fwd", "The destination had left the node that the packet was sent to"],
-  ["stale", "The destination had moved"],
-  ["queue_head", "The receiver is slow: its queue overflowed, or CoDel dropped the packet"],
-  ["queue_tail", "No queue memory was available, or the egress budget is spent"],
-  ["queue_memory", "No queue memory was available"],
-  ["gone_disconnected", "The connection closed with packets queued"],
-  ["write_error", "The connection failed with packets queued"],
-  ["link_down", "There was no direct or transit path"],
-]);
 
 /** @type {Record<"traffic" | "latency", [string, (client: Client) => number | null][]>} */
 const SERIES = {
@@ -49,11 +36,14 @@ export function ClientDetail({ fleet, params }) {
       <a class="button" href=${href("path", { from: key })}>Trace a path from here</a>
     <//>
     <${Loaded} poll=${poll}>
-      ${(/** @type {ClientPage} */ { clients }) =>
+      ${(/** @type {ClientPage} */ { clients, drop_causes }) =>
         clients.length > 0
           ? clients
               .toSorted((a, b) => Number(b.home) - Number(a.home) || a.node.localeCompare(b.node))
-              .map((client) => html`<${Connection} key=${connectionKey(client)} client=${client} nowUs=${fleet.at_us} />`)
+              .map(
+                (client) =>
+                  html`<${Connection} key=${connectionKey(client)} client=${client} causes=${drop_causes} nowUs=${fleet.at_us} />`,
+              )
           : html`<${Empty} icon="laptop" title="Not connected">
               <code>causeway presence get</code> shows where and when this client was last seen.
             <//>`}
@@ -63,9 +53,9 @@ export function ClientDetail({ fleet, params }) {
 
 /**
  * A client may be connected to several regions at once.
- * @param {{ client: Client, nowUs: number }} props
+ * @param {{ client: Client, causes: ClientPage["drop_causes"], nowUs: number }} props
  */
-function Connection({ client, nowUs }) {
+function Connection({ client, causes, nowUs }) {
   // Nodes keep no history per client, so the charts start when the page is opened.
   const [samples, setSamples] = useState(/** @type {(Client & { at_us: number })[]} */ ([]));
   useEffect(
@@ -77,7 +67,7 @@ function Connection({ client, nowUs }) {
   const drops = (/** @type {number | undefined} */ packets) => (packets ? count(packets) : NONE);
   /** @type {import("../components/table.js").Column<string>[]} */
   const columns = [
-    ["Reason", (reason) => html`<code>${reason}</code><small>${DROP_CAUSES.get(reason)}</small>`],
+    ["Reason", (reason) => html`<code>${reason}</code><small>${capitalise(causes[reason])}</small>`],
     ["To it", (reason) => drops(client.drops_to[reason]), "number"],
     ["From it", (reason) => drops(client.drops_from[reason]), "number"],
   ];
