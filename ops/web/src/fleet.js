@@ -84,3 +84,12 @@ export function probesOf(fleet, target) {
     .flatMap((by) => (by.stats?.probes ?? []).filter((probe) => probe.node_id === target.id).map((probe) => ({ by, probe })))
     .sort((a, b) => Number(b.probe.code !== "") - Number(a.probe.code !== ""));
 }
+
+/**
+ * How serious a failed probe of `target` is. It is a failure only if the fleet's health says so, which takes two witnesses.
+ * @param {Node} target
+ * @returns {Tone}
+ */
+export function failedProbeTone(target) {
+  return target.state === "up" ? "warning" : toneOf(target.state);
+}

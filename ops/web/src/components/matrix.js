@@ -1,5 +1,6 @@
 import { html } from "htm/preact";
 import { useMemo, useState } from "preact/hooks";
+import { failedProbeTone } from "../fleet.js";
 import { latency } from "../format.js";
 
 /** @import { Node } from "../types.d.ts" */
@@ -40,7 +41,8 @@ function describe(from, to, source) {
     return { style: "unknown", sign: "·", text: from.stats ? "not measured" : `${from.name} does not answer` };
   }
   if (fault) {
-    return { style: "failure", sign: "×", text: fault };
+    const style = source === "probes" ? failedProbeTone(to) : "failure";
+    return { style, sign: style === "warning" ? "!" : "×", text: fault };
   }
   const ms = result.rtt_us / 1000;
   const style = `shade-${SHADES.filter((bound) => ms >= bound).length}`;
@@ -114,6 +116,7 @@ export function Matrix({ nodes, source }) {
       ${SHADES.map((bound, index) => html`<span><i class="shade-${index}" />${`< ${bound} ms`}</span>`)}
       <span><i class="shade-${SHADES.length}" />slower</span>
       <span><i class="failure">×</i>failed</span>
+      ${source === "probes" && html`<span><i class="warning">!</i>warning</span>`}
       <span><i class="maintenance">‖</i>maintenance</span>
       <span><i class="unknown">·</i>unknown</span>
     </footer>

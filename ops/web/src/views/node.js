@@ -2,7 +2,7 @@ import { html } from "htm/preact";
 import { Badge, Card, Empty, Facts, Heading, NodeLink, Notice, Tile } from "../components/basics.js";
 import { Findings } from "../components/findings.js";
 import { Table } from "../components/table.js";
-import { probesOf, regionName } from "../fleet.js";
+import { failedProbeTone, probesOf, regionName } from "../fleet.js";
 import { capitalise, compact, count, date, duration, rate, rtt, since } from "../format.js";
 import { certificate, lease, NodeState } from "./nodes.js";
 
@@ -19,7 +19,7 @@ export function NodeDetail({ fleet, params }) {
   const expires = node.stats?.certificate?.expires_us;
   const findings = fleet.health.findings.filter((finding) => finding.node === name);
   const probes = probesOf(fleet, node);
-  const failed = node.state === "maintenance" ? "maintenance" : "failure";
+  const failed = failedProbeTone(node);
   /** @type {import("../components/table.js").Column<(typeof probes)[number]>[]} */
   const columns = [
     ["From", ({ by }) => html`<${NodeLink} name=${by.name} />`],

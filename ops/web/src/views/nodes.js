@@ -2,7 +2,7 @@ import { html } from "htm/preact";
 import { Badge, Card, Choice, Empty, Heading, NodeLink } from "../components/basics.js";
 import { Matrix } from "../components/matrix.js";
 import { Table } from "../components/table.js";
-import { probesOf, regionName, toneOf, worstFirst } from "../fleet.js";
+import { failedProbeTone, probesOf, regionName, toneOf, worstFirst } from "../fleet.js";
 import { capitalise, count, duration, NONE, plural, rate, since } from "../format.js";
 import { href, setParams } from "../route.js";
 
@@ -90,5 +90,5 @@ function probeSummary(fleet, node) {
   }
   const passed = `${probes.filter(({ probe }) => !probe.code).length} of ${probes.length} pass`;
   const { code } = probes[0].probe;
-  return code ? html`<${Badge} tone="failure">${code}<//><small>${passed}</small>` : passed;
+  return code ? html`<${Badge} tone=${failedProbeTone(node)}>${code}<//><small>${passed}</small>` : passed;
 }
