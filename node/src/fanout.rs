@@ -1,10 +1,14 @@
 //! Asks all other nodes at once, for calls that one node answers for the whole fleet.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use causeway_control::presence::PresenceView;
 use causeway_control::{ChannelUse, Handles, NodeEntry, NodeSet, PeerChannel, PeerChannels};
+use causeway_proto::id::NodeId;
+use causeway_proto::key::NodePublic;
 use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -40,14 +44,31 @@ impl OtherNodes {
         self.view.hears(node.id())
     }
 
+    /// The nodes that claim each of these DERP keys, with their keys.
+    pub(crate) fn by_holder(&self, keys: &[Bytes]) -> BTreeMap<NodeId, Vec<Bytes>> {
+        let mut held: BTreeMap<NodeId, Vec<Bytes>> = BTreeMap::new();
+        for bytes in keys {
+            let key = bytes[..].try_into().map(NodePublic::from_bytes);
+            for claim in key.map(|key| self.view.claims(&key.into())).unwrap_or_default() {
+                held.entry(claim.node).or_default().push(bytes.clone());
+            }
+        }
+        held
+    }
+
     /// Each other node's answer, or why there is none. A node that is known to be down is not waited for.
-    pub(crate) async fn ask<T, F>(&self, pace: Pace, ask: impl Fn(PeerChannel) -> F) -> Vec<(NodeEntry, Result<T, String>)>
+    pub(crate) async fn ask<T, F>(
+        &self,
+        pace: Pace,
+        ask: impl Fn(NodeId, PeerChannel) -> F,
+    ) -> Vec<(NodeEntry, Result<T, String>)>
     where
         F: Future<Output = Result<T, Status>>,
     {
         let ((channel, deadline), mut calls) = (pace, Vec::new());
         for node in self.all().others().cloned() {
-            let call = self.is_up(&node).then(|| self.peers.channel(node.id(), channel).ok()).flatten().map(&ask);
+            let open = self.is_up(&node).then(|| self.peers.channel(node.id(), channel).ok()).flatten();
+            let call = open.map(|channel| ask(node.id(), channel));
             let call = async move { call.ok_or_else(|| Status::unavailable("unreachable"))?.await };
             calls.push(async move { (node, answer_within(deadline, call).await) });
         }

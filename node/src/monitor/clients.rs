@@ -128,7 +128,7 @@ impl Monitor {
 
     pub(super) async fn fleet_clients(self: &Arc<Self>, request: &ListClientsRequest) -> Result<ClientPage, Status> {
         let end = page_end(request)? as usize;
-        let ask = |channel| async move { Ok(MonitorClient::new(channel).list_clients(request.clone()).await?.into_inner()) };
+        let ask = |_, channel| async move { Ok(MonitorClient::new(channel).list_clients(request.clone()).await?.into_inner()) };
         let (own, others) = tokio::join!(self.own_clients(request), self.others.ask(LOOKUP, ask));
         let mut page = own?;
         for (node, answer) in others {

@@ -26,7 +26,7 @@ impl Monitor {
     pub(super) async fn fleet_report(&self, request: GetFleetRequest) -> Fleet {
         let own = self.own_report(request);
         let at_us = own.at_us;
-        let ask = |channel| async move { Ok(MonitorClient::new(channel).get_fleet(request).await?.into_inner()) };
+        let ask = |_, channel| async move { Ok(MonitorClient::new(channel).get_fleet(request).await?.into_inner()) };
         let others = self.others.ask(LOOKUP, ask).await.into_iter().map(|(node, answer)| (node.id(), answer));
         let mut answers: BTreeMap<NodeId, Result<Fleet, String>> = others.chain([(self.status.own(), Ok(own))]).collect();
         let history = traffic::sum(answers.values().flatten(), at_us);

@@ -5,6 +5,7 @@ mod clients;
 use std::sync::Arc;
 
 use causeway_control::{PeerChannel, PeerIdentity};
+use causeway_proto::id::NodeId;
 use causeway_proto::key::{KEY_LEN, NodePublic};
 use causeway_rpc::networks::networks_client::NetworksClient;
 use causeway_rpc::networks::networks_server::{self, NetworksServer};
@@ -40,11 +41,11 @@ pub(crate) struct NetworksService {
 }
 
 /// The reports of all other nodes.
-async fn ask_all<F>(fleet: &OtherNodes, pace: Pace, ask: &impl Fn(NetworksClient<PeerChannel>) -> F) -> Vec<Report>
+async fn ask_all<F>(fleet: &OtherNodes, pace: Pace, ask: &impl Fn(NodeId, NetworksClient<PeerChannel>) -> F) -> Vec<Report>
 where
     F: Future<Output = Result<Report, Status>>,
 {
-    let answers = fleet.ask(pace, |channel| ask(NetworksClient::new(channel))).await;
+    let answers = fleet.ask(pace, |node, channel| ask(node, NetworksClient::new(channel))).await;
     answers.into_iter().map(|(node, answer)| report_of(&node.record.name, answer)).collect()
 }
 
@@ -89,7 +90,7 @@ impl NetworksService {
         &self,
         pace: Pace,
         own: impl FnOnce(&Self) -> Result<Report, Status> + Send + 'static,
-        ask: impl Fn(NetworksClient<PeerChannel>) -> F,
+        ask: impl Fn(NodeId, NetworksClient<PeerChannel>) -> F,
     ) -> Report
     where
         F: Future<Output = Result<Report, Status>>,
@@ -105,12 +106,20 @@ impl NetworksService {
         self.registry.networks().require(name).map_err(Status::not_found)
     }
 
-    async fn find(&self, request: FindClientsRequest) -> Report {
+    async fn find(&self, mut request: FindClientsRequest) -> Report {
         let asked = request.clone();
         let own = move |service: &Self| Ok(Report { clients: service.clients(&asked), ..Report::default() });
-        let ask = |mut node: NetworksClient<PeerChannel>| {
-            let request = request.clone();
-            async move { received(node.find_clients(request)).await }
+        // Sending every key to every node would cost keys times nodes.
+        let is_for_holders = request.connected_only && request.name.is_empty() && !request.keys.is_empty();
+        let held =
+            self.fleet.as_ref().filter(|_| is_for_holders).map(|fleet| fleet.by_holder(&std::mem::take(&mut request.keys)));
+        let ask = |id, mut node: NetworksClient<PeerChannel>| {
+            let keys = held.as_ref().map_or(Some(&request.keys), |held| held.get(&id));
+            let request = keys.map(|keys| FindClientsRequest { keys: keys.clone(), ..request.clone() });
+            async move {
+                let Some(request) = request else { return Ok(Report::default()) };
+                received(node.find_clients(request)).await
+            }
         };
         let alone = request.this_node_only.then(|| Self { fleet: None, ..self.clone() });
         alone.as_ref().unwrap_or(self).gather(LOOKUP, own, ask).await
@@ -136,7 +145,7 @@ impl NetworksService {
         let failed = |error| Status::unavailable(format!("failed to store the names: {error}"));
         let digest = self.here(move |service| service.pushed.replace(&network, &stored).map_err(failed)).await?;
         let Some(fleet) = &self.fleet else { return Ok(Report::default()) };
-        let pass_on = |mut node: NetworksClient<PeerChannel>| {
+        let pass_on = |_, mut node: NetworksClient<PeerChannel>| {
             let (list, digest) = (Arc::clone(&list), digest.clone());
             async move {
                 if node.get_names_digest(GetNamesDigestRequest { network: list.network.clone() }).await?.get_ref().digest
@@ -199,7 +208,7 @@ impl networks_server::Networks for NetworksService {
             let usage = report::group(rows.map(|row| UsageRow { node: service.name.clone(), ..row }), by);
             Ok(Report { usage, ..Report::default() })
         };
-        let ask = |mut node: NetworksClient<PeerChannel>| {
+        let ask = |_, mut node: NetworksClient<PeerChannel>| {
             let request = request.clone();
             async move { received(node.get_usage(request)).await }
         };
@@ -221,7 +230,8 @@ impl networks_server::Networks for NetworksService {
             budget.node.clone_from(&service.name);
             Ok(Report { budgets: vec![budget], ..Report::default() })
         };
-        let ask = |mut node: NetworksClient<PeerChannel>| async move { received(node.get_budgets(GetBudgetsRequest {})).await };
+        let ask =
+            |_, mut node: NetworksClient<PeerChannel>| async move { received(node.get_budgets(GetBudgetsRequest {})).await };
         Ok(streamed(self.gather(LOOKUP, own, ask).await))
     }
 
