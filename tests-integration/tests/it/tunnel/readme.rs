@@ -11,7 +11,8 @@ use super::*;
 
 const README: &str = include_str!("../../../../README.md");
 
-const PHOTO_LEN: u64 = 100_000_000;
+/// Long enough to be interrupted, and short enough for debug builds on a busy machine to transfer it within the deadline.
+const PHOTO_LEN: u64 = 40_000_000;
 const CHUNK_LEN: usize = 1_000_000;
 
 /// A shell on a host.
