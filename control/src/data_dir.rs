@@ -10,6 +10,7 @@
 //! DATA_DIR/identity/voter       exists once the node has voted in a fleet with other nodes
 //! DATA_DIR/identity/evicted     exists once the node has learned that it is evicted
 //! DATA_DIR/identity/sealing-keys  keys for secrets that earlier mesh keys sealed, themselves sealed with the current one
+//! DATA_DIR/identity/next-key-in-use  fingerprint of the next mesh key, from when the node presents it until the rotation ends
 //! DATA_DIR/mesh.key             the mesh key, if the machine was enrolled; mesh.key.next as well while it is being changed
 //! DATA_DIR/raft/0/              log, snapshots and history of Raft group 0
 //! DATA_DIR/derpmap.json         the last DERP map that was served
@@ -22,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
 
-use crate::durable::{make_dir, write_durably};
+use crate::durable::{make_dir, remove_durably, write_durably};
 use crate::raft::Storage;
 use crate::raft::types::GROUP_ID;
 
@@ -30,6 +31,7 @@ use crate::raft::types::GROUP_ID;
 const VERSION_FILE: &str = "version";
 const NAME_FILE: &str = "identity/name";
 const EVICTED_FILE: &str = "identity/evicted";
+const NEXT_KEY_IN_USE_FILE: &str = "identity/next-key-in-use";
 pub(crate) const NODE_KEY_FILE: &str = "identity/node.key";
 pub(crate) const EPOCH_FILE: &str = "identity/epoch";
 pub(crate) const INCARNATION_FILE: &str = "identity/incarnation";
@@ -174,6 +176,21 @@ impl DataDir {
         let file = self.path.join(EVICTED_FILE);
         if let Err(error) = write_durably(&file, b"") {
             tracing::warn!(file = %file.display(), %error, "failed to record the eviction: do not start this node again");
+        }
+    }
+
+    /// Whether the node had switched to the next mesh key, which has this fingerprint, before it stopped.
+    pub(crate) fn is_next_key_in_use(&self, fingerprint: &str) -> bool {
+        fs::read(self.path.join(NEXT_KEY_IN_USE_FILE)).is_ok_and(|stored| stored == fingerprint.as_bytes())
+    }
+
+    /// Records the switch to the next mesh key; `None` once there is no next key.
+    pub(crate) fn set_next_key_in_use(&self, fingerprint: Option<&str>) {
+        let file = self.path.join(NEXT_KEY_IN_USE_FILE);
+        let stored =
+            fingerprint.map_or_else(|| remove_durably(&file), |fingerprint| write_durably(&file, fingerprint.as_bytes()));
+        if let Err(error) = stored {
+            tracing::warn!(file = %file.display(), %error, "failed to record which mesh key is in use");
         }
     }
 

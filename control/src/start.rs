@@ -22,7 +22,7 @@ use crate::epoch::EpochCounter;
 use crate::error::{Fatal, StartError};
 use crate::fleet::{self, Fleet, FleetService, Incarnation, Own, PeerService, Secrets, Starting};
 use crate::followers::follow_all;
-use crate::identity::{FleetTrust, MeshTls, NodeKey};
+use crate::identity::{FleetCa, FleetTrust, MeshTls, NodeKey};
 use crate::level::TooNew;
 use crate::presence::{OwnerLog, PresenceView};
 use crate::raft::Consensus;
@@ -85,7 +85,13 @@ impl ControlPlane {
         let key = NodeKey::load_or_create(&dir.node_key_file())?;
         let mut counter = EpochCounter::raise(dir.epoch_file())?;
         let mut own = describe_ourselves(&config, &key, &counter)?;
-        let trust = FleetTrust::new(&config.mesh_key, config.mesh_key_next.as_ref());
+        // A restart does not undo the switch to the next key: peers that have finished the rotation refuse the old one.
+        let trust = match &config.mesh_key_next {
+            Some(next) if dir.is_next_key_in_use(FleetCa::derive(next).fingerprint()) => {
+                FleetTrust::new(next, Some(&config.mesh_key))
+            }
+            next => FleetTrust::new(&config.mesh_key, next.as_ref()),
+        };
         let mesh_tls = Arc::new(MeshTls::new(trust, key));
         let directory = Arc::new(Directory::new(own.record.clone()));
         let peers = PeerChannels::new(Arc::clone(&mesh_tls), directory.subscribe(), deps.tracing);

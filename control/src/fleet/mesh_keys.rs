@@ -109,6 +109,7 @@ async fn follow_key_files(
                             .any(|(node, error)| *error == DialError::MeshKey(None) && !ignorant.contains(node));
                     if !uses_next && (is_overdue || ignorant.is_empty() && !fleet.fleet_id().is_empty()) {
                         tracing::info!(fingerprint = authority.fingerprint(), "switching to the next mesh key");
+                        fleet.dir.set_next_key_in_use(Some(authority.fingerprint()));
                         bring_into_force(next, Some(&key)).await;
                         uses_next = true;
                     }
@@ -119,8 +120,11 @@ async fn follow_key_files(
                     }
                 }
                 *fleet.mesh_key_change.lock() = None;
-            } else if given.changed().await.is_err() {
-                return;
+            } else {
+                fleet.dir.set_next_key_in_use(None);
+                if given.changed().await.is_err() {
+                    return;
+                }
             }
             (key, next) = given.borrow_and_update().clone();
             tracing::info!(fingerprint = FleetCa::derive(&key).fingerprint(), next = next.is_some(), "the mesh key has changed");

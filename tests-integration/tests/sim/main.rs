@@ -82,6 +82,7 @@ regressions! {
     one_slow_clock_keeps_no_node_from_starting: "slow-clock",
     a_quick_key_rotation_loses_no_secret: "quick-rotation",
     a_forgotten_rotation_step_keeps_no_node_from_starting: "forgotten-rotation-step",
+    a_node_that_restarts_alone_keeps_presenting_the_next_key: 113_017,
     a_voter_without_its_log_loses_no_write: "deleted-log",
     an_evicted_majority_stays_out_after_a_restart: "evicted-majority",
 }
