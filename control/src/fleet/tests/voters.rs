@@ -313,7 +313,7 @@ async fn a_node_that_was_evicted_while_it_was_off_says_so_and_ends() {
     // Its seeds tell before it serves anybody.
     let error = start(vec![nodes[0].addr.to_string()]).await.err().expect("evicted").to_string();
     assert!(error.contains("was evicted from the fleet"), "{error}");
-    // That is final, whoever answers from now on.
+    // The eviction is final, even if no seed answers.
     assert!(matches!(start(Vec::new()).await, Err(StartError::Evicted)));
     assert!(matches!(crate::check_data_dir(&fleet.data_dir("b1"), "b1"), Err(StartError::Evicted)));
     let marker = fleet.data_dir("b1").join("identity/evicted");
