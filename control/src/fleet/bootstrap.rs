@@ -11,7 +11,7 @@ use causeway_rpc::{initial_level, v1};
 use data_encoding::HEXLOWER;
 use rand::RngCore;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
@@ -32,6 +32,7 @@ const FORM_TIMEOUT: Duration = Duration::from_secs(15);
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// Times that all nodes are asked for further ones.
 const DESCRIBE_ROUNDS_MAX: usize = 5;
+const DESCRIBE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What a proposal that found no leader waits for.
 struct News {
@@ -186,8 +187,7 @@ pub(crate) async fn init_cluster(
         };
     }
     let wait = Duration::from_millis(request.wait_ms).min(WAIT_MAX);
-    let nodes = wait_for_nodes(fleet, request.expected_nodes, wait).await?;
-    let (nodes, seen) = describe_everybody(fleet, nodes).await?;
+    let (nodes, seen) = describe_expected(fleet, request.expected_nodes, wait).await?;
     if let Some(formed) = already_formed(fleet, &request)? {
         return Ok(formed);
     }
@@ -385,6 +385,24 @@ async fn wait_for_nodes(fleet: &Fleet, expected: u32, wait: Duration) -> Result<
         return Err(AdminError::TimedOut(message));
     }
     Ok(fleet.directory.nodes())
+}
+
+/// Waits for the `expected` nodes and asks them. A busy node can miss a call, so they are asked again while too few answer.
+/// Retries end after half of `wait`, which leaves the caller time to form a fleet of those that did answer.
+async fn describe_expected(
+    fleet: &Fleet,
+    expected: u32,
+    wait: Duration,
+) -> Result<(Arc<NodeSet>, BTreeMap<NodeId, v1::DescribeResponse>), AdminError> {
+    let retry_until = Instant::now() + wait / 2;
+    loop {
+        let (nodes, seen) = describe_everybody(fleet, wait_for_nodes(fleet, expected, wait).await?).await?;
+        let fleet_exists = seen.values().any(|answer| !answer.fleet_id.is_empty());
+        if seen.len() + 1 >= expected as usize || fleet_exists || Instant::now() >= retry_until {
+            return Ok((nodes, seen));
+        }
+        sleep(DESCRIBE_RETRY_INTERVAL).await;
+    }
 }
 
 /// Asks all known nodes, and those that they name, until nobody names a node that was not asked: two operators who each know a part

@@ -108,6 +108,20 @@ async fn nodes_that_others_name_are_asked_before_a_fleet_is_formed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn init_waits_for_an_expected_node_that_misses_a_call() {
+    let mut fleet = TestFleet::new();
+    let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
+    eventually("three known nodes", async || nodes[0].handles.status.fleet.directory.nodes().len() == 3).await;
+    let stopped = nodes.remove(2).kill();
+    let voters = ["a1", "b1", "c1"].map(String::from).to_vec();
+    let request = v1::InitClusterRequest { voters, wait_ms: 120_000, ..init(3) };
+    let (formed, restarted) = tokio::join!(nodes[0].handles.admin.init_cluster(request), fleet.restart(stopped));
+    assert_eq!(formed.unwrap().voters.len(), 3);
+    nodes.push(restarted);
+    nodes.into_iter().for_each(|node| drop(node.kill()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn two_fleets_of_one_mesh_key_keep_apart() {
     let mut fleet = TestFleet::new();
     let standalone =
