@@ -174,7 +174,9 @@ impl DataDir {
     /// Makes the node's eviction final. Otherwise, evicted voters that restart out of the fleet's reach could run as a second fleet.
     pub(crate) fn mark_evicted(&self) {
         let file = self.path.join(EVICTED_FILE);
-        if let Err(error) = write_durably(&file, b"") {
+        if !file.exists()
+            && let Err(error) = write_durably(&file, b"")
+        {
             tracing::warn!(file = %file.display(), %error, "failed to record the eviction: do not start this node again");
         }
     }

@@ -57,7 +57,7 @@ pub(crate) use service::FleetService;
 pub use tunnels::{TunnelSettings, TunnelWatch};
 
 use crate::config::{Config, Deps, Tracing, WallClock};
-use crate::data_dir::{DataDir, SEALING_KEYS_FILE, is_marked_evicted};
+use crate::data_dir::{DataDir, SEALING_KEYS_FILE};
 use crate::discovery::Directory;
 use crate::error::Fatal;
 use crate::identity::{Keyring, PeerIdentity};
@@ -236,7 +236,7 @@ impl Fleet {
 
     /// Tells the process to stop; the first reason stands.
     pub(crate) fn fail(&self, reason: Fatal) {
-        if reason == Fatal::Evicted && !is_marked_evicted(self.dir.path()) {
+        if reason == Fatal::Evicted {
             self.dir.mark_evicted();
         }
         self.fatal.send_if_modified(|fatal| {
