@@ -26,6 +26,7 @@ use crate::protocol::contract::{Door, DrainPlan, OpenDoor};
 
 /// Binds every door that the configuration has, or none.
 pub(super) fn bind(config: &Config, file: &FileConfig) -> Result<BoundDoors, BindError> {
+    limits::log_if_lowered(&config.limits);
     let doors = [
         bound::<DerpDoor>(config, file, |config, _| Some(derp(config)))?,
         bound::<StunServer>(config, file, |config, _| stun(config))?,
@@ -117,6 +118,7 @@ pub(super) struct OpenDoors {
 impl OpenDoors {
     /// Hands each its part of a changed configuration.
     pub(super) fn reload(&self, config: &Config, file: &FileConfig) {
+        limits::log_if_lowered(&config.limits);
         self.doors.iter().for_each(|door| door.reload(config, file));
     }
 

@@ -8,6 +8,14 @@ pub(super) fn connection_limits(limits: &Limits) -> ConnectionLimits {
     ConnectionLimits { total: descriptors::clients_max(limits.connections), ..ConnectionLimits::new(limits, cores()) }
 }
 
+/// Logs a connection limit that the process cannot reach. Called once per configuration, however many listeners share the limit.
+pub(super) fn log_if_lowered(limits: &Limits) {
+    let (wanted, limit) = (limits.connections, descriptors::clients_max(limits.connections));
+    if limit < wanted {
+        tracing::info!(wanted, limit, "lowered limits.connections to fit the limit on open files (ulimit -n)");
+    }
+}
+
 /// TLS handshakes at the same time.
 pub(super) fn handshakes(limits: &Limits) -> usize {
     cores() * limits.tls_handshakes_per_core

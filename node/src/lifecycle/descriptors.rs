@@ -10,8 +10,6 @@ const RESERVED: u64 = 256;
 /// The limit belongs to the process, so nodes that are embedded in one process share the budget too.
 static BUDGET: AtomicUsize = AtomicUsize::new(usize::MAX);
 static IN_USE: AtomicUsize = AtomicUsize::new(0);
-/// Several listeners ask for the limit.
-static LOGGED_LIMIT: AtomicUsize = AtomicUsize::new(0);
 
 /// One file descriptor of the clients' budget. Dropping it returns it.
 #[derive(Debug)]
@@ -50,11 +48,7 @@ pub fn clients_max(wanted: usize) -> usize {
         Err(_) => limits.current,
     };
     BUDGET.store(fit(usize::MAX, current), Ordering::Relaxed);
-    let fit = fit(wanted, current);
-    if fit < wanted && LOGGED_LIMIT.swap(fit, Ordering::Relaxed) != fit {
-        tracing::info!(wanted, limit = fit, "lowered limits.connections to fit the limit on open files (ulimit -n)");
-    }
-    fit
+    fit(wanted, current)
 }
 
 /// No limit is `None`. At least one client is let in, whatever the limit.

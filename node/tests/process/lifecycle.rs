@@ -47,13 +47,28 @@ async fn the_node_ends_when_its_leash_is_let_go() {
     assert!(code == Some(1) && error.contains("--leash /nonexistent/leash"), "{error}");
 }
 
-#[tokio::test]
-async fn without_descriptors_the_node_stands_and_serves_again_afterwards() {
-    let home = Home::new();
-    // Enough to start with, not enough for the crowd.
+/// A node with enough descriptors to start, but not for a crowd.
+fn with_few_descriptors(home: &Home) -> Command {
     let mut command = Command::new("sh");
     command.arg("-c").arg("ulimit -n 96; exec \"$@\"").arg("sh").arg(env!("CARGO_BIN_EXE_causewayd"));
     command.arg("--config").arg(&home.config).kill_on_drop(true);
+    command
+}
+
+#[tokio::test]
+async fn a_connection_limit_above_the_limit_on_open_files_is_logged_once() {
+    let home = Home::new();
+    let node = home.start_command(with_few_descriptors(&home)).await;
+    node.until_log(&["lowered limits.connections"]).await;
+    node.stop().await;
+    let log = fs::read_to_string(home.path("log")).unwrap();
+    assert_eq!(log.matches("lowered limits.connections").count(), 1, "{log}");
+}
+
+#[tokio::test]
+async fn without_descriptors_the_node_stands_and_serves_again_afterwards() {
+    let home = Home::new();
+    let mut command = with_few_descriptors(&home);
     // The limit on unauthenticated connections must not be what stops the crowd.
     command.args(["--set", "limits.connections=1000", "--set", "log.filter=error"]);
     let node = home.start_command(command).await;
