@@ -8,7 +8,7 @@ use bytes::Bytes;
 use causeway_control::presence::PresenceView;
 use causeway_control::{ChannelUse, Handles, NodeEntry, NodeSet, PeerChannel, PeerChannels};
 use causeway_proto::id::NodeId;
-use causeway_proto::key::NodePublic;
+use causeway_rpc::convert;
 use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -48,8 +48,7 @@ impl OtherNodes {
     pub(crate) fn by_holder(&self, keys: &[Bytes]) -> BTreeMap<NodeId, Vec<Bytes>> {
         let mut held: BTreeMap<NodeId, Vec<Bytes>> = BTreeMap::new();
         for bytes in keys {
-            let key = bytes[..].try_into().map(NodePublic::from_bytes);
-            for claim in key.map(|key| self.view.claims(&key.into())).unwrap_or_default() {
+            for claim in convert::node_public("keys", bytes).map(|key| self.view.claims(&key.into())).unwrap_or_default() {
                 held.entry(claim.node).or_default().push(bytes.clone());
             }
         }
