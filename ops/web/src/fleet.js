@@ -86,7 +86,7 @@ export function probesOf(fleet, target) {
 }
 
 /**
- * How serious a failed probe of `target` is. It is a failure only if the fleet's health says so, which takes two witnesses.
+ * How serious a failed probe of `target` is. It follows the node's state, and is a warning while the node is up.
  * @param {Node} target
  * @returns {Tone}
  */
