@@ -4,6 +4,7 @@ mod typed;
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::LazyLock;
 
 use data_encoding::{BASE64, HEXLOWER, HEXLOWER_PERMISSIVE};
 use rand::RngCore;
@@ -19,6 +20,21 @@ pub const KEY_LEN: usize = 32;
 
 const PUBLIC_PREFIX: &str = "nodekey:";
 const PRIVATE_PREFIX: &str = "privkey:";
+
+/// Every encoding of a point of low order on Curve25519 or its twist (<https://cr.yp.to/ecdh.html#validate>): 0, 1, the two
+/// points of order 8, and p - 1, p and p + 1. A list saves each login a scalar multiplication.
+static LOW_ORDER_POINTS: LazyLock<[[u8; KEY_LEN]; 7]> = LazyLock::new(|| {
+    [
+        "0000000000000000000000000000000000000000000000000000000000000000",
+        "0100000000000000000000000000000000000000000000000000000000000000",
+        "e0eb7a7c3b41b8ae1656e3faf19fc46ada098deb9c32b1fd866205165f49b800",
+        "5f9c95bca3508c24b1d0b1559c83ef5b04445cc4581c8e86d8224eddd09f1157",
+        "ecffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f",
+        "edffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f",
+        "eeffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f",
+    ]
+    .map(|hex| parse_hex(hex).expect("64 hex digits"))
+});
 
 /// A key's text is malformed. Never echoes the text: it could be a private key typed into the wrong field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -72,9 +88,10 @@ impl NodePublic {
     /// (the all-zero key included). Such a key proves nothing and must be refused at login.
     #[must_use]
     pub fn is_low_order(&self) -> bool {
-        // Any clamped scalar maps a point of low order to zero.
-        let probe = StaticSecret::from([0x55; KEY_LEN]);
-        !probe.diffie_hellman(&PublicKey::from(self.0)).was_contributory()
+        let mut point = self.0;
+        // X25519 ignores the top bit.
+        point[KEY_LEN - 1] &= 0x7f;
+        LOW_ORDER_POINTS.contains(&point)
     }
 
     /// 64 lower-case hex digits without prefix, as in the HTTP upgrade header and the MetaCert.
@@ -265,11 +282,17 @@ mod tests {
     }
 
     #[test]
-    fn low_order_points_are_told() {
-        let mut one = [0; 32];
-        one[0] = 1;
-        assert!(NodePublic::from_bytes(one).is_low_order());
-        assert!(NodePublic::default().is_low_order());
+    fn a_key_is_of_low_order_exactly_if_its_shared_secret_is_zero() {
+        let secret = StaticSecret::from([0x55; KEY_LEN]);
+        let shares_zero = |key: [u8; KEY_LEN]| !secret.diffie_hellman(&PublicKey::from(key)).was_contributory();
+        for point in *LOW_ORDER_POINTS {
+            assert!(shares_zero(point), "{point:02x?}");
+            // The point itself, and each key that differs from it in one bit.
+            for bit in 0..=8 * KEY_LEN {
+                let key = std::array::from_fn(|index| point[index] ^ (u8::from(index == bit / 8) << (bit % 8)));
+                assert_eq!(NodePublic::from_bytes(key).is_low_order(), shares_zero(key), "{key:02x?}");
+            }
+        }
         assert!(!NodePrivate::generate().public().is_low_order());
     }
 
