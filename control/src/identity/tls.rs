@@ -157,7 +157,10 @@ impl MeshTls {
     /// Never: the derived authorities are valid roots.
     #[must_use]
     pub fn new(trust: FleetTrust, key: NodeKey) -> Self {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let mut provider = rustls::crypto::aws_lc_rs::default_provider();
+        // As with clients: it costs less than AES-256, and matches the strength of the nodes' Ed25519 keys.
+        provider.cipher_suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+        let provider = Arc::new(provider);
         let in_force = ArcSwap::from_pointee(InForce::new(trust, &key, &provider));
         let signer =
             provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.pkcs8())).expect("a node key is an Ed25519 key");
