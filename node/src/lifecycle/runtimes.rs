@@ -51,7 +51,7 @@ impl Runtimes {
     }
 }
 
-/// Registers a socket with a runtime's reactor, where it stays for its whole life.
+/// Registers a socket with a runtime's reactor.
 ///
 /// # Errors
 /// The reactor's.

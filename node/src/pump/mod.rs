@@ -29,6 +29,10 @@ impl PacketSpawner {
         Self { tracker, runtime }
     }
 
+    pub(crate) const fn runtime(&self) -> &Handle {
+        &self.runtime
+    }
+
     /// Starts a task.
     pub fn spawn<F>(&self, task: F) -> tokio::task::JoinHandle<F::Output>
     where

@@ -15,7 +15,9 @@ use causeway_client::turbo;
 use tokio::io::DuplexStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, split};
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 
+use crate::lifecycle::runtimes::adopt;
 use crate::pump::distance::NEAR;
 use congestion::Distant;
 pub use tls::TlsSocket;
@@ -58,6 +60,25 @@ impl Transport {
             #[cfg(test)]
             Self::Memory(_) => None,
         }
+    }
+
+    /// Registers its socket with the reactor of `runtime`. A socket on another reactor than its task wakes two threads per event.
+    pub(crate) fn moved_to(self, runtime: &Handle) -> io::Result<Self> {
+        let move_socket = |socket: TcpStream| adopt(runtime, socket.into_std()?);
+        Ok(match self {
+            Self::Tls(mut io) => {
+                io.socket = move_socket(io.socket)?;
+                Self::Tls(io)
+            }
+            Self::Plain(socket) => Self::Plain(move_socket(socket)?),
+            Self::WebSocket(mut stream) => {
+                stream.io = stream.io.moved_to(runtime)?;
+                Self::WebSocket(stream)
+            }
+            Self::Tunnel(_) => self,
+            #[cfg(test)]
+            Self::Memory(_) => self,
+        })
     }
 
     /// Both directions apart. Those of a plain socket share no lock.
@@ -137,6 +158,19 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_moved_socket_needs_its_first_runtime_no_more() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let first = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
+        let socket = adopt(first.handle(), listener.accept().await.unwrap().0.into_std().unwrap()).unwrap();
+        // Bytes that arrived before the move must raise an event in the second reactor.
+        client.write_all(&[7]).await.unwrap();
+        let mut io = Transport::Plain(socket).moved_to(&Handle::current()).unwrap();
+        first.shutdown_background();
+        assert_eq!(io.read_u8().await.unwrap(), 7);
+    }
 
     #[tokio::test]
     async fn it_knows_its_socket_and_its_halves_carry_both_directions() {

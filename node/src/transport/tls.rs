@@ -29,7 +29,7 @@ thread_local! {
 
 /// A TLS connection whose handshake is complete.
 pub struct TlsSocket {
-    socket: TcpStream,
+    pub(super) socket: TcpStream,
     session: Session,
     /// The start of a record, or of a handshake message.
     incomplete: Vec<u8>,

@@ -44,7 +44,7 @@ pub async fn refuse<Io: AsyncWrite + Unpin>(io: &mut Io) -> io::Result<()> {
 /// The stream inside a WebSocket. Each write becomes one binary message, a long one several; messages read are joined.
 #[derive(Debug)]
 pub struct WebSocketStream<Io> {
-    io: Io,
+    pub(super) io: Io,
     decoder: Decoder,
     /// Payload that came with the handshake, before anything is read from `io`.
     early: BytesMut,

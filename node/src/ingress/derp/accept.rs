@@ -39,8 +39,7 @@ pub enum Opening {
 
 /// A connection whose HTTP request asked for DERP.
 ///
-/// The socket below `io` must have been registered with the packet runtime's reactor (`TcpStream::from_std` inside
-/// `Handle::enter`), because the connection lives there after login.
+/// After the login, the socket below `io` moves to the reactor of the packet runtime.
 #[derive(Debug)]
 pub struct UpgradedStream {
     /// Its bytes, TCP_NODELAY set.
@@ -132,12 +131,13 @@ impl DerpServer {
             // Dropped with whatever it has registered when one of the others comes first.
             login = tokio::time::timeout_at(deadline, self.log_in(&mut stream)) => login.map_err(|_| AcceptError::Timeout)??,
         };
+        stream.io = stream.io.moved_to(self.parts.spawner.runtime())?;
         let Some(registration) = registration else {
             probe_session::start(self, stream, session);
             return Ok(());
         };
         self.metrics.logged_in();
-        connection::start(self, stream.io, stream.buffered, session, registration, stream.permit);
+        connection::start(self, stream.io, stream.buffered, session.decoder, registration, stream.permit);
         Ok(())
     }
 

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use causeway_proto::derp::decoder::DecodeError;
+use causeway_proto::derp::decoder::{DecodeError, Decoder};
 use causeway_proto::derp::encoder;
 use causeway_proto::derp::frame::{Frame, FrameType, PeerGoneReason};
-use causeway_proto::derp::handshake::server::ServerSession;
 use causeway_proto::key::NodePublic;
 use causeway_proto::limits::DERP_HEADER_LEN;
 use causeway_proto::packet::{ClientPacket, Payload};
@@ -64,7 +63,7 @@ pub(super) fn start(
     server: &Arc<DerpServer>,
     io: Transport,
     buffered: BytesMut,
-    session: ServerSession,
+    decoder: Decoder,
     registration: Registration,
     permit: Permit,
 ) {
@@ -85,7 +84,7 @@ pub(super) fn start(
     };
     // The tasks own the state and lend it out: a future holds each argument of an `async fn` twice.
     server.parts.spawner.spawn(async move { write(&mut writing, &mut encode, &limits).await });
-    let mut handler = ConnectionHandler::new(Arc::clone(server), session, registration);
+    let mut handler = ConnectionHandler::new(Arc::clone(server), decoder, registration);
     server.parts.spawner.spawn(async move {
         // However this task ends, the writer ends with it.
         let _ends_writer = handler.connection().cancel().clone().drop_guard();
@@ -237,7 +236,7 @@ impl DerpEncode {
 /// Acts on the frames of one connection.
 struct ConnectionHandler {
     server: Arc<DerpServer>,
-    session: ServerSession,
+    decoder: Decoder,
     registration: Registration,
     pongs: TokenBucket,
     paused_until: Option<Instant>,
@@ -252,9 +251,9 @@ impl FrameHandler for ConnectionHandler {
 
     fn handle_frame(&mut self, buffer: &mut BytesMut, now: Instant) -> Result<bool, Violation> {
         let buffered = buffer.len();
-        let decoded = self.session.decoder.decode(buffer);
+        let decoded = self.decoder.decode(buffer);
         self.connection().traffic().note_received(buffered - buffer.len());
-        let skipped = self.session.decoder.take_skipped();
+        let skipped = self.decoder.take_skipped();
         if skipped.unknown > 0 {
             self.server.metrics.unknown_frames.inc_by(skipped.unknown);
         }
@@ -276,9 +275,9 @@ impl FrameHandler for ConnectionHandler {
 }
 
 impl ConnectionHandler {
-    fn new(server: Arc<DerpServer>, session: ServerSession, registration: Registration) -> Self {
+    fn new(server: Arc<DerpServer>, decoder: Decoder, registration: Registration) -> Self {
         let now = tokio::time::Instant::now().into_std();
-        Self { server, session, registration, pongs: TokenBucket::new(PONG_RATE, now), paused_until: None }
+        Self { server, decoder, registration, pongs: TokenBucket::new(PONG_RATE, now), paused_until: None }
     }
 
     const fn connection(&self) -> &Arc<ClientConnection> {

@@ -67,7 +67,7 @@ pub struct FrontendParts {
     pub handshakes: usize,
     /// Where TLS, HTTP and login run.
     pub control: Handle,
-    /// Whose reactor the sockets belong to.
+    /// Whose reactor the sockets of tunnels move to.
     pub packet: Handle,
     /// Root of the tasks.
     pub tasks: Tasks,
@@ -105,7 +105,8 @@ impl Frontend {
         let handshakes = ArcSwap::from_pointee(Semaphore::new(parts.handshakes));
         let proxied = Arc::new(Semaphore::new(parts.proxied));
         let [tls_acceptor, plain_acceptor] = [Port::Derp, Port::Plain].map(|port| {
-            let runtimes = [&parts.control, &parts.packet];
+            // The handshakes run on the control runtime, so its reactor keeps the socket until they are done.
+            let runtimes = [&parts.control; 2];
             Arc::new(Acceptor {
                 balancers: parts.balancers.of(port).to_vec(),
                 http_proxies: parts.site.trusted_proxies.clone(),
@@ -242,6 +243,7 @@ impl Frontend {
     async fn serve_tunnel(&self, mut upgrade: Upgrade, client: SocketAddr, admitted: Admitted) -> Result<(), RefusalReason> {
         let service = self.services.lock().get(upgrade.head.path.as_str()).and_then(Weak::upgrade);
         if let Some(service) = service.filter(|service| service.is_enabled()) {
+            upgrade.io = upgrade.io.moved_to(&self.parts.packet).map_err(|_| RefusalReason::Reactor)?;
             self.parts.metrics.request("tunnel", 101);
             service.take_websocket(upgrade, client, admitted.into_descriptor());
             return Ok(());
