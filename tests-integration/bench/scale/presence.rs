@@ -29,6 +29,8 @@ const ENTRIES_PER_OWNER: usize = 50_000;
 const TICK: Duration = Duration::from_millis(5);
 const DURATION: Duration = Duration::from_secs(15);
 const DEADLINE: Duration = Duration::from_secs(300);
+/// The share of the machine's CPU time above which operations would only measure the wait for a core.
+const SATURATED: f64 = 0.9;
 /// It is stopped while the table is filled.
 const LATE_NODE: &str = "d-1";
 
@@ -120,7 +122,8 @@ async fn command_ms(cluster: &Cluster, arguments: &[&str], runs: usize) -> anyho
     Ok(median(&mut times))
 }
 
-async fn measure(cluster: &Cluster, entries: usize, member: &Handles, key: &str) -> anyhow::Result<()> {
+/// Prints what the nodes use. Returns whether the machine is saturated.
+async fn measure_load(cluster: &Cluster, member: &Handles) -> anyhow::Result<bool> {
     let status = member.status.raft();
     let leader =
         cluster.nodes().iter().find(|node| u64::from_str_radix(&node.node_id, 16) == Ok(status.leader)).context("no leader")?;
@@ -128,11 +131,16 @@ async fn measure(cluster: &Cluster, entries: usize, member: &Handles, key: &str)
     let (before, began) = ([cpu_seconds(leader.pid)?, cpu_seconds(follower.pid)?], Instant::now());
     let machine_before = machine_cpu_seconds()?;
     tokio::time::sleep(DURATION).await;
-    row("CPU of the machine, ms/s", (machine_cpu_seconds()? - machine_before) / began.elapsed().as_secs_f64() * 1e3);
+    let busy_cores = (machine_cpu_seconds()? - machine_before) / began.elapsed().as_secs_f64();
+    row("CPU of the machine, ms/s", busy_cores * 1e3);
     for ((role, node), before) in [("leader", leader), ("follower", follower)].into_iter().zip(before) {
         row(&format!("CPU of the {role}, ms/s"), (cpu_seconds(node.pid)? - before) / began.elapsed().as_secs_f64() * 1e3);
         row(&format!("memory of the {role}, MB"), resident_bytes(node.pid)? as f64 / 1e6);
     }
+    Ok(busy_cores > SATURATED * std::thread::available_parallelism()?.get() as f64)
+}
+
+async fn measure_operations(cluster: &Cluster, entries: usize, member: &Handles, key: &str) -> anyhow::Result<()> {
     row("presence get, ms", command_ms(cluster, &["presence", "get", key], 21).await?);
     row("presence ls (1,000 keys), ms", command_ms(cluster, &["presence", "ls"], 5).await?);
     row(
@@ -166,6 +174,7 @@ pub(super) async fn run(entries: usize) -> anyhow::Result<()> {
     }
     let member = Arc::clone(&owners[0].handles);
     let key = owners[0].claims.pop_back().context("a claim")?.0.to_text();
+    let saturated = CancellationToken::new();
     let changes = async {
         let mut ticks = tokio::time::interval(TICK);
         let per_tick = (entries as f64 / 100.0 * TICK.as_secs_f64()) as usize;
@@ -176,8 +185,21 @@ pub(super) async fn run(entries: usize) -> anyhow::Result<()> {
             }
         }
     };
+    let measure = async {
+        if measure_load(&cluster, &member).await? {
+            println!("  the machine is saturated: the rest is measured without changes");
+            saturated.cancel();
+            let is_idle = async || {
+                let (before, began) = (machine_cpu_seconds()?, Instant::now());
+                tokio::time::sleep(Duration::from_secs(2)).await;
+                Ok((machine_cpu_seconds()? - before < began.elapsed().as_secs_f64()).then_some(()))
+            };
+            wait_for("the members to work off their backlog", DEADLINE, is_idle).await?;
+        }
+        measure_operations(&cluster, entries, &member, &key).await
+    };
     tokio::select! {
-        measured = measure(&cluster, entries, &member, &key) => measured,
-        failed = changes => failed,
+        measured = measure => measured,
+        Some(failed) = saturated.run_until_cancelled(changes) => failed,
     }
 }
