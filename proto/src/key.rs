@@ -285,8 +285,10 @@ mod tests {
     fn a_key_is_of_low_order_exactly_if_its_shared_secret_is_zero() {
         let secret = StaticSecret::from([0x55; KEY_LEN]);
         let shares_zero = |key: [u8; KEY_LEN]| !secret.diffie_hellman(&PublicKey::from(key)).was_contributory();
+        // The curve and its twist have five such coordinates, and two of them have a second encoding below 2^255.
+        assert_eq!(std::collections::BTreeSet::from(*LOW_ORDER_POINTS).len(), 7);
         for point in *LOW_ORDER_POINTS {
-            assert!(shares_zero(point), "{point:02x?}");
+            assert!(shares_zero(point) && point[KEY_LEN - 1] < 0x80, "{point:02x?}");
             // The point itself, and each key that differs from it in one bit.
             for bit in 0..=8 * KEY_LEN {
                 let key = std::array::from_fn(|index| point[index] ^ (u8::from(index == bit / 8) << (bit % 8)));
