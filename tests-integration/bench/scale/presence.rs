@@ -3,6 +3,7 @@
 //! The entries belong to further members that run in this process: the production control plane, with claims in place of connections.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -122,6 +123,13 @@ async fn command_ms(cluster: &Cluster, arguments: &[&str], runs: usize) -> anyho
     Ok(median(&mut times))
 }
 
+/// How many cores of the machine are busy, on average, during the next `duration`.
+async fn busy_cores(duration: Duration) -> anyhow::Result<f64> {
+    let (before, began) = (machine_cpu_seconds()?, Instant::now());
+    tokio::time::sleep(duration).await;
+    Ok((machine_cpu_seconds()? - before) / began.elapsed().as_secs_f64())
+}
+
 /// Prints what the nodes use. Returns whether the machine is saturated.
 async fn measure_load(cluster: &Cluster, member: &Handles) -> anyhow::Result<bool> {
     let status = member.status.raft();
@@ -129,9 +137,7 @@ async fn measure_load(cluster: &Cluster, member: &Handles) -> anyhow::Result<boo
         cluster.nodes().iter().find(|node| u64::from_str_radix(&node.node_id, 16) == Ok(status.leader)).context("no leader")?;
     let follower = cluster.nodes().iter().find(|node| node.pid != leader.pid).context("no follower")?;
     let (before, began) = ([cpu_seconds(leader.pid)?, cpu_seconds(follower.pid)?], Instant::now());
-    let machine_before = machine_cpu_seconds()?;
-    tokio::time::sleep(DURATION).await;
-    let busy_cores = (machine_cpu_seconds()? - machine_before) / began.elapsed().as_secs_f64();
+    let busy_cores = busy_cores(DURATION).await?;
     row("CPU of the machine, ms/s", busy_cores * 1e3);
     for ((role, node), before) in [("leader", leader), ("follower", follower)].into_iter().zip(before) {
         row(&format!("CPU of the {role}, ms/s"), (cpu_seconds(node.pid)? - before) / began.elapsed().as_secs_f64() * 1e3);
@@ -174,7 +180,6 @@ pub(super) async fn run(entries: usize) -> anyhow::Result<()> {
     }
     let member = Arc::clone(&owners[0].handles);
     let key = owners[0].claims.pop_back().context("a claim")?.0.to_text();
-    let saturated = CancellationToken::new();
     let changes = async {
         let mut ticks = tokio::time::interval(TICK);
         let per_tick = (entries as f64 / 100.0 * TICK.as_secs_f64()) as usize;
@@ -185,21 +190,18 @@ pub(super) async fn run(entries: usize) -> anyhow::Result<()> {
             }
         }
     };
-    let measure = async {
-        if measure_load(&cluster, &member).await? {
-            println!("  the machine is saturated: the rest is measured without changes");
-            saturated.cancel();
-            let is_idle = async || {
-                let (before, began) = (machine_cpu_seconds()?, Instant::now());
-                tokio::time::sleep(Duration::from_secs(2)).await;
-                Ok((machine_cpu_seconds()? - before < began.elapsed().as_secs_f64()).then_some(()))
-            };
-            wait_for("the members to work off their backlog", DEADLINE, is_idle).await?;
-        }
-        measure_operations(&cluster, entries, &member, &key).await
+    let mut changes = pin!(changes);
+    let is_saturated = tokio::select! {
+        measured = measure_load(&cluster, &member) => measured?,
+        failed = &mut changes => return failed,
     };
+    if is_saturated {
+        println!("  the machine is saturated: the rest is measured without changes");
+        let is_idle = async || Ok((busy_cores(Duration::from_secs(2)).await? < 1.0).then_some(()));
+        wait_for("the members to work off their backlog", DEADLINE, is_idle).await?;
+    }
     tokio::select! {
-        measured = measure => measured,
-        Some(failed) = saturated.run_until_cancelled(changes) => failed,
+        measured = measure_operations(&cluster, entries, &member, &key) => measured,
+        failed = changes, if !is_saturated => failed,
     }
 }
