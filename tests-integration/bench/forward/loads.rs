@@ -11,7 +11,8 @@ use super::relays::Relay;
 use crate::process::{anonymous_bytes, resident_bytes};
 use crate::statistics::percentile;
 
-const DURATION: Duration = Duration::from_millis(1_500);
+/// Short, because the speed of a shared host changes within seconds.
+const DURATION: Duration = Duration::from_millis(300);
 /// Packets that a pair has in flight: derper queues 32.
 const WINDOW: usize = 24;
 /// For another node to learn of a login.
@@ -87,7 +88,7 @@ pub(super) fn paced(relay: &Relay) -> anyhow::Result<Vec<f64>> {
 
 /// Each client disconnects after its login.
 pub(super) fn logins(relay: &Relay) -> anyhow::Result<Vec<f64>> {
-    const LOGINS: u32 = 1_000;
+    const LOGINS: u32 = 200;
     let before = relay.cpu_seconds()?;
     (0..LOGINS).try_for_each(|_| relay.servers[0].connect().map(drop))?;
     sleep(SETTLE_TIME);

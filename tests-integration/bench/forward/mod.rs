@@ -19,6 +19,7 @@ use crate::statistics::median;
 /// A run that lost a greater share of its time to the hypervisor is repeated.
 const STEAL_MAX: f64 = 0.05;
 const ATTEMPTS_MAX: usize = 3;
+const RUNS_PER_ROUND: usize = 8;
 
 struct Case {
     name: &'static str,
@@ -48,7 +49,7 @@ impl Case {
     /// The runs of each program, and the highest steal of any.
     async fn compare(&self, programs: &[Program<'_>], rounds: usize) -> anyhow::Result<(Vec<Vec<Vec<f64>>>, f64)> {
         // Memory is measured once, while the process is fresh, and does not depend on steal.
-        let (runs, attempts) = if self.name == "memory" { (1, 1) } else { (2 * rounds, ATTEMPTS_MAX) };
+        let (runs, attempts) = if self.name == "memory" { (1, 1) } else { (RUNS_PER_ROUND * rounds, ATTEMPTS_MAX) };
         let mut relays = Vec::new();
         for (index, program) in programs.iter().enumerate() {
             if self.nodes == 1 || !matches!(program, Program::Pump) {
@@ -78,21 +79,24 @@ pub(crate) async fn run(derper: Option<&Path>, rounds: usize, only: Option<&str>
     let mut programs = vec![Program::Node(Programs::get()?), Program::Pump];
     programs.extend(derper.map(Program::Derper));
     programs.extend(Programs::released().map(Program::Released));
-    println!("\nforward: medians of {} runs, and in parentheses the node's figure divided by each", 2 * rounds);
+    println!(
+        "\nforward: medians of {} runs; in parentheses, of the node's figure divided by the other's in each run",
+        RUNS_PER_ROUND * rounds
+    );
     println!("  {:36}{}  steal", "", programs.iter().map(|program| format!("{:>18}", program.name())).collect::<String>());
     for case in CASES.iter().filter(|case| only.is_none_or(|only| case.name == only)) {
         let (figures, steal) = case.compare(&programs, rounds).await?;
         for (row, label) in case.rows.iter().enumerate() {
-            let medians: Vec<f64> =
-                figures.iter().map(|runs| median(&mut runs.iter().map(|run| run[row]).collect::<Vec<_>>())).collect();
-            let cell =
-                |figure: &f64| format!("{:>18}", format!("{figure:.3} ({:.2})", medians[0] / figure).replace("NaN (NaN)", ""));
-            println!(
-                "  {label:36}{:>18.3}{}  {:3.0} %",
-                medians[0],
-                medians[1..].iter().map(cell).collect::<String>(),
-                steal * 100.0
-            );
+            let of_each = |runs: &[Vec<f64>]| runs.iter().map(|run| run[row]).collect::<Vec<_>>();
+            let mut node = of_each(&figures[0]);
+            let cell = |runs: &Vec<Vec<f64>>| {
+                let mut other = of_each(runs);
+                let mut ratios: Vec<f64> = node.iter().zip(&other).map(|(node, other)| node / other).collect();
+                let text = format!("{:.3} ({:.2})", median(&mut other), median(&mut ratios));
+                format!("{:>18}", if runs.is_empty() { "" } else { &text })
+            };
+            let others: String = figures[1..].iter().map(cell).collect();
+            println!("  {label:36}{:>18.3}{others}  {:3.0} %", median(&mut node), steal * 100.0);
         }
     }
     pin(std::process::id(), None)
