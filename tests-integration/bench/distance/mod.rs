@@ -64,7 +64,10 @@ pub(crate) fn run(derper: Option<&Path>, rounds: usize, only: Option<&str>, chos
     relays.retain(|relay| chosen.is_empty() || chosen.iter().any(|name| name == relay.name()));
     let site = Site::new()?;
     println!("\ndistance: one transfer over a relay, round trips between each host and the relay, medians of {rounds}");
-    println!("  {:33} {:>7} {:>10} {:>11} {:>11}   Mbit/s of each run", "", "Mbit/s", "ping (ms)", "under load", "stolen (s)");
+    println!(
+        "  {:33} {:>7} {:>10} {:>11} {:>11}   Mbit/s of each run, and the packets that its sender dropped",
+        "", "Mbit/s", "ping (ms)", "under load", "stolen (s)"
+    );
     for case in CASES.iter().filter(|case| only.is_none_or(|only| case.name == only)) {
         let mut measured: Vec<Vec<Figures>> = relays.iter().map(|_| Vec::new()).collect();
         for round in 0..rounds {
@@ -80,7 +83,7 @@ pub(crate) fn run(derper: Option<&Path>, rounds: usize, only: Option<&str>, chos
         for (relay, figures) in relays.iter().zip(&measured) {
             let middle = |field: fn(&Figures) -> f64| median(&mut figures.iter().map(field).collect::<Vec<_>>());
             println!(
-                "  {:24} {:>8} {:>7.1} {:>10.0} {:>11.0} {:>11.1}   {:.1?}",
+                "  {:24} {:>8} {:>7.1} {:>10.0} {:>11.0} {:>11.1}   {:.1?} {:.0?}",
                 case.name,
                 relay.name(),
                 middle(|figures| figures.mbit),
@@ -88,6 +91,7 @@ pub(crate) fn run(derper: Option<&Path>, rounds: usize, only: Option<&str>, chos
                 middle(|figures| figures.loaded_ms),
                 middle(|figures| figures.stolen_s),
                 figures.iter().map(|figures| figures.mbit).collect::<Vec<_>>(),
+                figures.iter().map(|figures| figures.sender_drops).collect::<Vec<_>>(),
             );
         }
     }

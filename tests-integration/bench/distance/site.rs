@@ -21,6 +21,7 @@ use super::Case;
 use crate::process::stolen_seconds;
 
 const STALL_PERIOD: Duration = Duration::from_millis(250);
+const SENDER_DROPS: &str = "magicsock_send_derp_dropped";
 
 /// What stands between the hosts.
 pub(super) enum Relay<'a> {
@@ -56,6 +57,8 @@ pub(super) struct Figures {
     pub(super) loaded_ms: f64,
     /// Each hitch of the machine is one of the clients, and costs them packets.
     pub(super) stolen_s: f64,
+    /// Packets that the sender's `tailscaled` dropped from its queue for the relay.
+    pub(super) sender_drops: f64,
 }
 
 /// The programs, built once.
@@ -145,13 +148,17 @@ impl Site {
         sender.until(&["ping", "--c=1", "--until-direct=false", inner.trim()], path).await?;
 
         let pid = sender.pid().and_then(|pid| Pid::from_raw(pid.cast_signed())).context("tailscaled has ended")?;
-        std::thread::scope(|scope| {
+        let figures = std::thread::scope(|scope| {
             let (_running, stopped) = mpsc::sync_channel(0);
             if case.stalls {
                 scope.spawn(move || stall(pid, &stopped));
             }
             self.send(case, &hosts[0], case.congestion[0], &hosts[1], inner.trim())
-        })
+        })?;
+        let metrics = sender.until(&["debug", "metrics"], SENDER_DROPS).await?;
+        let sender_drops =
+            metrics.lines().find_map(|line| line.strip_prefix(SENDER_DROPS)).context(SENDER_DROPS)?.trim().parse()?;
+        Ok(Figures { sender_drops, ..figures })
     }
 
     /// Sends from one host to an address of the other. Blocks.
@@ -165,7 +172,8 @@ impl Site {
         let sender = Talking::start(send, "")?;
         let mbit: f64 = receiver.line("")?.parse().context("Mbit/s")?;
         let (idle, loaded) = sender.said().split_once(' ').context("two round trips")?;
-        Ok(Figures { mbit, idle_ms: idle.parse()?, loaded_ms: loaded.parse()?, stolen_s: stolen_seconds()? - stolen_before })
+        let stolen_s = stolen_seconds()? - stolen_before;
+        Ok(Figures { mbit, idle_ms: idle.parse()?, loaded_ms: loaded.parse()?, stolen_s, sender_drops: 0.0 })
     }
 }
 
