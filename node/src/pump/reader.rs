@@ -30,6 +30,11 @@ pub trait FrameHandler: Send {
     fn paused_until(&self) -> Option<Instant> {
         None
     }
+
+    /// How many bytes are handled before other tasks of the thread get their turn.
+    fn turn_bytes(&self) -> usize {
+        LINK_TURN_BYTES
+    }
 }
 
 /// How reading ended.
@@ -48,8 +53,14 @@ pub enum ReaderEnd<R> {
     Cancelled,
 }
 
-/// Frames handled before other tasks of the thread get their turn.
-const FRAMES_PER_TURN: usize = 256;
+/// The turn of a connection that carries the packets of many clients.
+pub(crate) const LINK_TURN_BYTES: usize = 256 * 1024;
+
+/// The turn of a client: about what fills its destination's lane, so that it gets no more while that one is blocked.
+pub(crate) const CLIENT_TURN_BYTES: usize = 32 * 1024;
+
+/// The least that a frame, or a burst of them, takes from a turn.
+const FRAME_COST: usize = 1024;
 
 /// Reads until the connection ends. `pending` holds bytes that came before.
 pub async fn run<R, H>(mut io: R, mut pending: BytesMut, handler: &mut H, cancel: &CancellationToken) -> ReaderEnd<H::Refusal>
@@ -58,8 +69,11 @@ where
     H: FrameHandler,
 {
     let mut cancelled = pin!(cancel.cancelled());
+    let whole_turn = handler.turn_bytes();
+    // What is left of the turn. It spans reads: Tokio would allow 128 of them, during which no writer learns that its socket has room.
+    let mut turn = whole_turn;
     loop {
-        match handle_all(&mut pending, handler).await {
+        match handle_all(&mut pending, handler, &mut turn).await {
             Ok(None) => {}
             Ok(Some(until)) => {
                 buffers::release_read_room(&mut pending);
@@ -75,7 +89,7 @@ where
             biased;
             () = &mut cancelled => return ReaderEnd::Cancelled,
             // Cancel safe: whatever was read is in `pending`.
-            read = fill(&mut io, &mut pending) => read,
+            read = fill(&mut io, &mut pending, || turn = whole_turn) => read,
         };
         match read {
             Ok(0) => return ReaderEnd::Eof { clean: pending.is_empty() },
@@ -85,57 +99,58 @@ where
     }
 }
 
-/// Handles every whole frame of `pending`, giving way after each turn; until when the handler wants a pause, if it does.
-async fn handle_all<H: FrameHandler>(pending: &mut BytesMut, handler: &mut H) -> Result<Option<Instant>, H::Refusal> {
+/// Handles every whole frame of `pending`, yielding between turns; until when the handler wants a pause, if it does.
+async fn handle_all<H: FrameHandler>(
+    pending: &mut BytesMut,
+    handler: &mut H,
+    turn: &mut usize,
+) -> Result<Option<Instant>, H::Refusal> {
     while !pending.is_empty() {
+        if *turn == 0 {
+            tokio::task::yield_now().await;
+            *turn = handler.turn_bytes();
+        }
         let now = now();
-        match wake::after(|| handle_turn(pending, handler, now))? {
-            Turn::Empty => return Ok(handler.paused_until().filter(|until| *until > now)),
-            Turn::Paused(until) => return Ok(Some(until)),
-            Turn::More => tokio::task::yield_now().await,
+        if !wake::after(|| handle_turn(pending, handler, turn, now))? {
+            return Ok(handler.paused_until().filter(|until| *until > now));
         }
     }
     Ok(None)
 }
 
-/// How a turn ended.
-enum Turn {
-    /// No whole frame is left.
-    Empty,
-    /// The handler wants a pause.
-    Paused(Instant),
-    /// There may be more frames, but it is the others' turn.
-    More,
-}
-
-/// Handles at most one turn of frames. It ends early when a lane fills: a reader that finds its socket full would go on for a thousand
-/// packets, and those that write what it pushes would never get their turn before the lane is full.
-fn handle_turn<H: FrameHandler>(pending: &mut BytesMut, handler: &mut H, now: Instant) -> Result<Turn, H::Refusal> {
-    for _ in 0..FRAMES_PER_TURN {
-        if let Some(until) = handler.paused_until().filter(|until| *until > now) {
-            return Ok(Turn::Paused(until));
+/// Handles frames until the turn is over, which it is early when a lane fills: its writer must run before the lane overflows.
+/// Returns false if no whole frame is left, or the handler wants a pause.
+fn handle_turn<H: FrameHandler>(
+    pending: &mut BytesMut,
+    handler: &mut H,
+    turn: &mut usize,
+    now: Instant,
+) -> Result<bool, H::Refusal> {
+    while *turn > 0 {
+        let len = pending.len();
+        if handler.paused_until().is_some_and(|until| until > now) || !handler.handle_frame(pending, now)? {
+            return Ok(false);
         }
-        if !handler.handle_frame(pending, now)? {
-            return Ok(Turn::Empty);
-        }
-        if wake::take_filling() {
-            return Ok(Turn::More);
-        }
+        *turn = if wake::take_filling() { 0 } else { turn.saturating_sub(FRAME_COST.max(len - pending.len())) };
     }
-    Ok(Turn::More)
+    Ok(handler.paused_until().is_none_or(|until| until <= now))
 }
 
-/// Reads what is there into `pending`, holding read memory only while bytes are at hand.
-async fn fill<R: AsyncRead + Unpin>(io: &mut R, pending: &mut BytesMut) -> io::Result<usize> {
-    poll_fn(|cx| {
+/// Reads what is there into `pending`, holding read memory only while bytes are at hand. Calls `waits` if nothing is.
+fn fill(
+    io: &mut (impl AsyncRead + Unpin),
+    pending: &mut BytesMut,
+    mut waits: impl FnMut(),
+) -> impl Future<Output = io::Result<usize>> {
+    poll_fn(move |cx| {
         buffers::ensure_read_room(pending);
         let read = poll_read_buf(Pin::new(&mut *io), cx, pending);
         if read.is_pending() {
             buffers::release_read_room(pending);
+            waits();
         }
         read
     })
-    .await
 }
 
 /// Tokio's clock, so that paused time reaches the handlers.

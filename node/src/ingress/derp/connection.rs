@@ -272,6 +272,10 @@ impl FrameHandler for ConnectionHandler {
     fn paused_until(&self) -> Option<Instant> {
         self.paused_until
     }
+
+    fn turn_bytes(&self) -> usize {
+        if self.connection().facts().is_derper { reader::LINK_TURN_BYTES } else { reader::CLIENT_TURN_BYTES }
+    }
 }
 
 impl ConnectionHandler {

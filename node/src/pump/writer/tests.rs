@@ -180,6 +180,22 @@ async fn a_reader_whose_socket_is_full_leaves_the_writer_its_turns_and_nothing_i
     assert_eq!((books.delivered[Neighbour::Client as usize], books.dropped_for(DropReason::QueueHead)), (6_000, 0));
 }
 
+/// The writer must run to learn that its socket has room again.
+#[tokio::test]
+async fn a_reader_whose_socket_is_full_also_yields_while_its_destination_is_blocked() {
+    let shared = PumpShared::new();
+    let outbox = Arc::new(Outbox::new(LaneLimits::CLIENT, Neighbour::Client, shared.clone()));
+    outbox.set_blocked(true);
+    let flood = [&2_044_u32.to_be_bytes()[..], &[0x5a; 2_044]].concat().repeat(1_000);
+    let (frames, cancel) = (Arc::new(AtomicUsize::new(0)), CancellationToken::new());
+    let mut handler = Forward { outbox, shared, frames: Arc::clone(&frames) };
+    let mut reading = pin!(reader::run(&flood[..], BytesMut::new(), &mut handler, &cancel));
+    for turns in 1..=2 {
+        assert!(poll_fn(|cx| Poll::Ready(reading.as_mut().poll(cx))).await.is_pending());
+        assert_eq!(frames.load(Ordering::Relaxed) * 2_048, turns * reader::LINK_TURN_BYTES);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_write_without_progress_marks_a_stall_and_then_ends_with_counted_packets() {
     let shared = PumpShared::new();
