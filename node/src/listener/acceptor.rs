@@ -44,8 +44,10 @@ pub struct Acceptor {
     pub has_certificate: Box<dyn Fn() -> bool + Send + Sync>,
     /// Where connections run until they are authenticated.
     pub control: Handle,
-    /// The runtime whose reactor owns the sockets.
+    /// Where connections run after that.
     pub packet: Handle,
+    /// The runtime whose reactor owns a socket at first: `packet`, unless the protocol moves it there later.
+    pub reactor: Handle,
     /// The node's tasks.
     pub tasks: Tasks,
     /// The listeners' metrics.
@@ -136,6 +138,7 @@ impl Acceptor {
             proxied: Arc::new(Semaphore::new(PROXIED_MAX)),
             has_certificate: Box::new(|| true),
             control,
+            reactor: packet.clone(),
             packet,
             tasks: tasks.clone(),
             metrics: metrics.clone(),
@@ -211,7 +214,7 @@ impl Acceptor {
         }
         let queued = if contains(&self.balancers, remote) { Queued::Balancer(self.proxy_slot()?) } else { self.queue(remote)? };
         let descriptor = Descriptor::reserve().ok_or(RefusalReason::OpenFiles)?;
-        Ok((adopt(&self.packet, socket).map_err(|_| RefusalReason::Reactor)?, queued, descriptor))
+        Ok((adopt(&self.reactor, socket).map_err(|_| RefusalReason::Reactor)?, queued, descriptor))
     }
 
     fn queue(&self, remote: SocketAddr) -> Result<Queued, RefusalReason> {

@@ -105,9 +105,10 @@ impl Frontend {
         let handshakes = ArcSwap::from_pointee(Semaphore::new(parts.handshakes));
         let proxied = Arc::new(Semaphore::new(parts.proxied));
         let [tls_acceptor, plain_acceptor] = [Port::Derp, Port::Plain].map(|port| {
-            // The handshakes run on the control runtime, so its reactor keeps the socket until they are done.
-            let runtimes = [&parts.control; 2];
+            let runtimes = [&parts.control, &parts.packet];
             Arc::new(Acceptor {
+                // The handshakes run there.
+                reactor: parts.control.clone(),
                 balancers: parts.balancers.of(port).to_vec(),
                 http_proxies: parts.site.trusted_proxies.clone(),
                 proxied: Arc::clone(&proxied),
