@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use causeway_client::enrolment::is_wanted;
 use causeway_control::{Alpn, MeshTls, MeshTlsError, mesh_server};
+use rustls::server::ClientHello;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
 
 use crate::ingress::enrolment::responder::EnrolmentResponder;
-use crate::lifecycle::runtimes::adopt;
+use crate::lifecycle::runtimes::{adopt, move_to};
 use crate::lifecycle::tasks::Tasks;
 use crate::listener::metrics::IngressMetrics;
 use crate::listener::refusal::RefusalReason;
@@ -45,7 +46,7 @@ pub struct MeshPortParts {
     pub enrolment: EnrolmentResponder,
     /// Where handshakes and gRPC run.
     pub control: Handle,
-    /// Whose reactor the sockets belong to: a link stays there.
+    /// Whose reactor the sockets of the other protocols belong to.
     pub packet: Handle,
     /// Root of the tasks.
     pub tasks: Tasks,
@@ -114,12 +115,12 @@ impl MeshPort {
         let Ok(turn) = Arc::clone(&self.handshakes).try_acquire_owned() else {
             return self.parts.metrics.refused(LABEL, RefusalReason::HandshakeQueue);
         };
-        let Ok(socket) = adopt(&self.parts.packet, socket) else {
+        let Ok(socket) = adopt(&self.parts.control, socket) else {
             return self.parts.metrics.refused(LABEL, RefusalReason::Reactor);
         };
         let port = Arc::clone(self);
         let handshake = async move {
-            let begun = match MeshTls::begin(socket).await {
+            let mut begun = match MeshTls::begin(socket).await {
                 Ok(begun) => begun,
                 Err(error) => return port.refuse(remote, &error),
             };
@@ -129,6 +130,12 @@ impl MeshPort {
                     port.parts.metrics.refused(LABEL, reason);
                 }
                 return;
+            }
+            if !asks_for_grpc(&begun.client_hello()) {
+                let Ok(socket) = move_to(&port.parts.packet, begun.io) else {
+                    return port.parts.metrics.refused(LABEL, RefusalReason::Reactor);
+                };
+                begun.io = socket;
             }
             let accepted = port.parts.tls.answer(begun, &port.spoken).await;
             drop(turn);
@@ -145,6 +152,10 @@ impl MeshPort {
         self.parts.metrics.refused(LABEL, reason(error));
         log_refused(remote, error);
     }
+}
+
+fn asks_for_grpc(hello: &ClientHello<'_>) -> bool {
+    hello.alpn().is_some_and(|mut names| names.any(|name| name == Alpn::GRPC.0.as_bytes()))
 }
 
 /// A wrong mesh key is an operator's mistake and worth a line; anybody may knock with anything else.

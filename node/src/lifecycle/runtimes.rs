@@ -59,3 +59,8 @@ pub fn adopt(runtime: &Handle, socket: std::net::TcpStream) -> io::Result<TcpStr
     let _entered = runtime.enter();
     TcpStream::from_std(socket)
 }
+
+/// Moves a socket to another runtime's reactor. A socket on another reactor than its task wakes two threads per event.
+pub(crate) fn move_to(runtime: &Handle, socket: TcpStream) -> io::Result<TcpStream> {
+    adopt(runtime, socket.into_std()?)
+}

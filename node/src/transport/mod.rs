@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, split};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 
-use crate::lifecycle::runtimes::adopt;
+use crate::lifecycle::runtimes::move_to;
 use crate::pump::distance::NEAR;
 use congestion::Distant;
 pub use tls::TlsSocket;
@@ -62,15 +62,14 @@ impl Transport {
         }
     }
 
-    /// Registers its socket with the reactor of `runtime`. A socket on another reactor than its task wakes two threads per event.
+    /// Moves its socket to the reactor of `runtime`.
     pub(crate) fn moved_to(self, runtime: &Handle) -> io::Result<Self> {
-        let move_socket = |socket: TcpStream| adopt(runtime, socket.into_std()?);
         Ok(match self {
             Self::Tls(mut io) => {
-                io.socket = move_socket(io.socket)?;
+                io.socket = move_to(runtime, io.socket)?;
                 Self::Tls(io)
             }
-            Self::Plain(socket) => Self::Plain(move_socket(socket)?),
+            Self::Plain(socket) => Self::Plain(move_to(runtime, socket)?),
             Self::WebSocket(mut stream) => {
                 stream.io = stream.io.moved_to(runtime)?;
                 Self::WebSocket(stream)
@@ -158,6 +157,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::lifecycle::runtimes::adopt;
 
     #[tokio::test]
     async fn a_moved_socket_needs_its_first_runtime_no_more() {
