@@ -156,6 +156,8 @@ release-check: package ## Runs upgrade-test, fleet-test and install-test on the 
 # Static programs, which run on any Linux, and hold no path of the machine that built them: the same commit gives the same bytes.
 PACKAGE_TARGET ?= $(shell uname -m)-unknown-linux-musl
 package_flags = --remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)=/cargo --remap-path-prefix=$(CURDIR)=/causeway
+# Unpacked relocations would take a megabyte of memory.
+package_flags += -Clink-arg=-Wl,-z,pack-relative-relocs
 STATIC_DIR := $(TARGET_DIR)/$(PACKAGE_TARGET)/dist
 
 .PHONY: static

@@ -47,7 +47,8 @@ fn overridden<T: DeserializeOwned>(table: &toml::Table, set: &str) -> Result<(to
     for value in meanings(value.trim()) {
         let mut table = table.clone();
         apply_set(&mut table, key, value)?;
-        match table.clone().try_into() {
+        // As text: a second deserializer for all sections would add 0.7 MB of code.
+        match toml::from_str(&table.to_string()) {
             Ok(config) => return Ok((table, config)),
             Err(error) => first_error = first_error.or(Some(error)),
         }
