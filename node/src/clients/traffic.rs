@@ -39,10 +39,10 @@ impl PacketCount {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Counts a packet. Only one task may call this.
-    pub(crate) fn add(&self, payload_len: usize) {
-        self.packets.store(self.packets() + 1, Ordering::Relaxed);
-        self.bytes.store(self.bytes() + payload_len as u64, Ordering::Relaxed);
+    /// Counts packets of one length. Only one task may call this.
+    pub(crate) fn add(&self, packets: usize, payload_len: usize) {
+        self.packets.store(self.packets() + packets as u64, Ordering::Relaxed);
+        self.bytes.store(self.bytes() + (packets * payload_len) as u64, Ordering::Relaxed);
     }
 }
 

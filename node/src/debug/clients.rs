@@ -285,7 +285,7 @@ mod tests {
                     Instant::now(),
                 )
                 .expect("room");
-            (0..n / 2).for_each(|_| client.connection().traffic().packets_received.add(100));
+            client.connection().traffic().packets_received.add(usize::from(n / 2), 100);
             client
         };
         let clients = (1..=5).map(connect).collect();

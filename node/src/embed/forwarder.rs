@@ -67,7 +67,7 @@ impl PacketForwarder<ClientPacket> for CountingLink {
         // A packet that the program keeps must not pin a whole read buffer.
         packet.payload.detach();
         let tally = Tally::of(&packet.payload);
-        self.accounting.queued();
+        self.accounting.queued(1);
         // A panic would otherwise close the mesh link that the packet arrived on.
         let reason = match catch_unwind(AssertUnwindSafe(|| forwarder.forward(packet))) {
             Ok(Verdict::Queued) => {

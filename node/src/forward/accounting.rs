@@ -199,12 +199,17 @@ impl Accounting {
 
     /// Counts a packet that came in.
     pub fn accepted(&self, from: Neighbour, payload: &Payload) {
-        let shard = self.shard();
-        shard.accepted[from as usize].fetch_add(1, Ordering::Relaxed);
-        shard.accepted_bytes[from as usize].fetch_add(payload.len() as u64, Ordering::Relaxed);
+        self.accepted_many(from, 1, payload.len());
         if payload.is_disco() {
-            shard.accepted_disco[from as usize].fetch_add(1, Ordering::Relaxed);
+            self.shard().accepted_disco[from as usize].fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    /// Counts packets of one length that came in, as other than disco.
+    pub(crate) fn accepted_many(&self, from: Neighbour, packets: usize, payload_len: usize) {
+        let shard = self.shard();
+        shard.accepted[from as usize].fetch_add(packets as u64, Ordering::Relaxed);
+        shard.accepted_bytes[from as usize].fetch_add((packets * payload_len) as u64, Ordering::Relaxed);
     }
 
     /// Counts packets that left, which were queued before.
@@ -244,9 +249,9 @@ impl Accounting {
         shard.written_frames.fetch_add(frames, Ordering::Relaxed);
     }
 
-    /// Counts a packet that was put into a queue.
-    pub(crate) fn queued(&self) {
-        self.shard().queued.fetch_add(1, Ordering::Relaxed);
+    /// Counts packets that were put into a queue.
+    pub(crate) fn queued(&self, packets: u64) {
+        self.shard().queued.fetch_add(packets.cast_signed(), Ordering::Relaxed);
     }
 
     /// Counts packets that were taken out of a queue, to be queued or dropped anew.
@@ -314,7 +319,7 @@ mod tests {
                 scope.spawn(|| {
                     for _ in 0..1_000 {
                         accounting.accepted(Neighbour::Client, &payload);
-                        accounting.queued();
+                        accounting.queued(1);
                     }
                 });
             }

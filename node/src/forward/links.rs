@@ -5,7 +5,7 @@ use causeway_proto::key::NodePublic;
 use causeway_proto::link::frame::Stale;
 use causeway_proto::packet::RoutedPacket;
 
-use super::Verdict;
+use super::{Followers, Verdict};
 
 /// The links from this node to the others.
 pub trait NodeLinks: Send + Sync {
@@ -14,6 +14,12 @@ pub trait NodeLinks: Send + Sync {
 
     /// Queues a packet on the link to `node`. `LinkDown` gives it back.
     fn forward_to(&self, node: NodeId, packet: RoutedPacket) -> Verdict<RoutedPacket>;
+
+    /// As [`Self::forward_to`], and may take followers too. The verdict is that of the last packet taken.
+    #[doc(hidden)]
+    fn forward_burst_to(&self, node: NodeId, packet: RoutedPacket, _followers: &mut Followers<'_>) -> Verdict<RoutedPacket> {
+        self.forward_to(node, packet)
+    }
 
     /// Tells `node` that a claim it used does not hold; false if there is no way to tell it.
     fn tell_stale(&self, node: NodeId, stale: Stale) -> bool;

@@ -8,6 +8,7 @@ pub mod accounting;
 pub mod chain;
 mod drop_counts;
 pub mod drop_reason;
+mod followers;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod links;
 
@@ -17,6 +18,7 @@ use causeway_proto::packet::Packet;
 pub use accounting::{Accounting, Books, Neighbour};
 pub(crate) use drop_counts::DropCounts;
 pub use drop_reason::DropReason;
+pub(crate) use followers::Followers;
 
 /// Takes packets towards somewhere. Only enqueues: never waits, never blocks.
 pub trait PacketForwarder<P = Packet>: Send + Sync {
@@ -34,6 +36,12 @@ impl<P, F: PacketForwarder<P> + ?Sized> PacketForwarder<P> for &F {
 pub trait PacketTaker<P>: Send + Sync {
     /// Takes a packet that the books have as accepted.
     fn take(&self, packet: P);
+
+    /// As [`Self::take`], and may take followers too.
+    #[doc(hidden)]
+    fn take_burst(&self, packet: P, _followers: &mut Followers<'_>) {
+        self.take(packet);
+    }
 
     /// Another node found no route for a packet from `src`, a client of this node, to `dst`.
     fn not_here(&self, _src: NodePublic, _dst: NodePublic) {}

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Mesh;
 use super::link::{MeshLink, Stripe};
-use crate::forward::{DropReason, Neighbour, PacketTaker};
+use crate::forward::{DropReason, Followers, Neighbour, PacketTaker};
 use crate::pump::PacketSpawner;
 use crate::pump::lanes::{LaneLimits, Outbox};
 use crate::pump::reader::{self, FrameHandler, ReaderEnd};
@@ -278,7 +278,7 @@ impl FrameHandler for LinkHandler {
         match received {
             Received::Control(ControlFrame::Hello(hello)) => self.hello(&hello)?,
             _ if !self.said_hello => return Err(LinkRefusal::NoHello),
-            Received::Packet(packet) => self.packet(packet),
+            Received::Packet(packet) => self.packet(packet, buffer),
             Received::Control(frame) => self.control(frame, now),
         }
         Ok(true)
@@ -338,11 +338,17 @@ impl LinkHandler {
         Ok(())
     }
 
-    fn packet(&self, packet: RoutedPacket) {
+    fn packet(&self, packet: RoutedPacket, buffer: &mut BytesMut) {
         let accounting = &self.connection.mesh.parts.pump.accounting;
         accounting.accepted(Neighbour::Node, &packet.packet.payload);
         match &self.connection.direction {
-            Direction::Incoming(router) if is_consistent(&packet.route, self.connection.peer) => router.take(packet),
+            Direction::Incoming(router) if is_consistent(&packet.route, self.connection.peer) => {
+                let len = packet.packet.payload.len();
+                let mut followers =
+                    frame::with_packet_header(&packet, |header| Followers::of(&packet.packet.payload, header, buffer));
+                router.take_burst(packet, &mut followers);
+                accounting.accepted_many(Neighbour::Node, followers.taken(), len);
+            }
             // Packets travel only on connections that their sender dialled.
             Direction::Incoming(_) | Direction::Dialled { .. } => {
                 accounting.dropped(DropReason::BadHeader, &packet.packet.payload);

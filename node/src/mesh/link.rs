@@ -7,14 +7,14 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use causeway_proto::id::NodeId;
 use causeway_proto::link::frame::ControlFrame;
-use causeway_proto::packet::RoutedPacket;
+use causeway_proto::packet::{ClientPacket, Route, RoutedPacket};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::LinkStatus;
 use crate::forward::chain::ForwarderChain;
 use crate::forward::links::flow_hash;
-use crate::forward::{PacketForwarder, Verdict};
+use crate::forward::{Followers, PacketForwarder, Verdict};
 use crate::pump::lanes::Outbox;
 
 /// One connection of a link that has said hello.
@@ -37,14 +37,18 @@ impl Stripe {
 #[derive(Debug, Default)]
 pub(super) struct StripeSlot(pub(super) ArcSwapOption<Stripe>);
 
-impl PacketForwarder<RoutedPacket> for StripeSlot {
-    fn forward(&self, packet: RoutedPacket) -> Verdict<RoutedPacket> {
+type Burst<'a, 'b> = (RoutedPacket, &'a mut Followers<'b>);
+
+impl<'a, 'b> PacketForwarder<Burst<'a, 'b>> for StripeSlot {
+    fn forward(&self, (packet, followers): Burst<'a, 'b>) -> Verdict<Burst<'a, 'b>> {
         let stripe = self.0.load();
-        let Some(stripe) = stripe.as_ref().filter(|stripe| stripe.is_up()) else { return Verdict::LinkDown(packet) };
-        match stripe.outbox.forward(packet) {
+        let Some(stripe) = stripe.as_ref().filter(|stripe| stripe.is_up()) else { return Verdict::LinkDown((packet, followers)) };
+        let (src, dst, route) = (packet.packet.src, packet.packet.dst, Route { trace: None, ..packet.route });
+        let routed = followers.map(|payload| RoutedPacket { packet: ClientPacket { src, dst, payload }, route });
+        match stripe.outbox.forward_burst(packet, routed) {
             // Closed in between.
-            Verdict::NotHere(packet) => Verdict::LinkDown(packet),
-            verdict => verdict,
+            Verdict::NotHere(packet) => Verdict::LinkDown((packet, followers)),
+            verdict => verdict.map(|packet| (packet, followers)),
         }
     }
 }
@@ -75,6 +79,14 @@ impl MeshLink {
         self.stripes.iter().any(|slot| slot.0.load().as_ref().is_some_and(|stripe| stripe.is_up()))
     }
 
+    /// Queues the packets on the connection of their flow, or the next one that is up.
+    pub(super) fn forward_burst(&self, packet: RoutedPacket, followers: &mut Followers<'_>) -> Verdict<RoutedPacket> {
+        let count = self.stripes.len();
+        let first = flow_hash(&packet.packet.src, &packet.packet.dst) as usize % count;
+        let stripes = ForwarderChain::new((first..first + count).map(|place| &self.stripes[place % count]));
+        stripes.forward((packet, followers)).map(|(packet, _)| packet)
+    }
+
     /// Queues a control frame on any connection; false if there is none.
     pub(super) fn send(&self, frame: ControlFrame) -> bool {
         self.stripes
@@ -99,10 +111,7 @@ impl MeshLink {
 }
 
 impl PacketForwarder<RoutedPacket> for MeshLink {
-    /// Queues the packet on the connection of its flow, or the next one that is up.
     fn forward(&self, packet: RoutedPacket) -> Verdict<RoutedPacket> {
-        let count = self.stripes.len();
-        let first = flow_hash(&packet.packet.src, &packet.packet.dst) as usize % count;
-        ForwarderChain::new((first..first + count).map(|place| &self.stripes[place % count])).forward(packet)
+        self.forward_burst(packet, &mut Followers::default())
     }
 }

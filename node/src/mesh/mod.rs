@@ -32,7 +32,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::forward::links::NodeLinks;
-use crate::forward::{PacketForwarder, PacketTaker, Verdict};
+use crate::forward::{Followers, PacketTaker, Verdict};
 use crate::limits::places::Places;
 use crate::pump::PacketSpawner;
 use crate::pump::lanes::PumpShared;
@@ -144,8 +144,12 @@ impl NodeLinks for Mesh {
     }
 
     fn forward_to(&self, node: NodeId, packet: RoutedPacket) -> Verdict<RoutedPacket> {
+        self.forward_burst_to(node, packet, &mut Followers::default())
+    }
+
+    fn forward_burst_to(&self, node: NodeId, packet: RoutedPacket, followers: &mut Followers<'_>) -> Verdict<RoutedPacket> {
         match self.links.load().get(&node) {
-            Some(link) => link.forward(packet),
+            Some(link) => link.forward_burst(packet, followers),
             None => Verdict::LinkDown(packet),
         }
     }

@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 use crate::clients::Registration;
-use crate::forward::{DropReason, Neighbour};
+use crate::forward::{DropReason, Followers, Neighbour};
 use crate::pump::lanes::Batch;
 use crate::router::decide::Arrival;
 use crate::router::explain::RoutingService;
@@ -106,6 +106,35 @@ async fn packets_cross_a_link_in_order_both_ways_and_every_book_balances() {
     let status = &a.mesh.status()[0];
     assert_eq!((status.node, status.up, status.stripes), (b.id, true, 2));
     until("a round trip", || a.mesh.status()[0].round_trip.is_some()).await;
+}
+
+#[tokio::test]
+async fn bursts_cross_a_transit_node_in_order_and_every_book_balances() {
+    let [a, transit, b] = nodes();
+    a.meet(&[(transit.id, transit.addr)]);
+    transit.meet(&[(a.id, a.addr), (b.id, b.addr)]);
+    b.meet(&[(transit.id, transit.addr)]);
+    let (src, dst) = (key(), key());
+    let at_b = b.connect(dst);
+    a.hear(&b, &[transit.id]);
+    a.hear(&transit, &[a.id, b.id]);
+    a.link_up(transit.id).await;
+    transit.link_up(b.id).await;
+    // The long ones fill many TLS records, and are never dropped for their time in a queue.
+    for (len, count) in [(1, 8), (9_001, 24)] {
+        let mut buffer: BytesMut = (1..count).flat_map(|n| vec![n; len]).collect();
+        let payload = Payload::new(vec![0; len].into());
+        let mut followers = Followers::of(&payload, &[], &mut buffer);
+        a.pump.accounting.accepted_many(Neighbour::Client, count.into(), len);
+        assert_eq!(a.router.route_burst(&Arrival::Client, ClientPacket { src, dst, payload }, &mut followers), Ok(()));
+        for n in 0..count {
+            assert_eq!(b.next(&at_b).await, ClientPacket { src, dst, payload: Payload::new(vec![n; len].into()) });
+        }
+    }
+    for node in [a, transit, b] {
+        node.rests_balanced().await;
+        assert_eq!(node.pump.accounting.books().delivered.iter().sum::<u64>(), 32);
+    }
 }
 
 #[tokio::test]

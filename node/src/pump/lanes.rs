@@ -125,13 +125,13 @@ struct Lanes<C, P> {
 }
 
 impl<C, P: Parcel> Lanes<C, P> {
-    fn push_back(&mut self, waiting: Waiting<P>) {
+    fn push_back(&mut self, waiting: Waiting<P>, followers: usize) {
         self.bytes += waiting.cost();
         self.held += waiting.held();
         self.uncopied += usize::from(!waiting.copied);
         match waiting.packet.payload().class() {
             Class::Liveness => self.liveness.push_back(waiting),
-            Class::Data => self.data.push(waiting),
+            Class::Data => self.data.push(waiting, followers),
         }
     }
 
@@ -161,6 +161,7 @@ impl<C, P: Parcel> Lanes<C, P> {
         let now = wake::clock();
         let allowed = self.pacer.allows(self.data.slots(), round_trip, now);
         let (mut taken, mut used) = (0, 0.0);
+        batch.packets.reserve(self.data.len().min(UNCOPIED_MAX));
         while taken < budget
             && used < allowed
             && let Some((waiting, drops)) = self.data.pop(round_trip, now)
@@ -527,6 +528,36 @@ impl<C, P: Parcel> Outbox<C, P> {
             && !self.blocked.load(Ordering::Relaxed)
     }
 
+    /// Queues `packet`, and then `followers` until one is refused or the lane fills. The verdict is that of the last packet taken;
+    /// `NotHere` gives `packet` back if the connection is closed or finishes.
+    pub(crate) fn forward_burst(&self, mut packet: P, mut followers: impl ExactSizeIterator<Item = P>) -> Verdict<P> {
+        let mut guard = self.lanes.lock();
+        let lanes = &mut *guard;
+        if lanes.closed || lanes.finishing {
+            return Verdict::NotHere(packet);
+        }
+        let (class, since, mut queued) = (packet.payload().class(), wake::now(), 0);
+        let verdict = loop {
+            if !self.make_room(lanes, class, Waiting::cost_of(&packet)) {
+                break self.refuse(DropReason::QueueTail, &packet);
+            }
+            let Some(copied) = self.hold(lanes, &mut packet) else { break self.refuse(DropReason::QueueMemory, &packet) };
+            lanes.push_back(Waiting { packet, copied, since }, followers.len());
+            queued += 1;
+            if self.fills(lanes) {
+                wake::lane_fills();
+                break Verdict::Queued;
+            }
+            let Some(follower) = followers.next() else { break Verdict::Queued };
+            packet = follower;
+        };
+        self.shared.accounting.queued(queued);
+        if queued > 0 && !(class == Class::Data && lanes.paces) {
+            self.wake(lanes);
+        }
+        verdict
+    }
+
     fn refuse(&self, reason: DropReason, packet: &P) -> Verdict<P> {
         self.shared.accounting.dropped(reason, packet.payload());
         self.drops.add(reason, 1);
@@ -536,29 +567,8 @@ impl<C, P: Parcel> Outbox<C, P> {
 
 impl<C: Send, P: Parcel> PacketForwarder<P> for Outbox<C, P> {
     /// Queues the packet; gives it back as `NotHere` if the connection is closed or finishes.
-    fn forward(&self, mut packet: P) -> Verdict<P> {
-        let cost = Waiting::cost_of(&packet);
-        let mut guard = self.lanes.lock();
-        let lanes = &mut *guard;
-        if lanes.closed || lanes.finishing {
-            return Verdict::NotHere(packet);
-        }
-        if !self.make_room(lanes, packet.payload().class(), cost) {
-            return self.refuse(DropReason::QueueTail, &packet);
-        }
-        let Some(copied) = self.hold(lanes, &mut packet) else {
-            return self.refuse(DropReason::QueueMemory, &packet);
-        };
-        self.shared.accounting.queued();
-        let is_data = packet.payload().class() == Class::Data;
-        lanes.push_back(Waiting { packet, copied, since: wake::now() });
-        if self.fills(lanes) {
-            wake::lane_fills();
-        }
-        if !(is_data && lanes.paces) {
-            self.wake(lanes);
-        }
-        Verdict::Queued
+    fn forward(&self, packet: P) -> Verdict<P> {
+        self.forward_burst(packet, std::iter::empty())
     }
 }
 

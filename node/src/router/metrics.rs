@@ -40,16 +40,16 @@ impl RouterMetrics {
         counter("causeway_router_stale_notices_lost", "Stale-claim notices that could not be sent", &self.stale_lost);
     }
 
-    pub(super) fn forwarded(&self, role: Role, detour: bool, redirected: bool) {
-        self.forwarded.inc();
+    pub(super) fn forwarded(&self, packets: u64, role: Role, detour: bool, redirected: bool) {
+        self.forwarded.inc_by(packets);
         if role == Role::Transit {
-            self.transit.inc();
+            self.transit.inc_by(packets);
         }
         if detour {
-            self.via_transit.inc();
+            self.via_transit.inc_by(packets);
         }
         if redirected && role == Role::Target {
-            self.redirected.inc();
+            self.redirected.inc_by(packets);
         }
     }
 

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use crate::clients::{ClientConnection, Delivery, NotKept, Registry};
 use crate::derp_mesh::Derpers;
 use crate::forward::links::NodeLinks;
-use crate::forward::{Accounting, DropReason, PacketForwarder, PacketTaker, Verdict};
+use crate::forward::{Accounting, DropReason, Followers, PacketForwarder, PacketTaker, Verdict};
 use crate::limits::bucket::{Rate, TokenBucket};
 use crate::networks::Network;
 use decide::{Action, Arrival, Claimed, Decision, Local, Question, Role, Tables, decide};
@@ -101,9 +101,23 @@ impl Router {
     ///
     /// # Errors
     /// The reason under which it was dropped and counted.
-    pub fn route(&self, arrival: &Arrival, mut packet: ClientPacket) -> Result<(), DropReason> {
-        if !self.parts.registry.networks().egress().admits_packet(&packet, now) {
+    pub fn route(&self, arrival: &Arrival, packet: ClientPacket) -> Result<(), DropReason> {
+        self.route_burst(arrival, packet, &mut Followers::default())
+    }
+
+    /// As [`Self::route`]. The queue that accepts the packet may take its followers too; the result is that of the last one taken.
+    pub(crate) fn route_burst(
+        &self,
+        arrival: &Arrival,
+        mut packet: ClientPacket,
+        followers: &mut Followers<'_>,
+    ) -> Result<(), DropReason> {
+        let egress = self.parts.registry.networks().egress();
+        if !egress.admits_packet(&packet, now) {
             return Err(self.drop_packet(DropReason::QueueTail, &packet));
+        }
+        if egress.is_throttled() {
+            followers.truncate(0);
         }
         let (src, dst, network) = (packet.src, packet.dst, packet.payload.network());
         let mut question = Question { src: &src, dst: &dst, arrival, ignore_local: false };
@@ -113,7 +127,7 @@ impl Router {
                 let decision = self.decide(&question, network, reachable);
                 match self.isolating(&decision, &packet, connection) {
                     Some(isolating) => Verdict::Dropped(self.drop_isolated(isolating, arrival, &packet)),
-                    None => self.execute(decision, arrival, packet, reachable),
+                    None => self.execute(decision, arrival, packet, followers, reachable),
                 }
             });
             packet = match verdict {
@@ -172,9 +186,10 @@ impl Router {
         decision: Decision,
         arrival: &Arrival,
         packet: ClientPacket,
+        followers: &mut Followers<'_>,
         connection: Option<&Arc<ClientConnection>>,
     ) -> Verdict<ClientPacket> {
-        let (span, trace) = trace::hop(self.parts.sampler, &decision, arrival, &packet);
+        let (span, trace) = trace::hop(|| trace::samples(self.parts.sampler, followers), &decision, arrival, &packet);
         let _entered = span.enter();
         match decision.action {
             Action::Deliver => match connection {
@@ -184,8 +199,9 @@ impl Router {
                         self.parts.view.saw(&packet.src, route.origin, now);
                     }
                     self.parts.registry.note_delivery(connection);
-                    let delivery = Delivery { packet, from_derper: arrival.is_from_derper() };
-                    connection.outbox().forward(delivery).map(|delivery| delivery.packet)
+                    let (src, dst, from_derper) = (packet.src, packet.dst, arrival.is_from_derper());
+                    let followers = followers.map(|payload| Delivery { packet: ClientPacket { src, dst, payload }, from_derper });
+                    connection.outbox().forward_burst(Delivery { packet, from_derper }, followers).map(|delivery| delivery.packet)
                 }
                 None => Verdict::NotHere(packet),
             },
@@ -193,10 +209,9 @@ impl Router {
                 let Some(route) = self.route_onward(arrival, rank_used, redirects, trace) else {
                     return Verdict::Dropped(self.drop_packet(DropReason::PathFull, &packet));
                 };
-                let verdict = self.parts.links.forward_to(next_hop, RoutedPacket { packet, route });
-                if verdict == Verdict::Queued {
-                    self.metrics.forwarded(decision.role, next_hop != route.target, redirects > 0);
-                }
+                let verdict = self.parts.links.forward_burst_to(next_hop, RoutedPacket { packet, route }, followers);
+                let queued = followers.taken() as u64 + u64::from(verdict == Verdict::Queued);
+                self.metrics.forwarded(queued, decision.role, next_hop != route.target, redirects > 0);
                 verdict.map(|routed| routed.packet)
             }
             Action::ToDerper => self.parts.derpers.forward(packet),
@@ -264,9 +279,13 @@ impl Router {
 
 /// What came over a link.
 impl PacketTaker<RoutedPacket> for Router {
-    fn take(&self, RoutedPacket { packet, route }: RoutedPacket) {
+    fn take(&self, packet: RoutedPacket) {
+        self.take_burst(packet, &mut Followers::default());
+    }
+
+    fn take_burst(&self, RoutedPacket { packet, route }: RoutedPacket, followers: &mut Followers<'_>) {
         // Counted already, if it was dropped.
-        let _dropped = self.route(&Arrival::Link(route), packet);
+        let _dropped = self.route_burst(&Arrival::Link(route), packet, followers);
     }
 
     fn not_here(&self, src: NodePublic, dst: NodePublic) {

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 
 use super::Router;
 use super::decide::{Action, Arrival, Decision, Question, Role};
-use crate::forward::{DropReason, Neighbour, Verdict};
+use crate::forward::{DropReason, Followers, Neighbour, Verdict};
 
 /// No network accepts packets of this one, so a probe cannot reach a client.
 const NETWORK: NetworkId = NetworkId(u32::MAX);
@@ -74,7 +74,8 @@ impl Mailbox {
         if matches!(decision.action, Action::Forward { .. }) {
             router.parts.registry.networks().egress().count_probe(packet.payload.len() as u64);
             router.parts.accounting.accepted(Neighbour::Client, &packet.payload);
-            if let Verdict::LinkDown(packet) = router.execute(Decision { role: Role::Origin, ..decision }, &arrival, packet, None)
+            if let Verdict::LinkDown(packet) =
+                router.execute(Decision { role: Role::Origin, ..decision }, &arrival, packet, &mut Followers::default(), None)
             {
                 router.drop_packet(DropReason::LinkDown, &packet);
             }
@@ -108,7 +109,7 @@ impl Router {
         match arrival {
             Arrival::Link(route) if packet.payload.network() == NETWORK && route.target == self.own() => {
                 // A late repeat counts as delivered too, since it is no fault. Without its bytes, which the budget would count.
-                self.parts.accounting.queued();
+                self.parts.accounting.queued(1);
                 self.parts.accounting.delivered(Neighbour::Client, 1, 0);
                 self.mailboxes.received.fetch_add(1, Ordering::Relaxed);
                 self.mailboxes.put(route.origin, packet);

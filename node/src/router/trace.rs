@@ -7,14 +7,21 @@ use tracing::Span;
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 
 use super::decide::{Action, Arrival, Decision, Role};
+use crate::forward::Followers;
 use crate::telemetry::traces::TARGET;
 
 /// Says whether a trace shall start with this packet.
 pub type Sampler = fn() -> bool;
 
+/// Whether a trace starts with the first packet of a burst. It stands in for the first packet that `sampler` picks, and the burst
+/// ends there, so that bursts are sampled at the same ratio as single packets.
+pub(super) fn samples(sampler: Sampler, followers: &mut Followers<'_>) -> bool {
+    (0..=followers.len()).find(|_| sampler()).inspect(|picked| followers.truncate(*picked)).is_some()
+}
+
 /// Opens this node's span for the packet if it is sampled. Returns it with the context that the header carries on.
 pub(super) fn hop(
-    sampler: Sampler,
+    sampler: impl FnOnce() -> bool,
     decision: &Decision,
     arrival: &Arrival,
     packet: &ClientPacket,
@@ -68,8 +75,9 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use bytes::Bytes;
+    use bytes::{Bytes, BytesMut};
     use causeway_proto::id::NodeId;
     use causeway_proto::key::NodePublic;
     use causeway_proto::packet::{Path, Payload, Route};
@@ -129,6 +137,18 @@ mod tests {
             assert_eq!(pair[0].span_context.trace_id(), pair[1].span_context.trace_id());
             assert_eq!(pair[0].span_context.span_id(), pair[1].parent_span_id);
         }
+    }
+
+    #[test]
+    fn a_burst_ends_with_the_packet_that_is_sampled() {
+        static CALLS: AtomicUsize = AtomicUsize::new(0);
+        let every_fifth = || CALLS.fetch_add(1, Ordering::Relaxed) % 5 == 4;
+        let sampled = |sampler: Sampler| {
+            let mut buffer = BytesMut::zeroed(9);
+            let mut followers = Followers::of(&Payload::new(Bytes::from_static(&[0])), &[], &mut buffer);
+            (samples(sampler, &mut followers), 1 + followers.len())
+        };
+        assert_eq!([sampled(|| true), sampled(every_fifth), sampled(|| false)], [(true, 1), (true, 5), (false, 10)]);
     }
 
     #[test]

@@ -499,24 +499,31 @@ pub fn packet_header_len(route: &Route) -> usize {
 
 /// Appends everything of a packet's frame but the payload, which has to follow. `route` stands in for the packet's own.
 pub fn encode_packet_header(packet: &Packet, route: &Route, out: &mut BytesMut) {
-    put_packet_header([&packet.src, &packet.dst], packet.class, NetworkId::DEFAULT, packet.payload.len(), route, out);
+    let keys = [&packet.src, &packet.dst];
+    build_packet_header(keys, packet.class, NetworkId::DEFAULT, packet.payload.len(), route, |header| out.put_slice(header));
 }
 
 /// Appends a packet with its payload.
-pub fn encode_packet(RoutedPacket { packet, route }: &RoutedPacket, out: &mut BytesMut) {
-    let ClientPacket { src, dst, payload } = packet;
-    put_packet_header([src, dst], payload.class(), payload.network(), payload.len(), route, out);
-    out.put_slice(payload);
+pub fn encode_packet(packet: &RoutedPacket, out: &mut BytesMut) {
+    with_packet_header(packet, |header| out.extend_from_slice(header));
+    out.extend_from_slice(&packet.packet.payload);
 }
 
-fn put_packet_header(
+/// Calls `use_it` with what precedes the payload in the packet's frame.
+#[doc(hidden)]
+pub fn with_packet_header<R>(RoutedPacket { packet, route }: &RoutedPacket, use_it: impl FnOnce(&[u8]) -> R) -> R {
+    let ClientPacket { src, dst, payload } = packet;
+    build_packet_header([src, dst], payload.class(), payload.network(), payload.len(), route, use_it)
+}
+
+fn build_packet_header<R>(
     [src, dst]: [&NodePublic; 2],
     class: Class,
     network: NetworkId,
     payload_len: usize,
     route: &Route,
-    out: &mut BytesMut,
-) {
+    use_it: impl FnOnce(&[u8]) -> R,
+) -> R {
     let (frame_type, rank) = match network {
         NetworkId::DEFAULT => (LinkFrameType::Packet as u8, route.rank_used),
         NetworkId(id) => (NETWORK_PACKET, Rank { node: NodeId(id.into()), ..route.rank_used }),
@@ -544,7 +551,7 @@ fn put_packet_header(
         rest.put_slice(&trace.span_id);
     }
     let len = PACKET_HEADER_LEN_MAX - rest.len();
-    out.put_slice(&header[..len]);
+    use_it(&header[..len])
 }
 
 const fn flags_of(route: &Route) -> u8 {

@@ -16,14 +16,14 @@ use tokio::time::timeout;
 use super::{DerpMetrics, DerpServer};
 use crate::clients::peer_gone::TrackedPeers;
 use crate::clients::{ClientConnection, CloseReason, Delivery, Registration, TooManyWatchers};
-use crate::forward::DropReason;
+use crate::forward::{DropReason, Followers};
 use crate::limits::bucket::{Rate, TokenBucket};
 use crate::limits::connections::Permit;
 use crate::networks::Direction;
 use crate::pump::reader::{self, FrameHandler, ReaderEnd};
 use crate::pump::writer::{self, Encode, WriterEnd, WriterLimits};
 use crate::router::decide::Arrival;
-use crate::transport::{Reading, Transport, Writing};
+use crate::transport::{Transport, Writing};
 
 /// Pongs to one connection.
 const PONG_RATE: Rate = Rate { per_second: 10, burst: 20 };
@@ -75,6 +75,7 @@ pub(super) fn start(
         connection: Arc::clone(&connection),
         tracked: TrackedPeers::new(Arc::clone(server.parts.registry.peer_gone()), Arc::clone(&connection)),
         mesh_updates: MeshUpdates::default(),
+        unmetered: 0,
     };
     let keep_alive = server.parts.keep_alive + KEEP_ALIVE_JITTER.mul_f64(rand::random());
     let limits = match (connection.facts().is_derper, is_tunnelled) {
@@ -87,8 +88,9 @@ pub(super) fn start(
     let mut handler = ConnectionHandler::new(Arc::clone(server), decoder, registration);
     server.parts.spawner.spawn(async move {
         // However this task ends, the writer ends with it.
-        let _ends_writer = handler.connection().cancel().clone().drop_guard();
-        read(reading, buffered, &mut handler).await;
+        let _ends_writer = connection.cancel().drop_guard_ref();
+        let end = reader::run(reading, buffered, &mut handler, connection.cancel()).await;
+        handler.ended(&end);
         drop(handler);
         drop(permit);
     });
@@ -96,10 +98,10 @@ pub(super) fn start(
 
 async fn write(io: &mut Writing, encode: &mut DerpEncode, limits: &WriterLimits) {
     let (server, connection) = (Arc::clone(&encode.server), Arc::clone(&encode.connection));
-    let cancel = connection.cancel().clone();
+    let cancel = connection.cancel();
     // However this task ends, the reader ends with it.
-    let _ends_reader = cancel.clone().drop_guard();
-    let end = writer::run_borrowed(io, connection.outbox(), encode, limits, &cancel).await;
+    let _ends_reader = cancel.drop_guard_ref();
+    let end = writer::run_borrowed(io, connection.outbox(), encode, limits, cancel).await;
     // A notice for the closed queue would cut the reader off.
     encode.tracked.clear();
     if matches!(end, WriterEnd::Closed) && !cancel.is_cancelled() {
@@ -119,23 +121,6 @@ async fn write(io: &mut Writing, encode: &mut DerpEncode, limits: &WriterLimits)
     tracing::debug!(client = %connection.facts().key, ?end, "stopped writing");
 }
 
-async fn read(io: Reading, buffered: BytesMut, handler: &mut ConnectionHandler) {
-    let connection = Arc::clone(handler.connection());
-    let end = reader::run(io, buffered, handler, connection.cancel()).await;
-    let reason = match &end {
-        ReaderEnd::Eof { clean: true } => {
-            handler.registration.closed_cleanly();
-            "eof"
-        }
-        ReaderEnd::Eof { clean: false } => "eof_in_frame",
-        ReaderEnd::Io(_) => "read_error",
-        ReaderEnd::Refused(violation) => violation.reason(),
-        ReaderEnd::Cancelled => connection.closed_because().map_or("closed", CloseReason::label),
-    };
-    handler.server.ended(&connection, reason);
-    tracing::debug!(client = %connection.facts().key, remote = %connection.facts().remote, ?end, "connection closed");
-}
-
 impl DerpServer {
     fn ended(&self, connection: &ClientConnection, reason: &'static str) {
         self.metrics.ended(reason);
@@ -150,6 +135,8 @@ struct DerpEncode {
     tracked: TrackedPeers,
     /// Of a stock derper that watches.
     mesh_updates: MeshUpdates,
+    /// Payload bytes of the current batch.
+    unmetered: u64,
 }
 
 impl Encode for DerpEncode {
@@ -182,8 +169,8 @@ impl Encode for DerpEncode {
 
     fn packet(&mut self, Delivery { packet, .. }: &Delivery, out: &mut BytesMut) {
         self.tracked.written(packet.src);
-        self.connection.traffic().packets_sent.add(packet.payload.len());
-        self.connection.meter.count(Direction::Received, packet.payload.len() as u64);
+        self.connection.traffic().packets_sent.add(1, packet.payload.len());
+        self.unmetered += packet.payload.len() as u64;
         self.counted(out, |out| {
             out.extend_from_slice(&encoder::recv_packet_header(&packet.src, packet.payload.len()));
             out.extend_from_slice(&packet.payload);
@@ -195,6 +182,7 @@ impl Encode for DerpEncode {
     }
 
     fn batch_ends(&mut self) {
+        self.connection.meter.count(Direction::Received, std::mem::take(&mut self.unmetered));
         self.mesh_updates.batch_ends(&self.server.metrics);
     }
 
@@ -265,7 +253,7 @@ impl FrameHandler for ConnectionHandler {
         }
         let Some(frame) = decoded else { return Ok(false) };
         self.server.parts.registry.note_frame(self.registration.connection());
-        self.handle(frame, now)?;
+        self.handle(frame, buffer, now)?;
         Ok(true)
     }
 
@@ -288,15 +276,32 @@ impl ConnectionHandler {
         self.registration.connection()
     }
 
-    fn handle(&mut self, frame: Frame, now: Instant) -> Result<(), Violation> {
+    fn ended(&mut self, end: &ReaderEnd<Violation>) {
+        let reason = match end {
+            ReaderEnd::Eof { clean: true } => {
+                self.registration.closed_cleanly();
+                "eof"
+            }
+            ReaderEnd::Eof { clean: false } => "eof_in_frame",
+            ReaderEnd::Io(_) => "read_error",
+            ReaderEnd::Refused(violation) => violation.reason(),
+            ReaderEnd::Cancelled => self.connection().closed_because().map_or("closed", CloseReason::label),
+        };
+        self.server.ended(self.connection(), reason);
+        let facts = self.connection().facts();
+        tracing::debug!(client = %facts.key, remote = %facts.remote, ?end, "connection closed");
+    }
+
+    fn handle(&mut self, frame: Frame, buffer: &mut BytesMut, now: Instant) -> Result<(), Violation> {
         match frame {
             Frame::SendPacket { dst, payload } => {
-                let src = self.connection().facts().key;
-                self.packet(&Arrival::Client, src, dst, payload, now)
+                let (src, header) = (self.connection().facts().key, encoder::send_packet_header(&dst, payload.len()));
+                self.burst(&Arrival::Client, self.packet(src, dst, payload), &header, buffer, now)
             }
             Frame::ForwardPacket { src, dst, payload } => {
                 self.need_mesh_key(FrameType::ForwardPacket)?;
-                self.packet(&Arrival::Derper, src, dst, payload, now)
+                let header = encoder::forward_packet_header(&src, &dst, payload.len());
+                self.burst(&Arrival::Derper, self.packet(src, dst, payload), &header, buffer, now)
             }
             Frame::Ping { data } => self.ping(data, now),
             // Any byte was proof already.
@@ -325,21 +330,45 @@ impl ConnectionHandler {
         if self.connection().facts().is_derper { Ok(()) } else { Err(Violation::Privilege(frame)) }
     }
 
-    fn packet(&self, arrival: &Arrival, src: NodePublic, dst: NodePublic, payload: Bytes, now: Instant) -> Result<(), Violation> {
-        let (parts, payload) = (&self.server.parts, Payload::new(payload).in_network(self.connection().network));
-        parts.accounting.accepted(self.connection().outbox().to(), &payload);
-        self.connection().traffic().packets_received.add(payload.len());
-        self.connection().meter.count(Direction::Sent, payload.len() as u64);
-        if src.is_zero() {
-            parts.accounting.dropped(DropReason::BadHeader, &payload);
+    fn packet(&self, src: NodePublic, dst: NodePublic, payload: Bytes) -> ClientPacket {
+        ClientPacket { src, dst, payload: Payload::new(payload).in_network(self.connection().network) }
+    }
+
+    /// Routes a packet whose frame began with `header`, and its followers in `buffer`.
+    fn burst(
+        &mut self,
+        arrival: &Arrival,
+        packet: ClientPacket,
+        header: &[u8],
+        buffer: &mut BytesMut,
+        now: Instant,
+    ) -> Result<(), Violation> {
+        let (parts, from) = (&self.server.parts, self.connection().outbox().to());
+        let (dst, len, is_disco) = (packet.dst, packet.payload.len(), packet.payload.is_disco());
+        parts.accounting.accepted(from, &packet.payload);
+        self.count_packets(1, len);
+        if packet.src.is_zero() {
+            parts.accounting.dropped(DropReason::BadHeader, &packet.payload);
             return Ok(());
         }
-        let is_disco = payload.is_disco();
-        let routed = parts.router.route(arrival, ClientPacket { src, dst, payload });
+        let mut followers =
+            if self.paused_until.is_none() { Followers::of(&packet.payload, header, buffer) } else { Followers::default() };
+        let routed = parts.router.route_burst(arrival, packet, &mut followers);
+        if let taken @ 1.. = followers.taken() {
+            parts.accounting.accepted_many(from, taken, len);
+            self.count_packets(taken, len);
+            self.connection().traffic().note_received(taken * (header.len() + len));
+            self.paused_until = self.registration.spend(taken * (header.len() + len - DERP_HEADER_LEN), now);
+        }
         match routed.inspect_err(|reason| self.connection().traffic().drops.add(*reason, 1)) {
             Err(DropReason::UnknownDest | DropReason::UnknownDestOnForward) if is_disco => self.not_here(dst, now),
             Ok(()) | Err(_) => Ok(()),
         }
+    }
+
+    fn count_packets(&self, packets: usize, payload_len: usize) {
+        self.connection().traffic().packets_received.add(packets, payload_len);
+        self.connection().meter.count(Direction::Sent, (packets * payload_len) as u64);
     }
 
     /// Tells the sender that there is no route to `peer`, now and then.

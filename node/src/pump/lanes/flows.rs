@@ -55,7 +55,8 @@ impl<P: Parcel> Flows<P> {
         self.turns.iter().flat_map(|flow| &flow.packets)
     }
 
-    pub(super) fn push(&mut self, waiting: Waiting<P>) {
+    /// A new flow gets room for the `followers` of its first packet.
+    pub(super) fn push(&mut self, waiting: Waiting<P>, followers: usize) {
         self.len += 1;
         self.slots += slots(waiting.packet.payload().len());
         let (number, cost) = (waiting.packet.flow() % FLOWS, waiting.cost());
@@ -64,7 +65,8 @@ impl<P: Parcel> Flows<P> {
             flow.packets.push_back(waiting);
             return;
         }
-        let packets = VecDeque::from([waiting]);
+        let mut packets = VecDeque::with_capacity(1 + followers);
+        packets.push_back(waiting);
         self.turns.push_back(Flow { number, packets, bytes: cost, credit: TURN_BYTES, codel: Codel::default() });
     }
 

@@ -302,6 +302,27 @@ fn readers_give_way_to_a_writer_whose_lane_fills_and_not_to_one_that_waits_for_i
 }
 
 #[test]
+fn a_burst_is_taken_until_the_lane_fills_or_a_packet_is_refused() {
+    let burst = |outbox: &Outbox<u32, ClientPacket>| {
+        let mut followers = (1..40).map(|tag| packet(Class::Data, tag, 1_000));
+        (outbox.forward_burst(packet(Class::Data, 0, 1_000), &mut followers), 39 - followers.len())
+    };
+    let (roomy, shared) = outbox(LaneLimits::CLIENT);
+    assert_eq!(burst(&roomy), (Verdict::Queued, 23));
+    assert!(wake::take_filling() && shared.accounting.books().queued == 24);
+    assert_eq!(tags(&pop(&roomy, usize::MAX)), Vec::from_iter(0..24));
+    roomy.finish();
+    assert_eq!(burst(&roomy), (Verdict::NotHere(packet(Class::Data, 0, 1_000)), 0));
+
+    let budget = MemoryBudget::new(3 * (1_000 + Waiting::<ClientPacket>::OVERHEAD));
+    let shared = PumpShared { accounting: Arc::default(), budget: Arc::new(budget) };
+    let tight = Outbox::new(LaneLimits::LINK, Neighbour::Node, shared.clone());
+    assert_eq!(burst(&tight), (Verdict::Dropped(DropReason::QueueMemory), 3));
+    let books = shared.accounting.books();
+    assert_eq!((books.queued, books.dropped_for(DropReason::QueueMemory)), (3, 1));
+}
+
+#[test]
 fn packets_of_a_paused_connection_wait_in_order_and_can_be_taken_back() {
     let (outbox, shared) = outbox(LaneLimits::CLIENT);
     let data = |tag| packet(Class::Data, tag, 100);

@@ -61,6 +61,30 @@ async fn a_client_is_told_its_rate_and_one_that_sends_faster_waits_and_loses_not
 }
 
 #[tokio::test(start_paused = true)]
+async fn every_packet_of_a_burst_is_counted_and_costs_its_payload() {
+    let node = node(Rates { client: Some(ONE_PER_SECOND), key: None }).await;
+    let (mut from, mut to) = (node.client_in_memory().await, node.client_in_memory().await);
+    let (started, dst, src) = (tokio::time::Instant::now(), to.key, from.key);
+    // With its key, each costs 1,024 bytes: the bucket's burst, and two seconds' worth.
+    let payloads = (0..3 * 64).map(|n| Bytes::from(vec![n; 992]));
+    let frames: Vec<u8> = payloads.clone().flat_map(|payload| encoder::to_bytes(&Frame::SendPacket { dst, payload })).collect();
+    let receive = async {
+        for payload in payloads {
+            assert_eq!(to.next().await, Some(Frame::RecvPacket { src, payload }));
+        }
+    };
+    futures::join!(from.io.write_all(&frames), receive).0.unwrap();
+    assert!((1_950..2_050).contains(&started.elapsed().as_millis()), "{:?}", started.elapsed());
+    let books = node.books_at_rest().await;
+    assert_eq!((books.accepted[0], books.accepted_bytes[0], books.delivered[0]), (192, 192 * 992, 192));
+    let counted = node.server.parts.registry.with_active(&src, |sender| {
+        let traffic = sender.traffic();
+        (traffic.packets_received.packets(), traffic.packets_received.bytes(), traffic.received())
+    });
+    assert_eq!(counted, Some((192, 192 * 992, frames.len() as u64)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn frames_of_every_type_cost_their_payload() {
     let node = node(Rates { client: Some(ONE_PER_SECOND), key: None }).await;
     let mut client = node.client_in_memory().await;
