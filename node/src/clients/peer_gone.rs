@@ -75,13 +75,13 @@ pub(crate) struct TrackedPeers {
     index: Arc<PeerGoneIndex>,
     connection: Arc<ClientConnection>,
     last: Option<NodePublic>,
-    recent: HashSet<NodePublic>,
-    older: HashSet<NodePublic>,
+    /// The recent ones and the older ones. Allocated at the first packet.
+    generations: Option<Box<[HashSet<NodePublic>; 2]>>,
 }
 
 impl TrackedPeers {
     pub(crate) fn new(index: Arc<PeerGoneIndex>, connection: Arc<ClientConnection>) -> Self {
-        Self { index, connection, last: None, recent: HashSet::new(), older: HashSet::new() }
+        Self { index, connection, last: None, generations: None }
     }
 
     /// A packet of `source` is being written.
@@ -90,16 +90,16 @@ impl TrackedPeers {
             return;
         }
         self.last = Some(source);
-        if self.recent.contains(&source) {
+        let [recent, older] = &mut **self.generations.get_or_insert_default();
+        if !recent.insert(source) {
             return;
         }
-        if !self.older.remove(&source) {
+        if !older.remove(&source) {
             self.connection.traffic.note_sender(&source);
             self.index.subscribe(source, &self.connection);
         }
-        self.recent.insert(source);
-        if self.recent.len() >= TRACKED_PEERS_MAX / 2 {
-            let forgotten = std::mem::replace(&mut self.older, std::mem::take(&mut self.recent));
+        if recent.len() >= TRACKED_PEERS_MAX / 2 {
+            let forgotten = std::mem::replace(older, std::mem::take(recent));
             forgotten.iter().for_each(|source| self.index.unsubscribe(source, self.connection.id));
         }
     }
@@ -107,14 +107,15 @@ impl TrackedPeers {
     /// A PeerGone of `source` is being written.
     pub(crate) fn gone(&mut self, source: &NodePublic) {
         self.last = None;
-        self.recent.remove(source);
-        self.older.remove(source);
+        for generation in self.generations.as_deref_mut().into_iter().flatten() {
+            generation.remove(source);
+        }
     }
 
     /// Ends all subscriptions.
     pub(crate) fn clear(&mut self) {
         self.last = None;
-        for source in self.recent.drain().chain(self.older.drain()) {
+        for source in self.generations.take().into_iter().flat_map(|generations| *generations).flatten() {
             self.index.unsubscribe(&source, self.connection.id);
         }
     }

@@ -161,7 +161,15 @@ impl ConnectionGate {
         let id = counts.enter(sources, &evict, now);
         drop(counts);
         let login_deadline = now + if is_pressed { LOGIN_DEADLINE_PRESSED } else { LOGIN_DEADLINE };
-        Ok(Permit { gate: Arc::clone(self), id, sources, authenticated: false, evicted: evict, login_deadline, descriptor: None })
+        Ok(Permit {
+            gate: Arc::clone(self),
+            id,
+            sources,
+            authenticated: false,
+            evicted: Some(evict),
+            login_deadline,
+            descriptor: None,
+        })
     }
 }
 
@@ -222,7 +230,8 @@ pub struct Permit {
     id: u64,
     sources: [Option<(Source, usize)>; 2],
     authenticated: bool,
-    evicted: CancellationToken,
+    /// Dropped at login.
+    evicted: Option<CancellationToken>,
     login_deadline: Instant,
     /// That of the connection's socket, if it has one.
     descriptor: Option<Descriptor>,
@@ -255,7 +264,7 @@ impl Permit {
     /// Cancelled when this connection must make room for others; only before login.
     #[must_use]
     pub fn evicted(&self) -> CancellationToken {
-        self.evicted.clone()
+        self.evicted.clone().unwrap_or_default()
     }
 
     /// Counts this connection as logged in.
@@ -286,7 +295,7 @@ impl Permit {
             }
         }
         drop(counts);
-        self.authenticated = true;
+        (self.authenticated, self.evicted) = (true, None);
         Ok(())
     }
 }

@@ -250,13 +250,6 @@ impl<C, P> Batch<C, P> {
         self.packets.push(waiting.packet);
         cost
     }
-
-    pub(crate) fn clear(&mut self) {
-        self.control.clear();
-        self.pong = None;
-        self.packets.clear();
-        self.payload_bytes = 0;
-    }
 }
 
 /// Most control frames in one batch, so that a watcher's flood leaves room for packets.

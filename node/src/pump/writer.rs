@@ -168,74 +168,83 @@ where
 {
     // One timer for the connection's life: arming one takes a lock that all threads share.
     let mut tick = pin!(sleep(limits.tick));
-    let mut batch = Batch::default();
     loop {
-        if !outbox.pop(&mut batch, limits.batch_bytes) {
-            return WriterEnd::Closed;
-        }
         let ticks = Instant::now() >= tick.deadline();
-        if batch.is_empty() && batch.paces && !ticks {
-            let _looks_again = Box::pin(timeout(PACE, outbox.wait())).await;
-            continue;
-        }
-        if batch.is_empty() && !ticks {
-            // An idle connection holds no batch memory.
-            batch = Batch::default();
-            encode.idle();
-            tokio::select! {
+        match next_step(outbox, encode, limits.batch_bytes, ticks) {
+            Step::End => return WriterEnd::Closed,
+            Step::Pace => drop(Box::pin(timeout(PACE, outbox.wait())).await),
+            Step::Idle => tokio::select! {
                 biased;
                 () = outbox.wait() => {}
                 () = &mut tick => {}
+            },
+            Step::Write(ref mut in_flight) => {
+                if ticks {
+                    tick.as_mut().reset(Instant::now() + limits.tick);
+                }
+                match write_all(io, &in_flight.bytes, outbox, limits).await {
+                    Ok(()) => in_flight.written(),
+                    Err(end) => return end,
+                }
             }
-            continue;
-        }
-        let frames = batch.control.len() + usize::from(batch.pong.is_some()) + batch.packets.len() + usize::from(ticks);
-        outbox.accounting().written(frames);
-        let mut in_flight = InFlight { outbox, packets: Tally::default(), held: 0 };
-        let mut out = buffers::take_write_buffer();
-        encode_batch(encode, &mut batch, &mut out, &mut in_flight.packets);
-        if ticks {
-            encode.tick(&mut out);
-            tick.as_mut().reset(Instant::now() + limits.tick);
-        }
-        encode.batch_ends();
-        in_flight.hold(out.capacity());
-        let written = write_all(io, &out, outbox, limits).await;
-        buffers::return_write_buffer(out);
-        match written {
-            Ok(()) => in_flight.written(),
-            Err(end) => return end,
         }
     }
 }
 
-fn encode_batch<E: Encode>(encode: &mut E, batch: &mut Batch<E::Control, E::Packet>, out: &mut BytesMut, packets: &mut Tally) {
-    batch.control.drain(..).for_each(|frame| encode.control(frame, out));
-    if let Some(data) = batch.pong.take() {
-        encode.pong(data, out);
+enum Step<'a, C, P: Parcel> {
+    Write(InFlight<'a, C, P>),
+    /// Packets wait for their time.
+    Pace,
+    Idle,
+    End,
+}
+
+/// Takes the next batch and encodes it. Not part of the future, which every idle connection holds.
+fn next_step<'a, E: Encode>(
+    outbox: &'a Outbox<E::Control, E::Packet>,
+    encode: &mut E,
+    batch_bytes: usize,
+    ticks: bool,
+) -> Step<'a, E::Control, E::Packet> {
+    let mut batch = Batch::default();
+    if !outbox.pop(&mut batch, batch_bytes) {
+        return Step::End;
     }
-    for packet in batch.packets.drain(..) {
+    let frames = batch.control.len() + usize::from(batch.pong.is_some()) + batch.packets.len() + usize::from(ticks);
+    if frames == 0 && batch.paces {
+        return Step::Pace;
+    }
+    if frames == 0 {
+        encode.idle();
+        return Step::Idle;
+    }
+    outbox.accounting().written(frames);
+    let (mut bytes, mut packets) = (buffers::take_write_buffer(), Tally::default());
+    batch.control.into_iter().for_each(|frame| encode.control(frame, &mut bytes));
+    if let Some(data) = batch.pong {
+        encode.pong(data, &mut bytes);
+    }
+    for packet in &batch.packets {
         packets.add(packet.payload());
-        encode.packet(&packet, out);
+        encode.packet(packet, &mut bytes);
     }
-    batch.clear();
+    if ticks {
+        encode.tick(&mut bytes);
+    }
+    encode.batch_ends();
+    outbox.budget().add(bytes.capacity());
+    Step::Write(InFlight { outbox, packets, bytes })
 }
 
 /// Packets between the lanes and the socket; a write that never ends well counts them as such.
 struct InFlight<'a, C, P: Parcel> {
     outbox: &'a Outbox<C, P>,
     packets: Tally,
-    /// Memory of the write.
-    held: usize,
+    bytes: BytesMut,
 }
 
 impl<C, P: Parcel> InFlight<'_, C, P> {
-    fn hold(&mut self, bytes: usize) {
-        self.held = bytes;
-        self.outbox.budget().add(bytes);
-    }
-
-    fn written(mut self) {
+    fn written(&mut self) {
         let written = std::mem::take(&mut self.packets);
         self.outbox.accounting().delivered(self.outbox.to(), written.packets(), written.bytes());
     }
@@ -243,7 +252,8 @@ impl<C, P: Parcel> InFlight<'_, C, P> {
 
 impl<C, P: Parcel> Drop for InFlight<'_, C, P> {
     fn drop(&mut self) {
-        self.outbox.budget().give_back(self.held);
+        self.outbox.budget().give_back(self.bytes.capacity());
+        buffers::return_write_buffer(std::mem::take(&mut self.bytes));
         if self.packets.packets() > 0 {
             self.outbox.accounting().dropped_from_queue(DropReason::WriteError, &self.packets);
         }

@@ -48,7 +48,7 @@ fn control(connection: &ClientConnection) -> Vec<Frame> {
     let mut frames = Vec::new();
     while connection.outbox().pop(&mut batch, 1) && !batch.is_empty() {
         frames.append(&mut batch.control);
-        batch.clear();
+        batch = Batch::default();
     }
     frames
 }
