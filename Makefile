@@ -122,11 +122,11 @@ bench: $(if $(CAUSEWAY_BIN_DIR),,static) ## Measures the static programs, beside
 	CAUSEWAY_BIN_DIR=$(or $(CAUSEWAY_BIN_DIR),$(STATIC_DIR)) $(TARGET_DIR)/release/examples/causeway-bench $${derper:+--derper "$$derper"} $(ARGS)
 
 .PHONY: bench-slowed
-bench-slowed: ## Measures an idle fleet that needs more cores than there are, on slowed clocks (NODES=64, see docs/scale.md)
+bench-slowed: ## Measures a case of `scale` that needs more cores than there are, on slowed clocks (CASE="64 nodes", see docs/scale.md)
 	$(CARGO) build --release -p causeway-tests-integration -p causeway-node -p causeway-ops --bins --example causeway-bench
 	dir=$(abspath $(TARGET_DIR))/release
 	$(CC) -O2 -Wall -Wextra -shared -fPIC -o "$$dir/slow_clock.so" tests-integration/bench/scale/slow_clock.c
-	LD_PRELOAD=$$dir/slow_clock.so CAUSEWAY_BIN_DIR=$$dir "$$dir/examples/causeway-bench" scale --case "$(or $(NODES),64) nodes"
+	LD_PRELOAD=$$dir/slow_clock.so CAUSEWAY_BIN_DIR=$$dir "$$dir/examples/causeway-bench" scale --case "$(or $(CASE),64 nodes)"
 
 .PHONY: soak
 soak: ## Repeats the fleet tests in their long versions until one fails (ROUNDS=10 ARGS="failover")

@@ -25,6 +25,11 @@ pub(crate) fn stolen_seconds() -> anyhow::Result<f64> {
     machine_seconds().map(|[.., stolen]| stolen)
 }
 
+/// Real time, also in `make bench-slowed`.
+pub(crate) fn uptime_seconds() -> anyhow::Result<f64> {
+    Ok(std::fs::read_to_string("/proc/uptime")?.split(' ').next().context("/proc/uptime")?.parse()?)
+}
+
 fn machine_seconds() -> anyhow::Result<[f64; 8]> {
     let stat = std::fs::read_to_string("/proc/stat")?;
     let ticks: Result<Vec<u64>, _> =

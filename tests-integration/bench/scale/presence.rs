@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::row;
-use crate::process::{cpu_seconds, machine_cpu_seconds, resident_bytes};
+use crate::process::{cpu_seconds, machine_cpu_seconds, resident_bytes, uptime_seconds};
 use crate::relay::fleet_with;
 use crate::statistics::median;
 
@@ -115,8 +115,11 @@ async fn catch_up(cluster: &Cluster, node: &str, entries: usize) -> anyhow::Resu
 async fn command_ms(cluster: &Cluster, arguments: &[&str], runs: usize) -> anyhow::Result<f64> {
     let mut times = Vec::new();
     for _ in 0..runs {
+        // `Cluster::causeway` would add the time of its search for secrets.
+        let mut command = tokio::process::Command::new(cluster.programs().causeway());
+        command.arg("--socket").arg(&cluster.node("a-1").listeners.operator_socket).args(arguments);
         let began = Instant::now();
-        let output = cluster.causeway("a-1", arguments).await?;
+        let output = command.output().await?;
         times.push(began.elapsed().as_secs_f64() * 1e3);
         ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     }
@@ -125,9 +128,9 @@ async fn command_ms(cluster: &Cluster, arguments: &[&str], runs: usize) -> anyho
 
 /// How many cores of the machine are busy, on average, during the next `duration`.
 async fn busy_cores(duration: Duration) -> anyhow::Result<f64> {
-    let (before, began) = (machine_cpu_seconds()?, Instant::now());
+    let (before, began) = (machine_cpu_seconds()?, uptime_seconds()?);
     tokio::time::sleep(duration).await;
-    Ok((machine_cpu_seconds()? - before) / began.elapsed().as_secs_f64())
+    Ok((machine_cpu_seconds()? - before) / (uptime_seconds()? - began))
 }
 
 /// Prints what the nodes use. Returns whether the machine is saturated.
