@@ -61,7 +61,8 @@ deny:
 
 .PHONY: script-check
 script-check:
-	@if command -v actionlint >/dev/null; then actionlint; else echo "skipped: actionlint is not installed"; fi
+	@$(CC) -fsyntax-only -Wall -Wextra -Werror tests-integration/bench/scale/slow_clock.c
+	if command -v actionlint >/dev/null; then actionlint; else echo "skipped: actionlint is not installed"; fi
 	if ! command -v shellcheck >/dev/null; then echo "skipped: shellcheck is not installed"; exit 0; fi
 	shellcheck .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/interop/clouds-go/build ops/package/rootfs ops/systemd/tune ops/web/{install,tests/run}
 	shellcheck --shell=sh ops/src/machine/first-boot.sh

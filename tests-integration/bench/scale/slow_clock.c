@@ -1,7 +1,7 @@
 // Preloaded by `make bench-slowed`: runs the clocks of a process at a fifth of their speed, and leaves its CPU clocks alone.
 // A fleet then does the work of one second in five, as if the machine had five times the cores.
 //
-// All processes agree on the time, because it is scaled from the machine's boot. libfaketime 0.9.10 does not scale futex deadlines.
+// All processes agree on the time, because it is scaled from the machine's boot. Under libfaketime 0.9.10, fleets elect no leader.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <linux/futex.h>
