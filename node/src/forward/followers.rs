@@ -42,7 +42,7 @@ impl<'a> Followers<'a> {
         self.len = self.len.min(len);
     }
 
-    /// How many have been taken. Whoever read them counts them as accepted.
+    /// How many have been taken. The reader counts them as accepted.
     pub(crate) const fn taken(&self) -> usize {
         self.taken
     }
