@@ -10,6 +10,8 @@ mod enrol;
 pub(crate) mod host;
 mod limits;
 mod listeners;
+#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
+pub(crate) mod mesh_port;
 mod packets;
 pub mod preflight;
 mod reach;
@@ -23,15 +25,15 @@ use std::sync::Arc;
 use anyhow::Context;
 use causeway_control::Handles;
 
-use crate::lifecycle::runtimes::Runtimes;
-use crate::lifecycle::shutdown::{SHUTDOWN_DEADLINE, Wanted};
-use crate::lifecycle::tasks::Tasks;
-use crate::listener::metrics::IngressMetrics;
-use crate::operator::ReloadHandle;
-use crate::protocol::contract::DrainPlan;
-use crate::telemetry::logs::{self, LogFilter};
-use crate::telemetry::process;
-use crate::telemetry::traces::Traces;
+use crate::admin::operator::ReloadHandle;
+use crate::base::lifecycle::runtimes::Runtimes;
+use crate::base::lifecycle::shutdown::{SHUTDOWN_DEADLINE, Wanted};
+use crate::base::lifecycle::tasks::Tasks;
+use crate::base::telemetry::logs::{self, LogFilter};
+use crate::base::telemetry::process;
+use crate::base::telemetry::traces::Traces;
+use crate::server::listener::metrics::IngressMetrics;
+use crate::server::protocol::contract::DrainPlan;
 use config::{Config, Source};
 use host::{Host, Process};
 use listeners::Listeners;
@@ -82,7 +84,7 @@ pub(crate) async fn run_in(
     reloadable: (Source, Option<LogFilter>),
     runtimes: &Runtimes,
 ) -> anyhow::Result<()> {
-    crate::pump::distance::announce();
+    crate::dataplane::pump::distance::announce();
     let tasks = Tasks::default();
     let ended = live(host, config, reloadable, runtimes, &tasks).await;
     if let Err(left) = tasks.end(SHUTDOWN_DEADLINE).await {

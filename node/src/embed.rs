@@ -25,14 +25,15 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::app::config::{Config, Source};
 use crate::app::host::{Host, Serving};
-use crate::forward::Neighbour;
-use crate::lifecycle::runtimes::Runtimes;
-use crate::lifecycle::shutdown::Wanted;
-use crate::router::decide::Arrival;
-use crate::{Ready, app, config};
+use crate::base::config;
+use crate::base::lifecycle::runtimes::Runtimes;
+use crate::base::lifecycle::shutdown::Wanted;
+use crate::dataplane::forward::Neighbour;
+use crate::dataplane::router::decide::Arrival;
+use crate::{Ready, app};
 
-pub use crate::forward::chain::ForwarderChain;
-pub use crate::forward::{DropReason, PacketForwarder, Verdict};
+pub use crate::dataplane::forward::chain::ForwarderChain;
+pub use crate::dataplane::forward::{DropReason, PacketForwarder, Verdict};
 pub use causeway_proto::key::{NodePrivate, NodePublic};
 pub use causeway_proto::packet::{ClientPacket, Payload};
 pub use connections::{ConnectionChange, ConnectionWatcher};

@@ -15,23 +15,23 @@ use tokio_util::sync::CancellationToken;
 
 /// What models of a fleet are made of.
 pub mod parts {
-    pub use crate::clients::proven::ANSWER_TIME;
-    pub use crate::clients::{ClientFacts, Delivery, Registration, Registry};
-    pub use crate::derp_mesh::{DerperLink, Derpers};
-    pub use crate::forward::links::NodeLinks;
-    pub use crate::forward::{Neighbour, PacketForwarder, PacketTaker, Verdict};
-    pub use crate::pump::lanes::{Batch, LaneLimits, Outbox, PumpShared};
-    pub use crate::router::Router;
-    pub use crate::router::decide::Arrival;
+    pub use crate::dataplane::clients::proven::ANSWER_TIME;
+    pub use crate::dataplane::clients::{ClientFacts, Delivery, Registration, Registry};
+    pub use crate::dataplane::derp_mesh::{DerperLink, Derpers};
+    pub use crate::dataplane::forward::links::NodeLinks;
+    pub use crate::dataplane::forward::{Neighbour, PacketForwarder, PacketTaker, Verdict};
+    pub use crate::dataplane::pump::lanes::{Batch, LaneLimits, Outbox, PumpShared};
+    pub use crate::dataplane::router::Router;
+    pub use crate::dataplane::router::decide::Arrival;
 }
 
-use crate::clients::{Announce, ClientFacts, Registration, Registry, RegistryParts};
-use crate::derp_mesh::Derpers;
-use crate::forward::Verdict;
-use crate::forward::links::NodeLinks;
-use crate::networks::Networks;
-use crate::pump::lanes::PumpShared;
-use crate::router::{Router, RouterParts};
+use crate::dataplane::clients::{Announce, ClientFacts, Registration, Registry, RegistryParts};
+use crate::dataplane::derp_mesh::Derpers;
+use crate::dataplane::forward::Verdict;
+use crate::dataplane::forward::links::NodeLinks;
+use crate::dataplane::networks::Networks;
+use crate::dataplane::pump::lanes::PumpShared;
+use crate::dataplane::router::{Router, RouterParts};
 pub use linked::LinkedNode;
 
 /// The epoch of every node here.
@@ -126,7 +126,7 @@ impl LoneNode {
     }
 }
 
-pub use crate::usage::synthetic::write_usage;
+pub use crate::admin::usage::synthetic::write_usage;
 
 /// Logs a client in.
 ///

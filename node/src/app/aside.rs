@@ -9,10 +9,10 @@ use causeway_proto::checks::Code;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::certificates::{CertificateStatus, ServerCertificate};
-use crate::lifecycle::clock::wall_clock;
-use crate::lifecycle::health::{Cause, Health};
-use crate::listener::gate::Gate;
+use crate::base::lifecycle::clock::wall_clock;
+use crate::base::lifecycle::health::{Cause, Health};
+use crate::server::certificates::{CertificateStatus, ServerCertificate};
+use crate::server::listener::gate::Gate;
 
 /// How often conditions are looked at: dates pass without anybody telling.
 const LOOK_PERIOD: Duration = Duration::from_millis(500);

@@ -15,9 +15,13 @@ use std::path::{Path, PathBuf};
 use causeway_control::mesh_key_file;
 use causeway_proto::key::MeshKey;
 
-use crate::certificates::config::{AcmeChallenge, Tls};
-use crate::config::{Check, ConfigError, Files, Listening, Section, section};
-use crate::{admission, certificates, derp_mesh, http, ingress, lifecycle, limits, listener, mesh, operator, prober, telemetry};
+use crate::admin::{operator, prober};
+use crate::base::config::{Check, ConfigError, Files, Listening, Section, section};
+use crate::base::{lifecycle, telemetry};
+use crate::dataplane::{derp_mesh, limits, mesh};
+use crate::ingress;
+use crate::server::certificates::config::{AcmeChallenge, Tls};
+use crate::server::{admission, certificates, http, listener};
 
 #[doc(hidden)]
 pub use environment::environment_overrides;

@@ -10,7 +10,8 @@ use futures::future::{BoxFuture, join_all};
 
 use super::config::{Config, FileConfig};
 use super::limits;
-use crate::clients::ClientLimits;
+use crate::dataplane::clients::ClientLimits;
+use crate::dataplane::limits::connections::ConnectionLimits;
 use crate::ingress::derp::{DerpDoor, DerpSettings};
 #[cfg(test)]
 use crate::ingress::pigeon::PigeonLoft;
@@ -18,11 +19,10 @@ use crate::ingress::quicpipe::{QuicpipeDoor, QuicpipeSettings};
 use crate::ingress::stun::{StunServer, StunSettings};
 use crate::ingress::turbo::{TurboDoor, TurboSettings};
 use crate::ingress::tx3::{AccessSettings, Tx3Door, Tx3Settings};
-use crate::limits::connections::ConnectionLimits;
-use crate::listener::gate::Gate;
-use crate::listener::tcp::BindError;
-use crate::protocol::context::NodeContext;
-use crate::protocol::contract::{Door, DrainPlan, OpenDoor};
+use crate::server::listener::gate::Gate;
+use crate::server::listener::tcp::BindError;
+use crate::server::protocol::context::NodeContext;
+use crate::server::protocol::contract::{Door, DrainPlan, OpenDoor};
 
 /// Binds every door that the configuration has, or none.
 pub(super) fn bind(config: &Config, file: &FileConfig) -> Result<BoundDoors, BindError> {

@@ -11,10 +11,10 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse, join_all};
 
 use super::doors::OpenDoors;
-use crate::clients::Registry;
-use crate::operator::{DrainDesk, DrainOrders, ask_other};
-use crate::protocol::claims::Fleet;
-use crate::protocol::contract::DrainPlan;
+use crate::admin::operator::{DrainDesk, DrainOrders, ask_other};
+use crate::dataplane::clients::Registry;
+use crate::server::protocol::claims::Fleet;
+use crate::server::protocol::contract::DrainPlan;
 
 /// Clients that others take in a second beside those that come to them anyway.
 const LOGINS_PER_SECOND: u64 = 200;

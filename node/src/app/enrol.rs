@@ -6,11 +6,11 @@ use anyhow::Context;
 use causeway_control::Newcomer;
 
 use super::config::{Config, Source};
+use crate::base::lifecycle::runtimes::Runtimes;
+use crate::base::lifecycle::tasks::Tasks;
 use crate::ingress::enrolment::waiting::Waiting;
-use crate::lifecycle::runtimes::Runtimes;
-use crate::lifecycle::tasks::Tasks;
-use crate::listener::metrics::IngressMetrics;
-use crate::listener::tcp::Listener;
+use crate::server::listener::metrics::IngressMetrics;
+use crate::server::listener::tcp::Listener;
 
 /// The configuration of a node that has a mesh key, and its mesh port if that was open meanwhile.
 ///

@@ -8,12 +8,12 @@ use causeway_control::presence::PresenceView;
 use tokio_util::sync::CancellationToken;
 
 use super::Options;
-use crate::derp_mesh::Derpers;
-use crate::forward::Accounting;
-use crate::lifecycle::ready_file::{Ready, ReadyFile};
-use crate::lifecycle::shutdown::{Signals, Wanted};
-use crate::lifecycle::{leash, service_manager};
-use crate::router::Router;
+use crate::base::lifecycle::ready_file::{Ready, ReadyFile};
+use crate::base::lifecycle::shutdown::{Signals, Wanted};
+use crate::base::lifecycle::{leash, service_manager};
+use crate::dataplane::derp_mesh::Derpers;
+use crate::dataplane::forward::Accounting;
+use crate::dataplane::router::Router;
 
 /// The parts of a started node that its host may use.
 #[derive(Clone)]

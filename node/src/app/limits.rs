@@ -1,8 +1,8 @@
 //! What the limits of the configuration come to on this machine.
 
-use crate::lifecycle::descriptors;
-use crate::limits::config::Limits;
-use crate::limits::connections::ConnectionLimits;
+use crate::base::lifecycle::descriptors;
+use crate::dataplane::limits::config::Limits;
+use crate::dataplane::limits::connections::ConnectionLimits;
 
 pub(super) fn connection_limits(limits: &Limits) -> ConnectionLimits {
     ConnectionLimits { total: descriptors::clients_max(limits.connections), ..ConnectionLimits::new(limits, cores()) }

@@ -9,14 +9,14 @@ use tokio::runtime::Handle;
 
 use super::config::{Config, FileConfig};
 use super::doors::{self, BoundDoors};
-use crate::http::Port;
-use crate::http::metrics_port::{METRICS, MetricsPort};
-use crate::lifecycle::tasks::Tasks;
-use crate::listener::metrics::IngressMetrics;
-use crate::listener::tcp::{BindError, Listener};
-use crate::mesh_port::{self, MeshPort};
-use crate::operator::server::{self as operator_port, OperatorPort};
-use crate::telemetry::config::METRICS_LISTEN;
+use crate::admin::operator::server::{self as operator_port, OperatorPort};
+use crate::app::mesh_port::{self, MeshPort};
+use crate::base::lifecycle::tasks::Tasks;
+use crate::base::telemetry::config::METRICS_LISTEN;
+use crate::server::http::Port;
+use crate::server::http::metrics_port::{METRICS, MetricsPort};
+use crate::server::listener::metrics::IngressMetrics;
+use crate::server::listener::tcp::{BindError, Listener};
 
 /// Addresses as bound.
 #[derive(Debug, Clone)]

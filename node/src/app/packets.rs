@@ -7,22 +7,22 @@ use causeway_proto::key::NodePrivate;
 use prometheus_client::registry::Registry as MetricsRegistry;
 
 use super::config::Config;
-use crate::clients::{self, Announce, Registry, RegistryParts};
-use crate::derp_mesh::{self, DerpMeshParts, Derpers};
-use crate::forward::links::NodeLinks;
-use crate::lifecycle::clock::wall_clock;
-use crate::lifecycle::runtimes::Runtimes;
-use crate::lifecycle::tasks::Tasks;
-use crate::mesh::protocols::{ProtocolError, Protocols};
-use crate::mesh::streams::{StreamParts, Streams};
-use crate::mesh::{LinkAcceptor, Mesh, MeshParts};
-use crate::networks::Networks;
-use crate::operator::PacketParts;
-use crate::pump::PacketSpawner;
-use crate::pump::lanes::{MemoryBudget, PumpShared};
-use crate::router::metrics::PacketBooks;
-use crate::router::{Router, RouterParts};
-use crate::telemetry::traces::sample;
+use crate::admin::operator::PacketParts;
+use crate::base::lifecycle::clock::wall_clock;
+use crate::base::lifecycle::runtimes::Runtimes;
+use crate::base::lifecycle::tasks::Tasks;
+use crate::base::telemetry::traces::sample;
+use crate::dataplane::clients::{self, Announce, Registry, RegistryParts};
+use crate::dataplane::derp_mesh::{self, DerpMeshParts, Derpers};
+use crate::dataplane::forward::links::NodeLinks;
+use crate::dataplane::mesh::protocols::{ProtocolError, Protocols};
+use crate::dataplane::mesh::streams::{StreamParts, Streams};
+use crate::dataplane::mesh::{LinkAcceptor, Mesh, MeshParts};
+use crate::dataplane::networks::Networks;
+use crate::dataplane::pump::PacketSpawner;
+use crate::dataplane::pump::lanes::{MemoryBudget, PumpShared};
+use crate::dataplane::router::metrics::PacketBooks;
+use crate::dataplane::router::{Router, RouterParts};
 
 /// All of it.
 pub(super) struct PacketPath {

@@ -15,16 +15,16 @@ use socket2::{Protocol, Type};
 
 use super::config::Config;
 use super::{reach, record};
-use crate::admission::config::AdmissionSource;
-use crate::certificates::config::Tls;
-use crate::certificates::{CertificateError, ServerCertificate, self_signed};
-use crate::config::{ConfigError, Listening, Problem};
-use crate::lifecycle::clock::wall_clock;
-use crate::listener::socket;
-use crate::listener::tcp::BindError;
-use crate::operator::server::OperatorSocket;
-use crate::telemetry::config::METRICS_LISTEN;
-use crate::telemetry::logs;
+use crate::admin::operator::server::OperatorSocket;
+use crate::base::config::{ConfigError, Listening, Problem};
+use crate::base::lifecycle::clock::wall_clock;
+use crate::base::telemetry::config::METRICS_LISTEN;
+use crate::base::telemetry::logs;
+use crate::server::admission::config::AdmissionSource;
+use crate::server::certificates::config::Tls;
+use crate::server::certificates::{CertificateError, ServerCertificate, self_signed};
+use crate::server::listener::socket;
+use crate::server::listener::tcp::BindError;
 
 /// Looks at everything that a start needs of this machine. Leaves nothing behind.
 ///

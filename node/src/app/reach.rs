@@ -6,9 +6,9 @@ use socket2::{Domain, Socket, Type};
 
 use super::config::Config;
 use super::listeners::Bound;
-use crate::config::Problem;
+use crate::base::config::Problem;
 use crate::ingress::stun;
-use crate::listener::advertise::Advertise;
+use crate::server::listener::advertise::Advertise;
 
 /// What clients are told, and what is wrong with it.
 pub(super) struct Reach {

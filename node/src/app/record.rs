@@ -13,11 +13,11 @@ use causeway_rpc::v1;
 use super::config::Config;
 use super::listeners::Bound;
 use super::reach::Reach;
+use crate::base::lifecycle::clock::wall_clock;
+use crate::base::lifecycle::tasks::Tasks;
+use crate::base::telemetry::traces::{inject, proposal};
 use crate::ingress::{mesh, stun};
-use crate::lifecycle::clock::wall_clock;
-use crate::lifecycle::tasks::Tasks;
-use crate::listener::advertise::Advertise;
-use crate::telemetry::traces::{inject, proposal};
+use crate::server::listener::advertise::Advertise;
 
 /// The node's record; the control plane fills in its identity. `pin` is that of a self-signed certificate.
 pub(super) fn node_record(

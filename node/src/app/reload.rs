@@ -8,10 +8,10 @@ use causeway_control::{Admin, MeshKeys};
 
 use super::config::{Config, Source};
 use super::doors::OpenDoors;
-use crate::admission::Policy;
-use crate::certificates::ServerCertificate;
-use crate::operator::{NetworksService, Reloaded};
-use crate::telemetry::logs::LogFilter;
+use crate::admin::operator::{NetworksService, Reloaded};
+use crate::base::telemetry::logs::LogFilter;
+use crate::server::admission::Policy;
+use crate::server::certificates::ServerCertificate;
 use metrics::ConfigMetrics;
 
 /// Everything that can change without a restart.

@@ -8,9 +8,9 @@ use causeway_proto::packet::ClientPacket;
 
 use super::Error;
 use crate::app::host::Serving;
-use crate::derp_mesh::{Derpers, ExternalLink};
-use crate::forward::accounting::Tally;
-use crate::forward::{Accounting, DropReason, Neighbour, PacketForwarder, Verdict};
+use crate::dataplane::derp_mesh::{Derpers, ExternalLink};
+use crate::dataplane::forward::accounting::Tally;
+use crate::dataplane::forward::{Accounting, DropReason, Neighbour, PacketForwarder, Verdict};
 
 type Forwarder = dyn PacketForwarder<ClientPacket>;
 

@@ -1,4 +1,4 @@
-//! The protocols that the node serves, one folder each. `crate::protocol` defines their interface to the node.
+//! The protocols that the node serves, one folder each. `server::protocol` defines their interface to the node.
 
 pub mod derp;
 pub(crate) mod enrolment;
@@ -9,4 +9,4 @@ pub mod stun;
 pub(crate) mod turbo;
 pub(crate) mod tx3;
 
-pub use crate::compat::ingress::*;
+pub use crate::released::ingress::*;

@@ -15,18 +15,18 @@ use tokio::sync::watch;
 use tonic::service::Routes;
 
 use super::{EPOCH, LoneNode};
-use crate::clients::Registry;
+use crate::app::mesh_port::{LABEL, MeshPort, MeshPortParts};
+use crate::base::lifecycle::tasks::Tasks;
+use crate::dataplane::clients::Registry;
+use crate::dataplane::mesh::protocols::Protocols;
+use crate::dataplane::mesh::streams::{StreamParts, Streams};
+use crate::dataplane::mesh::{Mesh, MeshParts};
+use crate::dataplane::pump::PacketSpawner;
+use crate::dataplane::pump::lanes::PumpShared;
+use crate::dataplane::router::Router;
 use crate::ingress::enrolment::responder::EnrolmentResponder;
-use crate::lifecycle::tasks::Tasks;
-use crate::listener::metrics::IngressMetrics;
-use crate::listener::tcp::Listener;
-use crate::mesh::protocols::Protocols;
-use crate::mesh::streams::{StreamParts, Streams};
-use crate::mesh::{Mesh, MeshParts};
-use crate::mesh_port::{LABEL, MeshPort, MeshPortParts};
-use crate::pump::PacketSpawner;
-use crate::pump::lanes::PumpShared;
-use crate::router::Router;
+use crate::server::listener::metrics::IngressMetrics;
+use crate::server::listener::tcp::Listener;
 
 /// A [`LoneNode`] with a mesh port on loopback and links to those it [meets](Self::meet). Dropping it ends its tasks.
 #[derive(Debug)]

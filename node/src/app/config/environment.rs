@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use super::FileConfig;
-use crate::config::{self, ConfigError, Declaration, Declared, Problem};
+use crate::base::config::{self, ConfigError, Declaration, Declared, Problem};
 
 const PREFIX: &str = "CAUSEWAYD_";
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{Config, FileConfig};
-use crate::config::parse;
+use crate::base::config::parse;
 
 /// Reads and checks a configuration as the program does, without looking at the files that it names. Behind the first NUL stand
 /// overrides (`--set`), a NUL between each two. What was read is printed, and read alike.

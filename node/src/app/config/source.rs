@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::{Config, FileConfig};
-use crate::config::{self, ConfigError, Declared, Problem};
+use crate::base::config::{self, ConfigError, Declared, Problem};
 
 /// Where the running configuration comes from.
 #[derive(Debug, Clone, Default)]

@@ -8,10 +8,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use super::{Config, FileConfig};
-use crate::admission::config::AdmissionSource;
-use crate::certificates::config::{AcmeChallenge, Tls};
-use crate::config::example::example;
-use crate::config::{Declared, parse};
+use crate::base::config::example::example;
+use crate::base::config::{Declared, parse};
+use crate::server::admission::config::AdmissionSource;
+use crate::server::certificates::config::{AcmeChallenge, Tls};
 
 /// A directory with a good key file beside the configuration; the text it starts from.
 fn good(dir: &Path) -> String {

@@ -9,14 +9,14 @@ use causeway_rpc::v1::InitClusterRequest;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
+use crate::admin::operator::ReloadHandle;
 use crate::app::config::{Config, FileConfig};
 use crate::app::listeners::Listeners;
 use crate::app::startup::{Node, Startup};
-use crate::config::parse;
-use crate::lifecycle::runtimes::Runtimes;
-use crate::lifecycle::tasks::Tasks;
-use crate::listener::metrics::IngressMetrics;
-use crate::operator::ReloadHandle;
+use crate::base::config::parse;
+use crate::base::lifecycle::runtimes::Runtimes;
+use crate::base::lifecycle::tasks::Tasks;
+use crate::server::listener::metrics::IngressMetrics;
 
 const KEY: [u8; 32] = [7; 32];
 

@@ -4,7 +4,7 @@ use causeway_control::discovery::DNS_NAMES_MAX;
 use causeway_control::{RaftProfile, Seeds};
 use causeway_proto::id::RegionId;
 
-use crate::config::{Check, Section, optional_path, section};
+use crate::base::config::{Check, Section, optional_path, section};
 
 /// Largest region id: numbers in the DERP map must survive JSON.
 const REGION_ID_MAX: u64 = (1 << 53) - 1;

@@ -17,14 +17,14 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{DerpServer, connection, probe_session};
-use crate::admission::Applicant;
-use crate::clients::{ClientFacts, RegisterError, Registration, Software};
-use crate::limits::bucket::{Rate, TokenBucket};
-use crate::limits::connections::{Permit, Refusal};
-use crate::listener::round_trips;
-use crate::networks::{Client, Membership, NetworkFull};
-use crate::pump::distance;
-use crate::transport::Transport;
+use crate::dataplane::clients::{ClientFacts, RegisterError, Registration, Software};
+use crate::dataplane::limits::bucket::{Rate, TokenBucket};
+use crate::dataplane::limits::connections::{Permit, Refusal};
+use crate::dataplane::networks::{Client, Membership, NetworkFull};
+use crate::dataplane::pump::distance;
+use crate::dataplane::transport::Transport;
+use crate::server::admission::Applicant;
+use crate::server::listener::round_trips;
 
 /// How DERP begins on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! `[proxy_protocol]`: the load balancers in front of the DERP listeners.
 
-use crate::config::{Check, Cidr, Section, section};
-use crate::http::Port;
+use crate::base::config::{Check, Cidr, Section, section};
+use crate::server::http::Port;
 
 section! {
     /// Networks of TCP load balancers, per listener. Connections from these networks must start with a

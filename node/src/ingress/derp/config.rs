@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use causeway_proto::key::NodePrivate;
 use socket2::Type;
 
-use crate::config::{Check, Section, optional_path, section};
+use crate::base::config::{Check, Section, optional_path, section};
 
 section! {
     pub struct DerpSection {

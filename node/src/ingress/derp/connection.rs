@@ -14,16 +14,16 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
 use super::{DerpMetrics, DerpServer};
-use crate::clients::peer_gone::TrackedPeers;
-use crate::clients::{ClientConnection, CloseReason, Delivery, Registration, TooManyWatchers};
-use crate::forward::{DropReason, Followers};
-use crate::limits::bucket::{Rate, TokenBucket};
-use crate::limits::connections::Permit;
-use crate::networks::Direction;
-use crate::pump::reader::{self, FrameHandler, ReaderEnd};
-use crate::pump::writer::{self, Encode, WriterEnd, WriterLimits};
-use crate::router::decide::Arrival;
-use crate::transport::{Transport, Writing};
+use crate::dataplane::clients::peer_gone::TrackedPeers;
+use crate::dataplane::clients::{ClientConnection, CloseReason, Delivery, Registration, TooManyWatchers};
+use crate::dataplane::forward::{DropReason, Followers};
+use crate::dataplane::limits::bucket::{Rate, TokenBucket};
+use crate::dataplane::limits::connections::Permit;
+use crate::dataplane::networks::Direction;
+use crate::dataplane::pump::reader::{self, FrameHandler, ReaderEnd};
+use crate::dataplane::pump::writer::{self, Encode, WriterEnd, WriterLimits};
+use crate::dataplane::router::decide::Arrival;
+use crate::dataplane::transport::{Transport, Writing};
 
 /// Pongs to one connection.
 const PONG_RATE: Rate = Rate { per_second: 10, burst: 20 };

@@ -11,16 +11,16 @@ use futures::future::BoxFuture;
 use super::balancers::Balancers;
 use super::frontend::{Frontend, FrontendParts};
 use super::{DerpParts, DerpServer, KEEP_ALIVE};
-use crate::clients::{ClientLimits, Registry};
-use crate::config::Cidr;
-use crate::http;
-use crate::lifecycle::descriptors::Descriptor;
-use crate::lifecycle::health::Cause;
-use crate::limits::connections::{ConnectionGate, ConnectionLimits};
-use crate::listener::round_trips;
-use crate::listener::tcp::{BindError, Listener};
-use crate::protocol::context::NodeContext;
-use crate::protocol::contract::{Door, DrainPlan, OpenDoor};
+use crate::base::config::Cidr;
+use crate::base::lifecycle::descriptors::Descriptor;
+use crate::base::lifecycle::health::Cause;
+use crate::dataplane::clients::{ClientLimits, Registry};
+use crate::dataplane::limits::connections::{ConnectionGate, ConnectionLimits};
+use crate::server::http;
+use crate::server::listener::round_trips;
+use crate::server::listener::tcp::{BindError, Listener};
+use crate::server::protocol::context::NodeContext;
+use crate::server::protocol::contract::{Door, DrainPlan, OpenDoor};
 
 /// How long a node that ends keeps packets for clients that have not arrived elsewhere.
 const LATE_AT_THE_END: Duration = Duration::from_secs(1);

@@ -8,6 +8,7 @@ mod door;
 pub(crate) mod frontend;
 mod metrics;
 mod probe_session;
+pub(crate) mod prober_keys;
 mod replay;
 pub(crate) mod server_key;
 
@@ -21,14 +22,14 @@ use tokio_util::sync::CancellationToken;
 pub use accept::{Opening, UpgradedStream};
 pub use door::{DerpDoor, DerpSettings};
 pub use metrics::DerpMetrics;
+use prober_keys::ProberKeys;
 
-use crate::admission::Admission;
-use crate::clients::Registry;
-use crate::config::Cidr;
-use crate::forward::Accounting;
-use crate::prober::keys::ProberKeys;
-use crate::pump::PacketSpawner;
-use crate::router::Router;
+use crate::base::config::Cidr;
+use crate::dataplane::clients::Registry;
+use crate::dataplane::forward::Accounting;
+use crate::dataplane::pump::PacketSpawner;
+use crate::dataplane::router::Router;
+use crate::server::admission::Admission;
 use accept::MeshTries;
 use replay::ReplayCache;
 

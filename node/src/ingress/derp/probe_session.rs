@@ -11,9 +11,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::{DerpServer, UpgradedStream};
-use crate::prober::keys::node_of_mailbox;
-use crate::router::probes::Mailbox;
-use crate::transport::Transport;
+use crate::dataplane::router::probes::Mailbox;
+use crate::dataplane::transport::Transport;
+use crate::ingress::derp::prober_keys::node_of_mailbox;
 
 /// Longer than a prober waits for its packet.
 const LIFETIME: Duration = Duration::from_secs(15);

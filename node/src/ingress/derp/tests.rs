@@ -25,15 +25,15 @@ use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 
 use super::*;
-use crate::admission::{Applicant, Decision, Denial, Open};
-use crate::clients::{ClientLimits, events};
-use crate::forward::DropReason;
-use crate::forward::accounting::Books;
-use crate::limits::config::Limits;
-use crate::limits::connections::{ConnectionGate, ConnectionLimits};
-use crate::pump::lanes::PumpShared;
+use crate::dataplane::clients::{ClientLimits, events};
+use crate::dataplane::forward::DropReason;
+use crate::dataplane::forward::accounting::Books;
+use crate::dataplane::limits::config::Limits;
+use crate::dataplane::limits::connections::{ConnectionGate, ConnectionLimits};
+use crate::dataplane::pump::lanes::PumpShared;
+use crate::dataplane::transport::Transport;
+use crate::server::admission::{Applicant, Decision, Denial, Open};
 use crate::testing::{LoneNode, NoLinks};
-use crate::transport::Transport;
 
 struct DenyAll;
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use causeway_control::mesh_key_file;
 use causeway_proto::enrolment::Nonce;
 
-use crate::config::{Check, Section, optional_path, section};
+use crate::base::config::{Check, Section, optional_path, section};
 
 section! {
     /// How a new node gets into a fleet without an operator.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use causeway_client::enrolment::Channel;
 use causeway_proto::enrolment::{Message, Refusal};
 
-use crate::listener::refusal::RefusalReason;
+use crate::server::listener::refusal::RefusalReason;
 
 /// All that two sides have to say, an fsync and a decision of the fleet included.
 const EXCHANGE_TIME: Duration = Duration::from_secs(10);

@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use tokio_rustls::StartHandshake;
 
 use super::{EXCHANGES_MAX, Failed, in_time, refuse};
-use crate::listener::refusal::RefusalReason;
+use crate::server::listener::refusal::RefusalReason;
 
 /// What such a node answers from.
 #[derive(Debug)]

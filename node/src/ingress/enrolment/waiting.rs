@@ -15,12 +15,12 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::{EXCHANGES_MAX, Failed, in_time, refuse};
-use crate::lifecycle::runtimes::adopt;
-use crate::lifecycle::tasks::Tasks;
-use crate::listener::MESH;
-use crate::listener::metrics::IngressMetrics;
-use crate::listener::refusal::RefusalReason;
-use crate::listener::tcp::Listener;
+use crate::base::lifecycle::runtimes::adopt;
+use crate::base::lifecycle::tasks::Tasks;
+use crate::server::listener::MESH;
+use crate::server::listener::metrics::IngressMetrics;
+use crate::server::listener::refusal::RefusalReason;
+use crate::server::listener::tcp::Listener;
 
 /// The machine. The mesh port serves nothing else meanwhile.
 #[derive(Debug)]

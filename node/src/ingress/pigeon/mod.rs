@@ -17,10 +17,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UdpSocket;
 use tokio_util::sync::CancellationToken;
 
-use crate::listener::tcp::BindError;
-use crate::mesh::streams::Streams;
-use crate::protocol::context::NodeContext;
-use crate::protocol::contract::Door;
+use crate::dataplane::mesh::streams::Streams;
+use crate::server::listener::tcp::BindError;
+use crate::server::protocol::context::NodeContext;
+use crate::server::protocol::contract::Door;
 
 /// How pigeons fly between nodes: one datagram, then the end.
 const FLIGHT: Alpn = Alpn("causeway-pigeon/1");

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-use crate::limits::bucket::{Rate, TokenBucket};
+use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 
 /// Packets and bytes in a second; 0: no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

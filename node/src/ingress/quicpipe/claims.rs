@@ -8,8 +8,8 @@ use causeway_proto::presence::{ClaimKey, Rank};
 use causeway_proto::quicpipe::RegistrationId;
 use parking_lot::Mutex;
 
-use crate::lifecycle::clock::wall_clock_us;
-use crate::protocol::claims::elsewhere;
+use crate::base::lifecycle::clock::wall_clock_us;
+use crate::server::protocol::claims::elsewhere;
 
 /// This node's claims on peers.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use socket2::Type;
 use super::grants::TokenKeys;
 use super::tls::clients;
 use super::xdp::{Mode, XdpSettings};
-use crate::config::{Check, Section, optional_path, section};
+use crate::base::config::{Check, Section, optional_path, section};
 
 /// Longest name of a network interface.
 const INTERFACE_LEN_MAX: usize = 15;

@@ -23,11 +23,11 @@ use super::metrics::QuicpipeMetrics;
 use super::registrations::Registrations;
 use super::tls::Tls;
 use super::xdp::Xdp;
-use crate::limits::connections::{ConnectionGate, ConnectionLimits};
-use crate::listener::addresses::reached_at;
-use crate::listener::tcp::BindError;
-use crate::protocol::context::NodeContext;
-use crate::protocol::contract::{Door, DrainPlan, OpenDoor};
+use crate::dataplane::limits::connections::{ConnectionGate, ConnectionLimits};
+use crate::server::listener::addresses::reached_at;
+use crate::server::listener::tcp::BindError;
+use crate::server::protocol::context::NodeContext;
+use crate::server::protocol::contract::{Door, DrainPlan, OpenDoor};
 
 /// How often registrations are looked through for those that have ended.
 const TIDY_PERIOD: Duration = Duration::from_secs(1);

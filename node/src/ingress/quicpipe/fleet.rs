@@ -23,7 +23,7 @@ use super::metrics::{Outcome, QuicpipeMetrics};
 use super::registrations::{Registrations, Route};
 use super::verdict::{Lost, Refusal};
 use super::xdp::Xdp;
-use crate::mesh::streams::Streams;
+use crate::dataplane::mesh::streams::Streams;
 
 /// How long another node may take to give a peer away: who registers waits for it.
 const TAKE_TIME: Duration = Duration::from_secs(1);

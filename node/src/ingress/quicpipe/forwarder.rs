@@ -16,7 +16,7 @@ use super::fleet::Fleet;
 use super::metrics::{Outcome, QuicpipeMetrics};
 use super::peer::Place;
 use super::registrations::Route;
-use crate::listener::socket;
+use crate::server::listener::socket;
 
 /// Socket buffer, in bytes: a burst while the node is busy.
 const SOCKET_BUFFER: usize = 4 << 20;

@@ -12,8 +12,8 @@ use causeway_proto::quicpipe::token::{Claims, Signed, TokenError};
 use super::budget::{Rates, TenantLimits};
 use super::certificate::{self, CertificateError};
 use super::peer::{Grant, Place};
-use crate::limits::bucket::Rate;
-use crate::limits::buckets::Buckets;
+use crate::dataplane::limits::bucket::Rate;
+use crate::dataplane::limits::buckets::Buckets;
 
 /// No registration holds longer without a new request, whatever its token says.
 const LIFE_MAX: Duration = Duration::from_secs(24 * 3600);

@@ -27,10 +27,10 @@ use super::metrics::QuicpipeMetrics;
 use super::peer::{IDS_AHEAD, Place};
 use super::tls::{CONNECTION_TIME, Tls};
 use super::verdict::Refusal;
-use crate::lifecycle::clock::wall_clock;
-use crate::lifecycle::tasks::Tasks;
-use crate::limits::connections::ConnectionGate;
-use crate::listener::gate::Gate;
+use crate::base::lifecycle::clock::wall_clock;
+use crate::base::lifecycle::tasks::Tasks;
+use crate::dataplane::limits::connections::ConnectionGate;
+use crate::server::listener::gate::Gate;
 
 /// When whoever finds no place may come again, in seconds.
 const RETRY_SECONDS: HeaderValue = HeaderValue::from_static("5");

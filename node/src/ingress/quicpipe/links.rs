@@ -14,8 +14,8 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use crate::lifecycle::tasks::Tasks;
-use crate::mesh::streams::Streams;
+use crate::base::lifecycle::tasks::Tasks;
+use crate::dataplane::mesh::streams::Streams;
 
 /// The protocol of the mesh port by which nodes pass on datagrams of peers.
 pub(super) const MESH: Alpn = Alpn("causeway-quicpipe/1");

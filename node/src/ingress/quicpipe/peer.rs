@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 
 use super::budget::{Budget, Rates, TenantLimits};
 use super::verdict::Lost;
-use crate::limits::bucket::TokenBucket;
-use crate::networks::{Direction, Membership};
+use crate::dataplane::limits::bucket::TokenBucket;
+use crate::dataplane::networks::{Direction, Membership};
 
 /// Ids older than the newest one used that still hold, for the other connections of a peer; more if it asked for more at first.
 pub(super) const IDS_BEHIND: u32 = 64;

@@ -19,10 +19,10 @@ use super::peer::{Grant, IDS_AHEAD, IDS_BEHIND, Peer, Place, Registered, spend};
 use super::table::Table;
 use super::verdict::{Lost, Refusal};
 use super::ways::Ways;
-use crate::limits::bucket::{Rate, TokenBucket};
-use crate::limits::buckets::Buckets;
-use crate::limits::places::network_of;
-use crate::networks::{Client, Networks};
+use crate::dataplane::limits::bucket::{Rate, TokenBucket};
+use crate::dataplane::limits::buckets::Buckets;
+use crate::dataplane::limits::places::network_of;
+use crate::dataplane::networks::{Client, Networks};
 
 /// Until a peer has sent something it may wait so long: whoever it calls has yet to come.
 const FIRST_LIFE: Duration = Duration::from_secs(600);

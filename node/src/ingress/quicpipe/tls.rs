@@ -16,7 +16,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::lifecycle::file_stamp::FileStamp;
+use crate::base::lifecycle::file_stamp::FileStamp;
 
 /// From the first packet of a connection to its last answer.
 pub(super) const CONNECTION_TIME: Duration = Duration::from_secs(10);

@@ -13,7 +13,7 @@ use causeway_proto::quicpipe::ConnectionId;
 use nix::time::ClockId;
 
 use super::peer::Place;
-use crate::networks::{Direction, Meter};
+use crate::dataplane::networks::{Direction, Meter};
 
 /// `struct way` of `xdp/forward.c`.
 pub(super) type Way = [u8; 88];
@@ -183,7 +183,11 @@ impl Ways {
 impl Ways {
     /// As [`Self::add`], with meters that nobody reads.
     pub(super) fn add_unmetered(&mut self, from: SocketAddr, to: ConnectionId, way: Way) {
-        let membership = crate::networks::Networks::default().exempt(crate::networks::Client::other(super::NAME, "", ""));
+        let membership = crate::dataplane::networks::Networks::default().exempt(crate::dataplane::networks::Client::other(
+            super::NAME,
+            "",
+            "",
+        ));
         self.add(from, to, way, [Arc::clone(&membership.meter), Arc::clone(&membership.meter)]);
     }
 

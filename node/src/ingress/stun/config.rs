@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use socket2::Type;
 
-use crate::config::{Check, Section, section};
+use crate::base::config::{Check, Section, section};
 
 section! {
     pub struct StunSection {

@@ -18,12 +18,12 @@ use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio_util::sync::CancellationToken;
 
-use crate::limits::bucket::{Rate, TokenBucket};
-use crate::listener::gate::Gate;
-use crate::listener::socket;
-use crate::listener::tcp::BindError;
-use crate::protocol::context::NodeContext;
-use crate::protocol::contract::Door;
+use crate::dataplane::limits::bucket::{Rate, TokenBucket};
+use crate::server::listener::gate::Gate;
+use crate::server::listener::socket;
+use crate::server::listener::tcp::BindError;
+use crate::server::protocol::context::NodeContext;
+use crate::server::protocol::contract::Door;
 use config::Stun;
 use metrics::StunMetrics;
 use sources::Sources;

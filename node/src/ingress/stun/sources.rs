@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::listener::advertise::Advertise;
+use crate::server::listener::advertise::Advertise;
 
 /// So many ports of one address are as many clients, or one that asks anew again and again.
 const PORTS_TELLING: usize = 8;

@@ -21,12 +21,12 @@ use super::elsewhere::pass_on;
 use super::metrics::Refused;
 use super::sessions::Sessions;
 use super::websocket;
-use crate::http::Site;
-use crate::lifecycle::descriptors::Descriptor;
-use crate::limits::connections::Permit;
-use crate::listener::acceptor::{Acceptor, Admitted};
-use crate::protocol::websocket::{Upgrade, WebSocketService};
-use crate::transport::{TlsSocket, Transport};
+use crate::base::lifecycle::descriptors::Descriptor;
+use crate::dataplane::limits::connections::Permit;
+use crate::dataplane::transport::{TlsSocket, Transport};
+use crate::server::http::Site;
+use crate::server::listener::acceptor::{Acceptor, Admitted};
+use crate::server::protocol::websocket::{Upgrade, WebSocketService};
 
 /// How long TLS and the first bytes may take together.
 const OPENING_DEADLINE: Duration = Duration::from_secs(5);

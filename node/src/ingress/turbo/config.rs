@@ -9,7 +9,7 @@ use causeway_proto::turbo::dialect::{ClientId, DERP, is_service};
 use serde::{Deserialize, Serialize};
 use socket2::Type;
 
-use crate::config::{Check, Cidr, Section, section};
+use crate::base::config::{Check, Cidr, Section, section};
 
 /// Most connections and sessions that one process can serve.
 const CONNECTIONS_MAX: u64 = 1_000_000;

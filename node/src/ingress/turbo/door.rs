@@ -13,12 +13,12 @@ use super::config::{Dialect, Turbo};
 use super::elsewhere::CARRIER;
 use super::moving::{SESSION, STREAM};
 use super::sessions::{Sessions, SessionsParts};
-use crate::limits::connections::ConnectionLimits;
-use crate::listener::addresses::reached_at;
-use crate::listener::gate::Gate;
-use crate::listener::tcp::{BindError, Listener};
-use crate::protocol::context::NodeContext;
-use crate::protocol::contract::{Door, DrainPlan, OpenDoor};
+use crate::dataplane::limits::connections::ConnectionLimits;
+use crate::server::listener::addresses::reached_at;
+use crate::server::listener::gate::Gate;
+use crate::server::listener::tcp::{BindError, Listener};
+use crate::server::protocol::context::NodeContext;
+use crate::server::protocol::contract::{Door, DrainPlan, OpenDoor};
 
 /// What the door needs of the configuration.
 #[derive(Debug)]

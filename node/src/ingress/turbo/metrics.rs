@@ -7,8 +7,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use crate::limits::connections;
-use crate::listener::refusal::RefusalReason;
+use crate::dataplane::limits::connections;
+use crate::server::listener::refusal::RefusalReason;
 
 /// Why a connection was closed before it carried a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,7 +18,7 @@ use super::elsewhere::{ANSWER_DEADLINE, ask, listen, say};
 use super::metrics::Refused;
 use super::services::join_stock;
 use super::sessions::{Sessions, key};
-use crate::mesh::streams::STREAMS_PER_NODE_MAX;
+use crate::dataplane::mesh::streams::STREAMS_PER_NODE_MAX;
 
 /// The protocols of the mesh port by which sessions move, and by which their streams reach who is left behind.
 pub(super) const SESSION: Alpn = Alpn("causeway-turbo-session/1");

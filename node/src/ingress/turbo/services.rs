@@ -17,9 +17,9 @@ use super::NAME;
 use super::config::{Dialect, ECHO, Live};
 use super::metrics::Outcome;
 use super::sessions::Sessions;
-use crate::lifecycle::descriptors::Descriptor;
-use crate::networks::{Client, Metered};
-use crate::transport::Transport;
+use crate::base::lifecycle::descriptors::Descriptor;
+use crate::dataplane::networks::{Client, Metered};
+use crate::dataplane::transport::Transport;
 
 /// How long a stream may take to name its service: it may lie behind others.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(30);

@@ -22,13 +22,13 @@ use tokio_util::task::TaskTracker;
 
 use super::config::{Dialect, Live};
 use super::metrics::{Refused, TurboMetrics};
+use crate::base::lifecycle::tasks::Tasks;
+use crate::dataplane::limits::places::{Place, Places, source_of};
+use crate::dataplane::networks::Networks;
 use crate::ingress::derp::frontend::Frontend;
-use crate::lifecycle::tasks::Tasks;
-use crate::limits::places::{Place, Places, source_of};
-use crate::listener::gate::Gate;
-use crate::networks::Networks;
-use crate::protocol::claims::Fleet;
-use crate::protocol::contract::DrainPlan;
+use crate::server::listener::gate::Gate;
+use crate::server::protocol::claims::Fleet;
+use crate::server::protocol::contract::DrainPlan;
 
 /// The key under which a session is claimed.
 pub(super) const fn key(session: &SessionName) -> ClaimKey {

@@ -23,17 +23,17 @@ use super::arrival::{Arrival, carry};
 use super::config::{Dialect, Live, TurboSection};
 use super::metrics::Refused;
 use super::sessions::{Sessions, SessionsParts};
-use crate::http::testing::site;
-use crate::lifecycle::tasks::Tasks;
-use crate::limits::bucket::Rate;
-use crate::limits::config::Limits;
-use crate::limits::connections::{ConnectionGate, ConnectionLimits, Refusal};
-use crate::listener::acceptor::Acceptor;
-use crate::listener::gate::Gate;
-use crate::listener::metrics::IngressMetrics;
-use crate::listener::tcp::Listener;
-use crate::protocol::claims::Fleet;
-use crate::protocol::contract::DrainPlan;
+use crate::base::lifecycle::tasks::Tasks;
+use crate::dataplane::limits::bucket::Rate;
+use crate::dataplane::limits::config::Limits;
+use crate::dataplane::limits::connections::{ConnectionGate, ConnectionLimits, Refusal};
+use crate::server::http::testing::site;
+use crate::server::listener::acceptor::Acceptor;
+use crate::server::listener::gate::Gate;
+use crate::server::listener::metrics::IngressMetrics;
+use crate::server::listener::tcp::Listener;
+use crate::server::protocol::claims::Fleet;
+use crate::server::protocol::contract::DrainPlan;
 
 const PIPE_LEN: usize = 64 * 1024;
 

@@ -9,10 +9,10 @@ use causeway_proto::websocket::Handshake;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::metrics::Refused;
-use crate::http::Site;
-use crate::http::response::Response;
-use crate::protocol::websocket::Upgrade;
-use crate::transport::Transport;
+use crate::dataplane::transport::Transport;
+use crate::server::http::Site;
+use crate::server::http::response::Response;
+use crate::server::protocol::websocket::Upgrade;
 
 /// How a request begins. No identifier of a session does.
 const GET: &[u8] = b"GET ";

@@ -11,8 +11,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::metrics::Refused;
+use crate::base::lifecycle::clock::wall_clock;
 use crate::ingress::quicpipe::TokenKeys;
-use crate::lifecycle::clock::wall_clock;
 
 /// A token that is valid for longer counts as valid for this long.
 const TOKEN_LIFE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);

@@ -12,7 +12,7 @@ use socket2::Type;
 
 use super::access::open_listener_warning;
 use super::rules::Limits;
-use crate::config::{Check, Cidr, Section, optional_path, section};
+use crate::base::config::{Check, Cidr, Section, optional_path, section};
 
 /// Most targets, callers and streams that one process can serve.
 const CONNECTIONS_MAX: u64 = 1_000_000;

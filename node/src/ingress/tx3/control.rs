@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::server::TlsStream;
 
 use super::mailbox::{Farewell, MailboxReceiver, Outgoing};
-use crate::transport::Transport;
+use crate::dataplane::transport::Transport;
 
 /// A target that takes nothing for so long is given up.
 const STALL_MAX: Duration = Duration::from_secs(10);

@@ -18,12 +18,12 @@ use super::fleet::HANDOVER;
 use super::identities::{Identities, Missing};
 use super::relay::{Relay, RelayParts};
 use super::served::Served;
+use crate::dataplane::limits::connections::ConnectionLimits;
 use crate::ingress::derp::frontend::Frontend;
-use crate::limits::connections::ConnectionLimits;
-use crate::listener::addresses::host_of;
-use crate::listener::tcp::{BindError, Listener};
-use crate::protocol::context::NodeContext;
-use crate::protocol::contract::{Door, DrainPlan, OpenDoor};
+use crate::server::listener::addresses::host_of;
+use crate::server::listener::tcp::{BindError, Listener};
+use crate::server::protocol::context::NodeContext;
+use crate::server::protocol::contract::{Door, DrainPlan, OpenDoor};
 
 /// What the door needs of the configuration.
 #[derive(Debug)]

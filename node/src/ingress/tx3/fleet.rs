@@ -8,8 +8,8 @@ use causeway_proto::tx3::CertDigest;
 use causeway_proto::tx3::mesh::{Answer, Call};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::mesh::streams::OpenError;
-use crate::protocol::claims::Fleet;
+use crate::dataplane::mesh::streams::OpenError;
+use crate::server::protocol::claims::Fleet;
 
 /// The protocol of the mesh port by which callers are handed over.
 pub(super) const HANDOVER: Alpn = Alpn("causeway-tx3/1");

@@ -9,8 +9,8 @@ use prometheus_client::registry::Registry;
 use super::control::ControlEnd;
 use super::rules::Refusal;
 use super::splice::Parted;
-use crate::limits::connections;
-use crate::listener::refusal::RefusalReason;
+use crate::dataplane::limits::connections;
+use crate::server::listener::refusal::RefusalReason;
 
 /// Why a connection was closed before it was a target's or joined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use rustix::pipe::{PipeFlags, SpliceFlags, pipe_with, splice};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
-use crate::lifecycle::descriptors::Descriptor;
+use crate::base::lifecycle::descriptors::Descriptor;
 
 /// Most bytes moved at once. A pipe takes less if they came in many small packets.
 const MOVE_LEN: usize = 256 * 1024;

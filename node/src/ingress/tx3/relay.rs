@@ -26,14 +26,14 @@ use super::metrics::{Refused, Tx3Metrics, Waited};
 use super::rules::{Refusal, Rules};
 use super::served::Served;
 use super::splice::{Flow, Leg, Parted, splice};
-use crate::lifecycle::tasks::Tasks;
-use crate::limits::connections::{ConnectionLimits, Permit};
-use crate::limits::shared_rate::SharedRate;
-use crate::listener::acceptor::Acceptor;
-use crate::networks::{Meter, Networks};
-use crate::protocol::claims::Fleet;
-use crate::protocol::contract::DrainPlan;
-use crate::transport::Transport;
+use crate::base::lifecycle::tasks::Tasks;
+use crate::dataplane::limits::connections::{ConnectionLimits, Permit};
+use crate::dataplane::limits::shared_rate::SharedRate;
+use crate::dataplane::networks::{Meter, Networks};
+use crate::dataplane::transport::Transport;
+use crate::server::listener::acceptor::Acceptor;
+use crate::server::protocol::claims::Fleet;
+use crate::server::protocol::contract::DrainPlan;
 
 /// How long the first bytes and the TLS handshake of a target may take together.
 const OPENING_DEADLINE: Duration = Duration::from_secs(5);

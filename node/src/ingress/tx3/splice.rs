@@ -14,9 +14,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::either::Either;
 
 use super::pipe::pass;
-use crate::limits::shared_rate::SharedRate;
-use crate::networks::{Direction, Egress, Meter};
-use crate::transport::Transport;
+use crate::dataplane::limits::shared_rate::SharedRate;
+use crate::dataplane::networks::{Direction, Egress, Meter};
+use crate::dataplane::transport::Transport;
 
 /// Bytes that are on the way in one direction, beside what the kernel holds. Nothing more is read until they are written.
 const BUFFER_LEN: usize = 32 * 1024;

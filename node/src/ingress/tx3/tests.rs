@@ -24,13 +24,13 @@ use super::config::Tx3Section;
 use super::metrics::Refused;
 use super::relay::{Relay, RelayParts};
 use super::served::Served;
-use crate::lifecycle::tasks::Tasks;
-use crate::limits::config::Limits;
-use crate::limits::connections::{ConnectionGate, ConnectionLimits};
-use crate::listener::acceptor::Acceptor;
-use crate::listener::metrics::IngressMetrics;
-use crate::listener::tcp::Listener;
-use crate::protocol::claims::Fleet;
+use crate::base::lifecycle::tasks::Tasks;
+use crate::dataplane::limits::config::Limits;
+use crate::dataplane::limits::connections::{ConnectionGate, ConnectionLimits};
+use crate::server::listener::acceptor::Acceptor;
+use crate::server::listener::metrics::IngressMetrics;
+use crate::server::listener::tcp::Listener;
+use crate::server::protocol::claims::Fleet;
 
 /// On a busy machine anything may take this long.
 const DEADLINE: Duration = Duration::from_secs(60);

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::super::{FileConfig, fuzz};
-use crate::config::parse;
+use crate::base::config::parse;
 
 /// Changed copies, and random texts.
 const CHANGED_COPIES: usize = 2_000;

@@ -5,11 +5,11 @@
 use std::path::Path;
 
 use super::super::FileConfig;
-use crate::telemetry::config::LogFormat;
+use crate::base::telemetry::config::LogFormat;
 
 fn parse(text: &str, sets: &[&str]) -> Result<FileConfig, String> {
     let sets: Vec<String> = sets.iter().map(|set| (*set).to_owned()).collect();
-    crate::config::parse(Path::new("node.toml"), text, &sets).map_err(|error| error.to_string())
+    crate::base::config::parse(Path::new("node.toml"), text, &sets).map_err(|error| error.to_string())
 }
 
 #[test]

@@ -7,12 +7,12 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use super::*;
-use crate::admission::cache::Lifetimes;
-use crate::admission::config::{self, AdmissionSource};
-use crate::admission::list::{KeyList, ListKind};
-use crate::admission::testing::{Behaviour, Server};
-use crate::admission::{Denial, Policy, watch};
-use crate::lifecycle::tasks::Tasks;
+use crate::base::lifecycle::tasks::Tasks;
+use crate::server::admission::cache::Lifetimes;
+use crate::server::admission::config::{self, AdmissionSource};
+use crate::server::admission::list::{KeyList, ListKind};
+use crate::server::admission::testing::{Behaviour, Server};
+use crate::server::admission::{Denial, Policy, watch};
 
 const FORGETFUL: Lifetimes = Lifetimes { allow: Duration::ZERO, deny: Duration::ZERO, stale: Duration::ZERO };
 

@@ -3,9 +3,9 @@
 use causeway_proto::limits::PACKET_LEN_MAX;
 
 use super::*;
-use crate::clients::pace::CLIENT_BURST_MIN;
-use crate::clients::pace::Rates;
-use crate::limits::bucket::Rate;
+use crate::dataplane::clients::pace::CLIENT_BURST_MIN;
+use crate::dataplane::clients::pace::Rates;
+use crate::dataplane::limits::bucket::Rate;
 
 /// One packet of the greatest size per second.
 const ONE_PER_SECOND: Rate = Rate { per_second: CLIENT_BURST_MIN, burst: CLIENT_BURST_MIN };

@@ -1,7 +1,7 @@
 //! What is counted about stock derpers that watch.
 
 use super::*;
-use crate::telemetry::exporter::{Exporter, registry};
+use crate::base::telemetry::exporter::{Exporter, registry};
 
 /// Sum and count of one of the door's histograms.
 fn histogram(node: &TestNode, name: &str) -> (f64, f64) {

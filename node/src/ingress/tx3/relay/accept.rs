@@ -12,11 +12,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::super::metrics::Refused;
 use super::{Connection, OPENING_DEADLINE, Relay};
-use crate::lifecycle::descriptors::Descriptor;
-use crate::listener::acceptor::Admitted;
-use crate::listener::socket::tolerate_outages;
-use crate::protocol::websocket::{Upgrade, WebSocketService};
-use crate::transport::Transport;
+use crate::base::lifecycle::descriptors::Descriptor;
+use crate::dataplane::transport::Transport;
+use crate::dataplane::transport::tolerate_outages;
+use crate::server::listener::acceptor::Admitted;
+use crate::server::protocol::websocket::{Upgrade, WebSocketService};
 
 impl Relay {
     /// Takes a socket from the tx3 listener.

@@ -28,9 +28,9 @@ use super::super::mailbox::{Farewell, MailboxReceiver, MailboxSender};
 use super::super::metrics::{Refused, Waited};
 use super::super::rules::Refusal;
 use super::{Connection, Relay, Target};
-use crate::limits::connections::Permit;
-use crate::networks::{Client, Membership};
-use crate::transport::Transport;
+use crate::dataplane::limits::connections::Permit;
+use crate::dataplane::networks::{Client, Membership};
+use crate::dataplane::transport::Transport;
 
 /// TCP keepalive of a control stream. These are the values of upstream programs.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(7);
@@ -212,7 +212,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::listener::socket::tolerate_outages;
+    use crate::dataplane::transport::tolerate_outages;
 
     #[tokio::test]
     async fn control_streams_have_the_keepalive_of_upstream_relays_and_data_streams_outlast_an_outage() {

@@ -132,7 +132,7 @@ async fn a_relay_that_ends_sends_targets_away_and_lets_streams_end() {
         closed_in_silence(&mut caller).await;
         assert_eq!(started.elapsed().as_secs(), 30);
     };
-    tokio::join!(open.relay.let_go(crate::protocol::contract::DrainPlan::default()), talk);
+    tokio::join!(open.relay.let_go(crate::server::protocol::contract::DrainPlan::default()), talk);
 
     // It was only drained.
     open.relay.take_again();

@@ -1,0 +1,210 @@
+//! Answers `ListClients`. Rates are measured on demand, so clients cost nothing while no operator looks at them.
+
+use std::cmp::Ordering;
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use causeway_proto::key::NodePublic;
+use causeway_rpc::monitor::monitor_client::MonitorClient;
+use causeway_rpc::monitor::{Client, ClientPage, ListClientsRequest, Unanswered};
+use parking_lot::Mutex;
+use tokio::task::{JoinError, spawn_blocking};
+use tokio::time::sleep_until;
+use tonic::Status;
+
+use super::{Monitor, micros};
+use crate::admin::fanout::LOOKUP;
+use crate::dataplane::clients::{ClientConnection, Registry};
+
+/// How deep a list can be paged: each node sends everything up to the end of the page.
+const DEPTH_MAX: u32 = 1_000;
+const DEFAULT_LIMIT: u32 = 50;
+const SEARCH_LEN_MAX: usize = 256;
+/// Fewer hex digits are more likely part of a name.
+const KEY_DIGITS_MIN: usize = 4;
+
+/// A rate is measured over at least this long.
+const WINDOW_MIN: Duration = Duration::from_millis(400);
+const BASELINE_INTERVAL: Duration = Duration::from_secs(2);
+const BASELINE_AGE_MAX: Duration = Duration::from_secs(12);
+
+/// Payload bytes from and to a client.
+fn bytes_of(connection: &ClientConnection) -> [u64; 2] {
+    [connection.traffic().packets_received.bytes(), connection.traffic().packets_sent.bytes()]
+}
+
+/// The counters of all connections at one moment.
+#[derive(Debug)]
+struct Baseline {
+    at: Instant,
+    bytes: HashMap<u64, [u64; 2]>,
+}
+
+/// The last two baselines.
+#[derive(Debug, Default)]
+pub(super) struct Baselines(Mutex<VecDeque<Arc<Baseline>>>);
+
+impl Baselines {
+    pub(super) fn expire(&self) {
+        // The lock is held while a baseline is taken.
+        if let Some(mut baselines) = self.0.try_lock() {
+            baselines.retain(|baseline| baseline.at.elapsed() < BASELINE_AGE_MAX);
+        }
+    }
+
+    /// The baseline to measure from. Blocks.
+    fn get(&self, registry: &Registry) -> Arc<Baseline> {
+        let mut baselines = self.0.lock();
+        if baselines.back().is_none_or(|newest| newest.at.elapsed() >= BASELINE_INTERVAL) {
+            let bytes = registry.connections().iter().map(|connection| (connection.id(), bytes_of(connection))).collect();
+            baselines.push_back(Arc::new(Baseline { at: Instant::now(), bytes }));
+        }
+        if baselines.len() > 2 {
+            baselines.pop_front();
+        }
+        Arc::clone(&baselines[0])
+    }
+}
+
+/// A `ListClientsRequest::search`.
+struct Search {
+    /// In lower case.
+    text: String,
+    is_exact: bool,
+    key: Option<NodePublic>,
+}
+
+impl Search {
+    fn new(request: &ListClientsRequest) -> Self {
+        let text = request.search.trim();
+        Self { text: text.to_lowercase(), is_exact: request.exact, key: NodePublic::from_typed(text).ok() }
+    }
+
+    fn matches(&self, connection: &ClientConnection) -> bool {
+        let key = &connection.facts().key;
+        if self.text.is_empty() || self.key.is_some() {
+            return self.key.is_none_or(|wanted| wanted == *key);
+        }
+        let machine = connection.meter.machine().unwrap_or_default();
+        if self.is_exact {
+            return machine.name.to_lowercase() == self.text;
+        }
+        let digits = self.text.strip_prefix("nodekey:").or((self.text.len() >= KEY_DIGITS_MIN).then_some(&self.text));
+        [machine.name, machine.user].iter().any(|text| text.to_lowercase().contains(&self.text))
+            || digits.is_some_and(|digits| key.to_untyped_hex().starts_with(digits))
+    }
+}
+
+/// The order of a list: by rate, then by volume, then by key.
+fn busiest_first<K: Ord>(a: (f64, u64, K), b: (f64, u64, K)) -> Ordering {
+    b.0.total_cmp(&a.0).then(b.1.cmp(&a.1)).then(a.2.cmp(&b.2))
+}
+
+/// The index after the last entry of the requested page.
+fn page_end(request: &ListClientsRequest) -> Result<u32, Status> {
+    if request.search.len() > SEARCH_LEN_MAX {
+        return Err(Status::invalid_argument(format!("field search: at most {SEARCH_LEN_MAX} bytes")));
+    }
+    let end = request.offset.saturating_add(if request.limit == 0 { DEFAULT_LIMIT } else { request.limit });
+    if end > DEPTH_MAX {
+        return Err(Status::invalid_argument(format!(
+            "fields offset and limit: at most {DEPTH_MAX} together; narrow the search"
+        )));
+    }
+    Ok(end)
+}
+
+impl Monitor {
+    /// This node's clients, from the first one to the end of the page.
+    pub(super) async fn own_clients(self: &Arc<Self>, request: &ListClientsRequest) -> Result<ClientPage, Status> {
+        let (search, count) = (Search::new(request), page_end(request)? as usize);
+        let (monitor, failed) = (Arc::clone(self), |error: JoinError| Status::internal(error.to_string()));
+        let baseline = spawn_blocking(move || monitor.baselines.get(&monitor.registry)).await.map_err(failed)?;
+        sleep_until((baseline.at + WINDOW_MIN).into()).await;
+        let monitor = Arc::clone(self);
+        spawn_blocking(move || monitor.busiest(&baseline, &search, count)).await.map_err(failed)
+    }
+
+    pub(super) async fn fleet_clients(self: &Arc<Self>, request: &ListClientsRequest) -> Result<ClientPage, Status> {
+        let end = page_end(request)? as usize;
+        let ask = |_, channel| async move { Ok(MonitorClient::new(channel).list_clients(request.clone()).await?.into_inner()) };
+        let (own, others) = tokio::join!(self.own_clients(request), self.others.ask(LOOKUP, ask));
+        let mut page = own?;
+        for (node, answer) in others {
+            match answer {
+                Ok(theirs) => {
+                    page.total = page.total.saturating_add(theirs.total);
+                    page.clients.extend(theirs.clients);
+                }
+                Err(why) => page.unanswered.push(Unanswered { node: node.record.name, why }),
+            }
+        }
+        fn rank(client: &Client) -> (f64, u64, &str) {
+            let rate = client.sent_bytes_per_second + client.received_bytes_per_second;
+            (rate, client.sent_bytes.saturating_add(client.received_bytes), &client.key)
+        }
+        page.clients.sort_by(|a, b| busiest_first(rank(a), rank(b)));
+        page.clients = page.clients.into_iter().take(end).skip(request.offset as usize).collect();
+        Ok(page)
+    }
+
+    /// Blocks.
+    fn busiest(&self, baseline: &Baseline, search: &Search, count: usize) -> ClientPage {
+        let (registry, seconds) = (&self.registry, baseline.at.elapsed().as_secs_f64());
+        let measure = |connection: Arc<ClientConnection>| {
+            let (bytes, before) = (bytes_of(&connection), baseline.bytes.get(&connection.id()).copied().unwrap_or_default());
+            let rates = [0, 1].map(|direction| (bytes[direction].saturating_sub(before[direction]) as f64 / seconds).ceil());
+            Measured { connection, bytes, rates }
+        };
+        let listed = |connection: &Arc<ClientConnection>| connection.is_active() && search.matches(connection);
+        let mut found: Vec<Measured> = registry.connections().into_iter().filter(listed).map(measure).collect();
+        let total = found.len() as u64;
+        if found.len() > count {
+            found.select_nth_unstable_by(count, |a, b| busiest_first(a.rank(), b.rank()));
+            found.truncate(count);
+        }
+        ClientPage { clients: found.iter().map(|client| client.describe(&self.name)).collect(), total, unanswered: Vec::new() }
+    }
+}
+
+/// A connection with its payload from and to the client.
+struct Measured {
+    connection: Arc<ClientConnection>,
+    bytes: [u64; 2],
+    rates: [f64; 2],
+}
+
+impl Measured {
+    fn rank(&self) -> (f64, u64, &[u8]) {
+        (self.rates.iter().sum(), self.bytes.iter().sum(), self.connection.facts().key.as_bytes())
+    }
+
+    fn describe(&self, node: &str) -> Client {
+        let Self { connection, bytes: [sent_bytes, received_bytes], rates: [sent_rate, received_rate] } = self;
+        let (facts, machine, queue) =
+            (connection.facts(), connection.meter.machine().unwrap_or_default(), connection.outbox().queue());
+        // The wait of the last packet says nothing about a client that has received none lately.
+        let last_wait = if *received_rate > 0.0 { queue.last_wait } else { Duration::ZERO };
+        Client {
+            key: facts.key.to_text(),
+            name: machine.name.into(),
+            user: machine.user.into(),
+            network: connection.meter.network.name.clone(),
+            node: node.to_owned(),
+            remote: facts.remote.to_string(),
+            software: connection.software.app_name.to_string(),
+            home: connection.is_preferred(),
+            connected_us: connection.connected_us,
+            sent_bytes: *sent_bytes,
+            received_bytes: *received_bytes,
+            sent_bytes_per_second: *sent_rate,
+            received_bytes_per_second: *received_rate,
+            rtt_us: micros(connection.traffic().round_trip().unwrap_or(facts.round_trip)),
+            queue_delay_us: micros(queue.oldest.max(last_wait)),
+            queued_bytes: queue.bytes as u64,
+            drops_to: connection.outbox().drops().by_label(),
+            drops_from: connection.traffic().drops.by_label(),
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Turns changes of the fleet into events.
+//!
+//! Every node watches, because any of them may be the one that fails. They take turns in the order of their IDs, and a node
+//! records a change only if the log does not have it yet.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use causeway_control::Status;
+use causeway_proto::checks::{Code, Finding};
+use causeway_proto::id::NodeId;
+use causeway_rpc::monitor::Event;
+use causeway_rpc::v1;
+use tokio::time::{Instant, sleep};
+
+use super::{EventLog, info, shortened};
+use crate::admin::monitor::health::Snapshot;
+
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// A node that has just started or joined is not connected yet, and lacks the events of the others.
+const WARM_UP: Duration = Duration::from_secs(4);
+/// Shorter changes, such as the handover of the leadership, are not recorded.
+const SETTLE_TIME: Duration = Duration::from_millis(1_500);
+/// Between the turns of two nodes. All nodes after the first few share the last turn.
+const TURN: Duration = Duration::from_secs(2);
+const TURNS_MAX: usize = 4;
+/// A finding in the log that is older than this is an earlier occurrence, whose end no node lived to see.
+const SAME_OCCURRENCE_US: u64 = 60_000_000;
+
+/// The event that describes the present state of each subject. Absent: the empty state.
+type Facts = BTreeMap<String, Event>;
+
+pub(in crate::admin::monitor) async fn observe(status: &Status, log: &EventLog) {
+    while status.fleet_id().is_empty() {
+        sleep(LOOK_INTERVAL).await;
+    }
+    sleep(WARM_UP).await;
+    let mut observer = Observer::resuming(log);
+    loop {
+        let snapshot = Snapshot::take(status);
+        let ahead = snapshot.nodes().filter(|(record, summary)| summary.heard && NodeId(record.node_id) < snapshot.own);
+        let turn = u32::try_from(ahead.take(TURNS_MAX).count()).unwrap_or_default();
+        // A node that has discarded its log for a recovery knows no members for a moment.
+        if !snapshot.cluster.fleet_id.is_empty() {
+            observer.look(facts(&snapshot), SETTLE_TIME + TURN * turn, Instant::now());
+        }
+        sleep(LOOK_INTERVAL).await;
+    }
+}
+
+pub(super) struct Observer<'a> {
+    log: &'a EventLog,
+    facts: Facts,
+    /// Changes that wait for this node's turn, by subject.
+    pending: BTreeMap<String, (Instant, Event)>,
+}
+
+impl<'a> Observer<'a> {
+    /// Begins with what the log says, so that changes during a restart of all nodes are recorded too.
+    pub(super) fn resuming(log: &'a EventLog) -> Self {
+        let mut facts: Facts = log.events.borrow().all.iter().map(|event| (event.subject.clone(), event.clone())).collect();
+        facts.retain(|_, event| !event.state.is_empty());
+        Self { log, facts, pending: BTreeMap::new() }
+    }
+
+    /// Takes the present facts, and records the changes that have lasted for `delay`.
+    pub(super) fn look(&mut self, facts: Facts, delay: Duration, now: Instant) {
+        let gone = self.facts.values().filter(|fact| !facts.contains_key(&fact.subject)).filter_map(ended);
+        let changed = facts.values().filter(|fact| self.facts.get(&fact.subject).is_none_or(|old| old.state != fact.state));
+        self.pending.extend(gone.chain(changed.cloned()).map(|event| (event.subject.clone(), (now, event))));
+        self.facts = facts;
+        for (_, (_, event)) in self.pending.extract_if(.., |_, (since, _)| now >= *since + delay) {
+            if is_news(self.log, &event) {
+                self.log.record(event);
+            }
+        }
+    }
+}
+
+fn is_news(log: &EventLog, event: &Event) -> bool {
+    match log.events.borrow().all.iter().rfind(|known| known.subject == event.subject) {
+        None => !event.state.is_empty(),
+        Some(known) => {
+            known.state != event.state || (event.kind == "raised" && event.at_us.saturating_sub(known.at_us) > SAME_OCCURRENCE_US)
+        }
+    }
+}
+
+fn facts(snapshot: &Snapshot) -> Facts {
+    let cluster = &snapshot.cluster;
+    let of_fleet = |kind: &str, state: String, text: &str| {
+        let event = info(kind, format!("{text} {state}"));
+        Event { subject: kind.to_owned(), state, ..event }
+    };
+    let mut voters: Vec<&str> = cluster.voters.iter().map(|voter| snapshot.name_of(Some(NodeId(*voter)))).collect();
+    voters.sort_unstable();
+    let fleet = [
+        of_fleet("leader", snapshot.leader().to_owned(), "the leader is"),
+        of_fleet("voters", voters.join(", "), "the voters are"),
+        of_fleet("feature_level", cluster.feature_level.to_string(), "the feature level is"),
+    ];
+    let members = snapshot.nodes().filter(|(_, summary)| summary.role() != v1::RaftRole::None).map(|(record, _)| member(record));
+    let findings = snapshot.findings.iter().map(|finding| raised(finding, snapshot.name_of(finding.node)));
+    let all = fleet.into_iter().chain(members).chain(findings).filter(|event| !event.state.is_empty()).map(shortened);
+    all.map(|event| (event.subject.clone(), event)).collect()
+}
+
+fn member(record: &v1::NodeRecord) -> Event {
+    let (id, name, version) = (NodeId(record.node_id), &record.name, &record.version);
+    let event = info("member", format!("node `{name}` ({id}) is a member, and runs version {version}"));
+    Event { node: name.clone(), subject: format!("member/{id}"), state: format!("runs {version}"), ..event }
+}
+
+pub(super) fn raised(finding: &Finding, node: &str) -> Event {
+    let (code, severity) = (finding.code.entry().name, finding.severity.name());
+    Event {
+        severity: severity.to_owned(),
+        code: code.to_owned(),
+        node: node.to_owned(),
+        subject: format!("finding/{code}/{}", finding.node.map(|id| id.to_string()).unwrap_or_default()),
+        state: severity.to_owned(),
+        ..info("raised", finding.message.clone())
+    }
+}
+
+/// The event for the end of a fact. The loss of the leader has none, because it is a finding.
+fn ended(fact: &Event) -> Option<Event> {
+    let Event { node, code, .. } = fact;
+    let event = match fact.kind.as_str() {
+        "member" => info("member", format!("node `{node}` has left the fleet")),
+        "raised" => {
+            let subject = if node.is_empty() { "the fleet".to_owned() } else { format!("node `{node}`") };
+            let is_maintenance = Code::named(code) == Some(Code::NodeMaintenance);
+            let change = if is_maintenance { "is no longer in maintenance".to_owned() } else { format!("no longer has {code}") };
+            info("cleared", format!("{subject} {change}"))
+        }
+        _ => return None,
+    };
+    Some(Event { code: code.clone(), node: node.clone(), subject: fact.subject.clone(), ..event })
+}

@@ -1,0 +1,61 @@
+//! Keeps the event log in the data directory. Other nodes have copies, so a file that is lost or damaged stops nothing.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::time::Duration;
+
+use causeway_rpc::monitor::{Event, StoredEvents};
+use prost::Message;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::EventLog;
+use crate::base::atomic_file;
+
+pub(super) const FILE_NAME: &str = "events";
+const FORMAT: u32 = 1;
+/// Between two writes, each of which replaces the whole file.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) fn load(file: &Path) -> Vec<Event> {
+    let stored = std::fs::read(file).and_then(|bytes| match StoredEvents::decode(&bytes[..])? {
+        StoredEvents { format: FORMAT, events } => Ok(events),
+        StoredEvents { format, .. } => Err(io::Error::other(format!("unknown format {format}"))),
+    });
+    stored.unwrap_or_else(|error| {
+        if error.kind() != ErrorKind::NotFound {
+            tracing::warn!(file = %file.display(), %error, "failed to read the event log; it is restored from the other nodes");
+        }
+        Vec::new()
+    })
+}
+
+impl EventLog {
+    /// Writes the log after each change until cancelled, and then once more if it has changed.
+    pub(in crate::admin::monitor) async fn keep_saved(&self, cancel: &CancellationToken) {
+        let (mut changes, mut is_failing) = (self.events.subscribe(), false);
+        loop {
+            let is_last = cancel.is_cancelled();
+            let stored = StoredEvents { format: FORMAT, events: changes.borrow_and_update().all.clone() };
+            let file = self.file.clone();
+            let saved = tokio::task::spawn_blocking(move || atomic_file::write(&file, &stored.encode_to_vec(), 0o600)).await;
+            let error = saved.unwrap_or_else(|error| Err(error.into())).err();
+            if let Some(error) = error.as_ref().filter(|_| !is_failing) {
+                tracing::warn!(file = %self.file.display(), %error, "failed to save the event log; retrying");
+            }
+            is_failing = error.is_some();
+            let next = async {
+                sleep(if is_failing { RETRY_INTERVAL } else { SAVE_INTERVAL }).await;
+                if !is_failing {
+                    // The sender is this log's own.
+                    drop(changes.changed().await);
+                }
+            };
+            let is_due = cancel.run_until_cancelled(next).await.is_some();
+            if is_last || !(is_due || is_failing || changes.has_changed().unwrap_or_default()) {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! What `causeway ui`, `top`, `events` and `client get` read: health, live statistics and the fleet's event log
+//! (`docs/operations/monitoring.md`).
+
+mod clients;
+mod events;
+mod health;
+mod metrics;
+mod nodes;
+mod service;
+mod traffic;
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use causeway_control::{Handles, Status};
+use futures::future::join3;
+use tokio_util::sync::CancellationToken;
+
+use crate::admin::fanout::OtherNodes;
+use crate::admin::prober::Probes;
+use crate::dataplane::clients::Registry;
+use crate::dataplane::forward::Accounting;
+use crate::dataplane::mesh::Mesh;
+use crate::dataplane::router::Router;
+use crate::server::certificates::ServerCertificate;
+use crate::server::listener::addresses::Listing;
+use crate::server::protocol::context::NodeContext;
+pub(crate) use events::EventLog;
+pub(crate) use service::MonitorService;
+
+/// The monitored parts of this node, and what is recorded about them.
+#[derive(Debug)]
+pub(crate) struct Monitor {
+    name: String,
+    started: Instant,
+    status: Status,
+    others: OtherNodes,
+    registry: Arc<Registry>,
+    mesh: Arc<Mesh>,
+    router: Arc<Router>,
+    accounting: Arc<Accounting>,
+    certificate: Arc<ServerCertificate>,
+    listeners: Listing,
+    probes: Probes,
+    traffic: traffic::History,
+    baselines: clients::Baselines,
+    events: Arc<EventLog>,
+}
+
+impl Monitor {
+    /// Starts recording, and registers the service and its metrics with `node`.
+    pub(crate) fn start(
+        control: &Handles,
+        mesh: Arc<Mesh>,
+        node: &NodeContext,
+        listeners: Listing,
+        probes: Probes,
+        events: EventLog,
+    ) -> MonitorService {
+        let monitor = Arc::new(Self {
+            name: node.site.node_name.clone(),
+            started: Instant::now(),
+            status: control.status.clone(),
+            others: OtherNodes::new(control),
+            registry: Arc::clone(&node.clients),
+            mesh,
+            router: Arc::clone(&node.router),
+            accounting: Arc::clone(&node.accounting),
+            certificate: Arc::clone(&node.certificate),
+            listeners,
+            probes,
+            traffic: traffic::History::default(),
+            baselines: clients::Baselines::default(),
+            events: Arc::new(events),
+        });
+        node.exporter.add(|registry| registry.register_collector(Box::new(metrics::HealthMetrics(control.status.clone()))));
+        node.tasks.spawn_on(&node.control, Arc::clone(&monitor).run(node.tasks.cancel.clone()));
+        let service = MonitorService::new(monitor, node.tasks.cancel.clone());
+        node.handles.register(service.clone());
+        service
+    }
+
+    async fn run(self: Arc<Self>, cancel: CancellationToken) {
+        let work = join3(
+            self.sample_traffic(),
+            events::observe(&self.status, &self.events),
+            events::replicate(&self.others, &self.events),
+        );
+        tokio::join!(cancel.run_until_cancelled(work), self.events.keep_saved(&cancel));
+    }
+}
+
+/// Whole microseconds, for a field of 32 bits.
+fn micros(time: std::time::Duration) -> u32 {
+    u32::try_from(time.as_micros()).unwrap_or(u32::MAX)
+}

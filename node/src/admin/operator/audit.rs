@@ -1,0 +1,56 @@
+//! The audit log: one line under the log target `audit` for each change that an operator asks for: who, what, and what came of it.
+
+use std::sync::Arc;
+
+use tonic::service::Routes;
+use tower::util::MapFutureLayer;
+
+use super::server::{AUDIT_TARGET, Caller};
+use crate::admin::monitor::EventLog;
+
+tokio::task_local! {
+    static EVENTS: Arc<EventLog>;
+}
+
+/// Makes the actions of these services events of the fleet too. The mesh port has none, because the node that an operator asks
+/// has recorded what it forwards.
+pub(super) fn with_events(events: Arc<EventLog>, routes: Routes) -> Routes {
+    let layer = MapFutureLayer::new(move |call| EVENTS.scope(Arc::clone(&events), call));
+    Routes::from(routes.into_axum_router().layer(layer))
+}
+
+/// Writes the line of an action that is done or has failed, and passes its result on.
+pub(super) fn record<T, E: std::fmt::Display>(caller: &Caller, action: &str, details: &str, done: Result<T, E>) -> Result<T, E> {
+    record_for("", caller, action, details, done)
+}
+
+/// As [`record`], for an action on the node of this name.
+pub(super) fn record_for<T, E: std::fmt::Display>(
+    node: &str,
+    caller: &Caller,
+    action: &str,
+    details: &str,
+    done: Result<T, E>,
+) -> Result<T, E> {
+    let failure = done.as_ref().err().map(E::to_string);
+    let result = failure.as_ref().map_or_else(|| "done".to_owned(), |error| format!("failed: {error}"));
+    tracing::info!(target: AUDIT_TARGET, who = %caller.who, action, details, result, "an operator's action");
+    EVENTS.try_with(|events| events.record_action(&caller.who, node, action, details, failure.as_deref())).unwrap_or_default();
+    done
+}
+
+/// The action and details of an `InitCluster` request, which also changes the voters or the access settings.
+pub(super) fn init_cluster(request: &causeway_rpc::v1::InitClusterRequest) -> (&'static str, String) {
+    let voters = format!("voters={:?}", request.voters.join(","));
+    let join_policy = causeway_rpc::v1::JoinPolicy::told(request.joining, &request.join_policy);
+    let operator_ca = if request.operator_ca_der.is_empty() { "none" } else { "given" };
+    let access = format!("join_policy={join_policy:?} operator_ca={operator_ca}");
+    if request.change_voters {
+        ("change_voters", voters)
+    } else if request.change_access {
+        let signed = request.signed_changes.map_or_else(|| "unchanged".to_owned(), |signed| signed.to_string());
+        ("change_access", format!("{access} keep_operator_ca={} signed_changes={signed}", request.keep_operator_ca))
+    } else {
+        ("init_cluster", format!("{voters} {access}"))
+    }
+}

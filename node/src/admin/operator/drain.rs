@@ -1,0 +1,292 @@
+//! Emptying a node, and letting it serve again: this one, or another through it.
+
+mod ownership;
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use causeway_control::identity::Role;
+use causeway_control::{AdminError, ChannelUse, PeerChannels, Status as ControlStatus};
+use causeway_proto::id::NodeId;
+use causeway_rpc::v1::drain_call::Wish;
+use causeway_rpc::v1::maintenance_client::MaintenanceClient;
+use causeway_rpc::v1::maintenance_options::Action;
+use causeway_rpc::v1::maintenance_server::{Maintenance, MaintenanceServer};
+use causeway_rpc::{maintenance, v1};
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot, watch};
+use tonic::{Request, Response, Status};
+
+use self::ownership::Ownership;
+use super::server::Caller;
+use super::{OperatorParts, WHO_LEN_MAX, audit, passed_on};
+use crate::dataplane::clients::Registry;
+use crate::ingress::derp::frontend::Frontend;
+
+/// Operators who wait for the wishes of others to be done.
+const WAITING_MAX: usize = 4;
+
+/// How long another node may take: it asks others for room, and the leader for its lease.
+const CHANGE_DEADLINE: Duration = Duration::from_secs(20);
+
+/// How long another node may take to report its state. A drain makes such calls, so this is far below [`CHANGE_DEADLINE`].
+const QUERY_DEADLINE: Duration = Duration::from_secs(3);
+
+type Answer = Result<State, Status>;
+
+/// A node's state after a drain call.
+struct State {
+    status: v1::DrainStatus,
+    details: v1::MaintenanceDetails,
+    cut_streams: u64,
+}
+
+/// A wish, and where to say what came of it.
+pub type Asked = (Wish, oneshot::Sender<Result<(), AdminError>>);
+
+/// What the owner of the doors is asked, and where he says how far he is.
+#[derive(Debug)]
+pub struct DrainOrders {
+    /// What operators wish.
+    pub asked: mpsc::Receiver<Asked>,
+    /// How far it is done, and why.
+    pub stage: watch::Sender<(v1::DrainStage, String)>,
+}
+
+/// Where operators reach the owner of the doors, once these are open. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct DrainDesk(Arc<OnceLock<Owner>>);
+
+#[derive(Debug)]
+struct Owner {
+    asked: mpsc::Sender<Asked>,
+    stage: watch::Receiver<(v1::DrainStage, String)>,
+    front: Option<Arc<Frontend>>,
+    clients: Arc<Registry>,
+    ownership: Mutex<Ownership>,
+    /// By the last drain that has finished.
+    cut_streams: AtomicUsize,
+}
+
+impl DrainDesk {
+    /// The doors are open. They open once.
+    #[must_use]
+    pub fn open(&self, front: Option<Arc<Frontend>>, clients: Arc<Registry>) -> DrainOrders {
+        let ((asked, asks), (stage, told)) =
+            (mpsc::channel(WAITING_MAX), watch::channel((v1::DrainStage::Serving, String::new())));
+        self.0.get_or_init(|| Owner {
+            asked,
+            stage: told,
+            front,
+            clients,
+            ownership: Mutex::new(Ownership::new()),
+            cut_streams: AtomicUsize::new(0),
+        });
+        DrainOrders { asked: asks, stage }
+    }
+
+    /// Records how many tunnel streams a drain has cut.
+    pub(crate) fn set_cut_streams(&self, count: usize) {
+        if let Some(owner) = self.0.get() {
+            owner.cut_streams.store(count, Ordering::Relaxed);
+        }
+    }
+
+    fn owner(&self) -> Result<&Owner, Status> {
+        self.0.get().ok_or_else(|| Status::unavailable("the node is still starting: try again"))
+    }
+
+    /// Carries out a call on this node, and reports the node's state.
+    async fn ask(&self, own: NodeId, call: v1::DrainCall, action: Option<Action>) -> Answer {
+        let owner = self.owner()?;
+        if let Some(wish) = owner.prepare(call, action) {
+            let (done, answer) = oneshot::channel();
+            let busy = |_| Status::unavailable("the node is busy with other drain requests: try again");
+            owner.asked.try_send((wish, done)).map_err(busy)?;
+            answer.await.map_err(|_| Status::unavailable("the node is shutting down"))??;
+        }
+        let (stage, why) = owner.stage.borrow().clone();
+        let details = owner.ownership.lock().details(&why, Instant::now());
+        let cut_streams = if stage == v1::DrainStage::Drained { owner.cut_streams.load(Ordering::Relaxed) as u64 } else { 0 };
+        let status = v1::DrainStatus {
+            node_id: own.0,
+            stage: stage.into(),
+            why,
+            clients: owner.clients.key_count() as u64,
+            room: owner.front.as_ref().map_or(0, |front| front.room() as u64),
+        };
+        Ok(State { status, details, cut_streams })
+    }
+}
+
+impl Owner {
+    /// Updates the ownership, and returns what is left for the drainer to do.
+    fn prepare(&self, call: v1::DrainCall, action: Option<Action>) -> Option<Wish> {
+        let (stage, why) = self.stage.borrow().clone();
+        let (mut ownership, is_serving, now) = (self.ownership.lock(), stage == v1::DrainStage::Serving, Instant::now());
+        match (&call.wish, action) {
+            (Some(Wish::Drain(drain)), _) => ownership.drain_requested(&call.who, &drain.why, is_serving, now),
+            (None, Some(Action::LockRollout(lock))) => ownership.lock(lock, now),
+            (None, Some(Action::UnlockRollout(id))) => ownership.unlock(id),
+            (None, Some(Action::EndAbandonedDrain(true))) if !is_serving && ownership.is_abandoned(&why, now) => {
+                tracing::info!(why, "ending the drain of a rollout that is no longer running");
+                return Some(Wish::Undrain(v1::Undrain {}));
+            }
+            _ => {}
+        }
+        call.wish
+    }
+}
+
+/// Asks another node.
+///
+/// # Errors
+/// Its own, or that it does not answer.
+pub async fn ask_other(peers: &PeerChannels, node: NodeId, call: v1::DrainCall) -> Result<v1::DrainStatus, Status> {
+    forward(peers, node, &node.to_string(), call, None).await.map(|state| state.status)
+}
+
+/// Sends a call to another node, which errors call `name`.
+async fn forward(peers: &PeerChannels, node: NodeId, name: &str, call: v1::DrainCall, action: Option<Action>) -> Answer {
+    let unreachable = |why: &str| {
+        Status::unavailable(format!(
+            "node {name} is unreachable ({why}): check that it is running; a node that restarts is no longer drained"
+        ))
+    };
+    let channel = peers.channel(node, ChannelUse::Fleet).map_err(|error| unreachable(&error.to_string()))?;
+    let deadline = if call.wish.is_some() { CHANGE_DEADLINE } else { QUERY_DEADLINE };
+    let mut other = MaintenanceClient::new(channel);
+    match tokio::time::timeout(deadline, other.drain(maintenance::request(call, action))).await {
+        Ok(Ok(answer)) => {
+            let (details, cut_streams) = (maintenance::details(answer.metadata()), maintenance::cut_streams(answer.metadata()));
+            Ok(State { status: answer.into_inner(), details, cut_streams })
+        }
+        // Only a transport error has a source.
+        Ok(Err(status)) if std::error::Error::source(&status).is_some() => Err(unreachable(status.message())),
+        Ok(Err(status)) => Err(Status::new(status.code(), status.message())),
+        Err(_) => Err(unreachable(&format!("no answer within {} s", deadline.as_secs()))),
+    }
+}
+
+/// Handles an operator's drain call for `node`, or for this node if that is empty. Changes go to the audit log.
+pub(super) async fn ask(
+    parts: &OperatorParts,
+    caller: &Caller,
+    node: &str,
+    wish: Option<Wish>,
+    action: Option<Action>,
+) -> Result<Response<v1::DrainStatus>, Status> {
+    let call = v1::DrainCall { who: caller.who.to_string(), wish: wish.clone() };
+    let answer = match action {
+        Some(action) if wish.is_none() => ask_all(parts, caller, action).await,
+        action => ask_one(parts, node, call, action).await,
+    };
+    recorded(&parts.name_of(node), caller, &format!("node={node:?} "), wish.as_ref(), answer)
+}
+
+async fn ask_one(parts: &OperatorParts, node: &str, call: v1::DrainCall, action: Option<Action>) -> Answer {
+    let own = parts.status.own();
+    let wanted = if node.is_empty() { own } else { find(parts, node)? };
+    if wanted == own {
+        return parts.drain.ask(own, call, action).await;
+    }
+    let name = parts.nodes.borrow().get(wanted).map_or_else(|| wanted.to_string(), |node| format!("`{}`", node.record.name));
+    forward(&parts.peers, wanted, &name, call, action).await
+}
+
+fn find(parts: &OperatorParts, node: &str) -> Result<NodeId, Status> {
+    parts.admin.find(node).map_err(|error| {
+        let never_member = matches!(error, AdminError::NotFound(_)) && !parts.admin.was_evicted(node);
+        let mut status = Status::from(error);
+        maintenance::set_details(status.metadata_mut(), &v1::MaintenanceDetails { never_member, ..Default::default() });
+        status
+    })
+}
+
+/// Applies a rollout action on this node and on all that answer. Reports the lock of another rollout if any node knows one.
+async fn ask_all(parts: &OperatorParts, caller: &Caller, mut action: Action) -> Answer {
+    // Viewers may call `GetDrain`, which carries these actions.
+    if caller.role != Role::Operator {
+        return Err(Status::permission_denied("a rollout needs a certificate with the role operator"));
+    }
+    let mut own_lock = None;
+    if let Action::LockRollout(lock) = &mut action {
+        lock.operator = caller.who.to_string();
+        own_lock = Some(lock.id);
+    }
+    let mut own = parts.drain.ask(parts.status.own(), v1::DrainCall::default(), Some(action.clone())).await?;
+    let others: Vec<NodeId> = parts.nodes.borrow().others().map(|node| node.id()).collect();
+    let ask = |node: NodeId| forward(&parts.peers, node, "", v1::DrainCall::default(), Some(action.clone()));
+    let locks = join_all(others.into_iter().map(ask)).await.into_iter().flatten().filter_map(|other| other.details.rollout);
+    own.details.rollout = own.details.rollout.take().into_iter().chain(locks).max_by_key(|lock| Some(lock.id) != own_lock);
+    Ok(own)
+}
+
+fn recorded(
+    name: &str,
+    caller: &Caller,
+    target: &str,
+    wish: Option<&Wish>,
+    answer: Answer,
+) -> Result<Response<v1::DrainStatus>, Status> {
+    let outcome = answer.as_ref().map(drop).map_err(|status| status.message().to_owned());
+    match wish {
+        None => {}
+        Some(Wish::Drain(v1::Drain { why, over_ms, without_lease, even_if_crowded, signed: _ })) => {
+            let details =
+                format!("{target}why={why:?} over_ms={over_ms} without_lease={without_lease} even_if_crowded={even_if_crowded}");
+            drop(audit::record_for(name, caller, "drain_node", &details, outcome));
+        }
+        Some(Wish::Undrain(_)) => drop(audit::record_for(name, caller, "undrain_node", target, outcome)),
+    }
+    let State { status, details, cut_streams } = answer?;
+    let mut response = Response::new(status);
+    maintenance::set_details(response.metadata_mut(), &details);
+    maintenance::set_cut_streams(response.metadata_mut(), cut_streams);
+    Ok(response)
+}
+
+/// Takes the wishes of operators that other nodes pass on.
+#[derive(Debug, Clone)]
+pub struct MaintenanceService {
+    desk: DrainDesk,
+    status: ControlStatus,
+}
+
+impl MaintenanceService {
+    /// For the doors behind `desk`; asks `status` who votes.
+    #[must_use]
+    pub const fn new(desk: DrainDesk, status: ControlStatus) -> Self {
+        Self { desk, status }
+    }
+
+    /// The service, to be added to the routes of the mesh port.
+    #[must_use]
+    pub fn server(self) -> MaintenanceServer<Self> {
+        MaintenanceServer::new(self)
+    }
+}
+
+#[tonic::async_trait]
+impl Maintenance for MaintenanceService {
+    async fn drain(&self, request: Request<v1::DrainCall>) -> Result<Response<v1::DrainStatus>, Status> {
+        let (caller, allowed) = passed_on(&self.status, &request, &request.get_ref().who)?;
+        let action = maintenance::action(request.metadata());
+        let call = v1::DrainCall { who: request.get_ref().who.chars().take(WHO_LEN_MAX).collect(), ..request.into_inner() };
+        let is_signed = || match (&call.wish, &action) {
+            (Some(Wish::Drain(drain)), _) => self.status.is_ordered(drain),
+            (Some(Wish::Undrain(_)), Some(Action::UndrainOrder(signed))) => {
+                let drain_id = self.desk.owner().map(|owner| owner.ownership.lock().drain_id());
+                drain_id.is_ok_and(|drain_id| self.status.is_undrain_ordered(signed, drain_id))
+            }
+            _ => false,
+        };
+        let answer = match allowed {
+            Err(refused) if call.wish.is_some() && !is_signed() => Err(refused),
+            Ok(()) | Err(_) => self.desk.ask(self.status.own(), call.clone(), action).await,
+        };
+        recorded("", &caller, "", call.wish.as_ref(), answer)
+    }
+}

@@ -1,0 +1,257 @@
+//! The `Networks` service: machine names, usage and budgets of this node, or of the whole fleet through it.
+
+mod clients;
+
+use std::sync::Arc;
+
+use causeway_control::{PeerChannel, PeerIdentity};
+use causeway_proto::id::NodeId;
+use causeway_proto::key::{KEY_LEN, NodePublic};
+use causeway_rpc::networks::networks_client::NetworksClient;
+use causeway_rpc::networks::networks_server::{self, NetworksServer};
+use causeway_rpc::networks::{
+    FindClientsRequest, GetBudgetsRequest, GetNamesDigestRequest, GetUsageRequest, NameList, NamesDigest, Report, Unanswered,
+    UsageRow,
+};
+use futures::future::join;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, TryFutureExt};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::audit;
+use super::server::{Caller, Role};
+use crate::admin::fanout::{BULK, LOOKUP, OtherNodes, Pace, answer_within};
+use crate::admin::usage::{Usage, report};
+use crate::base::lifecycle::clock::wall_clock;
+use crate::dataplane::clients::Registry;
+use crate::dataplane::networks::Network;
+use crate::dataplane::networks::pushed::{MACHINES_MAX, PushedNames};
+
+type Reports = BoxStream<'static, Result<Report, Status>>;
+
+/// Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct NetworksService {
+    pub(crate) name: String,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) usage: Arc<Usage>,
+    pub(crate) pushed: Arc<PushedNames>,
+    /// `None` on the mesh port, where a node answers for itself.
+    pub(crate) fleet: Option<OtherNodes>,
+}
+
+/// The reports of all other nodes.
+async fn ask_all<F>(fleet: &OtherNodes, pace: Pace, ask: &impl Fn(NodeId, NetworksClient<PeerChannel>) -> F) -> Vec<Report>
+where
+    F: Future<Output = Result<Report, Status>>,
+{
+    let answers = fleet.ask(pace, |node, channel| ask(node, NetworksClient::new(channel))).await;
+    answers.into_iter().map(|(node, answer)| report_of(&node.record.name, answer)).collect()
+}
+
+/// The node's report, or one that says why there is none.
+fn report_of(node: &str, answer: Result<Report, String>) -> Report {
+    answer.unwrap_or_else(|why| Report { unanswered: vec![Unanswered { node: node.to_owned(), why }], ..Report::default() })
+}
+
+async fn received(call: impl Future<Output = Result<Response<Streaming<Report>>, Status>>) -> Result<Report, Status> {
+    Report::receive(call.await?.into_inner()).await
+}
+
+fn streamed(report: Report) -> Response<Reports> {
+    Response::new(stream::iter(report.into_chunks().map(Ok)).boxed())
+}
+
+fn joined(reports: impl IntoIterator<Item = Report>) -> Report {
+    let mut all = Report::default();
+    reports.into_iter().for_each(|report| all.append(report));
+    all
+}
+
+impl NetworksService {
+    /// The service of the operator API.
+    pub(crate) fn server(self) -> NetworksServer<Self> {
+        NetworksServer::new(self)
+    }
+
+    /// The service of the mesh port.
+    pub(crate) fn mesh_server(&self) -> NetworksServer<Self> {
+        Self { fleet: None, ..self.clone() }.server()
+    }
+
+    /// Runs `work` where it may block.
+    async fn here<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static) -> Result<T, Status> {
+        let service = self.clone();
+        tokio::task::spawn_blocking(move || work(&service)).await.map_err(|error| Status::internal(error.to_string()))?
+    }
+
+    /// This node's report, joined with those of the others if it answers for the fleet.
+    async fn gather<F>(
+        &self,
+        pace: Pace,
+        own: impl FnOnce(&Self) -> Result<Report, Status> + Send + 'static,
+        ask: impl Fn(NodeId, NetworksClient<PeerChannel>) -> F,
+    ) -> Report
+    where
+        F: Future<Output = Result<Report, Status>>,
+    {
+        let own = answer_within(pace.1, self.here(own)).map(|answer| report_of(&self.name, answer));
+        let Some(fleet) = &self.fleet else { return own.await };
+        let (own, others) = join(own, ask_all(fleet, pace, &ask)).await;
+        joined(std::iter::once(own).chain(others))
+    }
+
+    /// This node's network of that name.
+    fn network(&self, name: &str) -> Result<Arc<Network>, Status> {
+        self.registry.networks().require(name).map_err(Status::not_found)
+    }
+
+    async fn find(&self, mut request: FindClientsRequest) -> Report {
+        let asked = request.clone();
+        let own = move |service: &Self| Ok(Report { clients: service.clients(&asked), ..Report::default() });
+        // Sending every key to every node would cost keys times nodes.
+        let is_for_holders = request.connected_only && request.name.is_empty() && !request.keys.is_empty();
+        let held =
+            self.fleet.as_ref().filter(|_| is_for_holders).map(|fleet| fleet.by_holder(&std::mem::take(&mut request.keys)));
+        let ask = |id, mut node: NetworksClient<PeerChannel>| {
+            let keys = held.as_ref().map_or(Some(&request.keys), |held| held.get(&id));
+            let request = keys.map(|keys| FindClientsRequest { keys: keys.clone(), ..request.clone() });
+            async move {
+                let Some(request) = request else { return Ok(Report::default()) };
+                received(node.find_clients(request)).await
+            }
+        };
+        let alone = request.this_node_only.then(|| Self { fleet: None, ..self.clone() });
+        alone.as_ref().unwrap_or(self).gather(LOOKUP, own, ask).await
+    }
+
+    /// The networks of two connected clients, if packets from `src` to `dst` are dropped because of them.
+    pub(super) async fn isolation(&self, [src, dst]: [NodePublic; 2]) -> Option<[String; 2]> {
+        if self.registry.networks().all().len() == 1 {
+            return None;
+        }
+        let keys = [src, dst].map(|key| key.as_bytes().to_vec().into()).to_vec();
+        let found = self.find(FindClientsRequest { keys, connected_only: true, ..FindClientsRequest::default() }).await.clients;
+        let client =
+            |key: NodePublic| found.iter().find(|client| client.machine.as_ref().is_some_and(|m| m.key == key.as_bytes()[..]));
+        let (from, to) = (client(src)?, client(dst)?);
+        (from.network != to.network && !to.peers.contains(&from.network)).then(|| [from.network.clone(), to.network.clone()])
+    }
+
+    /// Stores the names, and passes them on to the nodes that have others.
+    async fn replace_names(&self, list: NameList) -> Result<Report, Status> {
+        let (network, list) = (self.network(&list.network)?, Arc::new(list));
+        let stored = Arc::clone(&list);
+        let failed = |error| Status::unavailable(format!("failed to store the names: {error}"));
+        let digest = self.here(move |service| service.pushed.replace(&network, &stored).map_err(failed)).await?;
+        let Some(fleet) = &self.fleet else { return Ok(Report::default()) };
+        let pass_on = |_, mut node: NetworksClient<PeerChannel>| {
+            let (list, digest) = (Arc::clone(&list), digest.clone());
+            async move {
+                if node.get_names_digest(GetNamesDigestRequest { network: list.network.clone() }).await?.get_ref().digest
+                    == digest
+                {
+                    return Ok(Report::default());
+                }
+                let chunks: Vec<NameList> = NameList::clone(&list).into_chunks().collect();
+                node.set_names(stream::iter(chunks)).map_ok(Response::into_inner).await
+            }
+        };
+        Ok(joined(ask_all(fleet, BULK, &pass_on).await))
+    }
+}
+
+/// Reads a whole list. A stream that breaks off is an error, so that it never replaces a complete one.
+async fn read_names(mut chunks: Streaming<NameList>) -> Result<NameList, Status> {
+    let mut list = chunks.message().await?.ok_or_else(|| Status::invalid_argument("field network: must be set"))?;
+    while list.machines.len() <= MACHINES_MAX
+        && let Some(chunk) = chunks.message().await?
+    {
+        list.machines.extend(chunk.machines);
+    }
+    if list.machines.len() > MACHINES_MAX {
+        return Err(Status::invalid_argument(format!("field machines: a network can have at most {MACHINES_MAX}")));
+    }
+    if list.machines.len() != list.count as usize || list.machines.iter().any(|machine| machine.key.len() != KEY_LEN) {
+        return Err(Status::invalid_argument("field machines: expected `count` machines, each with a key of 32 bytes"));
+    }
+    list.machines.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+    Ok(list)
+}
+
+#[tonic::async_trait]
+impl networks_server::Networks for NetworksService {
+    type FindClientsStream = Reports;
+    type GetUsageStream = Reports;
+    type GetBudgetsStream = Reports;
+
+    async fn find_clients(&self, request: Request<FindClientsRequest>) -> Result<Response<Reports>, Status> {
+        let request = request.into_inner();
+        if request.keys.iter().any(|key| key.len() != KEY_LEN) {
+            return Err(Status::invalid_argument("field keys: expected 32 bytes each"));
+        }
+        if self.fleet.is_some() && !request.network.is_empty() {
+            self.network(&request.network)?;
+        }
+        Ok(streamed(self.find(request).await))
+    }
+
+    async fn get_usage(&self, request: Request<GetUsageRequest>) -> Result<Response<Reports>, Status> {
+        let request = request.into_inner();
+        if request.first_day > request.last_day {
+            return Err(Status::invalid_argument("field first_day: must not be after last_day"));
+        }
+        let (by, days, network) = (request.by(), request.first_day..=request.last_day, request.network.clone());
+        let own = move |service: &Self| {
+            let rows = service.usage.rows(days).map_err(Status::unavailable)?.into_iter();
+            let rows = rows.filter(|row| network.is_empty() || row.network == network);
+            let usage = report::group(rows.map(|row| UsageRow { node: service.name.clone(), ..row }), by);
+            Ok(Report { usage, ..Report::default() })
+        };
+        let ask = |_, mut node: NetworksClient<PeerChannel>| {
+            let request = request.clone();
+            async move { received(node.get_usage(request)).await }
+        };
+        let mut all = self.gather(BULK, own, ask).await;
+        if self.fleet.is_some() {
+            let rows = std::mem::take(&mut all.usage);
+            all.usage = self.here(move |_| Ok(report::group(rows, by))).await?;
+        }
+        // A network that was removed still has its records.
+        if self.fleet.is_some() && all.usage.is_empty() && !request.network.is_empty() {
+            self.network(&request.network)?;
+        }
+        Ok(streamed(all))
+    }
+
+    async fn get_budgets(&self, _: Request<GetBudgetsRequest>) -> Result<Response<Reports>, Status> {
+        let own = |service: &Self| {
+            let mut budget = service.usage.budget_now(wall_clock());
+            budget.node.clone_from(&service.name);
+            Ok(Report { budgets: vec![budget], ..Report::default() })
+        };
+        let ask =
+            |_, mut node: NetworksClient<PeerChannel>| async move { received(node.get_budgets(GetBudgetsRequest {})).await };
+        Ok(streamed(self.gather(LOOKUP, own, ask).await))
+    }
+
+    async fn set_names(&self, request: Request<Streaming<NameList>>) -> Result<Response<Report>, Status> {
+        let caller = match request.extensions().get::<PeerIdentity>() {
+            Some(peer) => Caller { role: Role::Operator, local: false, who: format!("node {}", peer.node_id).into() },
+            None => Caller::of(&request),
+        };
+        let list = read_names(request.into_inner()).await?;
+        let details = format!("network={:?} machines={}", list.network, list.machines.len());
+        let network = self.network(&list.network)?;
+        let before = network.rosters();
+        let done = self.replace_names(list).await;
+        // `derpmap sync --watch` repeats the same list all day.
+        let is_unchanged = done.is_ok() && before.first().zip(network.rosters().first()).is_some_and(|(a, b)| Arc::ptr_eq(a, b));
+        if is_unchanged { done } else { audit::record(&caller, "set_names", &details, done) }.map(Response::new)
+    }
+
+    async fn get_names_digest(&self, request: Request<GetNamesDigestRequest>) -> Result<Response<NamesDigest>, Status> {
+        let network = self.network(&request.get_ref().network)?;
+        self.here(move |service| Ok(Response::new(NamesDigest { digest: service.pushed.digest(&network) }))).await
+    }
+}

@@ -1,0 +1,30 @@
+//! Which nodes a packet would pass, and why.
+
+use causeway_rpc::convert::node_public;
+use causeway_rpc::v1;
+use tonic::Status;
+
+use super::{NetworksService, OperatorParts};
+use crate::dataplane::router::explain::{RoutingService, Way};
+
+/// Follows a packet from the node that holds `src` (this one, if nobody does) to its end.
+pub(super) async fn trace(parts: &OperatorParts, request: &v1::TraceRequest) -> Result<v1::TraceResponse, Status> {
+    let src = node_public("src", &request.src)?;
+    let dst = node_public("dst", &request.dst)?;
+    let claims = parts.view.claims(&src.into());
+    let origin = claims.iter().find(|claim| claim.is_usable()).map_or(parts.router.own(), |claim| claim.node);
+    let question = v1::ExplainRequest { src: request.src.clone(), dst: request.dst.clone(), ..v1::ExplainRequest::default() };
+    let routing = RoutingService::new(parts.router.clone(), parts.peers.clone());
+    let Way { mut hops, unanswered } = routing.explain_from(origin, question).await?;
+    if let (Some(last), Some(networks)) =
+        (hops.last_mut().filter(|hop| hop.action == "deliver"), parts.handles.get::<NetworksService>())
+        && let Some([from, to]) = networks.isolation([src, dst]).await
+    {
+        let (action, reason) = (v1::HopAction::Drop, v1::DropReason::UnknownDest);
+        (last.action, last.hop_action, last.drop_reason, last.dropped) =
+            (action.word(), action.into(), reason.word(), reason.into());
+        last.why = format!("the sender is in the network {from}, which is isolated from the receiver's network {to}");
+    }
+    let delivered = unanswered.is_none() && hops.last().is_some_and(|hop| hop.action == "deliver");
+    Ok(v1::TraceResponse { delivered, hops, unanswered })
+}

@@ -1,0 +1,39 @@
+//! `[prober]`.
+
+use std::time::Duration;
+
+use causeway_client::Trust;
+
+use crate::base::config::{Check, Section, optional_path, section};
+
+section! {
+    /// Checks of other nodes, made as a client would make them (docs/operations/prober.md).
+    pub struct ProberSection {
+        /// Whether this node probes others. It answers their probes either way.
+        enabled: bool = true;
+        /// Time between rounds of at most three probes, {range}.
+        interval_seconds: u64 = 30, range: 1..=3_600;
+        /// PEM file with the root certificates that verify other nodes' DERP ports. Empty: the system's.
+        ca_file: String;
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct ProberSettings {
+    pub(super) interval: Duration,
+    /// `None`: the system's roots.
+    pub(super) trust: Option<Trust>,
+}
+
+impl Section for ProberSection {
+    /// `None` is off.
+    type Settings = Option<ProberSettings>;
+
+    fn settings(&self, check: &mut Check) -> Self::Settings {
+        self.enabled.then(|| {
+            let trust = optional_path(&self.ca_file).map(|file| check.files.trust(Some(&file)));
+            let trust = trust.and_then(|trust| trust.map_err(|why| check.wrong("prober.ca_file", why)).ok());
+            ProberSettings { interval: Duration::from_secs(self.interval_seconds), trust }
+        })
+    }
+}

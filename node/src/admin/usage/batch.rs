@@ -1,0 +1,102 @@
+//! Counts that are not in the database yet.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use causeway_proto::key::NodePublic;
+use sha2::{Digest, Sha256};
+
+use super::LastSeen;
+use crate::dataplane::networks::{Client, Meter, Reading};
+
+/// Entries kept while the database cannot be written. Further clients are added up as one for each network.
+const ENTRIES_MAX: usize = 500_000;
+
+/// A hash of the client, and the ID of its network. Stored, so it must never change.
+pub(super) type ClientId = (u64, u32);
+
+/// Stands for the clients that there is no room to record singly.
+pub(super) const OTHERS: u64 = 0;
+
+pub(super) fn hash_of(client: &Client) -> u64 {
+    let hasher = Sha256::new().chain_update(client.protocol()).chain_update("\n");
+    let hasher = match client {
+        Client::Derp(key) => hasher.chain_update(key.as_bytes()),
+        Client::Other { id, user, .. } => hasher.chain_update(&**id).chain_update("\n").chain_update(&**user),
+    };
+    hasher.finalize().first_chunk().map_or(OTHERS, |bytes| u64::from_be_bytes(*bytes))
+}
+
+/// What one client did on one day.
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    /// Any of its meters, for its identity.
+    pub(super) meter: Arc<Meter>,
+    /// Sent and received.
+    pub(super) bytes: [u64; 2],
+    /// DERP connections that it opened, less those that it closed.
+    pub(super) connections: i64,
+    /// Its last disconnect.
+    pub(super) closed: Option<(u64, &'static str)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Batch {
+    pub(super) entries: BTreeMap<(ClientId, u32), Entry>,
+    /// By day.
+    pub(super) egress: BTreeMap<u32, u64>,
+}
+
+impl Batch {
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty() && self.egress.is_empty()
+    }
+
+    pub(super) fn add(&mut self, day: u32, meter: &Arc<Meter>, Reading { bytes, has_opened, has_closed }: Reading) {
+        let (connections, closed) = match meter.client {
+            Client::Derp(_) => (i64::from(has_opened) - i64::from(has_closed.is_some()), has_closed),
+            Client::Other { .. } if bytes == [0; 2] => return,
+            Client::Other { .. } => (0, None),
+        };
+        self.merge(
+            ((hash_of(&meter.client), meter.network.id.0), day),
+            Entry { meter: Arc::clone(meter), bytes, connections, closed },
+        );
+    }
+
+    pub(super) fn add_egress(&mut self, days: BTreeMap<u32, u64>) {
+        for (day, bytes) in days {
+            *self.egress.entry(day).or_default() += bytes;
+        }
+    }
+
+    /// Takes back a batch that could not be written.
+    pub(super) fn put_back(&mut self, older: Self) {
+        let newer = std::mem::replace(self, older);
+        newer.entries.into_iter().for_each(|(key, entry)| self.merge(key, entry));
+        self.add_egress(newer.egress);
+    }
+
+    fn merge(&mut self, mut key: (ClientId, u32), new: Entry) {
+        if self.entries.len() >= ENTRIES_MAX && !self.entries.contains_key(&key) {
+            key.0.0 = OTHERS;
+        }
+        let merge = |entry: &mut Entry| {
+            entry.bytes = [entry.bytes[0] + new.bytes[0], entry.bytes[1] + new.bytes[1]];
+            entry.connections += new.connections;
+            entry.closed = entry.closed.max(new.closed);
+        };
+        self.entries.entry(key).and_modify(merge).or_insert(new);
+    }
+
+    pub(super) fn last_seen(&self, key: &NodePublic) -> Option<LastSeen> {
+        let hash = hash_of(&Client::Derp(*key));
+        let entries = self.entries.range(((hash, 0), 0)..=((hash, u32::MAX), u32::MAX));
+        let seen = entries.filter_map(|(_, Entry { meter, closed, .. })| {
+            let (at_us, reason) = (*closed)?;
+            let machine = meter.machine().unwrap_or_default();
+            Some(LastSeen { at_us, reason: reason.to_owned(), network: meter.network.name.clone(), machine })
+        });
+        seen.max_by_key(|seen| seen.at_us)
+    }
+}

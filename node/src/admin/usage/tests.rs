@@ -1,0 +1,163 @@
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::fs;
+
+use causeway_rpc::networks::Grouping;
+use tempfile::TempDir;
+
+use super::store::Capacity;
+use super::*;
+use crate::dataplane::networks::{Client, Direction, Machine, Membership, NetworkSettings, SharedRoster};
+use crate::testing::LoneNode;
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+const fn key(byte: u8) -> NodePublic {
+    NodePublic::from_bytes([byte; 32])
+}
+
+/// One run of a node. Dropping it is a crash.
+struct Run {
+    usage: Arc<Usage>,
+    roster: SharedRoster,
+}
+
+impl Run {
+    fn start(dir: &TempDir) -> Self {
+        let (node, roster) = (LoneNode::metered(), SharedRoster::default());
+        let settings = NetworkSettings::default();
+        node.registry.networks().configure(&[(&settings, vec![roster.clone()])], std::time::Instant::now());
+        let limits = Limits { egress_bytes_per_month: 1_000, ..Limits::default() };
+        Self { usage: Usage::new(dir.path(), &limits, node.registry, node.pump.accounting), roster }
+    }
+
+    fn connect(&self, key: NodePublic, sent: u64) -> Membership {
+        let networks = &self.usage.networks;
+        let membership = networks.join(Arc::clone(networks.default_network()), Client::Derp(key), false).unwrap();
+        membership.meter.count(Direction::Sent, sent);
+        membership
+    }
+
+    /// Machine, ID and bytes sent.
+    fn by_machine(&self) -> Vec<(String, String, u64)> {
+        let rows = report::group(self.usage.rows(0..=u32::MAX).unwrap(), Grouping::Machine);
+        rows.into_iter().map(|row| (row.machine, row.id, row.sent_bytes)).collect()
+    }
+
+    fn reason(&self, key: NodePublic) -> Option<String> {
+        self.usage.last_seen(&key).map(|seen| seen.reason)
+    }
+}
+
+#[test]
+fn a_crash_loses_only_what_was_not_flushed() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = Run::start(&dir);
+    let (stays, reconnected) = (run.connect(key(1), 100), run.connect(key(1), 20));
+    reconnected.meter.close("eof");
+    run.connect(key(2), 0).meter.close("not_admitted");
+    assert_eq!(run.reason(key(2)).as_deref(), Some("not_admitted"), "before any flush");
+    run.usage.networks.egress().count(1_000);
+    run.usage.flush(wall_clock()).unwrap();
+    stays.meter.count(Direction::Sent, 3);
+    drop(run);
+
+    let run = Run::start(&dir);
+    assert_eq!(run.by_machine(), [(String::new(), key(1).to_text(), 120)]);
+    assert_eq!(
+        [1, 2, 3].map(|byte| run.reason(key(byte))),
+        [Some("node_crashed".to_owned()), Some("not_admitted".to_owned()), None]
+    );
+    assert!(run.usage.networks.egress().is_throttled(), "the budget stays spent");
+}
+
+#[test]
+fn a_machine_keeps_its_usage_when_it_is_named_late_and_gets_a_new_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = Run::start(&dir);
+    drop(run.connect(key(1), 100));
+    run.usage.flush(wall_clock()).unwrap();
+    run.roster.replace([(key(1), Machine::new("7", "laptop", "ann"))].into());
+    run.usage.flush(wall_clock()).unwrap();
+    run.roster.replace([(key(2), Machine::new("7", "laptop", "ann"))].into());
+    let _connected = run.connect(key(2), 11);
+    assert_eq!(run.by_machine(), [("laptop".to_owned(), "7".to_owned(), 111)]);
+}
+
+#[test]
+fn counts_wait_in_memory_while_the_database_cannot_be_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let (run, file) = (Run::start(&dir), dir.path().join(store::FILE));
+    fs::create_dir(&file).unwrap();
+    for _ in 0..2 {
+        drop(run.connect(key(1), 100));
+        assert!(run.usage.rows(0..=u32::MAX).unwrap_err().contains("usage.redb"));
+    }
+    assert!(run.usage.warnings()[0].starts_with("usage is not being saved"));
+    fs::remove_dir(&file).unwrap();
+    assert_eq!((run.by_machine()[0].2, run.usage.warnings()), (200, Vec::new()));
+}
+
+#[test]
+fn a_damaged_database_is_moved_aside_and_reported() {
+    let damages: [fn(&mut Vec<u8>); 3] =
+        [|bytes| bytes[..64].fill(7), |bytes| bytes[4_096..].fill(7), |bytes| bytes.truncate(5_000)];
+    for damage in damages {
+        let dir = tempfile::tempdir().unwrap();
+        synthetic::write_usage(dir.path(), &[key(1)], 1, 100).unwrap();
+        let file = dir.path().join(store::FILE);
+        let mut bytes = fs::read(&file).unwrap();
+        damage(&mut bytes);
+        fs::write(&file, &bytes).unwrap();
+
+        let run = Run::start(&dir);
+        drop(run.connect(key(2), 5));
+        assert_eq!(run.by_machine(), [(String::new(), key(2).to_text(), 5)]);
+        assert!(run.usage.warnings()[0].contains("usage.redb.damaged"), "{:?}", run.usage.warnings());
+    }
+}
+
+#[test]
+fn retention_is_bounded_by_age_and_by_size() {
+    let dir = tempfile::tempdir().unwrap();
+    synthetic::write_usage(dir.path(), &[key(1), key(2)], 10, 1).unwrap();
+    let (mut store, today) = (Store::open(&dir.path().join(store::FILE), 0).unwrap(), day_of(wall_clock()));
+    let sent = |store: &Store| store.rows(0..=u32::MAX).unwrap().iter().map(|row| row.sent_bytes).collect::<Vec<_>>();
+    assert_eq!(store.rows(today - 8..=today - 7).unwrap()[0].sent_bytes, 2);
+    store.prune(today - 6).unwrap();
+    assert_eq!(sent(&store), [7, 7]);
+    store.capacity = Capacity { clients: 2, rows: 7 };
+    store.prune(0).unwrap();
+    assert_eq!(sent(&store), [3, 3]);
+
+    // Further clients are added up as one.
+    let (networks, mut batch) = (Networks::metered(), Batch::default());
+    for byte in 3..9 {
+        networks.meter(Arc::clone(networks.default_network()), Client::Derp(key(byte))).count(Direction::Sent, 10);
+    }
+    networks.read_meters(|meter, reading| batch.add(today, meter, reading));
+    store.write(&batch, 0).unwrap();
+    let others = store.rows(0..=u32::MAX).unwrap().into_iter().find(|row| row.id == "(others)");
+    assert_eq!((sent(&store).len(), others.map(|row| row.sent_bytes)), (3, Some(60)));
+}
+
+#[test]
+fn a_client_is_forgotten_with_its_last_day() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = Run::start(&dir);
+    drop(run.connect(key(1), 1));
+    let store = run.usage.flush(wall_clock()).unwrap();
+    run.usage.prune(&store, wall_clock() + 399 * DAY);
+    assert!(run.reason(key(1)).is_some());
+    run.usage.prune(&store, wall_clock() + 401 * DAY);
+    assert_eq!((run.reason(key(1)), run.by_machine()), (None, Vec::new()));
+}
+
+/// Records are found by this hash.
+#[test]
+fn the_hash_of_a_client_never_changes() {
+    assert_eq!(
+        [Client::Derp(key(1)), Client::other("tx3", "digest", "ann")].map(|client| batch::hash_of(&client)),
+        [0x895b_f83f_d2a4_a32e, 0x3dbd_a63c_03d8_36d7]
+    );
+}

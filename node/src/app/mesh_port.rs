@@ -1,0 +1,181 @@
+//! The mesh port: mutual TLS, then by ALPN to the taker of the protocol. gRPC is served here.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use causeway_client::enrolment::is_wanted;
+use causeway_control::{Alpn, MeshTls, MeshTlsError, mesh_server};
+use rustls::server::ClientHello;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::service::Routes;
+
+use crate::base::lifecycle::runtimes::{adopt, move_to};
+use crate::base::lifecycle::tasks::Tasks;
+use crate::dataplane::mesh::protocols::{ProtocolError, Protocols};
+use crate::ingress::enrolment::responder::EnrolmentResponder;
+use crate::server::listener::metrics::IngressMetrics;
+use crate::server::listener::refusal::RefusalReason;
+
+// As named in release 96b31bc.
+pub use {MeshPort as MeshDoor, MeshPortParts as MeshDoorParts};
+
+/// Handshakes at the same time. Peers are few; strangers must not crowd them out.
+const HANDSHAKES_MAX: usize = 256;
+
+/// Accepted gRPC connections that wait for the server.
+const GRPC_QUEUE: usize = 64;
+
+/// Requests under way may end for so long after shutdown began; watch streams end with it.
+const GRPC_GRACE: Duration = Duration::from_secs(1);
+
+/// The label of this port in metrics.
+pub const LABEL: &str = crate::server::listener::MESH;
+
+/// What the port is made of.
+pub struct MeshPortParts {
+    /// Mutual TLS.
+    pub tls: Arc<MeshTls>,
+    /// Control's services, and the node's own.
+    pub routes: Routes,
+    /// Who takes the other protocols.
+    pub protocols: Protocols,
+    /// Answers those who have no certificate.
+    pub enrolment: EnrolmentResponder,
+    /// Where handshakes and gRPC run.
+    pub control: Handle,
+    /// Whose reactor the sockets of the other protocols belong to.
+    pub packet: Handle,
+    /// Root of the tasks.
+    pub tasks: Tasks,
+    /// Counts what happens.
+    pub metrics: IngressMetrics,
+}
+
+impl std::fmt::Debug for MeshPortParts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("MeshPortParts").field("metrics", &self.metrics).finish_non_exhaustive()
+    }
+}
+
+/// The port that other nodes come in by.
+pub struct MeshPort {
+    parts: MeshPortParts,
+    spoken: Vec<Alpn>,
+    handshakes: Arc<Semaphore>,
+}
+
+impl std::fmt::Debug for MeshPort {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("MeshPort").finish_non_exhaustive()
+    }
+}
+
+impl MeshPort {
+    /// Starts the gRPC server and opens the port.
+    ///
+    /// # Errors
+    /// gRPC has a taker already.
+    pub fn open(mut parts: MeshPortParts) -> Result<Arc<Self>, ProtocolError> {
+        let (grpc, connections) = mpsc::channel(GRPC_QUEUE);
+        let (tasks, control, metrics) = (parts.tasks.clone(), parts.control.clone(), parts.metrics.clone());
+        parts.protocols.add_connections(Alpn::GRPC, move |stream, peer| {
+            let (grpc, metrics) = (grpc.clone(), metrics.clone());
+            // The server takes connections as fast as they are accepted; this ends with it.
+            tasks.spawn_on(&control, async move {
+                if grpc.send((stream, peer)).await.is_err() {
+                    metrics.refused(LABEL, RefusalReason::Shutdown);
+                }
+            });
+        })?;
+        let cancel = parts.tasks.cancel.clone();
+        let server =
+            mesh_server::serve(ReceiverStream::new(connections), parts.routes.clone(), Arc::clone(&parts.tls), cancel.clone());
+        let serve = async move {
+            let cut = async {
+                cancel.cancelled().await;
+                tokio::time::sleep(GRPC_GRACE).await;
+            };
+            tokio::select! {
+                ended = server => if let Err(error) = ended {
+                    tracing::error!(%error, "the gRPC server on the mesh port stopped");
+                },
+                () = cut => {}
+            }
+        };
+        parts.tasks.spawn_on(&parts.control, serve);
+        let spoken = parts.protocols.names();
+        Ok(Arc::new(Self { parts, spoken, handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)) }))
+    }
+
+    /// Takes an accepted socket.
+    pub fn take(self: &Arc<Self>, socket: std::net::TcpStream, remote: SocketAddr) {
+        let Ok(turn) = Arc::clone(&self.handshakes).try_acquire_owned() else {
+            return self.parts.metrics.refused(LABEL, RefusalReason::HandshakeQueue);
+        };
+        let Ok(socket) = adopt(&self.parts.control, socket) else {
+            return self.parts.metrics.refused(LABEL, RefusalReason::Reactor);
+        };
+        let port = Arc::clone(self);
+        let handshake = async move {
+            let mut begun = match MeshTls::begin(socket).await {
+                Ok(begun) => begun,
+                Err(error) => return port.refuse(remote, &error),
+            };
+            if is_wanted(&begun.client_hello()) {
+                drop(turn);
+                if let Err(reason) = port.parts.enrolment.serve(begun, remote).await {
+                    port.parts.metrics.refused(LABEL, reason);
+                }
+                return;
+            }
+            if !asks_for_grpc(&begun.client_hello()) {
+                let Ok(socket) = move_to(&port.parts.packet, begun.io) else {
+                    return port.parts.metrics.refused(LABEL, RefusalReason::Reactor);
+                };
+                begun.io = socket;
+            }
+            let accepted = port.parts.tls.answer(begun, &port.spoken).await;
+            drop(turn);
+            match accepted {
+                Ok((stream, peer, alpn)) => port.parts.protocols.take(alpn, stream, peer),
+                Err(error) => port.refuse(remote, &error),
+            }
+        };
+        let cancel = self.parts.tasks.cancel.clone();
+        self.parts.tasks.spawn_on(&self.parts.control, async move { cancel.run_until_cancelled(handshake).await });
+    }
+
+    fn refuse(&self, remote: SocketAddr, error: &MeshTlsError) {
+        self.parts.metrics.refused(LABEL, reason(error));
+        log_refused(remote, error);
+    }
+}
+
+fn asks_for_grpc(hello: &ClientHello<'_>) -> bool {
+    hello.alpn().is_some_and(|mut names| names.any(|name| name == Alpn::GRPC.0.as_bytes()))
+}
+
+/// A wrong mesh key is an operator's mistake and worth a line; anybody may knock with anything else.
+fn log_refused(remote: SocketAddr, error: &MeshTlsError) {
+    match error {
+        MeshTlsError::WrongMeshKey { .. } | MeshTlsError::NotAllowed(_) | MeshTlsError::CertificateTime => {
+            tracing::warn!(%remote, %error, "refused a node on the mesh port");
+        }
+        _ => tracing::debug!(%remote, %error, "refused a connection on the mesh port"),
+    }
+}
+
+const fn reason(error: &MeshTlsError) -> RefusalReason {
+    match error {
+        MeshTlsError::WrongMeshKey { .. } => RefusalReason::WrongMeshKey,
+        MeshTlsError::WrongNode { .. } => RefusalReason::WrongNode,
+        MeshTlsError::NotAllowed(_) => RefusalReason::NotAllowed,
+        MeshTlsError::CertificateTime => RefusalReason::CertificateTime,
+        MeshTlsError::Protocol => RefusalReason::Protocol,
+        MeshTlsError::Timeout => RefusalReason::Timeout,
+        _ => RefusalReason::Io,
+    }
+}

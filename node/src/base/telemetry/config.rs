@@ -1,0 +1,107 @@
+//! `[metrics]`, `[otlp]` and `[log]`.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+use socket2::Type;
+use tracing_subscriber::EnvFilter;
+
+use crate::base::config::{Check, Section, has_authority, section, without_credentials};
+
+/// Headscale and Prometheus have the same default: where it is taken, metrics are served elsewhere.
+pub const METRICS_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9090);
+
+section! {
+    pub struct MetricsSection {
+        /// HTTP address for /metrics (Prometheus), /healthz and /readyz. Empty: off. If the default port is
+        /// in use, the node falls back to 19090 or any free port and logs a warning. Choose another port if
+        /// Headscale or Prometheus needs 9090 on this machine.
+        listen: String = METRICS_LISTEN.to_string();
+    }
+}
+
+/// The metrics port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Metrics {
+    /// Its address: `None` is off.
+    pub listen: Option<SocketAddr>,
+}
+
+impl Section for MetricsSection {
+    type Settings = Metrics;
+
+    fn settings(&self, check: &mut Check) -> Metrics {
+        Metrics { listen: check.optional_listener("metrics.listen", Type::STREAM, &self.listen) }
+    }
+}
+
+section! {
+    pub struct OtlpSection {
+        /// OTLP receiver (gRPC) for traces, such as "http://127.0.0.1:4317". Empty: off.
+        endpoint: String;
+        /// Fraction of packets and calls that start a trace, 0.0 to 1.0.
+        sample_ratio: f64 = 0.0;
+    }
+}
+
+/// Trace export.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Otlp {
+    /// URL of a gRPC receiver.
+    pub endpoint: String,
+    /// Share of traces that are sampled, 0 to 1.
+    pub sample_ratio: f64,
+}
+
+impl Section for OtlpSection {
+    /// `None` is off.
+    type Settings = Option<Otlp>;
+
+    fn settings(&self, check: &mut Check) -> Option<Otlp> {
+        if !(0.0..=1.0).contains(&self.sample_ratio) {
+            check.wrong("otlp.sample_ratio", "expected a ratio from 0.0 to 1.0");
+        }
+        if self.endpoint.is_empty() {
+            return None;
+        }
+        if !self.endpoint.starts_with("http://") || !has_authority(&self.endpoint) {
+            check.wrong("otlp.endpoint", "expected the URL of a gRPC receiver, such as http://127.0.0.1:4317");
+        }
+        Some(Otlp { endpoint: self.endpoint.clone(), sample_ratio: self.sample_ratio })
+    }
+
+    fn redact(&mut self) {
+        self.endpoint = without_credentials(&self.endpoint);
+    }
+}
+
+section! {
+    pub struct Log {
+        /// Comma-separated directives of the form level or target=level.
+        filter: String = "info".into(), live: true;
+        /// "text" or "json" (one object per line). Logs go to standard error.
+        format: LogFormat = LogFormat::Text;
+    }
+}
+
+/// How log lines look.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogFormat {
+    /// For people.
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+impl Section for Log {
+    type Settings = Self;
+
+    fn settings(&self, check: &mut Check) -> Self {
+        if let Err(error) = EnvFilter::builder().parse(&self.filter) {
+            let message = format!("`{}`: {error}; expected directives such as info,causeway_node=debug", self.filter);
+            check.wrong("log.filter", message);
+        }
+        self.clone()
+    }
+}

@@ -1,0 +1,38 @@
+//! What one client may use.
+
+use super::pace::Rates;
+use crate::dataplane::limits::bucket::Rate;
+pub use crate::dataplane::limits::config::CONNECTIONS_PER_KEY;
+use crate::dataplane::limits::config::Limits;
+use crate::dataplane::pump::lanes::LaneLimits;
+
+/// What one client may use.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientLimits {
+    /// Bounds of one connection's lanes.
+    pub lanes: LaneLimits,
+    /// Connections one key may have; when one more comes, the one that has been inactive longest is closed.
+    pub connections_per_key: usize,
+    /// How fast clients may send.
+    pub rates: Rates,
+}
+
+impl From<&Limits> for ClientLimits {
+    fn from(limits: &Limits) -> Self {
+        let rate = |per_second, burst| (per_second > 0).then_some(Rate { per_second, burst });
+        Self {
+            lanes: LaneLimits { bytes: limits.client_queue_bytes, ..LaneLimits::CLIENT },
+            connections_per_key: limits.connections_per_key,
+            rates: Rates {
+                client: rate(limits.client_rate_bytes_per_second, limits.client_burst_bytes),
+                key: rate(limits.key_rate_bits_per_second / 8, limits.key_burst_bytes),
+            },
+        }
+    }
+}
+
+impl Default for ClientLimits {
+    fn default() -> Self {
+        Self::from(&Limits::default())
+    }
+}

@@ -1,0 +1,102 @@
+//! `[limits]`: the numbers behind `threat-model.md` section 4. They bound what nobody legitimate does: an office of 5,000 devices
+//! comes back at once, from one address, after a restart.
+
+use causeway_proto::limits::PACKET_LEN_MAX;
+
+use crate::base::config::{Check, Section, section};
+
+/// 32 packets of the greatest size, because a prober keeps 30 under way and takes any loss for a failure (`stock-clients.md` section 4).
+pub const CLIENT_QUEUE_BYTES: usize = 33 * PACKET_LEN_MAX;
+
+/// Default of `limits.queue_bytes_total`.
+pub const MEMORY_BUDGET_BYTES: usize = 256 << 20;
+
+/// Default of `limits.connections_per_key`.
+pub const CONNECTIONS_PER_KEY: usize = 16;
+
+/// The largest packet must fit.
+const PACKET_ROOM: u64 = 128 * 1024;
+
+/// Slowest rate of a client, in bytes per second: it would keep a connection unread for many seconds after a single packet.
+const RATE_MIN: u64 = 8 * 1024;
+
+const MIB: u64 = 1 << 20;
+const GIB: u64 = 1 << 30;
+
+section! {
+    pub struct Limits {
+        /// Maximum DERP connections. Lowered at startup to fit the limit on open files. The last eighth is
+        /// reserved for sources (IPv4 address or IPv6 /64) with few connections.
+        connections: usize = 50_000, range: 1..=1_000_000, live: true;
+        /// Maximum concurrent logins, in total and per source. Further connections are queued for up to 8
+        /// s.
+        unauthenticated: usize = 2_048, range: 1..=1_000_000, live: true;
+        unauthenticated_per_source: usize = 1_024, range: 1..=1_000_000, live: true;
+        /// Rate and burst of new connections per source.
+        accepts_per_second_per_source: u64 = 200, range: 1..=1_000_000, live: true;
+        accept_burst_per_source: u64 = 10_000, range: 1..=1_000_000, live: true;
+        /// Rate of new connections from all sources, per core. The burst is twice the rate; further
+        /// connections are queued for up to 8 s.
+        accepts_per_second_per_core: u64 = 500, range: 1..=1_000_000, live: true;
+        // Stock clients hold a connection to the home region of each peer they talk to.
+        /// Maximum logged-in connections per source.
+        authenticated_per_ipv4: usize = 25_000, range: 1..=1_000_000, live: true;
+        authenticated_per_ipv6: usize = 25_000, range: 1..=1_000_000, live: true;
+        /// Maximum concurrent TLS handshakes per core.
+        tls_handshakes_per_core: usize = 256, range: 1..=10_000, live: true;
+        /// Memory limit for all packets queued for clients and links.
+        queue_bytes_total: usize = MEMORY_BUDGET_BYTES, range: MIB..=1024 * GIB;
+        /// Queue size per client. The default holds 32 packets of 64 KiB, which the upstream prober keeps
+        /// in flight. It shrinks to 64 KiB while more than 75 % of queue_bytes_total is in use, and to 16
+        /// KiB above 90 %.
+        client_queue_bytes: usize = CLIENT_QUEUE_BYTES, range: PACKET_ROOM..=GIB;
+        // `stock-clients.md` section 2.
+        /// Maximum connections per key on this node; a further one closes the least recently active. Set it
+        /// to at least the number of regions: with a cross-listed DERP map, a Tailscale client that reaches
+        /// only one region opens a connection for each home region of its peers.
+        connections_per_key: usize = CONNECTIONS_PER_KEY, range: 1..=1_024, live: true;
+        /// Ingress rate limit and burst per key, across all of its connections on this node. 0: no limit;
+        /// otherwise at least 65536. The node pauses reading from a faster sender and drops nothing.
+        key_rate_bits_per_second: u64 = 0, range: 0..=1_000_000_000_000, live: true;
+        // What a prober keeps under way passes at once.
+        key_burst_bytes: u64 = CLIENT_QUEUE_BYTES as u64, range: PACKET_ROOM..=GIB, live: true;
+        /// Ingress rate limit and burst per connection, in frame bytes without headers. 0: no limit;
+        /// otherwise at least 8192. The limit is advertised at login, and Tailscale clients drop packets
+        /// that exceed it. A burst below 65568 is raised to that value.
+        client_rate_bytes_per_second: u64 = 0, range: 0..=125_000_000_000, live: true;
+        client_burst_bytes: u64 = CLIENT_QUEUE_BYTES as u64, range: 0..=GIB, live: true;
+        /// Maximum STUN responses per second.
+        stun_answers_per_second: u64 = 100_000, range: 1..=100_000_000;
+        /// Payload bytes that this node may send in a billing period, to clients and to other nodes. It warns
+        /// at 80 %, and throttles data when they are spent. 0: no budget. See docs/operations/usage.md.
+        egress_bytes_per_month: u64 = 0, live: true;
+        /// Day of the month on which a billing period starts, at 00:00 UTC.
+        egress_billing_day: u8 = 1, range: 1..=31, live: true;
+        /// Rate of all relayed data while the budget is spent.
+        egress_throttle_bits_per_second: u64 = 1_000_000, range: 8 * RATE_MIN..=1_000_000_000_000, live: true;
+        /// How long usage records are kept.
+        usage_retention_days: u32 = 400, range: 31..=3_660, live: true;
+    }
+}
+
+impl Section for Limits {
+    type Settings = Self;
+
+    fn settings(&self, check: &mut Check) -> Self {
+        check_bit_rate(check, "limits.key_rate_bits_per_second", self.key_rate_bits_per_second);
+        check_rate(check, "limits.client_rate_bytes_per_second", self.client_rate_bytes_per_second, RATE_MIN);
+        self.clone()
+    }
+}
+
+/// Checks a rate limit in bits per second, and returns it in bytes per second.
+pub(crate) fn check_bit_rate(check: &mut Check, field: &str, rate: u64) -> u64 {
+    check_rate(check, field, rate, 8 * RATE_MIN);
+    rate / 8
+}
+
+fn check_rate(check: &mut Check, field: &str, rate: u64, least: u64) {
+    if rate > 0 && rate < least {
+        check.wrong(field, format!("{rate} is too low: expected 0 (no limit) or at least {least}"));
+    }
+}

@@ -1,0 +1,451 @@
+//! Who may still connect: per source, unauthenticated, authenticated, in total.
+//!
+//! The listener asks [`ConnectionGate::admit`] for each accepted socket and hands the [`Permit`] on with it; login turns it into an
+//! authenticated one. Dropping it gives the place back. A source is an IPv4 address or an IPv6 /64, with four times the allowance
+//! for the whole /48.
+//!
+//! Thousands of clients behind one address are an office, not an attack: by default a source is held back only where it would crowd
+//! out others. Clients wait for their turn (`turn`) while as many log in as can be served soon. What everybody together can hold is
+//! bounded by `unauthenticated` (a TLS record, an HTTP head and a login frame each, about 50 KiB), by `total`, and by `WAITING_MAX` sockets
+//! with a small task.
+
+mod rules;
+mod sources;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+pub use self::rules::{ConnectionLimits, Refusal};
+use self::sources::{Counts, Source, sources_of};
+use super::bucket::TokenBucket;
+use super::queue::Place;
+use crate::base::lifecycle::descriptors::Descriptor;
+
+/// Connections that wait for their turn at the same time.
+const WAITING_MAX: usize = 16_384;
+
+/// Time to log in while there is room.
+const LOGIN_DEADLINE: Duration = Duration::from_secs(10);
+
+/// Time to log in above three quarters of the unauthenticated limit.
+const LOGIN_DEADLINE_PRESSED: Duration = Duration::from_secs(2);
+
+/// Who asks for a place.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Asks {
+    /// A connection that has just come.
+    First,
+    /// One whose turn it is.
+    InTurn,
+}
+
+/// Shared by all listeners of a node.
+pub struct ConnectionGate {
+    limits: ArcSwap<ConnectionLimits>,
+    counts: Mutex<Counts>,
+}
+
+impl std::fmt::Debug for ConnectionGate {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ConnectionGate").field("limits", &self.limits).finish_non_exhaustive()
+    }
+}
+
+impl ConnectionGate {
+    /// A gate with nobody inside.
+    #[must_use]
+    pub fn new(limits: ConnectionLimits) -> Arc<Self> {
+        Arc::new(Self { limits: ArcSwap::from_pointee(limits), counts: Mutex::default() })
+    }
+
+    /// Goes on with other numbers. Whoever is inside stays; rates hold from the next connection on.
+    pub fn set_limits(&self, limits: ConnectionLimits) {
+        self.limits.store(Arc::new(limits));
+    }
+
+    /// How many connections there are, and how many there may be.
+    #[must_use]
+    pub fn occupancy(&self) -> (usize, usize) {
+        (self.counts.lock().total, self.limits.load().total)
+    }
+
+    /// Lets a new connection of `address` in, or says why not.
+    ///
+    /// # Errors
+    /// [`Refusal`], the source's own limits first.
+    pub fn admit(self: &Arc<Self>, address: IpAddr, now: Instant) -> Result<Permit, Refusal> {
+        self.decide(address, now, Asks::First)
+    }
+
+    /// A place to wait in for a turn to log in.
+    ///
+    /// # Errors
+    /// The refusals that do not [pass](Refusal::passes), and [`Refusal::Rate`] if too many wait.
+    pub fn wait(self: &Arc<Self>, address: IpAddr, now: Instant) -> Result<Waiting, Refusal> {
+        let limits = **self.limits.load();
+        let mut counts = self.counts.lock();
+        counts.forget_idle(now);
+        let total = counts.total;
+        let mut due = now;
+        for (source, factor) in sources_of(address).into_iter().flatten() {
+            let state = counts.source(source, limits.per_source, factor, now);
+            if !state.bucket.take(1, now) {
+                return Err(Refusal::SourceRate);
+            }
+            if state.crowds_out(&limits, total, factor) {
+                return Err(Refusal::SourceShare);
+            }
+            due = due.max(state.pace.next(factor, now));
+        }
+        if total + counts.waiting >= limits.total {
+            return Err(Refusal::Total);
+        }
+        if counts.waiting >= WAITING_MAX {
+            return Err(Refusal::Rate);
+        }
+        counts.waiting += 1;
+        let place = Place { demoted: false, due, id: counts.new_id() };
+        drop(counts);
+        Ok(Waiting { gate: Arc::clone(self), address, place })
+    }
+
+    fn decide(self: &Arc<Self>, address: IpAddr, now: Instant, asks: Asks) -> Result<Permit, Refusal> {
+        let sources = sources_of(address);
+        let evict = CancellationToken::new();
+        let limits = **self.limits.load();
+        let mut counts = self.counts.lock();
+        counts.forget_idle(now);
+        let total = counts.total;
+        for (source, factor) in sources.into_iter().flatten() {
+            let state = counts.source(source, limits.per_source, factor, now);
+            if state.unauthenticated.len() >= limits.unauthenticated_per_source * factor {
+                return Err(Refusal::SourceUnauthenticated);
+            }
+            // Who waited has paid when it came.
+            if asks == Asks::First && !state.bucket.take(1, now) {
+                return Err(Refusal::SourceRate);
+            }
+            if state.crowds_out(&limits, total, factor) {
+                return Err(Refusal::SourceShare);
+            }
+        }
+        if total >= limits.total {
+            return Err(Refusal::Total);
+        }
+        let reserved = if counts.is_busy(address, &limits) { limits.reserved() } else { 0 };
+        if asks == Asks::InTurn && counts.beginning(now) + reserved >= limits.beginning() {
+            return Err(Refusal::Rate);
+        }
+        let newcomer_weight = sources[0].map_or(0, |(source, _)| counts.unauthenticated_of(source));
+        let is_pressed = limits.is_pressed(counts.unauthenticated);
+        if is_pressed && asks == Asks::InTurn && newcomer_weight > 0 {
+            return Err(Refusal::Unauthenticated);
+        }
+        let has_room = counts.unauthenticated < limits.unauthenticated;
+        let global = counts.global.get_or_insert_with(|| TokenBucket::new(limits.global, now));
+        global.set_rate(limits.global, now);
+        if has_room && !global.take(1, now) {
+            return Err(Refusal::Rate);
+        }
+        if is_pressed {
+            counts.evict_heaviest(newcomer_weight);
+        }
+        if !has_room {
+            return Err(Refusal::Unauthenticated);
+        }
+        let id = counts.enter(sources, &evict, now);
+        drop(counts);
+        let login_deadline = now + if is_pressed { LOGIN_DEADLINE_PRESSED } else { LOGIN_DEADLINE };
+        Ok(Permit {
+            gate: Arc::clone(self),
+            id,
+            sources,
+            authenticated: false,
+            evicted: Some(evict),
+            login_deadline,
+            descriptor: None,
+        })
+    }
+}
+
+/// A connection that waits before the gate for a turn to log in.
+pub struct Waiting {
+    gate: Arc<ConnectionGate>,
+    address: IpAddr,
+    place: Place,
+}
+
+impl std::fmt::Debug for Waiting {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Waiting").finish_non_exhaustive()
+    }
+}
+
+impl Waiting {
+    /// Stands in line until it is among the first.
+    pub async fn called(&self) {
+        let called = self.gate.counts.lock().queue.join(self.place);
+        called.notified().await;
+    }
+
+    /// Lets those behind it ask, until it is [called](Self::called) again.
+    pub fn step_aside(&self) {
+        self.gate.counts.lock().queue.leave(self.place);
+    }
+
+    /// Moves behind the other sources if its own has many logins in progress: they may be stalled, and must not block the queue.
+    pub fn demote_if_busy(&mut self) {
+        let mut counts = self.gate.counts.lock();
+        if !self.place.demoted && counts.is_busy(self.address, &self.gate.limits.load()) {
+            counts.queue.leave(self.place);
+            self.place.demoted = true;
+        }
+    }
+
+    /// Asks for a place inside.
+    ///
+    /// # Errors
+    /// As [`ConnectionGate::admit`].
+    pub fn admit(&self, now: Instant) -> Result<Permit, Refusal> {
+        self.gate.decide(self.address, now, Asks::InTurn)
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        let mut counts = self.gate.counts.lock();
+        counts.waiting -= 1;
+        counts.queue.leave(self.place);
+    }
+}
+
+/// A place inside the gate, given back on drop.
+pub struct Permit {
+    gate: Arc<ConnectionGate>,
+    id: u64,
+    sources: [Option<(Source, usize)>; 2],
+    authenticated: bool,
+    /// Dropped at login.
+    evicted: Option<CancellationToken>,
+    login_deadline: Instant,
+    /// That of the connection's socket, if it has one.
+    descriptor: Option<Descriptor>,
+}
+
+impl std::fmt::Debug for Permit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Permit").field("id", &self.id).field("authenticated", &self.authenticated).finish_non_exhaustive()
+    }
+}
+
+impl Permit {
+    /// Keeps `descriptor` reserved for as long as the permit lives.
+    pub(crate) fn holding(mut self, descriptor: Option<Descriptor>) -> Self {
+        self.descriptor = descriptor;
+        self
+    }
+
+    /// Releases the permit, but not the descriptor.
+    pub(crate) fn into_descriptor(mut self) -> Option<Descriptor> {
+        self.descriptor.take()
+    }
+
+    /// When login must be over: 10 s after the connection came, 2 s under pressure.
+    #[must_use]
+    pub const fn login_deadline(&self) -> Instant {
+        self.login_deadline
+    }
+
+    /// Cancelled when this connection must make room for others; only before login.
+    #[must_use]
+    pub fn evicted(&self) -> CancellationToken {
+        self.evicted.clone().unwrap_or_default()
+    }
+
+    /// Counts this connection as logged in.
+    ///
+    /// # Errors
+    /// [`Refusal::SourceAuthenticated`] if its source has too many logged-in connections.
+    pub fn authenticate(&mut self) -> Result<(), Refusal> {
+        if self.authenticated {
+            return Ok(());
+        }
+        let limits = **self.gate.limits.load();
+        let mut counts = self.gate.counts.lock();
+        for (source, factor) in self.sources.into_iter().flatten() {
+            let limit = match source {
+                Source::Ipv4(_) => limits.authenticated_per_ipv4,
+                Source::Ipv6Net64(_) | Source::Ipv6Site48(_) => limits.authenticated_per_ipv6,
+            };
+            if counts.sources.get(&source).is_some_and(|state| state.authenticated >= limit * factor) {
+                return Err(Refusal::SourceAuthenticated);
+            }
+        }
+        counts.unauthenticated -= 1;
+        counts.beginning.remove(&self.id);
+        for (source, _) in self.sources.into_iter().flatten() {
+            if let Some(state) = counts.sources.get_mut(&source) {
+                state.unauthenticated.remove(&self.id);
+                state.authenticated += 1;
+            }
+        }
+        drop(counts);
+        (self.authenticated, self.evicted) = (true, None);
+        Ok(())
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let mut counts = self.gate.counts.lock();
+        counts.total -= 1;
+        if !self.authenticated {
+            counts.unauthenticated -= 1;
+            counts.beginning.remove(&self.id);
+        }
+        for (source, _) in self.sources.into_iter().flatten() {
+            if let Some(state) = counts.sources.get_mut(&source) {
+                if self.authenticated {
+                    state.authenticated -= 1;
+                } else {
+                    state.unauthenticated.remove(&self.id);
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, Ipv6Addr};
+
+    use super::sources::BEGINNING;
+    use super::*;
+    use crate::dataplane::limits::bucket::Rate;
+    use crate::dataplane::limits::config::Limits;
+
+    fn small() -> ConnectionLimits {
+        ConnectionLimits {
+            total: 10,
+            unauthenticated: 8,
+            unauthenticated_per_source: 3,
+            per_source: Rate { per_second: 1, burst: 5 },
+            global: Rate { per_second: 1_000, burst: 1_000 },
+            authenticated_per_ipv4: 2,
+            authenticated_per_ipv6: 1,
+        }
+    }
+
+    fn v4(last: u8) -> IpAddr {
+        IpAddr::V4(Ipv4Addr::new(192, 0, 2, last))
+    }
+
+    #[test]
+    fn a_source_fills_its_own_limits_first_and_drops_give_back() {
+        let gate = ConnectionGate::new(small());
+        let now = Instant::now();
+        let held: Vec<Permit> = (0..3).map(|_| gate.admit(v4(1), now).expect("room for three")).collect();
+        assert_eq!(gate.admit(v4(1), now).expect_err("full"), Refusal::SourceUnauthenticated);
+        assert!(gate.admit(v4(2), now).is_ok());
+        drop(held);
+        assert!(gate.admit(v4(1), now).is_ok());
+        assert!(gate.admit(v4(1), now).is_ok());
+        assert_eq!(gate.admit(v4(1), now).expect_err("five in no time"), Refusal::SourceRate);
+        assert_eq!(gate.counts.lock().total, 0, "everything given back");
+    }
+
+    #[test]
+    fn mapped_addresses_are_ipv4_and_a_site_has_four_times_a_network() {
+        let gate = ConnectionGate::new(small());
+        let now = Instant::now();
+        let mapped = IpAddr::V6(Ipv4Addr::new(192, 0, 2, 1).to_ipv6_mapped());
+        assert_eq!(sources_of(mapped), sources_of(v4(1)));
+        let network = |n: u16| IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 1, n, 0, 0, 0, 1));
+        let mut held = Vec::new();
+        for n in 0..4 {
+            let mut permit = gate.admit(network(n), now).expect("room");
+            permit.authenticate().expect("one per /64, four per /48");
+            held.push(permit);
+        }
+        let mut fifth = gate.admit(network(9), now).expect("room");
+        assert_eq!(fifth.authenticate(), Err(Refusal::SourceAuthenticated));
+    }
+
+    #[test]
+    fn under_pressure_deadlines_shrink_and_the_heaviest_source_makes_room() {
+        let gate = ConnectionGate::new(small());
+        let now = Instant::now();
+        let heavy: Vec<Permit> = (0..3).map(|_| gate.admit(v4(1), now).expect("room")).collect();
+        let light: Vec<Permit> = (2..5).map(|n| gate.admit(v4(n), now).expect("room")).collect();
+        assert_eq!(light[0].login_deadline() - now, LOGIN_DEADLINE);
+        let pressed = gate.admit(v4(9), now).expect("room");
+        assert_eq!(pressed.login_deadline() - now, LOGIN_DEADLINE_PRESSED);
+        assert!(heavy[0].evicted().is_cancelled(), "the oldest of the heaviest");
+        assert!(!heavy[1].evicted().is_cancelled() && !light[0].evicted().is_cancelled());
+    }
+
+    #[test]
+    fn other_numbers_hold_from_the_next_connection_on_and_nobody_inside_is_hurt() {
+        let gate = ConnectionGate::new(small());
+        let now = Instant::now();
+        let mut held: Vec<Permit> = (0..3).map(|_| gate.admit(v4(1), now).expect("room for three")).collect();
+        gate.set_limits(ConnectionLimits { unauthenticated_per_source: 1, authenticated_per_ipv4: 3, ..small() });
+        assert_eq!(gate.admit(v4(1), now).expect_err("more than one inside"), Refusal::SourceUnauthenticated);
+        held.iter_mut().for_each(|permit| permit.authenticate().expect("three may log in now"));
+        gate.set_limits(ConnectionLimits { per_source: Rate { per_second: 1, burst: 1 }, ..small() });
+        assert!(gate.admit(v4(1), now).is_ok());
+        assert_eq!(gate.admit(v4(1), now).expect_err("the burst is one now"), Refusal::SourceRate);
+    }
+
+    #[test]
+    fn the_total_holds_for_everybody() {
+        let gate = ConnectionGate::new(ConnectionLimits { unauthenticated: 100, ..small() });
+        let now = Instant::now();
+        let held: Vec<Permit> = (0..10).map(|n| gate.admit(v4(n), now).expect("room for ten")).collect();
+        assert_eq!(gate.admit(v4(99), now).expect_err("eleventh"), Refusal::Total);
+        drop(held);
+        assert!(gate.admit(v4(99), now).is_ok());
+    }
+
+    #[test]
+    fn who_waits_gets_in_while_few_logins_are_beginning_or_those_before_are_slow() {
+        let gate = ConnectionGate::new(small());
+        let now = Instant::now();
+        let waiting: Vec<Waiting> = (0..4).map(|n| gate.wait(v4(n), now).expect("room to wait")).collect();
+        let mut first = waiting[0].admit(now).expect("room");
+        let _second = waiting[1].admit(now).expect("room for two of eight");
+        assert_eq!(waiting[2].admit(now).expect_err("two are beginning"), Refusal::Rate);
+        first.authenticate().expect("logged in");
+        let _third = waiting[2].admit(now).expect("one has done");
+        assert_eq!(waiting[3].admit(now).expect_err("two are beginning"), Refusal::Rate);
+        let _fourth = waiting[3].admit(now + BEGINNING).expect("silent ones keep nobody waiting");
+    }
+
+    #[test]
+    fn the_last_places_are_for_sources_that_have_few() {
+        let gate = ConnectionGate::new(ConnectionLimits::new(&Limits::default(), 200));
+        let now = Instant::now();
+        let mut office = Vec::new();
+        let refusal = loop {
+            match gate.admit(v4(1), now) {
+                Ok(mut permit) => {
+                    permit.authenticate().expect("no limit of its own");
+                    office.push(permit);
+                }
+                Err(refusal) => break refusal,
+            }
+        };
+        assert_eq!((refusal, office.len()), (Refusal::SourceRate, 10_000), "a restart's worth");
+        gate.set_limits(ConnectionLimits { total: 11_000, ..ConnectionLimits::new(&Limits::default(), 200) });
+        let later = now + Duration::from_secs(60);
+        assert_eq!(gate.admit(v4(1), later).expect_err("crowds out others"), Refusal::SourceShare);
+        assert!(gate.admit(v4(2), later).is_ok());
+        gate.set_limits(ConnectionLimits { total: 12_000, ..ConnectionLimits::new(&Limits::default(), 200) });
+        assert!(gate.admit(v4(1), later).is_ok(), "nobody is crowded out");
+    }
+}

@@ -1,0 +1,112 @@
+//! The numbers of the gate, and what it says to those whom it does not let in.
+
+use crate::dataplane::limits::bucket::Rate;
+use crate::dataplane::limits::config::Limits;
+
+/// Numbers of the gate; each is a field of the node's configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConnectionLimits {
+    /// Connections altogether.
+    pub total: usize,
+    /// Connections that have not logged in.
+    pub unauthenticated: usize,
+    /// Connections of one source that have not logged in.
+    pub unauthenticated_per_source: usize,
+    /// New connections of one source.
+    pub per_source: Rate,
+    /// New connections of everybody.
+    pub global: Rate,
+    /// Logged-in connections of one IPv4 address.
+    pub authenticated_per_ipv4: usize,
+    /// Logged-in connections of one IPv6 /64.
+    pub authenticated_per_ipv6: usize,
+}
+
+impl ConnectionLimits {
+    /// On a machine with so many cores (`threat-model.md` section 4.1).
+    #[must_use]
+    pub const fn new(limits: &Limits, cores: usize) -> Self {
+        let global = limits.accepts_per_second_per_core * cores as u64;
+        Self {
+            total: limits.connections,
+            unauthenticated: limits.unauthenticated,
+            unauthenticated_per_source: limits.unauthenticated_per_source,
+            per_source: Rate { per_second: limits.accepts_per_second_per_source, burst: limits.accept_burst_per_source },
+            global: Rate { per_second: global, burst: 2 * global },
+            authenticated_per_ipv4: limits.authenticated_per_ipv4,
+            authenticated_per_ipv6: limits.authenticated_per_ipv6,
+        }
+    }
+
+    pub(super) const fn is_pressed(&self, unauthenticated: usize) -> bool {
+        4 * unauthenticated >= 3 * self.unauthenticated
+    }
+
+    /// Logins that may be beginning. More at once would only make each other late: by the node's cores or by the way to them.
+    pub(super) const fn beginning(&self) -> usize {
+        if self.unauthenticated < 4 { 1 } else { self.unauthenticated / 4 }
+    }
+
+    /// How many of the [`Self::beginning`] slots are reserved for sources with fewer logins in progress than this.
+    pub(super) const fn reserved(&self) -> usize {
+        self.beginning().div_ceil(16)
+    }
+
+    /// Whether only the last places are left, which are kept for sources that have few.
+    pub(super) const fn is_almost_full(&self, total: usize) -> bool {
+        8 * total >= 7 * self.total
+    }
+
+    /// How many connections a source may have and still get one of the last places.
+    pub(super) const fn few(&self) -> usize {
+        if self.total < 64 { 1 } else { self.total / 64 }
+    }
+}
+
+/// Why a connection was refused; each is a value of the metric label `reason`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+pub enum Refusal {
+    /// Too many unauthenticated connections of this source.
+    #[error("too many connections from this source are waiting to log in")]
+    SourceUnauthenticated,
+    /// This source connects too often.
+    #[error("too many new connections from this source")]
+    SourceRate,
+    /// Too many authenticated connections of this source.
+    #[error("too many clients from this source")]
+    SourceAuthenticated,
+    /// Only the last places are left, and this source has many already.
+    #[error("the remaining connection slots are reserved for sources with few connections")]
+    SourceShare,
+    /// Too many unauthenticated connections altogether.
+    #[error("too many connections are waiting to log in")]
+    Unauthenticated,
+    /// Everybody together connects too often.
+    #[error("too many new connections")]
+    Rate,
+    /// Too many connections altogether.
+    #[error("too many connections")]
+    Total,
+}
+
+impl Refusal {
+    /// The metric label.
+    #[must_use]
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::SourceUnauthenticated => "source_unauthenticated",
+            Self::SourceRate => "source_rate",
+            Self::SourceAuthenticated => "source_authenticated",
+            Self::SourceShare => "source_share",
+            Self::Unauthenticated => "unauthenticated",
+            Self::Rate => "rate",
+            Self::Total => "total",
+        }
+    }
+
+    /// Whether there may be room in a moment: others are logging in right now.
+    #[must_use]
+    pub const fn passes(self) -> bool {
+        matches!(self, Self::SourceUnauthenticated | Self::Unauthenticated | Self::Rate)
+    }
+}

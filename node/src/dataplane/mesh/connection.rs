@@ -1,0 +1,380 @@
+//! One connection of a link, dialled or accepted: hello in both directions, then packets one way and pongs the other.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use causeway_proto::id::NodeId;
+use causeway_proto::key::NodePublic;
+use causeway_proto::link::frame::{self, ControlFrame, Hello, LinkDecoder, LinkError, Received};
+use causeway_proto::packet::{Route, RoutedPacket};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::MissedTickBehavior;
+use tokio_util::sync::CancellationToken;
+
+use super::Mesh;
+use super::link::{MeshLink, Stripe};
+use crate::dataplane::forward::{DropReason, Followers, Neighbour, PacketTaker};
+use crate::dataplane::pump::PacketSpawner;
+use crate::dataplane::pump::lanes::{LaneLimits, Outbox};
+use crate::dataplane::pump::reader::{self, FrameHandler, ReaderEnd};
+use crate::dataplane::pump::writer::{self, Encode, WriterLimits};
+
+/// The other side's hello must have come by then.
+const HELLO_DEADLINE: Duration = Duration::from_secs(5);
+
+/// Between checks for silence. The side that dialled also sends a ping each second.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The other side answers them. If they are late, because they wait behind packets, it sends its own.
+const PING_LATE_AFTER: Duration = Duration::from_millis(1_250);
+
+/// After this much silence the connection is not used.
+const SILENT_AFTER: Duration = Duration::from_secs(3);
+
+/// And after this much it is closed.
+const DEAD_AFTER: Duration = Duration::from_secs(6);
+
+/// Why this side ended a link.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LinkRefusal {
+    #[error(transparent)]
+    Frame(#[from] LinkError),
+    #[error("the first frame is not a hello")]
+    NoHello,
+    #[error("the hello is from node {said}, but the certificate belongs to {certified}")]
+    WrongNode { said: NodeId, certified: NodeId },
+    #[error("duplicate hello")]
+    SecondHello,
+}
+
+impl LinkRefusal {
+    const fn reason(&self) -> &'static str {
+        match self {
+            Self::Frame(error) => error.reason(),
+            Self::NoHello => "no_hello",
+            Self::WrongNode { .. } => "wrong_node",
+            Self::SecondHello => "second_hello",
+        }
+    }
+}
+
+/// Serves a connection that `peer` dialled.
+pub(super) async fn serve<Io>(
+    io: Io,
+    peer: NodeId,
+    mesh: Arc<Mesh>,
+    router: Arc<dyn PacketTaker<RoutedPacket>>,
+    spawner: PacketSpawner,
+    cancel: CancellationToken,
+) where
+    Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let hello = Hello::new(mesh.parts.own, mesh.parts.epoch, 0, 1);
+    let connection = Connection { mesh: Arc::clone(&mesh), peer, direction: Direction::Incoming(router), hello };
+    let end = run(io, connection, spawner, cancel).await;
+    mesh.metrics.ended(&end);
+    tracing::debug!(%peer, ?end, "incoming link closed");
+}
+
+/// Runs a connection that this node dialled, as `stripe` of `link`, until it ends. True if it was up.
+pub(super) async fn run_dialled<Io>(
+    io: Io,
+    mesh: &Arc<Mesh>,
+    link: &Arc<MeshLink>,
+    stripe: u8,
+    spawner: PacketSpawner,
+    cancel: CancellationToken,
+) -> (bool, LinkEnd)
+where
+    Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let stripes = u8::try_from(link.stripes.len()).expect("a link has at most 16 stripes");
+    let hello = Hello::new(mesh.parts.own, mesh.parts.epoch, stripe, stripes);
+    let was_up = Arc::new(AtomicBool::new(false));
+    let direction = Direction::Dialled { link: Arc::clone(link), stripe, was_up: Arc::clone(&was_up) };
+    let connection = Connection { mesh: Arc::clone(mesh), peer: link.status().node, direction, hello };
+    let end = run(io, connection, spawner, cancel).await;
+    link.stripes[usize::from(stripe)].0.store(None);
+    mesh.metrics.ended(&end);
+    (was_up.load(Ordering::Relaxed), end)
+}
+
+/// How a connection ended.
+#[derive(Debug)]
+pub(super) enum LinkEnd {
+    Reader(ReaderEnd<LinkRefusal>),
+    Silent,
+    Writer,
+    Evicted,
+}
+
+impl LinkEnd {
+    pub(super) const fn reason(&self) -> &'static str {
+        match self {
+            Self::Reader(ReaderEnd::Eof { .. }) => "eof",
+            Self::Reader(ReaderEnd::Io(_)) => "read_error",
+            Self::Reader(ReaderEnd::Refused(refusal)) => refusal.reason(),
+            Self::Reader(ReaderEnd::Cancelled) => "closed",
+            Self::Silent => "silent",
+            Self::Writer => "write_failed",
+            Self::Evicted => "evicted",
+        }
+    }
+}
+
+impl std::fmt::Display for LinkEnd {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Reader(ReaderEnd::Refused(refusal)) => refusal.fmt(f),
+            Self::Reader(ReaderEnd::Io(error)) => error.fmt(f),
+            _ => f.write_str(self.reason()),
+        }
+    }
+}
+
+enum Direction {
+    Incoming(Arc<dyn PacketTaker<RoutedPacket>>),
+    Dialled { link: Arc<MeshLink>, stripe: u8, was_up: Arc<AtomicBool> },
+}
+
+struct Connection {
+    mesh: Arc<Mesh>,
+    peer: NodeId,
+    direction: Direction,
+    hello: Hello,
+}
+
+async fn run<Io>(io: Io, connection: Connection, spawner: PacketSpawner, cancel: CancellationToken) -> LinkEnd
+where
+    Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let now = now();
+    let (tls, peer) = (Arc::clone(&connection.mesh.parts.tls), connection.peer);
+    let pump = connection.mesh.parts.pump.clone();
+    let stripe = Arc::new(Stripe {
+        outbox: Outbox::new(LaneLimits::LINK, Neighbour::Node, pump),
+        silent: AtomicBool::new(false),
+        round_trip_us: AtomicU64::new(0),
+    });
+    stripe.outbox.push_control(ControlFrame::Hello(connection.hello)).expect("the lane is empty");
+    let (read_half, write_half) = tokio::io::split(io);
+    let ends_writer = cancel.clone().drop_guard();
+    let writer = spawner.spawn(write(Arc::clone(&stripe), write_half, cancel.clone()));
+    let heard = Arc::new(Mutex::new(Heard { at: now, ping_at: now, hello: false }));
+    let (origin, is_dialled) = (connection.mesh.started_at, matches!(connection.direction, Direction::Dialled { .. }));
+    let mut handler = LinkHandler {
+        connection,
+        stripe: Arc::clone(&stripe),
+        heard: Arc::clone(&heard),
+        decoder: LinkDecoder::new(),
+        said_hello: false,
+        counted: None,
+    };
+    let end = tokio::select! {
+        end = reader::run(read_half, BytesMut::new(), &mut handler, &cancel) => LinkEnd::Reader(end),
+        () = keep_alive(&heard, &stripe, origin, is_dialled) => LinkEnd::Silent,
+        _ended = writer => LinkEnd::Writer,
+        () = tls.evicted(peer) => LinkEnd::Evicted,
+    };
+    stripe.outbox.close();
+    drop(ends_writer);
+    end
+}
+
+async fn write<W: AsyncWrite + Unpin + Send>(stripe: Arc<Stripe>, io: W, cancel: CancellationToken) {
+    let end = writer::run(io, &stripe.outbox, LinkEncode, WriterLimits::LINK, cancel).await;
+    tracing::debug!(?end, "link stopped writing");
+}
+
+/// What the reader tells [`keep_alive`].
+#[derive(Debug, Clone, Copy)]
+struct Heard {
+    at: Instant,
+    ping_at: Instant,
+    hello: bool,
+}
+
+/// Sends pings, which carry the time since `origin`, and marks the stripe while it is silent. Returns when it is dead.
+async fn keep_alive(heard: &Mutex<Heard>, stripe: &Stripe, origin: tokio::time::Instant, is_dialled: bool) {
+    let since = now();
+    let mut checks = tokio::time::interval_at(origin, CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut pinged_in = None;
+    loop {
+        checks.tick().await;
+        let (now, heard) = (now(), *heard.lock());
+        let silent = now.saturating_duration_since(heard.at);
+        if silent > DEAD_AFTER || (!heard.hello && now.saturating_duration_since(since) > HELLO_DEADLINE) {
+            return;
+        }
+        stripe.silent.store(silent > SILENT_AFTER, Ordering::Relaxed);
+        let second = now.saturating_duration_since(origin.into_std()).as_secs();
+        let must_ping = is_dialled || now.saturating_duration_since(heard.ping_at) > PING_LATE_AFTER;
+        if must_ping && pinged_in.replace(second) != Some(second) {
+            // A refusal means that the connection is ending.
+            let _refused = stripe.outbox.push_control(ControlFrame::Ping(micros(now, origin.into_std()).to_be_bytes()));
+        }
+    }
+}
+
+struct LinkEncode;
+
+impl Encode for LinkEncode {
+    type Control = ControlFrame;
+    type Packet = RoutedPacket;
+
+    fn control(&mut self, frame: ControlFrame, out: &mut BytesMut) {
+        frame::encode_control(&frame, out);
+    }
+
+    fn pong(&mut self, data: [u8; 8], out: &mut BytesMut) {
+        self.control(ControlFrame::Pong(data), out);
+    }
+
+    fn packet(&mut self, packet: &RoutedPacket, out: &mut BytesMut) {
+        frame::encode_packet(packet, out);
+    }
+
+    fn tick(&mut self, _: &mut BytesMut) {}
+}
+
+/// A dialled connection in the gauge of those that are up.
+struct CountedUp(Arc<Mesh>);
+
+impl CountedUp {
+    fn new(mesh: Arc<Mesh>) -> Self {
+        mesh.metrics.up();
+        Self(mesh)
+    }
+}
+
+impl Drop for CountedUp {
+    fn drop(&mut self) {
+        self.0.metrics.down();
+    }
+}
+
+struct LinkHandler {
+    connection: Connection,
+    stripe: Arc<Stripe>,
+    heard: Arc<Mutex<Heard>>,
+    decoder: LinkDecoder,
+    said_hello: bool,
+    counted: Option<CountedUp>,
+}
+
+impl FrameHandler for LinkHandler {
+    type Refusal = LinkRefusal;
+
+    fn received(&mut self, now: Instant) {
+        self.heard.lock().at = now;
+    }
+
+    fn handle_frame(&mut self, buffer: &mut BytesMut, now: Instant) -> Result<bool, LinkRefusal> {
+        let Some(received) = self.decoder.receive(buffer)? else { return Ok(false) };
+        match received {
+            Received::Control(ControlFrame::Hello(hello)) => self.hello(&hello)?,
+            _ if !self.said_hello => return Err(LinkRefusal::NoHello),
+            Received::Packet(packet) => self.packet(packet, buffer),
+            Received::Control(frame) => self.control(frame, now),
+        }
+        Ok(true)
+    }
+}
+
+impl LinkHandler {
+    fn control(&self, frame: ControlFrame, now: Instant) {
+        match frame {
+            ControlFrame::Stale(stale) => {
+                self.connection.mesh.metrics.stale_received();
+                // Only about claims of the node it names, and on DERP clients: packets are sent to no other keys.
+                if stale.rank_used.node == stale.target {
+                    let client = NodePublic::from_bytes(stale.key.0);
+                    self.connection.mesh.parts.view.hide(client.into(), stale.rank_used);
+                }
+            }
+            ControlFrame::NotHere { src, dst } => {
+                if let Direction::Incoming(router) = &self.connection.direction {
+                    router.not_here(src, dst);
+                }
+            }
+            ControlFrame::Ping(data) => {
+                self.heard.lock().ping_at = now;
+                // A ping beside a waiting pong needs no answer of its own.
+                let _queued = self.stripe.outbox.push_pong(data);
+            }
+            ControlFrame::Pong(data) => self.pong(data, now),
+            // A sign of life.
+            _ => {}
+        }
+    }
+
+    fn hello(&mut self, hello: &Hello) -> Result<(), LinkRefusal> {
+        let certified = self.connection.peer;
+        if hello.node != certified {
+            return Err(LinkRefusal::WrongNode { said: hello.node, certified });
+        }
+        if std::mem::replace(&mut self.said_hello, true) {
+            return Err(LinkRefusal::SecondHello);
+        }
+        self.heard.lock().hello = true;
+        match &self.connection.direction {
+            Direction::Incoming(_) => {
+                // It is there: whoever waits to dial it need not wait longer.
+                if let Some(link) = self.connection.mesh.link(certified) {
+                    link.retry.notify_waiters();
+                }
+            }
+            Direction::Dialled { link, stripe, was_up } => {
+                was_up.store(true, Ordering::Relaxed);
+                self.counted = Some(CountedUp::new(Arc::clone(&self.connection.mesh)));
+                link.last_error.lock().clear();
+                link.stripes[usize::from(*stripe)].0.store(Some(Arc::clone(&self.stripe)));
+            }
+        }
+        Ok(())
+    }
+
+    fn packet(&self, packet: RoutedPacket, buffer: &mut BytesMut) {
+        let accounting = &self.connection.mesh.parts.pump.accounting;
+        accounting.accepted(Neighbour::Node, &packet.packet.payload);
+        match &self.connection.direction {
+            Direction::Incoming(router) if is_consistent(&packet.route, self.connection.peer) => {
+                let len = packet.packet.payload.len();
+                let mut followers =
+                    frame::with_packet_header(&packet, |header| Followers::of(&packet.packet.payload, header, buffer));
+                router.take_burst(packet, &mut followers);
+                accounting.accepted_many(Neighbour::Node, followers.taken(), len);
+            }
+            // Packets travel only on connections that their sender dialled.
+            Direction::Incoming(_) | Direction::Dialled { .. } => {
+                accounting.dropped(DropReason::BadHeader, &packet.packet.payload);
+            }
+        }
+    }
+
+    fn pong(&self, data: [u8; 8], now: Instant) {
+        let sent_us = u64::from_be_bytes(data);
+        if let Some(round_trip_us) = micros(now, self.connection.mesh.started_at.into_std()).checked_sub(sent_us) {
+            self.stripe.round_trip_us.store(round_trip_us.max(1), Ordering::Relaxed);
+            self.connection.mesh.metrics.round_trip(Duration::from_micros(round_trip_us));
+        }
+    }
+}
+
+/// Whether the header agrees with itself and with the node it came from.
+fn is_consistent(route: &Route, sender: NodeId) -> bool {
+    let path = route.path.as_slice();
+    path.first() == Some(&route.origin) && path.last() == Some(&sender) && route.rank_used.node == route.target
+}
+
+fn micros(now: Instant, since: Instant) -> u64 {
+    u64::try_from(now.saturating_duration_since(since).as_micros()).unwrap_or(u64::MAX)
+}
+
+fn now() -> Instant {
+    tokio::time::Instant::now().into_std()
+}

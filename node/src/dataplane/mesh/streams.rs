@@ -1,0 +1,169 @@
+//! Byte streams between nodes, each a TLS connection of its own, for doors whose clients are on different nodes.
+
+mod metrics;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use causeway_control::{Alpn, MeshStream, MeshTls, MeshTlsError, NodeSet, PeerIdentity, PeerStream};
+use causeway_proto::id::NodeId;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio_util::context::TokioContext;
+use tokio_util::sync::CancellationToken;
+
+use super::dial::dial;
+use crate::base::lifecycle::descriptors::Descriptor;
+use crate::dataplane::limits::places::{Place, Places};
+use crate::dataplane::transport::tolerate_outages;
+use metrics::StreamMetrics;
+
+/// Streams of one protocol with one node, whichever side opened them.
+pub const STREAMS_PER_NODE_MAX: usize = 4096;
+
+/// What they need of the node around them.
+#[derive(Clone, Debug)]
+pub struct StreamParts {
+    /// Mutual TLS.
+    pub tls: Arc<MeshTls>,
+    /// The other nodes and where to dial them.
+    pub nodes: watch::Receiver<Arc<NodeSet>>,
+    /// Whose reactor the sockets belong to.
+    pub packet: Handle,
+    /// Ends them all.
+    pub cancel: CancellationToken,
+}
+
+/// Why a stream was not opened.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// There is no other node with this id.
+    #[error("unknown peer node {0}")]
+    UnknownNode(NodeId),
+    /// There are [`STREAMS_PER_NODE_MAX`], or no file descriptor is left for clients.
+    #[error("the limit of {STREAMS_PER_NODE_MAX} streams to node {0}, or the limit on open files, is reached")]
+    TooMany(NodeId),
+    /// It does not answer, or something else answers there.
+    #[error("node {0} is unreachable: {1}")]
+    Unreachable(NodeId, #[source] MeshTlsError),
+    /// It answers, and does not know the protocol.
+    #[error("node {0} does not support {1}: it runs an older release, or has that protocol disabled")]
+    NotSpoken(NodeId, Alpn),
+    /// This node is being shut down.
+    #[error("this node is shutting down")]
+    ShuttingDown,
+}
+
+/// Opens byte streams to other nodes, and bounds, counts and ends those of both directions. They end when their peer is evicted,
+/// and with this node.
+pub struct Streams {
+    parts: StreamParts,
+    open: Places<(Alpn, NodeId)>,
+    /// The protocols whose streams follow the pace of a client.
+    pausing: Mutex<BTreeSet<Alpn>>,
+    metrics: StreamMetrics,
+}
+
+/// A stream's share of the limits.
+type Slot = (Place<(Alpn, NodeId)>, Descriptor);
+
+impl std::fmt::Debug for Streams {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Streams").field("open", &self.open).finish_non_exhaustive()
+    }
+}
+
+impl Streams {
+    /// None yet.
+    #[must_use]
+    pub fn new(parts: StreamParts) -> Arc<Self> {
+        Arc::new(Self { parts, open: Places::default(), pausing: Mutex::default(), metrics: StreamMetrics::default() })
+    }
+
+    /// Keeps the streams of `alpn` open while their reader pauses, and through an outage of minutes.
+    pub(crate) fn tolerate_pauses(&self, alpn: Alpn) {
+        self.pausing.lock().insert(alpn);
+    }
+
+    /// What is counted about them.
+    #[must_use]
+    pub const fn metrics(&self) -> &StreamMetrics {
+        &self.metrics
+    }
+
+    /// Opens a stream to `node`, where the taker of `alpn` gets it. Cancel safe.
+    ///
+    /// # Errors
+    /// [`OpenError`], after some seconds at most.
+    pub async fn open(&self, node: NodeId, alpn: Alpn) -> Result<PeerStream, OpenError> {
+        let opened = match self.parts.cancel.run_until_cancelled(self.connect(node, alpn)).await {
+            Some(connected) => connected,
+            None => Err(OpenError::ShuttingDown),
+        };
+        self.metrics.count(alpn, opened.as_ref().map_or_else(OpenError::label, |_| "opened"));
+        opened
+    }
+
+    async fn connect(&self, node: NodeId, alpn: Alpn) -> Result<PeerStream, OpenError> {
+        let addr = {
+            let nodes = self.parts.nodes.borrow();
+            let other = nodes.others().find(|other| other.id() == node).ok_or(OpenError::UnknownNode(node))?;
+            other.record.mesh_addr.clone()
+        };
+        let place = self.reserve(alpn, node).ok_or(OpenError::TooMany(node))?;
+        let dial = |alpn| TokioContext::new(dial(&self.parts.tls, node, &addr, alpn), self.parts.packet.clone());
+        match dial(alpn).await {
+            Ok((connection, peer)) => Ok(self.guard(alpn, place, connection, peer)),
+            // Whoever answers says so before it shows a certificate: it may be somebody else.
+            Err(MeshTlsError::Protocol) => Err(match dial(Alpn::GRPC).await {
+                Ok(_) => OpenError::NotSpoken(node, alpn),
+                Err(error) => OpenError::Unreachable(node, error),
+            }),
+            Err(error) => Err(OpenError::Unreachable(node, error)),
+        }
+    }
+
+    /// Takes a stream that `peer` opened; `None` if it has too many.
+    pub(super) fn accept(&self, alpn: Alpn, connection: MeshStream, peer: PeerIdentity) -> Option<PeerStream> {
+        let place = self.reserve(alpn, peer.node_id);
+        self.metrics.count(alpn, if place.is_some() { "accepted" } else { "refused" });
+        Some(self.guard(alpn, place?, connection, peer))
+    }
+
+    fn reserve(&self, alpn: Alpn, node: NodeId) -> Option<Slot> {
+        self.open.enter((alpn, node), STREAMS_PER_NODE_MAX).zip(Descriptor::reserve())
+    }
+
+    fn guard(&self, alpn: Alpn, place: Slot, connection: MeshStream, peer: PeerIdentity) -> PeerStream {
+        if self.pausing.lock().contains(&alpn) {
+            // A socket that refuses this has failed, which its first use reports.
+            drop(tolerate_outages(connection.get_ref().0));
+        }
+        let (tls, cancel) = (Arc::clone(&self.parts.tls), self.parts.cancel.clone());
+        let counted = self.metrics.open(alpn);
+        PeerStream::until(connection, peer, async move {
+            let _until_over = (place, counted);
+            tokio::select! {
+                () = tls.evicted(peer.node_id) => "the peer is evicted",
+                () = cancel.cancelled() => "this node is shutting down",
+            }
+        })
+    }
+}
+
+impl OpenError {
+    /// The metric label.
+    const fn label(&self) -> &'static str {
+        match self {
+            Self::UnknownNode(_) => "unknown_node",
+            Self::TooMany(_) => "too_many",
+            Self::Unreachable(..) => "unreachable",
+            Self::NotSpoken(..) => "not_spoken",
+            Self::ShuttingDown => "shutting_down",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

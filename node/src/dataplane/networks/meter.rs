@@ -1,0 +1,133 @@
+//! Counts the traffic of one connection, registration or stream.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use causeway_proto::key::NodePublic;
+use causeway_proto::network::clean_name;
+
+use super::{Machine, Network};
+use crate::base::lifecycle::clock::wall_clock_us;
+
+/// Whose traffic a meter counts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Client {
+    Derp(NodePublic),
+    Other { protocol: &'static str, id: Box<str>, user: Box<str> },
+}
+
+impl Client {
+    /// A client of another protocol than DERP. `id` and `user` are untrusted text.
+    pub(crate) fn other(protocol: &'static str, id: &str, user: &str) -> Self {
+        Self::Other { protocol, id: clean_name(id).into(), user: clean_name(user).into() }
+    }
+
+    pub(crate) const fn protocol(&self) -> &'static str {
+        match self {
+            Self::Derp(_) => "derp",
+            Self::Other { protocol, .. } => protocol,
+        }
+    }
+}
+
+/// As the client sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Sent,
+    Received,
+}
+
+/// What has happened at a meter since it was last read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Reading {
+    /// By [`Direction`].
+    pub(crate) bytes: [u64; 2],
+    pub(crate) has_opened: bool,
+    /// When, in microseconds since the Unix epoch, and why.
+    pub(crate) has_closed: Option<(u64, &'static str)>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Meter {
+    pub(crate) network: Arc<Network>,
+    pub(crate) client: Client,
+    unread: [AtomicU64; 2],
+    closed: OnceLock<(u64, &'static str)>,
+    is_opening_read: AtomicBool,
+    is_closing_read: AtomicBool,
+}
+
+impl Meter {
+    pub(super) fn new(network: Arc<Network>, client: Client) -> Arc<Self> {
+        let [is_opening_read, is_closing_read] = [false; 2].map(AtomicBool::new);
+        Arc::new(Self { network, client, unread: Default::default(), closed: OnceLock::new(), is_opening_read, is_closing_read })
+    }
+
+    pub(crate) fn count(&self, direction: Direction, bytes: u64) {
+        self.unread[direction as usize].fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Counts bytes of a relayed stream, also as the node's egress. Returns how long the stream must pause.
+    pub(crate) fn spend(&self, direction: Direction, bytes: u64, now: Instant) -> Duration {
+        self.count(direction, bytes);
+        self.network.rate.spend(bytes, now).max(self.network.egress.spend(bytes, now))
+    }
+
+    /// Notes why the client is disconnected. The first reason stands.
+    pub(crate) fn close(&self, reason: &'static str) {
+        self.closed.get_or_init(|| (wall_clock_us(), reason));
+    }
+
+    /// The DERP client's names, if its network has them.
+    pub(crate) fn machine(&self) -> Option<Machine> {
+        match &self.client {
+            Client::Derp(key) => self.network.machine(key),
+            Client::Other { .. } => None,
+        }
+    }
+
+    /// `None` if nothing has happened.
+    pub(super) fn read(&self) -> Option<Reading> {
+        // Idle meters are only read, so that their cache lines stay shared.
+        let take = |bytes: &AtomicU64| if bytes.load(Ordering::Relaxed) == 0 { 0 } else { bytes.swap(0, Ordering::Relaxed) };
+        let is_first = |is_read: &AtomicBool| !is_read.load(Ordering::Relaxed) && !is_read.swap(true, Ordering::Relaxed);
+        let reading = Reading {
+            bytes: self.unread.each_ref().map(take),
+            has_opened: is_first(&self.is_opening_read),
+            has_closed: self.closed.get().copied().filter(|_| is_first(&self.is_closing_read)),
+        };
+        if reading == Reading::default() {
+            return None;
+        }
+        self.network.counters.sent.inc_by(reading.bytes[Direction::Sent as usize]);
+        self.network.counters.received.inc_by(reading.bytes[Direction::Received as usize]);
+        Some(reading)
+    }
+}
+
+/// A connection's slot in its network, and its meter. Dropping it frees the slot.
+#[derive(Debug)]
+pub(crate) struct Membership {
+    pub(crate) meter: Arc<Meter>,
+    has_slot: bool,
+}
+
+impl Membership {
+    pub(super) const fn counted(meter: Arc<Meter>) -> Self {
+        Self { meter, has_slot: true }
+    }
+
+    pub(super) const fn uncounted(meter: Arc<Meter>) -> Self {
+        Self { meter, has_slot: false }
+    }
+}
+
+impl Drop for Membership {
+    fn drop(&mut self) {
+        self.meter.close("closed");
+        if self.has_slot {
+            self.meter.network.counters.connections.dec();
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! The networks that share this node (`networks.md`): which of them reach each other, their limits, the names of their
+//! machines, and the meters that count their clients' traffic.
+//!
+//! `admission` assigns DERP clients to networks, and `usage` stores what the meters count.
+
+mod egress;
+mod meter;
+mod metered;
+mod metrics;
+pub(crate) mod pushed;
+mod roster;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use arc_swap::ArcSwap;
+use causeway_proto::key::NodePublic;
+use causeway_proto::network::{DEFAULT_NETWORK, NetworkId};
+use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
+
+use crate::dataplane::limits::shared_rate::SharedRate;
+pub(crate) use egress::Egress;
+pub(crate) use meter::{Client, Direction, Membership, Meter, Reading};
+pub(crate) use metered::Metered;
+use metrics::{NetworkCounters, NetworkMetrics};
+pub(crate) use roster::{Machine, Roster, SharedRoster};
+
+/// The configuration of a network, apart from its admission sources.
+#[derive(Clone, Debug)]
+pub(crate) struct NetworkSettings {
+    pub(crate) name: String,
+    /// 0: no limit.
+    pub(crate) connections_max: usize,
+    /// 0: no limit.
+    pub(crate) bytes_per_second: u64,
+    /// The networks that it exchanges DERP packets with.
+    pub(crate) peers: Vec<String>,
+}
+
+impl Default for NetworkSettings {
+    fn default() -> Self {
+        Self { name: DEFAULT_NETWORK.to_owned(), connections_max: 0, bytes_per_second: 0, peers: Vec::new() }
+    }
+}
+
+/// The part of a network that a reload replaces.
+#[derive(Debug, Default)]
+struct Current {
+    connections_max: usize,
+    peers: Vec<(NetworkId, String)>,
+    /// Of its admission sources.
+    rosters: Vec<SharedRoster>,
+}
+
+/// One network on this node.
+#[derive(Debug)]
+pub(crate) struct Network {
+    pub(crate) id: NetworkId,
+    pub(crate) name: String,
+    /// Limits what its clients send.
+    pub(crate) rate: SharedRate,
+    /// The node's, which all networks share.
+    pub(crate) egress: Arc<Egress>,
+    pub(crate) counters: NetworkCounters,
+    /// The names that an operator has pushed.
+    pushed: SharedRoster,
+    current: ArcSwap<Current>,
+}
+
+impl Network {
+    fn new(name: &str, egress: &Arc<Egress>, metrics: &NetworkMetrics) -> Arc<Self> {
+        Arc::new(Self {
+            id: NetworkId::of(name),
+            name: name.to_owned(),
+            rate: SharedRate::default(),
+            egress: Arc::clone(egress),
+            counters: metrics.of(name),
+            pushed: SharedRoster::default(),
+            current: ArcSwap::default(),
+        })
+    }
+
+    /// Whether clients of `sender` can reach this network's.
+    pub(crate) fn accepts(&self, sender: NetworkId) -> bool {
+        sender == self.id || self.current.load().peers.iter().any(|(peer, _)| *peer == sender)
+    }
+
+    pub(crate) fn peers(&self) -> Vec<String> {
+        self.current.load().peers.iter().map(|(_, name)| name.clone()).collect()
+    }
+
+    /// Whether its traffic is subject to a rate limit or to the egress throttle.
+    pub(crate) fn is_limited(&self) -> bool {
+        self.rate.is_limited() || self.egress.is_throttled()
+    }
+
+    /// Its sources of names, the preferred one first.
+    pub(crate) fn rosters(&self) -> Vec<Arc<Roster>> {
+        std::iter::once(&self.pushed).chain(&self.current.load().rosters).map(|roster| roster.load_full()).collect()
+    }
+
+    /// The machine with this key, according to this network's sources.
+    pub(crate) fn machine(&self, key: &NodePublic) -> Option<Machine> {
+        std::iter::once(&self.pushed).chain(&self.current.load().rosters).find_map(|roster| roster.load().get(key).cloned())
+    }
+}
+
+/// A network has as many connections as it may.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the client's network has reached its connection limit on this node")]
+pub(crate) struct NetworkFull;
+
+/// All networks of a node.
+pub(crate) struct Networks {
+    default: Arc<Network>,
+    named: ArcSwap<HashMap<NetworkId, Arc<Network>>>,
+    /// `None` if nothing records usage, so that closed meters do not pile up.
+    meters: Option<Mutex<Vec<Arc<Meter>>>>,
+    /// Bring meters up to date with counters elsewhere, such as in the kernel.
+    meter_updates: Mutex<Vec<Box<dyn Fn() + Send>>>,
+    limit_changes: AtomicU64,
+    metrics: NetworkMetrics,
+}
+
+impl std::fmt::Debug for Networks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.all().iter().map(|network| &network.name)).finish()
+    }
+}
+
+impl Default for Networks {
+    /// Only the default network, without usage records.
+    fn default() -> Self {
+        let metrics = NetworkMetrics::default();
+        Self {
+            default: Network::new(DEFAULT_NETWORK, &Arc::default(), &metrics),
+            named: ArcSwap::default(),
+            meters: None,
+            meter_updates: Mutex::default(),
+            limit_changes: AtomicU64::new(0),
+            metrics,
+        }
+    }
+}
+
+impl Networks {
+    /// Networks whose meters the caller will [read](Self::read_meters).
+    pub(crate) fn metered() -> Self {
+        Self { meters: Some(Mutex::default()), ..Self::default() }
+    }
+
+    /// Applies the configuration of all networks, each with the rosters of its sources. Those that remain keep their state.
+    pub(crate) fn configure(&self, configured: &[(&NetworkSettings, Vec<SharedRoster>)], now: Instant) {
+        let mut named = HashMap::new();
+        for (settings, rosters) in configured {
+            let network = self.find(&settings.name).unwrap_or_else(|| Network::new(&settings.name, self.egress(), &self.metrics));
+            let is_peer = |other: &&NetworkSettings| settings.peers.contains(&other.name) || other.peers.contains(&settings.name);
+            let peers = configured.iter().map(|(other, _)| *other).filter(is_peer);
+            let peers = peers.map(|peer| (NetworkId::of(&peer.name), peer.name.clone())).collect();
+            network.current.store(Arc::new(Current {
+                connections_max: settings.connections_max,
+                peers,
+                rosters: rosters.clone(),
+            }));
+            network.rate.set(settings.bytes_per_second, now);
+            if network.id != NetworkId::DEFAULT {
+                named.insert(network.id, network);
+            }
+        }
+        self.named.store(Arc::new(named));
+        self.limit_changes.fetch_add(1, Ordering::Release);
+    }
+
+    /// Throttles the node's egress to this rate. 0 lifts the throttle.
+    pub(crate) fn throttle(&self, bytes_per_second: u64, now: Instant) {
+        self.egress().throttle.set(bytes_per_second, now);
+        self.limit_changes.fetch_add(1, Ordering::Release);
+    }
+
+    /// Grows whenever [`Network::is_limited`] may have changed.
+    pub(crate) fn limit_changes(&self) -> u64 {
+        self.limit_changes.load(Ordering::Acquire)
+    }
+
+    pub(crate) const fn default_network(&self) -> &Arc<Network> {
+        &self.default
+    }
+
+    pub(crate) fn egress(&self) -> &Arc<Egress> {
+        &self.default.egress
+    }
+
+    pub(crate) fn get(&self, id: NetworkId) -> Option<Arc<Network>> {
+        if id == NetworkId::DEFAULT { Some(Arc::clone(&self.default)) } else { self.named.load().get(&id).cloned() }
+    }
+
+    pub(crate) fn find(&self, name: &str) -> Option<Arc<Network>> {
+        self.get(NetworkId::of(name)).filter(|network| network.name == name)
+    }
+
+    /// The network of a quicpipe tenant or of an invitation: the one of that name, or else the default network.
+    pub(crate) fn of_tenant(&self, name: &str) -> Arc<Network> {
+        self.find(name).unwrap_or_else(|| Arc::clone(&self.default))
+    }
+
+    /// As [`Self::find`], with an error that lists the networks.
+    pub(crate) fn require(&self, name: &str) -> Result<Arc<Network>, String> {
+        self.find(name).ok_or_else(|| {
+            let names: Vec<String> = self.all().iter().map(|network| network.name.clone()).collect();
+            format!("unknown network {name:?}: this node has {}", names.join(", "))
+        })
+    }
+
+    /// By name, with the default network last.
+    pub(crate) fn all(&self) -> Vec<Arc<Network>> {
+        let mut all: Vec<_> = self.named.load().values().cloned().collect();
+        all.sort_by(|a, b| a.name.cmp(&b.name));
+        all.push(Arc::clone(&self.default));
+        all
+    }
+
+    /// Starts to count the traffic of `client`.
+    pub(crate) fn meter(&self, network: Arc<Network>, client: Client) -> Arc<Meter> {
+        let meter = Meter::new(network, client);
+        if let Some(meters) = &self.meters {
+            meters.lock().push(Arc::clone(&meter));
+        }
+        meter
+    }
+
+    /// As [`Self::meter`], for a connection that counts against the network's limit. A client that `is_connected` already may
+    /// exceed it, because its old connection may be dead.
+    pub(crate) fn join(&self, network: Arc<Network>, client: Client, is_connected: bool) -> Result<Membership, NetworkFull> {
+        let (connections_max, counters) = (network.current.load().connections_max, &network.counters);
+        let before = usize::try_from(counters.connections.inc()).unwrap_or(0);
+        if !is_connected && connections_max > 0 && before >= connections_max {
+            counters.connections.dec();
+            counters.refused.inc();
+            return Err(NetworkFull);
+        }
+        Ok(Membership::counted(self.meter(network, client)))
+    }
+
+    /// A membership of the default network that is neither limited nor recorded, for a meshed derper.
+    pub(crate) fn exempt(&self, client: Client) -> Membership {
+        Membership::uncounted(Meter::new(Arc::clone(&self.default), client))
+    }
+
+    /// Passes on what each meter has counted since the last call, and forgets the meters that are no longer in use.
+    pub(crate) fn read_meters(&self, mut record: impl FnMut(&Arc<Meter>, Reading)) {
+        let Some(meters) = &self.meters else { return };
+        // Taken out, so that logins do not wait for this.
+        let mut open = std::mem::take(&mut *meters.lock());
+        open.retain_mut(|meter| {
+            let is_in_use = Arc::get_mut(meter).is_none();
+            if let Some(reading) = meter.read() {
+                record(meter, reading);
+            }
+            is_in_use
+        });
+        let mut meters = meters.lock();
+        open.append(&mut meters);
+        *meters = open;
+    }
+
+    /// Whether any meter is in use.
+    pub(crate) fn has_connections(&self) -> bool {
+        self.meters.as_ref().is_some_and(|meters| !meters.lock().is_empty())
+    }
+
+    /// Registers a function that brings meters up to date. It may block.
+    pub(crate) fn on_meter_update(&self, update: impl Fn() + Send + 'static) {
+        self.meter_updates.lock().push(Box::new(update));
+    }
+
+    /// Runs the functions of [`Self::on_meter_update`]. Blocks.
+    pub(crate) fn update_meters(&self) {
+        self.meter_updates.lock().iter().for_each(|update| update());
+    }
+
+    pub(crate) fn register_metrics(&self, registry: &mut Registry) {
+        self.metrics.register(registry);
+        let help = "Packets dropped because the egress budget is spent";
+        registry.register("causeway_egress_throttled_packets", help, self.egress().dropped.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,80 @@
+//! The names that `causeway derpmap sync --names` pushes. Each network's are kept in a file, as an encoded `NameList`.
+
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use causeway_proto::key::NodePublic;
+use causeway_rpc::networks::NameList;
+use parking_lot::Mutex;
+use prost::Message;
+use sha2::{Digest, Sha256};
+
+use super::{Machine, Network, Networks, Roster};
+use crate::base::atomic_file;
+
+/// The most machines in one list.
+pub(crate) const MACHINES_MAX: usize = 250_000;
+
+#[derive(Debug)]
+pub(crate) struct PushedNames {
+    dir: PathBuf,
+    /// Keeps each file and its roster in step.
+    writing: Mutex<()>,
+}
+
+impl PushedNames {
+    pub(crate) fn new(data_dir: &Path) -> Self {
+        Self { dir: data_dir.join("names"), writing: Mutex::default() }
+    }
+
+    /// Loads the stored names of all networks. Blocks.
+    pub(crate) fn load(&self, networks: &Networks) {
+        let _writing = self.writing.lock();
+        for network in networks.all() {
+            let file = self.file(&network);
+            match std::fs::read(&file).and_then(|bytes| Ok(NameList::decode(&bytes[..])?)) {
+                Ok(list) => drop(network.pushed.replace(roster(&list))),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => {
+                    tracing::warn!(file = %file.display(), %error, "failed to load machine names; they are missing until the next push");
+                }
+            }
+        }
+    }
+
+    /// Stores `list`, and applies it. Returns its digest. Blocks.
+    pub(crate) fn replace(&self, network: &Network, list: &NameList) -> io::Result<Bytes> {
+        let (_writing, encoded) = (self.writing.lock(), list.encode_to_vec());
+        let digest = digest_of(&encoded);
+        if digest != self.digest(network) {
+            DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
+            atomic_file::write(&self.file(network), &encoded, 0o600)?;
+        }
+        network.pushed.replace(roster(list));
+        Ok(digest)
+    }
+
+    /// Identifies the stored list; empty if there is none. Blocks.
+    pub(crate) fn digest(&self, network: &Network) -> Bytes {
+        std::fs::read(self.file(network)).map(|encoded| digest_of(&encoded)).unwrap_or_default()
+    }
+
+    fn file(&self, network: &Network) -> PathBuf {
+        self.dir.join(format!("{}.pb", network.name))
+    }
+}
+
+fn digest_of(encoded: &[u8]) -> Bytes {
+    Sha256::digest(encoded).to_vec().into()
+}
+
+fn roster(list: &NameList) -> Roster {
+    let entries = list.machines.iter().filter_map(|machine| {
+        let key = NodePublic::from_bytes(machine.key[..].try_into().ok()?);
+        Some((key, Machine::new(&machine.id, &machine.name, &machine.user)))
+    });
+    entries.collect()
+}

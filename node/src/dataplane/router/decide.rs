@@ -1,0 +1,327 @@
+//! What a node does with a packet: one pure decision, executed by the router and explained to operators (`architecture.md` section 4).
+
+use causeway_proto::id::NodeId;
+use causeway_proto::key::NodePublic;
+use causeway_proto::packet::{PATH_LEN_MAX, Path, REDIRECTS_MAX, Route};
+use causeway_proto::presence::Rank;
+
+use crate::dataplane::forward::DropReason;
+use crate::dataplane::forward::links::{flow_hash, mix};
+
+/// How a packet came in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Arrival {
+    /// From a client: this node is its origin.
+    Client,
+    /// Forwarded by a stock derper: as from a client, but never to another stock derper.
+    Derper,
+    /// From another node of the fleet, with this header.
+    Link(Route),
+}
+
+impl Arrival {
+    /// A stock derper forwarded the packet, here or at its origin: one hop only, so no other may get
+    /// it (`derp.md` section 5.9).
+    pub(super) const fn is_from_derper(&self) -> bool {
+        match self {
+            Self::Client => false,
+            Self::Derper => true,
+            Self::Link(route) => route.from_derper,
+        }
+    }
+}
+
+/// What this node is to a packet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// Chooses target and rank.
+    Origin,
+    /// Passes it on towards the target.
+    Transit,
+    /// Holds, or was thought to hold, the destination.
+    Target,
+}
+
+impl Role {
+    /// As in the gRPC schema and in span names.
+    #[must_use]
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Origin => "origin",
+            Self::Transit => "transit",
+            Self::Target => "target",
+        }
+    }
+}
+
+/// A connection of a key at this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Local {
+    /// Proven to live.
+    pub proven: bool,
+    /// Of a stock derper.
+    pub is_derper: bool,
+}
+
+/// The best claim of another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Claimed {
+    /// Its rank; the rank's node is the claiming one.
+    pub rank: Rank,
+    /// The client is connected to a stock derper that the node watches.
+    pub behind_derper: bool,
+}
+
+/// What a decision reads.
+pub trait Tables {
+    /// The active connection of `key` here.
+    fn local(&self, key: &NodePublic) -> Option<Local>;
+    /// The best usable claim of another node that is not excluded; clients of stock derpers come last.
+    fn prefer(&self, key: &NodePublic, excluded: &dyn Fn(NodeId) -> bool) -> Option<Claimed>;
+    /// The node that packets of `key` came from a moment ago; its claim may be on the way still.
+    fn seen_at(&self, _key: &NodePublic) -> Option<NodeId> {
+        None
+    }
+    /// Whether a stock derper that this node has a link to holds the key.
+    fn derper_holds(&self, key: &NodePublic) -> bool;
+    /// Whether the direct link to `node` is up.
+    fn link_is_up(&self, node: NodeId) -> bool;
+    /// Neighbours that are one step closer to `target`, in order of their ids.
+    fn transits(&self, target: NodeId) -> Vec<NodeId>;
+}
+
+/// The packet's part of a decision.
+#[derive(Clone, Copy, Debug)]
+pub struct Question<'a> {
+    /// Sender.
+    pub src: &'a NodePublic,
+    /// Destination.
+    pub dst: &'a NodePublic,
+    /// How it came in.
+    pub arrival: &'a Arrival,
+    /// The local connection closed just now: decide as if there were none.
+    pub ignore_local: bool,
+}
+
+/// What to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Give it to the active connection here.
+    Deliver,
+    /// Send it over the link to `next_hop`.
+    Forward {
+        /// The node the link goes to: the target or a transit.
+        next_hop: NodeId,
+        /// The claim it goes to; its node is the target.
+        rank_used: Rank,
+        /// Redirects so far, this one included.
+        redirects: u8,
+    },
+    /// Give it to the stock derper that holds the key.
+    ToDerper,
+    /// Drop it.
+    Drop {
+        /// Why.
+        reason: DropReason,
+        /// The claim its origin used does not hold: tell it.
+        tell_origin: bool,
+    },
+}
+
+/// What to do, and why.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Decision {
+    /// What this node is to the packet.
+    pub role: Role,
+    /// What to do.
+    pub action: Action,
+    /// One sentence.
+    pub why: &'static str,
+}
+
+/// Claims tried when the nodes of better ones cannot be reached.
+const CLAIMS_TRIED_MAX: usize = 4;
+
+/// Decides. Depends on nothing but its arguments.
+pub fn decide(own: NodeId, tables: &impl Tables, question: &Question<'_>) -> Decision {
+    match question.arrival {
+        Arrival::Client | Arrival::Derper => decide_at_origin(own, tables, question),
+        Arrival::Link(route) if route.path.contains(own) => {
+            drop_it(Role::Transit, DropReason::Loop, "the packet has already visited this node")
+        }
+        Arrival::Link(route) if route.target == own => decide_at_target(own, tables, question, route),
+        Arrival::Link(route) => decide_in_transit(own, tables, question, route),
+    }
+}
+
+fn decide_at_origin(own: NodeId, tables: &impl Tables, question: &Question<'_>) -> Decision {
+    let role = Role::Origin;
+    let local = local(tables, question);
+    if local == Some(true) {
+        return Decision { role, action: Action::Deliver, why: "the key has a verified live connection on this node" };
+    }
+    let choice = choose(own, tables, question, &Path::default());
+    match choice.way {
+        Some(Way::Node { rank_used, next_hop }) => {
+            let direct = next_hop == rank_used.node;
+            let why = if direct { "the preferred claim" } else { "the preferred claim; its direct link is down" };
+            return Decision { role, action: Action::Forward { next_hop, rank_used, redirects: 0 }, why };
+        }
+        Some(Way::Derper) => return to_derper(role),
+        None => {}
+    }
+    if local.is_some() {
+        return Decision {
+            role,
+            action: Action::Deliver,
+            why: "the connection on this node is suspect, but no other claim is reachable",
+        };
+    }
+    if choice.any {
+        return drop_it(role, DropReason::LinkDown, "no link to any node that claims the key, and no transit node");
+    }
+    match question.arrival {
+        Arrival::Derper => drop_it(role, DropReason::UnknownDestOnForward, "no client of the fleet has the key"),
+        Arrival::Client | Arrival::Link(_) => drop_it(role, DropReason::UnknownDest, "the key has no valid claim"),
+    }
+}
+
+fn decide_at_target(own: NodeId, tables: &impl Tables, question: &Question<'_>, route: &Route) -> Decision {
+    let role = Role::Target;
+    let local = local(tables, question);
+    if local == Some(true) {
+        return Decision { role, action: Action::Deliver, why: "the key has a verified live connection on this node" };
+    }
+    let may_redirect = route.redirects < REDIRECTS_MAX && route.path.as_slice().len() < PATH_LEN_MAX;
+    let way = if may_redirect { choose(own, tables, question, &route.path).way } else { derper(tables, question) };
+    match way {
+        Some(Way::Node { rank_used, next_hop }) => {
+            let why = "no verified connection on this node; redirected to the best claim on a node not yet visited";
+            return Decision { role, action: Action::Forward { next_hop, rank_used, redirects: route.redirects + 1 }, why };
+        }
+        Some(Way::Derper) => return to_derper(role),
+        None => {}
+    }
+    if local.is_some() {
+        return Decision {
+            role,
+            action: Action::Deliver,
+            why: "the connection on this node is suspect, but no other claim remains",
+        };
+    }
+    let action = Action::Drop { reason: DropReason::Stale, tell_origin: true };
+    Decision { role, action, why: "the key is not on this node and the packet cannot be redirected; the origin node is notified" }
+}
+
+fn decide_in_transit(own: NodeId, tables: &impl Tables, question: &Question<'_>, route: &Route) -> Decision {
+    let role = Role::Transit;
+    if route.path.as_slice().len() >= PATH_LEN_MAX {
+        return drop_it(role, DropReason::PathFull, "the packet has reached the hop limit");
+    }
+    if route.path.contains(route.target) {
+        return drop_it(role, DropReason::Loop, "the packet has already visited its target node");
+    }
+    match next_hop(own, tables, question, route.target, &route.path) {
+        Some(next_hop) => {
+            let action = Action::Forward { next_hop, rank_used: route.rank_used, redirects: route.redirects };
+            Decision { role, action, why: "forwarded towards its target node" }
+        }
+        None => drop_it(role, DropReason::LinkDown, "no link to the target node, and no transit node"),
+    }
+}
+
+/// Whether the key has a connection here that may be used, and whether that is proven.
+fn local(tables: &impl Tables, question: &Question<'_>) -> Option<bool> {
+    if question.ignore_local {
+        return None;
+    }
+    let local = tables.local(question.dst)?;
+    // One hop only between stock derpers.
+    let stock_to_stock = local.is_derper && question.arrival.is_from_derper();
+    (!stock_to_stock).then_some(local.proven)
+}
+
+struct Choice {
+    /// Where the best claim that can be reached leads.
+    way: Option<Way>,
+    /// There is a claim at all.
+    any: bool,
+}
+
+enum Way {
+    /// Over the link to `next_hop`, towards the node of the claim.
+    Node { rank_used: Rank, next_hop: NodeId },
+    /// To a stock derper that this node has a link to.
+    Derper,
+}
+
+/// The stock derper that holds the key, if the packet may go to one and this node has a link to it.
+fn derper(tables: &impl Tables, question: &Question<'_>) -> Option<Way> {
+    (!question.arrival.is_from_derper() && tables.derper_holds(question.dst)).then_some(Way::Derper)
+}
+
+/// The best claim of a node that is neither this one nor on the path and that a link leads towards. A client of a stock derper is
+/// looked for last, at this node's own links first.
+fn choose(own: NodeId, tables: &impl Tables, question: &Question<'_>, path: &Path) -> Choice {
+    let mut unreachable = [own; CLAIMS_TRIED_MAX];
+    for tried in 0..CLAIMS_TRIED_MAX {
+        let skipped = &unreachable[..tried];
+        let excluded = |node: NodeId| node == own || path.contains(node) || skipped.contains(&node);
+        let claimed = tables.prefer(question.dst, &excluded);
+        let Some(Claimed { rank: rank_used, behind_derper }) = claimed else {
+            let way = derper(tables, question);
+            if way.is_some() || tried > 0 {
+                return Choice { way, any: tried > 0 };
+            }
+            return Choice { way: seen(own, tables, question, path), any: false };
+        };
+        if behind_derper {
+            if question.arrival.is_from_derper() {
+                return Choice { way: None, any: tried > 0 };
+            }
+            if let Some(way) = derper(tables, question) {
+                return Choice { way: Some(way), any: true };
+            }
+        }
+        if let Some(next_hop) = next_hop(own, tables, question, rank_used.node, path) {
+            return Choice { way: Some(Way::Node { rank_used, next_hop }), any: true };
+        }
+        unreachable[tried] = rank_used.node;
+    }
+    Choice { way: derper(tables, question), any: true }
+}
+
+/// Nobody claims the key, but packets of it came from another node: its clock is that of no claim.
+fn seen(own: NodeId, tables: &impl Tables, question: &Question<'_>, path: &Path) -> Option<Way> {
+    let node = tables.seen_at(question.dst).filter(|node| *node != own && !path.contains(*node))?;
+    let next_hop = next_hop(own, tables, question, node, path)?;
+    Some(Way::Node { rank_used: Rank { clock_us: 0, node }, next_hop })
+}
+
+/// The direct link if it is up, else a transit that hears the target: always the same one for a flow, so that order holds.
+fn next_hop(own: NodeId, tables: &impl Tables, question: &Question<'_>, target: NodeId, path: &Path) -> Option<NodeId> {
+    if tables.link_is_up(target) {
+        return Some(target);
+    }
+    // This node and the transit must both fit on the path.
+    if path.as_slice().len() + 2 > PATH_LEN_MAX {
+        return None;
+    }
+    let flow = flow_hash(question.src, question.dst);
+    tables
+        .transits(target)
+        .into_iter()
+        .filter(|node| *node != own && *node != target && !path.contains(*node) && tables.link_is_up(*node))
+        .max_by_key(|node| mix(flow ^ node.0))
+}
+
+const fn to_derper(role: Role) -> Decision {
+    Decision { role, action: Action::ToDerper, why: "the key is connected to a derper that this node watches" }
+}
+
+const fn drop_it(role: Role, reason: DropReason, why: &'static str) -> Decision {
+    Decision { role, action: Action::Drop { reason, tell_origin: false }, why }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,346 @@
+//! Routes packets: to a client here, or towards the node that holds the destination (`architecture.md` section 4).
+//!
+//! [`mod@decide`] says what to do; this file does it. Nothing here waits, and a local hit takes no lock but the destination's own.
+
+pub mod decide;
+pub mod explain;
+pub mod metrics;
+pub(crate) mod probes;
+mod trace;
+
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use causeway_control::presence::PresenceView;
+use causeway_proto::id::NodeId;
+use causeway_proto::key::NodePublic;
+use causeway_proto::link::frame::Stale;
+use causeway_proto::network::NetworkId;
+use causeway_proto::packet::{ClientPacket, Path, Route, RoutedPacket, TraceContext};
+use causeway_proto::presence::{PresenceKey, Rank};
+use parking_lot::Mutex;
+
+use crate::dataplane::clients::{ClientConnection, Delivery, NotKept, Registry};
+use crate::dataplane::derp_mesh::Derpers;
+use crate::dataplane::forward::links::NodeLinks;
+use crate::dataplane::forward::{Accounting, DropReason, Followers, PacketForwarder, PacketTaker, Verdict};
+use crate::dataplane::limits::bucket::{Rate, TokenBucket};
+use crate::dataplane::networks::Network;
+use decide::{Action, Arrival, Claimed, Decision, Local, Question, Role, Tables, decide};
+use metrics::RouterMetrics;
+pub use trace::Sampler;
+
+/// What a router needs of the node around it.
+#[derive(Clone)]
+pub struct RouterParts {
+    /// This node.
+    pub own: NodeId,
+    /// Its clients.
+    pub registry: Arc<Registry>,
+    /// Who holds which key.
+    pub view: Arc<PresenceView>,
+    /// The links to other nodes.
+    pub links: Arc<dyn NodeLinks>,
+    /// Links to stock derpers, and whom they hold.
+    pub derpers: Arc<Derpers>,
+    /// The node's books.
+    pub accounting: Arc<Accounting>,
+    /// Which packets start a trace.
+    pub sampler: Sampler,
+}
+
+impl std::fmt::Debug for RouterParts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RouterParts").field("own", &self.own).finish_non_exhaustive()
+    }
+}
+
+/// The router of one node.
+#[derive(Debug)]
+pub struct Router {
+    parts: RouterParts,
+    metrics: RouterMetrics,
+    not_here: Mutex<TokenBucket>,
+    mailboxes: probes::Mailboxes,
+}
+
+/// Decisions tried for one packet when connections or links go away in between.
+const ATTEMPTS_MAX: usize = 4;
+
+/// NotHere frames to all other nodes. A flood of isolated packets must not fill the control queue of a link.
+const NOT_HERE_FRAMES: Rate = Rate { per_second: 100, burst: 20 };
+
+impl Router {
+    /// A router.
+    #[must_use]
+    pub fn new(parts: RouterParts) -> Arc<Self> {
+        let router = Arc::new(Self {
+            parts,
+            metrics: RouterMetrics::default(),
+            not_here: Mutex::new(TokenBucket::new(NOT_HERE_FRAMES, now())),
+            mailboxes: probes::Mailboxes::default(),
+        });
+        let weak: Weak<Self> = Arc::downgrade(&router);
+        router.parts.registry.send_on(weak);
+        router
+    }
+
+    /// This node.
+    #[must_use]
+    pub fn own(&self) -> NodeId {
+        self.parts.own
+    }
+
+    /// This area's metrics.
+    #[must_use]
+    pub const fn metrics(&self) -> &RouterMetrics {
+        &self.metrics
+    }
+
+    /// Delivers the packet, sends it on, or drops it. The caller has counted it as accepted.
+    ///
+    /// # Errors
+    /// The reason under which it was dropped and counted.
+    pub fn route(&self, arrival: &Arrival, packet: ClientPacket) -> Result<(), DropReason> {
+        self.route_burst(arrival, packet, &mut Followers::default())
+    }
+
+    /// As [`Self::route`]. The queue that accepts the packet may take its followers too; the result is that of the last one taken.
+    pub(crate) fn route_burst(
+        &self,
+        arrival: &Arrival,
+        mut packet: ClientPacket,
+        followers: &mut Followers<'_>,
+    ) -> Result<(), DropReason> {
+        let egress = self.parts.registry.networks().egress();
+        if !egress.admits_packet(&packet, now) {
+            return Err(self.drop_packet(DropReason::QueueTail, &packet));
+        }
+        if egress.is_throttled() {
+            followers.truncate(0);
+        }
+        let (src, dst, network) = (packet.src, packet.dst, packet.payload.network());
+        let mut question = Question { src: &src, dst: &dst, arrival, ignore_local: false };
+        for _ in 0..ATTEMPTS_MAX {
+            let verdict = self.parts.registry.look_up(&dst, |connection| {
+                let reachable = connection.filter(|to| to.network == network || to.meter.network.accepts(network));
+                let decision = self.decide(&question, network, reachable);
+                match self.isolating(&decision, &packet, connection) {
+                    Some(isolating) => Verdict::Dropped(self.drop_isolated(isolating, arrival, &packet)),
+                    None => self.execute(decision, arrival, packet, followers, reachable),
+                }
+            });
+            packet = match verdict {
+                Verdict::Queued => return Ok(()),
+                Verdict::Dropped(reason) => return Err(reason),
+                Verdict::LinkDown(packet) => packet,
+                Verdict::NotHere(packet) => {
+                    question.ignore_local = true;
+                    packet
+                }
+            };
+        }
+        Err(self.drop_packet(DropReason::LinkDown, &packet))
+    }
+
+    /// What [`Self::route`] would do if the sender were in the destination's network.
+    #[must_use]
+    pub fn explain(&self, question: &Question<'_>) -> Decision {
+        self.parts.registry.look_up(question.dst, |connection| self.decide(question, NetworkId::DEFAULT, connection))
+    }
+
+    fn decide(&self, question: &Question<'_>, network: NetworkId, connection: Option<&Arc<ClientConnection>>) -> Decision {
+        decide(self.parts.own, &Seen { parts: &self.parts, network, connection }, question)
+    }
+
+    /// The destination's network, if the packet is dropped because that does not accept the sender's. Derpers are in the default network.
+    fn isolating<'a>(
+        &'a self,
+        decision: &Decision,
+        packet: &ClientPacket,
+        connection: Option<&'a Arc<ClientConnection>>,
+    ) -> Option<&'a Network> {
+        if !matches!(decision.action, Action::Drop { .. }) || decision.role == Role::Transit {
+            return None;
+        }
+        let behind_derper =
+            || self.parts.derpers.can_reach(&packet.dst).then(|| self.parts.registry.networks().default_network());
+        let network = connection.map(|to| &to.meter.network).or_else(behind_derper)?;
+        (!network.accepts(packet.payload.network())).then_some(&**network)
+    }
+
+    /// To the sender, the destination is not connected. The claim is valid for others, so it is not reported as stale.
+    fn drop_isolated(&self, isolating: &Network, arrival: &Arrival, packet: &ClientPacket) -> DropReason {
+        isolating.counters.isolated.inc();
+        if let Arrival::Link(route) = arrival
+            && packet.payload.is_disco()
+            && self.not_here.lock().take(1, now())
+        {
+            self.parts.links.send_not_here(route.origin, packet.src, packet.dst);
+        }
+        self.drop_packet(DropReason::UnknownDest, packet)
+    }
+
+    fn execute(
+        &self,
+        decision: Decision,
+        arrival: &Arrival,
+        packet: ClientPacket,
+        followers: &mut Followers<'_>,
+        connection: Option<&Arc<ClientConnection>>,
+    ) -> Verdict<ClientPacket> {
+        let (span, trace) = trace::hop(|| trace::samples(self.parts.sampler, followers), &decision, arrival, &packet);
+        let _entered = span.enter();
+        match decision.action {
+            Action::Deliver => match connection {
+                Some(connection) => {
+                    if let Arrival::Link(route) = arrival {
+                        // Whoever is written this packet may answer before its sender's claim is known here.
+                        self.parts.view.saw(&packet.src, route.origin, now);
+                    }
+                    self.parts.registry.note_delivery(connection);
+                    let (src, dst, from_derper) = (packet.src, packet.dst, arrival.is_from_derper());
+                    let followers = followers.map(|payload| Delivery { packet: ClientPacket { src, dst, payload }, from_derper });
+                    connection.outbox().forward_burst(Delivery { packet, from_derper }, followers).map(|delivery| delivery.packet)
+                }
+                None => Verdict::NotHere(packet),
+            },
+            Action::Forward { next_hop, rank_used, redirects } => {
+                let Some(route) = self.route_onward(arrival, rank_used, redirects, trace) else {
+                    return Verdict::Dropped(self.drop_packet(DropReason::PathFull, &packet));
+                };
+                let verdict = self.parts.links.forward_burst_to(next_hop, RoutedPacket { packet, route }, followers);
+                let queued = followers.taken() as u64 + u64::from(verdict == Verdict::Queued);
+                self.metrics.forwarded(queued, decision.role, next_hop != route.target, redirects > 0);
+                verdict.map(|routed| routed.packet)
+            }
+            Action::ToDerper => self.parts.derpers.forward(packet),
+            Action::Drop { reason, tell_origin } => {
+                let Some(packet) = self.deliver_probe(arrival, packet) else { return Verdict::Queued };
+                let packet = match self.keep(reason, arrival, packet) {
+                    Ok(()) => return Verdict::Queued,
+                    Err(NotKept { packet, has_arrived: false }) => packet.packet,
+                    Err(NotKept { packet, has_arrived: true }) => match arrival {
+                        // It begins anew here, for it may go back to where it came from: its client has arrived there.
+                        Arrival::Link(route) if !route.path.as_slice().is_empty() => {
+                            let back = Arrival::Link(Route { origin: self.parts.own, path: Path::default(), ..*route });
+                            return self.route(&back, packet.packet).map_or_else(Verdict::Dropped, |()| Verdict::Queued);
+                        }
+                        Arrival::Link(_) => packet.packet,
+                        Arrival::Client | Arrival::Derper => return Verdict::NotHere(packet.packet),
+                    },
+                };
+                if let (true, Arrival::Link(route)) = (tell_origin, arrival) {
+                    self.tell_origin(&packet, route);
+                }
+                Verdict::Dropped(self.drop_packet(reason, &packet))
+            }
+        }
+    }
+
+    /// Keeps a packet that nobody has a way for, if this node has let its client go a moment ago.
+    fn keep(&self, reason: DropReason, arrival: &Arrival, packet: ClientPacket) -> Result<(), NotKept> {
+        let packet = Delivery { packet, from_derper: arrival.is_from_derper() };
+        match reason {
+            DropReason::UnknownDest | DropReason::UnknownDestOnForward | DropReason::Stale => {
+                self.parts.registry.keep_for_departed(packet)
+            }
+            _ => Err(NotKept { packet, has_arrived: false }),
+        }
+    }
+
+    /// The header of a packet as it leaves this node; `None` if its path is full.
+    fn route_onward(&self, arrival: &Arrival, rank_used: Rank, redirects: u8, trace: Option<TraceContext>) -> Option<Route> {
+        let mut route = match arrival {
+            Arrival::Link(route) => *route,
+            Arrival::Client | Arrival::Derper => self.first_route(rank_used, arrival.is_from_derper()),
+        };
+        route.path.push(self.parts.own).ok()?;
+        Some(Route { target: rank_used.node, rank_used, redirects, trace, ..route })
+    }
+
+    /// The header of a packet that begins here.
+    fn first_route(&self, rank_used: Rank, from_derper: bool) -> Route {
+        let (origin, target) = (self.parts.own, rank_used.node);
+        Route { origin, target, rank_used, redirects: 0, path: Path::default(), from_derper, trace: None }
+    }
+
+    fn tell_origin(&self, packet: &ClientPacket, route: &Route) {
+        let stale = Stale { key: PresenceKey(*packet.dst.as_bytes()), target: route.target, rank_used: route.rank_used };
+        let told = self.parts.links.tell_stale(route.origin, stale);
+        self.metrics.stale_noticed(told);
+    }
+
+    fn drop_packet(&self, reason: DropReason, packet: &ClientPacket) -> DropReason {
+        self.parts.accounting.dropped(reason, &packet.payload);
+        reason
+    }
+}
+
+/// What came over a link.
+impl PacketTaker<RoutedPacket> for Router {
+    fn take(&self, packet: RoutedPacket) {
+        self.take_burst(packet, &mut Followers::default());
+    }
+
+    fn take_burst(&self, RoutedPacket { packet, route }: RoutedPacket, followers: &mut Followers<'_>) {
+        // Counted already, if it was dropped.
+        let _dropped = self.route_burst(&Arrival::Link(route), packet, followers);
+    }
+
+    fn not_here(&self, src: NodePublic, dst: NodePublic) {
+        // A connection that cannot take it is closed.
+        let _refused = self.parts.registry.with_active(&src, |sender| sender.notify_not_here(dst, now()));
+    }
+}
+
+/// What waited in vain for a client here: it begins anew, as if it had just come in.
+impl PacketTaker<Delivery> for Router {
+    fn take(&self, Delivery { packet, from_derper }: Delivery) {
+        let arrival = if from_derper { Arrival::Derper } else { Arrival::Client };
+        // Counted already, if it was dropped.
+        let _dropped = self.route(&arrival, packet);
+    }
+}
+
+/// What a decision about one destination reads.
+struct Seen<'a> {
+    parts: &'a RouterParts,
+    /// The sender's.
+    network: NetworkId,
+    /// The destination's active connection here.
+    connection: Option<&'a Arc<ClientConnection>>,
+}
+
+impl Tables for Seen<'_> {
+    fn local(&self, _: &NodePublic) -> Option<Local> {
+        let connection = self.connection?;
+        Some(Local { proven: connection.proof().is_proven(), is_derper: connection.facts().is_derper })
+    }
+
+    fn prefer(&self, key: &NodePublic, excluded: &dyn Fn(NodeId) -> bool) -> Option<Claimed> {
+        let best = self.parts.view.prefer(&(*key).into(), excluded)?;
+        Some(Claimed { rank: best.rank, behind_derper: best.behind_derper })
+    }
+
+    fn seen_at(&self, key: &NodePublic) -> Option<NodeId> {
+        // Only a guess: packets of a client also come from nodes that kept them for somebody else. To wait here for its claim is sure.
+        self.parts.view.seen_at(key, now()).filter(|_| !self.parts.registry.has_let_go(key))
+    }
+
+    fn derper_holds(&self, key: &NodePublic) -> bool {
+        self.parts.derpers.can_reach(key) && self.parts.registry.networks().default_network().accepts(self.network)
+    }
+
+    fn link_is_up(&self, node: NodeId) -> bool {
+        self.parts.links.is_up(node)
+    }
+
+    fn transits(&self, target: NodeId) -> Vec<NodeId> {
+        self.parts.view.transits(target)
+    }
+}
+
+fn now() -> Instant {
+    tokio::time::Instant::now().into_std()
+}

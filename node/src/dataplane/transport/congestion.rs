@@ -1,0 +1,60 @@
+//! The transport of a distant client changes its congestion control when its line has lost a packet.
+//!
+//! Not before: BBR holds packets back while it measures the line and lets them go in clumps, which undoes the pacer's work.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::Transport;
+use crate::dataplane::pump::distance;
+use crate::dataplane::pump::tcp_info::TcpInfo;
+
+/// Writes between two questions to the kernel.
+const LOOK_EVERY: u8 = 32;
+
+pub(super) struct Distant {
+    io: Transport,
+    /// Writes until the next look; `None`: the line is known to lose packets.
+    look_in: Option<u8>,
+}
+
+impl Distant {
+    pub(super) const fn new(io: Transport) -> Self {
+        Self { io, look_in: Some(LOOK_EVERY) }
+    }
+
+    fn note_write(&mut self) {
+        self.look_in = match (self.look_in, self.io.socket()) {
+            (Some(0), Some(socket)) if TcpInfo::of(socket).is_some_and(|info| info.has_lost) => {
+                distance::bear_losses(socket);
+                None
+            }
+            (Some(0), _) => Some(LOOK_EVERY),
+            (writes, _) => writes.map(|writes| writes - 1),
+        };
+    }
+}
+
+impl AsyncRead for Distant {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for Distant {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.note_write();
+        Pin::new(&mut self.io).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}

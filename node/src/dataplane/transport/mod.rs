@@ -1,0 +1,213 @@
+//! What carries a client's connection: TLS, a plain socket, a WebSocket or a tunnel. It is one type, because
+//! code that is generic over all of them takes minutes to compile, and it knows its socket.
+
+mod congestion;
+mod tls;
+pub mod websocket;
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use causeway_client::turbo;
+use socket2::{SockRef, TcpKeepalive};
+#[cfg(test)]
+use tokio::io::DuplexStream;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, split};
+use tokio::net::TcpStream;
+use tokio::runtime::Handle;
+
+use crate::base::lifecycle::runtimes::move_to;
+use crate::dataplane::pump::distance::NEAR;
+use congestion::Distant;
+pub use tls::TlsSocket;
+use websocket::WebSocketStream;
+
+/// The byte stream of a client.
+#[derive(Debug)]
+pub enum Transport {
+    /// TLS.
+    Tls(Box<TlsSocket>),
+    /// Nothing but TCP.
+    Plain(TcpStream),
+    /// Messages of a WebSocket over one of the others.
+    WebSocket(Box<WebSocketStream<Self>>),
+    /// A stream of a session that outlives its connections.
+    Tunnel(Box<turbo::Stream>),
+    /// A pipe, for tests whose time is not the real one.
+    #[cfg(test)]
+    Memory(DuplexStream),
+}
+
+/// What a transport is read from, by one task.
+pub type Reading = Box<dyn AsyncRead + Unpin + Send>;
+
+/// What a transport is written to, by another.
+pub type Writing = Box<dyn AsyncWrite + Unpin + Send>;
+
+trait Stream: AsyncRead + AsyncWrite + Unpin {}
+impl<Io: AsyncRead + AsyncWrite + Unpin> Stream for Io {}
+
+impl Transport {
+    /// The socket below it.
+    #[must_use]
+    pub fn socket(&self) -> Option<&TcpStream> {
+        match self {
+            Self::Tls(io) => Some(io.socket()),
+            Self::Plain(socket) => Some(socket),
+            Self::WebSocket(io) => io.get_ref().socket(),
+            Self::Tunnel(_) => None,
+            #[cfg(test)]
+            Self::Memory(_) => None,
+        }
+    }
+
+    /// Moves its socket to the reactor of `runtime`.
+    pub(crate) fn moved_to(self, runtime: &Handle) -> io::Result<Self> {
+        Ok(match self {
+            Self::Tls(mut io) => {
+                io.socket = move_to(runtime, io.socket)?;
+                Self::Tls(io)
+            }
+            Self::Plain(socket) => Self::Plain(move_to(runtime, socket)?),
+            Self::WebSocket(mut stream) => {
+                stream.io = stream.io.moved_to(runtime)?;
+                Self::WebSocket(stream)
+            }
+            Self::Tunnel(_) => self,
+            #[cfg(test)]
+            Self::Memory(_) => self,
+        })
+    }
+
+    /// Both directions apart. Those of a plain socket share no lock.
+    #[must_use]
+    pub fn into_halves(self) -> (Reading, Writing) {
+        match self {
+            Self::Tls(io) => shared(io),
+            Self::Plain(socket) => {
+                let (reading, writing) = socket.into_split();
+                (Box::new(reading), Box::new(writing))
+            }
+            Self::WebSocket(io) => shared(*io),
+            Self::Tunnel(io) => shared(*io),
+            #[cfg(test)]
+            Self::Memory(io) => shared(io),
+        }
+    }
+
+    /// The same for a client that is so far away.
+    pub(crate) fn into_halves_at(self, round_trip: Duration) -> (Reading, Writing) {
+        if round_trip < NEAR { self.into_halves() } else { shared(Distant::new(self)) }
+    }
+
+    fn stream(&mut self) -> Pin<&mut dyn Stream> {
+        match self {
+            Self::Tls(io) => Pin::new(io),
+            Self::Plain(socket) => Pin::new(socket),
+            Self::WebSocket(io) => Pin::new(io),
+            Self::Tunnel(io) => Pin::new(io),
+            #[cfg(test)]
+            Self::Memory(io) => Pin::new(io),
+        }
+    }
+}
+
+/// Halves of a stream whose two directions have state in common.
+fn shared(io: impl Stream + Send + 'static) -> (Reading, Writing) {
+    let (reading, writing) = split(io);
+    (Box::new(reading), Box::new(writing))
+}
+
+impl AsyncRead for Transport {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.stream().poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for Transport {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.stream().poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        self.stream().poll_write_vectored(cx, bytes)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        // Whatever carries it takes several slices in one go.
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.stream().poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.stream().poll_shutdown(cx)
+    }
+}
+
+/// Lets a tunnel's connection survive a reader that pauses for any time, and an outage of ten minutes.
+///
+/// A TCP user timeout would end it in both cases: it also runs while the peer's window is closed.
+pub(crate) fn tolerate_outages(socket: &TcpStream) -> io::Result<()> {
+    const INTERVAL: Duration = Duration::from_secs(30);
+    let socket = SockRef::from(socket);
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(INTERVAL).with_interval(INTERVAL).with_retries(20))?;
+    socket.set_tcp_user_timeout(None)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use bytes::BytesMut;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::base::lifecycle::runtimes::adopt;
+
+    #[tokio::test]
+    async fn a_moved_socket_needs_its_first_runtime_no_more() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let first = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
+        let socket = adopt(first.handle(), listener.accept().await.unwrap().0.into_std().unwrap()).unwrap();
+        // Bytes that arrived before the move must raise an event in the second reactor.
+        client.write_all(&[7]).await.unwrap();
+        let mut io = Transport::Plain(socket).moved_to(&Handle::current()).unwrap();
+        first.shutdown_background();
+        assert_eq!(io.read_u8().await.unwrap(), 7);
+    }
+
+    #[tokio::test]
+    async fn it_knows_its_socket_and_its_halves_carry_both_directions() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for in_websocket in [false, true] {
+            let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let (socket, _) = listener.accept().await.unwrap();
+            let remote = socket.peer_addr().unwrap();
+            let mut io = Transport::Plain(socket);
+            if in_websocket {
+                io = Transport::WebSocket(Box::new(WebSocketStream::new(io, BytesMut::new()).unwrap()));
+            }
+            assert_eq!(io.socket().unwrap().peer_addr().unwrap(), remote);
+            let (mut reading, mut writing) = io.into_halves();
+            // A message of one byte, masked with zeros; and its answer, which is not masked.
+            let sent: &[u8] = if in_websocket { &[0x82, 0x81, 0, 0, 0, 0, 7] } else { &[7] };
+            let answer: &[u8] = if in_websocket { &[0x82, 1, 8] } else { &[8] };
+            client.write_all(sent).await.unwrap();
+            assert_eq!(reading.read_u8().await.unwrap(), 7);
+            writing.write_all(&[8]).await.unwrap();
+            writing.flush().await.unwrap();
+            let mut read = vec![0; answer.len()];
+            client.read_exact(&mut read).await.unwrap();
+            assert_eq!(read, answer);
+            drop((reading, writing));
+            assert_eq!(client.read(&mut read).await.unwrap(), 0);
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! `[[admission.networks]]`: the named networks.
+
+use causeway_proto::network::{DEFAULT_NETWORK, NetworkId};
+
+use super::{AdmissionSection, AdmissionSource, SourceName};
+use crate::base::config::{Check, section};
+use crate::dataplane::limits::config::check_bit_rate;
+use crate::dataplane::networks::NetworkSettings;
+
+const NAME_LEN_MAX: usize = 32;
+
+section! {
+    pub struct NetworkSection {
+        name: String;
+        /// These mean the same as in `[admission]`. The sources are those that are set.
+        allow_file: String;
+        deny_file: String;
+        verify_url: String;
+        verify_url_ca_file: String;
+        verify_url_plain: bool;
+        tailscaled_socket: String;
+        tailscale_client_id: String;
+        tailscale_client_secret_file: String;
+        connections: usize;
+        rate_bits_per_second: u64;
+        /// Networks that exchange DERP packets with this one.
+        peers: Vec<String>;
+    }
+}
+
+/// What `[admission]` says about networks, apart from the sources of the default one.
+#[derive(Debug, Clone, Default)]
+pub struct NetworkList {
+    /// In the order in which they are asked.
+    pub(crate) named: Vec<NamedNetwork>,
+    pub(crate) default: NetworkSettings,
+    /// The default network admits no DERP client.
+    pub(crate) is_default_closed: bool,
+    /// As [`NamedNetwork::definition`], for the default network.
+    pub(crate) definition: Option<AdmissionSection>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct NamedNetwork {
+    pub(crate) settings: NetworkSettings,
+    /// None: it has only tunnel and quicpipe clients.
+    pub(crate) sources: Vec<AdmissionSource>,
+    /// All that its sources depend on. While it stays the same, a reload keeps their caches.
+    pub(crate) definition: AdmissionSection,
+}
+
+impl AdmissionSection {
+    pub(super) fn network_list(&self, check: &mut Check) -> NetworkList {
+        check.list_len("admission.networks", self.networks.len());
+        let named = self.networks.iter().enumerate().map(|(index, network)| self.named_network(index, network, check)).collect();
+        let (connections_max, rate) = (self.connections, self.rate_bits_per_second);
+        let bytes_per_second = check_bit_rate(check, "admission.rate_bits_per_second", rate);
+        let definition =
+            Self { networks: Vec::new(), default_network: true, connections: 0, rate_bits_per_second: 0, ..self.clone() };
+        NetworkList {
+            named,
+            default: NetworkSettings { connections_max, bytes_per_second, ..NetworkSettings::default() },
+            is_default_closed: !self.default_network,
+            definition: Some(definition),
+        }
+    }
+
+    fn named_network(&self, index: usize, network: &NetworkSection, check: &mut Check) -> NamedNetwork {
+        let at = format!("admission.networks[{index}]");
+        if let Some(problem) = name_problem(&network.name, &self.networks[..index]) {
+            check.wrong(&format!("{at}.name"), problem);
+        }
+        let is_known = |peer: &&String| *peer == DEFAULT_NETWORK || self.networks.iter().any(|other| other.name == **peer);
+        for peer in network.peers.iter().filter(|peer| !is_known(peer)) {
+            check.wrong(
+                &format!("{at}.peers"),
+                format!("unknown network {peer:?}: expected the name of another network, or \"default\""),
+            );
+        }
+        let definition = self.sources_of(network);
+        if definition.sources == [SourceName::DenyFile] {
+            let problem =
+                "alone would admit every other client: add allow_file, verify_url, tailscaled_socket or tailscale_client_id";
+            check.wrong(&format!("{at}.deny_file"), problem);
+        }
+        let settings = NetworkSettings {
+            name: network.name.clone(),
+            connections_max: network.connections,
+            bytes_per_second: check_bit_rate(check, &format!("{at}.rate_bits_per_second"), network.rate_bits_per_second),
+            peers: network.peers.clone(),
+        };
+        NamedNetwork { settings, sources: definition.checked_sources(&at, check), definition }
+    }
+
+    /// The `[admission]` section that has the sources of `network`, files first.
+    fn sources_of(&self, network: &NetworkSection) -> Self {
+        let network = network.clone();
+        let fields = [
+            (SourceName::DenyFile, &network.deny_file),
+            (SourceName::AllowFile, &network.allow_file),
+            (SourceName::TailscaleApi, &network.tailscale_client_id),
+            (SourceName::Tailscaled, &network.tailscaled_socket),
+            (SourceName::VerifyUrl, &network.verify_url),
+        ];
+        Self {
+            sources: fields.into_iter().filter(|(_, value)| !value.is_empty()).map(|(source, _)| source).collect(),
+            allow_file: network.allow_file,
+            deny_file: network.deny_file,
+            verify_url: network.verify_url,
+            verify_url_ca_file: network.verify_url_ca_file,
+            verify_url_plain: network.verify_url_plain,
+            tailscaled_socket: network.tailscaled_socket,
+            tailscale_client_id: network.tailscale_client_id,
+            tailscale_client_secret_file: network.tailscale_client_secret_file,
+            tailscale_api_url: self.tailscale_api_url.clone(),
+            allow_seconds: self.allow_seconds,
+            deny_seconds: self.deny_seconds,
+            stale_seconds: self.stale_seconds,
+            ..Self::default()
+        }
+    }
+}
+
+fn name_problem(name: &str, earlier: &[NetworkSection]) -> Option<String> {
+    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    if !(1..=NAME_LEN_MAX).contains(&name.len()) || !name.chars().all(is_allowed) {
+        return Some(format!("invalid name {name:?}: expected 1 to {NAME_LEN_MAX} characters of a-z, 0-9 and `-`"));
+    }
+    if name == DEFAULT_NETWORK {
+        return Some("\"default\" is the network of [admission] itself: choose another name".to_owned());
+    }
+    let same = earlier.iter().find(|other| NetworkId::of(&other.name) == NetworkId::of(name));
+    same.map(|other| format!("conflicts with the earlier network {:?}: choose another name", other.name))
+}

@@ -1,0 +1,245 @@
+//! Tailscale's device API: the devices of a tailnet may log in. It needs an OAuth client with the scope `devices:core:read`.
+//!
+//! The API has no lookup by key and no notifications, so the node keeps the whole list. It fetches it periodically, and again
+//! when an unknown key logs in.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use causeway_proto::key::NodePublic;
+use causeway_proto::network::clean_name;
+use futures::future::BoxFuture;
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::{Request, StatusCode};
+use http_body_util::Full;
+use parking_lot::Mutex;
+use rustls::ClientConfig;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
+use zeroize::Zeroizing;
+
+use super::cache::{Failure, Lifetimes, Source};
+use super::{Applicant, Decision, Denial};
+use crate::base::config::Files;
+use crate::base::http_client::{HttpClient, Transport, read_body};
+use crate::base::lifecycle::clock::wall_clock;
+use crate::base::lifecycle::tasks::Tasks;
+use crate::dataplane::networks::{Machine, Roster, SharedRoster};
+
+/// The least pause between two fetches, however many unknown keys log in.
+const FETCH_PAUSE: Duration = Duration::from_secs(3);
+
+/// The longest pause after a failed fetch.
+const RETRY_PAUSE: Duration = Duration::from_secs(15);
+
+const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long an unknown key waits for a fetch. It is below the login deadline.
+const DECISION_DEADLINE: Duration = Duration::from_secs(8);
+
+const RESPONSE_LEN_MAX: usize = 256 << 20;
+
+/// A token is renewed this long before it expires.
+const TOKEN_MARGIN: Duration = Duration::from_secs(120);
+
+/// Where the API is, and the OAuth client.
+#[derive(Debug, Clone)]
+pub struct DeviceApi {
+    /// Without a trailing slash.
+    pub(super) base_url: String,
+    pub(super) client_id: String,
+    /// Read for each token, so that the secret can be replaced without a reload.
+    pub(super) secret_file: PathBuf,
+    pub(super) tls: Arc<ClientConfig>,
+}
+
+/// The last fetch that has ended.
+#[derive(Clone, Debug)]
+struct Fetched {
+    started_at: Instant,
+    result: Result<(), String>,
+}
+
+#[derive(Debug)]
+pub(super) struct Devices {
+    api: DeviceApi,
+    lifetimes: Lifetimes,
+    client: HttpClient,
+    /// The devices that may log in.
+    pub(super) roster: SharedRoster,
+    /// When the roster was fetched.
+    valid_at: Mutex<Option<Instant>>,
+    fetched: watch::Sender<Option<Fetched>>,
+    wanted: Notify,
+}
+
+#[derive(Deserialize)]
+struct TokenResponse {
+    access_token: String,
+    #[serde(default)]
+    expires_in: u32,
+}
+
+struct Token {
+    header: Zeroizing<String>,
+    renew_at: Instant,
+}
+
+/// `devices` is required: another JSON object must not pass for an empty tailnet.
+#[derive(Deserialize)]
+struct DeviceList {
+    devices: Vec<Device>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Device {
+    node_id: Option<String>,
+    node_key: Option<String>,
+    name: Option<String>,
+    hostname: Option<String>,
+    user: Option<String>,
+    authorized: Option<bool>,
+    expires: Option<String>,
+    key_expiry_disabled: Option<bool>,
+}
+
+impl Device {
+    /// `None` if it may not log in.
+    fn into_entry(self, now: SystemTime) -> Option<(NodePublic, Machine)> {
+        // A key without an expiry has an empty time or one in year 1, and neither parses.
+        let expiry = self.expires.and_then(|expires| humantime::parse_rfc3339_weak(&expires).ok());
+        let has_expired = self.key_expiry_disabled != Some(true) && expiry.is_some_and(|expiry| expiry <= now);
+        let key = self.node_key?.parse().ok().filter(|_| self.authorized != Some(false) && !has_expired)?;
+        let [id, name, hostname, user] = [self.node_id, self.name, self.hostname, self.user].map(Option::unwrap_or_default);
+        Some((key, Machine::of_tailscale(&id, &name, &hostname, &user)))
+    }
+}
+
+impl Devices {
+    /// Knows no device until [`Self::keep_fetching`] runs.
+    pub(super) fn new(api: DeviceApi, lifetimes: Lifetimes, runtime: Handle, tasks: Tasks) -> Self {
+        let client = HttpClient::new(Transport::Tcp { tls: Arc::clone(&api.tls) }, runtime, tasks);
+        let (roster, valid_at, fetched, wanted) = Default::default();
+        Self { api, lifetimes, client, roster, valid_at, fetched, wanted }
+    }
+
+    /// Decides without a fetch. A list that is too old decides nothing.
+    pub(super) fn decide_by_list(&self, key: &NodePublic) -> Decision {
+        let age_max = self.lifetimes.stale.max(self.lifetimes.allow.max(FETCH_PAUSE) + RETRY_PAUSE);
+        match self.valid_at.lock().filter(|at| at.elapsed() < age_max) {
+            Some(_) if self.roster.load().contains_key(key) => Decision::Allow,
+            Some(_) => Decision::Deny(Denial::NotListed),
+            None => self.unreachable(),
+        }
+    }
+
+    /// Why the last fetch failed, if it did.
+    pub(super) fn failure(&self) -> Option<String> {
+        self.fetched.borrow().as_ref()?.result.clone().err()
+    }
+
+    /// Fetches the list for as long as it is polled, and calls `changed` whenever that differs.
+    pub(super) async fn keep_fetching(&self, changed: impl Fn()) {
+        let mut token = None;
+        loop {
+            let started_at = Instant::now();
+            let timed_out = |_| Err(format!("no response within {} s", FETCH_TIMEOUT.as_secs()));
+            let result = timeout(FETCH_TIMEOUT, self.fetch(&mut token)).await.unwrap_or_else(timed_out).map(|roster| {
+                let has_changed = self.roster.replace(roster);
+                *self.valid_at.lock() = Some(Instant::now());
+                if has_changed {
+                    changed();
+                }
+            });
+            let period = if result.is_ok() { self.lifetimes.allow } else { self.lifetimes.allow.min(RETRY_PAUSE) };
+            self.fetched.send_replace(Some(Fetched { started_at, result }));
+            sleep(FETCH_PAUSE).await;
+            drop(timeout(period.saturating_sub(FETCH_PAUSE), self.wanted.notified()).await);
+        }
+    }
+
+    /// Keeps `token` only after a success, since a failure may mean that it was revoked.
+    async fn fetch(&self, token: &mut Option<Token>) -> Result<Roster, String> {
+        let current = match token.take().filter(|token| Instant::now() < token.renew_at) {
+            Some(current) => current,
+            None => self.log_in().await?,
+        };
+        let request =
+            Request::get(format!("{}/api/v2/tailnet/-/devices", self.api.base_url)).header(AUTHORIZATION, &**current.header);
+        let DeviceList { devices } = self.send(request.body(Full::default()), "list the devices").await?;
+        *token = Some(current);
+        let now = wall_clock();
+        Ok(devices.into_iter().filter_map(|device| device.into_entry(now)).collect())
+    }
+
+    async fn log_in(&self) -> Result<Token, String> {
+        let file = &self.api.secret_file;
+        let secret = Files::Here.secret(file).map_err(|why| format!("{}: {why}", file.display()))?;
+        let fields = [("grant_type", "client_credentials"), ("client_id", &self.api.client_id), ("client_secret", secret.trim())];
+        let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
+        let request = Request::post(format!("{}/api/v2/oauth/token", self.api.base_url));
+        let request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(Full::from(form));
+        let TokenResponse { access_token, expires_in } = self.send(request, "log in").await?;
+        let life = Duration::from_secs(expires_in.into()).saturating_sub(TOKEN_MARGIN);
+        Ok(Token { header: Zeroizing::new(format!("Bearer {access_token}")), renew_at: Instant::now() + life })
+    }
+
+    async fn send<T>(&self, request: http::Result<Request<Full<Bytes>>>, action: &str) -> Result<T, String>
+    where
+        T: DeserializeOwned + Send + 'static,
+    {
+        let failed = |why: &dyn std::fmt::Display| format!("failed to {action}: {why}");
+        let response = self.client.ask(request.map_err(|error| failed(&error))?).await.map_err(|error| failed(&error))?;
+        let status = response.status();
+        let body = read_body(response.into_body(), RESPONSE_LEN_MAX, |_| false).await.map_err(|error| failed(&error))?;
+        if status != StatusCode::OK {
+            return Err(failed(&refusal(status, &body)));
+        }
+        // It may be long. The parser's error is left out, because it can quote a token.
+        let parsed = tokio::task::spawn_blocking(move || serde_json::from_slice(&body).ok()).await;
+        parsed.ok().flatten().ok_or_else(|| failed(&"the response is not the JSON of Tailscale's API"))
+    }
+}
+
+fn refusal(status: StatusCode, body: &[u8]) -> String {
+    let body: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+    let message = body["message"].as_str().map(|message| format!(": {}", clean_name(message))).unwrap_or_default();
+    let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+    let remedy = if is_denied { "; check the OAuth client's ID and secret, and its scope devices:core:read" } else { "" };
+    format!("HTTP {status}{message}{remedy}")
+}
+
+impl Source for Devices {
+    /// Waits for a fetch that starts after this call, so that a device that has just been added is admitted at its first login.
+    fn ask(&self, applicant: Applicant) -> BoxFuture<'_, Result<Decision, Failure>> {
+        Box::pin(async move {
+            let (asked_at, mut fetches) = (Instant::now(), self.fetched.subscribe());
+            self.wanted.notify_one();
+            let is_later = |fetched: &Option<Fetched>| fetched.as_ref().is_some_and(|fetched| fetched.started_at >= asked_at);
+            // The sender is `self`, so this cannot fail.
+            drop(fetches.wait_for(is_later).await);
+            match self.failure() {
+                Some(why) => Err(Failure { otherwise: self.unreachable(), why }),
+                None => Ok(self.decide_by_list(&applicant.key)),
+            }
+        })
+    }
+
+    fn deadline(&self) -> Duration {
+        DECISION_DEADLINE
+    }
+
+    fn unreachable(&self) -> Decision {
+        Decision::Deny(Denial::UrlUnreachable)
+    }
+
+    fn label(&self) -> &'static str {
+        "tailscale_api"
+    }
+}

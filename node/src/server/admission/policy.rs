@@ -1,0 +1,231 @@
+//! The configured networks, and their sources.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use causeway_proto::key::NodePublic;
+use causeway_proto::network::{DEFAULT_NETWORK, NetworkId};
+use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use super::cache::{Generations, REMEMBERED_MAX};
+use super::config::{self, AdmissionSection};
+use super::list::KeyList;
+use super::metrics::AdmissionMetrics;
+use super::placement::place;
+use super::rules::{NetworkRules, RuleParts};
+use super::{Admission, Applicant, Decision, Denial};
+use crate::base::lifecycle::tasks::Tasks;
+use crate::dataplane::limits::bucket::{Rate, TokenBucket};
+use crate::dataplane::networks::Networks;
+
+/// Lines in the log about clients that were not admitted.
+const REFUSAL_LINES: Rate = Rate { per_second: 1, burst: 10 };
+
+/// Who may log in, as configured.
+#[derive(Debug)]
+pub struct Policy {
+    rules: watch::Sender<Arc<Rules>>,
+    networks: Arc<Networks>,
+    /// The network that each client was last assigned to. Unused while there is only one.
+    assigned: Mutex<Generations<NodePublic, NetworkId>>,
+    /// Raised whenever a decision may differ from the last one.
+    generation: watch::Sender<u64>,
+    refusals: Mutex<Refusals>,
+    metrics: AdmissionMetrics,
+    runtime: Handle,
+    tasks: Tasks,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Rules {
+    /// The networks that admit DERP clients, in the order in which they are asked.
+    pub(super) networks: Vec<Arc<NetworkRules>>,
+    /// Its deny list applies to all networks, even if it is not among them.
+    default: Option<Arc<NetworkRules>>,
+    /// How often connected clients are decided on again.
+    pub(super) recheck: Duration,
+}
+
+#[derive(Debug)]
+struct Refusals {
+    lines: TokenBucket,
+    unsaid: u64,
+}
+
+impl Policy {
+    /// Asks the sources of `config`; what that needs runs on `runtime`.
+    #[must_use]
+    pub fn new(config: &config::Admission, runtime: Handle, tasks: Tasks) -> Arc<Self> {
+        Self::with_networks(config, Arc::default(), runtime, tasks)
+    }
+
+    /// As [`Self::new`], and keeps `networks` configured.
+    pub(crate) fn with_networks(config: &config::Admission, networks: Arc<Networks>, runtime: Handle, tasks: Tasks) -> Arc<Self> {
+        let policy = Self {
+            rules: watch::Sender::default(),
+            networks,
+            assigned: Mutex::new(Generations::with_max(REMEMBERED_MAX)),
+            generation: watch::Sender::new(0),
+            refusals: Mutex::new(Refusals { lines: TokenBucket::new(REFUSAL_LINES, now()), unsaid: 0 }),
+            metrics: AdmissionMetrics::default(),
+            runtime,
+            tasks,
+        };
+        policy.configure(config);
+        Arc::new(policy)
+    }
+
+    /// Applies another configuration. A network whose sources have changed forgets their decisions.
+    pub fn set(&self, config: &config::Admission) {
+        self.configure(config);
+        self.changed();
+    }
+
+    fn configure(&self, config: &config::Admission) {
+        let (before, lists_in_use, list) = (self.rules(), &self.lists(), &config.networks);
+        let Self { metrics, runtime, tasks, .. } = self;
+        let parts = RuleParts { lifetimes: config.lifetimes, lists_in_use, metrics, runtime, tasks };
+        let rules = |name: &str, sources, definition: Option<&AdmissionSection>| {
+            let is_same =
+                |old: &&Arc<NetworkRules>| old.name == name && definition.is_some() && old.definition.as_ref() == definition;
+            before.all().find(is_same).cloned().unwrap_or_else(|| Arc::new(NetworkRules::new(name, sources, definition, &parts)))
+        };
+        let default = rules(DEFAULT_NETWORK, (&config.sources[..], config.fail_open), list.definition.as_ref());
+        let named: Vec<_> = list
+            .named
+            .iter()
+            .map(|named| rules(&named.settings.name, (&named.sources[..], false), Some(&named.definition)))
+            .collect();
+
+        let settings = list.named.iter().map(|named| &named.settings).chain([&list.default]);
+        let rosters = named.iter().chain([&default]).map(|network| network.rosters());
+        self.networks.configure(&settings.zip(rosters).collect::<Vec<_>>(), now());
+
+        let named = named.into_iter().filter(|network| network.has_sources());
+        let networks = named.chain((!list.is_default_closed).then(|| Arc::clone(&default))).collect();
+        self.rules.send_replace(Arc::new(Rules { networks, default: Some(default), recheck: config.recheck }));
+    }
+
+    /// Whether anybody is let in.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        self.rules().networks.iter().any(|network| !network.has_sources())
+    }
+
+    /// This area's metrics.
+    #[must_use]
+    pub const fn metrics(&self) -> &AdmissionMetrics {
+        &self.metrics
+    }
+
+    pub(super) fn rules(&self) -> Arc<Rules> {
+        Arc::clone(&self.rules.borrow())
+    }
+
+    /// Notifies of each new configuration.
+    pub(super) fn reconfigurations(&self) -> watch::Receiver<Arc<Rules>> {
+        self.rules.subscribe()
+    }
+
+    /// The list files in use.
+    pub(super) fn lists(&self) -> Vec<Arc<KeyList>> {
+        self.rules().all().flat_map(|network| network.lists()).cloned().collect()
+    }
+
+    /// One warning for each source that does not work as configured.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.rules().all().flat_map(|network| network.warnings()).collect()
+    }
+
+    /// Makes the next login of `key` wait for `network`.
+    pub(super) fn assign(&self, key: NodePublic, network: NetworkId) {
+        self.assigned.lock().insert(key, network);
+    }
+
+    async fn choose_network(&self, applicant: Applicant, app_name: &str) -> Result<NetworkId, Denial> {
+        let rules = self.rules();
+        if rules.bans(&applicant.key) {
+            return Err(Denial::Listed);
+        }
+        let previous = self.assigned.lock().find(&applicant.key);
+        let network = place(&rules.networks, applicant, app_name, previous).await?;
+        if rules.networks.len() > 1 {
+            self.assign(applicant.key, network);
+        }
+        Ok(network)
+    }
+
+    /// A decision may differ from now on.
+    pub(super) fn changed(&self) {
+        self.generation.send_modify(|generation| *generation += 1);
+    }
+
+    pub(super) fn changes(&self) -> watch::Receiver<u64> {
+        self.generation.subscribe()
+    }
+
+    /// Says who is not let in and why, now and then.
+    pub(super) fn say(&self, key: &NodePublic, machine: Option<&str>, reason: &'static str, what: &'static str) {
+        let mut refusals = self.refusals.lock();
+        if !refusals.lines.take(1, now()) {
+            refusals.unsaid += 1;
+            return;
+        }
+        let unsaid = std::mem::take(&mut refusals.unsaid);
+        tracing::info!(client = %key.to_text(), machine, reason, unsaid, "{what}");
+    }
+}
+
+impl Rules {
+    /// Each network that has rules, once.
+    fn all(&self) -> impl Iterator<Item = &Arc<NetworkRules>> {
+        self.networks.iter().filter(|network| network.id != NetworkId::DEFAULT).chain(&self.default)
+    }
+
+    /// Whether `admission.deny_file` has the key.
+    pub(super) fn bans(&self, key: &NodePublic) -> bool {
+        self.default.iter().any(|default| default.denies_key(key))
+    }
+}
+
+impl Admission for Policy {
+    fn faults(&self, key: NodePublic) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(async move {
+            let rules = self.rules();
+            let probes: Vec<_> = rules.all().map(|network| network.faults(key)).collect();
+            join_all(probes).await.concat()
+        })
+    }
+
+    fn decide(&self, applicant: Applicant) -> BoxFuture<'_, Decision> {
+        Box::pin(async move { self.network_of(applicant, "").await.map_or_else(Decision::Deny, |_| Decision::Allow) })
+    }
+
+    fn network_of<'a>(&'a self, applicant: Applicant, app_name: &'a str) -> BoxFuture<'a, Result<NetworkId, Denial>> {
+        Box::pin(async move {
+            self.choose_network(applicant, app_name).await.inspect_err(|denial| {
+                self.metrics.refused(*denial);
+                let machine = self.networks.all().iter().find_map(|network| network.machine(&applicant.key));
+                self.say(&applicant.key, machine.as_ref().map(|machine| &*machine.name), denial.label(), "login denied");
+            })
+        })
+    }
+
+    fn denies_app(&self, app_name: &str) -> bool {
+        self.rules().default.iter().any(|default| default.denies_app(app_name))
+    }
+
+    fn generation(&self) -> u64 {
+        *self.generation.borrow()
+    }
+}
+
+fn now() -> Instant {
+    tokio::time::Instant::now().into_std()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,186 @@
+//! Keeps admission true while clients are connected: reads changed lists again, and decides again on whoever is connected.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use causeway_proto::network::NetworkId;
+use futures::future::{join, join_all};
+use futures::{StreamExt, stream};
+use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::list::KeyList;
+use super::policy::{Policy, Rules};
+use super::rules::{NetworkRules, Occasion};
+use super::{Admission, Applicant, Decision, Denial};
+use crate::dataplane::clients::{ClientConnection, CloseReason, Registry};
+
+/// How often the list files are looked at. One that has changed is read when the next look finds it at rest: whoever writes it in place, and not
+/// beside it and then over it, is done by then.
+const LOOK_PERIOD: Duration = Duration::from_millis(500);
+
+/// Connected clients decided on at the same time: logins must find their turn between them.
+const RECHECKS_MAX: usize = 32;
+
+/// How often a network is asked again about the clients that were assigned to a later one without its decision.
+const UNDECIDED_PERIOD: Duration = Duration::from_secs(1);
+
+/// Reads list files again when they change, until cancelled. What is wrong with one is reported, and strikes nobody off.
+pub async fn lists(policy: Arc<Policy>, cancel: CancellationToken) {
+    let mut ticks = interval(LOOK_PERIOD);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    // Lists that were being written at the last look.
+    let mut restless: Vec<Arc<KeyList>> = Vec::new();
+    loop {
+        tokio::select! {
+            () = cancel.cancelled() => return,
+            _ = ticks.tick() => {}
+        }
+        let was_restless = std::mem::take(&mut restless);
+        for list in policy.lists() {
+            let is_among = |lists: &[Arc<KeyList>]| lists.iter().any(|other| Arc::ptr_eq(other, &list));
+            if list.has_changed() {
+                restless.push(list);
+            } else if is_among(&was_restless) && !is_among(&restless) && read_again(&policy, &list).await.is_none() {
+                return;
+            }
+        }
+    }
+}
+
+/// Takes up a changed list; `None` at the end of the process.
+async fn read_again(policy: &Policy, list: &Arc<KeyList>) -> Option<()> {
+    let reading = Arc::clone(list);
+    // It may be long.
+    let (has_changed, read) = tokio::task::spawn_blocking(move || reading.reload()).await.ok()?;
+    policy.metrics().reloaded(read.is_ok());
+    // A failure is logged and reported as a warning of the node's health.
+    if read.is_ok() {
+        tracing::info!(file = %list.path().display(), keys = list.len(), "reloaded the admission list");
+    }
+    if has_changed {
+        policy.changed();
+    }
+    Some(())
+}
+
+/// Polls the sources that keep a list of machines, until cancelled.
+pub(crate) async fn services(policy: Arc<Policy>, cancel: CancellationToken) {
+    let (mut reconfigurations, changed) = (policy.reconfigurations(), || policy.changed());
+    loop {
+        let rules = Arc::clone(&reconfigurations.borrow_and_update());
+        let fetches = join_all(rules.networks.iter().map(|network| network.keep_fetching(&changed)));
+        tokio::select! {
+            () = cancel.cancelled() => return,
+            _ = reconfigurations.changed() => {}
+            _ = join(fetches, std::future::pending::<()>()) => {}
+        }
+    }
+}
+
+/// Decides again on every connected client: now and then, and at once when something changes, until cancelled.
+pub async fn clients(policy: Arc<Policy>, registry: Arc<Registry>, cancel: CancellationToken) {
+    let (mut changes, mut has_changed) = (policy.changes(), false);
+    loop {
+        let rules = policy.rules();
+        let recheck = Recheck { policy: &policy, registry: &registry, rules: &rules };
+        recheck.disconnect_banned();
+        // Each network by itself, so that one that does not answer delays no revocation in another.
+        let networks = join_all((0..rules.networks.len()).map(|position| recheck.keep_rechecking(position, has_changed)));
+        tokio::select! {
+            () = cancel.cancelled() => return,
+            // What was decided so far may be out of date.
+            _ = changes.changed() => has_changed = true,
+            _ = join(networks, std::future::pending::<()>()) => {}
+        }
+    }
+}
+
+struct Recheck<'a> {
+    policy: &'a Policy,
+    registry: &'a Registry,
+    rules: &'a Rules,
+}
+
+impl Recheck<'_> {
+    /// Disconnects the clients in `admission.deny_file`, and those whose network no longer admits any.
+    fn disconnect_banned(&self) {
+        for connection in self.registry.connections() {
+            if self.rules.bans(&connection.facts().key) || self.policy.denies_app(&connection.software.app_name) {
+                self.disconnect(&connection, Denial::Listed.label());
+            } else if self.position_of(connection.network).is_none() {
+                self.disconnect(&connection, "network_removed");
+            }
+        }
+    }
+
+    fn position_of(&self, id: NetworkId) -> Option<usize> {
+        self.rules.networks.iter().position(|network| network.id == id)
+    }
+
+    async fn keep_rechecking(&self, position: usize, at_once: bool) {
+        let network = &self.rules.networks[position];
+        let is_later = |connection: &Arc<ClientConnection>| self.position_of(connection.network) > Some(position);
+        let members = async {
+            if !at_once {
+                sleep(self.rules.recheck).await;
+            }
+            while network.has_sources() {
+                let (members, others): (Vec<_>, _) =
+                    self.registry.connections().into_iter().partition(|connection| connection.network == network.id);
+                // A client may have been added to this network since it logged in.
+                others.into_iter().filter(is_later).for_each(|connection| network.note_undecided(connection.facts().key));
+                stream::iter(members).for_each_concurrent(RECHECKS_MAX, |member| self.recheck_member(network, member)).await;
+                sleep(self.rules.recheck).await;
+            }
+        };
+        let candidates = async {
+            while position + 1 < self.rules.networks.len() {
+                sleep(UNDECIDED_PERIOD).await;
+                // They stay noted until they are decided, because this future is dropped at each change.
+                let connected = network.undecided(|key| self.registry.with_active(key, Arc::clone).filter(is_later));
+                stream::iter(connected).for_each_concurrent(RECHECKS_MAX, |other| self.recheck_candidate(network, other)).await;
+            }
+        };
+        join(members, candidates).await;
+    }
+
+    async fn recheck_member(&self, network: &NetworkRules, connection: Arc<ClientConnection>) {
+        match self.judge(network, &connection).await {
+            // Connected clients stay while no source can be queried.
+            Decision::Deny(denial) if !denial.is_outage() => self.disconnect(&connection, denial.label()),
+            Decision::Allow | Decision::Deny(_) => {}
+        }
+    }
+
+    /// Moves a client of a later network to `network` if that admits it.
+    async fn recheck_candidate(&self, network: &NetworkRules, connection: Arc<ClientConnection>) {
+        let (key, decision) = (connection.facts().key, self.judge(network, &connection).await);
+        if decision == Decision::Allow {
+            self.policy.assign(key, network.id);
+            self.disconnect(&connection, "network_changed");
+        } else if decision.is_refusal() {
+            network.note_decided(&key);
+        } else {
+            // Paces the retries while the source is failing.
+            sleep(UNDECIDED_PERIOD).await;
+        }
+    }
+
+    async fn judge(&self, network: &NetworkRules, connection: &ClientConnection) -> Decision {
+        let applicant = Applicant { key: connection.facts().key, source: connection.facts().remote.ip().to_canonical() };
+        self.policy.metrics().rechecked.inc();
+        network.judge(applicant, &connection.software.app_name, Occasion::Recheck).await
+    }
+
+    fn disconnect(&self, connection: &ClientConnection, reason: &'static str) {
+        if connection.closed_because().is_some() {
+            return;
+        }
+        let machine = connection.meter.machine();
+        let (key, name) = (&connection.facts().key, machine.as_ref().map(|machine| &*machine.name));
+        self.policy.metrics().evicted.inc();
+        self.policy.say(key, name, reason, "disconnecting a client that is no longer admitted");
+        connection.close(CloseReason::NotAdmitted);
+    }
+}

@@ -1,0 +1,38 @@
+//! The alarm before a certificate expires.
+
+use std::time::{Duration, SystemTime};
+
+use super::leaf::Validity;
+use crate::server::listener::metrics::IngressMetrics;
+
+/// The last days in which expiry is an alarm.
+const ALARM_DAYS: [u64; 3] = [21, 7, 2];
+
+/// A certificate that was made for less than this is not of the kind that people renew.
+const ALARM_LIFETIME_MIN: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// Says once per threshold that the certificate expires.
+#[derive(Debug, Default)]
+pub(super) struct ExpiryAlarm {
+    said_days: Option<u64>,
+    of: Option<Validity>,
+}
+
+impl ExpiryAlarm {
+    pub(super) fn look(&mut self, validity: &Validity, now: SystemTime, metrics: &IngressMetrics) {
+        let since_epoch = validity.not_after.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        metrics.certificate_expires(i64::try_from(since_epoch.as_secs()).unwrap_or(i64::MAX));
+        if self.of != Some(*validity) {
+            *self = Self { said_days: None, of: Some(*validity) };
+        }
+        if validity.lifetime() < ALARM_LIFETIME_MIN {
+            return;
+        }
+        let left_days = validity.not_after.duration_since(now).unwrap_or_default().as_secs() / (24 * 3600);
+        let threshold = ALARM_DAYS.into_iter().filter(|days| left_days < *days).min();
+        if threshold.is_some() && threshold != self.said_days {
+            self.said_days = threshold;
+            tracing::warn!(left_days, "the DERP certificate expires soon; renew it");
+        }
+    }
+}

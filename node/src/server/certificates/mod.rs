@@ -1,0 +1,570 @@
+//! TLS of the DERP door: a certificate from files, reloaded when they change, from an ACME directory, or self-signed and pinned; the
+//! MetaCert last in every chain.
+//!
+//! `files` reads and writes PEM, `mint` makes what the node signs itself, `self_signed` keeps one such, `acme` asks a directory when
+//! `renewal` says so, `challenges` is what the doors answer that directory with. `leaf` is what a certificate says of itself, `expected`
+//! what clients want of it, `standing` what follows; `expiry` warns in time.
+
+pub(crate) mod acme;
+pub mod challenges;
+mod client_checks;
+pub(crate) mod config;
+mod expiry;
+mod files;
+mod generate;
+mod leaf;
+mod renewal;
+pub(crate) mod self_signed;
+pub(crate) mod status;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
+
+use arc_swap::ArcSwap;
+use causeway_proto::key::NodePublic;
+use parking_lot::Mutex;
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use rustls::{AlertDescription, ServerConfig, version};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::sync::watch;
+use tokio::time::{Interval, MissedTickBehavior};
+
+use crate::base::lifecycle::file_stamp::FileStamp;
+use crate::base::lifecycle::tasks::Tasks;
+use crate::server::listener::metrics::IngressMetrics;
+use acme::records::Records;
+use acme::{AcmeClient, AcmeError};
+use challenges::{ACME_TLS, Challenges};
+pub use client_checks::Expected;
+use client_checks::{PIN_PREFIX, Trial};
+use config::Tls;
+use expiry::ExpiryAlarm;
+use files::Files;
+use leaf::{Issuer, Leaf};
+use renewal::Renewal;
+pub use status::{CertificateStatus, Fault};
+
+/// ALPN name of HTTP/2.
+pub const HTTP2: &[u8] = b"h2";
+
+/// How often files and dates are looked at.
+const LOOK_PERIOD: Duration = Duration::from_secs(1);
+
+/// A certificate for other names than the DERP map has is shown for so long, to see whether clients take it all the same. Those who lost
+/// their connection are back within 5 s.
+const TRIAL: Duration = Duration::from_secs(6);
+
+/// An order may take so long: some directories ask people.
+const ORDER_DEADLINE: Duration = Duration::from_secs(6 * 3600);
+
+/// What a balancer's name is must be learnt from the DERP map; until there is one, so many looks do without.
+const LOOKS_WITHOUT_MAP: u32 = 5;
+
+/// The certificate cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum CertificateError {
+    /// A file cannot be read.
+    #[error("{field}: {}: {source}", path.display())]
+    Read {
+        /// The field that names it.
+        field: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// Why.
+        source: io::Error,
+    },
+    /// A file cannot be written.
+    #[error("{field}: {}: failed to write: {source}", path.display())]
+    Write {
+        /// The field that names it or its directory.
+        field: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// Why.
+        source: io::Error,
+    },
+    /// A file holds something else.
+    #[error("{field}: {}: expected {wanted}", path.display())]
+    Content {
+        /// The field that names it.
+        field: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// What would be right.
+        wanted: &'static str,
+    },
+    /// Certificate and key do not belong together, or are of a kind that is not supported.
+    #[error("tls.cert_file and tls.key_file: {0}: expected a valid certificate and its matching private key")]
+    Pair(#[from] rustls::Error),
+    /// A certificate could not be made.
+    #[error("failed to generate a certificate: {0}")]
+    Make(#[from] rcgen::Error),
+    /// Nobody is trusted to be the ACME directory.
+    #[error("tls.acme.ca_file: {0}")]
+    Trust(#[from] causeway_client::ConfigError),
+}
+
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(aws_lc_rs::default_provider())
+}
+
+/// Chain and key of one certificate, without the MetaCert.
+#[derive(Debug)]
+struct Pair {
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+}
+
+/// Checks that the key is the leaf's.
+fn certified(pair: &Pair) -> Result<CertifiedKey, CertificateError> {
+    Ok(CertifiedKey::from_der(pair.chain.clone(), pair.key.clone_key(), &provider())?)
+}
+
+/// As [`certified`], of a challenge, which no client shall take: its critical extension is none that rustls knows, so it cannot check it.
+fn certified_challenge(pair: &Pair) -> Result<CertifiedKey, CertificateError> {
+    Ok(CertifiedKey::new(pair.chain.clone(), provider().key_provider.load_private_key(pair.key.clone_key())?))
+}
+
+/// Where the certificate comes from.
+#[derive(Debug)]
+enum Source {
+    /// With the version of both that was read first.
+    Files(Files, [FileStamp; 2]),
+    SelfSigned(PathBuf),
+    Acme(Box<AcmeClient>),
+}
+
+/// The DERP door's certificate. The chain in use is replaced as a whole.
+#[derive(Debug)]
+pub struct ServerCertificate {
+    current: ArcSwap<CertifiedKey>,
+    meta: CertificateDer<'static>,
+    source: Source,
+    challenges: Arc<Challenges>,
+    /// The certificate in use only fills the place of one that an ACME directory has not issued yet.
+    placeholder: AtomicBool,
+    /// An operator asked for a failed order to be retried.
+    is_retry_requested: AtomicBool,
+    /// Why the last order failed.
+    problem: Mutex<Option<String>>,
+    expected: Mutex<Expected>,
+    shown: Mutex<Shown>,
+    standing: watch::Sender<CertificateStatus>,
+}
+
+/// What has come of the certificate in use.
+#[derive(Debug, Clone, Copy)]
+struct Shown {
+    since: SystemTime,
+    /// A client went on after it had seen it, or one with the same names before it.
+    taken: bool,
+    /// What clients said of this very one.
+    said: Said,
+}
+
+/// One that takes a certificate outweighs any that do not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Said {
+    Nothing,
+    Refused,
+    Taken,
+}
+
+impl Shown {
+    const fn new(since: SystemTime) -> Self {
+        Self { since, taken: false, said: Said::Nothing }
+    }
+
+    fn trial(&self, now: SystemTime) -> Trial {
+        match now.duration_since(self.since) {
+            _ if self.taken => Trial::Passed,
+            Ok(age) if age < TRIAL => Trial::UnderWay,
+            Ok(_) | Err(_) => Trial::Failed,
+        }
+    }
+}
+
+impl ServerCertificate {
+    /// Loads or makes the certificate; `names` are those of a self-signed one.
+    ///
+    /// # Errors
+    /// [`CertificateError`].
+    pub fn load(tls: &Tls, names: &[String], server_key: &NodePublic, now: SystemTime) -> Result<Arc<Self>, CertificateError> {
+        let meta = generate::meta_cert(server_key, now)?;
+        let mut placeholder = false;
+        let (pair, source) = match tls {
+            Tls::Files { cert, key } => {
+                let files = Files::of_operator(cert, key);
+                let stamp = files.stamp();
+                (files.load()?, Source::Files(files, stamp))
+            }
+            Tls::SelfSigned { file } => (self_signed::kept(file, names, now)?, Source::SelfSigned(file.clone())),
+            Tls::Acme(settings) => {
+                let client = Box::new(AcmeClient::new(settings)?);
+                let cached = client.cached();
+                placeholder = cached.is_none();
+                (cached.map_or_else(|| generate::self_signed(names).map(generate::Minted::into_pair), Ok)?, Source::Acme(client))
+            }
+        };
+        let certificate = Self {
+            current: ArcSwap::from(with_meta_cert(pair, &meta)?),
+            meta,
+            source,
+            challenges: Arc::default(),
+            placeholder: AtomicBool::new(placeholder),
+            is_retry_requested: AtomicBool::new(false),
+            problem: Mutex::new(None),
+            expected: Mutex::default(),
+            shown: Mutex::new(Shown::new(now)),
+            standing: watch::Sender::default(),
+        };
+        certificate.look(now);
+        Ok(Arc::new(certificate))
+    }
+
+    /// Tells what clients want of the certificate beyond being valid.
+    pub fn expect(&self, expected: Expected, now: SystemTime) {
+        *self.expected.lock() = expected;
+        *self.shown.lock() = Shown::new(now);
+        self.look(now);
+    }
+
+    /// Retries a failed ACME order without waiting for its backoff.
+    pub(crate) fn retry_order(&self) {
+        self.is_retry_requested.store(true, Ordering::Relaxed);
+    }
+
+    /// A client speaks DERP over TLS to this node, so it has taken the certificate.
+    pub fn note_taken(&self) {
+        let mut shown = self.shown.lock();
+        (shown.taken, shown.said) = (true, Said::Taken);
+    }
+
+    /// A handshake failed: by the certificate, if the client said so.
+    pub fn note_failed(&self, error: &io::Error) {
+        use AlertDescription as Alert;
+        let told = error.get_ref().and_then(|error| error.downcast_ref());
+        let Some(rustls::Error::AlertReceived(alert)) = told else { return };
+        let is_about_certificate = matches!(
+            alert,
+            Alert::BadCertificate
+                | Alert::CertificateExpired
+                | Alert::CertificateRevoked
+                | Alert::CertificateUnknown
+                | Alert::DecryptError
+                | Alert::UnknownCA
+                | Alert::UnsupportedCertificate
+        );
+        let mut shown = self.shown.lock();
+        if is_about_certificate && shown.said == Said::Nothing {
+            shown.said = Said::Refused;
+        }
+    }
+
+    /// What clients say of a certificate in which nothing can be seen to be wrong: whom they trust, they alone know. Any stranger can say so, so it
+    /// is told and nothing else, and no longer once a client has taken it.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let is_refused = self.shown.lock().said == Said::Refused && *self.standing.borrow() == CertificateStatus::Usable;
+        let Some(leaf) = self.leaf().filter(|_| is_refused) else { return Vec::new() };
+        let why = match leaf.issuer {
+            None => "because it is self-signed: add it to their trust store, or pin it in the DERP map".to_owned(),
+            Some(Issuer { name, shown: None, .. }) => format!(
+                "because they do not know its issuer `{name}`: if that is an intermediate CA, append its certificate to \
+                 the node's certificate file; otherwise add it to their trust store"
+            ),
+            Some(Issuer { name, .. }) => format!("because they do not trust the root CA above its issuer `{name}`"),
+        };
+        vec![format!("clients reject the DERP certificate and none has accepted it yet, most likely {why}")]
+    }
+
+    /// How the certificate stands with clients, now and whenever that changes: files, dates, orders, another name in the DERP map.
+    #[must_use]
+    pub fn standing(&self) -> watch::Receiver<CertificateStatus> {
+        self.standing.subscribe()
+    }
+
+    /// The TLS configuration of the DERP door.
+    ///
+    /// # Errors
+    /// The provider lacks a protocol version, which it does not.
+    pub fn server_config(self: &Arc<Self>) -> Result<Arc<ServerConfig>, rustls::Error> {
+        let mut config = ServerConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&version::TLS13, &version::TLS12])?
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::<Self>::clone(self));
+        // In our order: only clients that take nothing else get HTTP/2, over which there is no DERP.
+        config.alpn_protocols = vec![b"http/1.1".to_vec(), HTTP2.to_vec()];
+        if matches!(self.source, Source::Acme(_)) {
+            // Nobody gets through a handshake with it but for a challenge that is under way: there is no certificate otherwise.
+            config.alpn_protocols.push(ACME_TLS.to_vec());
+        }
+        // Stock clients keep no sessions: tickets would only cost memory and time.
+        config.send_tls13_tickets = 0;
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.max_early_data_size = 0;
+        Ok(Arc::new(config))
+    }
+
+    /// What the doors answer an ACME directory with.
+    #[must_use]
+    pub fn challenges(&self) -> Arc<Challenges> {
+        Arc::clone(&self.challenges)
+    }
+
+    /// The DERP map's `CertName` for a self-signed certificate: clients then take this one and no other (`derp.md` section 11).
+    #[must_use]
+    pub fn pin(&self) -> Option<String> {
+        let current = self.current.load();
+        let leaf = Leaf::of(&current.cert).filter(|_| matches!(self.source, Source::SelfSigned(_)))?;
+        Some(format!("{PIN_PREFIX}{}", leaf.digest))
+    }
+
+    /// Why clients cannot verify this node now; empty if they can.
+    #[must_use]
+    pub fn not_ready_because(&self, now: SystemTime) -> Vec<String> {
+        self.look(now);
+        self.standing.borrow().fault().map(|(fault, _)| fault.to_string()).into_iter().collect()
+    }
+
+    /// When the certificate in use expires.
+    pub(crate) fn expires(&self) -> Option<SystemTime> {
+        self.leaf().map(|leaf| leaf.validity.not_after)
+    }
+
+    fn leaf(&self) -> Option<Leaf> {
+        Leaf::of(&self.current.load().cert)
+    }
+
+    /// Judges the certificate in use, and tells everybody if that is another judgement than before.
+    fn look(&self, now: SystemTime) {
+        let expected = self.expected.lock();
+        let fault = self.fault(&expected, now);
+        let trial = self.shown.lock().trial(now);
+        self.standing.send_if_modified(|standing| {
+            let since = standing.fault().map_or(now, |(_, since)| since);
+            let changed = expected.standing(fault, since, trial);
+            let differs = *standing != changed;
+            *standing = changed;
+            differs
+        });
+    }
+
+    /// What is wrong with the certificate in use.
+    fn fault(&self, expected: &Expected, now: SystemTime) -> Option<Fault> {
+        let problem = || self.problem.lock().clone();
+        if self.placeholder.load(Ordering::Acquire) && expected.is_checked() {
+            return Some(Fault::Pending { problem: problem() });
+        }
+        let trial = self.shown.lock().trial(now);
+        match expected.fault_in_use(&self.leaf()?, now, trial)? {
+            Fault::Expired { at, .. } => Some(Fault::Expired { at, problem: problem() }),
+            fault => Some(fault),
+        }
+    }
+
+    /// Where the certificate comes from, as the configuration has it.
+    fn place(&self) -> String {
+        match &self.source {
+            Source::Files(files, _) => format!("tls.cert_file: {}", files.cert.display()),
+            Source::SelfSigned(file) => format!("tls.self_signed: {}", file.display()),
+            Source::Acme(client) => format!("tls.acme.directory: {}", client.directory()),
+        }
+    }
+
+    /// Keeps the certificate up to date until `tasks` are cancelled. A new one that cannot be used is reported, and the one in use stays.
+    pub async fn keep(self: Arc<Self>, tasks: Tasks, metrics: IngressMetrics, clock: fn() -> SystemTime) {
+        let work = async {
+            // An order may take minutes, and dates do not wait for it.
+            tokio::join!(self.watch(&metrics, clock), self.bring_up_to_date(&tasks, &metrics, clock));
+        };
+        tasks.cancel.run_until_cancelled(work).await;
+    }
+
+    /// Judges the certificate in use again and again, and says so when clients cannot verify it.
+    async fn watch(&self, metrics: &IngressMetrics, clock: fn() -> SystemTime) {
+        let mut expiry = ExpiryAlarm::default();
+        let mut told = None;
+        let mut ticks = looks();
+        for look in 0u32.. {
+            ticks.tick().await;
+            let now = clock();
+            if let Some(leaf) = self.leaf() {
+                expiry.look(&leaf.validity, now, metrics);
+            }
+            let settled = self.expected.lock().follow_map() || look >= LOOKS_WITHOUT_MAP;
+            self.look(now);
+            let fault = self.fault(&self.expected.lock(), now);
+            let judged = fault.as_ref().map(|fault| (fault.reason(), *self.standing.borrow() == CertificateStatus::Usable));
+            if judged != told && settled {
+                told = judged;
+                self.tell(fault.as_ref());
+            }
+        }
+    }
+
+    fn tell(&self, fault: Option<&Fault>) {
+        let place = self.place();
+        match fault {
+            None => tracing::info!(%place, "clients can verify this node's certificate again"),
+            // Each order that fails is told by itself.
+            Some(Fault::Pending { .. }) => tracing::info!(%place, "clients cannot verify this node until it has a certificate"),
+            Some(fault) if *self.standing.borrow() == CertificateStatus::Usable => {
+                tracing::warn!(%place, %fault, "clients accept this certificate, or a proxy's, under a name that differs from the DERP map");
+            }
+            Some(fault) => tracing::error!(%place, %fault, "no client can verify this node"),
+        }
+    }
+
+    async fn bring_up_to_date(&self, tasks: &Tasks, metrics: &IngressMetrics, clock: fn() -> SystemTime) {
+        let (mut renewal, mut records) = (Renewal::default(), Records::default());
+        let mut seen = None;
+        let mut ticks = looks();
+        loop {
+            ticks.tick().await;
+            match &self.source {
+                Source::Files(files, first) => {
+                    let seen = seen.get_or_insert(Seen { stamp: *first, refused: None });
+                    self.look_at_files(files, seen, metrics, clock());
+                }
+                Source::Acme(client) => {
+                    let is_requested = self.is_retry_requested.swap(false, Ordering::Relaxed);
+                    if !renewal.is_failing() {
+                        records = Records::default();
+                    } else if is_requested || records.have_changed(client.domains()).await {
+                        renewal.skip_backoff();
+                    }
+                    self.renew(client, tasks, &mut renewal, metrics, clock).await;
+                }
+                Source::SelfSigned(_) => return,
+            }
+        }
+    }
+
+    /// Takes up changed files, unless clients can do more with the certificate in use; then the new one waits for its time.
+    fn look_at_files(&self, files: &Files, seen: &mut Seen, metrics: &IngressMetrics, now: SystemTime) {
+        let file = files.cert.display();
+        let stamp = files.stamp();
+        if stamp == seen.stamp {
+            if let Some(pair) = seen.refused.take_if(|pair| self.worse(pair, now).is_none()) {
+                self.take_up(pair, now);
+                tracing::info!(%file, "loaded the previously rejected certificate, which is now no worse than the current one");
+            }
+            return;
+        }
+        *seen = Seen { stamp, refused: None };
+        let pair = match files.load().and_then(|pair| with_meta_cert(pair, &self.meta)) {
+            Ok(pair) => pair,
+            Err(error) => {
+                // One of the two may not have been written yet; the next change is looked at again.
+                metrics.certificate_reloaded("refused");
+                tracing::warn!(%error, "failed to reload the certificate; keeping the current one");
+                return;
+            }
+        };
+        if let Some(fault) = self.worse(&pair, now) {
+            metrics.certificate_reloaded("refused");
+            tracing::error!(%file, %fault, "the changed certificate is worse than the current one; keeping the current one");
+            seen.refused = Some(pair);
+        } else {
+            metrics.certificate_reloaded("ok");
+            self.take_up(pair, now);
+            tracing::info!(%file, "reloaded the certificate");
+        }
+    }
+
+    /// What is wrong with another certificate, if clients can do more with the one in use.
+    fn worse(&self, other: &CertifiedKey, now: SystemTime) -> Option<Fault> {
+        let expected = self.expected.lock();
+        let trial = self.shown.lock().trial(now);
+        expected.worse(&Leaf::of(&other.cert)?, &self.leaf()?, now, trial)
+    }
+
+    fn take_up(&self, pair: Arc<CertifiedKey>, now: SystemTime) {
+        let names = || self.leaf().map(|leaf| leaf.names());
+        let before = names();
+        self.current.store(pair);
+        let mut shown = self.shown.lock();
+        *shown = if names() == before { Shown { said: Said::Nothing, ..*shown } } else { Shown::new(now) };
+        drop(shown);
+        self.look(now);
+    }
+
+    /// Asks the directory for another certificate if it is time.
+    async fn renew(
+        &self,
+        client: &AcmeClient,
+        tasks: &Tasks,
+        renewal: &mut Renewal,
+        metrics: &IngressMetrics,
+        clock: fn() -> SystemTime,
+    ) {
+        if !renewal.is_due(clock(), || self.renewal_due(client)) {
+            return;
+        }
+        let obtained = tokio::time::timeout(ORDER_DEADLINE, client.obtain(tasks, &self.challenges, clock())).await;
+        self.challenges.clear();
+        let obtained = obtained.unwrap_or(Err(AcmeError::Timeout(ORDER_DEADLINE)));
+        match obtained.and_then(|pair| Ok(with_meta_cert(pair, &self.meta)?)) {
+            Ok(pair) => {
+                self.placeholder.store(false, Ordering::Release);
+                *self.problem.lock() = None;
+                self.take_up(pair, clock());
+                renewal.succeeded(clock(), self.leaf().map(|leaf| leaf.validity));
+                metrics.certificate_renewed("ok");
+                tracing::info!(directory = client.directory(), domains = ?client.domains(), "installed a new certificate");
+            }
+            Err(error) => {
+                renewal.failed(clock());
+                let wait = renewal.leave_alone(client.wants_to_be_left_alone());
+                *self.problem.lock() = Some(error.to_string());
+                metrics.certificate_renewed("failed");
+                tracing::warn!(%error, retry_s = wait.as_secs(), "failed to obtain a new certificate; keeping the current one");
+            }
+        }
+    }
+
+    /// When the next certificate is asked for: with a third of the lifetime left. At once if there is none, or one that lacks a domain;
+    /// names that the directory added do no harm.
+    fn renewal_due(&self, client: &AcmeClient) -> SystemTime {
+        let leaf = self.leaf().filter(|_| !self.placeholder.load(Ordering::Acquire));
+        let leaf = leaf.filter(|leaf| client.domains().iter().all(|domain| leaf.is_for(domain)));
+        leaf.map_or(SystemTime::UNIX_EPOCH, |leaf| renewal::due(&leaf.validity))
+    }
+}
+
+/// What is known of the operator's files.
+struct Seen {
+    stamp: [FileStamp; 2],
+    /// Read, and worse than what is in use.
+    refused: Option<Arc<CertifiedKey>>,
+}
+
+fn looks() -> Interval {
+    let mut ticks = tokio::time::interval(LOOK_PERIOD);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}
+
+impl ResolvesServerCert for ServerCertificate {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        if hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == ACME_TLS)) {
+            return self.challenges.certificate(&hello.server_name()?.to_ascii_lowercase());
+        }
+        Some(self.current.load_full())
+    }
+}
+
+fn with_meta_cert(mut pair: Pair, meta: &CertificateDer<'static>) -> Result<Arc<CertifiedKey>, CertificateError> {
+    // The check of the key against the leaf must see a chain as clients do, so the MetaCert goes in before it.
+    pair.chain.push(meta.clone());
+    Ok(Arc::new(certified(&pair)?))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,133 @@
+//! Why a connection is closed on arrival, or before it is upgraded.
+
+use causeway_proto::derp::upgrade::HeadError;
+use causeway_proto::enrolment::Refusal as EnrolmentRefusal;
+use causeway_proto::proxy_protocol::ProxyError;
+
+use crate::dataplane::limits::connections::Refusal;
+
+/// Each is a value of the label `reason` of `causeway_ingress_refused_connections_total`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RefusalReason {
+    /// A limit on connections.
+    Limit(Refusal),
+    /// Too many connections of proxies at the same time.
+    ProxiedTotal,
+    /// Clients have used up their share of the limit on open files.
+    OpenFiles,
+    /// Too many handshakes at the same time.
+    HandshakeQueue,
+    /// The socket could not be handed to the runtime that serves it.
+    Reactor,
+    /// The node shuts down.
+    Shutdown,
+    /// Closed to make room for others.
+    Evicted,
+    /// Nothing came in time.
+    Silent,
+    /// A load balancer's connection begins with no usable PROXY header.
+    ProxyHeader(ProxyError),
+    /// The PROXY header did not come in time.
+    ProxyHeaderTimeout,
+    /// Reading the PROXY header failed.
+    ProxyHeaderIo,
+    /// A PROXY header from somebody who may not send one.
+    ProxyUntrusted,
+    /// The TLS handshake failed.
+    TlsFailed,
+    /// The TLS handshake took too long.
+    TlsTimeout,
+    /// No usable head of an HTTP request.
+    HttpHead(HeadError),
+    /// The head did not come in time.
+    HttpHeadTimeout,
+    /// The body did not come in time.
+    HttpBodyTimeout,
+    /// The client took its answer too slowly.
+    HttpWriteTimeout,
+    /// It ended within a request.
+    HttpCutShort,
+    /// Reading or writing HTTP failed.
+    HttpIo,
+    /// The HTTP/2 connection failed.
+    Http2,
+    /// A WebSocket without DERP in it.
+    WebsocketSubprotocol,
+    /// Bytes before the WebSocket's first frame that are none.
+    WebsocketProtocol,
+    /// The fleet has no operators' CA, so nobody can show a certificate.
+    NoOperatorCa,
+    /// The fleet's operators' CA cannot be used.
+    BadOperatorCa,
+    /// The node's own certificate cannot be used.
+    OwnCertificate,
+    /// An operator's certificate without a known role.
+    NoRole,
+    /// A node with another mesh key.
+    WrongMeshKey,
+    /// Another node than was expected.
+    WrongNode,
+    /// A node that the fleet does not let in.
+    NotAllowed,
+    /// A node's certificate is not valid now.
+    CertificateTime,
+    /// A machine, or who wants to enrol one, got no further.
+    Enrolment(EnrolmentRefusal),
+    /// Nothing that the mesh port speaks.
+    Protocol,
+    /// A node took too long to shake hands.
+    Timeout,
+    /// Reading or writing failed.
+    Io,
+}
+
+impl From<Refusal> for RefusalReason {
+    fn from(refusal: Refusal) -> Self {
+        Self::Limit(refusal)
+    }
+}
+
+impl RefusalReason {
+    /// The metric label.
+    #[must_use]
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Limit(refusal) => refusal.label(),
+            Self::ProxiedTotal => "proxied_total",
+            Self::OpenFiles => "open_files",
+            Self::HandshakeQueue => "handshake_queue",
+            Self::Reactor => "reactor",
+            Self::Shutdown => "shutdown",
+            Self::Evicted => "evicted",
+            Self::Silent => "silent",
+            Self::ProxyHeader(error) => error.reason(),
+            Self::ProxyHeaderTimeout => "proxy_header_timeout",
+            Self::ProxyHeaderIo => "proxy_header_io",
+            Self::ProxyUntrusted => "proxy_untrusted",
+            Self::TlsFailed => "tls_failed",
+            Self::TlsTimeout => "tls_timeout",
+            Self::HttpHead(error) => error.reason(),
+            Self::HttpHeadTimeout => "http_head_timeout",
+            Self::HttpBodyTimeout => "http_body_timeout",
+            Self::HttpWriteTimeout => "http_write_timeout",
+            Self::HttpCutShort => "http_cut_short",
+            Self::HttpIo => "http_io",
+            Self::Http2 => "http2",
+            Self::WebsocketSubprotocol => "websocket_subprotocol",
+            Self::WebsocketProtocol => "websocket_protocol",
+            Self::NoOperatorCa => "no_operator_ca",
+            Self::BadOperatorCa => "bad_operator_ca",
+            Self::OwnCertificate => "own_certificate",
+            Self::NoRole => "no_role",
+            Self::WrongMeshKey => "wrong_mesh_key",
+            Self::WrongNode => "wrong_node",
+            Self::NotAllowed => "not_allowed",
+            Self::CertificateTime => "certificate_time",
+            Self::Enrolment(EnrolmentRefusal::Unproven) => "enrolment_unproven",
+            Self::Enrolment(EnrolmentRefusal::NotNow | EnrolmentRefusal::Other(_)) => "enrolment_not_now",
+            Self::Protocol => "protocol",
+            Self::Timeout => "timeout",
+            Self::Io => "io",
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! What a door knows of other nodes: who holds which key, and the way there.
+
+use std::sync::Arc;
+
+use causeway_control::presence::{Candidate, OwnerLog, PresenceView, Validity};
+use causeway_proto::id::NodeId;
+use causeway_proto::presence::{ClaimKey, Rank};
+
+use crate::base::lifecycle::clock::wall_clock_us;
+use crate::dataplane::mesh::streams::Streams;
+
+/// The way to other nodes. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Fleet {
+    /// What this node claims.
+    pub claims: OwnerLog,
+    /// Who claims what.
+    pub view: Arc<PresenceView>,
+    /// Opens byte streams.
+    pub streams: Arc<Streams>,
+}
+
+impl Fleet {
+    /// Tells the fleet that a key is held here. `None`: it cannot be told yet.
+    pub fn claim(&self, key: ClaimKey) -> Option<Rank> {
+        let claimed = self.claims.claim(key, false, wall_clock_us());
+        claimed
+            .inspect_err(|why| tracing::debug!(?key, %why, "failed to claim a key; it is reachable through this node only"))
+            .ok()
+    }
+
+    /// Ends this claim; a newer one on the same key stands.
+    pub fn release(&self, key: ClaimKey, rank: Rank) {
+        self.claims.release(key, rank, false);
+    }
+
+    /// As [`elsewhere`].
+    pub fn elsewhere(&self, key: &ClaimKey) -> Option<Rank> {
+        elsewhere(key, &self.view)
+    }
+
+    /// The other nodes that are heard: first those of this region, then the rest.
+    #[must_use]
+    pub fn others(&self) -> [Vec<NodeId>; 2] {
+        let (owners, own) = (self.view.owners(), self.view.own());
+        let region = owners.iter().find(|owner| owner.node == own).and_then(|owner| owner.region);
+        let heard = owners.iter().filter(|owner| owner.node != own && owner.validity.is_heard());
+        let (near, far): (Vec<_>, Vec<_>) = heard.partition(|owner| owner.region == region);
+        [near, far].map(|nodes| nodes.into_iter().map(|owner| owner.node).collect())
+    }
+}
+
+/// The claim by which another node has a key: the newest counts, as it does within a node; one at a node that is late only if there is no other.
+/// `None`: it is here, or nowhere.
+pub fn elsewhere(key: &ClaimKey, view: &PresenceView) -> Option<Rank> {
+    let claims = view.claims(key);
+    let newest =
+        claims.iter().filter(|claim| claim.is_usable()).max_by_key(|claim| (claim.validity != Validity::Late, claim.rank));
+    newest.filter(|Candidate { node, .. }| *node != view.own()).map(|claim| claim.rank)
+}
+
+#[cfg(test)]
+impl Fleet {
+    /// Of a node that no other one knows.
+    pub fn alone(tasks: &crate::base::lifecycle::tasks::Tasks) -> Self {
+        use causeway_control::identity::{FleetTrust, NodeKey};
+        use causeway_control::{MeshTls, NodeSet};
+        use causeway_proto::key::MeshKey;
+        use tokio::runtime::Handle;
+        use tokio::sync::watch;
+
+        use crate::dataplane::mesh::streams::StreamParts;
+        use crate::testing::LoneNode;
+
+        let LoneNode { id, view, log, .. } = LoneNode::default();
+        log.allow_all_spaces();
+        let trust = FleetTrust::new(&MeshKey::generate(), None);
+        let parts = StreamParts {
+            tls: Arc::new(MeshTls::new(trust, NodeKey::from_seed(&[1; 32]))),
+            nodes: watch::channel(Arc::new(NodeSet::new(id, []))).1,
+            packet: Handle::current(),
+            cancel: tasks.cancel.clone(),
+        };
+        Self { claims: log, view, streams: Streams::new(parts) }
+    }
+}
