@@ -154,6 +154,12 @@ impl Connection {
         self.sender.info()
     }
 
+    /// Returns the local address of the socket. In a tunnel, this is the socket that carried the login.
+    #[must_use]
+    pub fn local_addr(&self) -> SocketAddr {
+        self.info().local_addr
+    }
+
     /// Returns the sending half.
     #[must_use]
     pub const fn sender(&self) -> &Sender {

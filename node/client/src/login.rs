@@ -145,6 +145,11 @@ impl Greeter {
                 let (client_info, waiting) = handshake.fast_start(server_key).map_err(|e| self.handshake(e))?;
                 // One write, one TLS record: the server reads the login together with the request.
                 self.send(Phase::Upgrade, &[&request[..], &client_info[..]].concat()).await?;
+                // HTTP servers such as hyper cannot upgrade without a response. No first frame starts with `H`.
+                self.receive(Phase::Login).await?;
+                if self.buffer.starts_with(b"H") {
+                    self.read_switch().await?;
+                }
                 waiting
             }
             None => {

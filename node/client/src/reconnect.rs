@@ -3,6 +3,7 @@
 //! A driver task owns the connection. Everything it waits for is one [`Action`]; [`Driver::apply`] decides what follows.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -170,6 +171,12 @@ impl ClientHandle {
     #[must_use]
     pub fn generation(&self) -> Option<u64> {
         self.current.borrow().as_ref().map(|current| current.generation)
+    }
+
+    /// Returns the [local address](Connection::local_addr) of the current connection, or `None` if there is no connection.
+    #[must_use]
+    pub fn local_addr(&self) -> Option<SocketAddr> {
+        self.current.borrow().as_ref().map(|current| current.sender.info().local_addr)
     }
 
     /// Queues a packet for `dst`, waiting while the queue is full.

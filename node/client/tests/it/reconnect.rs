@@ -55,6 +55,8 @@ async fn a_cut_connection_is_made_anew_with_the_next_generation() {
     let peer = NodePrivate::generate().public();
     for generation in 1..=3 {
         assert_eq!(connected(&mut client).await, (generation, None));
+        let local_addr = client.handle().sender().expect("connected").info().local_addr;
+        assert_eq!(client.handle().local_addr(), Some(local_addr));
         let mut session = server.accept().await;
         assert_eq!(session.next().await, Some(Frame::NotePreferred { preferred: true }));
         client.handle().send(&peer, b"out").await.expect("connected");

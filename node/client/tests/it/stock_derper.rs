@@ -191,7 +191,7 @@ async fn a_stock_server_takes_the_client_as_mesh_peer() {
             other => panic!("{other:?}"),
         }
     }
-    assert!(present.contains(&(client_key, Some(client.info().local_addr), PresentFlags::REGULAR)), "{present:?}");
+    assert!(present.contains(&(client_key, Some(client.local_addr()), PresentFlags::REGULAR)), "{present:?}");
     assert!(present.contains(&(mesh_key, Some(mesh.info().local_addr), PresentFlags::MESH_PEER)), "{present:?}");
 
     let source = NodePrivate::generate().public();
