@@ -1,7 +1,7 @@
 //! The packet path, from a client's socket to the destination's.
 //!
-//! A reader (`pump`) hands each packet to the `router`, which queues it for a local client (`clients`), another node (`mesh`)
-//! or a derper (`derp_mesh`). A writer (`pump`) drains that queue. Nothing between the two sockets waits.
+//! A reader (`pump`) hands each packet to the `router`, which queues it for a local client (`clients`), another node (`mesh`) or
+//! an upstream derper (`derp_mesh`). A writer (`pump`) drains that queue. Nothing between the two sockets blocks.
 
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod clients;

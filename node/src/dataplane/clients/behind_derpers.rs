@@ -1,7 +1,7 @@
-//! Keys that stock derpers hold: which of them this node claims because it watches the derper.
+//! The keys that this node claims for clients of the upstream derpers it watches.
 //!
-//! A node has one claim per key. A client connected here takes it over, and gives it back when it leaves, each in one batch of the owner
-//! log, so that nobody sees the key without a claim in between. Called under the lock of the key's shard.
+//! A node has one claim per key. A local client takes the claim over and returns it on disconnect, each in a single batch of the
+//! owner log, so the key is never seen unclaimed. Callers hold the lock of the key's shard.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -11,12 +11,12 @@ use causeway_proto::key::NodePublic;
 use causeway_proto::presence::Rank;
 use parking_lot::Mutex;
 
-/// Key -> rank of its claim; none while a client connected here has the claim.
+/// The rank of each key's claim, or `None` while a local client holds the claim.
 #[derive(Debug, Default)]
 pub(super) struct BehindDerpers(Mutex<HashMap<NodePublic, Option<Rank>>>);
 
 impl BehindDerpers {
-    /// A derper holds `key`; `claim` makes the claim, unless the key is `connected` here.
+    /// Records that a derper has `key`. Calls `claim` unless the key is `connected` locally.
     pub(super) fn add(
         &self,
         key: NodePublic,
@@ -29,23 +29,23 @@ impl BehindDerpers {
         Ok(())
     }
 
-    /// No derper holds `key` any more. Returns the claim to release, if there is one.
+    /// Records that no derper has `key` any more. Returns the claim to release, if any.
     pub(super) fn remove(&self, key: &NodePublic) -> Option<Rank> {
         self.0.lock().remove(key).flatten()
     }
 
-    /// A client with `key` connected here, and claimed it.
+    /// Records that a local client has claimed `key`.
     pub(super) fn connected(&self, key: &NodePublic) {
         if let Some(rank) = self.0.lock().get_mut(key) {
             *rank = None;
         }
     }
 
-    /// The last client with `key` left: if a derper holds the key too, `claim` makes the claim anew. False if none does.
+    /// Handles the disconnect of the last local client of `key`. If a derper has the key too, calls `claim` and returns true.
     pub(super) fn left(&self, key: &NodePublic, claim: impl FnOnce() -> Result<Rank, ClaimError>) -> bool {
         let mut ranks = self.0.lock();
         let Some(rank) = ranks.get_mut(key) else { return false };
-        // The key is claimed already, so there is room.
+        // Cannot hit the limit, because the key is already claimed.
         *rank = claim().ok();
         rank.is_some()
     }

@@ -1,6 +1,6 @@
-//! The clone alarm for keys held here: two home claims of one key, both proven, for 30 s (`docs/protocols/presence.md`).
+//! Raises the clone alarm when a local key has two live home connections for 30 s (`docs/protocols/presence.md`).
 //!
-//! Clients see it as a Health frame; routing does not change.
+//! Clients get a Health frame. Routing is unaffected.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -13,20 +13,20 @@ use causeway_proto::key::NodePublic;
 
 use super::registry::Registry;
 
-/// How often an overlap is looked at again, and how long the connection here has to prove that it lives.
+/// The interval between checks of an overlap, and the time that the local connection has to answer a ping.
 const RECHECK: Duration = Duration::from_secs(5);
 
 /// Shown by the client to its user.
 const PROBLEM: &str = "this machine's relay key is also in use on another machine: one of them is a clone of the other";
 
-/// Watches the keys that are home both here and elsewhere.
+/// Tracks the keys that have a home connection both here and on another node.
 pub(super) struct CloneWatch {
     registry: Arc<Registry>,
     view: Arc<PresenceView>,
     own: NodeId,
     alarm: CloneAlarm,
-    /// Keys that are home twice, and when their connections here were last asked for proof. A client may be silent for hours: only
-    /// its answer tells a copy from a connection that is half open.
+    /// When each such key's local connections were last pinged. A client may be idle for hours, so only its answer distinguishes
+    /// a clone from a half-open connection.
     asked: BTreeMap<NodePublic, Instant>,
     recheck_at: Option<Instant>,
 }
@@ -36,7 +36,7 @@ impl CloneWatch {
         Self { registry, view, own, alarm: CloneAlarm::default(), asked: BTreeMap::new(), recheck_at: None }
     }
 
-    /// Something about the claims of `key` changed.
+    /// Starts or stops tracking `key` after a change to its claims.
     pub(super) fn look_at(&mut self, key: NodePublic, now: Instant) {
         if !(self.registry.is_home(&key) && self.is_home_elsewhere(&key)) {
             if self.asked.remove(&key).is_some() {
@@ -51,16 +51,16 @@ impl CloneWatch {
         self.observe(key, true, now);
     }
 
-    /// Looks again at every overlap, and raises what has lasted.
+    /// Rechecks every overlap, and raises the alarm for those that have persisted.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         self.recheck_at = None;
         let keys: Vec<NodePublic> = self.asked.keys().copied().collect();
         for key in keys {
-            // A node that is lost or back makes no event of each of its claims.
+            // The loss or return of a node produces no event per claim.
             self.look_at(key, now);
             let Some(asked_at) = self.asked.get_mut(&key) else { continue };
             self.recheck_at = Some(now + RECHECK);
-            // Who was asked between two looks has until the one after the next.
+            // A connection that was pinged between two checks has until the second one to answer.
             if now >= *asked_at + RECHECK {
                 let asked_at = std::mem::replace(asked_at, now);
                 self.observe(key, self.registry.is_home_heard_since(&key, asked_at), now);

@@ -1,4 +1,4 @@
-//! One connection of a client, as the router and the registry see it.
+//! A client's connection, as the router and the registry see it.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,15 +18,15 @@ use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::networks::Meter;
 use crate::dataplane::pump::lanes::{ControlRefused, Outbox, Parcel};
 
-/// PeerGone (not here) answers to one connection (`derp.md` section 5.5).
+/// The rate limit for PeerGone (not here) frames to one connection (`derp.md` section 5.5).
 pub(super) const NOT_HERE_RATE: Rate = Rate { per_second: 1, burst: 3 };
 
-/// What a login says of a connection.
+/// The properties of a connection that are fixed at login.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientFacts {
-    /// Key that the login proved.
+    /// The authenticated key.
     pub key: NodePublic,
-    /// Where it comes from.
+    /// The client's address.
     pub remote: SocketAddr,
     /// Logged in with a DERP mesh key.
     pub is_derper: bool,
@@ -36,14 +36,14 @@ pub struct ClientFacts {
     pub is_not_ideal: bool,
     /// Answers pings.
     pub can_ack_pings: bool,
-    /// What the kernel calls its socket; none if it does not say.
+    /// The kernel's socket cookie, if available.
     pub socket: Option<u64>,
-    /// To it and back; zero if nobody knows.
+    /// The round-trip time (RTT), or zero if unknown.
     pub round_trip: Duration,
 }
 
 impl ClientFacts {
-    /// A client like most: it answers pings, and nothing else is said of it.
+    /// A client that answers pings and has no other flag set.
     #[must_use]
     pub const fn ordinary(key: NodePublic, remote: SocketAddr) -> Self {
         let (socket, round_trip) = (None, Duration::ZERO);
@@ -62,12 +62,12 @@ pub(crate) struct Software {
     pub(crate) protocol_version: i64,
 }
 
-/// A packet that waits for a client.
+/// A packet queued for a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
     /// The packet.
     pub packet: ClientPacket,
-    /// A stock derper forwarded it: if it has to go on, no other derper may get it.
+    /// An upstream derper forwarded it, so it must not be rerouted to another derper.
     pub from_derper: bool,
 }
 
@@ -85,12 +85,12 @@ impl Parcel for Delivery {
     }
 }
 
-/// Why this side ended a connection.
+/// Why the node closed a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloseReason {
-    /// Its control lane was full: it reads too slowly.
+    /// The control queue overflowed because the client reads too slowly.
     ControlLane,
-    /// Its client may not be connected any more.
+    /// The admission policy no longer allows the client.
     NotAdmitted,
 }
 
@@ -117,19 +117,19 @@ pub struct ClientConnection {
     pub(super) outbox: Outbox<Frame, Delivery>,
     pub(super) cancel: CancellationToken,
     pub(super) proof: Proof,
-    /// Other connections of this key may be active instead: a frame must be noted.
+    /// The key has other connections, so a frame may change which one is active.
     pub(super) shares_key: AtomicBool,
-    /// Its key has a newer connection here: if it is active all the same, it may be by frames that came late.
+    /// The key has a newer local connection. If this one is active anyway, delayed frames may be the cause.
     pub(super) has_newer: AtomicBool,
     pub(super) is_active: AtomicBool,
     pub(super) preferred: AtomicBool,
-    /// The newest claim of its key that was known when it logged in, or that it was asked about.
+    /// The clock of the newest claim of the key that was known at login, or that has since triggered a liveness check.
     pub(super) known_us: AtomicU64,
-    /// Its answer is waited for, or was lately.
+    /// The connection is in the list of pending liveness checks.
     pub(super) is_questioned: AtomicBool,
     pub(super) closed_because: OnceLock<CloseReason>,
     pub(super) traffic: Traffic,
-    /// That of `meter`, at hand for the router.
+    /// The network of `meter`, cached for the router.
     pub(crate) network: NetworkId,
     pub(crate) meter: Arc<Meter>,
     pub(super) not_here: Mutex<TokenBucket>,
@@ -148,44 +148,44 @@ impl ClientConnection {
         self.id
     }
 
-    /// What its login said.
+    /// The properties fixed at login.
     #[must_use]
     pub const fn facts(&self) -> &ClientFacts {
         &self.facts
     }
 
-    /// Its queues.
+    /// The outgoing queues.
     #[must_use]
     pub const fn outbox(&self) -> &Outbox<Frame, Delivery> {
         &self.outbox
     }
 
-    /// Whether it is proven to live.
+    /// The liveness state.
     #[must_use]
     pub const fn proof(&self) -> &Proof {
         &self.proof
     }
 
-    /// Cancelled when the connection must end.
+    /// Cancelled when the connection must close.
     #[must_use]
     pub const fn cancel(&self) -> &CancellationToken {
         &self.cancel
     }
 
-    /// Bytes arrived on it: it lives, and packets that waited to know are written.
+    /// Records received bytes. They prove liveness, so packets held for a liveness check are released.
     pub fn heard(&self, now: Instant) {
         if self.proof.heard_and_settled(now) {
             self.outbox.resume();
         }
     }
 
-    /// What it has carried.
+    /// The traffic counters.
     #[must_use]
     pub const fn traffic(&self) -> &Traffic {
         &self.traffic
     }
 
-    /// Whether it is the one of its key that packets are written to.
+    /// Whether this connection receives the packets for its key.
     #[must_use]
     pub fn is_active(&self) -> bool {
         self.is_active.load(Ordering::Relaxed)
@@ -201,20 +201,20 @@ impl ClientConnection {
         self.shares_key.load(Ordering::Relaxed)
     }
 
-    /// Ends the connection.
+    /// Closes the connection.
     pub fn close(&self, reason: CloseReason) {
-        // The first reason stands.
+        // The first reason is kept.
         let _later = self.closed_because.set(reason);
         self.cancel.cancel();
     }
 
-    /// Why this side ended it, if there is more to say than that it did.
+    /// The reason given to [`Self::close`], if it was called.
     #[must_use]
     pub fn closed_because(&self) -> Option<CloseReason> {
         self.closed_because.get().copied()
     }
 
-    /// Queues a control frame; if its lane is full the connection ends.
+    /// Queues a control frame. Closes the connection if the control queue is full.
     ///
     /// # Errors
     /// [`ControlRefused`].
@@ -233,32 +233,33 @@ impl ClientConnection {
         self.send(Frame::PeerGone { peer, reason: PeerGoneReason::NotHere }).map(|()| true)
     }
 
-    /// Another claim of its key was seen, which is older than the connection: one that was silent for long is suspect, and is probed.
+    /// Handles another node's claim that is older than this connection: if it has been idle for long, marks it suspect and probes
+    /// it.
     pub(super) fn challenge(&self, now: Instant) {
         if self.proof.challenge(now) {
             self.probe();
         }
     }
 
-    /// A newer claim of its key was seen: the client may have moved. Returns whether an answer is waited for, from now on.
+    /// Handles another node's newer claim, which means that the client may have moved. Returns whether a liveness check began.
     ///
-    /// Not to be called twice at a time.
+    /// Must not be called concurrently.
     pub(super) fn doubt(&self, now: Instant) -> bool {
         if self.proof.challenge(now) || !self.facts.can_ack_pings {
-            // A client that does not answer pings cannot be asked: what it sends by itself must do.
+            // A client that does not answer pings can only prove liveness by its own traffic.
             self.proof.suspect(now);
             self.probe();
             return false;
         }
         let doubt = self.proof.doubt(now);
         if doubt == Doubt::Waits {
-            // Before the question: its answer ends the pause.
+            // Pause before the ping, because its answer resumes the queue.
             self.outbox.pause();
         }
         matches!(doubt, Doubt::Waits | Doubt::Trusted) && self.ask(now)
     }
 
-    /// Asks for a sign of life that is due in a while. False if that was done already.
+    /// Starts a liveness check with a deadline. Returns false if one is pending or has failed.
     pub(super) fn ask(&self, now: Instant) -> bool {
         let asked = self.proof.ask(now);
         if asked {
@@ -267,15 +268,15 @@ impl ClientConnection {
         asked
     }
 
-    /// Asks for a sign of life.
+    /// Sends a ping, or a keepalive to a client that does not answer pings.
     pub(super) fn probe(&self) {
-        // The data does not matter: any byte is proof.
+        // The data is arbitrary: any received byte proves liveness.
         let probe = if self.facts.can_ack_pings { Frame::Ping { data: self.id.to_be_bytes() } } else { Frame::KeepAlive };
-        // A connection that cannot take the probe is ending anyway.
+        // A connection that refuses the frame is closing anyway.
         let _refused = self.send(probe);
     }
 
-    /// Whether a frame of this connection can change which connection of its key is active.
+    /// Whether a frame from this connection would make it the active one of its key.
     pub(super) fn must_note_frames(&self) -> bool {
         self.shares_key.load(Ordering::Relaxed) && !self.is_active.load(Ordering::Relaxed)
     }

@@ -1,5 +1,7 @@
-//! Clients that this node lets go and that are on their way to another one. Until they are there the node goes on claiming them, and keeps
-//! what comes for them; and for a moment longer, since whoever sends it here may not know yet.
+//! Drained clients that are reconnecting to another node.
+//!
+//! This node keeps claiming each key and holds its packets until the client has reconnected. The claim lasts a little longer,
+//! because senders learn of the new node with a delay.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,30 +16,30 @@ use super::Delivery;
 use crate::dataplane::forward::{Neighbour, PacketForwarder, Verdict};
 use crate::dataplane::pump::lanes::{LaneLimits, Outbox, PumpShared};
 
-/// From the end of a client's connection to its next login, at most: stock clients back off for as long.
+/// The longest time from a disconnect to the next login, which is the maximum backoff of upstream clients.
 pub(super) const ON_THE_WAY: Duration = Duration::from_secs(5);
 
-/// From its arrival until every node sends its packets there.
+/// The time from the new login until every node routes packets there.
 pub(super) const KNOWN_AFTER: Duration = Duration::from_secs(1);
 
-/// What came for a client on its way; nobody writes it.
+/// The packets held for a reconnecting client. This queue has no writer.
 pub(super) type Kept = Outbox<Frame, Delivery>;
 
 struct Client {
-    /// `None`: it has arrived.
+    /// `None` once the client has reconnected.
     kept: Option<Kept>,
-    /// Its last connection here has ended: that its key is claimed rests on this alone.
+    /// Its last local connection has closed, so only this entry keeps the key claimed.
     has_left: bool,
-    /// When it is forgotten.
+    /// When the entry expires.
     due: Instant,
 }
 
-/// A packet that is not kept.
+/// A packet that was not held.
 #[derive(Debug)]
 pub struct NotKept {
-    /// It.
+    /// The packet.
     pub packet: Delivery,
-    /// Its client has just arrived elsewhere: whoever sent the packet here did not know yet.
+    /// The client has just reconnected elsewhere, which the sender did not know yet.
     pub has_arrived: bool,
 }
 
@@ -56,19 +58,19 @@ impl Clients {
     }
 }
 
-/// Somebody whom this node waits for no longer.
+/// An expired entry.
 pub(super) struct Forgotten {
     pub(super) key: NodePublic,
-    /// What never found its client.
+    /// The held packets, if the client never reconnected.
     pub(super) kept: Option<Kept>,
     pub(super) has_left: bool,
 }
 
-/// All of them.
+/// The drained clients of a node.
 #[derive(Default)]
 pub(super) struct Departed {
     clients: Mutex<Clients>,
-    /// What the packet path looks at first.
+    /// Lets the packet path skip the lock while the table is empty.
     has_some: AtomicBool,
     on_the_way: watch::Sender<usize>,
 }
@@ -80,7 +82,7 @@ impl std::fmt::Debug for Departed {
 }
 
 impl Departed {
-    /// A client is asked to go.
+    /// Starts holding packets for a client that was told to reconnect.
     pub(super) fn add(&self, key: NodePublic, limits: LaneLimits, pump: &PumpShared, now: Instant) {
         let mut clients = self.clients.lock();
         let due = now + ON_THE_WAY;
@@ -95,7 +97,7 @@ impl Departed {
         }
     }
 
-    /// Its last connection here has ended; false if it was not asked to go.
+    /// Records that the last local connection of `key` closed. Returns false if the client was not drained.
     pub(super) fn left(&self, key: &NodePublic) -> bool {
         self.clients.lock().by_key.get_mut(key).map(|client| client.has_left = true).is_some()
     }
@@ -104,10 +106,10 @@ impl Departed {
         self.has_some.load(Ordering::Relaxed) && self.clients.lock().by_key.contains_key(key)
     }
 
-    /// Keeps a packet for a client that is on its way.
+    /// Holds a packet for a reconnecting client.
     ///
     /// # Errors
-    /// The packet, if its client is not.
+    /// Returns the packet if its destination is not reconnecting.
     pub(super) fn keep(&self, packet: Delivery) -> Result<(), NotKept> {
         if !self.has_some.load(Ordering::Relaxed) {
             return Err(NotKept { packet, has_arrived: false });
@@ -116,14 +118,14 @@ impl Departed {
             None => Err(NotKept { packet, has_arrived: false }),
             Some(None) => Err(NotKept { packet, has_arrived: true }),
             Some(Some(kept)) => match kept.forward(packet) {
-                // A lane that had no room has counted it.
+                // A full queue has counted the drop.
                 Verdict::Queued | Verdict::Dropped(_) => Ok(()),
                 Verdict::NotHere(packet) | Verdict::LinkDown(packet) => Err(NotKept { packet, has_arrived: false }),
             },
         }
     }
 
-    /// The client has arrived somewhere; what was kept for it.
+    /// Records that the client has reconnected, and returns the packets held for it.
     pub(super) fn arrived(&self, key: &NodePublic, now: Instant) -> Option<Kept> {
         if !self.has_some.load(Ordering::Relaxed) {
             return None;
@@ -135,7 +137,7 @@ impl Departed {
         Some(kept)
     }
 
-    /// Forgets those whose time is over.
+    /// Removes and returns the expired entries.
     pub(super) fn forget(&self, now: Instant) -> Vec<Forgotten> {
         let mut clients = self.clients.lock();
         let mut forgotten = Vec::new();
@@ -150,12 +152,12 @@ impl Departed {
         forgotten
     }
 
-    /// Claims that rest on this alone.
+    /// The number of keys that only this table keeps claimed.
     pub(super) fn claimed(&self) -> usize {
         self.clients.lock().by_key.values().filter(|client| client.has_left).count()
     }
 
-    /// Returns when the next one is to be forgotten. Cancel safe.
+    /// Waits until the next entry expires. Cancel safe.
     pub(super) async fn due(&self) {
         let mut on_the_way = self.on_the_way.subscribe();
         loop {
@@ -168,13 +170,13 @@ impl Departed {
             };
             tokio::select! {
                 () = first_is_due => return,
-                // The sender is this one's own.
+                // Cannot fail: `self` owns the sender.
                 changed = on_the_way.changed() => drop(changed),
             }
         }
     }
 
-    /// Returns when nobody is on the way any more. Cancel safe.
+    /// Waits until every client has reconnected or expired. Cancel safe.
     pub(super) async fn all_arrived(&self) {
         drop(self.on_the_way.subscribe().wait_for(|count| *count == 0).await);
     }

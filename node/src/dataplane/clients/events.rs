@@ -1,5 +1,7 @@
-//! Follows presence for the clients connected here: challenges their connections when another node claims their key, and tells them
-//! when a peer they talked to is gone or their key is in use twice. Stock derpers that watch are told of the clients of sibling nodes.
+//! Applies presence events to the local clients.
+//!
+//! Checks the liveness of a connection when another node claims its key, and notifies clients of disconnected peers and of
+//! clones. Announces the clients of other nodes to watching derpers.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -13,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::clones::CloneWatch;
 use super::registry::Registry;
 
-/// Follows `view`, from this call on, until cancelled.
+/// Processes the events of `view` from the time of this call until cancelled.
 pub fn follow(
     registry: Arc<Registry>,
     view: Arc<PresenceView>,
@@ -60,12 +62,12 @@ impl Follower {
                 PresenceEvent::Claimed { key, .. }
                 | PresenceEvent::Released { key, .. }
                 | PresenceEvent::LastClaimGone { key, .. } => {
-                    // What other doors claim is no matter of DERP clients.
+                    // Claims of other protocols do not concern DERP clients.
                     if let Some(client) = key.client() {
                         self.apply_to(client, event, now);
                     }
                 }
-                // The clone watch looks again by itself, and nothing else asks anything of clients.
+                // Only watchers need an update: the clone watch rechecks periodically.
                 PresenceEvent::OwnerLost { .. } | PresenceEvent::OwnerBack { .. } | PresenceEvent::RegionLearnt { .. } => {
                     nodes_changed = true;
                 }
@@ -105,7 +107,7 @@ impl Follower {
         }
     }
 
-    /// Events were missed: looks afresh at every key that matters here.
+    /// Recovers from missed events by rechecking every key that matters to this node.
     fn catch_up(&mut self, now: Instant) {
         for source in self.registry.peer_gone().sources() {
             if !self.view.has_valid_claim(&source.into()) {

@@ -1,4 +1,4 @@
-//! What one client may use.
+//! Per-client limits.
 
 use super::pace::Rates;
 use crate::dataplane::limits::bucket::Rate;
@@ -6,14 +6,14 @@ pub use crate::dataplane::limits::config::CONNECTIONS_PER_KEY;
 use crate::dataplane::limits::config::Limits;
 use crate::dataplane::pump::lanes::LaneLimits;
 
-/// What one client may use.
+/// Per-client limits.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientLimits {
-    /// Bounds of one connection's lanes.
+    /// The limits of each connection's queues.
     pub lanes: LaneLimits,
-    /// Connections one key may have; when one more comes, the one that has been inactive longest is closed.
+    /// The most connections per key. A further one closes the least recently active.
     pub connections_per_key: usize,
-    /// How fast clients may send.
+    /// The ingress rate limits.
     pub rates: Rates,
 }
 

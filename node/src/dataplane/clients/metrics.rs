@@ -1,4 +1,4 @@
-//! What is counted about clients.
+//! Client metrics.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -25,7 +25,7 @@ pub struct ClientMetrics {
 }
 
 impl ClientMetrics {
-    /// Declares everything under `causeway_clients_`.
+    /// Registers the metrics named `causeway_clients_*`.
     pub fn register(&self, registry: &mut Registry) {
         let mut gauge = |name: &str, help: &str, gauge: &Gauge| registry.register(name, help, gauge.clone());
         gauge("causeway_clients_connections", "Logged-in DERP connections", &self.connections);
@@ -60,7 +60,7 @@ impl ClientMetrics {
         counter("causeway_clients_rate_pauses", "Times that reading from a client was paused by a rate limit", &self.rate_pauses);
     }
 
-    /// How often a client that sends too fast was not read from.
+    /// How often reading from a client was paused by a rate limit.
     #[must_use]
     pub fn rate_pauses(&self) -> u64 {
         self.rate_pauses.get()
@@ -72,7 +72,7 @@ impl ClientMetrics {
         self.clone_alarms_raised.get()
     }
 
-    /// Connections that did not answer when their key was claimed elsewhere too.
+    /// Connections that failed a liveness check after their key was also claimed elsewhere.
     #[cfg(any(test, feature = "testing"))]
     #[must_use]
     pub fn left_behind(&self) -> u64 {

@@ -1,4 +1,4 @@
-//! The clients connected here: who holds which key, which of its connections is active and proven, who must hear that a peer is gone.
+//! The local clients: their connections by key, which one is active and live, and who is notified when a peer disconnects.
 
 mod behind_derpers;
 mod clones;

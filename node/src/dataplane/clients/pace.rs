@@ -1,6 +1,6 @@
-//! How fast a client may send (`derp.md` section 9): a bucket per connection, which the client is told of, and one per key.
+//! Ingress rate limits (`derp.md` section 9): a token bucket per connection, which is advertised at login, and one per key.
 //!
-//! Whoever sends faster is not read from for a while, so that it waits in TCP; nothing is dropped. Stock mesh peers are exempt.
+//! The node pauses reading from a faster sender, so TCP applies backpressure and nothing is dropped. Meshing derpers are exempt.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,23 +12,23 @@ use parking_lot::Mutex;
 
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 
-/// Least burst of a connection: the payload of the greatest SendPacket frame. A smaller one is raised to it.
+/// The minimum burst of a connection: the payload of the largest SendPacket frame. Smaller settings are raised to it.
 pub const CLIENT_BURST_MIN: u64 = (KEY_LEN + PACKET_LEN_MAX) as u64;
 
-/// Least burst that is announced: clients count the header too, and drop what can never fit.
+/// The minimum advertised burst. Clients count the header too, and drop a packet that exceeds the burst.
 const ANNOUNCED_BURST_MIN: u64 = DERP_HEADER_LEN as u64 + CLIENT_BURST_MIN;
 
-/// How fast clients may send, in bytes of frames without their headers.
+/// Ingress rate limits, in frame bytes without headers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rates {
-    /// One connection; `None` is no limit.
+    /// Per connection, or `None` for no limit.
     pub client: Option<Rate>,
-    /// All connections of one key; `None` is no limit.
+    /// Across all connections of a key, or `None` for no limit.
     pub key: Option<Rate>,
 }
 
 impl Rates {
-    /// What a client is told at login.
+    /// The ServerInfo that advertises the limit at login.
     #[must_use]
     pub fn server_info(&self) -> ServerInfo {
         let Some(rate) = self.client else { return ServerInfo::current() };
@@ -41,10 +41,10 @@ impl Rates {
     }
 }
 
-/// The bucket that all connections of a key share; it is made when first needed.
+/// The bucket that all connections of a key share. Created on first use.
 pub(super) type KeyBucket = Arc<Mutex<Option<TokenBucket>>>;
 
-/// What one connection has sent lately.
+/// The rate limiter of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     client: Option<TokenBucket>,
@@ -56,7 +56,7 @@ impl Pace {
         Self { client: None, key }
     }
 
-    /// Notes bytes that came, and says until when nothing more may be read.
+    /// Charges received bytes. Returns when reading may resume, if it must pause.
     pub(super) fn spend(&mut self, bytes: u64, rates: Rates, now: Instant) -> Option<Instant> {
         let mut wait = rates.client.map_or(Duration::ZERO, |rate| {
             let rate = Rate { burst: rate.burst.max(CLIENT_BURST_MIN), ..rate };

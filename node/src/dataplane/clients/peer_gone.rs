@@ -1,7 +1,7 @@
-//! Who must hear that a peer is gone: every connection that was written a packet of it (`derp.md` section 5.6).
+//! Tracks who gets a PeerGone: every connection that was sent a packet from that peer (`derp.md` section 5.6).
 //!
-//! A connection's writer subscribes when it writes a packet of a new source, and forgets the source when it writes the PeerGone, so
-//! that it subscribes again if the source returns.
+//! A connection's writer subscribes on the first packet from a source. It forgets the source when it writes the PeerGone, so it
+//! subscribes again if the source returns.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
@@ -13,15 +13,15 @@ use parking_lot::Mutex;
 
 use super::connection::ClientConnection;
 
-/// Peers tracked per connection; beyond it the ones least recently heard are forgotten.
+/// The most peers tracked per connection. Beyond it, the least recently seen are forgotten.
 pub const TRACKED_PEERS_MAX: usize = 4_096;
 
-/// Locks of the index, so that writers of different connections rarely meet.
+/// Sharding keeps the writers of different connections from contending for one lock.
 const SHARDS: usize = 64;
 
 type Subscribers = HashMap<u64, Arc<ClientConnection>>;
 
-/// Source -> connections that must hear when it is gone.
+/// Maps each source to the connections to notify when it disconnects.
 #[derive(Debug)]
 pub struct PeerGoneIndex {
     hasher: RandomState,
@@ -53,29 +53,29 @@ impl PeerGoneIndex {
         }
     }
 
-    /// Tells every subscriber of `source` that it is gone, and forgets them.
+    /// Sends PeerGone to every subscriber of `source`, and unsubscribes them.
     pub fn peer_gone(&self, source: NodePublic) {
         let subscribers = self.shard(&source).lock().remove(&source).unwrap_or_default();
         for connection in subscribers.values() {
-            // A connection that cannot take it ends.
+            // A connection that refuses the frame is closed.
             let _refused = connection.send(Frame::PeerGone { peer: source, reason: PeerGoneReason::Disconnected });
         }
     }
 
-    /// Every source somebody subscribed to.
+    /// Every source that has a subscriber.
     #[must_use]
     pub fn sources(&self) -> Vec<NodePublic> {
         self.shards.iter().flat_map(|shard| shard.lock().keys().copied().collect::<Vec<_>>()).collect()
     }
 }
 
-/// The sources one connection has subscribed to: owned by its writer. Two generations approximate "least recently heard".
+/// The subscriptions of one connection, owned by its writer. Two generations approximate LRU.
 #[derive(Debug)]
 pub(crate) struct TrackedPeers {
     index: Arc<PeerGoneIndex>,
     connection: Arc<ClientConnection>,
     last: Option<NodePublic>,
-    /// The recent ones and the older ones. Allocated at the first packet.
+    /// The recent and the older generation. Allocated at the first packet.
     generations: Option<Box<[HashSet<NodePublic>; 2]>>,
 }
 
@@ -84,7 +84,7 @@ impl TrackedPeers {
         Self { index, connection, last: None, generations: None }
     }
 
-    /// A packet of `source` is being written.
+    /// Records that a packet from `source` is being written.
     pub(crate) fn written(&mut self, source: NodePublic) {
         if self.last == Some(source) {
             return;
@@ -104,7 +104,7 @@ impl TrackedPeers {
         }
     }
 
-    /// A PeerGone of `source` is being written.
+    /// Records that a PeerGone for `source` is being written.
     pub(crate) fn gone(&mut self, source: &NodePublic) {
         self.last = None;
         for generation in self.generations.as_deref_mut().into_iter().flatten() {

@@ -1,55 +1,56 @@
-//! Whether a connection is proven to live: probe on overlap. Pure but for atomics; `now` comes in.
+//! The liveness state of a connection whose key is also claimed elsewhere. No I/O; the time is an argument.
 //!
-//! A client that changes networks leaves a connection behind that spoke a moment ago. So when its key is claimed elsewhere, the connection here is
-//! asked, and only a byte that arrives after the question proves anything. Until it does the packets wait; a connection that is silent for too long
-//! is suspect until any byte arrives, and is used only if no other claim remains. The proof belongs to the connection, so it cannot race with a
-//! reconnect.
+//! A client that changes networks leaves behind a dead connection that was active a moment ago. So when another node claims the
+//! key, the local connection is pinged, and only a byte received after that proves it live. Packets are held meanwhile. A
+//! connection that stays silent too long is *suspect* until any byte arrives, and is used only if no other claim remains. The
+//! state belongs to the connection, so it cannot race with a reconnect.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// A connection that was silent for longer is suspect as soon as another claim is seen.
+/// A connection that has been idle for longer becomes suspect as soon as another claim appears.
 pub const PROOF_AGE_MAX: Duration = Duration::from_secs(3);
 
-/// How long a connection has to answer.
+/// How long a connection has to answer a liveness check.
 pub const ANSWER_TIME: Duration = Duration::from_millis(1_500);
 
-/// While its key is claimed elsewhere too, a connection that packets are written to says something at least this often, or is asked.
+/// While its key is also claimed elsewhere, a connection that is sent packets is pinged after this much silence.
 pub const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// Who has answered keeps its packets at the next claims for so long: a node that claims the key again and again cannot draw them away.
+/// For this long after an answer, further claims do not hold the connection's packets. So a node that claims the key repeatedly
+/// cannot divert them.
 pub const ANSWER_COUNTS_FOR: Duration = Duration::from_secs(10);
 
-/// Nobody doubts that it lives.
+/// Considered live.
 const PROVEN: u8 = 0;
-/// It was asked, and has time to answer.
+/// A liveness check is pending.
 const ASKED: u8 = 1;
-/// It was silent for too long.
+/// Silent for too long.
 const SUSPECT: u8 = 2;
 
-/// Never.
+/// The value of `answered_ms` before the first answer.
 const NEVER: u64 = u64::MAX;
 
-/// What a newer claim elsewhere means for a connection.
+/// How a newer claim on another node affects a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Doubt {
-    /// It must be asked, and its packets wait for the answer.
+    /// Ping it, and hold its packets until it answers.
     Waits,
-    /// It must be asked, and keeps its packets meanwhile.
+    /// Ping it, and keep delivering, because it answered recently.
     Trusted,
-    /// It must be asked, and packets go to the other claim until it answers.
+    /// It is suspect: packets go to the other claim until it answers.
     Suspect,
-    /// It was asked already.
+    /// A liveness check is already pending.
     Asked,
 }
 
-/// What is known of one connection's life.
+/// The liveness state of one connection.
 #[derive(Debug)]
 pub struct Proof {
     since: Instant,
-    /// Milliseconds from `since` to the last byte.
+    /// Milliseconds from `since` to the last received byte.
     heard_ms: AtomicU64,
-    /// The same to the last question, and to the last answer.
+    /// Milliseconds from `since` to the last ping, and to the last answer.
     asked_ms: AtomicU64,
     answered_ms: AtomicU64,
     state: AtomicU8,
@@ -58,7 +59,7 @@ pub struct Proof {
 }
 
 impl Proof {
-    /// A connection that has just logged in.
+    /// The state of a connection that has just logged in.
     #[must_use]
     pub const fn new(now: Instant) -> Self {
         Self {
@@ -71,16 +72,16 @@ impl Proof {
         }
     }
 
-    /// A byte arrived.
+    /// Records received bytes.
     pub fn heard(&self, now: Instant) {
         self.heard_and_settled(now);
     }
 
-    /// A byte arrived. True if that ended a doubt: packets that wait may be written.
+    /// Records received bytes. Returns true if they prove the connection live again, so that held packets may be written.
     pub(super) fn heard_and_settled(&self, now: Instant) -> bool {
         let now_ms = self.age_ms(now);
         self.heard_ms.store(now_ms, Ordering::Relaxed);
-        // A plain load first: the line stays shared while nothing changes.
+        // Load before swapping, so that the cache line stays shared while nothing changes.
         if self.state.load(Ordering::Acquire) == PROVEN || now_ms < self.asked_ms.load(Ordering::Relaxed) {
             return false;
         }
@@ -88,7 +89,7 @@ impl Proof {
         self.state.swap(PROVEN, Ordering::AcqRel) != PROVEN
     }
 
-    /// Another claim of the key was seen, newer or not. True if the connection is suspect now and must be probed.
+    /// Records another claim of the key, of any age. Returns true if the connection became suspect and must be probed.
     pub fn challenge(&self, now: Instant) -> bool {
         self.set_contested(true);
         let suspect = self.silent_for(now) > PROOF_AGE_MAX;
@@ -98,13 +99,13 @@ impl Proof {
         suspect
     }
 
-    /// Packets go elsewhere until a byte arrives.
+    /// Marks the connection suspect until a byte arrives.
     pub fn suspect(&self, now: Instant) {
         self.asked_ms.store(self.age_ms(now), Ordering::Relaxed);
         self.state.store(SUSPECT, Ordering::Release);
     }
 
-    /// What a newer claim of the key means for the connection.
+    /// Decides how a newer claim of the key affects the connection.
     pub fn doubt(&self, now: Instant) -> Doubt {
         match self.state.load(Ordering::Acquire) {
             PROVEN if self.has_answered_lately(now) => Doubt::Trusted,
@@ -114,7 +115,7 @@ impl Proof {
         }
     }
 
-    /// The connection is being asked. False if it is not proven: it was asked before.
+    /// Starts a liveness check. Returns false if one is pending or has failed.
     pub fn ask(&self, now: Instant) -> bool {
         let before = self.asked_ms.swap(self.age_ms(now), Ordering::Relaxed);
         let asked = self.state.compare_exchange(PROVEN, ASKED, Ordering::AcqRel, Ordering::Acquire).is_ok();
@@ -124,7 +125,7 @@ impl Proof {
         asked
     }
 
-    /// A packet is being written to the connection, whose key may have a newer one at this node. True if it is time to ask again whether it lives.
+    /// Whether to start a liveness check before delivering a packet. `has_newer`: the key has a newer local connection.
     #[must_use]
     pub fn must_ask(&self, has_newer: bool, now: impl FnOnce() -> Instant) -> bool {
         (has_newer || self.is_contested.load(Ordering::Relaxed))
@@ -132,20 +133,20 @@ impl Proof {
             && self.silent_for(now()) >= SILENCE_MAX
     }
 
-    /// The time to answer may be over. True if the connection is suspect from now on.
+    /// Fails the pending check if its deadline has passed. Returns true if the connection became suspect.
     pub fn expire(&self, now: Instant) -> bool {
         let waited = self.age_ms(now).saturating_sub(self.asked_ms.load(Ordering::Relaxed));
         u128::from(waited) >= ANSWER_TIME.as_millis()
             && self.state.compare_exchange(ASKED, SUSPECT, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
-    /// When the time for the last question is over.
+    /// The deadline of the last liveness check.
     #[must_use]
     pub fn answer_due(&self) -> Instant {
         self.since + Duration::from_millis(self.asked_ms.load(Ordering::Relaxed)) + ANSWER_TIME
     }
 
-    /// Whether an answer is waited for.
+    /// Whether a liveness check is pending.
     #[must_use]
     pub fn is_asked(&self) -> bool {
         self.state.load(Ordering::Acquire) == ASKED
@@ -157,7 +158,7 @@ impl Proof {
         self.state.load(Ordering::Relaxed) != SUSPECT
     }
 
-    /// States whether the key is claimed elsewhere too.
+    /// Records whether the key is also claimed elsewhere.
     pub fn set_contested(&self, is_contested: bool) {
         self.is_contested.store(is_contested, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! Connections that were asked for a sign of life, until their time to answer is over.
+//! The deadlines of pending liveness checks.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -13,12 +13,12 @@ use super::connection::{ClientConnection, Delivery};
 use crate::dataplane::forward::PacketTaker;
 use crate::dataplane::pump::lanes::Outbox;
 
-/// Questions under way, the one that is due first in front.
+/// Pending liveness checks, earliest deadline first.
 #[derive(Default)]
 pub(super) struct Questions {
     asked: Mutex<VecDeque<(Instant, Arc<ClientConnection>)>>,
     news: Notify,
-    /// Takes the packets that waited in vain.
+    /// Reroutes the packets held for a connection that failed its check.
     elsewhere: OnceLock<Weak<dyn PacketTaker<Delivery>>>,
 }
 
@@ -29,15 +29,15 @@ impl std::fmt::Debug for Questions {
 }
 
 impl Questions {
-    /// Packets that wait in vain go to `router` from now on.
+    /// Sets the router that reroutes held packets.
     pub(super) fn send_on(&self, router: Weak<dyn PacketTaker<Delivery>>) {
-        // There is one.
+        // A node has only one router.
         let _other = self.elsewhere.set(router);
     }
 
-    /// Notes that `connection` was asked.
+    /// Tracks the check that was just started on `connection`.
     pub(super) fn add(&self, connection: &Arc<ClientConnection>) {
-        // One entry each is enough: it is looked at again as long as an answer is waited for.
+        // One entry per connection suffices: it is added again if a later check is pending when it expires.
         if connection.is_questioned.swap(true, Ordering::AcqRel) {
             return;
         }
@@ -50,7 +50,7 @@ impl Questions {
         }
     }
 
-    /// Returns when the time of the oldest question is over. Cancel safe.
+    /// Waits for the earliest deadline. Cancel safe.
     pub(super) async fn due(&self) {
         loop {
             let oldest = self.asked.lock().front().map(|(due, _)| *due);
@@ -65,13 +65,13 @@ impl Questions {
         }
     }
 
-    /// Whoever has not answered in time is suspect: `pass_over` is told, and what waited for it goes to wherever the client is now. Returns how
-    /// many are.
+    /// Marks the connections that missed their deadline suspect, calls `on_suspect` for each, and reroutes their held packets.
+    /// Returns their number.
     pub(super) fn handle_timeout(&self, pass_over: impl Fn(&Arc<ClientConnection>), now: Instant) -> u64 {
         let mut suspect = 0;
         while let Some(connection) = self.pop_due(now) {
             connection.is_questioned.store(false, Ordering::Release);
-            // It may have become suspect for another reason, while packets waited.
+            // It may have become suspect for another reason while packets were held.
             if connection.proof.expire(now) || !connection.proof.is_proven() {
                 suspect += 1;
                 pass_over(&connection);
@@ -79,7 +79,7 @@ impl Questions {
                     connection.outbox.resume();
                 }
             } else if connection.proof.is_asked() {
-                // It has answered, and was asked again.
+                // It answered, and a new check has started.
                 self.add(&connection);
             } else {
                 connection.outbox.resume();
@@ -93,7 +93,7 @@ impl Questions {
         asked.front().is_some_and(|(due, _)| *due <= now).then(|| asked.pop_front().map(|(_, connection)| connection)).flatten()
     }
 
-    /// What waits there goes to wherever its client is now; false if nobody knows.
+    /// Reroutes the packets in `outbox`. Returns false if there is no router.
     pub(super) fn send_elsewhere(&self, outbox: &Outbox<Frame, Delivery>) -> bool {
         let Some(router) = self.elsewhere.get().and_then(Weak::upgrade) else { return false };
         outbox.take_back().into_iter().for_each(|packet| router.take(packet));

@@ -1,7 +1,8 @@
-//! Key -> connections. Readers (the router) look up the active connection without a lock; writers take the lock of the key's shard.
+//! Maps keys to connections. The router looks up the active connection without a lock; changes lock the key's shard.
 //!
-//! Registration is one guard value: dropping it unregisters, publishes the release and moves the gauges.
-//! Lock order: shard, then the owner log or the watchers; neither calls back.
+//! Dropping a [`Registration`] unregisters the connection, releases the claim and updates the gauges.
+//!
+//! Lock order: the shard, then the owner log or the watchers. Neither calls back.
 
 mod check;
 mod departures;
@@ -45,16 +46,16 @@ use crate::dataplane::networks::{Client, Membership, Meter, Networks};
 use crate::dataplane::pump::lanes::{Outbox, PumpShared};
 use notices::Notices;
 
-/// Locks of the writers' side.
+/// The number of locks for changes.
 const SHARDS: usize = 64;
 
-/// A change of home this soon after login is part of connecting, not a move (`derp.md` section 5.4).
+/// A change of home this soon after login counts as part of connecting, not as a move (`derp.md` section 5.4).
 const HOME_MOVE_AFTER: Duration = Duration::from_secs(5);
 
 /// Why a client cannot be registered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RegisterError {
-    /// The node claims as many keys as it may.
+    /// The node has reached its limit of claimed keys.
     #[error("this node has reached its limit of claimed keys")]
     OwnerLogFull,
 }
@@ -62,24 +63,24 @@ pub enum RegisterError {
 #[derive(Debug)]
 struct KeyState {
     connections: ClientSet<Arc<ClientConnection>>,
-    /// The key's claim; none for the key of a stock derper, which is nobody's client.
+    /// The key's claim. `None` for an upstream derper's own key, which is not claimed.
     rank: Option<Rank>,
     home: bool,
     rate: KeyBucket,
 }
 
-/// What a registry needs of the node around it.
+/// The dependencies of a [`Registry`].
 #[derive(Clone)]
 pub struct RegistryParts {
     /// This node's owner log, on which every change is published.
     pub owner_log: OwnerLog,
-    /// Who holds which key, here and at other nodes.
+    /// The fleet's presence table.
     pub view: Arc<PresenceView>,
     /// Wall time, for the ranks of claims.
     pub clock: WallClock,
-    /// Books and memory of the pump.
+    /// Packet accounting and the queues' memory budget.
     pub pump: PumpShared,
-    /// Whose clients stock derpers are told of beside those connected here.
+    /// Which clients of other nodes are announced to upstream derpers.
     pub announce: Announce,
 }
 
@@ -105,7 +106,7 @@ pub struct Registry {
     departed: Departed,
     networks: Arc<Networks>,
     notices: Mutex<Notices>,
-    /// Registrations of clients and of derpers.
+    /// The numbers of registered clients and derpers.
     clients: watch::Sender<usize>,
     derpers: watch::Sender<usize>,
     metrics: ClientMetrics,
@@ -140,11 +141,11 @@ impl Registry {
         })
     }
 
-    /// Registers a logged-in connection, which becomes the active one of its key, and claims the key if it is the first, or if another node has
-    /// claimed it since: this is where the client is now.
+    /// Registers a logged-in connection and makes it the active one of its key. Claims the key if this is its first connection,
+    /// or if another node has a newer claim, because the client is here now.
     ///
     /// # Errors
-    /// [`RegisterError`]; nothing is left behind.
+    /// [`RegisterError`]; the registry is unchanged.
     pub fn register(
         self: &Arc<Self>,
         facts: ClientFacts,
@@ -171,7 +172,7 @@ impl Registry {
             Entry::Vacant(entry) => entry.insert(self.first_state(&connection)?),
         };
         if state.rank.is_some() && state.rank < newest_elsewhere {
-            // The key is claimed already, so there is room.
+            // Cannot hit the limit, because the key is already claimed.
             state.rank = self.parts.owner_log.claim(facts.key.into(), state.home, self.wall_us()).ok();
         }
         connection.known_us.store(self.parts.view.clock().highest_us(), Ordering::Relaxed);
@@ -201,12 +202,12 @@ impl Registry {
         &self.networks
     }
 
-    /// Goes on with other limits. Rates hold at once, the rest for connections to come.
+    /// Replaces the limits. Rates apply immediately, the others to new connections.
     pub fn set_limits(&self, limits: ClientLimits) {
         self.limits.store(Arc::new(limits));
     }
 
-    /// What one client may use.
+    /// The current per-client limits.
     #[must_use]
     pub fn limits(&self) -> ClientLimits {
         **self.limits.load()
@@ -217,12 +218,12 @@ impl Registry {
         self.look_up(key, |connection| connection.map(use_it))
     }
 
-    /// Calls `use_it` with the active connection of `key`, or without one. Takes no lock.
+    /// Calls `use_it` with the active connection of `key`, or with `None`. Takes no lock.
     pub fn look_up<R>(&self, key: &NodePublic, use_it: impl FnOnce(Option<&Arc<ClientConnection>>) -> R) -> R {
         use_it(self.active.pin().get(key))
     }
 
-    /// Notes that a frame came on this connection: it becomes the active one of its key.
+    /// Records a frame from `connection`, which makes it the active one of its key.
     pub fn note_frame(&self, connection: &Arc<ClientConnection>) {
         if !connection.must_note_frames() {
             return;
@@ -235,11 +236,11 @@ impl Registry {
         }
     }
 
-    /// Notes whether this connection is its client's home; the key's claim follows.
+    /// Records whether `connection` is its client's home, and updates the key's claim.
     pub fn note_preferred(&self, connection: &Arc<ClientConnection>, preferred: bool, now: Instant) {
         let mut shard = self.shard(&connection.facts.key).lock();
         let Some(state) = shard.get_mut(&connection.facts.key) else { return };
-        // One that had to make room is no member any more.
+        // An evicted connection is no longer in the set.
         if !state.connections.iter().any(|member| member == connection)
             || connection.preferred.swap(preferred, Ordering::Relaxed) == preferred
         {
@@ -249,7 +250,7 @@ impl Registry {
         self.publish_home(connection.facts.key, state);
     }
 
-    /// Closes every connection of `key`; false if there is none.
+    /// Closes every connection of `key`. Returns false if it has none.
     pub fn close_peer(&self, key: &NodePublic) -> bool {
         let shard = self.shard(key).lock();
         let Some(state) = shard.get(key) else { return false };
@@ -263,7 +264,7 @@ impl Registry {
         self.active.pin().keys().copied().collect()
     }
 
-    /// Streams to `watcher` who is connected here and at sibling nodes, from now on (`derp.md` section 5.7).
+    /// Subscribes `watcher` to the clients of this node and of the announced nodes (`derp.md` section 5.7).
     ///
     /// # Errors
     /// [`TooManyWatchers`].
@@ -276,23 +277,23 @@ impl Registry {
         self.watchers.watch(watcher, &self.elsewhere(), everybody_here, |key| self.is_here(key))
     }
 
-    /// Claims of other nodes on `key` changed: stock derpers that watch are told what that means for them.
+    /// Updates the watchers after other nodes' claims on `key` changed.
     pub fn changed_elsewhere(&self, key: &NodePublic) {
         if self.watchers.changed_elsewhere(*key, &self.elsewhere(), |key| self.is_here(key)) {
             self.metrics.not_announced.inc();
         }
     }
 
-    /// As [`Self::changed_elsewhere`], for any number of keys: nodes came or went, or events were missed.
+    /// As [`Self::changed_elsewhere`], for all keys: nodes joined or left, or events were missed.
     pub fn all_changed_elsewhere(&self) {
         let not_announced = self.watchers.all_changed_elsewhere(&self.elsewhere(), |key| self.is_here(key));
         self.metrics.not_announced.inc_by(not_announced as u64);
     }
 
-    /// Claims `key` because a stock derper that this node watches holds it; a client connected here goes first.
+    /// Claims `key` for a client of a watched derper. A local client takes precedence.
     ///
     /// # Errors
-    /// [`RegisterError`]; nothing is left behind.
+    /// [`RegisterError`]; the registry is unchanged.
     pub fn derper_has(&self, key: NodePublic) -> Result<(), RegisterError> {
         let shard = self.shard(&key).lock();
         let claimed_here = shard.get(&key).is_some_and(|state| state.rank.is_some());
@@ -300,7 +301,7 @@ impl Registry {
         added.map_err(|_| RegisterError::OwnerLogFull)
     }
 
-    /// No stock derper that this node watches holds `key` any more.
+    /// Releases the claim on `key` after the last watched derper lost it.
     pub fn derper_lost(&self, key: NodePublic) {
         let _shard = self.shard(&key).lock();
         if let Some(rank) = self.behind_derpers.remove(&key) {
@@ -326,7 +327,7 @@ impl Registry {
         self.any_home(key, |_| true)
     }
 
-    /// Asks the home connections of `key` for a sign of life; routing does not change.
+    /// Pings the home connections of `key`, without affecting routing.
     pub fn probe_home(&self, key: &NodePublic) {
         self.any_home(key, |connection| {
             connection.probe();
@@ -354,12 +355,12 @@ impl Registry {
         let shard = self.shard(key).lock();
         let connections = shard.get(key).into_iter().flat_map(|state| state.connections.iter());
         for connection in connections {
-            // A connection that cannot take it ends.
+            // A connection that refuses the frame is closed.
             let _refused = connection.send(frame.clone());
         }
     }
 
-    /// Every connection of a client; those of stock derpers are none.
+    /// The connections of all clients, excluding upstream derpers.
     #[must_use]
     pub fn connections(&self) -> Vec<Arc<ClientConnection>> {
         self.all(false)
@@ -376,31 +377,31 @@ impl Registry {
         connections
     }
 
-    /// Who must hear of departures.
+    /// The PeerGone subscriptions.
     #[must_use]
     pub const fn peer_gone(&self) -> &Arc<PeerGoneIndex> {
         &self.peer_gone
     }
 
-    /// Keys connected here.
+    /// The number of keys connected here.
     #[must_use]
     pub fn key_count(&self) -> usize {
         self.active.len()
     }
 
-    /// Connections that are their client's home.
+    /// The number of connections that are their client's home.
     #[must_use]
     pub fn home_connections(&self) -> u64 {
         u64::try_from(self.metrics.home_connections.get()).unwrap_or(0)
     }
 
-    /// Stock derpers that watch.
+    /// The number of watching derpers.
     #[must_use]
     pub fn watchers(&self) -> usize {
         self.watchers.len()
     }
 
-    /// This area's metrics.
+    /// Returns the metrics.
     #[must_use]
     pub const fn metrics(&self) -> &ClientMetrics {
         &self.metrics
@@ -449,11 +450,11 @@ impl Registry {
         let rank = if facts.is_derper {
             None
         } else {
-            // Before the claim, which brings packets from other nodes at once.
+            // Insert before claiming, because the claim immediately attracts packets from other nodes.
             self.active.pin().insert(facts.key, Arc::clone(connection));
             let Ok(rank) = self.parts.owner_log.claim(facts.key.into(), false, self.wall_us()) else {
                 self.active.pin().remove(&facts.key);
-                // One may have begun to watch just now.
+                // A watcher that just subscribed may have seen the entry.
                 self.watchers.gone(facts.key);
                 return Err(RegisterError::OwnerLogFull);
             };
@@ -463,7 +464,7 @@ impl Registry {
         Ok(KeyState { connections: ClientSet::default(), rank, home: false, rate: KeyBucket::default() })
     }
 
-    /// Makes the set's choice visible to readers and to the connections themselves.
+    /// Publishes the set's active connection to the router and to the connections' flags.
     fn activate(&self, state: &KeyState) {
         let shares_key = state.connections.len() > 1;
         let newest = state.connections.iter().map(|connection| connection.id).max();
@@ -494,7 +495,7 @@ impl Registry {
 
     fn unregister(&self, connection: &Arc<ClientConnection>, clean: bool) {
         self.leave(connection, clean);
-        // After leaving, so that nobody finds it closed while another connection of its key could take over.
+        // Close after removal, so that the router never finds a closed connection while the key has another one.
         connection.outbox.close();
         self.registrations(connection.facts.is_derper).send_modify(|registrations| *registrations -= 1);
     }
@@ -532,7 +533,7 @@ impl Registry {
     }
 }
 
-/// A registered connection; dropping it ends the registration.
+/// A registered connection. Dropping it unregisters the connection.
 #[derive(Debug)]
 pub struct Registration {
     registry: Arc<Registry>,
@@ -549,7 +550,7 @@ impl Registration {
         &self.connection
     }
 
-    /// Notes bytes that the connection sent. Returns until when no more may be read from it, if it sends too fast.
+    /// Charges bytes received from the connection. Returns when reading may resume, if a rate limit is exceeded.
     #[must_use]
     pub fn spend(&mut self, bytes: usize, now: Instant) -> Option<Instant> {
         if self.connection.facts.is_derper {
@@ -564,7 +565,7 @@ impl Registration {
         until
     }
 
-    /// The client said goodbye: whoever talked to it may be told at once.
+    /// Records a clean close, so that the client's peers get PeerGone without delay.
     pub const fn closed_cleanly(&mut self) {
         self.clean = true;
     }

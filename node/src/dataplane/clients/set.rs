@@ -1,6 +1,6 @@
-//! Which of the connections of one key is active: the newest, then the last writer (`derp.md` section 7). Pure.
+//! Selects the active connection of a key: the newest, and then the last writer (`derp.md` section 7). No I/O.
 
-/// The connections of one key, the one least recently heard first. The last one is active.
+/// The connections of one key, least recently active first. The last one is active.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientSet<T> {
     by_recency: Vec<T>,
@@ -13,15 +13,15 @@ impl<T> Default for ClientSet<T> {
 }
 
 impl<T: PartialEq + Clone> ClientSet<T> {
-    /// Adds a connection, which becomes active, to at most `max` in all. Returns the one that must be closed for it, if any: the one
-    /// inactive longest; it is no member any more.
+    /// Adds a connection and makes it active. If the set already has `max`, removes and returns the least recently active one,
+    /// which the caller must close.
     pub fn add(&mut self, connection: T, max: usize) -> Option<T> {
         let evicted = (self.by_recency.len() >= max.max(1)).then(|| self.by_recency.remove(0));
         self.by_recency.push(connection);
         evicted
     }
 
-    /// Notes a frame of a connection, which becomes active. Returns whether that changed anything.
+    /// Makes `connection` active after a frame from it. Returns whether the active connection changed.
     pub fn heard(&mut self, connection: &T) -> bool {
         if self.active() == Some(connection) {
             return false;
@@ -32,7 +32,7 @@ impl<T: PartialEq + Clone> ClientSet<T> {
         true
     }
 
-    /// Removes a connection; false if it is no member. The most recent of the rest is active.
+    /// Removes a connection, so that the most recent of the rest is active. Returns false if it is not in the set.
     pub fn remove(&mut self, connection: &T) -> bool {
         let Some(position) = self.by_recency.iter().position(|member| member == connection) else { return false };
         self.by_recency.remove(position);
@@ -74,7 +74,7 @@ mod tests {
     }
     use Step::{Add, Heard, Leave};
 
-    /// Each case: steps, and who is active after each (`derp.md` section 7, policy last writer).
+    /// Each case lists steps, and the active connection after each (`derp.md` section 7, policy last writer).
     #[test]
     fn the_newest_is_active_then_the_last_writer() {
         let cases: [&[(Step, Option<u32>)]; 4] = [

@@ -1,4 +1,4 @@
-//! What one connection has carried: bytes both ways, and about how many keys sent to it.
+//! Per-connection traffic counters, and an estimate of the number of distinct senders.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::OnceLock;
@@ -9,7 +9,7 @@ use causeway_proto::key::NodePublic;
 
 use crate::dataplane::forward::DropCounts;
 
-/// Counters of one connection. Reading and writing it are two tasks, each of which writes its own counter.
+/// The counters of one connection. Its reader and writer tasks each update their own.
 #[derive(Debug, Default)]
 pub struct Traffic {
     received: AtomicU64,
@@ -59,7 +59,7 @@ impl Traffic {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// About how many different keys the client was sent packets of.
+    /// The approximate number of distinct keys that have sent packets to the client.
     #[must_use]
     pub fn unique_senders(&self) -> u64 {
         self.senders.get().map_or(0, |senders| senders.estimate())
@@ -90,11 +90,11 @@ impl Traffic {
     }
 }
 
-/// Registers of the estimate: 512 bytes per connection that got a packet; the error is about 5 %.
+/// HyperLogLog registers: 512 bytes per connection that has received a packet, for an error of about 5 %.
 const REGISTERS: usize = 512;
 const INDEX_BITS: u32 = REGISTERS.trailing_zeros();
 
-/// HyperLogLog: how many different keys were added, without remembering any (Flajolet and others, 2007).
+/// Estimates the number of distinct keys without storing them: HyperLogLog (Flajolet et al., 2007).
 #[derive(Debug)]
 struct SenderEstimate {
     registers: [AtomicU8; REGISTERS],
@@ -124,7 +124,7 @@ impl SenderEstimate {
         let sum: f64 = ranks.clone().map(|rank| 0.5f64.powi(i32::from(rank))).sum();
         let raw = 0.7213 / (1.0 + 1.079 / registers) * registers * registers / sum;
         let untouched = ranks.filter(|rank| *rank == 0).count();
-        // Few keys are counted better by the registers that none of them touched.
+        // For small counts, linear counting of the empty registers is more accurate.
         let small = raw <= 2.5 * registers && untouched > 0;
         let estimate = if small { registers * (registers / untouched as f64).ln() } else { raw };
         estimate.round() as u64

@@ -1,4 +1,4 @@
-//! Stock derpers that watch who is connected here (`derp.md` section 5.7), and at the sibling nodes of the region.
+//! Upstream derpers that watch the clients of this node (`derp.md` section 5.7), and those of its region or fleet.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use serde::{Deserialize, Serialize};
 
 use super::connection::ClientConnection;
 
-/// Clients of other nodes that watchers are told of; beyond it they are not announced, and counted.
+/// The most clients of other nodes that are announced. Further ones are only counted.
 pub const ELSEWHERE_MAX: usize = 131_072;
 
-/// Frames that may wait for a watcher: a flood of everybody and half as much again in changes. A watcher that falls behind further is
-/// closed, and floods itself afresh when it is back.
+/// The most frames queued for a watcher: the initial list of all clients, and half as many changes. A watcher that lags further
+/// is disconnected, and gets the full list again when it reconnects.
 const WATCHER_BACKLOG_MAX: usize = 2 * ELSEWHERE_MAX;
 
-/// Watchers a node serves.
+/// The most watchers per node.
 pub const WATCHERS_MAX: usize = 64;
 
 /// There are [`WATCHERS_MAX`] watchers already.
@@ -28,7 +28,7 @@ pub const WATCHERS_MAX: usize = 64;
 #[error("the limit of {WATCHERS_MAX} watching connections is reached")]
 pub struct TooManyWatchers;
 
-/// Whose clients stock derpers are told of.
+/// Which clients are announced to upstream derpers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Announce {
@@ -38,7 +38,7 @@ pub enum Announce {
     Fleet,
 }
 
-/// Whose clients a watcher is told of beside those connected here.
+/// Selects the clients of other nodes to announce.
 #[derive(Debug)]
 pub(super) struct Elsewhere<'a> {
     pub(super) view: &'a PresenceView,
@@ -46,7 +46,7 @@ pub(super) struct Elsewhere<'a> {
 }
 
 impl Elsewhere<'_> {
-    /// Whether another node that is announced holds the key. What stock derpers hold they announce to each other themselves.
+    /// Whether an announced node has the key. Derpers' clients are excluded, because derpers announce those to each other.
     fn has(&self, key: &NodePublic) -> bool {
         self.view.claims(&(*key).into()).iter().any(|claim| self.counts(claim))
     }
@@ -71,19 +71,19 @@ impl Elsewhere<'_> {
 #[derive(Debug, Default)]
 struct State {
     watching: Vec<Arc<ClientConnection>>,
-    /// Keys at other nodes that the watchers know of; kept while somebody watches.
+    /// The announced keys of other nodes. Empty while there is no watcher.
     elsewhere: HashSet<NodePublic>,
 }
 
-/// Who watches. Changes here reach the watchers in the order in which they took effect, because whoever changes the registry holds
-/// the lock of the key's shard while calling; changes elsewhere are looked up in the view under the lock of this.
+/// The watching connections. Local changes reach them in order, because callers hold the lock of the key's shard. Remote changes
+/// are read from the view under this type's lock.
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
     state: Mutex<State>,
 }
 
 impl Watchers {
-    /// Adds a watcher and floods it with everybody present; again if it watches already.
+    /// Adds a watcher and sends it all present clients, even if it is already watching.
     pub(super) fn watch(
         &self,
         watcher: &Arc<ClientConnection>,
@@ -91,7 +91,7 @@ impl Watchers {
         everybody_here: impl FnOnce(&mut dyn FnMut(&ClientConnection)),
         is_here: impl Fn(&NodePublic) -> bool,
     ) -> Result<(), TooManyWatchers> {
-        // The lock is held during the flood, so that no change slips in before what it changes.
+        // Held while the list is sent, so that no change overtakes the entry that it changes.
         let mut state = self.state.lock();
         if !state.watching.contains(watcher) {
             if state.watching.len() >= WATCHERS_MAX {
@@ -120,7 +120,7 @@ impl Watchers {
         self.state.lock().tell_all(|| present(connection));
     }
 
-    /// The last connection of `key` here is gone.
+    /// Announces that the last local connection of `key` closed, unless another announced node has the key.
     pub(super) fn gone(&self, key: NodePublic) {
         let state = self.state.lock();
         if !state.elsewhere.contains(&key) {
@@ -128,7 +128,7 @@ impl Watchers {
         }
     }
 
-    /// Claims of other nodes on `key` changed. Returns whether it could not be announced.
+    /// Announces a change to other nodes' claims on `key`. Returns true if the limit prevented that.
     pub(super) fn changed_elsewhere(
         &self,
         key: NodePublic,
@@ -139,7 +139,7 @@ impl Watchers {
         !state.watching.is_empty() && state.set(key, elsewhere.has(&key), is_here(&key))
     }
 
-    /// Claims of many keys may have changed: looks at them all. Returns how many could not be announced.
+    /// Rechecks all keys of other nodes. Returns how many the limit prevented from being announced.
     pub(super) fn all_changed_elsewhere(&self, elsewhere: &Elsewhere<'_>, is_here: impl Fn(&NodePublic) -> bool) -> usize {
         let mut state = self.state.lock();
         if state.watching.is_empty() {
@@ -161,7 +161,7 @@ impl Watchers {
 }
 
 impl State {
-    /// Notes whether another node has the key, and tells the watchers if that is news to them. True if there is no room for it.
+    /// Records whether another node has the key, and notifies the watchers of a change. Returns true if the limit is reached.
     fn set(&mut self, key: NodePublic, present: bool, is_here: bool) -> bool {
         if present {
             let full = self.elsewhere.len() >= ELSEWHERE_MAX && !self.elsewhere.contains(&key);
@@ -184,7 +184,7 @@ impl State {
 }
 
 fn tell(watcher: &ClientConnection, frame: Frame) {
-    // A full lane closes the watcher.
+    // A full control queue closes the watcher.
     let _refused = watcher.send(frame);
 }
 
@@ -196,7 +196,7 @@ const fn present(connection: &ClientConnection) -> Frame {
     }
 }
 
-/// Only the node it is connected to knows its address.
+/// Has no address, which only the client's own node knows.
 const fn present_elsewhere(key: NodePublic) -> Frame {
     Frame::PeerPresent { peer: key, addr: None, flags: PresentFlags::REGULAR }
 }

@@ -8,10 +8,10 @@ use causeway_proto::key::MeshKey;
 use crate::base::config::{Check, Cidr, Section, optional_path, section};
 use crate::dataplane::clients::Announce;
 
-/// Most stock derpers that are dialled.
+/// The most derpers that a node dials.
 const DERPERS_MAX: usize = 64;
 
-/// Most keys of their clients: half of what a node may claim, so that clients of its own always find room.
+/// The most keys of their clients: half of a node's claims, so that its own clients always fit.
 const DERPER_KEYS_MAX: u64 = (CLIENTS_PER_OWNER_MAX / 2) as u64;
 
 section! {
@@ -37,36 +37,36 @@ section! {
     }
 }
 
-/// Meshing with stock derpers on the DERP port, in both directions.
+/// Settings for meshing with upstream derpers on the DERP port, in both directions.
 #[derive(Debug, Clone)]
 pub struct DerpMesh {
     /// The DERP mesh key; never the fleet's mesh key.
     pub key: MeshKey,
-    /// Source networks it is accepted from.
+    /// The source networks from which the key is accepted.
     pub allow: Vec<Cidr>,
-    /// Stock derpers that this node dials and watches.
+    /// The derpers that this node dials and watches.
     pub with: Vec<Derper>,
-    /// Whom it believes there; `None`: the system's roots.
+    /// The roots that verify them, or `None` for the system's.
     pub trust: Option<Trust>,
-    /// Whose clients those that watch this node are told of, beside its own.
+    /// Which clients of other nodes are announced to watching derpers.
     pub announce: Announce,
-    /// Keys of stock derpers' clients that this node claims.
+    /// The most keys that this node claims for derpers' clients.
     pub keys_max: usize,
 }
 
-/// A stock derper to mesh with.
+/// An upstream derper to mesh with.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Derper {
-    /// Name in its certificate, and port.
+    /// The name in its certificate, and its port.
     pub endpoint: Endpoint,
-    /// Host that TCP goes to instead of the name's own.
+    /// The host to connect to, if it differs from that name.
     pub dial_host: Option<String>,
 }
 
 impl std::str::FromStr for Derper {
     type Err = &'static str;
 
-    /// Parses `HOST[:PORT][/DIAL_HOST]`, as stock derpers do (`docs/operations/mixing-derpers.md`).
+    /// Parses `HOST[:PORT][/DIAL_HOST]`, as upstream derpers do (`docs/operations/mixing-derpers.md`).
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const WANTED: &str =
             "expected HOST, HOST:PORT or HOST/DIAL_HOST, such as derp1.example.com or derp1.example.com/10.0.0.1";

@@ -1,4 +1,4 @@
-//! One link to a stock derper, from its login to its end: reads who is connected there, writes packets for them.
+//! Runs a logged-in link to an upstream derper: reads its list of clients, and writes packets for them.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -26,9 +26,9 @@ pub(super) enum LinkEnd {
     Reader(ReaderEnd<DecodeError>),
     Writer(WriterEnd),
     Silent,
-    /// It leads to this very node.
+    /// The address is this node's.
     Own,
-    /// It leads to another node of the fleet.
+    /// The address is that of another node of the fleet.
     Sibling,
 }
 
@@ -58,7 +58,7 @@ impl std::fmt::Display for LinkEnd {
     }
 }
 
-/// Watches the derper and forwards to it until the link ends. However this ends, everything learned on the link is forgotten.
+/// Watches the derper and forwards packets to it until the link closes. Removes all keys learned on it, even if cancelled.
 pub(super) async fn run(logged_in: LoggedIn, parts: &DerpMeshParts) -> LinkEnd {
     let (io, buffered, session) = logged_in.into_parts();
     let (read_half, write_half) = tokio::io::split(io);
@@ -81,7 +81,7 @@ pub(super) async fn run(logged_in: LoggedIn, parts: &DerpMeshParts) -> LinkEnd {
     end
 }
 
-/// Returns when nothing was heard for too long.
+/// Returns when the link has been silent for [`READ_TIMEOUT`].
 async fn silence(heard: &Mutex<Instant>) {
     loop {
         let last = *heard.lock();
@@ -92,10 +92,10 @@ async fn silence(heard: &Mutex<Instant>) {
     }
 }
 
-/// Keys forgotten before other tasks of the thread get their turn.
+/// Keys removed before yielding to other tasks.
 const KEYS_PER_TURN: usize = 256;
 
-/// Keys learned on a link; dropping it ends the link and forgets them.
+/// The keys learned on a link. Dropping it closes the link and removes them.
 struct Learned {
     derpers: Arc<Derpers>,
     link: Arc<DerperLink>,
@@ -117,7 +117,7 @@ impl Learned {
         }
     }
 
-    /// Forgets everything, giving way to other tasks now and then.
+    /// Closes the link and removes all keys, yielding periodically.
     async fn forget(&mut self) {
         self.link.end();
         let keys: Vec<NodePublic> = self.keys.drain().collect();
@@ -140,7 +140,7 @@ impl Drop for Learned {
     }
 }
 
-/// Acts on what the derper says.
+/// Handles the derper's frames.
 struct LinkHandler<'a> {
     session: ClientSession,
     heard: &'a Mutex<Instant>,
@@ -158,23 +158,23 @@ impl FrameHandler for LinkHandler<'_> {
     fn handle_frame(&mut self, buffer: &mut BytesMut, _: Instant) -> Result<bool, DecodeError> {
         let Some(frame) = self.session.decoder.decode(buffer)? else { return Ok(false) };
         match frame {
-            // Relays that mesh with the derper are nobody's clients.
+            // The derper's mesh peers are not clients.
             Frame::PeerPresent { peer, flags, .. } if peer == self.own || flags.contains(PresentFlags::MESH_PEER) => {}
             Frame::PeerPresent { peer, .. } if !peer.is_zero() => self.learned.present(peer),
-            // Whatever the reason: also when a packet that we forwarded found nobody there.
+            // For any reason, including a forwarded packet whose destination was not there.
             Frame::PeerGone { peer, .. } => self.learned.gone(&peer),
             Frame::Ping { data } => {
-                // One at a time is answered, as everywhere.
+                // As on all connections, at most one pong is queued.
                 self.learned.link.outbox().push_pong(data);
             }
-            // Signs of life, notices for a client's user, and packets to this node's server key, which is nobody's.
+            // Keepalives, notices for a client's user, and packets to this node's server key, which no client has.
             _ => {}
         }
         Ok(true)
     }
 }
 
-/// Puts packets into ForwardPacket frames.
+/// Encodes packets as ForwardPacket frames.
 struct LinkEncode;
 
 impl Encode for LinkEncode {
@@ -195,7 +195,7 @@ impl Encode for LinkEncode {
     }
 
     fn tick(&mut self, _: &mut BytesMut) {
-        // Nothing is due from this side: the derper sends the keep-alives.
+        // The derper sends the keepalives.
     }
 }
 

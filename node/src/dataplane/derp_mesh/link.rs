@@ -1,4 +1,4 @@
-//! The way to one stock derper: its queue, as one [`PacketForwarder`].
+//! The queue of a link to an upstream derper, as a [`PacketForwarder`].
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -8,7 +8,7 @@ use causeway_proto::packet::ClientPacket;
 use crate::dataplane::forward::{Neighbour, PacketForwarder, Verdict};
 use crate::dataplane::pump::lanes::{LaneLimits, Outbox, PumpShared};
 
-/// One link that is up, from its login to its end.
+/// One logged-in link.
 #[derive(Debug)]
 pub struct DerperLink {
     outbox: Outbox<Frame, ClientPacket>,
@@ -16,25 +16,25 @@ pub struct DerperLink {
 }
 
 impl DerperLink {
-    /// A link with empty lanes.
+    /// A link with empty queues.
     #[must_use]
     pub fn new(pump: PumpShared) -> Self {
         Self { outbox: Outbox::new(LaneLimits::DERPER, Neighbour::Derper, pump), over: AtomicBool::new(false) }
     }
 
-    /// Its queues.
+    /// The outgoing queues.
     #[must_use]
     pub const fn outbox(&self) -> &Outbox<Frame, ClientPacket> {
         &self.outbox
     }
 
-    /// Whether packets would get away now.
+    /// Whether the link accepts packets.
     #[must_use]
     pub fn is_up(&self) -> bool {
         !self.over.load(Ordering::Relaxed)
     }
 
-    /// Ends it for good: what waits is dropped and counted.
+    /// Closes the link permanently. Queued packets are dropped and counted.
     pub fn end(&self) {
         self.over.store(true, Ordering::Relaxed);
         self.outbox.close();
@@ -44,7 +44,7 @@ impl DerperLink {
 impl PacketForwarder<ClientPacket> for DerperLink {
     fn forward(&self, packet: ClientPacket) -> Verdict<ClientPacket> {
         match self.outbox.forward(packet) {
-            // Closed in between.
+            // The link closed after it was selected.
             Verdict::NotHere(packet) => Verdict::LinkDown(packet),
             verdict => verdict,
         }

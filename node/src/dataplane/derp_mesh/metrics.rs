@@ -1,4 +1,4 @@
-//! What is counted about links to stock derpers.
+//! Metrics of the links to upstream derpers.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -6,14 +6,13 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// One label from a closed list.
+/// A label with a fixed set of values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Reason {
     reason: &'static str,
 }
 
-/// Gauges and counters of the links that this node dials. Packets are in the node's books, as accepted from and delivered to
-/// `stock_mesh`.
+/// Gauges and counters of the links that this node dials. Their packets are in the node's packet accounting, under `stock_mesh`.
 #[derive(Debug, Default)]
 pub struct DerpMeshMetrics {
     pub(super) up: Gauge,
@@ -28,7 +27,7 @@ pub struct DerpMeshMetrics {
 }
 
 impl DerpMeshMetrics {
-    /// Declares everything under `causeway_derp_mesh_`.
+    /// Registers the metrics named `causeway_derp_mesh_*`.
     pub fn register(&self, registry: &mut Registry) {
         let mut gauge = |name: &str, help: &str, gauge: &Gauge| registry.register(name, help, gauge.clone());
         gauge("causeway_derp_mesh_links_up", "Upstream derpers that this node is linked to", &self.up);

@@ -1,8 +1,9 @@
-//! Links to stock derpers that this node dials and watches, so that their clients are reachable from the whole fleet (`derp.md` section 8).
+//! Links to upstream derpers that this node dials and watches, so that their clients are reachable from the whole fleet
+//! (`derp.md` section 8).
 //!
-//! A link is a client connection of this node's server key that logged in with the DERP mesh key: the derper tells on it who is connected
-//! there, this node sends ForwardPacket on it. What it learns is claimed in presence, as worth less than any client of a node. The other
-//! direction, derpers that dial this node, is a front door like any other (`ingress/derp`).
+//! A link is a client connection that logs in with this node's server key and the DERP mesh key. The derper announces its clients
+//! on it, and this node sends ForwardPacket frames. The node claims those keys at a lower priority than any node's own client.
+//! Derpers that dial this node log in like other clients (`ingress/derp`).
 
 pub(crate) mod config;
 mod connection;
@@ -26,24 +27,24 @@ pub use link::DerperLink;
 pub(crate) use table::ExternalLink;
 pub use table::{Derpers, KeysFull};
 
-/// What the links need of the node around them.
+/// The dependencies of the links.
 #[derive(Clone)]
 pub struct DerpMeshParts {
-    /// The node's server key, as which it logs in.
+    /// The node's server key, with which it logs in.
     pub server_key: NodePrivate,
     /// The DERP mesh key.
     pub mesh_key: MeshKey,
-    /// Whom to believe at the derpers; `None`: the system's roots.
+    /// The roots that verify the derpers, or `None` for the system's.
     pub trust: Option<Trust>,
-    /// The nodes of the fleet: one of them that is listed by mistake is not meshed with.
+    /// The fleet's nodes, which are skipped if they are listed as derpers.
     pub nodes: watch::Receiver<Arc<NodeSet>>,
-    /// Where the derpers' clients are kept.
+    /// The table of the derpers' clients.
     pub derpers: Arc<Derpers>,
-    /// Books and memory of the pump.
+    /// Packet accounting and the queues' memory budget.
     pub pump: PumpShared,
-    /// Where connections live.
+    /// Spawns the links' tasks.
     pub spawner: PacketSpawner,
-    /// Ends every link.
+    /// Closes every link.
     pub cancel: CancellationToken,
 }
 
@@ -53,7 +54,7 @@ impl std::fmt::Debug for DerpMeshParts {
     }
 }
 
-/// Keeps a link to each of `with` until cancelled.
+/// Maintains a link to each derper in `with` until cancelled.
 pub fn start(parts: &DerpMeshParts, with: &[Derper]) {
     for derper in with {
         parts.spawner.spawn(supervisor::keep(parts.clone(), derper.clone()));

@@ -1,4 +1,4 @@
-//! Keeps the link to one stock derper: dials, logs in, and dials again when it is lost.
+//! Maintains the link to one upstream derper: dials, logs in, and redials when it closes.
 
 use std::io;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use super::DerpMeshParts;
 use super::config::Derper;
 use super::connection::{self, LinkEnd};
 
-/// Pause before the next dial, instead of [`WATCH_RETRY`], for a listed host that turned out to be a node of this fleet: it may become a stock derper again.
+/// Replaces [`WATCH_RETRY`] for a host that turned out to be a node of this fleet. It may become a derper again.
 const SIBLING_RETRY: Duration = Duration::from_secs(60);
 
-/// Keeps the link until cancelled, or for as long as it does not lead back to this very node.
+/// Maintains the link until cancelled, or until the address turns out to be this node's.
 pub(super) async fn keep(parts: DerpMeshParts, derper: Derper) {
     let name = derper.endpoint.name.clone();
     let mut last = String::new();
@@ -48,7 +48,7 @@ pub(super) async fn keep(parts: DerpMeshParts, derper: Derper) {
     }
 }
 
-/// Links until the link ends.
+/// Logs in, and runs the link until it closes.
 async fn link(parts: &DerpMeshParts, derper: &Derper) -> Result<LinkEnd, ConnectError> {
     let logged_in = log_in(parts, derper).await?;
     let server_key = logged_in.info().server_key;
@@ -70,7 +70,7 @@ async fn link(parts: &DerpMeshParts, derper: &Derper) -> Result<LinkEnd, Connect
         }
         std::future::pending().await
     };
-    // Dropped when one of the others comes first: the link then ends itself.
+    // If the other branch wins, dropping the future closes the link.
     let end = tokio::select! {
         end = connection::run(logged_in, parts) => end,
         () = sibling => LinkEnd::Sibling,
@@ -101,7 +101,7 @@ async fn log_in(parts: &DerpMeshParts, derper: &Derper) -> Result<LoggedIn, Conn
     client.log_in().await
 }
 
-/// The same server, found at another host's addresses.
+/// Returns `endpoint` with the addresses of `dial_host`.
 async fn elsewhere(endpoint: &Endpoint, dial_host: &str) -> Result<Endpoint, ConnectError> {
     let resolve = |source| ConnectError::Resolve { host: dial_host.to_owned(), source };
     let found: Vec<_> = tokio::net::lookup_host((dial_host, endpoint.port)).await.map_err(resolve)?.collect();

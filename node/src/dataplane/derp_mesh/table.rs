@@ -1,7 +1,7 @@
-//! Which stock derpers hold which keys, and which of them gets a key's packets.
+//! Maps keys to the upstream derpers that have them.
 //!
-//! Of several derpers that hold a key the first that said so gets all its packets; when it loses the key, the one after it does
-//! (`derp.md` section 8). Readers take no lock. A forwarder of a program that embeds the node is treated like a link to a derper.
+//! If several derpers have a key, the first that announced it gets all its packets, and the next takes over when it loses the key
+//! (`derp.md` section 8). Lookups take no lock. An embedding program's forwarder is treated like a link to a derper.
 
 use std::sync::Arc;
 
@@ -27,34 +27,34 @@ impl ExternalLink for DerperLink {
     }
 }
 
-/// The links on which a key was announced, the first one first. Never empty in the table.
+/// The links that announced a key, oldest first. Never empty in the table.
 type Links = Vec<Arc<dyn ExternalLink>>;
 
-/// This node claims as many keys of stock derpers' clients as it may.
+/// The node has reached its limit of keys for derpers' clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this node has reached its limit of keys for derpers' clients")]
 pub struct KeysFull;
 
-/// The clients of all stock derpers that this node has a link to.
+/// The clients of all upstream derpers that this node has a link to.
 #[derive(Debug)]
 pub struct Derpers {
     registry: Arc<Registry>,
     keys_max: usize,
     by_key: papaya::HashMap<NodePublic, Links, KeyHash>,
-    /// One change at a time: how many keys there are.
+    /// The number of keys. The lock also serialises changes.
     keys: Mutex<usize>,
     metrics: DerpMeshMetrics,
 }
 
 impl Derpers {
-    /// None yet. At most `keys_max` keys are claimed through `registry`.
+    /// An empty table, which claims at most `keys_max` keys through `registry`.
     #[must_use]
     pub fn new(registry: Arc<Registry>, keys_max: usize) -> Arc<Self> {
         let by_key = papaya::HashMap::with_hasher(KeyHash::new());
         Arc::new(Self { registry, keys_max, by_key, keys: Mutex::default(), metrics: DerpMeshMetrics::default() })
     }
 
-    /// This area's metrics.
+    /// Returns the metrics.
     #[must_use]
     pub const fn metrics(&self) -> &DerpMeshMetrics {
         &self.metrics
@@ -70,10 +70,10 @@ impl Derpers {
         self.by_key.pin().get(key)?.iter().find(|link| link.is_up()).cloned()
     }
 
-    /// The derper of `link` holds `key`; nothing new if that is known.
+    /// Records that the derper of `link` has `key`. Idempotent.
     ///
     /// # Errors
-    /// [`KeysFull`]; nothing is left behind.
+    /// [`KeysFull`]; the table is unchanged.
     pub fn present(&self, key: NodePublic, link: &Arc<DerperLink>) -> Result<(), KeysFull> {
         self.add(key, &(Arc::clone(link) as _), self.keys_max)
     }
@@ -90,7 +90,7 @@ impl Derpers {
             if *keys >= keys_max {
                 return Err(KeysFull);
             }
-            // Claimed last, so that whoever reads the claim finds the link.
+            // Insert before claiming, so that a packet that follows the claim finds the link.
             by_key.insert(key, vec![Arc::clone(link)]);
             if self.registry.derper_has(key).is_err() {
                 by_key.remove(&key);
@@ -109,7 +109,7 @@ impl Derpers {
         Ok(())
     }
 
-    /// The derper of `link` does not hold `key` any more.
+    /// Records that the derper of `link` no longer has `key`.
     pub fn gone(&self, key: &NodePublic, link: &Arc<DerperLink>) {
         self.remove(key, &(Arc::clone(link) as _));
     }

@@ -44,7 +44,7 @@ fn packet(dst: NodePublic) -> ClientPacket {
     ClientPacket { src: key(99), dst, payload: payload() }
 }
 
-/// What surrounds the links of a node.
+/// The dependencies of a node's links.
 struct World {
     registry: Arc<Registry>,
     view: Arc<PresenceView>,
@@ -72,7 +72,7 @@ impl World {
         self.view.claims(&key.into()).iter().map(|claim| claim.behind_derper).collect()
     }
 
-    /// Which of `links` a packet for `key` waits at.
+    /// Which of `links` queue a packet for `key`.
     fn forwarded_to(&self, key: NodePublic, links: &[&Arc<DerperLink>]) -> Vec<usize> {
         self.pump.accounting.accepted(Neighbour::Client, &payload());
         assert_eq!(self.derpers.forward(packet(key)), Verdict::Queued);
@@ -102,7 +102,7 @@ fn of_several_derpers_the_first_that_announced_a_key_gets_its_packets_and_the_ne
     assert_eq!(world.forwarded_to(key(1), &links), [1], "all packets go one way");
     world.derpers.gone(&key(1), &two);
     assert_eq!(world.forwarded_to(key(1), &links), [0]);
-    // A link that has ended is passed over before it is forgotten.
+    // A closed link is skipped even before its keys are removed.
     one.end();
     assert_eq!(world.forwarded_to(key(1), &links), [2]);
     world.derpers.gone(&key(1), &one);
@@ -165,14 +165,14 @@ fn what_waits_for_a_link_that_ends_is_dropped_and_counted() {
     assert_eq!((books.dropped_for(DropReason::GoneDisconnected), books.queued, books.imbalance()), (1, 0, 0));
 }
 
-/// A derper that does what a test tells it, over plain TCP.
+/// A scripted derper, over plain TCP.
 struct FakeDerper {
     listener: TcpListener,
     identity: Arc<ServerIdentity>,
     mesh_key: MeshKey,
 }
 
-/// A link at its derper's end.
+/// The derper's end of a link.
 struct Accepted {
     socket: TcpStream,
     session: ServerSession,
@@ -203,7 +203,7 @@ impl FakeDerper {
         tokio::spawn(supervisor::keep(parts, Derper { endpoint, dial_host: None }))
     }
 
-    /// Takes a login, which must be of `client` and with the mesh key.
+    /// Accepts a login, which must be from `client` and carry the mesh key.
     async fn accept(&self, client: NodePublic) -> Accepted {
         let (mut socket, _) = self.listener.accept().await.unwrap();
         let mut buffer = BytesMut::new();
@@ -349,7 +349,7 @@ async fn a_derper_that_reads_nothing_loses_the_oldest_packets_and_then_its_link_
     link.send(&[present(key(1), PresentFlags::REGULAR)]).await;
     until("linked", || world.derpers.can_reach(&key(1))).await;
 
-    // Far more than the lanes and the kernel hold; every offer returns at once.
+    // Far more than the queues and the kernel hold. No call blocks.
     let large = Payload::new(Bytes::from(vec![0; 32 * 1024]));
     while world.pump.accounting.books().dropped_for(DropReason::QueueHead) < 500 {
         for _ in 0..64 {

@@ -1,6 +1,6 @@
-//! The books of the packet path: accepted = delivered + dropped by reason + queued, at rest.
+//! Packet accounting. When no packet is in motion, accepted = delivered + dropped + queued.
 //!
-//! Counters are sharded by thread, so that the packet path shares no cache line between cores.
+//! The counters are sharded by thread, so that cores share no cache line on the packet path.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use causeway_proto::packet::Payload;
 
 use super::DropReason;
 
-/// What a packet carries, as far as stock dashboards tell packets apart.
+/// The kinds of packet that upstream dashboards distinguish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum PacketKind {
     /// Path discovery.
@@ -38,7 +38,7 @@ impl PacketKind {
     }
 }
 
-/// A few packets by [`PacketKind`], to be counted together.
+/// Packet and byte counts by [`PacketKind`], to be added to the accounting at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Tally {
     packets: [u64; PacketKind::ALL.len()],
@@ -74,14 +74,14 @@ impl Tally {
     }
 }
 
-/// Who is at the other end of a connection: packets come from there and go there.
+/// The kind of peer that a packet comes from or goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Neighbour {
     /// A client connected here.
     Client,
     /// Another node of the fleet, over a link.
     Node,
-    /// A stock derper.
+    /// An upstream derper.
     Derper,
 }
 
@@ -103,7 +103,7 @@ impl Neighbour {
 /// Enough that few threads share one.
 const SHARDS: usize = 16;
 
-/// Weight of a new measurement in a moving average, as in stock servers.
+/// The weight of a new sample in the moving average, as in upstream servers.
 const QUEUE_WEIGHT: f64 = 0.1;
 
 /// Upper bounds of [`Books::writes`], in frames.
@@ -126,26 +126,26 @@ struct Shard {
     dropped: [DroppedCounts; DropReason::ALL.len()],
     writes: [AtomicU64; WRITE_BOUNDS.len() + 1],
     written_frames: AtomicU64,
-    /// Bits of a moving average in milliseconds; 0 before the first measurement.
+    /// The bits of an `f64` moving average in milliseconds, or 0 before the first sample.
     queue_ms: AtomicU64,
-    /// Pushed minus popped here; only the sum over shards means something.
+    /// Pushes minus pops on this shard. Only the sum over all shards is meaningful.
     queued: AtomicI64,
 }
 
-/// Counts every packet once where it comes in and once where it ends.
+/// Counts every packet once when it is received, and once when it is delivered or dropped.
 #[derive(Debug, Default)]
 pub struct Accounting {
     shards: [Shard; SHARDS],
 }
 
-/// Sums of the books at one moment.
+/// A snapshot of the packet accounting.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct Books {
     /// Packets by the [`Neighbour`] they came from.
     pub accepted: [u64; Neighbour::ALL.len()],
     /// Payload bytes by the [`Neighbour`] they came from.
     pub accepted_bytes: [u64; Neighbour::ALL.len()],
-    /// Packets by the [`Neighbour`] they came from that are disco.
+    /// Disco packets by the [`Neighbour`] they came from.
     pub accepted_disco: [u64; Neighbour::ALL.len()],
     /// Packets by the [`Neighbour`] they went to.
     pub delivered: [u64; Neighbour::ALL.len()],
@@ -153,18 +153,18 @@ pub struct Books {
     pub delivered_bytes: [u64; Neighbour::ALL.len()],
     /// By [`DropReason`], in the order of [`DropReason::ALL`].
     pub dropped: [Tally; DropReason::ALL.len()],
-    /// Writes to clients and nodes by the number of their frames: up to each of [`WRITE_BOUNDS`], and beyond the last.
+    /// A histogram of frames per write to clients and nodes, with a bucket for each of [`WRITE_BOUNDS`] and one for the rest.
     pub writes: [u64; WRITE_BOUNDS.len() + 1],
-    /// Frames of all these writes.
+    /// The total number of frames in those writes.
     pub written_frames: u64,
-    /// Milliseconds that packets wait in queues: a moving average.
+    /// The moving average of the queueing delay, in milliseconds.
     pub queue_ms: f64,
-    /// Packets waiting in lanes or being written.
+    /// Packets waiting in queues or being written.
     pub queued: i64,
 }
 
 impl Books {
-    /// What is accepted but neither delivered, dropped nor queued: 0 at rest.
+    /// Packets that are accepted but neither delivered, dropped nor queued. Zero when no packet is in motion.
     #[must_use]
     pub fn imbalance(&self) -> i128 {
         let sum = |counts: &[u64]| counts.iter().map(|count| i128::from(*count)).sum::<i128>();
@@ -197,7 +197,7 @@ impl Accounting {
         &self.shards[SHARD.with(|shard| *shard)]
     }
 
-    /// Counts a packet that came in.
+    /// Counts a received packet.
     pub fn accepted(&self, from: Neighbour, payload: &Payload) {
         self.accepted_many(from, 1, payload.len());
         if payload.is_disco() {
@@ -205,14 +205,14 @@ impl Accounting {
         }
     }
 
-    /// Counts packets of one length that came in, as other than disco.
+    /// Counts received packets of equal length that are not disco.
     pub(crate) fn accepted_many(&self, from: Neighbour, packets: usize, payload_len: usize) {
         let shard = self.shard();
         shard.accepted[from as usize].fetch_add(packets as u64, Ordering::Relaxed);
         shard.accepted_bytes[from as usize].fetch_add((packets * payload_len) as u64, Ordering::Relaxed);
     }
 
-    /// Counts packets that left, which were queued before.
+    /// Counts queued packets that have been written.
     pub fn delivered(&self, to: Neighbour, packets: u64, payload_bytes: u64) {
         let shard = self.shard();
         shard.delivered[to as usize].fetch_add(packets, Ordering::Relaxed);
@@ -220,28 +220,28 @@ impl Accounting {
         shard.queued.fetch_sub(packets.cast_signed(), Ordering::Relaxed);
     }
 
-    /// Counts a packet that ends here and was in no queue.
+    /// Counts a dropped packet that was not queued.
     pub(crate) fn dropped(&self, reason: DropReason, payload: &Payload) {
         self.shard().dropped[reason as usize].count(&Tally::of(payload));
     }
 
-    /// Counts packets that end here and were queued.
+    /// Counts dropped packets that were queued.
     pub(crate) fn dropped_from_queue(&self, reason: DropReason, dropped: &Tally) {
         let shard = self.shard();
         shard.dropped[reason as usize].count(dropped);
         shard.queued.fetch_sub(dropped.packets().cast_signed(), Ordering::Relaxed);
     }
 
-    /// Takes a measurement of how long a packet waited into the average.
+    /// Adds a sample to the average queueing delay.
     pub(crate) fn waited(&self, time: Duration) {
         let average = &self.shard().queue_ms;
         let before = f64::from_bits(average.load(Ordering::Relaxed));
         let new = before + QUEUE_WEIGHT * (time.as_secs_f64() * 1_000.0 - before);
-        // Two threads of one shard may lose a measurement: it is an average.
+        // A race between two threads of a shard may lose a sample, which is harmless for an average.
         average.store(new.to_bits(), Ordering::Relaxed);
     }
 
-    /// Counts a write of so many frames.
+    /// Counts a write with this number of frames.
     pub(crate) fn written(&self, frames: usize) {
         let frames = frames as u64;
         let shard = self.shard();
@@ -254,7 +254,7 @@ impl Accounting {
         self.shard().queued.fetch_add(packets.cast_signed(), Ordering::Relaxed);
     }
 
-    /// Counts packets that were taken out of a queue, to be queued or dropped anew.
+    /// Counts packets that were removed from a queue for rerouting.
     pub(crate) fn taken_back(&self, packets: u64) {
         self.shard().queued.fetch_sub(packets.cast_signed(), Ordering::Relaxed);
     }

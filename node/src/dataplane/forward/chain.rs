@@ -2,10 +2,10 @@
 
 use super::{PacketForwarder, Verdict};
 
-/// Offers a packet to each alternative in order, and goes on to the next on `NotHere` and `LinkDown` only. The one place where this
-/// rule stands.
+/// Offers a packet to each forwarder in order, and tries the next only after `NotHere` or `LinkDown`. All failover follows this
+/// rule.
 ///
-/// The alternatives are an iterator, best first: nothing is looked up or allocated before it is that one's turn.
+/// The alternatives are a lazy iterator, best first, so nothing is looked up or allocated for one that is not tried.
 #[derive(Debug, Clone)]
 pub struct ForwarderChain<I> {
     alternatives: I,
@@ -23,7 +23,8 @@ impl<P, I> PacketForwarder<P> for ForwarderChain<I>
 where
     I: IntoIterator<Item: PacketForwarder<P>> + Clone + Send + Sync,
 {
-    /// The verdict of the first that keeps or drops the packet, else the last refusal; `NotHere` if there is no alternative.
+    /// Returns the verdict of the first that queues or drops the packet, or else the last refusal. `NotHere` if the chain is
+    /// empty.
     fn forward(&self, packet: P) -> Verdict<P> {
         let mut refused = Verdict::NotHere(packet);
         for alternative in self.alternatives.clone() {

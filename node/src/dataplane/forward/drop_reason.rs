@@ -1,31 +1,31 @@
-//! Why packets are dropped: a closed list, counted at one place.
+//! The fixed list of reasons for dropping a packet.
 
 /// Why a packet accepted by this node was not delivered. Each is a value of the metric label `reason`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DropReason {
-    /// Nobody in the fleet validly claims the destination.
+    /// No node has a valid claim on the destination.
     UnknownDest,
-    /// A stock derper forwarded a packet for a key that is not here.
+    /// An upstream derper forwarded a packet for a key that is not here.
     UnknownDestOnForward,
-    /// Its connection closed while the packet waited.
+    /// The destination disconnected while the packet was queued.
     GoneDisconnected,
-    /// It was the oldest in a full lane.
+    /// It was the oldest packet in a full or persistently slow queue.
     QueueHead,
-    /// It came into a full lane that could not make room.
+    /// The queue could not make room for it, or egress is throttled.
     QueueTail,
-    /// Memory of all queues together is at its ceiling.
+    /// The memory budget of all queues is exhausted.
     QueueMemory,
     /// Writing it failed.
     WriteError,
-    /// No link to its target, and no transit node either.
+    /// There is no link to its target node, and no transit node.
     LinkDown,
-    /// Its path holds this node already: a loop.
+    /// It has already visited this node or its target.
     Loop,
-    /// Its path is full.
+    /// It has reached the hop limit.
     PathFull,
-    /// The target does not hold the destination and may not send it on again.
+    /// The target node does not have the destination, and cannot redirect the packet.
     Stale,
-    /// The header of a packet from a link contradicts itself or its sender.
+    /// Its header is inconsistent, or does not match the node that sent it.
     BadHeader,
 }
 

@@ -23,7 +23,7 @@ pub struct Followers<'a> {
 impl<'a> Followers<'a> {
     /// The followers of `first`, whose frame was `header` and that payload, and has just been taken from `buffer`.
     pub(crate) fn of(first: &Payload, header: &[u8], buffer: &'a mut BytesMut) -> Self {
-        // An empty payload would hold the buffer without being counted for it.
+        // An empty payload would pin the buffer without being charged for it.
         if first.class() != Class::Data || first.is_empty() {
             return Self::default();
         }

@@ -1,4 +1,4 @@
-//! What the router needs of the links to other nodes.
+//! The router's interface to the links to other nodes.
 
 use causeway_proto::id::NodeId;
 use causeway_proto::key::NodePublic;
@@ -9,10 +9,10 @@ use super::{Followers, Verdict};
 
 /// The links from this node to the others.
 pub trait NodeLinks: Send + Sync {
-    /// Whether packets to `node` would get away now.
+    /// Whether the link to `node` accepts packets now.
     fn is_up(&self, node: NodeId) -> bool;
 
-    /// Queues a packet on the link to `node`. `LinkDown` gives it back.
+    /// Queues a packet on the link to `node`. `LinkDown` returns the packet.
     fn forward_to(&self, node: NodeId, packet: RoutedPacket) -> Verdict<RoutedPacket>;
 
     /// As [`Self::forward_to`], and may take followers too. The verdict is that of the last packet taken.
@@ -21,20 +21,20 @@ pub trait NodeLinks: Send + Sync {
         self.forward_to(node, packet)
     }
 
-    /// Tells `node` that a claim it used does not hold; false if there is no way to tell it.
+    /// Notifies `node` that a claim it used is stale. Returns false if the notice could not be queued.
     fn tell_stale(&self, node: NodeId, stale: Stale) -> bool;
 
     /// Asks `node` to notify its client `src` that there is no route to `dst`. The request may be lost.
     fn send_not_here(&self, _node: NodeId, _src: NodePublic, _dst: NodePublic) {}
 }
 
-/// The same for every packet of one sender to one receiver.
+/// A hash that is the same for all packets from `src` to `dst`.
 pub(crate) fn flow_hash(src: &NodePublic, dst: &NodePublic) -> u64 {
     let first = |key: &NodePublic| key.as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
     mix(first(src).rotate_left(32) ^ first(dst))
 }
 
-/// Spreads the bits of a number: the finaliser of SplitMix64.
+/// Mixes the bits of `value` with the finaliser of SplitMix64.
 pub(crate) const fn mix(value: u64) -> u64 {
     let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

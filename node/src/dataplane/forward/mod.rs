@@ -1,7 +1,7 @@
-//! The contract that everything below and above the router shares: somebody who takes a packet, or says why not.
+//! The interface between the router and its destinations, and packet accounting.
 //!
-//! Implementors: a local client's queue, a mesh link, and [`chain::ForwarderChain`]. A link takes
-//! packets with a route, a client's queue takes them without.
+//! A local client's queue, a mesh link and [`chain::ForwarderChain`] implement [`PacketForwarder`]. A link takes packets with a
+//! route header; a client's queue takes them without.
 
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod accounting;
@@ -20,9 +20,9 @@ pub(crate) use drop_counts::DropCounts;
 pub use drop_reason::DropReason;
 pub(crate) use followers::Followers;
 
-/// Takes packets towards somewhere. Only enqueues: never waits, never blocks.
+/// A destination for packets. It only enqueues, and must never block.
 pub trait PacketForwarder<P = Packet>: Send + Sync {
-    /// Enqueues the packet or refuses it at once. A packet that was `Queued` is never offered to anybody else.
+    /// Enqueues the packet or refuses it immediately. A `Queued` packet is never offered to another forwarder.
     fn forward(&self, packet: P) -> Verdict<P>;
 }
 
@@ -32,9 +32,9 @@ impl<P, F: PacketForwarder<P> + ?Sized> PacketForwarder<P> for &F {
     }
 }
 
-/// Takes packets and never gives one back: each is sent on, or dropped and counted.
+/// A sink that never returns a packet: it forwards each one, or drops and counts it.
 pub trait PacketTaker<P>: Send + Sync {
-    /// Takes a packet that the books have as accepted.
+    /// Takes a packet that is already counted as accepted.
     fn take(&self, packet: P);
 
     /// As [`Self::take`], and may take followers too.
@@ -47,22 +47,22 @@ pub trait PacketTaker<P>: Send + Sync {
     fn not_here(&self, _src: NodePublic, _dst: NodePublic) {}
 }
 
-/// What became of an offered packet.
+/// The result of offering a packet to a [`PacketForwarder`].
 #[derive(Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Verdict<P = Packet> {
-    /// Enqueued: from here on it is delivered, or dropped and counted, by whoever took it.
+    /// The forwarder is now responsible for delivering the packet, or for counting its drop.
     Queued,
-    /// Not reachable this way; the packet comes back for the next alternative.
+    /// The forwarder cannot reach the destination. The packet is returned for the next alternative.
     NotHere(P),
-    /// The way exists but is down; the packet comes back for the next alternative.
+    /// The forwarder's link is down. The packet is returned for the next alternative.
     LinkDown(P),
-    /// Gone, already counted under this reason. For a forwarder of an embedding program, the node does the counting.
+    /// The packet was dropped and counted under this reason. For a forwarder of an embedding program, the node does the counting.
     Dropped(DropReason),
 }
 
 impl<P> Verdict<P> {
-    /// The same about what `refused` makes of a packet that comes back.
+    /// Applies `refused` to the returned packet, if there is one.
     pub fn map<Q>(self, refused: impl FnOnce(P) -> Q) -> Verdict<Q> {
         match self {
             Self::Queued => Verdict::Queued,

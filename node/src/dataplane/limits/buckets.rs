@@ -1,4 +1,4 @@
-//! One rate for each of many: subjects, networks.
+//! A rate limit per key, such as a token's subject or a network.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use super::bucket::{Rate, TokenBucket};
 
-/// Keys remembered before those are forgotten that have taken nothing of late.
+/// At this number of keys, those with a full bucket are removed.
 const KEYS: usize = 10_000;
 
 /// A [`TokenBucket`] for each key.
@@ -23,7 +23,7 @@ impl<K: Eq + Hash> Buckets<K> {
         Self { rate, by_key: Mutex::default() }
     }
 
-    /// Takes one token of this key's; false if there is none.
+    /// Takes a token from the bucket of `key`. Returns false if it is empty.
     pub(crate) fn take(&self, key: K, now: Instant) -> bool {
         let mut buckets = self.by_key.lock();
         if buckets.len() >= KEYS {

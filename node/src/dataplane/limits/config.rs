@@ -1,11 +1,12 @@
-//! `[limits]`: the numbers behind `threat-model.md` section 4. They bound what nobody legitimate does: an office of 5,000 devices
-//! comes back at once, from one address, after a restart.
+//! `[limits]`: the values behind `threat-model.md` section 4. The defaults exceed any legitimate load, such as an office of 5,000
+//! devices that reconnect at once from one address after a restart.
 
 use causeway_proto::limits::PACKET_LEN_MAX;
 
 use crate::base::config::{Check, Section, section};
 
-/// 32 packets of the greatest size, because a prober keeps 30 under way and takes any loss for a failure (`stock-clients.md` section 4).
+/// Holds 32 packets of the maximum size, because a prober keeps 30 in flight and treats any loss as a failure (`stock-clients.md`
+/// section 4).
 pub const CLIENT_QUEUE_BYTES: usize = 33 * PACKET_LEN_MAX;
 
 /// Default of `limits.queue_bytes_total`.
@@ -17,7 +18,7 @@ pub const CONNECTIONS_PER_KEY: usize = 16;
 /// The largest packet must fit.
 const PACKET_ROOM: u64 = 128 * 1024;
 
-/// Slowest rate of a client, in bytes per second: it would keep a connection unread for many seconds after a single packet.
+/// The lowest rate limit, in bytes per second. Below it, a single packet would pause reading for many seconds.
 const RATE_MIN: u64 = 8 * 1024;
 
 const MIB: u64 = 1 << 20;
@@ -38,7 +39,7 @@ section! {
         /// Rate of new connections from all sources, per core. The burst is twice the rate; further
         /// connections are queued for up to 8 s.
         accepts_per_second_per_core: u64 = 500, range: 1..=1_000_000, live: true;
-        // Stock clients hold a connection to the home region of each peer they talk to.
+        // Upstream clients hold a connection to the home region of each peer they talk to.
         /// Maximum logged-in connections per source.
         authenticated_per_ipv4: usize = 25_000, range: 1..=1_000_000, live: true;
         authenticated_per_ipv6: usize = 25_000, range: 1..=1_000_000, live: true;
@@ -58,7 +59,7 @@ section! {
         /// Ingress rate limit and burst per key, across all of its connections on this node. 0: no limit;
         /// otherwise at least 65536. The node pauses reading from a faster sender and drops nothing.
         key_rate_bits_per_second: u64 = 0, range: 0..=1_000_000_000_000, live: true;
-        // What a prober keeps under way passes at once.
+        // Large enough for a prober's packets in flight.
         key_burst_bytes: u64 = CLIENT_QUEUE_BYTES as u64, range: PACKET_ROOM..=GIB, live: true;
         /// Ingress rate limit and burst per connection, in frame bytes without headers. 0: no limit;
         /// otherwise at least 8192. The limit is advertised at login, and Tailscale clients drop packets

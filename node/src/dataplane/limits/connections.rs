@@ -1,13 +1,12 @@
-//! Who may still connect: per source, unauthenticated, authenticated, in total.
+//! Connection limits: per source and in total, before and after login.
 //!
-//! The listener asks [`ConnectionGate::admit`] for each accepted socket and hands the [`Permit`] on with it; login turns it into an
-//! authenticated one. Dropping it gives the place back. A source is an IPv4 address or an IPv6 /64, with four times the allowance
-//! for the whole /48.
+//! The listener gets a [`Permit`] from the [`ConnectionGate`] for each accepted socket, and login marks it authenticated.
+//! Dropping it frees the slot. A source is an IPv4 address or an IPv6 /64; a whole /48 gets four times the allowance.
 //!
-//! Thousands of clients behind one address are an office, not an attack: by default a source is held back only where it would crowd
-//! out others. Clients wait for their turn (`turn`) while as many log in as can be served soon. What everybody together can hold is
-//! bounded by `unauthenticated` (a TLS record, an HTTP head and a login frame each, about 50 KiB), by `total`, and by `WAITING_MAX` sockets
-//! with a small task.
+//! Thousands of clients behind one address are usually an office, so by default a source is limited only where it would crowd out
+//! others. Connections are queued (`turn`) while as many logins are in progress as can finish soon. Memory is bounded by
+//! `unauthenticated` (a TLS record, an HTTP head and a login frame each, about 50 KiB), by `total`, and by `WAITING_MAX` sockets
+//! with a small task each.
 
 mod rules;
 mod sources;
@@ -26,21 +25,21 @@ use super::bucket::TokenBucket;
 use super::queue::Place;
 use crate::base::lifecycle::descriptors::Descriptor;
 
-/// Connections that wait for their turn at the same time.
+/// The most connections in the login queue.
 const WAITING_MAX: usize = 16_384;
 
-/// Time to log in while there is room.
+/// The time limit for a login.
 const LOGIN_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Time to log in above three quarters of the unauthenticated limit.
+/// The time limit for a login above three quarters of the unauthenticated limit.
 const LOGIN_DEADLINE_PRESSED: Duration = Duration::from_secs(2);
 
-/// Who asks for a place.
+/// How a connection asks for a permit.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Asks {
-    /// A connection that has just come.
+    /// On arrival, without queueing.
     First,
-    /// One whose turn it is.
+    /// From the head of the login queue.
     InTurn,
 }
 
@@ -57,35 +56,35 @@ impl std::fmt::Debug for ConnectionGate {
 }
 
 impl ConnectionGate {
-    /// A gate with nobody inside.
+    /// A gate without connections.
     #[must_use]
     pub fn new(limits: ConnectionLimits) -> Arc<Self> {
         Arc::new(Self { limits: ArcSwap::from_pointee(limits), counts: Mutex::default() })
     }
 
-    /// Goes on with other numbers. Whoever is inside stays; rates hold from the next connection on.
+    /// Replaces the limits. Existing connections stay; the rates apply from the next connection.
     pub fn set_limits(&self, limits: ConnectionLimits) {
         self.limits.store(Arc::new(limits));
     }
 
-    /// How many connections there are, and how many there may be.
+    /// The number of connections, and the limit.
     #[must_use]
     pub fn occupancy(&self) -> (usize, usize) {
         (self.counts.lock().total, self.limits.load().total)
     }
 
-    /// Lets a new connection of `address` in, or says why not.
+    /// Admits a new connection from `address` without queueing.
     ///
     /// # Errors
-    /// [`Refusal`], the source's own limits first.
+    /// [`Refusal`]. Per-source limits are checked first.
     pub fn admit(self: &Arc<Self>, address: IpAddr, now: Instant) -> Result<Permit, Refusal> {
         self.decide(address, now, Asks::First)
     }
 
-    /// A place to wait in for a turn to log in.
+    /// Reserves a position in the login queue.
     ///
     /// # Errors
-    /// The refusals that do not [pass](Refusal::passes), and [`Refusal::Rate`] if too many wait.
+    /// A refusal that is not [transient](Refusal::passes), or [`Refusal::Rate`] if the queue is full.
     pub fn wait(self: &Arc<Self>, address: IpAddr, now: Instant) -> Result<Waiting, Refusal> {
         let limits = **self.limits.load();
         let mut counts = self.counts.lock();
@@ -126,7 +125,7 @@ impl ConnectionGate {
             if state.unauthenticated.len() >= limits.unauthenticated_per_source * factor {
                 return Err(Refusal::SourceUnauthenticated);
             }
-            // Who waited has paid when it came.
+            // A queued connection was charged on arrival.
             if asks == Asks::First && !state.bucket.take(1, now) {
                 return Err(Refusal::SourceRate);
             }
@@ -173,7 +172,7 @@ impl ConnectionGate {
     }
 }
 
-/// A connection that waits before the gate for a turn to log in.
+/// A connection in the login queue.
 pub struct Waiting {
     gate: Arc<ConnectionGate>,
     address: IpAddr,
@@ -187,13 +186,13 @@ impl std::fmt::Debug for Waiting {
 }
 
 impl Waiting {
-    /// Stands in line until it is among the first.
+    /// Joins the queue, and waits until it is near the head.
     pub async fn called(&self) {
         let called = self.gate.counts.lock().queue.join(self.place);
         called.notified().await;
     }
 
-    /// Lets those behind it ask, until it is [called](Self::called) again.
+    /// Leaves the queue to those behind it, until [`Self::called`] is called again.
     pub fn step_aside(&self) {
         self.gate.counts.lock().queue.leave(self.place);
     }
@@ -207,7 +206,7 @@ impl Waiting {
         }
     }
 
-    /// Asks for a place inside.
+    /// Asks for a permit.
     ///
     /// # Errors
     /// As [`ConnectionGate::admit`].
@@ -224,16 +223,16 @@ impl Drop for Waiting {
     }
 }
 
-/// A place inside the gate, given back on drop.
+/// A connection's slot within the limits. Dropping it frees the slot.
 pub struct Permit {
     gate: Arc<ConnectionGate>,
     id: u64,
     sources: [Option<(Source, usize)>; 2],
     authenticated: bool,
-    /// Dropped at login.
+    /// `None` once the connection is authenticated.
     evicted: Option<CancellationToken>,
     login_deadline: Instant,
-    /// That of the connection's socket, if it has one.
+    /// The reservation for the connection's socket, if it has one.
     descriptor: Option<Descriptor>,
 }
 
@@ -255,13 +254,13 @@ impl Permit {
         self.descriptor.take()
     }
 
-    /// When login must be over: 10 s after the connection came, 2 s under pressure.
+    /// The deadline for the login: 10 s after admission, or 2 s under load.
     #[must_use]
     pub const fn login_deadline(&self) -> Instant {
         self.login_deadline
     }
 
-    /// Cancelled when this connection must make room for others; only before login.
+    /// Cancelled if the connection is evicted to make room for others, which only happens before login.
     #[must_use]
     pub fn evicted(&self) -> CancellationToken {
         self.evicted.clone().unwrap_or_default()

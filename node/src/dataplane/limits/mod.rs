@@ -1,4 +1,4 @@
-//! Limits of connections and rates: who may still connect, who may still send.
+//! Connection limits and rate limits.
 
 pub(crate) mod buckets;
 pub(crate) mod config;

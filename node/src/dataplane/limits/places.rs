@@ -1,4 +1,4 @@
-//! Places counted by key, each given back on drop.
+//! Concurrency limits per key, and the address prefixes that serve as keys.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// A group of addresses that share what is counted by source: an IPv4 address, or an IPv6 /64.
+/// The prefix that per-source limits apply to: an IPv4 address, or an IPv6 /64.
 pub(crate) fn source_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from(u128::from(address) & !u128::from(u64::MAX)).into(),
@@ -15,7 +15,7 @@ pub(crate) fn source_of(address: IpAddr) -> IpAddr {
     }
 }
 
-/// A larger group, which one party may have all of: an IPv4 /24, or an IPv6 /48.
+/// A larger prefix that one party may control: an IPv4 /24, or an IPv6 /48.
 pub(crate) fn network_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => Ipv4Addr::from(u32::from(address) & !0xff).into(),
@@ -23,7 +23,7 @@ pub(crate) fn network_of(address: IpAddr) -> IpAddr {
     }
 }
 
-/// How many are inside, by key; a key that nobody is inside for takes no room. Clones count together.
+/// The number of slots in use per key. Keys without any use no memory. Clones share the counts.
 #[derive(Clone, Debug)]
 pub struct Places<K>(Arc<Mutex<HashMap<K, usize>>>);
 
@@ -34,7 +34,7 @@ impl<K> Default for Places<K> {
 }
 
 impl<K: Copy + Eq + Hash> Places<K> {
-    /// Takes a place, unless `max` are inside for this key.
+    /// Takes a slot, unless `key` already has `max`.
     #[must_use]
     pub fn enter(&self, key: K, max: usize) -> Option<Place<K>> {
         let mut places = self.0.lock();
@@ -47,7 +47,7 @@ impl<K: Copy + Eq + Hash> Places<K> {
     }
 }
 
-/// One of [`Places`].
+/// A slot in use. Dropping it frees the slot.
 #[derive(Debug)]
 pub struct Place<K: Copy + Eq + Hash> {
     places: Places<K>,

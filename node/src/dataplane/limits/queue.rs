@@ -1,4 +1,4 @@
-//! Whose turn it is to log in: pure, the time comes in as an argument.
+//! The order of the login queue. No I/O; the time is an argument.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,23 +6,24 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
-/// So many may ask for a place at the same time: enough to keep the cores busy.
+/// How many connections at the head may ask for a permit concurrently: enough to keep the cores busy.
 const FIRST: usize = 4;
 
-/// The connections of one source count as having come one after the other, so far apart. So a crowd waits behind whoever comes from elsewhere.
+/// Connections of one source are ordered as if they had arrived at least this far apart, so that a burst from one source does not
+/// delay the others.
 const SPACING: Duration = Duration::from_millis(1);
 
-/// Where somebody stands: who came first is served first.
+/// A position in the queue. The lowest is served first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
     /// Its source has many logins in progress, so it queues behind the connections of all sources that have few.
     pub(super) demoted: bool,
     pub(super) due: Instant,
-    /// Tells apart who came at the same moment.
+    /// Breaks ties.
     pub(super) id: u64,
 }
 
-/// When the last connection of a source counts as having come.
+/// The virtual arrival time of a source's last connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pace(Instant);
 
@@ -31,21 +32,21 @@ impl Pace {
         Self(now)
     }
 
-    /// When the next one counts as having come; sources with a greater `allowance` are less of a crowd.
+    /// Returns the virtual arrival time of its next connection. A greater `allowance` shortens the spacing.
     pub(super) fn next(&mut self, allowance: usize, now: Instant) -> Instant {
         self.0 = self.0.max(now) + SPACING / u32::try_from(allowance).unwrap_or(u32::MAX).max(1);
         self.0
     }
 }
 
-/// Who waits, in the order of their turns.
+/// The waiting connections, in order.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     waiting: BTreeMap<Place, Arc<Notify>>,
 }
 
 impl Queue {
-    /// Stands in line; what is returned tells when to ask.
+    /// Joins the queue. The result is notified when the position is near the head.
     pub(super) fn join(&mut self, place: Place) -> Arc<Notify> {
         let called = Arc::new(Notify::new());
         self.waiting.insert(place, Arc::clone(&called));
@@ -53,7 +54,7 @@ impl Queue {
         called
     }
 
-    /// Makes room for the next, if it was there.
+    /// Leaves the queue, if it was in it, and notifies the new head.
     pub(super) fn leave(&mut self, place: Place) {
         if self.waiting.remove(&place).is_some() {
             self.call();
@@ -97,7 +98,7 @@ mod tests {
         let newcomer = elsewhere.next(1, later);
         let ahead = crowd.iter().filter(|due| **due <= newcomer).count();
         assert!((100..=102).contains(&ahead), "{ahead} of the crowd, not all of it");
-        // Whoever comes now and then is no crowd.
+        // Occasional connections are not delayed.
         assert_eq!(office.next(1, start + Duration::from_secs(60)), start + Duration::from_secs(60) + SPACING);
         assert!(Pace::new(start).next(4, start) < Pace::new(start).next(1, start));
     }

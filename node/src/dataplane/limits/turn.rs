@@ -1,7 +1,7 @@
-//! Waiting for a turn at the gate: whoever can be served within the next seconds is not sent away.
+//! The login queue: a connection that can be served within a few seconds waits instead of being refused.
 //!
-//! After a restart all clients come at once. Logins that begin faster than they can be served make each other late until nobody is in time. And
-//! a closed connection costs each client a pause that grows, and the node another connection; a socket that waits costs neither.
+//! After a restart all clients reconnect at once. If logins start faster than they finish, they delay each other until all time
+//! out. A refusal costs the client an exponential backoff and the node another connection; a waiting socket costs neither.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,38 +12,38 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::connections::{ConnectionGate, Permit, Refusal, Waiting};
 
-/// Longest wait. Stock clients give a connection 10 s altogether, and the login itself needs some of it.
+/// The longest wait. Upstream clients allow 10 s for the whole connection attempt, and the login needs some of that.
 const WAIT_MAX: Duration = Duration::from_secs(8);
 
-/// Who is first asks again after so long.
+/// The retry interval at the head of the queue.
 const MOMENT: Duration = Duration::from_millis(5);
 
-/// Whose source has enough logins under way lets others ask for so long, varied by half.
+/// How long a connection leaves the queue when its source has too many logins in progress, with 50 % jitter.
 const ASIDE: Duration = Duration::from_millis(100);
 
-/// A connection before the gate.
+/// A connection that is waiting for its permit.
 #[derive(Debug)]
 pub struct Turn(Waiting);
 
 impl Turn {
-    /// Asks for a new connection of `address`.
+    /// Queues a new connection from `address`.
     ///
     /// # Errors
-    /// A refusal that does not pass, or too many wait already.
+    /// A refusal that is not transient, or the queue is full.
     pub fn of(gate: &Arc<ConnectionGate>, address: IpAddr) -> Result<Self, Refusal> {
         gate.wait(address, Instant::now().into_std()).map(Self)
     }
 
-    /// Waits until the connection is let in.
+    /// Waits until the connection is admitted.
     ///
     /// # Errors
-    /// The refusal that did not pass in time.
+    /// The refusal that still applied at the deadline.
     pub async fn taken(self) -> Result<Permit, Refusal> {
         let Self(mut waiting) = self;
         let by = Instant::now() + WAIT_MAX;
         loop {
             timeout_at(by, waiting.called()).await.map_err(|_| Refusal::Rate)?;
-            // Whatever else this runtime has to do comes first: the logins under way, and what keeps the node in its fleet.
+            // Other tasks of this runtime go first: logins in progress, and the control plane.
             yield_now().await;
             match waiting.admit(Instant::now().into_std()) {
                 Err(refusal) if refusal.passes() && Instant::now() < by => {

@@ -21,7 +21,7 @@ section! {
 pub struct Mesh {
     /// TCP address: `None` only in a standalone node.
     pub listen: Option<SocketAddr>,
-    /// Connections of a packet link.
+    /// TCP connections per packet link.
     pub stripes: u8,
 }
 
@@ -33,7 +33,7 @@ impl Section for MeshSection {
         if self.listen.is_empty() && !check.standalone {
             check.wrong(FIELD, "may only be empty on a standalone node: expected ADDRESS:PORT");
         }
-        // Without a mesh key nobody can come in: a standalone node needs no port for it.
+        // Without a mesh key no node can connect, so a standalone node needs no port.
         let alone = check.standalone && !check.has_mesh_key;
         let listen = if alone && !self.listen.is_empty() {
             check.address(FIELD, &self.listen);

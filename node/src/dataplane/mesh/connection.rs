@@ -1,4 +1,4 @@
-//! One connection of a link, dialled or accepted: hello in both directions, then packets one way and pongs the other.
+//! One connection of a link, dialled or accepted: a hello in each direction, then packets one way and pongs the other.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,22 +22,22 @@ use crate::dataplane::pump::lanes::{LaneLimits, Outbox};
 use crate::dataplane::pump::reader::{self, FrameHandler, ReaderEnd};
 use crate::dataplane::pump::writer::{self, Encode, WriterLimits};
 
-/// The other side's hello must have come by then.
+/// The time limit for the peer's hello.
 const HELLO_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Between checks for silence. The side that dialled also sends a ping each second.
+/// The interval between checks for silence.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The other side answers them. If they are late, because they wait behind packets, it sends its own.
+/// The accepting side sends its own pings if the dialler's are this late, which happens when they queue behind packets.
 const PING_LATE_AFTER: Duration = Duration::from_millis(1_250);
 
-/// After this much silence the connection is not used.
+/// After this much silence, packets avoid the connection.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 
-/// And after this much it is closed.
+/// After this much silence, the connection is closed.
 const DEAD_AFTER: Duration = Duration::from_secs(6);
 
-/// Why this side ended a link.
+/// Why this node closed a link.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LinkRefusal {
     #[error(transparent)]
@@ -79,7 +79,7 @@ pub(super) async fn serve<Io>(
     tracing::debug!(%peer, ?end, "incoming link closed");
 }
 
-/// Runs a connection that this node dialled, as `stripe` of `link`, until it ends. True if it was up.
+/// Runs a dialled connection as `stripe` of `link` until it closes. Also returns whether it was ever up.
 pub(super) async fn run_dialled<Io>(
     io: Io,
     mesh: &Arc<Mesh>,
@@ -189,7 +189,7 @@ async fn write<W: AsyncWrite + Unpin + Send>(stripe: Arc<Stripe>, io: W, cancel:
     tracing::debug!(?end, "link stopped writing");
 }
 
-/// What the reader tells [`keep_alive`].
+/// What the reader has received, for [`keep_alive`].
 #[derive(Debug, Clone, Copy)]
 struct Heard {
     at: Instant,
@@ -214,7 +214,7 @@ async fn keep_alive(heard: &Mutex<Heard>, stripe: &Stripe, origin: tokio::time::
         let second = now.saturating_duration_since(origin.into_std()).as_secs();
         let must_ping = is_dialled || now.saturating_duration_since(heard.ping_at) > PING_LATE_AFTER;
         if must_ping && pinged_in.replace(second) != Some(second) {
-            // A refusal means that the connection is ending.
+            // A refusal means that the connection is closing.
             let _refused = stripe.outbox.push_control(ControlFrame::Ping(micros(now, origin.into_std()).to_be_bytes()));
         }
     }
@@ -241,7 +241,7 @@ impl Encode for LinkEncode {
     fn tick(&mut self, _: &mut BytesMut) {}
 }
 
-/// A dialled connection in the gauge of those that are up.
+/// Counts a dialled connection as up until it is dropped.
 struct CountedUp(Arc<Mesh>);
 
 impl CountedUp {
@@ -290,7 +290,7 @@ impl LinkHandler {
         match frame {
             ControlFrame::Stale(stale) => {
                 self.connection.mesh.metrics.stale_received();
-                // Only about claims of the node it names, and on DERP clients: packets are sent to no other keys.
+                // Only for claims of the node that it names. The key is a DERP client's, since packets go to no other kind.
                 if stale.rank_used.node == stale.target {
                     let client = NodePublic::from_bytes(stale.key.0);
                     self.connection.mesh.parts.view.hide(client.into(), stale.rank_used);
@@ -303,11 +303,11 @@ impl LinkHandler {
             }
             ControlFrame::Ping(data) => {
                 self.heard.lock().ping_at = now;
-                // A ping beside a waiting pong needs no answer of its own.
+                // One queued pong is enough.
                 let _queued = self.stripe.outbox.push_pong(data);
             }
             ControlFrame::Pong(data) => self.pong(data, now),
-            // A sign of life.
+            // Any other frame only counts as a keepalive.
             _ => {}
         }
     }
@@ -323,7 +323,7 @@ impl LinkHandler {
         self.heard.lock().hello = true;
         match &self.connection.direction {
             Direction::Incoming(_) => {
-                // It is there: whoever waits to dial it need not wait longer.
+                // The peer is up, so redial it without waiting for the backoff.
                 if let Some(link) = self.connection.mesh.link(certified) {
                     link.retry.notify_waiters();
                 }
@@ -365,7 +365,7 @@ impl LinkHandler {
     }
 }
 
-/// Whether the header agrees with itself and with the node it came from.
+/// Whether the header is consistent, and matches the node that sent it.
 fn is_consistent(route: &Route, sender: NodeId) -> bool {
     let path = route.path.as_slice();
     path.first() == Some(&route.origin) && path.last() == Some(&sender) && route.rank_used.node == route.target

@@ -11,19 +11,19 @@ use tokio::time::timeout;
 
 use crate::dataplane::pump::distance;
 
-/// Time for a TCP connection; TLS has its own.
+/// The time limit for the TCP handshake. TLS has its own.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Unsent bytes the kernel holds: what waits longer waits with us, where order and dropping are ours.
+/// The most unsent bytes in the kernel. The rest stay in the node's queues, which can prioritise and drop them.
 const NOTSENT_LOWAT: u32 = 128 * 1024;
 
-/// Unacknowledged bytes for so long end the connection.
+/// The connection closes if data stays unacknowledged for this long.
 const USER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Idle time before TCP asks whether the other machine lives: links ping, byte streams may be silent.
+/// The idle time before TCP keepalive probes. Links send pings, but byte streams may be silent.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// Connects to `node` at `addr` (HOST:PORT) to speak `alpn`. Nobody else may answer there.
+/// Connects to `addr` (HOST:PORT) for the protocol `alpn`. Fails unless the peer is `node`.
 pub(super) async fn dial(
     tls: &MeshTls,
     node: NodeId,

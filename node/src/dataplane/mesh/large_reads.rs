@@ -16,7 +16,7 @@ const HEADER_REST_LEN: usize = 4;
 
 pub(super) struct LargeReads {
     stream: MeshStream,
-    /// Read from the socket, and not yet given to rustls.
+    /// Read from the socket, and not yet passed to rustls.
     records: BytesMut,
     piece: Piece,
 }
@@ -27,18 +27,19 @@ impl LargeReads {
     }
 }
 
-/// What rustls gets before it decrypts: one record, and the first byte of the next.
+/// How much rustls gets before it decrypts: one record, and the first byte of the next.
 ///
-/// With more, it would move the incomplete record onto itself, which musl does byte by byte. With less, it would shrink its buffer.
+/// With more, it would move the incomplete record onto itself, which musl does byte by byte. With less, it would shrink its
+/// buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Piece {
     Lacks(usize),
-    /// The handshake has read into a record, so their boundaries are unknown.
+    /// The handshake read part of a record, so the record boundaries are unknown.
     Unaligned,
 }
 
 impl Piece {
-    /// How many bytes of `records` rustls may get; none if more must be read first.
+    /// How many bytes of `records` to pass to rustls, or 0 if more must be read first.
     fn limit(&mut self, records: &[u8]) -> usize {
         if *self == Self::Lacks(0) {
             *self = match records.first_chunk::<HEADER_REST_LEN>() {
@@ -50,7 +51,7 @@ impl Piece {
         if let Self::Lacks(len) = *self { len.min(records.len()) } else { records.len() }
     }
 
-    /// rustls has got `len` bytes. Returns whether it may have a complete record.
+    /// Records that rustls took `len` bytes. Returns whether it may have a complete record.
     const fn advance(&mut self, len: usize) -> bool {
         let Self::Lacks(lacking) = self else { return true };
         *lacking -= len;
@@ -84,7 +85,7 @@ impl AsyncRead for LargeReads {
                     continue;
                 }
             }
-            // Without bytes, this tells rustls of the end of the stream.
+            // An empty read signals EOF to rustls.
             if piece.advance(tls.read_tls(&mut records.reader().take(limit as u64))?) {
                 tls.process_new_packets().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
             }

@@ -17,13 +17,13 @@ use crate::dataplane::forward::links::flow_hash;
 use crate::dataplane::forward::{Followers, PacketForwarder, Verdict};
 use crate::dataplane::pump::lanes::Outbox;
 
-/// One connection of a link that has said hello.
+/// One connection of a link, after the peer's hello.
 #[derive(Debug)]
 pub(super) struct Stripe {
     pub(super) outbox: Outbox<ControlFrame, RoutedPacket>,
-    /// Nothing was heard for too long.
+    /// Nothing has been received for too long.
     pub(super) silent: AtomicBool,
-    /// Last round trip in microseconds; 0: none yet.
+    /// The last RTT in microseconds, or 0 before the first pong.
     pub(super) round_trip_us: AtomicU64,
 }
 
@@ -33,7 +33,7 @@ impl Stripe {
     }
 }
 
-/// The place of one connection of a link; empty while it is not up. Written by the connection's own task.
+/// The slot for one connection of a link, empty while it is down. Only that connection's task writes it.
 #[derive(Debug, Default)]
 pub(super) struct StripeSlot(pub(super) ArcSwapOption<Stripe>);
 
@@ -46,19 +46,19 @@ impl<'a, 'b> PacketForwarder<Burst<'a, 'b>> for StripeSlot {
         let (src, dst, route) = (packet.packet.src, packet.packet.dst, Route { trace: None, ..packet.route });
         let routed = followers.map(|payload| RoutedPacket { packet: ClientPacket { src, dst, payload }, route });
         match stripe.outbox.forward_burst(packet, routed) {
-            // Closed in between.
+            // The connection closed after it was selected.
             Verdict::NotHere(packet) => Verdict::LinkDown((packet, followers)),
             verdict => verdict.map(|packet| (packet, followers)),
         }
     }
 }
 
-/// The way from this node to another.
+/// The link from this node to another.
 #[derive(Debug)]
 pub struct MeshLink {
     node: NodeId,
     pub(super) stripes: Vec<StripeSlot>,
-    /// The node may be back: try at once.
+    /// Notified when the node may be back, to redial immediately.
     pub(super) retry: Notify,
     pub(super) last_error: Mutex<String>,
 }
@@ -73,7 +73,7 @@ impl MeshLink {
         }
     }
 
-    /// Whether packets would get away now.
+    /// Whether any connection accepts packets now.
     #[must_use]
     pub fn is_up(&self) -> bool {
         self.stripes.iter().any(|slot| slot.0.load().as_ref().is_some_and(|stripe| stripe.is_up()))
@@ -87,7 +87,7 @@ impl MeshLink {
         stripes.forward((packet, followers)).map(|(packet, _)| packet)
     }
 
-    /// Queues a control frame on any connection; false if there is none.
+    /// Queues a control frame on any connection that is up. Returns false if that fails.
     pub(super) fn send(&self, frame: ControlFrame) -> bool {
         self.stripes
             .iter()

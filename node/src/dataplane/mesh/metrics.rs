@@ -1,4 +1,4 @@
-//! What is counted about links.
+//! Link metrics.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use prometheus_client::registry::{Registry, Unit};
 
 use super::connection::LinkEnd;
 
-/// One label from a closed list.
+/// A label with a fixed set of values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Reason {
     reason: &'static str,
@@ -43,7 +43,7 @@ impl Default for MeshMetrics {
 }
 
 impl MeshMetrics {
-    /// Declares everything under `causeway_mesh_`.
+    /// Registers the metrics named `causeway_mesh_*`.
     pub fn register(&self, registry: &mut Registry) {
         registry.register("causeway_mesh_connections_up", "Established link connections that this node dialled", self.up.clone());
         registry.register("causeway_mesh_dial_failures", "Failed link connection attempts", self.dial_failures.clone());

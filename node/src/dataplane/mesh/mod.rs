@@ -1,9 +1,9 @@
 //! Packet links to the other nodes: `causeway-link/1` over mutual TLS, on the same pump as clients (`architecture.md` section 4).
 //!
-//! Each node dials every other one; packets from A to B travel on the connections that A dialled, so that a path that works in one
-//! direction only is used in that direction.
+//! Each node dials every other one. Packets from A to B use the connections that A dialled, so a path that works in only one
+//! direction is still used in that direction.
 //!
-//! Beside them, doors open byte streams of protocols of their own (`streams`).
+//! Other protocols open their own byte streams between nodes (`streams`).
 
 pub(crate) mod config;
 mod connection;
@@ -39,20 +39,20 @@ use crate::dataplane::pump::lanes::PumpShared;
 pub use link::MeshLink;
 use metrics::MeshMetrics;
 
-/// What the mesh needs of the node around it.
+/// The dependencies of a [`Mesh`].
 #[derive(Clone)]
 pub struct MeshParts {
     /// This node.
     pub own: NodeId,
-    /// Its process start.
+    /// The epoch of this process.
     pub epoch: Epoch,
-    /// Who may talk.
+    /// Authenticates peers.
     pub tls: Arc<MeshTls>,
     /// The other nodes and where to dial them.
     pub nodes: watch::Receiver<Arc<NodeSet>>,
-    /// Where stale notices go.
+    /// Receives stale-claim notices.
     pub view: Arc<PresenceView>,
-    /// Books and memory of the pump.
+    /// Packet accounting and the queues' memory budget.
     pub pump: PumpShared,
     /// Parallel connections to each node, 1 to [`STRIPES_MAX`].
     pub stripes: u8,
@@ -64,38 +64,38 @@ impl std::fmt::Debug for MeshParts {
     }
 }
 
-/// Parallel connections to one node.
+/// The most parallel connections to one node.
 pub const STRIPES_MAX: u8 = 16;
 
-/// Incoming connections of one node: its stripes, and as many again while it replaces them.
+/// The most incoming connections from one node: its stripes, and their replacements.
 const INCOMING_PER_NODE_MAX: usize = 2 * STRIPES_MAX as usize;
 
 /// Every link of a node.
 #[derive(Debug)]
 pub struct Mesh {
     parts: MeshParts,
-    /// One writer, the supervisor; links of nodes that left are gone from it.
+    /// Only the supervisor writes it, and removes the links of nodes that have left.
     links: ArcSwap<HashMap<NodeId, Arc<MeshLink>>>,
     incoming: Places<NodeId>,
-    /// The timers of all connections count from here, so that one wakeup serves them all.
+    /// The origin of all connections' timers, so that one wakeup serves them all.
     started_at: Instant,
     metrics: MeshMetrics,
 }
 
-/// How the link to one node is, for operators.
+/// The state of the link to one node, for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkStatus {
     /// The other node.
     pub node: NodeId,
     /// Packets can be sent.
     pub up: bool,
-    /// Connections that are up, and how many there should be.
+    /// The number of connections that are up.
     pub stripes_up: usize,
-    /// Connections there should be.
+    /// The configured number of connections.
     pub stripes: usize,
-    /// The last round trip measured on any of them.
+    /// The last RTT of one of them.
     pub round_trip: Option<Duration>,
-    /// Why the last attempt to connect failed; empty if none did since it was up.
+    /// Why the last connection attempt failed. Cleared when a connection comes up.
     pub last_error: String,
 }
 
@@ -107,7 +107,7 @@ impl Mesh {
         Arc::new(Self { parts, links: ArcSwap::default(), incoming: Places::default(), started_at: Instant::now(), metrics })
     }
 
-    /// Starts dialling every other node, and returns what takes their incoming links. Packets go to `router`.
+    /// Starts dialling every other node, and returns the acceptor for their incoming links. Received packets go to `router`.
     #[must_use]
     pub fn start(
         self: &Arc<Self>,
@@ -119,7 +119,7 @@ impl Mesh {
         LinkAcceptor { mesh: Arc::clone(self), router, spawner, cancel }
     }
 
-    /// How each link is, ordered by node id.
+    /// The state of each link, ordered by node ID.
     #[must_use]
     pub fn status(&self) -> Vec<LinkStatus> {
         let mut status: Vec<LinkStatus> = self.links.load().values().map(|link| link.status()).collect();
@@ -127,7 +127,7 @@ impl Mesh {
         status
     }
 
-    /// This area's metrics.
+    /// Returns the metrics.
     #[must_use]
     pub const fn metrics(&self) -> &MeshMetrics {
         &self.metrics
@@ -165,7 +165,7 @@ impl NodeLinks for Mesh {
     }
 }
 
-/// Takes the incoming links of other nodes: the mesh listener hands over connections with the ALPN `causeway-link/1`.
+/// Accepts the incoming links of other nodes: the mesh listener's connections with the ALPN `causeway-link/1`.
 #[derive(Clone)]
 pub struct LinkAcceptor {
     mesh: Arc<Mesh>,

@@ -1,4 +1,4 @@
-//! Who takes the connections of other nodes: one taker for each protocol of the mesh port.
+//! Dispatches connections on the mesh port to one handler per ALPN protocol.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use super::streams::Streams;
 
 type Take = Box<dyn Fn(MeshStream, PeerIdentity) + Send + Sync>;
 
-/// The protocols that this node speaks with others. Filled before the mesh port serves.
+/// The protocols that this node accepts from other nodes. Complete before the mesh port starts serving.
 pub struct Protocols {
     streams: Arc<Streams>,
     takers: BTreeMap<Alpn, Take>,
@@ -21,26 +21,26 @@ impl std::fmt::Debug for Protocols {
     }
 }
 
-/// A protocol cannot be added. Names are constants, so this is a mistake in the code.
+/// A protocol cannot be added. Names are constants, so this is a bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// Somebody takes it already.
+    /// It already has a handler.
     #[error("mesh protocol {0} is registered twice")]
     Taken(Alpn),
-    /// TLS cannot carry the name.
+    /// The name is not valid in ALPN.
     #[error("invalid protocol name {0:?}: expected 1 to {max} bytes", max = Alpn::LEN_MAX)]
     Length(&'static str),
 }
 
 impl Protocols {
-    /// None yet.
+    /// An empty table.
     #[must_use]
     pub const fn new(streams: Arc<Streams>) -> Self {
         Self { streams, takers: BTreeMap::new() }
     }
 
-    /// Gives the byte streams that other nodes open for `alpn` to `take`. They are bounded, counted, and end as those that
-    /// [`Streams::open`] opens.
+    /// Passes the byte streams that other nodes open for `alpn` to `take`. They are limited, counted and closed like those of
+    /// [`Streams::open`].
     ///
     /// # Errors
     /// [`ProtocolError`].
@@ -57,7 +57,7 @@ impl Protocols {
         })
     }
 
-    /// Gives bare connections to `take`, which bounds, counts and ends them itself, as packet links and gRPC do.
+    /// Passes raw connections to `take`, which must limit, count and close them itself, as packet links and gRPC do.
     ///
     /// # Errors
     /// [`ProtocolError`].
@@ -76,13 +76,13 @@ impl Protocols {
         Ok(())
     }
 
-    /// Their names.
+    /// The registered protocols.
     #[must_use]
     pub fn names(&self) -> Vec<Alpn> {
         self.takers.keys().copied().collect()
     }
 
-    /// Hands on a connection for `alpn`, which is one of [`Self::names`].
+    /// Passes a connection to the handler of `alpn`, which is one of [`Self::names`].
     pub fn take(&self, alpn: Alpn, connection: MeshStream, peer: PeerIdentity) {
         if let Some(take) = self.takers.get(&alpn) {
             take(connection, peer);

@@ -1,4 +1,4 @@
-//! Byte streams between nodes, each a TLS connection of its own, for doors whose clients are on different nodes.
+//! Byte streams between nodes, each a separate TLS connection, for protocols that connect clients on different nodes.
 
 mod metrics;
 
@@ -19,19 +19,19 @@ use crate::dataplane::limits::places::{Place, Places};
 use crate::dataplane::transport::tolerate_outages;
 use metrics::StreamMetrics;
 
-/// Streams of one protocol with one node, whichever side opened them.
+/// The most streams per protocol and peer node, in both directions together.
 pub const STREAMS_PER_NODE_MAX: usize = 4096;
 
-/// What they need of the node around them.
+/// The dependencies of [`Streams`].
 #[derive(Clone, Debug)]
 pub struct StreamParts {
     /// Mutual TLS.
     pub tls: Arc<MeshTls>,
     /// The other nodes and where to dial them.
     pub nodes: watch::Receiver<Arc<NodeSet>>,
-    /// Whose reactor the sockets belong to.
+    /// The runtime whose reactor owns the sockets.
     pub packet: Handle,
-    /// Ends them all.
+    /// Closes all streams.
     pub cancel: CancellationToken,
 }
 
@@ -44,10 +44,10 @@ pub enum OpenError {
     /// There are [`STREAMS_PER_NODE_MAX`], or no file descriptor is left for clients.
     #[error("the limit of {STREAMS_PER_NODE_MAX} streams to node {0}, or the limit on open files, is reached")]
     TooMany(NodeId),
-    /// It does not answer, or something else answers there.
+    /// The node does not answer, or something else answers at its address.
     #[error("node {0} is unreachable: {1}")]
     Unreachable(NodeId, #[source] MeshTlsError),
-    /// It answers, and does not know the protocol.
+    /// The node does not support the protocol.
     #[error("node {0} does not support {1}: it runs an older release, or has that protocol disabled")]
     NotSpoken(NodeId, Alpn),
     /// This node is being shut down.
@@ -55,12 +55,12 @@ pub enum OpenError {
     ShuttingDown,
 }
 
-/// Opens byte streams to other nodes, and bounds, counts and ends those of both directions. They end when their peer is evicted,
-/// and with this node.
+/// Opens byte streams to other nodes, and limits and counts those of both directions. A stream closes when its peer is evicted or
+/// this node stops.
 pub struct Streams {
     parts: StreamParts,
     open: Places<(Alpn, NodeId)>,
-    /// The protocols whose streams follow the pace of a client.
+    /// The protocols whose streams may stall because a client pauses.
     pausing: Mutex<BTreeSet<Alpn>>,
     metrics: StreamMetrics,
 }
@@ -75,7 +75,7 @@ impl std::fmt::Debug for Streams {
 }
 
 impl Streams {
-    /// None yet.
+    /// Starts without streams.
     #[must_use]
     pub fn new(parts: StreamParts) -> Arc<Self> {
         Arc::new(Self { parts, open: Places::default(), pausing: Mutex::default(), metrics: StreamMetrics::default() })
@@ -86,16 +86,16 @@ impl Streams {
         self.pausing.lock().insert(alpn);
     }
 
-    /// What is counted about them.
+    /// Returns the metrics.
     #[must_use]
     pub const fn metrics(&self) -> &StreamMetrics {
         &self.metrics
     }
 
-    /// Opens a stream to `node`, where the taker of `alpn` gets it. Cancel safe.
+    /// Opens a stream to the handler of `alpn` on `node`. Cancel safe.
     ///
     /// # Errors
-    /// [`OpenError`], after some seconds at most.
+    /// [`OpenError`], within a few seconds.
     pub async fn open(&self, node: NodeId, alpn: Alpn) -> Result<PeerStream, OpenError> {
         let opened = match self.parts.cancel.run_until_cancelled(self.connect(node, alpn)).await {
             Some(connected) => connected,
@@ -115,7 +115,7 @@ impl Streams {
         let dial = |alpn| TokioContext::new(dial(&self.parts.tls, node, &addr, alpn), self.parts.packet.clone());
         match dial(alpn).await {
             Ok((connection, peer)) => Ok(self.guard(alpn, place, connection, peer)),
-            // Whoever answers says so before it shows a certificate: it may be somebody else.
+            // An ALPN rejection precedes the certificate, so check that it came from the right node.
             Err(MeshTlsError::Protocol) => Err(match dial(Alpn::GRPC).await {
                 Ok(_) => OpenError::NotSpoken(node, alpn),
                 Err(error) => OpenError::Unreachable(node, error),
@@ -124,7 +124,7 @@ impl Streams {
         }
     }
 
-    /// Takes a stream that `peer` opened; `None` if it has too many.
+    /// Accepts a stream that `peer` opened. Returns `None` if it has too many.
     pub(super) fn accept(&self, alpn: Alpn, connection: MeshStream, peer: PeerIdentity) -> Option<PeerStream> {
         let place = self.reserve(alpn, peer.node_id);
         self.metrics.count(alpn, if place.is_some() { "accepted" } else { "refused" });

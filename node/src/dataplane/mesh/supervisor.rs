@@ -1,4 +1,4 @@
-//! Follows the set of nodes: keeps the links to every other one dialled.
+//! Maintains a link to every other node as the set of nodes changes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::link::MeshLink;
 use super::{Mesh, connection};
 use crate::dataplane::pump::PacketSpawner;
 
-/// First and longest wait before dialling again; the wait doubles, and varies by half.
+/// The bounds of the exponential backoff between dials, before 50 % jitter.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
@@ -47,7 +47,7 @@ pub(super) async fn run(mesh: Arc<Mesh>, spawner: PacketSpawner, cancel: Cancell
     }
 }
 
-/// Every other node that says where to dial it.
+/// The mesh address of every other node that has one.
 fn wanted(mesh: &Mesh, nodes: &causeway_control::NodeSet) -> HashMap<NodeId, String> {
     let others = nodes.iter().filter(|node| node.id() != mesh.parts.own && !node.record.mesh_addr.is_empty());
     others.map(|node| (node.id(), node.record.mesh_addr.clone())).collect()

@@ -179,7 +179,7 @@ async fn a_packet_to_the_bytes_of_another_doors_key_goes_nowhere_and_a_notice_of
 #[tokio::test]
 async fn a_cut_link_is_passed_by_a_transit_node_until_it_is_back() {
     let [a, b, c] = nodes();
-    // A port where nobody listens.
+    // A port without a listener.
     let nowhere = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     a.meet(&[(b.id, nowhere), (c.id, c.addr)]);
     c.meet(&[(b.id, b.addr), (a.id, a.addr)]);
@@ -213,7 +213,7 @@ async fn a_way_that_cannot_be_asked_to_its_end_is_told_as_far_as_it_is_known() {
     let _at_b = b.connect(y);
     a.hear(&b, &[a.id]);
     a.link_up(b.id).await;
-    // The nodes of this file answer packets, not questions.
+    // These nodes forward packets, but do not serve the `Routing` service.
     let routing =
         RoutingService::new(Arc::clone(&a.router), PeerChannels::new(Arc::clone(&a.tls), a.nodes.subscribe(), Tracing::OFF));
     let bytes = |key: NodePublic| Bytes::copy_from_slice(key.as_bytes());
@@ -269,7 +269,7 @@ async fn the_open_links_of_an_evicted_node_close_and_none_is_made_again() {
     assert!(a.mesh.is_up(c.id));
 }
 
-/// Dials `node` with the certificate of `as_node` and says hello.
+/// Dials `node` with the certificate of `as_node`, and sends `hello`.
 async fn intrude(node: &TestNode, as_node: &TestNode, hello: Hello) -> impl AsyncRead + AsyncWrite + Unpin {
     let socket = TcpStream::connect(node.addr).await.unwrap();
     let (mut stream, _) = as_node.tls.connect_over(socket, Some(node.id), Alpn::LINK).await.unwrap();
@@ -285,7 +285,7 @@ async fn a_hello_of_another_node_ends_the_link() {
     let [a, b] = nodes();
     let mut stream = intrude(&a, &b, Hello::new(NodeId(77), EPOCH, 0, 1)).await;
     let mut rest = Vec::new();
-    // A reset is an end too.
+    // A reset also counts as a close.
     let _end = tokio::time::timeout(DEADLINE, stream.read_to_end(&mut rest)).await.expect("closed");
     until("counted", || a.mesh.metrics.ended_for("wrong_node") == 1).await;
 }
@@ -343,7 +343,7 @@ async fn headers_that_contradict_themselves_or_their_sender_are_dropped() {
     assert_eq!((books.dropped_for(DropReason::BadHeader), books.dropped_for(DropReason::Loop)), (4, 1));
     a.rests_balanced().await;
 
-    // Its pings are answered, and what is no frame ends the link.
+    // Its pings are answered, and an invalid frame closes the link.
     let mut ping = BytesMut::new();
     frame::encode(&LinkFrame::Ping([3; 8]), &mut ping).unwrap();
     stream.write_all(&ping).await.unwrap();

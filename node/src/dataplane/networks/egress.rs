@@ -1,4 +1,4 @@
-//! What the node sends, and the throttle that applies once its budget is spent.
+//! Counts the node's egress, and throttles it once the budget is spent.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -57,7 +57,7 @@ impl Egress {
         self.throttle.is_limited()
     }
 
-    /// Counts bytes that were sent past the throttle.
+    /// Counts bytes that bypass the throttle.
     pub(crate) fn count(&self, bytes: u64) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -68,7 +68,7 @@ impl Egress {
         self.throttle.spend(bytes, now)
     }
 
-    /// Counts so many datagrams, or returns false if they must be dropped.
+    /// Counts a batch of datagrams, or returns false if they must be dropped.
     pub(crate) fn admits_datagrams(&self, datagrams: u64, bytes: u64, now: Instant) -> bool {
         let is_admitted = self.throttle.admits(bytes, now);
         if is_admitted {

@@ -31,14 +31,14 @@ impl Client {
     }
 }
 
-/// As the client sees it.
+/// From the client's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Direction {
     Sent,
     Received,
 }
 
-/// What has happened at a meter since it was last read.
+/// A meter's changes since it was last read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Reading {
     /// By [`Direction`].
@@ -74,7 +74,7 @@ impl Meter {
         self.network.rate.spend(bytes, now).max(self.network.egress.spend(bytes, now))
     }
 
-    /// Notes why the client is disconnected. The first reason stands.
+    /// Records why the client was disconnected. The first reason is kept.
     pub(crate) fn close(&self, reason: &'static str) {
         self.closed.get_or_init(|| (wall_clock_us(), reason));
     }

@@ -51,7 +51,7 @@ impl Default for NetworkSettings {
 struct Current {
     connections_max: usize,
     peers: Vec<(NetworkId, String)>,
-    /// Of its admission sources.
+    /// The rosters of its admission sources.
     rosters: Vec<SharedRoster>,
 }
 
@@ -108,7 +108,7 @@ impl Network {
     }
 }
 
-/// A network has as many connections as it may.
+/// The network has reached its connection limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the client's network has reached its connection limit on this node")]
 pub(crate) struct NetworkFull;
@@ -180,7 +180,7 @@ impl Networks {
         self.limit_changes.fetch_add(1, Ordering::Release);
     }
 
-    /// Grows whenever [`Network::is_limited`] may have changed.
+    /// Increases whenever [`Network::is_limited`] may have changed.
     pub(crate) fn limit_changes(&self) -> u64 {
         self.limit_changes.load(Ordering::Acquire)
     }
@@ -249,7 +249,7 @@ impl Networks {
         Membership::uncounted(Meter::new(Arc::clone(&self.default), client))
     }
 
-    /// Passes on what each meter has counted since the last call, and forgets the meters that are no longer in use.
+    /// Calls `record` with each meter's changes since the last call, and removes the meters that are no longer in use.
     pub(crate) fn read_meters(&self, mut record: impl FnMut(&Arc<Meter>, Reading)) {
         let Some(meters) = &self.meters else { return };
         // Taken out, so that logins do not wait for this.

@@ -1,17 +1,17 @@
-//! Memory for reading and writing that no idle connection holds: one pool per thread.
+//! Per-thread pools of read and write buffers, so that an idle connection holds none.
 
 use std::cell::RefCell;
 
 use bytes::BytesMut;
 use causeway_proto::limits::LINK_BODY_LEN_MAX;
 
-/// Size of a fresh read chunk. Frames are sliced out of it without copying; what is left serves the next read on this thread.
+/// The size of a new read chunk. Frames are sliced from it without copying, and the rest serves the thread's next read.
 const CHUNK: usize = 64 * 1024;
 
-/// Least room to offer a read: the plaintext of one TLS record.
+/// The least free space for a read: the plaintext of one TLS record.
 pub(super) const READ_ROOM: usize = 16 * 1024;
 
-/// Most that one frame cut from a chunk may keep from being freed: the chunk for the greatest frame of a packet.
+/// The most memory that one frame can pin: the chunk that holds the largest packet frame.
 pub(super) const CHUNK_MAX: usize = CHUNK + 2 * READ_ROOM;
 
 const _: () = assert!(
@@ -19,7 +19,7 @@ const _: () = assert!(
     "the longest frame of a packet, all but a byte of it, and room"
 );
 
-/// Write buffers kept per thread, and the largest worth keeping: a full batch and one packet of the greatest size beyond it.
+/// The write buffers kept per thread, and the largest worth keeping: a full batch plus one packet of the maximum size.
 const WRITE_BUFFERS: usize = 4;
 const WRITE_BUFFER_MAX: usize = 256 * 1024;
 
@@ -28,14 +28,14 @@ thread_local! {
     static WRITE: RefCell<Vec<BytesMut>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Gives `pending` room for a read, keeping its bytes.
+/// Ensures that `pending` has free space for a read, preserving its contents.
 pub(super) fn ensure_read_room(pending: &mut BytesMut) {
     if pending.capacity() - pending.len() >= READ_ROOM {
         return;
     }
     let wanted = pending.len() + READ_ROOM;
     let mut chunk = READ.with_borrow_mut(std::mem::take);
-    // Once its frames are written, a chunk is used again from its start, which is still in the cache.
+    // Once its frames are written, a chunk is reused from its start, which is still in the cache.
     if !chunk.try_reclaim(CHUNK.max(wanted)) && chunk.capacity() < wanted {
         chunk = BytesMut::with_capacity(CHUNK.max(wanted));
     }
@@ -43,7 +43,7 @@ pub(super) fn ensure_read_room(pending: &mut BytesMut) {
     *pending = chunk;
 }
 
-/// Takes the unused room from `pending`, which keeps exactly its bytes.
+/// Returns the free space of `pending` to the pool, preserving its contents.
 pub(super) fn release_read_room(pending: &mut BytesMut) {
     let room = pending.split_off(pending.len());
     *pending = if pending.is_empty() { BytesMut::new() } else { BytesMut::from(&pending[..]) };

@@ -1,4 +1,4 @@
-//! What the kernel is to do about a long way to the other end of a connection.
+//! TCP tuning for connections with a long round-trip time (RTT).
 
 use std::io;
 use std::sync::LazyLock;
@@ -9,13 +9,13 @@ use tokio::net::TcpStream;
 
 use super::tcp_info::TcpInfo;
 
-/// Nearer ends need nothing: what they are sent is acknowledged before a queue has formed.
+/// Below this RTT no tuning is needed: data is acknowledged before a queue forms.
 pub(crate) const NEAR: Duration = Duration::from_millis(4);
 
-/// Keeps its speed when single packets are lost, where others halve theirs.
+/// Keeps its rate after isolated losses, where loss-based algorithms halve theirs.
 const CONGESTION: &str = "bbr";
 
-/// Unsent bytes that the kernel holds: what waits longer waits with us, where order and dropping are ours.
+/// The most unsent bytes in the kernel. The rest stay in the node's queues, which can prioritise and drop them.
 const NOTSENT_LOWAT: u32 = 64 * 1024;
 
 /// Whether the kernel lets this process choose [`CONGESTION`].
@@ -37,22 +37,22 @@ fn chooses_congestion() -> io::Result<()> {
     Socket::new(Domain::IPV4, Type::STREAM, None)?.set_tcp_congestion(CONGESTION.as_bytes())
 }
 
-/// Says in the log what is done for distant connections.
+/// Logs the congestion control that distant connections use.
 pub(crate) fn announce() {
     LazyLock::force(&HAS_CONGESTION);
 }
 
-/// Makes a connection fit for the way that it has, and says how long that takes, there and back; zero if the kernel does not say.
+/// Tunes a socket for its RTT, and returns that RTT, or zero if the kernel does not report it.
 pub(crate) fn fit(socket: &TcpStream) -> Duration {
     let round_trip = TcpInfo::of(socket).map_or(Duration::ZERO, |info| info.distance);
     if round_trip >= NEAR {
-        // It is only better.
+        // Only an optimisation.
         let _unchanged = SockRef::from(socket).set_tcp_notsent_lowat(NOTSENT_LOWAT);
     }
     round_trip
 }
 
-/// From now on single losses do not slow the connection, where the kernel allows it.
+/// Switches the socket to BBR if the kernel allows it, so that isolated losses do not slow it.
 pub(crate) fn bear_losses(socket: &TcpStream) {
     if *HAS_CONGESTION {
         let _unchanged = SockRef::from(socket).set_tcp_congestion(CONGESTION.as_bytes());

@@ -1,7 +1,7 @@
-//! What waits to be written to one connection: control, liveness, data, each bounded; and the memory all of them share.
+//! The bounded outgoing queues of a connection (control, liveness and data), and the memory budget that all connections share.
 //!
-//! The router pushes, the connection's writer pops. A push never waits: a full liveness or data lane drops its oldest packet, a full
-//! control lane closes the connection.
+//! The router pushes and the connection's writer pops. A push never blocks: a full liveness or data queue drops its oldest
+//! packet, and a full control queue closes the connection.
 
 mod budget;
 mod codel;
@@ -30,31 +30,31 @@ use flows::Flows;
 pub use waiting::Parcel;
 use waiting::Waiting;
 
-/// Bounds of one connection's lanes.
+/// The limits of one connection's queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LaneLimits {
     /// Control frames.
     pub control: usize,
-    /// Packets in the liveness lane.
+    /// Packets in the liveness queue.
     pub liveness: usize,
-    /// Packets in the data lane.
+    /// Packets in the data queue.
     pub data: usize,
-    /// Data packets that wait for a writer that could write before it gets its turn.
+    /// The number of queued data packets at which a reader yields, so that a writer that is not blocked can run.
     pub turn: usize,
-    /// Bytes of both packet lanes together.
+    /// Bytes of both packet queues together.
     pub bytes: usize,
-    /// Gets less when the memory of all lanes together runs short.
+    /// Whether `bytes` shrinks when the shared memory budget runs low.
     pub shrinks: bool,
 }
 
-/// The packets that a prober keeps under way must fit.
+/// The packets that a prober keeps in flight must fit.
 const _: () = assert!(32 * (PACKET_LEN_MAX + size_of::<Waiting<RoutedPacket>>()) <= CLIENT_QUEUE_BYTES);
 
 impl LaneLimits {
-    /// A client: control frames are answers and notices, few by their own limiters.
+    /// A client. Its control frames are answers and notices, which have their own rate limits.
     pub const CLIENT: Self =
         Self { control: 256, liveness: 256, data: 4_096, turn: 24, bytes: CLIENT_QUEUE_BYTES, shrinks: true };
-    /// A link to a stock derper: 2,048 packets, 4 MiB. Its control frames are one request and pongs.
+    /// A link to an upstream derper: 2,048 packets, 4 MiB. Its control frames are one request and pongs.
     pub const DERPER: Self =
         Self { control: 16, liveness: 512, data: 1_536, turn: 1_152, bytes: 4 * 1024 * 1024, shrinks: false };
     /// A link to another node: 4,096 packets, 8 MiB.
@@ -62,21 +62,21 @@ impl LaneLimits {
         Self { control: 4_096, liveness: 1_024, data: 3_072, turn: 2_304, bytes: 8 * 1024 * 1024, shrinks: false };
 }
 
-/// Packets of one connection that may wait as slices of the chunk they were read into: about what one read brings. A writer that
-/// keeps up takes them from there; more than that wait for longer, and small ones are copied so that they do not hold whole chunks.
+/// The most packets per connection that are queued as slices of their read chunk: about one read's worth. A writer that keeps up
+/// needs no copy. Further packets wait longer, so small ones are copied to avoid pinning whole chunks.
 const UNCOPIED_MAX: usize = 32;
 
-/// What every connection of a node shares about its queues.
+/// The state that the queues of all connections share.
 #[derive(Clone, Debug)]
 pub struct PumpShared {
-    /// The node's books.
+    /// The node's packet accounting.
     pub accounting: Arc<Accounting>,
-    /// Memory of all lanes.
+    /// The memory budget of all queues.
     pub budget: Arc<MemoryBudget>,
 }
 
 impl PumpShared {
-    /// Fresh books and the default budget.
+    /// New accounting, and the default budget.
     #[must_use]
     pub fn new() -> Self {
         Self { accounting: Arc::default(), budget: Arc::new(MemoryBudget::new(Limits::default().queue_bytes_total)) }
@@ -92,10 +92,10 @@ impl Default for PumpShared {
 /// Why a control frame was not queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ControlRefused {
-    /// The lane is full, which closed the connection.
+    /// The queue is full, which closed the connection.
     #[error("the control queue is full")]
     Full,
-    /// The connection was closed before.
+    /// The connection was already closed.
     #[error("the connection is closed")]
     Closed,
 }
@@ -105,20 +105,20 @@ struct Lanes<C, P> {
     pong: Option<[u8; 8]>,
     liveness: VecDeque<Waiting<P>>,
     data: Flows<P>,
-    /// Cost of both packet lanes.
+    /// The cost of both packet queues, which [`LaneLimits::bytes`] bounds.
     bytes: usize,
-    /// Memory that their packets hold.
+    /// The memory that their packets pin.
     held: usize,
-    /// Packets in them that are slices of read chunks.
+    /// How many of their packets are slices of read chunks.
     uncopied: usize,
     pacer: Pacer,
     /// How long the first data packet of the last batch had waited.
     last_wait: Duration,
     control_max: usize,
     writer_sleeps: bool,
-    /// Packets wait for their time, which the writer knows.
+    /// The pacer is holding packets back, and the writer has set a timer for them.
     paces: bool,
-    /// Packets wait, control frames do not.
+    /// Packets are held, but control frames are still written.
     paused: bool,
     finishing: bool,
     closed: bool,
@@ -141,7 +141,7 @@ impl<C, P: Parcel> Lanes<C, P> {
         self.uncopied -= usize::from(!waiting.copied);
     }
 
-    /// Moves packets from the head of the liveness lane until `budget` is used up, but at least one; returns what they cost.
+    /// Moves liveness packets to `batch` until their cost reaches `budget`; the last may exceed it. Returns their cost.
     fn pop_liveness(&mut self, budget: usize, batch: &mut Batch<C, P>) -> usize {
         let mut taken = 0;
         while taken < budget
@@ -153,7 +153,7 @@ impl<C, P: Parcel> Lanes<C, P> {
         taken
     }
 
-    /// The same of the data lane, no more than may go now.
+    /// As [`Self::pop_liveness`] for data packets, as far as the pacer allows. Adds those that CoDel drops to `dropped`.
     fn pop_data(&mut self, budget: usize, round_trip: Duration, batch: &mut Batch<C, P>, dropped: &mut Tally) {
         if self.data.is_empty() || budget == 0 {
             return;
@@ -184,10 +184,10 @@ impl<C, P: Parcel> Lanes<C, P> {
 pub struct Outbox<C, P: Parcel> {
     lanes: Mutex<Lanes<C, P>>,
     wakes: Arc<Notify>,
-    /// The writer waits for the socket.
+    /// The writer is waiting for the socket.
     blocked: AtomicBool,
     stalled: AtomicBool,
-    /// To the other side and back, in microseconds; 0: not known.
+    /// The RTT in microseconds, or 0 if unknown.
     round_trip_us: AtomicU32,
     drops: DropCounts,
     limits: LaneLimits,
@@ -201,17 +201,17 @@ impl<C, P: Parcel> std::fmt::Debug for Outbox<C, P> {
     }
 }
 
-/// The packets that wait for one connection, for operators.
+/// The state of one connection's packet queues, for operators.
 #[derive(Debug)]
 pub(crate) struct Queue {
     pub(crate) bytes: usize,
     /// How long the oldest has waited so far.
     pub(crate) oldest: Duration,
-    /// How long the last ones that were written had waited.
+    /// The queueing delay of the last batch that was written.
     pub(crate) last_wait: Duration,
 }
 
-/// What the writer takes at once.
+/// The frames of one write.
 #[derive(Debug)]
 pub struct Batch<C, P> {
     /// Control frames, in order.
@@ -222,9 +222,9 @@ pub struct Batch<C, P> {
     pub packets: Vec<P>,
     /// Payload bytes of `packets`.
     pub payload_bytes: usize,
-    /// How long the first of the data waited.
+    /// The queueing delay of the first data packet.
     waited: Option<Duration>,
-    /// More packets wait for their time.
+    /// The pacer is holding further packets back.
     pub(super) paces: bool,
 }
 
@@ -252,14 +252,14 @@ impl<C, P> Batch<C, P> {
     }
 }
 
-/// Most control frames in one batch, so that a watcher's flood leaves room for packets.
+/// The most control frames in one batch, so that a watcher's initial list leaves room for packets.
 const BATCH_CONTROL: usize = 256;
 
-/// Lane memory that an idle connection may keep; what a burst took beyond is given back.
+/// The capacity that an idle connection's control queue keeps after a burst.
 const IDLE_CAPACITY: usize = 4;
 
 impl<C, P: Parcel> Outbox<C, P> {
-    /// Empty lanes of a connection to `to`.
+    /// Empty queues of a connection to `to`.
     #[must_use]
     pub fn new(limits: LaneLimits, to: Neighbour, shared: PumpShared) -> Self {
         let lanes = Lanes {
@@ -284,10 +284,10 @@ impl<C, P: Parcel> Outbox<C, P> {
         Self { lanes, wakes, blocked, stalled, round_trip_us, drops: DropCounts::default(), limits, to, shared }
     }
 
-    /// Queues a control frame; one that comes after [`Self::finish`] is forgotten.
+    /// Queues a control frame. After [`Self::finish`], it is discarded.
     ///
     /// # Errors
-    /// [`ControlRefused`]; a full lane closes the connection.
+    /// [`ControlRefused`]. A full queue closes the connection.
     pub fn push_control(&self, frame: C) -> Result<(), ControlRefused> {
         let mut lanes = self.lanes.lock();
         if lanes.finishing {
@@ -305,7 +305,7 @@ impl<C, P: Parcel> Outbox<C, P> {
         Ok(())
     }
 
-    /// Puts the answer to a ping into its one slot; false if one waits there already.
+    /// Queues the answer to a ping. Returns false if one is already queued, or the connection is closed.
     pub fn push_pong(&self, data: [u8; 8]) -> bool {
         let mut lanes = self.lanes.lock();
         if lanes.closed || lanes.pong.is_some() {
@@ -316,31 +316,31 @@ impl<C, P: Parcel> Outbox<C, P> {
         true
     }
 
-    /// Raises the bound of the control lane: a watcher gets one frame per client.
+    /// Raises the limit of the control queue, because a watcher gets one frame per client.
     pub fn raise_control_limit(&self, control: usize) {
         let mut lanes = self.lanes.lock();
         lanes.control_max = lanes.control_max.max(control);
     }
 
-    /// Takes nothing more: the writer ends as soon as it has written what waits.
+    /// Stops accepting frames. The writer exits once it has flushed the queues.
     pub fn finish(&self) {
         let mut lanes = self.lanes.lock();
         (lanes.finishing, lanes.paused) = (true, false);
         self.wake(&mut lanes);
     }
 
-    /// Closes the lanes: what waits is dropped, the writer ends.
+    /// Closes the queues: their contents are dropped, and the writer exits.
     pub fn close(&self) {
         self.close_locked(&mut self.lanes.lock());
     }
 
-    /// Whether the lanes take nothing any more.
+    /// Whether the queues are closed.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.lanes.lock().closed
     }
 
-    /// Whether the writer has made no progress for too long although something waits.
+    /// Whether a write has made no progress for too long.
     #[must_use]
     pub fn is_stalled(&self) -> bool {
         self.stalled.load(Ordering::Relaxed)
@@ -354,7 +354,7 @@ impl<C, P: Parcel> Outbox<C, P> {
         self.stalled.store(stalled, Ordering::Relaxed);
     }
 
-    /// Packets for a client go at a pace that suits a connection with this round trip. Nodes and derpers spread them themselves.
+    /// Sets the RTT that packets to a client are paced for. Nodes and derpers do their own pacing.
     pub(crate) fn set_round_trip(&self, round_trip: Duration) {
         if self.to != Neighbour::Client {
             return;
@@ -386,13 +386,13 @@ impl<C, P: Parcel> Outbox<C, P> {
         &self.shared.accounting
     }
 
-    /// Waits until there may be something to pop. Cancel safe: a wake is kept for the next wait.
+    /// Waits until there may be something to pop. Cancel safe: a wakeup is kept for the next call.
     pub(crate) async fn wait(&self) {
         self.wakes.notified().await;
     }
 
-    /// Takes the next batch, up to about `max_bytes` of packets. If there is nothing, notes that the writer goes to sleep; false if nothing
-    /// will come any more.
+    /// Fills `batch`, with up to about `max_bytes` of packets. If it stays empty, the next push wakes the writer. Returns false
+    /// once the queues are closed, or finished and empty.
     pub fn pop(&self, batch: &mut Batch<C, P>, max_bytes: usize) -> bool {
         let mut guard = self.lanes.lock();
         let lanes = &mut *guard;
@@ -409,11 +409,11 @@ impl<C, P: Parcel> Outbox<C, P> {
             all if all <= max_bytes.saturating_add(max_bytes / 4) => all.max(max_bytes),
             _ => max_bytes,
         };
-        // Liveness goes first, but leaves a quarter to data that waits.
+        // Liveness packets go first, but leave a quarter of the batch to queued data.
         let first_share = if lanes.data.is_empty() { max_bytes } else { max_bytes / 4 * 3 };
         let taken = lanes.pop_liveness(first_share, batch);
         lanes.paces = false;
-        // Who finishes has no time for a pace.
+        // A finishing connection is flushed without pacing.
         let round_trip_us = if lanes.finishing { 0 } else { self.round_trip_us.load(Ordering::Relaxed) };
         let (round_trip, mut dropped) = (Duration::from_micros(round_trip_us.into()), Tally::default());
         lanes.pop_data(max_bytes.saturating_sub(taken), round_trip, batch, &mut dropped);
@@ -466,7 +466,7 @@ impl<C, P: Parcel> Outbox<C, P> {
         self.wakes.notify_one();
     }
 
-    /// Makes room for `cost` bytes in the lane of `class`: drops the oldest data first, then the oldest of the lane itself.
+    /// Drops packets until one of `class` and `cost` fits. Returns false if it cannot fit.
     fn make_room(&self, lanes: &mut Lanes<C, P>, class: Class, cost: usize) -> bool {
         let cap = if self.limits.shrinks { self.shared.budget.cap(self.limits.bytes) } else { self.limits.bytes };
         let mut dropped = Tally::default();
@@ -478,7 +478,7 @@ impl<C, P: Parcel> Outbox<C, P> {
             if len < max && lanes.bytes + cost <= cap {
                 break true;
             }
-            // A full lane drops its own oldest; full memory takes the oldest data, which is worth least.
+            // A queue at its packet limit drops its own oldest. At the byte limit, data goes first because it matters least.
             let own_is_full = len >= max;
             let from =
                 if class == Class::Liveness && (own_is_full || lanes.data.is_empty()) { Class::Liveness } else { Class::Data };
@@ -495,8 +495,8 @@ impl<C, P: Parcel> Outbox<C, P> {
         fits
     }
 
-    /// Takes memory for the packet: it stays a slice of its chunk if it is large or likely to leave at once, else it is copied.
-    /// Returns whether it was copied, or `None` if there is no memory.
+    /// Charges the packet to the memory budget. It stays a slice of its chunk if it is large or likely to be written soon, and is
+    /// copied otherwise. Returns whether it was copied, or `None` if the budget is exhausted.
     fn hold(&self, lanes: &Lanes<C, P>, packet: &mut P) -> Option<bool> {
         let budget = &self.shared.budget;
         if packet.payload().len() > buffers::CHUNK_MAX / 2 {
@@ -512,8 +512,8 @@ impl<C, P: Parcel> Outbox<C, P> {
         Some(true)
     }
 
-    /// Whether the next packets may find no room only because the writer did not have its turn. One that waits for its socket gets no
-    /// further by a turn, and must not hold up what the same sender has for others.
+    /// Whether the queues are about to overflow only because the writer has not run. Yielding does not help a writer that is
+    /// blocked on its socket, and would delay the sender's packets to others.
     fn fills(&self, lanes: &Lanes<C, P>) -> bool {
         (lanes.data.len() >= self.limits.turn || 4 * lanes.bytes >= 3 * self.limits.bytes)
             && !lanes.paused
@@ -521,8 +521,8 @@ impl<C, P: Parcel> Outbox<C, P> {
             && !self.blocked.load(Ordering::Relaxed)
     }
 
-    /// Queues `packet`, and then `followers` until one is refused or the lane fills. The verdict is that of the last packet taken;
-    /// `NotHere` gives `packet` back if the connection is closed or finishes.
+    /// Queues `packet`, and then `followers` until one is refused or the queue fills. The verdict is that of the last packet
+    /// taken. Returns `packet` as `NotHere` if the connection is closed or finishing.
     pub(crate) fn forward_burst(&self, mut packet: P, mut followers: impl ExactSizeIterator<Item = P>) -> Verdict<P> {
         let mut guard = self.lanes.lock();
         let lanes = &mut *guard;
@@ -559,7 +559,7 @@ impl<C, P: Parcel> Outbox<C, P> {
 }
 
 impl<C: Send, P: Parcel> PacketForwarder<P> for Outbox<C, P> {
-    /// Queues the packet; gives it back as `NotHere` if the connection is closed or finishes.
+    /// Queues the packet, or returns it as `NotHere` if the connection is closed or finishing.
     fn forward(&self, packet: P) -> Verdict<P> {
         self.forward_burst(packet, std::iter::empty())
     }

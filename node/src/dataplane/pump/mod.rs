@@ -1,7 +1,8 @@
-//! The one packet pump, for clients and links: a reader that parses everything the socket gave it, lanes in which packets wait, a
-//! writer that drains them into one write.
+//! The I/O loops that clients and links share: a reader that handles every frame it has read, the outgoing queues, and a writer
+//! that drains them in batches.
 //!
-//! The wire format comes in as a [`reader::FrameHandler`] and a [`writer::Encode`]; nothing here knows DERP or the link protocol.
+//! The wire format is supplied by a [`reader::FrameHandler`] and a [`writer::Encode`]. Nothing here knows DERP or the link
+//! protocol.
 
 mod buffers;
 pub(crate) mod distance;

@@ -1,68 +1,70 @@
-//! Spreads what waits for a distant client over time (`docs/operations/throughput.md` says what that is good for).
+//! Paces the packets for a distant client (see `docs/operations/throughput.md`).
 //!
-//! A transfer inside a tunnel sends whatever its acknowledgements allow. If they come back in a clump, so do its packets, and a clump overflows
-//! the 32 places that a stock client has before its connection. So packets for distant clients leave one by one: the way looks like a line of
-//! a speed a little above that of its traffic.
+//! A transfer inside a tunnel is clocked by its acknowledgements. If they return in a burst, it sends a burst, which overflows
+//! the 32-packet send queue of an upstream client. So packets for distant clients are spread out, as if the path were a link
+//! slightly faster than its traffic. Rates are in `slots` per second.
 //!
-//! All of this costs nothing where no packets wait, and a look at the clock in each millisecond where they do.
+//! Pacing costs nothing while no packets are queued, and one clock read per millisecond otherwise.
 
 use std::time::{Duration, Instant};
 
 use super::distance::NEAR;
 
-/// A clump is spread over half a round trip, but no more than so many seconds: a ping may wait as long, there and back.
+/// A burst is spread over half an RTT, but over at most this many seconds, because a ping may be delayed as long in each
+/// direction.
 const SPREAD_MAX: f64 = 0.010;
 
-/// It leaves with at least so many slots in a second, and with at most about 50 Mbit/s. A transfer that begins sends twice that, which a slow client
-/// still takes, and stops doubling without a loss when it has filled the line (HyStart, RFC 9406).
+/// The bounds of the rate at which a burst is sent. The maximum is about 50 Mbit/s. A transfer in slow start sends twice that,
+/// which a slow client still handles, and leaves slow start without loss once it fills the link (HyStart, RFC 9406).
 const CLUMP_RATE_MIN: f64 = 1_000.0;
 const CLUMP_RATE_MAX: f64 = 5_000.0;
 
-/// A clump is forgotten when it has left, or within about so many seconds.
+/// The time constant, in seconds, with which the burst size decays. It is reset when the queue empties.
 const CLUMP_MEMORY: f64 = 0.050;
 
-/// So few slots are no clump.
+/// This many slots may be sent at once.
 const AT_ONCE: f64 = 5.0;
 
-/// Traffic that lasts makes the line so much faster than itself. With more, a window stays a clump, and a shorter hitch of the client fills its 32 places.
+/// The ratio of the pacing rate to sustained traffic. With more, a window stays a burst, and a shorter scheduling stall of the
+/// client overflows its queue.
 const HEADROOM: f64 = 1.1;
 
-/// What comes is averaged over two round trips of a transfer, which has two clients on its way; but within these bounds, in seconds.
+/// The arrival rate is averaged over four RTTs, which is two of a transfer between two clients, within these bounds in seconds.
 const MEMORY_ROUND_TRIPS: f64 = 4.0;
 const MEMORY_MIN: f64 = 0.04;
 const MEMORY_MAX: f64 = 0.4;
 
-/// Slots gather for no longer than between two punctual looks of a writer, in seconds: who makes up for lost time makes a clump.
+/// Credit accumulates for at most one interval of a punctual writer, in seconds, because catching up would cause a burst.
 const LOOKS: f64 = 0.001_25;
 
-/// But a writer that is always late must keep up: it may take this share of what waits.
+/// A writer that is always late must still keep up, so it may send this share of the backlog.
 const SHARE_WHEN_LATE: f64 = 0.125;
 
 /// An acknowledgement in a tunnel is smaller than this.
 const SMALL_LEN: usize = 300;
 
-/// What a packet uses: a small one counts twice, because it may be an acknowledgement, which makes its receiver send two.
+/// The cost of a packet. A small one counts twice, because it may be an acknowledgement that makes its receiver send two.
 pub(super) const fn slots(len: usize) -> f64 {
     if len < SMALL_LEN { 2.0 } else { 1.0 }
 }
 
-/// The pace of one connection.
+/// The pacing state of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Pacer {
-    /// Slots that have come in a second, lately.
+    /// The moving average of arriving slots per second.
     coming: f64,
-    /// Slots that wait and are counted in `coming`.
+    /// The queued slots that `coming` already includes.
     counted: f64,
-    /// The most slots that have waited, lately.
+    /// The recent peak of queued slots.
     clump: f64,
     /// Slots that may be used now.
     free: f64,
-    /// The last look.
+    /// The time of the last call to [`Self::allows`].
     at: Option<Instant>,
 }
 
 impl Pacer {
-    /// How many slots may be used now, by packets of which `waiting` slots wait.
+    /// How many slots may be sent now, if `waiting` slots are queued.
     pub(super) fn allows(&mut self, waiting: f64, round_trip: Duration, now: Instant) -> f64 {
         if round_trip < NEAR {
             self.at = None;
@@ -80,7 +82,7 @@ impl Pacer {
         self.free
     }
 
-    /// Packets of so many slots leave.
+    /// Records sent slots.
     pub(super) fn sent(&mut self, slots: f64) {
         self.free -= slots;
         self.counted -= slots;
@@ -93,14 +95,15 @@ mod tests {
 
     const FULL: usize = 1_300;
 
-    /// One look of a writer.
+    /// One poll by the writer.
     #[derive(Debug)]
     struct Look {
         left: usize,
         waiting: usize,
     }
 
-    /// Three seconds in which `comes` says how many packets come in each millisecond, and the writer looks `every` few.
+    /// Simulates three seconds in which `comes` gives the arrivals of each millisecond, and the writer polls `every`
+    /// milliseconds.
     fn looks(comes: impl Fn(u64) -> usize, len: usize, round_trip_ms: u64, every: u64) -> Vec<Look> {
         let (mut pacer, start, mut waiting, mut looks) = (Pacer::default(), Instant::now(), 0, Vec::new());
         for ms in 0..3_000 {

@@ -1,4 +1,4 @@
-//! Reads a connection: parses everything the socket gave, then wakes each touched destination once.
+//! Reads a connection: handles all frames of a read, and then wakes each destination's writer once.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -12,26 +12,26 @@ use tokio_util::sync::CancellationToken;
 
 use super::{buffers, wake};
 
-/// Decodes the frames of one connection and acts on them. Synchronous: whatever it sends is queued.
+/// Decodes and handles the frames of one connection. It is synchronous, so it can only queue its output.
 pub trait FrameHandler: Send {
-    /// Why the connection must end.
+    /// Why the connection must close.
     type Refusal: Send;
 
-    /// Bytes arrived: proof that the other side lives.
+    /// Called when bytes arrive, which proves that the peer is live.
     fn received(&mut self, now: Instant);
 
-    /// Decodes one frame from the front of `buffer` and acts on it; false if the buffer holds no whole frame.
+    /// Decodes and handles the first frame in `buffer`. Returns false if there is no complete frame.
     ///
     /// # Errors
-    /// The refusal that ends the connection.
+    /// The refusal that closes the connection.
     fn handle_frame(&mut self, buffer: &mut BytesMut, now: Instant) -> Result<bool, Self::Refusal>;
 
-    /// Until when nothing more may be taken from the connection: its other side then waits in TCP, and nothing is dropped.
+    /// When reading may resume, if it must pause. TCP then applies backpressure, and nothing is dropped.
     fn paused_until(&self) -> Option<Instant> {
         None
     }
 
-    /// How many bytes are handled before other tasks of the thread get their turn.
+    /// How many bytes to handle before yielding to other tasks.
     fn turn_bytes(&self) -> usize {
         LINK_TURN_BYTES
     }
@@ -40,29 +40,30 @@ pub trait FrameHandler: Send {
 /// How reading ended.
 #[derive(Debug)]
 pub enum ReaderEnd<R> {
-    /// The other side closed; `clean` if at a frame's border.
+    /// The peer closed the connection.
     Eof {
-        /// No part of a frame was waiting.
+        /// It closed at a frame boundary.
         clean: bool,
     },
     /// The transport failed.
     Io(io::Error),
     /// The handler refused a frame.
     Refused(R),
-    /// The connection was told to end.
+    /// The connection was cancelled.
     Cancelled,
 }
 
-/// The turn of a connection that carries the packets of many clients.
+/// The bytes between yields, for a connection that carries the packets of many clients.
 pub(crate) const LINK_TURN_BYTES: usize = 256 * 1024;
 
-/// The turn of a client: about what fills its destination's lane, so that it gets no more while that one is blocked.
+/// The bytes between yields for a client: about what fills its destination's queue, so that it gets no more while that one is
+/// blocked.
 pub(crate) const CLIENT_TURN_BYTES: usize = 32 * 1024;
 
-/// The least that a frame, or a burst of them, takes from a turn.
+/// The minimum that a frame or a burst counts towards a turn.
 const FRAME_COST: usize = 1024;
 
-/// Reads until the connection ends. `pending` holds bytes that came before.
+/// Reads until the connection closes. `pending` holds the bytes that were already read.
 pub async fn run<R, H>(mut io: R, mut pending: BytesMut, handler: &mut H, cancel: &CancellationToken) -> ReaderEnd<H::Refusal>
 where
     R: AsyncRead + Unpin,
@@ -70,7 +71,8 @@ where
 {
     let mut cancelled = pin!(cancel.cancelled());
     let whole_turn = handler.turn_bytes();
-    // What is left of the turn. It spans reads: Tokio would allow 128 of them, during which no writer learns that its socket has room.
+    // The bytes left until the next yield. It spans reads, because Tokio would allow 128 of them, during which no writer learns
+    // that its socket is writable.
     let mut turn = whole_turn;
     loop {
         match handle_all(&mut pending, handler, &mut turn).await {
@@ -99,7 +101,7 @@ where
     }
 }
 
-/// Handles every whole frame of `pending`, yielding between turns; until when the handler wants a pause, if it does.
+/// Handles every complete frame in `pending`, yielding between turns. If the handler pauses, returns when to resume.
 async fn handle_all<H: FrameHandler>(
     pending: &mut BytesMut,
     handler: &mut H,
@@ -118,8 +120,8 @@ async fn handle_all<H: FrameHandler>(
     Ok(None)
 }
 
-/// Handles frames until the turn is over, which it is early when a lane fills: its writer must run before the lane overflows.
-/// Returns false if no whole frame is left, or the handler wants a pause.
+/// Handles frames until the turn is over. It ends early when a queue fills, whose writer must run before it overflows. Returns
+/// false if no complete frame is left.
 fn handle_turn<H: FrameHandler>(
     pending: &mut BytesMut,
     handler: &mut H,
@@ -136,7 +138,7 @@ fn handle_turn<H: FrameHandler>(
     Ok(handler.paused_until().is_none_or(|until| until <= now))
 }
 
-/// Reads what is there into `pending`, holding read memory only while bytes are at hand. Calls `waits` if nothing is.
+/// Reads into `pending`. While no data is available, releases the read buffer and calls `waits`.
 fn fill(
     io: &mut (impl AsyncRead + Unpin),
     pending: &mut BytesMut,

@@ -1,4 +1,4 @@
-//! What the kernel knows of a TCP connection: the beginning of its `struct tcp_info`.
+//! Reads the leading fields of a socket's `struct tcp_info`.
 
 use std::mem::offset_of;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use libc::tcp_info;
 use nix::{getsockopt_impl, sockopt_impl};
 use tokio::net::TcpStream;
 
-/// No more is asked for than is needed, and than Linux 4.6 has: the structure grows with each kernel, and `nix` panics at a shorter answer.
+/// Only the needed fields, which Linux 4.6 has. The structure grows with each kernel, and `nix` panics on a shorter answer.
 const LEN: usize = offset_of!(tcp_info, tcpi_min_rtt) + size_of::<u32>();
 const _: () = assert!(LEN <= 160);
 
@@ -16,11 +16,11 @@ sockopt_impl!(Ask, GetOnly, libc::IPPROTO_TCP, libc::TCP_INFO, Beginning);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TcpInfo {
-    /// Smoothed: queues and late acknowledgements count.
+    /// The smoothed RTT, which includes queueing and delayed acknowledgements.
     pub(crate) round_trip: Duration,
-    /// The shortest round trip of the last minutes.
+    /// The minimum RTT of the last few minutes.
     pub(crate) distance: Duration,
-    /// Something had to be sent a second time.
+    /// A segment has been retransmitted.
     pub(crate) has_lost: bool,
 }
 
@@ -33,7 +33,7 @@ impl TcpInfo {
         let field = |at: usize| Some(u32::from_ne_bytes(*bytes.get(at..)?.first_chunk()?));
         let time = |at| field(at).map(|micros| Duration::from_micros(micros.into()));
         let round_trip = time(offset_of!(tcp_info, tcpi_rtt))?;
-        // Until one is measured, the smoothed one is zero and the shortest endless.
+        // Before the first sample, the smoothed RTT is zero and the minimum is `u32::MAX`.
         let distance = time(offset_of!(tcp_info, tcpi_min_rtt))?.min(round_trip);
         Some(Self { round_trip, distance, has_lost: field(offset_of!(tcp_info, tcpi_total_retrans))? > 0 })
     }

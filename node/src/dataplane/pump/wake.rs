@@ -1,5 +1,4 @@
-//! What a batch of packets means for those it is pushed to: one wake of each destination per batch, and a turn for the writers when
-//! their lanes fill.
+//! Coalesces writer wakeups to one per destination and batch, and tells the reader to yield when a queue fills.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -7,13 +6,13 @@ use std::time::Instant;
 
 use tokio::sync::Notify;
 
-/// Destinations touched by one batch; more are woken at once.
+/// The most deferred wakeups per batch. Further ones happen immediately.
 const DEFERRED_MAX: usize = 256;
 
 #[derive(Default)]
 struct Deferred {
     depth: usize,
-    /// When the batch began.
+    /// The time, cached for the batch.
     now: Option<Instant>,
     sleepers: Vec<Arc<Notify>>,
 }
@@ -28,7 +27,7 @@ pub(super) fn clock() -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
-/// The time, or when the batch that runs on this thread first asked for it.
+/// The current time. Within a batch, the clock is read only once.
 pub(super) fn now() -> Instant {
     DEFERRED.with_borrow_mut(|deferred| {
         if deferred.depth == 0 {
@@ -38,7 +37,8 @@ pub(super) fn now() -> Instant {
     })
 }
 
-/// Runs `batch` and then wakes every writer it gave work to. `batch` is synchronous, so no other task sees its deferral.
+/// Runs `batch`, and then wakes every writer that it gave work to. `batch` is synchronous, so other tasks' wakeups are not
+/// deferred.
 pub(crate) fn after<T>(batch: impl FnOnce() -> T) -> T {
     struct Flush;
     impl Drop for Flush {
@@ -53,7 +53,7 @@ pub(crate) fn after<T>(batch: impl FnOnce() -> T) -> T {
             });
             sleepers.iter().for_each(|sleeper| sleeper.notify_one());
             DEFERRED.with_borrow_mut(|deferred| {
-                // The list's memory is kept for the next batch of this thread.
+                // Keep the allocation for this thread's next batch.
                 if deferred.sleepers.capacity() == 0 {
                     deferred.sleepers = sleepers;
                     deferred.sleepers.clear();
@@ -66,7 +66,7 @@ pub(crate) fn after<T>(batch: impl FnOnce() -> T) -> T {
     batch()
 }
 
-/// Wakes a writer: at once, or at the end of the batch that runs on this thread.
+/// Wakes a writer immediately, or at the end of this thread's current batch.
 pub(crate) fn wake(sleeper: &Arc<Notify>) {
     let at_once = DEFERRED.with_borrow_mut(|deferred| {
         if deferred.depth == 0 || deferred.sleepers.len() >= DEFERRED_MAX {
@@ -80,12 +80,12 @@ pub(crate) fn wake(sleeper: &Arc<Notify>) {
     }
 }
 
-/// A push of this batch met a lane that fills while its writer could write: whoever pushes should give way.
+/// Signals that a queue is filling although its writer is not blocked, so the reader should yield.
 pub(crate) fn lane_fills() {
     FILLING.set(true);
 }
 
-/// Whether [`lane_fills`] was called on this thread since the last question.
+/// Whether [`lane_fills`] was called on this thread since the last call.
 pub(crate) fn take_filling() -> bool {
     FILLING.take()
 }

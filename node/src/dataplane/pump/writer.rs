@@ -1,4 +1,4 @@
-//! Writes a connection: drains the lanes into one buffer, one write per batch.
+//! Writes a connection: drains the queues into one buffer, one write per batch.
 
 use std::future::poll_fn;
 use std::io;
@@ -16,11 +16,11 @@ use super::lanes::{Batch, Outbox, Parcel};
 use crate::dataplane::forward::DropReason;
 use crate::dataplane::forward::accounting::Tally;
 
-/// Puts frames into bytes; holds what the writer must remember of a connection.
+/// Encodes the frames of one connection, and holds the writer's protocol state.
 pub trait Encode: Send {
-    /// Its control frames.
+    /// The type of control frames.
     type Control: Send;
-    /// What waits in its lanes beside them.
+    /// The type of queued packets.
     type Packet: Parcel;
 
     /// Appends a control frame.
@@ -32,37 +32,37 @@ pub trait Encode: Send {
     /// Appends a packet.
     fn packet(&mut self, packet: &Self::Packet, out: &mut BytesMut);
 
-    /// Appends what is due at each tick: a keep-alive or a ping.
+    /// Appends the periodic keepalive or ping, if any.
     fn tick(&mut self, out: &mut BytesMut);
 
-    /// Everything of one write was appended.
+    /// Called after the last frame of a batch.
     fn batch_ends(&mut self) {}
 
-    /// Nothing is left to write.
+    /// Called when the queues are empty.
     fn idle(&mut self) {}
 }
 
-/// Times and sizes of a writer.
+/// The timeouts and the batch size of a writer.
 #[derive(Clone, Copy, Debug)]
 pub struct WriterLimits {
-    /// A write without progress for so long marks the connection stalled.
+    /// A write without progress for this long marks the connection stalled.
     pub stalled_after: Duration,
-    /// A write without progress for so long ends it. Not below `stalled_after`.
+    /// A write without progress for this long closes the connection. At least `stalled_after`.
     pub closed_after: Duration,
     /// Period of [`Encode::tick`].
     pub tick: Duration,
-    /// Most bytes of packets in one write. With `closed_after` this is the slowest reader that is not cut.
+    /// The most packet bytes in one write. With `closed_after`, it determines the slowest reader that stays connected.
     pub batch_bytes: usize,
 }
 
-/// One write to a client: 32 KiB in 2 s is as slow as a kernel buffer that reports room in thirds allows for anyway.
+/// The batch for a client. A kernel buffer that reports free space in thirds allows no slower rate than 32 KiB in 2 s anyway.
 const CLIENT_BATCH_BYTES: usize = 32 * 1024;
 
-/// One write to a node: four TLS records.
+/// The batch for a node: four TLS records.
 const NODE_BATCH_BYTES: usize = 64 * 1024;
 
 impl WriterLimits {
-    /// For a client: cut after 2 s without progress (`derp.md` section 6.3).
+    /// For a client: closed after 2 s without progress (`derp.md` section 6.3).
     #[must_use]
     pub const fn client(keep_alive: Duration) -> Self {
         Self {
@@ -73,13 +73,13 @@ impl WriterLimits {
         }
     }
 
-    /// For a client whose connection outlives those that carry it: it may stand still until the next one.
+    /// For a client in a tunnel session, which may stall until its carrier reconnects.
     #[must_use]
     pub const fn tunnelled(keep_alive: Duration) -> Self {
         Self { closed_after: Duration::from_secs(60), ..Self::client(keep_alive) }
     }
 
-    /// For a stock derper that is connected here as a client: 30 s.
+    /// For an upstream derper that dialled this node: closed after 30 s.
     #[must_use]
     pub const fn derper_client(keep_alive: Duration) -> Self {
         Self {
@@ -90,7 +90,7 @@ impl WriterLimits {
         }
     }
 
-    /// For a link to a stock derper that this node dialled: cut after 5 s (`derp.md` section 8). There is nothing to send at a tick.
+    /// For a link that this node dialled to an upstream derper: closed after 5 s (`derp.md` section 8). A tick sends nothing.
     pub const DERPER: Self = Self {
         stalled_after: Duration::from_secs(5),
         closed_after: Duration::from_secs(5),
@@ -98,7 +98,7 @@ impl WriterLimits {
         batch_bytes: NODE_BATCH_BYTES,
     };
 
-    /// For a link to another node: routed around after 2 s, cut after 5 s. There is nothing to send at a tick.
+    /// For a link to another node: routed around after 2 s, closed after 5 s. A tick sends nothing.
     pub const LINK: Self = Self {
         stalled_after: Duration::from_secs(2),
         closed_after: Duration::from_secs(5),
@@ -107,15 +107,15 @@ impl WriterLimits {
     };
 }
 
-/// Between looks at packets that wait for their time. Tokio's timers count in milliseconds and round up.
+/// The polling interval while the pacer holds packets back. Tokio rounds it up to a millisecond.
 const PACE: Duration = Duration::from_micros(100);
 
 /// How writing ended.
 #[derive(Debug)]
 pub enum WriterEnd {
-    /// The lanes were closed: by their owner, or because the control lane was full.
+    /// The queues were closed, by their owner or because the control queue was full.
     Closed,
-    /// The connection was told to end.
+    /// The connection was cancelled.
     Cancelled,
     /// No progress for too long.
     Stalled,
@@ -123,7 +123,7 @@ pub enum WriterEnd {
     Io(io::Error),
 }
 
-/// Writes until the connection ends, then closes the lanes, so that everything queued is accounted for.
+/// Writes until the connection ends, then closes the queues, so that everything queued is accounted for.
 pub async fn run<W, E>(
     mut io: W,
     outbox: &Outbox<E::Control, E::Packet>,
@@ -149,7 +149,7 @@ pub(crate) async fn run_borrowed<W: AsyncWrite + Unpin, E: Encode>(
     let end = tokio::select! {
         biased;
         () = cancel.cancelled() => WriterEnd::Cancelled,
-        // Dropped when cancelled: the connection ends, so a half-written frame does not matter; `InFlight` keeps the books.
+        // Cancelling may leave half a frame, which is harmless on a closing connection. `InFlight` counts the packets.
         end = write_batches(io, outbox, encode, limits) => end,
     };
     outbox.close();
@@ -166,7 +166,7 @@ where
     W: AsyncWrite + Unpin,
     E: Encode,
 {
-    // One timer for the connection's life: arming one takes a lock that all threads share.
+    // One timer for the connection's lifetime, because arming one takes a lock that all threads share.
     let mut tick = pin!(sleep(limits.tick));
     loop {
         let ticks = Instant::now() >= tick.deadline();
@@ -193,13 +193,13 @@ where
 
 enum Step<'a, C, P: Parcel> {
     Write(InFlight<'a, C, P>),
-    /// Packets wait for their time.
+    /// The pacer is holding packets back.
     Pace,
     Idle,
     End,
 }
 
-/// Takes the next batch and encodes it. Not part of the future, which every idle connection holds.
+/// Pops and encodes the next batch. Synchronous, so that its locals do not enlarge the future of every idle connection.
 fn next_step<'a, E: Encode>(
     outbox: &'a Outbox<E::Control, E::Packet>,
     encode: &mut E,
@@ -236,7 +236,7 @@ fn next_step<'a, E: Encode>(
     Step::Write(InFlight { outbox, packets, bytes })
 }
 
-/// Packets between the lanes and the socket; a write that never ends well counts them as such.
+/// A batch that is being written. If it is dropped before the write completes, its packets count as write errors.
 struct InFlight<'a, C, P: Parcel> {
     outbox: &'a Outbox<C, P>,
     packets: Tally,
@@ -279,7 +279,7 @@ where
     progress(outbox, limits, io.flush()).await
 }
 
-/// Waits for one step of a write: notes that the socket takes nothing now, and a stall, and gives up after the deadline.
+/// Awaits one step of a write. Marks the queues blocked and then stalled meanwhile, and fails after the deadline.
 async fn progress<C, P: Parcel, T>(
     outbox: &Outbox<C, P>,
     limits: &WriterLimits,

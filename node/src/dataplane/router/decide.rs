@@ -1,4 +1,5 @@
-//! What a node does with a packet: one pure decision, executed by the router and explained to operators (`architecture.md` section 4).
+//! The routing decision: a pure function, which the router executes and `explain` shows to operators (`architecture.md` section
+//! 4).
 
 use causeway_proto::id::NodeId;
 use causeway_proto::key::NodePublic;
@@ -8,20 +9,20 @@ use causeway_proto::presence::Rank;
 use crate::dataplane::forward::DropReason;
 use crate::dataplane::forward::links::{flow_hash, mix};
 
-/// How a packet came in.
+/// Where a packet came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrival {
     /// From a client: this node is its origin.
     Client,
-    /// Forwarded by a stock derper: as from a client, but never to another stock derper.
+    /// Forwarded by an upstream derper. It is routed like a client's, but never to another derper.
     Derper,
     /// From another node of the fleet, with this header.
     Link(Route),
 }
 
 impl Arrival {
-    /// A stock derper forwarded the packet, here or at its origin: one hop only, so no other may get
-    /// it (`derp.md` section 5.9).
+    /// Whether a derper forwarded the packet, here or at its origin. DERP allows one hop, so no other derper may get it
+    /// (`derp.md` section 5.9).
     pub(super) const fn is_from_derper(&self) -> bool {
         match self {
             Self::Client => false,
@@ -31,14 +32,14 @@ impl Arrival {
     }
 }
 
-/// What this node is to a packet.
+/// This node's role on a packet's path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Chooses target and rank.
+    /// Chooses the target node and the claim.
     Origin,
-    /// Passes it on towards the target.
+    /// Forwards the packet towards the target.
     Transit,
-    /// Holds, or was thought to hold, the destination.
+    /// Has the destination, or was believed to.
     Target,
 }
 
@@ -57,32 +58,32 @@ impl Role {
 /// A connection of a key at this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Local {
-    /// Proven to live.
+    /// It is not suspect.
     pub proven: bool,
-    /// Of a stock derper.
+    /// It belongs to an upstream derper.
     pub is_derper: bool,
 }
 
 /// The best claim of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claimed {
-    /// Its rank; the rank's node is the claiming one.
+    /// Its rank, which names the claiming node.
     pub rank: Rank,
-    /// The client is connected to a stock derper that the node watches.
+    /// The client is connected to an upstream derper that the node watches.
     pub behind_derper: bool,
 }
 
-/// What a decision reads.
+/// The state that a decision reads.
 pub trait Tables {
     /// The active connection of `key` here.
     fn local(&self, key: &NodePublic) -> Option<Local>;
-    /// The best usable claim of another node that is not excluded; clients of stock derpers come last.
+    /// The best usable claim of another node that is not excluded; clients of upstream derpers come last.
     fn prefer(&self, key: &NodePublic, excluded: &dyn Fn(NodeId) -> bool) -> Option<Claimed>;
-    /// The node that packets of `key` came from a moment ago; its claim may be on the way still.
+    /// The node that recently sent packets from `key`, whose claim may not have arrived yet.
     fn seen_at(&self, _key: &NodePublic) -> Option<NodeId> {
         None
     }
-    /// Whether a stock derper that this node has a link to holds the key.
+    /// Whether an upstream derper that this node has a link to holds the key.
     fn derper_holds(&self, key: &NodePublic) -> bool;
     /// Whether the direct link to `node` is up.
     fn link_is_up(&self, node: NodeId) -> bool;
@@ -90,40 +91,40 @@ pub trait Tables {
     fn transits(&self, target: NodeId) -> Vec<NodeId>;
 }
 
-/// The packet's part of a decision.
+/// The inputs of a decision that come from the packet.
 #[derive(Clone, Copy, Debug)]
 pub struct Question<'a> {
     /// Sender.
     pub src: &'a NodePublic,
     /// Destination.
     pub dst: &'a NodePublic,
-    /// How it came in.
+    /// Where it came from.
     pub arrival: &'a Arrival,
-    /// The local connection closed just now: decide as if there were none.
+    /// The local connection has just closed, so decide as if there were none.
     pub ignore_local: bool,
 }
 
 /// What to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Give it to the active connection here.
+    /// Queue it for the active local connection.
     Deliver,
     /// Send it over the link to `next_hop`.
     Forward {
-        /// The node the link goes to: the target or a transit.
+        /// The target, or a transit node.
         next_hop: NodeId,
-        /// The claim it goes to; its node is the target.
+        /// The rank of the chosen claim, which names the target.
         rank_used: Rank,
         /// Redirects so far, this one included.
         redirects: u8,
     },
-    /// Give it to the stock derper that holds the key.
+    /// Queue it for the upstream derper that has the key.
     ToDerper,
     /// Drop it.
     Drop {
         /// Why.
         reason: DropReason,
-        /// The claim its origin used does not hold: tell it.
+        /// Notify the origin that the claim it used is stale.
         tell_origin: bool,
     },
 }
@@ -131,18 +132,18 @@ pub enum Action {
 /// What to do, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// What this node is to the packet.
+    /// This node's role on the packet's path.
     pub role: Role,
     /// What to do.
     pub action: Action,
-    /// One sentence.
+    /// The reason, for display.
     pub why: &'static str,
 }
 
-/// Claims tried when the nodes of better ones cannot be reached.
+/// The most claims that are tried, if the nodes of the better ones are unreachable.
 const CLAIMS_TRIED_MAX: usize = 4;
 
-/// Decides. Depends on nothing but its arguments.
+/// Decides what to do with a packet. Depends only on its arguments.
 pub fn decide(own: NodeId, tables: &impl Tables, question: &Question<'_>) -> Decision {
     match question.arrival {
         Arrival::Client | Arrival::Derper => decide_at_origin(own, tables, question),
@@ -230,38 +231,38 @@ fn decide_in_transit(own: NodeId, tables: &impl Tables, question: &Question<'_>,
     }
 }
 
-/// Whether the key has a connection here that may be used, and whether that is proven.
+/// Whether the key's local connection is proven live, or `None` if it has no usable one.
 fn local(tables: &impl Tables, question: &Question<'_>) -> Option<bool> {
     if question.ignore_local {
         return None;
     }
     let local = tables.local(question.dst)?;
-    // One hop only between stock derpers.
+    // DERP allows only one hop between derpers.
     let stock_to_stock = local.is_derper && question.arrival.is_from_derper();
     (!stock_to_stock).then_some(local.proven)
 }
 
 struct Choice {
-    /// Where the best claim that can be reached leads.
+    /// Where the best reachable claim leads.
     way: Option<Way>,
-    /// There is a claim at all.
+    /// Whether the key has any claim.
     any: bool,
 }
 
 enum Way {
     /// Over the link to `next_hop`, towards the node of the claim.
     Node { rank_used: Rank, next_hop: NodeId },
-    /// To a stock derper that this node has a link to.
+    /// To an upstream derper that this node has a link to.
     Derper,
 }
 
-/// The stock derper that holds the key, if the packet may go to one and this node has a link to it.
+/// The route to a linked derper that has the key, unless the packet came from a derper.
 fn derper(tables: &impl Tables, question: &Question<'_>) -> Option<Way> {
     (!question.arrival.is_from_derper() && tables.derper_holds(question.dst)).then_some(Way::Derper)
 }
 
-/// The best claim of a node that is neither this one nor on the path and that a link leads towards. A client of a stock derper is
-/// looked for last, at this node's own links first.
+/// Chooses the best claim of a reachable node that is neither this one nor on the path. Derpers' clients come last, and among
+/// them this node's own links come first.
 fn choose(own: NodeId, tables: &impl Tables, question: &Question<'_>, path: &Path) -> Choice {
     let mut unreachable = [own; CLAIMS_TRIED_MAX];
     for tried in 0..CLAIMS_TRIED_MAX {
@@ -291,14 +292,15 @@ fn choose(own: NodeId, tables: &impl Tables, question: &Question<'_>, path: &Pat
     Choice { way: derper(tables, question), any: true }
 }
 
-/// Nobody claims the key, but packets of it came from another node: its clock is that of no claim.
+/// The route for an unclaimed key whose packets recently came from another node. Its rank has clock 0, which no claim has.
 fn seen(own: NodeId, tables: &impl Tables, question: &Question<'_>, path: &Path) -> Option<Way> {
     let node = tables.seen_at(question.dst).filter(|node| *node != own && !path.contains(*node))?;
     let next_hop = next_hop(own, tables, question, node, path)?;
     Some(Way::Node { rank_used: Rank { clock_us: 0, node }, next_hop })
 }
 
-/// The direct link if it is up, else a transit that hears the target: always the same one for a flow, so that order holds.
+/// The direct link if it is up, or else a transit node that reaches the target. A flow always uses the same one, to preserve
+/// order.
 fn next_hop(own: NodeId, tables: &impl Tables, question: &Question<'_>, target: NodeId, path: &Path) -> Option<NodeId> {
     if tables.link_is_up(target) {
         return Some(target);

@@ -1,5 +1,7 @@
-//! The gRPC service `Routing`: which way would a packet go from here? The same decisions as for packets, without sending anything. The
-//! question travels as the packet would, so that it gets through wherever the packet does.
+//! The gRPC service `Routing`, which traces the route of a packet without sending one.
+//!
+//! It makes the same decisions as the router. The request follows the packet's route, so it gets through wherever the packet
+//! would.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,25 +21,25 @@ use tonic::{Request, Response, Status};
 use super::Router;
 use super::decide::{Action, Arrival, Decision, Question};
 
-/// How long a node may take to tell its own step.
+/// How long a node may take to report its own hop.
 const HOP_DEADLINE: Duration = Duration::from_secs(2);
 
-/// What is added for each node that may be on the way still, so that who is next to a silent one notices first and names it.
+/// Added for each node that may still follow, so that the neighbour of a silent node times out first and names it.
 const RELAY_ALLOWANCE: Duration = Duration::from_millis(200);
 
-/// The steps of a way as the nodes on it tell them.
+/// The steps of a route, as its nodes report them.
 type Steps = BoxStream<'static, Result<v1::ExplainStep, Status>>;
 
-/// The way of a packet.
+/// The traced route of a packet.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Way {
-    /// As far as it is known.
+    /// The hops that were reported.
     pub hops: Vec<v1::ExplainResponse>,
-    /// The node that did not tell its step, if the way does not end with the hops.
+    /// The node that did not report its hop, if the route is incomplete.
     pub unanswered: Option<v1::Unanswered>,
 }
 
-/// Answers for one router, and asks the next ones.
+/// Reports this node's hop, and relays the request to the next node.
 #[derive(Debug, Clone)]
 pub struct RoutingService {
     router: Arc<Router>,
@@ -45,7 +47,7 @@ pub struct RoutingService {
 }
 
 impl RoutingService {
-    /// Explains with `router`; asks other nodes over `peers`.
+    /// Uses `router` for decisions, and `peers` to reach other nodes.
     #[must_use]
     pub const fn new(router: Arc<Router>, peers: PeerChannels) -> Self {
         Self { router, peers }
@@ -57,12 +59,12 @@ impl RoutingService {
         RoutingServer::new(self)
     }
 
-    /// The way of a packet from node `origin` to its end. An origin without a link from here is asked through a node that hears it.
+    /// Traces a packet from the node `origin`. Without a link to the origin, the request goes through a transit node.
     ///
-    /// Where a node cannot be asked the way ends, and says so.
+    /// The trace ends at a node that does not answer, and names it.
     ///
     /// # Errors
-    /// A malformed question.
+    /// The request is malformed.
     pub async fn explain_from(&self, origin: NodeId, mut question: v1::ExplainRequest) -> Result<Way, Status> {
         let router = &self.router;
         let mut steps = if origin == router.own() {
@@ -87,7 +89,7 @@ impl RoutingService {
         Ok(way)
     }
 
-    /// This node's step, and what the nodes after it tell.
+    /// This node's hop, followed by those of the later nodes.
     fn steps_from_here(&self, mut question: v1::ExplainRequest) -> Result<Steps, Status> {
         let own = self.router.own();
         let hop = self.router.explain_request(&question)?;
@@ -106,7 +108,7 @@ impl RoutingService {
         })
     }
 
-    /// What `node` and those after it tell.
+    /// The hops of `node` and of the later nodes.
     fn ask(&self, node: NodeId, question: v1::ExplainRequest) -> Steps {
         let patience = Patience::of(&question);
         let channel = self.peers.channel(node, ChannelUse::Fleet);
@@ -124,24 +126,24 @@ impl RoutingService {
     }
 }
 
-/// How long to wait for the steps that a node tells.
+/// The timeouts for the steps that a node reports.
 #[derive(Debug, Clone, Copy)]
 struct Patience {
-    /// For its own.
+    /// For its own hop.
     first: Duration,
-    /// For each further one: it has the same patience with the next node.
+    /// For each further hop. It covers that node's own timeout for the next one.
     further: Duration,
 }
 
 impl Patience {
     fn of(question: &v1::ExplainRequest) -> Self {
-        // Who only passes the question on tells no step of its own.
+        // A node that only relays the request reports no hop of its own.
         let first = HOP_DEADLINE * (1 + u32::from(question.at != 0));
         Self { first, further: HOP_DEADLINE + RELAY_ALLOWANCE * nodes_to_come(question) }
     }
 }
 
-/// The steps that `node` tells; a node that keeps the next step waiting is named, and ends the way.
+/// Applies timeouts to the steps from `node`. The node whose step is late is named, and ends the trace.
 fn told_by(node: NodeId, patience: Patience, steps: Steps) -> Steps {
     let waiting = Some((steps, node, patience.first));
     let told = stream::unfold(waiting, move |waiting| async move {
@@ -158,7 +160,7 @@ fn told_by(node: NodeId, patience: Patience, steps: Steps) -> Steps {
                 };
                 Some((Ok(step), Some((steps, next, patience.further))))
             }
-            // An older release that knows no such question answers with the code alone.
+            // An older release without this method returns only a status code.
             Ok(Some(Err(status))) if status.message().is_empty() => silent(status.code().description()),
             Ok(Some(Err(status))) => silent(status.message()),
             Ok(None) => None,
@@ -168,10 +170,10 @@ fn told_by(node: NodeId, patience: Patience, steps: Steps) -> Steps {
     told.take(STEPS_MAX).boxed()
 }
 
-/// Steps that are believed of a node: those of a full path, and who did not answer.
+/// The most steps accepted from a node: a full path, and the node that did not answer.
 const STEPS_MAX: usize = PATH_LEN_MAX + 2;
 
-/// How many nodes may be on the way from the one asked on, itself included: fewer with each step, so that who is nearer gives up first.
+/// How many nodes may still be on the route, including the one asked. It falls with each hop, so nearer nodes time out first.
 fn nodes_to_come(question: &v1::ExplainRequest) -> u32 {
     // The last node on a full path only delivers or drops.
     let left = (PATH_LEN_MAX + 1).saturating_sub(question.path.len());
@@ -185,7 +187,7 @@ impl Routing for RoutingService {
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> Result<Response<Steps>, Status> {
         let mut question = request.into_inner();
         let at = NodeId(std::mem::take(&mut question.at));
-        // Passed on once only: the node it begins at is asked directly.
+        // Relayed at most once: the origin is asked directly.
         let from_here = at == NodeId(0) || at == self.router.own();
         Ok(Response::new(if from_here { self.steps_from_here(question)? } else { self.ask(at, question) }))
     }
@@ -213,7 +215,7 @@ impl Router {
     }
 }
 
-/// How the packet would arrive.
+/// The arrival that the request describes.
 fn arrival_of(request: &v1::ExplainRequest) -> Result<Arrival, MalformedMessage> {
     if request.origin == 0 {
         return Ok(Arrival::Client);
@@ -286,7 +288,7 @@ mod tests {
         stream::iter([Ok(v1::ExplainStep { step: Some(Step::Hop(hop)) })]).boxed()
     }
 
-    /// What comes of a way: ids of the hops, who did not answer, and after how long that was known.
+    /// The IDs of the hops, the node that did not answer, and the time that the trace took.
     async fn outcome(steps: Steps) -> (Vec<u64>, Option<u64>, Duration) {
         let started = tokio::time::Instant::now();
         let (mut hops, mut unanswered) = (Vec::new(), None);
@@ -303,13 +305,13 @@ mod tests {
     async fn a_silent_node_is_named_after_its_own_deadline_wherever_it_stands() {
         let question = |asked: usize| v1::ExplainRequest { path: vec![0; asked], ..v1::ExplainRequest::default() };
         let patience = |asked| Patience::of(&question(asked));
-        // The node asked itself, and the third one on the way, behind two that relay what it does not say.
+        // A silent first node, and a silent third node behind two that relay.
         let silent = |node, asked| told_by(NodeId(node), patience(asked), stream::pending().boxed());
         assert_eq!(outcome(silent(1, 1)).await, (vec![], Some(1), HOP_DEADLINE));
         let behind_two = told_by(NodeId(2), patience(2), hop(2, 3).chain(silent(3, 3)).boxed());
         let behind_one = told_by(NodeId(1), patience(1), hop(1, 2).chain(behind_two).boxed());
         assert_eq!(outcome(behind_one).await, (vec![1, 2], Some(3), HOP_DEADLINE));
-        // One that answers and then dies with the question costs a little more, since the next might still answer through it.
+        // A node that answers and then dies takes a little longer, since the next might still answer through it.
         let died = told_by(NodeId(1), patience(1), hop(1, 2).chain(stream::pending()).boxed());
         let (hops, unanswered, after) = outcome(died).await;
         assert_eq!((hops, unanswered), (vec![1], Some(2)));

@@ -1,4 +1,4 @@
-//! What is counted about routing, and the books of packets.
+//! Routing metrics, and the export of the packet accounting.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::decide::Role;
 use crate::dataplane::forward::DropReason;
 use crate::dataplane::forward::accounting::{Accounting, Books, Neighbour, PacketKind, WRITE_BOUNDS};
 
-/// Counters of the router's less ordinary steps.
+/// Counters of forwarding between nodes.
 #[derive(Debug, Default)]
 pub struct RouterMetrics {
     forwarded: Counter,
@@ -25,7 +25,7 @@ pub struct RouterMetrics {
 }
 
 impl RouterMetrics {
-    /// Declares everything under `causeway_router_`.
+    /// Registers the metrics named `causeway_router_*`.
     pub fn register(&self, registry: &mut Registry) {
         let mut counter = |name: &str, help: &str, counter: &Counter| registry.register(name, help, counter.clone());
         counter("causeway_router_forwarded_packets", "Packets queued on a link", &self.forwarded);
@@ -62,7 +62,7 @@ impl RouterMetrics {
     }
 }
 
-/// Exports the books as `causeway_packets_*`.
+/// Exports the packet accounting as `causeway_packets_*`.
 #[derive(Debug)]
 pub struct PacketBooks(pub Arc<Accounting>);
 

@@ -1,6 +1,7 @@
-//! Routes packets: to a client here, or towards the node that holds the destination (`architecture.md` section 4).
+//! Routes packets to a local client, or towards the node that has the destination (`architecture.md` section 4).
 //!
-//! [`mod@decide`] says what to do; this file does it. Nothing here waits, and a local hit takes no lock but the destination's own.
+//! [`mod@decide`] makes the decision, and this module executes it. Nothing here blocks, and local delivery takes only the
+//! destination's lock.
 
 pub mod decide;
 pub mod explain;
@@ -30,20 +31,20 @@ use decide::{Action, Arrival, Claimed, Decision, Local, Question, Role, Tables, 
 use metrics::RouterMetrics;
 pub use trace::Sampler;
 
-/// What a router needs of the node around it.
+/// The dependencies of a [`Router`].
 #[derive(Clone)]
 pub struct RouterParts {
     /// This node.
     pub own: NodeId,
     /// Its clients.
     pub registry: Arc<Registry>,
-    /// Who holds which key.
+    /// The fleet's presence table.
     pub view: Arc<PresenceView>,
     /// The links to other nodes.
     pub links: Arc<dyn NodeLinks>,
-    /// Links to stock derpers, and whom they hold.
+    /// The clients of linked derpers.
     pub derpers: Arc<Derpers>,
-    /// The node's books.
+    /// The node's packet accounting.
     pub accounting: Arc<Accounting>,
     /// Which packets start a trace.
     pub sampler: Sampler,
@@ -64,14 +65,14 @@ pub struct Router {
     mailboxes: probes::Mailboxes,
 }
 
-/// Decisions tried for one packet when connections or links go away in between.
+/// The most decisions for one packet, if the chosen connection or link closes each time.
 const ATTEMPTS_MAX: usize = 4;
 
 /// NotHere frames to all other nodes. A flood of isolated packets must not fill the control queue of a link.
 const NOT_HERE_FRAMES: Rate = Rate { per_second: 100, burst: 20 };
 
 impl Router {
-    /// A router.
+    /// Creates a router, and registers it with the registry for rerouting.
     #[must_use]
     pub fn new(parts: RouterParts) -> Arc<Self> {
         let router = Arc::new(Self {
@@ -91,13 +92,13 @@ impl Router {
         self.parts.own
     }
 
-    /// This area's metrics.
+    /// Returns the metrics.
     #[must_use]
     pub const fn metrics(&self) -> &RouterMetrics {
         &self.metrics
     }
 
-    /// Delivers the packet, sends it on, or drops it. The caller has counted it as accepted.
+    /// Delivers, forwards or drops the packet. The caller has counted it as accepted.
     ///
     /// # Errors
     /// The reason under which it was dropped and counted.
@@ -195,7 +196,7 @@ impl Router {
             Action::Deliver => match connection {
                 Some(connection) => {
                     if let Arrival::Link(route) = arrival {
-                        // Whoever is written this packet may answer before its sender's claim is known here.
+                        // The recipient may reply before the sender's claim reaches this node.
                         self.parts.view.saw(&packet.src, route.origin, now);
                     }
                     self.parts.registry.note_delivery(connection);
@@ -221,7 +222,7 @@ impl Router {
                     Ok(()) => return Verdict::Queued,
                     Err(NotKept { packet, has_arrived: false }) => packet.packet,
                     Err(NotKept { packet, has_arrived: true }) => match arrival {
-                        // It begins anew here, for it may go back to where it came from: its client has arrived there.
+                        // Restart the path here, because the client may have reconnected to a node that the packet has visited.
                         Arrival::Link(route) if !route.path.as_slice().is_empty() => {
                             let back = Arrival::Link(Route { origin: self.parts.own, path: Path::default(), ..*route });
                             return self.route(&back, packet.packet).map_or_else(Verdict::Dropped, |()| Verdict::Queued);
@@ -238,7 +239,7 @@ impl Router {
         }
     }
 
-    /// Keeps a packet that nobody has a way for, if this node has let its client go a moment ago.
+    /// Holds an unroutable packet if this node has just drained its destination.
     fn keep(&self, reason: DropReason, arrival: &Arrival, packet: ClientPacket) -> Result<(), NotKept> {
         let packet = Delivery { packet, from_derper: arrival.is_from_derper() };
         match reason {
@@ -259,7 +260,7 @@ impl Router {
         Some(Route { target: rank_used.node, rank_used, redirects, trace, ..route })
     }
 
-    /// The header of a packet that begins here.
+    /// The header of a packet that originates here.
     fn first_route(&self, rank_used: Rank, from_derper: bool) -> Route {
         let (origin, target) = (self.parts.own, rank_used.node);
         Route { origin, target, rank_used, redirects: 0, path: Path::default(), from_derper, trace: None }
@@ -277,36 +278,36 @@ impl Router {
     }
 }
 
-/// What came over a link.
+/// Routes packets from other nodes.
 impl PacketTaker<RoutedPacket> for Router {
     fn take(&self, packet: RoutedPacket) {
         self.take_burst(packet, &mut Followers::default());
     }
 
     fn take_burst(&self, RoutedPacket { packet, route }: RoutedPacket, followers: &mut Followers<'_>) {
-        // Counted already, if it was dropped.
+        // A drop is already counted.
         let _dropped = self.route_burst(&Arrival::Link(route), packet, followers);
     }
 
     fn not_here(&self, src: NodePublic, dst: NodePublic) {
-        // A connection that cannot take it is closed.
+        // A connection that refuses the frame is closed.
         let _refused = self.parts.registry.with_active(&src, |sender| sender.notify_not_here(dst, now()));
     }
 }
 
-/// What waited in vain for a client here: it begins anew, as if it had just come in.
+/// Reroutes a packet that was held for a suspect connection or a drained client, as if it had just arrived.
 impl PacketTaker<Delivery> for Router {
     fn take(&self, Delivery { packet, from_derper }: Delivery) {
         let arrival = if from_derper { Arrival::Derper } else { Arrival::Client };
-        // Counted already, if it was dropped.
+        // A drop is already counted.
         let _dropped = self.route(&arrival, packet);
     }
 }
 
-/// What a decision about one destination reads.
+/// The node's current state, for a decision about one destination.
 struct Seen<'a> {
     parts: &'a RouterParts,
-    /// The sender's.
+    /// The sender's network.
     network: NetworkId,
     /// The destination's active connection here.
     connection: Option<&'a Arc<ClientConnection>>,
@@ -324,7 +325,8 @@ impl Tables for Seen<'_> {
     }
 
     fn seen_at(&self, key: &NodePublic) -> Option<NodeId> {
-        // Only a guess: packets of a client also come from nodes that kept them for somebody else. To wait here for its claim is sure.
+        // Only a heuristic: a node also sends packets that it held for another client. For a drained client, holding them until
+        // it claims its key is reliable.
         self.parts.view.seen_at(key, now()).filter(|_| !self.parts.registry.has_let_go(key))
     }
 

@@ -1,5 +1,5 @@
-//! The packets of probes. Their keys have no claims, so the sender names the node, which hands them to a [`Mailbox`] at the point
-//! where it would drop a packet for an unknown key. Packets of clients never pass through here.
+//! Routes the prober's packets. Their keys have no claims, so the sender names the node, which delivers them to a [`Mailbox`] at
+//! the point where it would drop a packet for an unknown key. Clients' packets never take this path.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -58,16 +58,17 @@ impl Mailbox {
         self.packets.recv().await
     }
 
-    /// Sends a packet to the mailbox `dst` at `node`, by the links that a client's packet would take. Without any it is lost.
+    /// Sends a packet to the mailbox `dst` at `node`, over the links that a client's packet would take. Without a route, it is
+    /// lost.
     pub(crate) fn send(&self, node: NodeId, dst: NodePublic, payload: Bytes) {
         let router = &self.router;
-        // This class passes the throttle of a spent budget.
+        // This class bypasses the egress throttle.
         let packet =
             ClientPacket { src: self.key, dst, payload: Payload::of_class(payload, Class::Liveness).in_network(NETWORK) };
         if node == router.own() {
             return router.mailboxes.put(node, packet);
         }
-        // A packet that has its target already is not looked up in the claims.
+        // A packet that already has a target needs no claim.
         let arrival = Arrival::Link(router.first_route(Rank { clock_us: 0, node }, false));
         let decision =
             router.decide(&Question { src: &self.key, dst: &dst, arrival: &arrival, ignore_local: true }, NETWORK, None);
@@ -104,11 +105,12 @@ impl Router {
         self.mailboxes.received.load(Ordering::Relaxed)
     }
 
-    /// Delivers the packet if it is of a probe and has reached its target. Returns any other.
+    /// Delivers a probe's packet that has reached its target. Returns any other packet.
     pub(super) fn deliver_probe(&self, arrival: &Arrival, packet: ClientPacket) -> Option<ClientPacket> {
         match arrival {
             Arrival::Link(route) if packet.payload.network() == NETWORK && route.target == self.own() => {
-                // A late repeat counts as delivered too, since it is no fault. Without its bytes, which the budget would count.
+                // A late retransmission is not a fault, so it counts as delivered too. The bytes are omitted to spare the egress
+                // budget.
                 self.parts.accounting.queued(1);
                 self.parts.accounting.delivered(Neighbour::Client, 1, 0);
                 self.mailboxes.received.fetch_add(1, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Spans of sampled packets: one per node on the way, in one trace. An unsampled packet costs one look at its header.
+//! Spans for sampled packets: one per node on the route, in one trace. An unsampled packet costs one check of its header.
 
 use causeway_proto::packet::{ClientPacket, TraceContext};
 use opentelemetry::Context;
@@ -10,7 +10,7 @@ use super::decide::{Action, Arrival, Decision, Role};
 use crate::base::telemetry::traces::TARGET;
 use crate::dataplane::forward::Followers;
 
-/// Says whether a trace shall start with this packet.
+/// Decides whether a trace starts with this packet.
 pub type Sampler = fn() -> bool;
 
 /// Whether a trace starts with the first packet of a burst. It stands in for the first packet that `sampler` picks, and the burst
@@ -19,7 +19,7 @@ pub(super) fn samples(sampler: Sampler, followers: &mut Followers<'_>) -> bool {
     (0..=followers.len()).find(|_| sampler()).inspect(|picked| followers.truncate(*picked)).is_some()
 }
 
-/// Opens this node's span for the packet if it is sampled. Returns it with the context that the header carries on.
+/// Opens this node's span if the packet is sampled. Also returns the context for the outgoing header.
 pub(super) fn hop(
     sampler: impl FnOnce() -> bool,
     decision: &Decision,
@@ -32,7 +32,7 @@ pub(super) fn hop(
     }
     let span = open(decision, packet);
     if let Some(parent) = parent {
-        // An error means that nothing exports here: then the parent's context just travels on.
+        // Fails if this node exports no traces. The parent's context is then forwarded unchanged.
         let _not_exported = span.set_parent(Context::new().with_remote_span_context(remote(parent)));
     }
     let context = span.context();
@@ -102,7 +102,7 @@ mod tests {
 
     const RANK: Rank = Rank { clock_us: 1, node: NodeId(3) };
 
-    /// A packet comes in, over a link if it is sampled already.
+    /// Receives a packet, over a link if it is already sampled.
     fn hop(sampler: Sampler, decision: &Decision, trace: Option<TraceContext>) -> (Span, Option<TraceContext>) {
         let (origin, target, path) = (NodeId(1), RANK.node, Path::default());
         let route = Route { origin, target, rank_used: RANK, redirects: 0, path, from_derper: false, trace };

@@ -1,6 +1,6 @@
-//! The transport of a distant client changes its congestion control when its line has lost a packet.
+//! Switches a distant client's socket to BBR after its first retransmission.
 //!
-//! Not before: BBR holds packets back while it measures the line and lets them go in clumps, which undoes the pacer's work.
+//! Not earlier, because BBR holds packets back while it probes the path and releases them in bursts, which defeats the pacer.
 
 use std::io;
 use std::pin::Pin;
@@ -12,12 +12,12 @@ use super::Transport;
 use crate::dataplane::pump::distance;
 use crate::dataplane::pump::tcp_info::TcpInfo;
 
-/// Writes between two questions to the kernel.
+/// The number of writes between two reads of `TCP_INFO`.
 const LOOK_EVERY: u8 = 32;
 
 pub(super) struct Distant {
     io: Transport,
-    /// Writes until the next look; `None`: the line is known to lose packets.
+    /// Writes until the next check, or `None` once a loss has been seen.
     look_in: Option<u8>,
 }
 

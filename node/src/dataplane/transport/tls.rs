@@ -1,7 +1,7 @@
-//! The server side of TLS on a client's socket, through the unbuffered API of rustls.
+//! The server side of TLS on a client's socket, using the unbuffered API of rustls.
 //!
-//! Its buffered API reads 4 KiB per system call, and keeps that buffer while the connection is idle. Here one call reads as much as the caller
-//! has room for, into a buffer of the thread. A connection holds only what it could not pass on.
+//! The buffered API reads 4 KiB per system call, and keeps that buffer while the connection is idle. Here one call reads as much
+//! as the caller has room for, into a per-thread buffer. A connection only stores what it could not deliver or send.
 
 use std::cell::RefCell;
 use std::io::{self, IoSlice};
@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 
 /// The most that one system call reads, and the most plaintext that one writes.
 const CALL_LEN_MAX: usize = 64 * 1024;
-/// The least that a read asks for.
+/// The minimum size of a read.
 const READ_LEN_MIN: usize = 4 * 1024;
 /// The longest handshake message that rustls accepts, with room for its records' headers.
 const INCOMPLETE_LEN_MAX: usize = 66 * 1024;
@@ -107,7 +107,7 @@ impl TlsSocket {
             }
             records[..kept].copy_from_slice(&std::mem::take(&mut self.incomplete));
             let processed = self.session.process(&mut records[..end], out, |_, _| Ok(()));
-            // Only the alert for an error must leave at once, and only if the socket takes it.
+            // Only the alert for an error is sent immediately, and only if the socket accepts it.
             let used = processed.inspect_err(|_| drop(self.socket.try_write(&self.session.unsent)))?;
             self.incomplete = records[used..end].to_vec();
             Poll::Ready(Ok(()))
@@ -133,7 +133,7 @@ impl TlsSocket {
     ) -> io::Result<()> {
         RECORDS.with_borrow_mut(|records| {
             let mut is_sent = false;
-            // rustls hands out the right to write only when it has seen all input, which here holds no complete record.
+            // rustls allows writing only after it has processed all input, which here holds no complete record.
             let used = self.session.process(&mut self.incomplete, &mut ReadBuf::new(&mut []), |mut traffic, unsent| {
                 let len = encrypt(&mut traffic, records).map_err(io::Error::other)?;
                 let written = match unsent.is_empty().then(|| Pin::new(&mut self.socket).poll_write(cx, &records[..len])) {

@@ -1,4 +1,4 @@
-//! A WebSocket as the byte stream that it carries, so that DERP and the packet pump need not know of it (`derp.md` section 4.4).
+//! Adapts a WebSocket to a byte stream, so that DERP and the pump need not know about it (`derp.md` section 4.4).
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -11,16 +11,16 @@ use causeway_proto::websocket::{CloseCode, Decoder, FrameError, Handshake, KEY_S
 use data_encoding::BASE64;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
-/// Longest message written: stock clients outside browsers take no longer one.
+/// The longest message written. Upstream clients outside browsers reject longer ones.
 const MESSAGE_LEN_MAX: usize = 32 * 1024;
 
-/// The answer to a client's handshake.
+/// The response to a client's handshake.
 #[must_use]
 pub fn switching_protocols(handshake: &Handshake, now: SystemTime) -> String {
     switching_protocols_with(handshake, now, "")
 }
 
-/// The same with additional header lines.
+/// As [`switching_protocols`], with additional header lines.
 pub(crate) fn switching_protocols_with(handshake: &Handshake, now: SystemTime, headers: &str) -> String {
     let accept = digest(&SHA1_FOR_LEGACY_USE_ONLY, format!("{}{KEY_SUFFIX}", handshake.key).as_bytes());
     let accept = BASE64.encode(accept.as_ref());
@@ -32,7 +32,7 @@ pub(crate) fn switching_protocols_with(handshake: &Handshake, now: SystemTime, h
     )
 }
 
-/// Tells a client without the subprotocol why it cannot stay.
+/// Closes the WebSocket of a client that lacks the subprotocol, with a policy violation.
 ///
 /// # Errors
 /// The transport failed.
@@ -41,18 +41,19 @@ pub async fn refuse<Io: AsyncWrite + Unpin>(io: &mut Io) -> io::Result<()> {
     io.shutdown().await
 }
 
-/// The stream inside a WebSocket. Each write becomes one binary message, a long one several; messages read are joined.
+/// The byte stream inside a WebSocket. Each write becomes one binary message, or several if it is long. Received messages are
+/// concatenated.
 #[derive(Debug)]
 pub struct WebSocketStream<Io> {
     pub(super) io: Io,
     decoder: Decoder,
-    /// Payload that came with the handshake, before anything is read from `io`.
+    /// Payload that arrived with the handshake. It is returned before anything is read from `io`.
     early: BytesMut,
-    /// Control frames and the header of the message under way, to be written before its payload.
+    /// Control frames and the current message's header, which are written before its payload.
     head: Bytes,
-    /// Payload bytes still due in the message under way.
+    /// The payload bytes that the current message still needs.
     message_left: usize,
-    /// The last write could not finish: its task is to be woken by `io`, and nobody else may write.
+    /// The last write is pending. `io` holds the writer's waker, so the reader must not write.
     write_waits: bool,
     /// A control frame that waits for the end of a message.
     control: Option<Vec<u8>>,
@@ -61,10 +62,10 @@ pub struct WebSocketStream<Io> {
 }
 
 impl<Io> WebSocketStream<Io> {
-    /// The stream behind a handshake that has been answered; `buffered` came after the client's request.
+    /// Wraps `io` after the handshake has been answered. `buffered` holds the bytes that followed the client's request.
     ///
     /// # Errors
-    /// `buffered` breaks the protocol.
+    /// `buffered` violates the protocol.
     pub fn new(io: Io, mut buffered: BytesMut) -> Result<Self, FrameError> {
         let mut decoder = Decoder::default();
         let len = decoder.decode(&mut buffered)?;
@@ -91,7 +92,7 @@ impl<Io> WebSocketStream<Io> {
         self
     }
 
-    /// What carries it.
+    /// The underlying transport.
     pub const fn get_ref(&self) -> &Io {
         &self.io
     }
@@ -119,7 +120,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocketStream<Io> {
                 return Poll::Ready(if this.decoder.is_at_border() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) });
             }
             let decoded = this.decoder.decode(&mut buf.filled_mut()[before..]);
-            // Headers alone leave nothing: more must be read, for nothing would mean the end.
+            // If only headers arrived, read again, because an empty read would mean EOF.
             buf.set_filled(before + *decoded.as_ref().unwrap_or(&0));
             this.answer(decoded.as_ref().err());
             decoded.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
@@ -131,7 +132,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocketStream<Io> {
     }
 }
 
-/// What the pump sees of a close.
+/// Maps a close code to EOF or an error.
 fn ended(code: CloseCode) -> io::Result<()> {
     if code.is_orderly() {
         Ok(())
@@ -141,7 +142,7 @@ fn ended(code: CloseCode) -> io::Result<()> {
 }
 
 impl<Io: AsyncWrite + Unpin> WebSocketStream<Io> {
-    /// Queues the control frame that what was read asks for, and writes it if no message is under way.
+    /// Queues the pong or Close frame that the last read requires, and writes it unless a message is in progress.
     fn answer(&mut self, error: Option<&FrameError>) {
         let code = error.map(FrameError::close_code).or_else(|| self.decoder.closed());
         let frame = match code {
@@ -150,23 +151,23 @@ impl<Io: AsyncWrite + Unpin> WebSocketStream<Io> {
             None => self.decoder.take_pong().map(|payload| pong(&payload)),
         };
         self.close_sent |= code.is_some();
-        // An unanswered ping is forgotten for a newer one, anything for a close.
+        // A newer pong replaces an unsent one, and a Close frame replaces anything.
         if frame.is_none() {
             return;
         }
         self.control = frame;
-        // The writer's task waits for `io`: another waker in its place would leave it asleep. It sends the frame itself.
+        // Polling `io` here would replace the waker of a pending writer. That writer sends the frame instead.
         if self.write_waits || self.message_left > 0 {
             return;
         }
         let mut cx = Context::from_waker(Waker::noop());
-        // Not done, or failed: the next write goes on with it, or fails as well.
+        // If this is pending or fails, the next write continues it or fails too.
         if let Poll::Ready(Ok(())) = self.poll_head(&mut cx) {
             drop(Pin::new(&mut self.io).poll_flush(&mut cx));
         }
     }
 
-    /// Writes what must come before payload.
+    /// Writes pending control frames and the message header.
     fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.head.is_empty() && self.message_left == 0 {
             self.head = self.control.take().map(Bytes::from).unwrap_or_default();
@@ -181,7 +182,7 @@ impl<Io: AsyncWrite + Unpin> WebSocketStream<Io> {
         Poll::Ready(Ok(()))
     }
 
-    /// Begins a message of so many bytes; a control frame that waits goes first.
+    /// Starts a message of `payload_len` bytes, after any pending control frame.
     fn begin(&mut self, payload_len: usize) {
         let mut head = BytesMut::from(&self.head[..]);
         head.extend_from_slice(&self.control.take().unwrap_or_default());
@@ -190,7 +191,7 @@ impl<Io: AsyncWrite + Unpin> WebSocketStream<Io> {
         self.message_left = payload_len;
     }
 
-    /// Writes header and payload in one go, so that they share a TLS record and a segment.
+    /// Writes header and payload together, so that they share a TLS record and a segment.
     fn poll_message(&mut self, cx: &mut Context<'_>, payload: &[u8]) -> Poll<io::Result<usize>> {
         if self.message_left == 0 {
             self.begin(payload.len().min(MESSAGE_LEN_MAX));

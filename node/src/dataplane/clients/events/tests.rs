@@ -80,7 +80,7 @@ async fn a_claim_elsewhere_challenges_a_silent_connection() {
 /// Greater than the clock of every claim that a test's own node makes.
 const NEWER_US: u64 = 1 << 60;
 
-/// Takes packets that waited in vain, in the router's place.
+/// Replaces the router as the recipient of rerouted packets.
 #[derive(Default)]
 struct Elsewhere(parking_lot::Mutex<Vec<u8>>);
 
@@ -90,7 +90,7 @@ impl PacketTaker<Delivery> for Elsewhere {
     }
 }
 
-/// Numbers of the packets that are written to the client now, and whether it is asked for a sign of life.
+/// The numbers of the packets that can be written to the client now, and whether it is pinged.
 fn written(client: &Registration) -> (Vec<u8>, bool) {
     let mut batch = Batch::default();
     client.connection().outbox().pop(&mut batch, 1 << 20);
@@ -145,7 +145,7 @@ async fn who_is_written_packets_and_claimed_elsewhere_too_is_asked_again_when_it
     pass(Duration::from_secs(2)).await;
     deliver();
     assert!(!written(&client).1, "nobody else has the key");
-    // Older than the connection: nothing was asked when it was seen.
+    // Older than the connection, so it triggers no liveness check.
     world.other_says(claim(KEY, 1, false));
     pass(Duration::from_millis(1)).await;
     assert!(!written(&client).1);
@@ -215,7 +215,7 @@ async fn departures_linger_unless_clean_and_a_return_cancels_them() {
     assert_eq!(frames(&client), gone, "a clean goodbye is told at once");
 }
 
-/// Lets time pass; a client that `lives` is silent but for its answers to what it is asked. Returns what it is told of its health.
+/// Advances time. A client that `lives` sends nothing but pongs. Returns the Health messages that it receives.
 async fn health(client: &Registration, seconds: u64, lives: bool) -> Vec<String> {
     let mut health = Vec::new();
     for _ in 0..seconds {
@@ -240,7 +240,7 @@ async fn two_proven_homes_for_thirty_seconds_raise_the_clone_alarm_and_a_side_co
     let mut world = World::new();
     let client = world.client();
     world.registry.note_preferred(client.connection(), true, now());
-    // Silent for longer than proof lasts.
+    // Idle for longer than `PROOF_AGE_MAX`.
     assert!(health(&client, 10, true).await.is_empty());
     world.other_says(claim(KEY, 1, false));
     assert!(health(&client, 120, true).await.is_empty(), "home here, side there: as stock clients do");
@@ -279,7 +279,7 @@ async fn a_client_that_moved_away_from_a_half_open_connection_is_no_clone() {
     world.other_says(claim(KEY, 1, true));
     assert!(health(&client, 120, false).await.is_empty());
     assert_eq!(alarms(&world), (0, 0), "the connection here proves nothing");
-    // It was the network that was away: now there are two.
+    // It was only a network outage, so there are now two live connections.
     assert!(matches!(&health(&client, 45, true).await[..], [problem] if !problem.is_empty()));
     assert_eq!(health(&client, 15, false).await, [""], "and now the copy is gone");
     assert_eq!(alarms(&world), (0, 1));

@@ -1,9 +1,9 @@
-//! Whether the records of a registry agree.
+//! Consistency checks of the registry.
 
 use super::Registry;
 
 impl Registry {
-    /// Keys with several connections here, and the connections of these keys.
+    /// The number of keys with several local connections, and the number of those connections.
     #[must_use]
     pub fn duplicates(&self) -> (usize, usize) {
         let mut duplicates = (0, 0);
@@ -15,12 +15,11 @@ impl Registry {
         duplicates
     }
 
-    /// Where the registry, its gauges and the owner log contradict each other, in sentences. Holds up every login for the time of a
-    /// walk over all clients.
+    /// Describes each inconsistency between the registry, its gauges and the owner log. Blocks logins while it scans all clients.
     #[must_use]
     pub fn contradictions(&self) -> Vec<String> {
         let mut found = Vec::new();
-        // All at once and in order; nobody else holds two.
+        // Cannot deadlock: the shards are locked in order, and no other code holds two.
         let shards: Vec<_> = self.shards.iter().map(|shard| shard.lock()).collect();
         let states = || shards.iter().flat_map(|shard| shard.iter());
         let active = self.active.pin();

@@ -1,4 +1,4 @@
-//! The claims and packets of clients that are on their way to another node.
+//! The claims and packets of drained clients that are reconnecting to another node.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use crate::dataplane::clients::departed::{Forgotten, KNOWN_AFTER, ON_THE_WAY};
 use crate::dataplane::clients::{ClientConnection, Delivery, NotKept};
 
 impl Registry {
-    /// The client of this connection is asked to go. If it is connected nowhere else, its packets wait here until it is.
+    /// Holds a drained client's packets until it reconnects, unless it is already connected elsewhere or no other node is live.
     pub(super) fn departs(&self, connection: &Arc<ClientConnection>) {
         let key = connection.facts.key;
         let (own, nodes) = (self.parts.view.own(), self.parts.view.live_nodes());
@@ -25,20 +25,20 @@ impl Registry {
         self.departed.add(connection.facts.key, self.limits.load().lanes, &self.parts.pump, now());
     }
 
-    /// Whether this node has let the client go, and still answers for its packets.
+    /// Whether this node has drained the client and is still responsible for its packets.
     pub(crate) fn has_let_go(&self, key: &NodePublic) -> bool {
         self.departed.contains(key)
     }
 
-    /// Keeps a packet that nobody has a way for, if its client is on its way.
+    /// Holds an unroutable packet if its destination is a drained client that is reconnecting.
     ///
     /// # Errors
-    /// The packet, if it is not.
+    /// Returns the packet otherwise.
     pub fn keep_for_departed(&self, packet: Delivery) -> Result<(), NotKept> {
         self.departed.keep(packet)
     }
 
-    /// A client has arrived, here or at another node: what waited for it follows.
+    /// Reroutes the packets held for a client that has reconnected, here or to another node.
     pub(super) fn arrived(&self, key: &NodePublic) {
         if let Some(kept) = self.departed.arrived(key, now()) {
             self.questions.send_elsewhere(&kept);
@@ -46,16 +46,16 @@ impl Registry {
         }
     }
 
-    /// Returns when somebody's time to arrive is over. Cancel safe.
+    /// Waits until the entry of a drained client expires. Cancel safe.
     pub async fn departed_due(&self) {
         self.departed.due().await;
     }
 
-    /// Waits no longer for whoever has not arrived by now, and ends the claims of those that have.
+    /// Removes the expired entries of drained clients, releases their claims and drops any packets still held.
     pub fn forget_departed(&self, now: Instant) {
         for Forgotten { key, kept, has_left } in self.departed.forget(now) {
             let shard = self.shard(&key).lock();
-            // One who has come back here has a claim of his own.
+            // A client that reconnected to this node owns the claim now.
             if has_left
                 && !shard.contains_key(&key)
                 && let Some(rank) = self.parts.owner_log.rank_of(&key.into())
@@ -69,14 +69,15 @@ impl Registry {
         }
     }
 
-    /// Returns when all clients that were let go have arrived, or are given up; waits no longer than `patience`, and gives up the others then.
+    /// Waits until every drained client has reconnected or expired. After `patience`, expires the rest.
     pub async fn all_arrived(&self, patience: Duration) {
         if timeout(patience, self.departed.all_arrived()).await.is_err() {
             self.forget_departed(now() + ON_THE_WAY);
         }
     }
 
-    /// The same without a limit, and until no node sends their packets here any more: whoever drains this node may end it then.
+    /// As [`Self::all_arrived`] without a timeout, and then waits until no node routes their packets here. The node can then stop
+    /// without loss.
     pub async fn all_known_elsewhere(&self) {
         self.departed.all_arrived().await;
         sleep(KNOWN_AFTER).await;

@@ -27,7 +27,7 @@ impl Registry {
         let mut notices = self.notices.lock();
         notices.of_node = problem;
         for connection in self.connections() {
-            // A connection that cannot take it is closed.
+            // A connection that refuses the frame is closed.
             let _refused = connection.send(notices.frame_for(&connection.facts.key));
         }
     }

@@ -1,4 +1,4 @@
-//! Keys that other nodes claim too: whether their connections here live, and where the client is now.
+//! Liveness checks for keys that other nodes also claim, which decide where the client is now.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -12,13 +12,13 @@ use crate::dataplane::clients::{ClientConnection, Delivery};
 use crate::dataplane::forward::PacketTaker;
 
 impl Registry {
-    /// Another node claims `key`, and did so before: every connection of it here that was silent for long must prove that it lives.
+    /// Handles an older claim of `key` by another node: local connections that have long been idle must prove that they are live.
     pub fn challenge(&self, key: &NodePublic, now: Instant) {
         self.claimed_elsewhere(key, Rank::default(), now);
     }
 
-    /// Another node's claim of `key` is seen: every connection of it here must prove that it lives. If the claim is newer than the connection the
-    /// client may have moved, whatever was heard until now.
+    /// Handles another node's claim of `key`. If it is newer than a local connection, the client may have moved, so that
+    /// connection is checked however recently it was active. Otherwise as [`Self::challenge`].
     pub fn claimed_elsewhere(&self, key: &NodePublic, rank: Rank, now: Instant) {
         self.arrived(key);
         if !self.is_here(key) {
@@ -34,7 +34,7 @@ impl Registry {
         }
     }
 
-    /// A claim of another node on `key` ended.
+    /// Handles the release of another node's claim on `key`.
     pub fn released_elsewhere(&self, key: &NodePublic) {
         if self.is_here(key) && self.newest_elsewhere(key).is_none() {
             let shard = self.shard(key).lock();
@@ -50,7 +50,8 @@ impl Registry {
         claims.iter().filter(|claim| claim.node != view.own() && claim.is_usable()).map(|claim| claim.rank).max()
     }
 
-    /// A packet is about to be written to `connection`. While its key has a newer connection here, or any elsewhere, it must give signs of life.
+    /// Call before queueing a packet for `connection`. Checks its liveness while its key has a newer local connection, or any
+    /// elsewhere.
     pub fn note_delivery(&self, connection: &Arc<ClientConnection>) {
         let now = || tokio::time::Instant::now().into_std();
         let has_newer = connection.has_newer.load(Ordering::Relaxed);
@@ -59,23 +60,23 @@ impl Registry {
         }
     }
 
-    /// Packets that waited in vain for their connection to answer go to `router`, from now on.
+    /// Sets the router that reroutes the packets held for suspect connections and drained clients.
     pub fn send_on(&self, router: Weak<dyn PacketTaker<Delivery>>) {
         self.questions.send_on(router);
     }
 
-    /// Returns when a connection had its time to answer. Cancel safe.
+    /// Waits for the next deadline of a liveness check. Cancel safe.
     pub async fn answer_due(&self) {
         self.questions.due().await;
     }
 
-    /// Connections that had their time to answer and did not are suspect; what waited for them is sent on.
+    /// Marks the connections that missed their deadline suspect, and reroutes their held packets.
     pub fn handle_timeout(&self, now: Instant) {
         let left_behind = self.questions.handle_timeout(|connection| self.pass_over(connection), now);
         self.metrics.left_behind.inc_by(left_behind);
     }
 
-    /// The connection is suspect: if its client has another one here that is not, that one is active.
+    /// If the suspect `connection` is active, activates another local connection of its key that is not suspect.
     fn pass_over(&self, connection: &Arc<ClientConnection>) {
         let mut shard = self.shard(&connection.facts.key).lock();
         let Some(state) = shard.get_mut(&connection.facts.key) else { return };

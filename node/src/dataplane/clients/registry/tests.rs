@@ -232,13 +232,13 @@ fn duplicates_are_counted_and_contradict_nothing_but_faults_are_named() {
     assert_eq!(registry.duplicates(), (2, 5));
     assert_eq!(registry.contradictions(), [""; 0]);
 
-    // The one that has to make room is no member any more, whenever its tasks end and whatever it says until then.
+    // An evicted connection has left the set, whenever its tasks end and whatever it sends until then.
     let crowd: Vec<_> = (0..ClientLimits::default().connections_per_key + 1).map(|_| register(&registry, facts(4))).collect();
     registry.note_preferred(crowd[0].connection(), true, Instant::now());
     assert_eq!(registry.contradictions(), [""; 0]);
     drop((crowd, connections));
     assert_eq!(registry.contradictions(), [""; 0]);
-    // What is only claimed for a stock derper is no client, whether it is connected here as well or not.
+    // A key that is claimed for an upstream derper does not count as a client, whether or not it is also connected here.
     registry.derper_has(key(6)).unwrap();
     registry.derper_has(key(7)).unwrap();
     let both = register(&registry, facts(6));
@@ -290,7 +290,7 @@ async fn a_node_that_has_time_tells_its_clients_one_after_the_other() {
     }
     assert!(tokio::time::timeout(Duration::from_secs(5) + GRACE / 2, &mut gone).await.is_err());
     assert_eq!(leave(), 1);
-    // Nobody is left to wait for.
+    // No client is left to wait for.
     let asked = tokio::time::Instant::now();
     gone.await;
     assert_eq!(asked.elapsed(), Duration::ZERO);
@@ -319,14 +319,14 @@ async fn packets_wait_for_clients_that_are_on_their_way_to_another_node() {
     let clients: Vec<_> = (1..=4).map(|n| register(&registry, facts(n))).collect();
     clients[..3].iter().for_each(|client| registry.add_departure(client.connection()));
     drop(clients);
-    // What was claimed before stays so; who was not asked to go has just gone.
+    // Drained clients stay claimed; the one that was not drained is released.
     assert_eq!([1, 2, 3, 4].map(|n| claims(&view, n).len()), [1, 1, 1, 0]);
     assert_eq!(registry.contradictions(), [""; 0]);
     assert!([1, 1, 2, 3].into_iter().all(|n| registry.keep_for_departed(packet(n, b"early")).is_ok()));
     assert!(registry.keep_for_departed(packet(4, b"early")).is_err_and(|packet| !packet.has_arrived));
     assert!(onward.0.lock().is_empty());
 
-    // One arrives at another node, one comes back, one is never seen again.
+    // One reconnects to another node, one to this node, and one never does.
     registry.claimed_elsewhere(&key(1), Rank::default(), Instant::now());
     assert_eq!(std::mem::take(&mut *onward.0.lock()).len(), 2);
     let late = registry.keep_for_departed(packet(1, b"late")).unwrap_err();

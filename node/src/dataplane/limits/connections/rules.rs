@@ -1,20 +1,20 @@
-//! The numbers of the gate, and what it says to those whom it does not let in.
+//! The connection limits, and the reasons for a refusal.
 
 use crate::dataplane::limits::bucket::Rate;
 use crate::dataplane::limits::config::Limits;
 
-/// Numbers of the gate; each is a field of the node's configuration.
+/// The connection limits. Each comes from the node's configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionLimits {
-    /// Connections altogether.
+    /// All connections.
     pub total: usize,
     /// Connections that have not logged in.
     pub unauthenticated: usize,
     /// Connections of one source that have not logged in.
     pub unauthenticated_per_source: usize,
-    /// New connections of one source.
+    /// The rate of new connections per source.
     pub per_source: Rate,
-    /// New connections of everybody.
+    /// The rate of new connections from all sources.
     pub global: Rate,
     /// Logged-in connections of one IPv4 address.
     pub authenticated_per_ipv4: usize,
@@ -23,7 +23,7 @@ pub struct ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    /// On a machine with so many cores (`threat-model.md` section 4.1).
+    /// The limits for a machine with this number of cores (`threat-model.md` section 4.1).
     #[must_use]
     pub const fn new(limits: &Limits, cores: usize) -> Self {
         let global = limits.accepts_per_second_per_core * cores as u64;
@@ -42,7 +42,7 @@ impl ConnectionLimits {
         4 * unauthenticated >= 3 * self.unauthenticated
     }
 
-    /// Logins that may be beginning. More at once would only make each other late: by the node's cores or by the way to them.
+    /// The most recent logins in progress. More would only delay each other, by competing for CPU or bandwidth.
     pub(super) const fn beginning(&self) -> usize {
         if self.unauthenticated < 4 { 1 } else { self.unauthenticated / 4 }
     }
@@ -52,12 +52,12 @@ impl ConnectionLimits {
         self.beginning().div_ceil(16)
     }
 
-    /// Whether only the last places are left, which are kept for sources that have few.
+    /// Whether only the last eighth of the slots is left, which is reserved for sources with few connections.
     pub(super) const fn is_almost_full(&self, total: usize) -> bool {
         8 * total >= 7 * self.total
     }
 
-    /// How many connections a source may have and still get one of the last places.
+    /// A source needs fewer connections than this to get one of the reserved slots.
     pub(super) const fn few(&self) -> usize {
         if self.total < 64 { 1 } else { self.total / 64 }
     }
@@ -75,16 +75,16 @@ pub enum Refusal {
     /// Too many authenticated connections of this source.
     #[error("too many clients from this source")]
     SourceAuthenticated,
-    /// Only the last places are left, and this source has many already.
+    /// Only the reserved slots are left, and this source already has many connections.
     #[error("the remaining connection slots are reserved for sources with few connections")]
     SourceShare,
-    /// Too many unauthenticated connections altogether.
+    /// Too many unauthenticated connections in total.
     #[error("too many connections are waiting to log in")]
     Unauthenticated,
-    /// Everybody together connects too often.
+    /// The total rate of new connections is too high.
     #[error("too many new connections")]
     Rate,
-    /// Too many connections altogether.
+    /// Too many connections in total.
     #[error("too many connections")]
     Total,
 }
@@ -104,7 +104,7 @@ impl Refusal {
         }
     }
 
-    /// Whether there may be room in a moment: others are logging in right now.
+    /// Whether the refusal is transient: it may end as soon as other logins finish.
     #[must_use]
     pub const fn passes(self) -> bool {
         matches!(self, Self::SourceUnauthenticated | Self::Unauthenticated | Self::Rate)

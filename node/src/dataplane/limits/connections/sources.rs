@@ -1,4 +1,4 @@
-//! Where connections come from, and how many there are of each place.
+//! Connection counts per source.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv6Addr};
@@ -10,16 +10,16 @@ use super::rules::ConnectionLimits;
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::limits::queue::{Pace, Queue};
 
-/// How long a login counts as beginning. One that takes longer has a slow client, or a silent one, and keeps nobody waiting.
+/// How long a login counts as recent. A longer one has a slow or silent client, and must not hold up the queue.
 pub(super) const BEGINNING: Duration = Duration::from_secs(2);
 
 /// Allowance of a /48 as a multiple of a /64's.
 const SITE_ALLOWANCE: usize = 4;
 
-/// Sources remembered only for their rate; above it the ones whose bucket is full again are forgotten.
+/// The most sources kept only for their rate limit. Beyond it, those with a full bucket are removed.
 const IDLE_SOURCES_MAX: usize = 65_536;
 
-/// One group of addresses that shares an allowance.
+/// A group of addresses that share an allowance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Source {
     Ipv4([u8; 4]),
@@ -45,13 +45,13 @@ fn high_half(address: Ipv6Addr) -> u64 {
 pub(super) struct SourceState {
     pub(super) bucket: TokenBucket,
     pub(super) pace: Pace,
-    /// Oldest first: ids grow.
+    /// By ID, and so oldest first.
     pub(super) unauthenticated: BTreeMap<u64, CancellationToken>,
     pub(super) authenticated: usize,
 }
 
 impl SourceState {
-    /// Whether only the last places are left, and this source has many already.
+    /// Whether only the reserved slots are left, and this source has too many connections to get one.
     pub(super) fn crowds_out(&self, limits: &ConnectionLimits, total: usize, factor: usize) -> bool {
         limits.is_almost_full(total) && self.unauthenticated.len() + self.authenticated >= limits.few() * factor
     }
@@ -62,7 +62,7 @@ pub(super) struct Counts {
     next_id: u64,
     pub(super) total: usize,
     pub(super) unauthenticated: usize,
-    /// Oldest first: ids grow.
+    /// The start times of recent logins by ID, and so oldest first.
     pub(super) beginning: BTreeMap<u64, Instant>,
     pub(super) waiting: usize,
     pub(super) queue: Queue,
@@ -96,7 +96,8 @@ impl Counts {
             .any(|(source, factor)| self.unauthenticated_of(source) >= limits.reserved() * factor)
     }
 
-    /// Cancels the oldest waiting connection of the source with most of them, if that is more than the newcomer's has.
+    /// Evicts the oldest unauthenticated connection of the source that has the most, if that is more than the newcomer's source
+    /// would have.
     pub(super) fn evict_heaviest(&mut self, newcomer_weight: usize) {
         let heaviest = self
             .sources
@@ -118,7 +119,7 @@ impl Counts {
         self.next_id
     }
 
-    /// Logins that are beginning.
+    /// The number of recent logins in progress.
     pub(super) fn beginning(&mut self, now: Instant) -> usize {
         let is_over = |since: &Instant| now.saturating_duration_since(*since) >= BEGINNING;
         while let Some(oldest) = self.beginning.first_entry().filter(|oldest| is_over(oldest.get())) {

@@ -1,4 +1,4 @@
-//! What is counted about byte streams between nodes.
+//! Metrics of the byte streams between nodes.
 
 use causeway_control::Alpn;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -26,7 +26,7 @@ pub struct StreamMetrics {
 }
 
 impl StreamMetrics {
-    /// Declares them.
+    /// Registers the metrics.
     pub fn register(&self, registry: &mut Registry) {
         registry.register("causeway_mesh_streams_open", "Byte streams with other nodes, by protocol", self.open.clone());
         let help = "Attempts to open byte streams with other nodes, by protocol and outcome";
@@ -45,7 +45,7 @@ impl StreamMetrics {
     }
 }
 
-/// An open stream in the gauge.
+/// Counts a stream as open until it is dropped.
 #[derive(Debug)]
 pub(super) struct CountedOpen(Gauge);
 

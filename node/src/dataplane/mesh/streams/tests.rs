@@ -1,5 +1,5 @@
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests")]
-//! Nodes with a real mesh port on loopback, where a door adds a protocol of its own.
+//! Nodes with a real mesh port on loopback, and an additional protocol.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::testing::LinkedNode;
 const CHAT: Alpn = Alpn("causeway-chat/1");
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// A node with a taker.
+/// A node with a handler for that protocol.
 struct Node {
     linked: LinkedNode,
     taken: mpsc::Receiver<(PeerStream, PeerIdentity)>,
@@ -32,7 +32,7 @@ impl std::ops::Deref for Node {
 }
 
 impl Node {
-    /// Speaks what release 0.1.0 speaks, and `also`.
+    /// Supports the protocols of release 0.1.0, and `also`.
     fn start(seed: u8, mesh_key: &MeshKey, also: &[Alpn]) -> Self {
         let (take, taken) = mpsc::channel(8);
         let linked = LinkedNode::start(seed, mesh_key, |protocols| {
@@ -44,7 +44,7 @@ impl Node {
         Self { linked, taken }
     }
 
-    /// The stream that the taker gets, and what `self` has of it.
+    /// Opens a stream to `other`, and returns both ends.
     async fn open_to(&self, other: &mut Self) -> (PeerStream, PeerStream) {
         let here = self.streams.open(other.id, CHAT).await.unwrap();
         let (there, peer) = other.taken.recv().await.unwrap();
@@ -93,7 +93,7 @@ async fn a_door_exchanges_bytes_with_another_node_and_each_direction_closes_by_i
     assert_eq!(send_all(&mut at_b, &mut at_a, &bytes).await, bytes);
     drop((at_a, at_b));
     assert!(a.metrics().contains("causeway_mesh_streams_open{protocol=\"causeway-chat/1\"} 0\n"));
-    // The taker may be the first to close as well.
+    // The accepting side may also close first.
     let (mut at_a, mut at_b) = a.open_to(&mut b).await;
     assert_eq!(send_all(&mut at_b, &mut at_a, b"bye").await, b"bye");
     assert_eq!(send_all(&mut at_a, &mut at_b, b"so long").await, b"so long");
@@ -122,7 +122,7 @@ async fn whoever_cannot_open_a_stream_learns_why() {
         let error = a.streams.open(unknown, CHAT).await.unwrap_err();
         assert!(matches!(error, OpenError::UnknownNode(node) if node == unknown), "{error:?}");
     }
-    // What both releases speak still connects them, whoever dials.
+    // The protocols of both releases still work in both directions.
     for (from, to) in [(&a, &old), (&old, &a)] {
         for alpn in [Alpn::GRPC, Alpn::LINK] {
             from.tls.connect(&to.addr.to_string(), Some(to.id), alpn).await.unwrap();

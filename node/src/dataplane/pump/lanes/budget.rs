@@ -1,15 +1,15 @@
-//! The memory that all lanes of a node share.
+//! The memory budget that all queues of a node share.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Memory of all lanes of a node together, and of what their writers are writing.
+/// Bounds the memory of all queues of a node, and of the writes in progress.
 #[derive(Debug)]
 pub struct MemoryBudget {
     used: AtomicUsize,
     max: usize,
 }
 
-/// What one client may hold above 75 % of the budget, and above 90 %.
+/// A client's byte limit while more than 75 % of the budget is in use, and more than 90 %.
 pub(super) const BYTES_ABOVE_75_PERCENT: usize = 64 * 1024;
 pub(super) const BYTES_ABOVE_90_PERCENT: usize = 16 * 1024;
 
@@ -26,10 +26,10 @@ impl MemoryBudget {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// What a client with the given own cap may hold now.
+    /// The current byte limit of a client whose configured limit is `own`.
     pub(super) fn cap(&self, own: usize) -> usize {
         let used = self.used();
-        // In this order: 10 * used cannot overflow for a budget that fits into memory.
+        // These products cannot overflow for a budget that fits in memory.
         if 10 * used > 9 * self.max {
             own.min(BYTES_ABOVE_90_PERCENT)
         } else if 4 * used > 3 * self.max {
@@ -43,7 +43,7 @@ impl MemoryBudget {
         self.take_up_to(self.max, bytes)
     }
 
-    /// Room that is used for speed only: refused above half of the budget.
+    /// Takes memory that only saves a copy. Fails above half of the budget.
     pub(super) fn take_spare(&self, bytes: usize) -> bool {
         self.take_up_to(self.max / 2, bytes)
     }
@@ -56,7 +56,7 @@ impl MemoryBudget {
         true
     }
 
-    /// Counts what is allocated already, and cannot be refused any more.
+    /// Charges memory that is already allocated, even beyond the budget.
     pub(in crate::dataplane::pump) fn add(&self, bytes: usize) {
         self.used.fetch_add(bytes, Ordering::Relaxed);
     }

@@ -1,35 +1,36 @@
-//! When a queue stands, its oldest packets are dropped one by one until its senders slow down: CoDel (RFC 8289).
+//! CoDel (RFC 8289): drops the oldest packets of a standing queue, one at a time, until the senders slow down.
 
 use std::time::{Duration, Instant};
 
-/// A packet that waits longer finds a queue that may stand.
+/// A longer queueing delay indicates a standing queue.
 pub(super) const TARGET: Duration = Duration::from_millis(20);
 
-/// A burst is gone by then. Or after so many round trips to the client, of which a transfer makes two to four before it has slowed down.
+/// The time for a burst to drain: at least `INTERVAL`, and `ROUND_TRIPS` RTTs to the client. A transfer needs two to four of
+/// those to slow down.
 const INTERVAL: Duration = Duration::from_millis(100);
 const ROUND_TRIPS: u32 = 8;
 
-/// Senders that have not slowed down by then do not listen: whatever waits too long is dropped.
+/// Senders that have not slowed down by then are unresponsive, so every late packet is dropped.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// No tunnel sends longer packets, only probers do, who count each loss as a failure.
+/// Longer packets are never dropped. No tunnel sends them, only probers, which count each loss as a failure.
 const LEN_MAX: usize = 9_000;
 
-/// So few packets are late because their writer had no core, not because their sender is too fast.
+/// A queue this short is late because its writer got no CPU time, not because the sender is too fast.
 const FEW: usize = 8;
 
-/// What is known of one queue.
+/// The state of one queue.
 #[derive(Debug, Default)]
 pub(super) struct Codel {
-    /// Since when every packet has waited too long.
+    /// When the delay rose above the target.
     since: Option<Instant>,
     dropped: u32,
-    /// When the next one is dropped.
+    /// When the next drop is due.
     next: Option<Instant>,
 }
 
 impl Codel {
-    /// Whether the first of `queued` packets, of `len` bytes, is to be dropped after it `waited`.
+    /// Whether to drop the first of `queued` packets, which has `len` bytes and has `waited`.
     pub(super) fn drops(&mut self, waited: Duration, len: usize, queued: usize, round_trip: Duration, now: Instant) -> bool {
         if waited < TARGET || len > LEN_MAX || queued <= FEW {
             *self = Self::default();
@@ -56,7 +57,7 @@ mod tests {
 
     const LATE: Duration = Duration::from_millis(30);
 
-    /// Which of the packets that leave once in a millisecond, each after `waited`, are dropped.
+    /// Which packets are dropped, if one is dequeued every millisecond after the delay `waited`.
     fn dropped(waited: impl Fn(u64) -> Duration, ms: u64) -> Vec<u64> {
         let (mut codel, start) = (Codel::default(), Instant::now());
         (0..ms).filter(|at| codel.drops(waited(*at), 1_200, 9, Duration::ZERO, start + Duration::from_millis(*at))).collect()

@@ -1,4 +1,4 @@
-//! The data lane: packets wait by flow, and flows take turns, so that a bulk transfer does not slow the others of its connection (RFC 8290).
+//! The data queue. It serves flows round-robin, so that a bulk transfer does not delay the others on its connection (RFC 8290).
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -7,30 +7,30 @@ use super::codel::Codel;
 use super::waiting::{Parcel, Waiting};
 use crate::dataplane::pump::pacer::slots;
 
-/// Flows that are told apart. More share turns, each keeping its order.
+/// The number of hash buckets. Flows that collide share a bucket, and each keeps its order.
 const FLOWS: u64 = 64;
 
-/// Bytes that a flow may send in one turn: two full packets.
+/// The bytes that a flow may send per round: two full packets.
 const TURN_BYTES: isize = 3_000;
 
-/// Packets of one sender to one receiver.
+/// The packets from one sender to one receiver.
 #[derive(Debug)]
 struct Flow<P> {
     number: u64,
     /// Never empty.
     packets: VecDeque<Waiting<P>>,
     bytes: usize,
-    /// What is left of its turn.
+    /// The bytes that it may still send in this round.
     credit: isize,
     codel: Codel,
 }
 
-/// Packets that wait, and the turns of their flows.
+/// The queued packets by flow, in round-robin order.
 #[derive(Debug)]
 pub(super) struct Flows<P> {
     turns: VecDeque<Flow<P>>,
     len: usize,
-    /// What they use when they leave.
+    /// The pacer slots that they need.
     slots: f64,
 }
 
@@ -70,7 +70,7 @@ impl<P: Parcel> Flows<P> {
         self.turns.push_back(Flow { number, packets, bytes: cost, credit: TURN_BYTES, codel: Codel::default() });
     }
 
-    /// The packet whose turn it is, and whether it is to be dropped because its queue stands.
+    /// Pops the next packet, and returns whether CoDel drops it.
     pub(super) fn pop(&mut self, round_trip: Duration, now: Instant) -> Option<(Waiting<P>, bool)> {
         while self.turns.front()?.credit <= 0 {
             self.turns[0].credit += TURN_BYTES;
@@ -86,14 +86,14 @@ impl<P: Parcel> Flows<P> {
         Some((self.take(0)?, drops))
     }
 
-    /// The packet whose turn it is, however long it has waited.
+    /// Pops the next packet without applying CoDel.
     pub(super) fn pop_any(&mut self) -> Option<Waiting<P>> {
         if self.turns.is_empty() { None } else { self.take(0) }
     }
 
-    /// The oldest packet of the flow that holds most.
+    /// Pops the oldest packet of the flow with the most bytes.
     pub(super) fn pop_of_the_fattest(&mut self) -> Option<Waiting<P>> {
-        // Of equals the one whose turn comes first.
+        // On a tie, the flow that is served first.
         let (at, _) = self.turns.iter().enumerate().rev().max_by_key(|(_, flow)| flow.bytes)?;
         self.take(at)
     }

@@ -1,14 +1,14 @@
-//! Packets that wait until it is clear whether their connection lives.
+//! Holds a connection's packets during a liveness check.
 
 use super::{Outbox, Parcel};
 
 impl<C, P: Parcel> Outbox<C, P> {
-    /// From now on packets wait, those that are there already too. Control frames go on.
+    /// Holds all packets, including those already queued. Control frames are still written.
     pub(crate) fn pause(&self) {
         self.lanes.lock().paused = true;
     }
 
-    /// Packets go on, in their order.
+    /// Releases the held packets, in order.
     pub(crate) fn resume(&self) {
         let mut lanes = self.lanes.lock();
         if std::mem::take(&mut lanes.paused) {
@@ -16,8 +16,8 @@ impl<C, P: Parcel> Outbox<C, P> {
         }
     }
 
-    /// Gives back the packets that wait, in the order in which they would have been written, and pauses no more. Whoever takes them answers
-    /// for them again, as if they had just been accepted.
+    /// Removes and returns all queued packets, liveness first and each flow in order, and ends the pause. The caller must route
+    /// or drop them, as if they had just been accepted.
     pub(crate) fn take_back(&self) -> Vec<P> {
         let mut lanes = self.lanes.lock();
         lanes.paused = false;

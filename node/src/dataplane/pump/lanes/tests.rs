@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use super::budget::{BYTES_ABOVE_75_PERCENT, BYTES_ABOVE_90_PERCENT};
 use super::*;
 
-/// Of one flow.
+/// All packets belong to one flow.
 fn packet(class: Class, tag: u8, len: usize) -> ClientPacket {
     let [src, dst] = [NodePublic::default(); 2];
     ClientPacket { src, dst, payload: Payload::of_class(vec![tag; len].into(), class) }
@@ -163,7 +163,7 @@ fn the_shared_budget_shrinks_every_client_before_it_refuses() {
     assert_eq!(huge.forward(packet(Class::Data, 1, 10)), Verdict::Dropped(DropReason::QueueMemory));
 }
 
-/// A read chunk that counts how many of its kind live.
+/// A read chunk that counts its live instances.
 struct Chunk(Vec<u8>, Arc<AtomicUsize>);
 
 impl Chunk {
@@ -185,7 +185,7 @@ impl Drop for Chunk {
     }
 }
 
-/// The worst case: each small payload is all that keeps a chunk of its own from being freed, and no client reads.
+/// The worst case: each small payload pins a chunk of its own, and no client reads.
 #[test]
 fn small_payloads_hold_no_more_memory_than_the_budget_counts() {
     let live = Arc::new(AtomicUsize::new(0));

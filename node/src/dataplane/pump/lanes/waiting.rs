@@ -1,4 +1,4 @@
-//! A packet that waits, and what it costs.
+//! A queued packet and its memory cost.
 
 use std::time::Instant;
 
@@ -7,15 +7,15 @@ use causeway_proto::packet::{ClientPacket, Payload, RoutedPacket};
 use crate::dataplane::forward::links::flow_hash;
 use crate::dataplane::pump::buffers;
 
-/// What lanes can hold: a payload with whatever a door or a link needs beside it.
+/// A packet that can be queued: a payload, and the header that its protocol or link needs.
 pub trait Parcel: Send {
-    /// Its content.
+    /// The payload.
     fn payload(&self) -> &Payload;
 
-    /// The same, to be copied.
+    /// The payload, so that it can be detached from its read chunk.
     fn payload_mut(&mut self) -> &mut Payload;
 
-    /// The same number for all packets of one sender to one receiver.
+    /// A hash that is the same for all packets from one sender to one receiver.
     fn flow(&self) -> u64;
 }
 
@@ -47,7 +47,7 @@ impl Parcel for RoutedPacket {
     }
 }
 
-/// A packet in a lane.
+/// A packet in a queue.
 #[derive(Debug)]
 pub(super) struct Waiting<P> {
     pub(super) packet: P,
@@ -57,15 +57,15 @@ pub(super) struct Waiting<P> {
 }
 
 impl<P: Parcel> Waiting<P> {
-    /// What a queued packet costs beside its payload: the header and its place in the lane.
+    /// The cost of a queued packet in addition to its payload: the header and the queue entry.
     pub(super) const OVERHEAD: usize = size_of::<Self>();
 
-    /// Its share of the connection's own bound.
+    /// What it counts towards the connection's byte limit.
     pub(super) fn cost(&self) -> usize {
         Self::cost_of(&self.packet)
     }
 
-    /// The most memory it may keep from being freed.
+    /// The most memory that it may pin.
     pub(super) fn held(&self) -> usize {
         if self.copied { self.cost() } else { Self::uncopied_cost(&self.packet) }
     }

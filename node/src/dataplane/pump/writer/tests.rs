@@ -1,5 +1,5 @@
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests")]
-//! The pump from end to end: reader, lanes and writer over real TLS sockets; stalls and deadlines over memory.
+//! End-to-end tests of reader, queues and writer over real TLS sockets. Stalls and deadlines use in-memory pipes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -98,7 +98,7 @@ async fn tls_pair() -> (tokio_rustls::server::TlsStream<TcpStream>, tokio_rustls
     (server.unwrap(), client.unwrap())
 }
 
-/// Everything sent comes back in order through reader, lanes and writer, and an idle pump holds no packet memory.
+/// Everything sent comes back in order through reader, queues and writer, and an idle pump holds no packet memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn packets_pass_the_pump_over_tls_in_order_and_the_books_balance() {
     let (server, client) = tls_pair().await;
@@ -156,7 +156,7 @@ async fn packets_pass_the_pump_over_tls_in_order_and_the_books_balance() {
     assert_eq!(shared.budget.used(), 0);
 }
 
-/// On one thread, where the writer runs only when the reader gives way.
+/// On one thread, where the writer runs only when the reader yields.
 #[tokio::test]
 async fn a_reader_whose_socket_is_full_leaves_the_writer_its_turns_and_nothing_is_dropped() {
     let shared = PumpShared::new();

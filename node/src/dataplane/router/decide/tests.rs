@@ -13,13 +13,13 @@ const DST: NodePublic = NodePublic::from_bytes([2; 32]);
 struct Fake {
     local: Option<Local>,
     claims: Vec<Rank>,
-    /// Claims of clients of stock derpers, in order of preference.
+    /// Claims of clients of upstream derpers, in order of preference.
     behind_derpers: Vec<Rank>,
-    /// A stock derper that this node has a link to holds it.
+    /// An upstream derper that this node has a link to holds it.
     derper: bool,
     up: BTreeSet<NodeId>,
     hear_target: Vec<NodeId>,
-    /// Packets of the key came from there.
+    /// The node that recently sent packets from the key.
     seen_at: Option<NodeId>,
 }
 

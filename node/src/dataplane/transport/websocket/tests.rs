@@ -59,7 +59,7 @@ async fn payload_is_one_stream_in_and_one_message_a_write_out() {
     stream.write_all(&[5; 66_000]).await.unwrap();
     stream.flush().await.unwrap();
     assert_eq!(read_exactly(&mut client, 8).await, b"\x82\x06answer");
-    // Stock clients take no longer messages than these.
+    // Upstream clients accept no longer messages than these.
     for (header, len) in [(&b"\x82\x7e\x80\x00"[..], 32_768), (b"\x82\x7e\x80\x00", 32_768), (b"\x82\x7e\x01\xd0", 464)] {
         assert_eq!(read_exactly(&mut client, 4).await, header);
         assert_eq!(read_exactly(&mut client, len).await, vec![5; len]);
@@ -87,7 +87,7 @@ async fn a_ping_is_answered_at_once_and_never_inside_a_message() {
     assert_eq!(reading.read_u8().await.unwrap(), b'a');
     assert_eq!(read_exactly(&mut client, 6).await, b"\x8a\x04idle");
 
-    // Nobody reads, so the message stays unfinished while the next ping is read.
+    // The client does not read, so the message stays unfinished while the next ping is read.
     let write = async {
         writing.write_all(&[1; 100]).await.unwrap();
         writing.write_all(b"next").await.unwrap();
