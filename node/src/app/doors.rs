@@ -64,6 +64,7 @@ fn tx3(config: &Config, file: &FileConfig) -> Tx3Settings {
     let section = config.tx3.clone().unwrap_or_else(|| file.tx3.served_at(config.derp.listen, &mut file.check_for(config)));
     let access = AccessSettings {
         has_listener: config.tx3.is_some(),
+        on_derp_port: file.tx3.on_derp_port,
         is_admission_open: config.admission.is_open(),
         tokens: config.quicpipe.as_ref().map(|quicpipe| quicpipe.tokens()),
     };

@@ -304,6 +304,7 @@ impl Startup<'_> {
             protocols: packets.protocols()?,
             tx3_identities: control.tx3_identities.clone(),
             tunnels: control.admin.tunnels(),
+            status: control.status.clone(),
             streams: Arc::clone(&packets.streams),
             clients: Arc::clone(&packets.registry),
             router: Arc::clone(&packets.router),

@@ -88,7 +88,9 @@ pub(crate) fn protocol_settings(bind: IpAddr, set: &[String]) -> Vec<String> {
     let settings = sections.into_iter().filter(|(section, _)| !mentions(section)).flat_map(|(section, fields)| {
         [listen.as_str()].into_iter().chain(fields.iter().copied()).map(move |field| format!("{section}.{field}"))
     });
-    settings.chain((!mentions("turbo.dialect")).then(|| "turbo.on_derp_port=true".to_owned())).collect()
+    let on_derp_port =
+        [("tx3", "tx3.on_derp_port"), ("turbo", "turbo.dialect")].into_iter().filter(|(_, unless)| !mentions(unless));
+    settings.chain(on_derp_port.map(|(section, _)| format!("{section}.on_derp_port=true"))).collect()
 }
 
 /// Runs `causeway tunnel enable` at the node behind `socket`.

@@ -122,7 +122,7 @@ pub enum ConnectError {
     #[error(transparent)]
     Transport(#[from] crate::ConnectError),
     /// The DERP port declined the WebSocket upgrade.
-    #[error("{addr} serves no tunnels ({source}): its operator must run `causeway tunnel enable`")]
+    #[error("{addr} serves no tunnels ({source}): its operator must run `causeway tunnel enable`, or set `tx3.on_derp_port`")]
     NotServed {
         /// The remote address of the TCP connection.
         addr: SocketAddr,

@@ -73,12 +73,6 @@ impl TokenKeys {
         Self { keys: keys.iter().map(|key| UnparsedPublicKey::new(&ED25519, *key)).collect(), allow_anonymous }
     }
 
-    /// Whether peers may register without a token.
-    #[must_use]
-    pub const fn allows_anonymous(&self) -> bool {
-        self.allow_anonymous
-    }
-
     /// Returns for how much longer `token` is valid. One with rate limits counts as invalid, because only quicpipe enforces them.
     #[must_use]
     pub fn life_without_limits(&self, token: &str, date: SystemTime) -> Option<Duration> {

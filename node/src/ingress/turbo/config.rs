@@ -30,8 +30,7 @@ section! {
         listen: String;
         /// Networks of TCP load balancers in front of `listen`, as in [proxy_protocol].
         proxy_protocol: Vec<String>;
-        /// Serve Turbo Tunnel on the DERP port, as a WebSocket at /turbo. This is implied if `listen` is set
-        /// and `clients` is not "everybody".
+        /// Serve Turbo Tunnel on the DERP port, as a WebSocket at /turbo.
         on_derp_port: bool = false;
         /// Services that clients may connect to, as NAME=HOST:PORT, such as "ssh=127.0.0.1:22". "echo"
         /// without an address is a built-in echo service for tests. The service `derp`, this node's DERP
@@ -187,8 +186,7 @@ impl TurboSection {
     pub(super) fn live(&self, services: BTreeMap<String, String>, clients: Option<HashSet<ClientId>>) -> Live {
         Live {
             services: Arc::new(services),
-            // A firewall may be what protects a port that is open to everybody.
-            is_on_derp_port: self.on_derp_port || clients.is_some(),
+            is_on_derp_port: self.on_derp_port,
             clients: clients.map(Arc::new),
             connections: self.connections,
             connections_per_source: self.connections_per_source,

@@ -1,4 +1,4 @@
-//! Who may register at the relay. Access that is withdrawn also ends the registration and its streams.
+//! Who may register at the relay, and who may reach a target. Access that is withdrawn also ends the registration and its streams.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -17,11 +17,22 @@ use crate::ingress::quicpipe::TokenKeys;
 /// A token that is valid for longer counts as valid for this long.
 const TOKEN_LIFE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// What other sections of the configuration decide about access.
+/// The port on which a connection arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Port {
+    /// `tx3.listen`, which a firewall or an internal address may keep private.
+    Listener,
+    /// The DERP port, which is public.
+    Derp,
+}
+
+/// What the configuration decides about access, apart from `tx3.allow`.
 #[derive(Clone, Debug, Default)]
 pub struct AccessSettings {
     /// Whether `tx3.listen` is set.
     pub has_listener: bool,
+    /// `tx3.on_derp_port`.
+    pub on_derp_port: bool,
     /// Whether `[admission]` admits every DERP client.
     pub is_admission_open: bool,
     /// Set if quicpipe is on: its users may send files over TCP as well.
@@ -32,7 +43,7 @@ pub struct AccessSettings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Grant {
     /// It has no credential.
-    Anonymous { on_derp_port: bool },
+    Anonymous(Port),
     /// The hash of its invitation's secret.
     Invitation([u8; 32]),
     /// A quicpipe token, and when that expires.
@@ -58,9 +69,9 @@ struct Policy {
 impl Policy {
     fn check(&self, target: &CertDigest, grant: Grant) -> Result<(), Refused> {
         match (grant, &self.invitations) {
-            (Grant::Anonymous { on_derp_port: true }, _) if !self.is_anonymous_on_derp_port() => Err(Refused::NoCredential),
-            (Grant::Anonymous { .. }, _) if !self.allow.has(target) => Err(Refused::NotAllowed),
-            (Grant::Anonymous { .. } | Grant::Token(_), _) => Ok(()),
+            (Grant::Anonymous(Port::Derp), _) if !self.is_anonymous_on_derp_port() => Err(Refused::NoCredential),
+            (Grant::Anonymous(_), _) if !self.allow.has(target) => Err(Refused::NotAllowed),
+            (Grant::Anonymous(_) | Grant::Token(_), _) => Ok(()),
             (Grant::Invitation(hash), Invitations::Enabled(valid)) if valid.contains_key(&hash) => Ok(()),
             (Grant::Invitation(_), Invitations::Unknown) => Err(Refused::Ending),
             (Grant::Invitation(_), _) => Err(Refused::Credential),
@@ -69,9 +80,7 @@ impl Policy {
 
     /// A firewall may be what protects an open tx3 listener, so a DERP port that admission protects must not bypass it.
     fn is_anonymous_on_derp_port(&self) -> bool {
-        let AccessSettings { has_listener, is_admission_open, tokens } = &self.settings;
-        let is_quicpipe_open = tokens.as_ref().is_some_and(TokenKeys::allows_anonymous);
-        (*has_listener && self.allow != Admitted::Everybody) || (*is_admission_open && (*has_listener || is_quicpipe_open))
+        self.settings.on_derp_port && (self.settings.is_admission_open || self.allow != Admitted::Everybody)
     }
 }
 
@@ -108,7 +117,12 @@ impl Access {
     /// Whether anybody could use the relay on the DERP port.
     pub(super) fn is_on_derp_port(&self) -> bool {
         let policy = self.0.borrow();
-        policy.settings.has_listener || policy.settings.tokens.is_some() || policy.invitations != Invitations::Disabled
+        policy.settings.on_derp_port || policy.settings.tokens.is_some() || policy.invitations != Invitations::Disabled
+    }
+
+    /// Whether an initiator on the port `initiator` may reach a target that registered on the port `target`.
+    pub(super) fn may_reach(&self, initiator: Port, target: Port) -> bool {
+        (initiator, target) != (Port::Derp, Port::Listener) || self.0.borrow().settings.on_derp_port
     }
 
     /// Waits until the relay needs a lasting certificate, for its address or for invitations.
@@ -123,10 +137,10 @@ impl Access {
     }
 
     /// Decides on a registration.
-    pub(super) fn grant(&self, target: &CertDigest, credential: Option<&[u8]>, on_derp_port: bool) -> Result<Grant, Refused> {
+    pub(super) fn grant(&self, target: &CertDigest, credential: Option<&[u8]>, port: Port) -> Result<Grant, Refused> {
         let policy = self.0.borrow();
         let grant = match credential {
-            None => Grant::Anonymous { on_derp_port },
+            None => Grant::Anonymous(port),
             Some(secret) if secret.len() == SECRET_LEN => Grant::Invitation(secret_hash(secret)),
             Some(token) => {
                 let (keys, token) = policy.settings.tokens.as_ref().zip(str::from_utf8(token).ok()).ok_or(Refused::Credential)?;
@@ -193,16 +207,25 @@ mod tests {
     fn the_derp_port_is_never_more_open_than_the_operator_chose() {
         let target = CertDigest::of(b"target");
         let listed = || Admitted::These(Arc::new(BTreeSet::from([target])));
-        for (has_listener, is_admission_open, allow, expected) in [
+        for (on_derp_port, is_admission_open, allow, expected) in [
             (true, true, Admitted::Everybody, true),
             (true, false, listed(), true),
             (true, false, Admitted::Everybody, false),
             (false, true, Admitted::Everybody, false),
             (false, true, listed(), false),
+            (false, false, listed(), false),
         ] {
-            let access = Access::new(AccessSettings { has_listener, is_admission_open, tokens: None }, allow);
-            assert_eq!(access.grant(&target, None, true).is_ok(), expected, "{access:?}");
-            assert_eq!(access.warning().is_some(), has_listener && !expected);
+            for has_listener in [true, false] {
+                let is_open = has_listener && !is_admission_open && allow == Admitted::Everybody;
+                let settings = AccessSettings { has_listener, on_derp_port, is_admission_open, tokens: None };
+                let access = Access::new(settings, allow.clone());
+                access.set_tunnels(TunnelSettings { enabled: false, invitations: [].into() });
+                assert_eq!(access.is_on_derp_port(), on_derp_port, "{access:?}");
+                access.set_tunnels(TunnelSettings { enabled: true, invitations: [].into() });
+                assert_eq!(access.grant(&target, None, Port::Derp).is_ok(), expected, "{access:?}");
+                assert_eq!(access.may_reach(Port::Derp, Port::Listener), on_derp_port, "{access:?}");
+                assert_eq!(access.warning().is_some(), is_open, "{access:?}");
+            }
         }
     }
 
@@ -214,14 +237,14 @@ mod tests {
             [TunnelSettings { enabled: false, ..invited.clone() }, TunnelSettings { enabled: true, invitations: [].into() }]
         {
             let access = Access::new(AccessSettings::default(), Admitted::These(Arc::default()));
-            assert_eq!(access.grant(&target, Some(&secret), true), Err(Refused::Ending), "retry, or try another node");
+            assert_eq!(access.grant(&target, Some(&secret), Port::Derp), Err(Refused::Ending), "retry, or try another node");
             access.set_tunnels(invited.clone());
-            assert_eq!(access.grant(&target, Some(&[8; SECRET_LEN]), true), Err(Refused::Credential));
-            let grant = access.grant(&target, Some(&secret), true).expect("invited, though not in tx3.allow");
+            assert_eq!(access.grant(&target, Some(&[8; SECRET_LEN]), Port::Derp), Err(Refused::Credential));
+            let grant = access.grant(&target, Some(&secret), Port::Derp).expect("invited, though not in tx3.allow");
             assert!(access.withdrawn(&target, grant).now_or_never().is_none());
             access.set_tunnels(withdrawn);
             assert!(access.withdrawn(&target, grant).now_or_never().is_some());
-            assert_eq!(access.grant(&target, Some(&secret), true), Err(Refused::Credential));
+            assert_eq!(access.grant(&target, Some(&secret), Port::Derp), Err(Refused::Credential));
         }
     }
 }

@@ -28,6 +28,10 @@ section! {
         /// TCP address for programs built on the tx3 crate, and for `causeway tx3 expose`, such as
         /// "0.0.0.0:7000". [admission] does not apply to it; see `allow`. Empty: off.
         listen: String;
+        /// Serve tx3 on the DERP port as on `listen`: targets that registered on `listen` are reachable
+        /// there, and targets may register there without an invitation if they are in `allow`, or if that
+        /// is empty and [admission] admits everybody.
+        on_derp_port: bool = false;
         /// Networks of TCP load balancers in front of `listen`, as in [proxy_protocol].
         proxy_protocol: Vec<String>;
         /// HOST:PORT that clients dial. Empty: advertise.host_name (or the listen address, if that is

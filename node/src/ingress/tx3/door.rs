@@ -11,10 +11,10 @@ use causeway_proto::tx3::AddressError;
 use futures::future::{BoxFuture, join};
 
 use super::NAME;
-use super::access::AccessSettings;
+use super::access::{AccessSettings, Port};
 use super::admin::Tx3Admin;
 use super::config::Tx3;
-use super::fleet::HANDOVER;
+use super::fleet::{HANDOVER, LEGACY_HANDOVER, only_port_by};
 use super::identities::{Identities, Missing};
 use super::relay::{Relay, RelayParts};
 use super::served::Served;
@@ -88,6 +88,7 @@ impl Door for Tx3Door {
             access,
             ephemeral: Served::new(&Identity::generate()?)?,
             fleet: node.fleet(),
+            only_port: only_port_by(node.status.clone()),
             networks: Arc::clone(&node.networks),
         });
         attach(&relay, node)?;
@@ -119,6 +120,9 @@ fn attach(relay: &Arc<Relay>, node: &mut NodeContext) -> anyhow::Result<()> {
     let taker = Arc::clone(relay);
     node.protocols.add_streams(HANDOVER, move |stream, _| taker.take_call(stream))?;
     node.streams.tolerate_pauses(HANDOVER);
+    let taker = Arc::clone(relay);
+    node.protocols.add_streams(LEGACY_HANDOVER, move |stream, peer| taker.take_legacy_call(stream, peer.node_id))?;
+    node.streams.tolerate_pauses(LEGACY_HANDOVER);
     if let Some(derp) = node.handles.get::<Arc<Frontend>>() {
         derp.mount(TX3_PATH, Arc::<Relay>::downgrade(relay));
     }
@@ -137,7 +141,7 @@ fn listen(listener: Listener, relay: &Arc<Relay>, node: &NodeContext) {
         tracing::debug!(%why, "cannot claim tx3 targets yet; they are reachable through this node only");
     }
     let taker = Arc::clone(relay);
-    let take = move |socket, remote| taker.take(socket, remote);
+    let take = move |socket, remote| taker.take(Port::Listener, socket, remote);
     let (accepting, cancel, accepts) = (Arc::clone(&node.accepting), node.tasks.cancel.clone(), node.ports.accept(NAME));
     node.tasks.spawn_on(&node.control, async move { listener.run_behind(&accepting, cancel, accepts, take).await });
 }

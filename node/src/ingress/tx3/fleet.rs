@@ -1,27 +1,55 @@
-//! Targets and callers at different nodes (`tx3.md` section 5.1).
+//! Targets and initiators on different nodes (`tx3.md` section 5.1).
 
 use std::io;
 
-use causeway_control::{Alpn, PeerStream};
+use causeway_control::{Alpn, PeerStream, Status};
+use causeway_proto::id::NodeId;
 use causeway_proto::presence::{ClaimKey, Rank};
 use causeway_proto::tx3::CertDigest;
-use causeway_proto::tx3::mesh::{Answer, Call};
+use causeway_proto::tx3::mesh::{Answer, CALL_LEN, Call};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use super::NAME;
+use super::access::Port;
 use crate::dataplane::mesh::streams::OpenError;
 use crate::server::protocol::claims::Fleet;
 
-/// The protocol of the mesh port by which callers are handed over.
-pub(super) const HANDOVER: Alpn = Alpn("causeway-tx3/1");
+/// The mesh protocol that forwards an initiator: a [`Call`], and one byte for the initiator's port.
+pub(super) const HANDOVER: Alpn = Alpn("causeway-tx3-call/1");
 
-/// Why a caller was not joined with a target at another node.
+/// The same without the port. Releases before 0.3.0 speak only this.
+pub(super) const LEGACY_HANDOVER: Alpn = Alpn("causeway-tx3/1");
+
+const PORT_LISTENER: u8 = 0;
+const PORT_DERP: u8 = 1;
+
+/// Returns the port of a node that serves tx3 on only one. It stands in for the ports that [`LEGACY_HANDOVER`] does not carry.
+pub(super) type OnlyPort = Box<dyn Fn(NodeId) -> Option<Port> + Send + Sync>;
+
+/// Looks nodes up in the fleet's status.
+pub(super) fn only_port_by(status: Status) -> OnlyPort {
+    Box::new(move |id| {
+        status.nodes().into_iter().find_map(|summary| {
+            let record = summary.node.as_ref().filter(|record| record.node_id == id.0)?;
+            only_port(&record.version, summary.doors.contains_key(NAME))
+        })
+    })
+}
+
+fn only_port(version: &str, has_listener: bool) -> Option<Port> {
+    if version.starts_with("0.1.") { Some(Port::Listener) } else { (!has_listener).then_some(Port::Derp) }
+}
+
+/// Why an initiator was not spliced to a target on another node.
 #[derive(Debug)]
 pub(super) enum HandoverError {
     /// The node does not answer.
     Unreachable(OpenError),
-    /// The connection to it broke, or it ended it: the caller is refused there, or his target did not come.
+    /// The node runs an earlier release, which cannot keep its private targets from this initiator.
+    MayBePrivate,
+    /// The stream failed or was closed: the initiator was refused, or the target did not accept it.
     Ended(io::Error),
-    /// The target is not there any more.
+    /// The target is no longer registered there.
     Stale,
 }
 
@@ -30,11 +58,32 @@ pub(super) const fn key(target: &CertDigest) -> ClaimKey {
     ClaimKey::certificate(*target.as_bytes())
 }
 
-/// Asks the node of `holder` for the target, and waits until that has come. What is written to the stream then, the target reads.
-pub(super) async fn hand_over(fleet: &Fleet, call: &Call, holder: Rank) -> Result<PeerStream, HandoverError> {
-    let mut stream = fleet.streams.open(holder.node, HANDOVER).await.map_err(HandoverError::Unreachable)?;
+/// Forwards an initiator that arrived on `port` to the node of `holder`, and returns a stream to the target once that has accepted.
+///
+/// A node of an earlier release does not check the port, so it gets the initiator only if `may_use_legacy` agrees.
+pub(super) async fn hand_over(
+    fleet: &Fleet,
+    call: &Call,
+    port: Port,
+    holder: Rank,
+    may_use_legacy: impl FnOnce() -> bool,
+) -> Result<PeerStream, HandoverError> {
+    let mut request = call.to_bytes().to_vec();
+    let opened = match fleet.streams.open(holder.node, HANDOVER).await {
+        Err(OpenError::NotSpoken(..)) => {
+            if !may_use_legacy() {
+                return Err(HandoverError::MayBePrivate);
+            }
+            fleet.streams.open(holder.node, LEGACY_HANDOVER).await
+        }
+        opened => {
+            request.push(if port == Port::Listener { PORT_LISTENER } else { PORT_DERP });
+            opened
+        }
+    };
+    let mut stream = opened.map_err(HandoverError::Unreachable)?;
     let asked = async {
-        stream.write_all(&call.to_bytes()).await?;
+        stream.write_all(&request).await?;
         stream.flush().await?;
         stream.read_u8().await
     };
@@ -48,8 +97,33 @@ pub(super) async fn hand_over(fleet: &Fleet, call: &Call, holder: Rank) -> Resul
     }
 }
 
-/// Answers a node that hands a caller over.
+/// Reads another node's request. `legacy_port` is set if its protocol is [`LEGACY_HANDOVER`].
+pub(super) async fn read_call(stream: &mut PeerStream, legacy_port: Option<Port>) -> Option<(Call, Port)> {
+    let mut call = [0; CALL_LEN];
+    stream.read_exact(&mut call).await.ok()?;
+    let port = match legacy_port {
+        Some(port) => port,
+        None if stream.read_u8().await.ok()? == PORT_LISTENER => Port::Listener,
+        None => Port::Derp,
+    };
+    Some((Call::from_bytes(&call)?, port))
+}
+
+/// Answers a node that forwards an initiator.
 pub(super) async fn answer(stream: &mut PeerStream, answer: Answer) -> io::Result<()> {
     stream.write_all(&[answer as u8]).await?;
     stream.flush().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_port_of_an_earlier_release_is_known_only_if_it_has_no_other() {
+        assert_eq!(only_port("0.1.0+1405f52", true), Some(Port::Listener));
+        assert_eq!(only_port("0.1.0", false), Some(Port::Listener));
+        assert_eq!(only_port("0.2.0+92525fd", false), Some(Port::Derp));
+        assert_eq!(only_port("0.2.0+92525fd", true), None);
+    }
 }

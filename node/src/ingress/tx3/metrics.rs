@@ -33,6 +33,8 @@ pub(super) enum Refused {
     Credential,
     /// The target has none, and needs one.
     NoCredential,
+    /// The initiator is on the DERP port, and the target registered on `tx3.listen` or may have.
+    PrivateTarget,
     /// The target's network has as many connections as it may.
     NetworkFull,
     /// A rule of the relay.
@@ -65,6 +67,7 @@ impl Refused {
             Self::NotAllowed => "not_allowed",
             Self::Credential => "credential",
             Self::NoCredential => "no_credential",
+            Self::PrivateTarget => "private_target",
             Self::Rule(Refusal::Targets) => "targets",
             Self::Rule(Refusal::TargetsOfSource) => "targets_of_source",
             Self::Rule(Refusal::WaitingForTarget) => "waiting_for_target",

@@ -8,19 +8,19 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use causeway_control::PeerStream;
-use causeway_proto::tx3::mesh::{Answer, CALL_LEN, Call};
+use causeway_proto::id::NodeId;
+use causeway_proto::tx3::mesh::{Answer, Call};
 use causeway_proto::tx3::{CertDigest, Dialect, Notice, Token};
 use parking_lot::Mutex;
-use tokio::io::AsyncReadExt;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::access::{Access, AccessSettings, Grant};
+use super::access::{Access, AccessSettings, Grant, Port};
 use super::config::Live;
-use super::fleet::{HandoverError, answer, hand_over, key};
+use super::fleet::{HandoverError, OnlyPort, answer, hand_over, key, read_call};
 use super::mailbox::{Farewell, MailboxSender};
 use super::metrics::{Refused, Tx3Metrics, Waited};
 use super::rules::{Refusal, Rules};
@@ -45,7 +45,6 @@ const FAREWELL_TIME: Duration = Duration::from_millis(500);
 const WITHDRAWAL_GRACE: Duration = Duration::from_secs(1);
 
 /// What the relay is made of.
-#[derive(Debug)]
 pub(super) struct RelayParts {
     /// What stock targets are told by.
     pub(super) dialect: Dialect,
@@ -56,6 +55,7 @@ pub(super) struct RelayParts {
     pub(super) ephemeral: Served,
     /// The way to other nodes.
     pub(super) fleet: Fleet,
+    pub(super) only_port: OnlyPort,
     pub(super) networks: Arc<Networks>,
 }
 
@@ -64,6 +64,7 @@ pub(super) struct RelayParts {
 pub(super) struct Connection {
     io: Transport,
     permit: Permit,
+    port: Port,
     /// Its ends reconnect by themselves, so a shutdown need not wait for it.
     is_resumable: bool,
 }
@@ -73,6 +74,8 @@ pub(super) struct Connection {
 struct Target {
     mailbox: MailboxSender,
     grant: Grant,
+    /// Where it registered.
+    port: Port,
     meter: Arc<Meter>,
 }
 
@@ -80,18 +83,25 @@ struct Target {
 #[derive(Debug)]
 pub(super) enum Caller {
     Here(Connection),
-    /// At the node at the other end.
-    Elsewhere(Box<PeerStream>),
+    /// On this port of the node at the other end.
+    Elsewhere(Box<PeerStream>, Port),
 }
 
 impl Caller {
+    const fn port(&self) -> Port {
+        match self {
+            Self::Here(connection) => connection.port,
+            Self::Elsewhere(_, port) => *port,
+        }
+    }
+
     /// Joins him with his target, until that is over.
     async fn join(self, target: Connection, flow: &Flow) -> Parted {
         // The permits are held until the stream has ended.
         let Connection { io: target, permit: _permit, .. } = target;
         match self {
             Self::Here(Connection { io, permit: _permit, .. }) => splice(target.into(), io.into(), flow).await,
-            Self::Elsewhere(mut stream) => match answer(&mut stream, Answer::Joined).await {
+            Self::Elsewhere(mut stream, _) => match answer(&mut stream, Answer::Joined).await {
                 Ok(()) => splice(target.into(), Leg::Layered(stream), flow).await,
                 Err(_) => Parted::Io,
             },
@@ -130,6 +140,7 @@ pub(super) struct Relay {
     metrics: Tx3Metrics,
     tasks: Tasks,
     fleet: Fleet,
+    only_port: OnlyPort,
     networks: Arc<Networks>,
     /// Counts control streams.
     controls: TaskTracker,
@@ -148,7 +159,7 @@ impl std::fmt::Debug for Relay {
 impl Relay {
     /// A relay that has only its ephemeral certificate so far.
     pub(super) fn new(parts: RelayParts) -> Arc<Self> {
-        let RelayParts { dialect, acceptor, live, access, ephemeral, fleet, networks } = parts;
+        let RelayParts { dialect, acceptor, live, access, ephemeral, fleet, only_port, networks } = parts;
         let tasks = acceptor.tasks.clone();
         Arc::new(Self {
             dialect,
@@ -164,6 +175,7 @@ impl Relay {
             cuts: ArcSwap::new(Cuts::new(&tasks)),
             tasks,
             fleet,
+            only_port,
             networks,
             controls: TaskTracker::new(),
             splices: TaskTracker::new(),
@@ -206,13 +218,16 @@ impl Relay {
         caller.permit.authenticate().map_err(Refused::Limit)?;
         let until = Instant::now() + self.live.load().claim;
         while let Some(holder) = self.fleet.elsewhere(&key(&call.target)) {
-            match timeout_at(until, hand_over(&self.fleet, call, holder)).await {
+            let port = caller.port;
+            let may_use_legacy = || self.access.may_reach(port, (self.only_port)(holder.node).unwrap_or(Port::Listener));
+            match timeout_at(until, hand_over(&self.fleet, call, port, holder, may_use_legacy)).await {
                 Ok(Ok(stream)) => {
                     self.pass_on(stream, caller);
                     return Ok(());
                 }
                 // Perhaps another one has it.
                 Ok(Err(HandoverError::Stale)) => {}
+                Ok(Err(HandoverError::MayBePrivate)) => return Err(Refused::PrivateTarget),
                 Ok(Err(HandoverError::Unreachable(error))) => {
                     tracing::debug!(target = %call.target, %error, "failed to reach the node that holds a tx3 target");
                     return Err(Refused::Unreachable);
@@ -227,17 +242,25 @@ impl Relay {
         self.park(call, Caller::Here(caller))
     }
 
-    /// Takes a caller of another node for a target that is here.
-    pub(super) fn take_call(self: &Arc<Self>, mut stream: PeerStream) {
+    /// Takes an initiator that another node forwards to a target on this one.
+    pub(super) fn take_call(self: &Arc<Self>, stream: PeerStream) {
+        self.serve_call(stream, None);
+    }
+
+    /// As [`Self::take_call`], from a node of an earlier release. If in doubt, its initiator counts as one on the DERP port.
+    pub(super) fn take_legacy_call(self: &Arc<Self>, stream: PeerStream, node: NodeId) {
+        self.serve_call(stream, Some((self.only_port)(node).unwrap_or(Port::Derp)));
+    }
+
+    fn serve_call(self: &Arc<Self>, mut stream: PeerStream, legacy_port: Option<Port>) {
         let relay = Arc::clone(self);
         self.tasks.spawn_on(&self.acceptor.control, async move {
-            let mut call = [0; CALL_LEN];
-            let read = timeout(OPENING_DEADLINE, stream.read_exact(&mut call)).await;
-            let call = read.is_ok_and(|read| read.is_ok()).then(|| Call::from_bytes(&call)).flatten();
-            let Some(call) = call else { return relay.metrics.refused(Refused::Silent) };
+            let Ok(Some((call, port))) = timeout(OPENING_DEADLINE, read_call(&mut stream, legacy_port)).await else {
+                return relay.metrics.refused(Refused::Silent);
+            };
             let is_here = relay.rules.lock().told(&call.target).is_some();
             let parked = if is_here {
-                relay.park(&call, Caller::Elsewhere(Box::new(stream)))
+                relay.park(&call, Caller::Elsewhere(Box::new(stream), port))
             } else {
                 drop(answer(&mut stream, Answer::Unknown).await);
                 Err(Refused::Unknown)
@@ -252,6 +275,9 @@ impl Relay {
     fn park(&self, call: &Call, caller: Caller) -> Result<(), Refused> {
         let until = Instant::now() + self.live.load().claim;
         let mut rules = self.rules.lock();
+        if rules.told(&call.target).is_some_and(|target| !self.access.may_reach(caller.port(), target.port)) {
+            return Err(Refused::PrivateTarget);
+        }
         let token = rules.call(call.target, call.origin, caller, until.into_std()).map_err(Refused::Rule)?;
         let notice = Notice { token: token.clone(), origin: Some(call.origin) };
         let told = rules.told(&call.target).is_some_and(|target| target.mailbox.send(notice));
@@ -268,12 +294,16 @@ impl Relay {
         let mut rules = self.rules.lock();
         let claimed = rules.claim(token, Instant::now().into_std());
         let registered = claimed.as_ref().ok().and_then(|claimed| rules.told(&claimed.target));
-        let registered = registered.map(|target| (target.grant, Arc::clone(&target.meter)));
+        let registered = registered.map(|target| (target.grant, target.port, Arc::clone(&target.meter)));
         self.count(&rules);
         drop(rules);
         let claimed = claimed.map_err(Refused::Rule)?;
         let joined = Joined::new(self, claimed.target);
-        let (grant, meter) = registered.ok_or(Refused::Rule(Refusal::Unknown))?;
+        let (grant, port, meter) = registered.ok_or(Refused::Rule(Refusal::Unknown))?;
+        // The target may have registered again, on the other port, while the initiator waited.
+        if !self.access.may_reach(claimed.caller.port(), port) {
+            return Err(Refused::PrivateTarget);
+        }
         self.metrics.waited(Waited::Joined);
         let (live, now) = (self.live.load_full(), Instant::now().into_std());
         claimed.pace.set(live.target_bytes_per_second, now);

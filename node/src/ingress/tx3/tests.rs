@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::access::AccessSettings;
+use super::access::{AccessSettings, Port};
 use super::config::Tx3Section;
 use super::metrics::Refused;
 use super::relay::{Relay, RelayParts};
@@ -40,6 +40,8 @@ struct Open {
     relay: Arc<Relay>,
     digest: CertDigest,
     listens: SocketAddr,
+    /// Connections to this address count as connections to the DERP port.
+    derp_port: SocketAddr,
     tasks: Tasks,
 }
 
@@ -51,10 +53,18 @@ impl Open {
     fn of(options: Tx3Section, dialect: Dialect, change: impl FnOnce(&mut ConnectionLimits)) -> Self {
         let tasks = Tasks::default();
         let fleet = Fleet::alone(&tasks);
-        Self::on(fleet, tasks, options, dialect, change)
+        Self::on(fleet, None, tasks, options, dialect, change)
     }
 
-    fn on(fleet: Fleet, tasks: Tasks, options: Tx3Section, dialect: Dialect, change: impl FnOnce(&mut ConnectionLimits)) -> Self {
+    /// `only_port` is what it knows of every other node.
+    fn on(
+        fleet: Fleet,
+        only_port: Option<Port>,
+        tasks: Tasks,
+        options: Tx3Section,
+        dialect: Dialect,
+        change: impl FnOnce(&mut ConnectionLimits),
+    ) -> Self {
         let identity = Identity::generate().expect("made");
         let digest = identity.digest();
         let mut connections = ConnectionLimits { total: options.connections, ..ConnectionLimits::new(&Limits::default(), 2) };
@@ -63,17 +73,21 @@ impl Open {
         let acceptor =
             Acceptor::new("tx3", ConnectionGate::new(connections), [&Handle::current(); 2], &tasks, &IngressMetrics::default());
         let ephemeral = Served::new(&self::identity()).expect("a certificate");
-        let parts =
-            RelayParts { dialect, acceptor, live, access: AccessSettings::default(), ephemeral, fleet, networks: Arc::default() };
+        let access = AccessSettings { on_derp_port: options.on_derp_port, is_admission_open: true, ..AccessSettings::default() };
+        let only_port = Box::new(move |_| only_port);
+        let parts = RelayParts { dialect, acceptor, live, access, ephemeral, fleet, only_port, networks: Arc::default() };
         let relay = Relay::new(parts);
         relay.serve_as(vec![Served::new(&identity).expect("a certificate")]);
-        let listener = Listener::bind("tx3.listen", (Ipv4Addr::LOCALHOST, 0).into()).expect("a free port");
-        let (listens, taker) = (listener.local_addr(), Arc::clone(&relay));
-        let accepts = IngressMetrics::default().accept("tx3");
-        let take = move |socket, remote| taker.take(socket, remote);
-        tasks.spawn_on(&Handle::current(), listener.run(tasks.cancel.clone(), accepts, take));
+        let [listens, derp_port] = [Port::Listener, Port::Derp].map(|port| {
+            let listener = Listener::bind("tx3.listen", (Ipv4Addr::LOCALHOST, 0).into()).expect("a free port");
+            let (address, taker) = (listener.local_addr(), Arc::clone(&relay));
+            let accepts = IngressMetrics::default().accept("tx3");
+            let take = move |socket, remote| taker.take(port, socket, remote);
+            tasks.spawn_on(&Handle::current(), listener.run(tasks.cancel.clone(), accepts, take));
+            address
+        });
         tasks.spawn_on(&Handle::current(), Arc::clone(&relay).keep_time());
-        Self { relay, digest, listens, tasks }
+        Self { relay, digest, listens, derp_port, tasks }
     }
 
     /// Where our peers bind.
@@ -86,6 +100,13 @@ impl Open {
         let socket = TcpSocket::new_v4().expect("a socket");
         socket.bind((Ipv4Addr::new(127, 0, 0, source), 0).into()).expect("a source");
         let mut stream = socket.connect(self.listens).await.expect("connected");
+        stream.write_all(first).await.expect("written");
+        stream
+    }
+
+    /// A connection to the DERP port that begins with these bytes.
+    async fn dial_derp_port(&self, first: &[u8]) -> TcpStream {
+        let mut stream = TcpStream::connect(self.derp_port).await.expect("connected");
         stream.write_all(first).await.expect("written");
         stream
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use causeway_control::presence::{OwnerLog, PresenceView};
-use causeway_control::{Published, Secrets, TunnelWatch};
+use causeway_control::{Published, Secrets, Status, TunnelWatch};
 use causeway_proto::key::NodePrivate;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -82,6 +82,8 @@ pub struct NodeContext {
     pub tx3_identities: Secrets,
     /// The fleet's tunnel settings.
     pub tunnels: TunnelWatch,
+    /// The fleet's nodes, as this node sees them.
+    pub(crate) status: Status,
     /// The DERP clients here.
     pub clients: Arc<Registry>,
     /// Where packets go.

@@ -130,3 +130,30 @@ async fn an_invitation_counts_for_its_network() -> anyhow::Result<()> {
     ensure!(used.iter().all(|bytes| (1_000_000..1_050_000).contains(bytes)), "{used:?}");
     cluster.finish(&["a-1"], &Expected::default()).await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dedicated_listeners_stay_off_the_derp_port_when_tunnels_are_enabled() -> anyhow::Result<()> {
+    let cluster = Cluster::start(2, 1, &["tx3.listen=127.0.0.1:0", "turbo.listen=127.0.0.1:0"]).await?;
+    let (service, user) = (Service::start().await?, User::new(cluster.dir(), "user")?.trusting(&cluster));
+    let [a, b] = ["a-1", "b-1"].map(|node| cluster.node(node));
+    let (_private, address) = user.start(&["tx3", "expose", &service.address, "--relay", &a.tx3]).await?;
+    let digest = address.parse::<causeway_client::tx3::Address>()?.digest.context("a digest")?;
+    let connect = async |at: &str| user.run(&["tx3", "connect", &format!("tx3-rst://{at}/{digest}")], b"").await;
+    let other_listener = b.tx3.split('/').nth(2).context("a host")?;
+    wait_for("the target at the other listener", DEADLINE, async || {
+        Ok(connect(other_listener).await?.status.success().then_some(()))
+    })
+    .await?;
+
+    user.login(&invite(&cluster, "user", Some(&a.listeners.derp)).await?).await?;
+    let (_exposed, tunnel) = user.start(&["expose", &service.address]).await?;
+    user.reaches(&tunnel).await?;
+    for derp_port in [&a.listeners.derp, &b.listeners.derp] {
+        let output = connect(derp_port).await?;
+        ensure!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
+    }
+    let uninvited = ["tx3", "expose", &service.address, "--identity", "other.pem", "--relay", &a.listeners.derp];
+    failed_with(&user.run(&uninvited, b"").await?, "causeway login")?;
+    failed_with(&user.run(&["turbo", "connect", &a.listeners.derp, "derp"], b"").await?, "turbo.on_derp_port")?;
+    cluster.finish(&["a-1", "b-1"], &Expected::default()).await
+}

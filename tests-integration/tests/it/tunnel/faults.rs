@@ -172,7 +172,8 @@ async fn complete_or_an_error(fault: Fault) -> anyhow::Result<()> {
         plans.push((kind, service, data, offset));
     }
     let services = format!("turbo.services=['echo={}']", plans[0].1.address);
-    let sets = ["tx3.listen=127.0.0.1:0", "turbo.on_derp_port=true", "turbo.clients=['everybody']", &services];
+    let sets =
+        ["tx3.listen=127.0.0.1:0", "tx3.on_derp_port=true", "turbo.on_derp_port=true", "turbo.clients=['everybody']", &services];
     let cluster = Cluster::start(1, 1, &sets).await?;
     let proxy = CuttingProxy::start(ANY_PORT, cluster.node("a-1").listeners.derp.parse()?, Faults::default(), seed).await?;
     let (relay, user) = (proxy.address().to_string(), User::new(cluster.dir(), "user")?.trusting(&cluster));
@@ -210,7 +211,8 @@ async fn complete_or_an_error(fault: Fault) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drain_reports_the_stream_that_it_cuts_at_its_deadline() -> anyhow::Result<()> {
-    let (cluster, service) = (Cluster::start(2, 1, &["tx3.listen=127.0.0.1:0"]).await?, Service::start().await?);
+    let (cluster, service) =
+        (Cluster::start(2, 1, &["tx3.listen=127.0.0.1:0", "tx3.on_derp_port=true"]).await?, Service::start().await?);
     let (relay, user) = (&cluster.node("b-1").listeners.derp, User::new(cluster.dir(), "user")?.trusting(&cluster));
     let (_exposed, address) = user.start(&["tx3", "expose", &service.address, "--relay", relay]).await?;
     let mut connect = user.spawn(&["tx3", "connect", &address])?;

@@ -44,7 +44,7 @@ async fn http_proxy(node: String) -> anyhow::Result<SocketAddr> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn https_proxy_is_the_only_way_out() -> anyhow::Result<()> {
-    let cluster = Cluster::start(1, 1, &["tx3.listen=127.0.0.1:0"]).await?;
+    let cluster = Cluster::start(1, 1, &["tx3.on_derp_port=true"]).await?;
     let mut user = User::new(cluster.dir(), "user")?.trusting(&cluster);
     let proxy = http_proxy(cluster.node("a-1").listeners.derp.clone()).await?;
     user.environment.push(("HTTPS_PROXY", format!("http://{proxy}")));
@@ -71,9 +71,9 @@ async fn a_hung_relay_costs_only_time() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn send_falls_back_to_tcp_where_udp_is_blocked() -> anyhow::Result<()> {
-    let cluster =
-        Cluster::start(1, 1, &["quicpipe.listen=127.0.0.1:0", "quicpipe.allow_private=true", "quicpipe.allow_anonymous=true"])
-            .await?;
+    let sets =
+        ["quicpipe.listen=127.0.0.1:0", "quicpipe.allow_private=true", "quicpipe.allow_anonymous=true", "tx3.on_derp_port=true"];
+    let cluster = Cluster::start(1, 1, &sets).await?;
     let proxy = CuttingProxy::start(ANY_PORT, cluster.node("a-1").listeners.derp.parse()?, Faults::default(), 0).await?;
     let blocked = tokio::net::UdpSocket::bind(ANY_PORT).await?;
     let relay = format!("{}+{}", blocked.local_addr()?, proxy.address().port());

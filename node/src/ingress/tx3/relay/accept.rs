@@ -10,6 +10,7 @@ use causeway_proto::tx3::{CertDigest, Opening};
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::super::access::Port;
 use super::super::metrics::Refused;
 use super::{Connection, OPENING_DEADLINE, Relay};
 use crate::base::lifecycle::descriptors::Descriptor;
@@ -19,12 +20,12 @@ use crate::server::listener::acceptor::Admitted;
 use crate::server::protocol::websocket::{Upgrade, WebSocketService};
 
 impl Relay {
-    /// Takes a socket from the tx3 listener.
-    pub(in super::super) fn take(self: &Arc<Self>, socket: std::net::TcpStream, remote: SocketAddr) {
+    /// Takes a plain TCP socket that counts as a connection to `port`.
+    pub(in super::super) fn take(self: &Arc<Self>, port: Port, socket: std::net::TcpStream, remote: SocketAddr) {
         let (relay, metrics) = (Arc::clone(self), self.metrics.clone());
         let serve = move |socket, remote, admitted: Admitted| async move {
             let permit = admitted.into_permit(remote).await?;
-            relay.sort(Connection { io: Transport::Plain(socket), permit, is_resumable: false }, remote).await
+            relay.sort(Connection { io: Transport::Plain(socket), permit, port, is_resumable: false }, remote).await
         };
         self.acceptor.accept(socket, remote, serve, move |why| metrics.refused(why));
     }
@@ -68,7 +69,7 @@ impl WebSocketService for Relay {
             let accepted = timeout(OPENING_DEADLINE, upgrade.accept(&header)).await;
             let websocket = accepted.map_err(|_| Refused::Silent)?.map_err(|_| Refused::Silent)?;
             let io = Transport::WebSocket(Box::new(websocket.with_half_close()));
-            relay.sort(Connection { io, permit, is_resumable }, client).await
+            relay.sort(Connection { io, permit, port: Port::Derp, is_resumable }, client).await
         };
         self.acceptor.take_over(client, descriptor, serve, move |why| metrics.refused(why));
     }

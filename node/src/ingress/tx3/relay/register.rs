@@ -21,7 +21,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use zeroize::Zeroizing;
 
 use super::super::NAME;
-use super::super::access::Grant;
+use super::super::access::{Grant, Port};
 use super::super::control::{Control, refuse};
 use super::super::fleet::key;
 use super::super::mailbox::{Farewell, MailboxReceiver, MailboxSender};
@@ -50,12 +50,11 @@ struct Applicant {
 impl Relay {
     pub(super) async fn serve_target(
         self: &Arc<Self>,
-        Connection { io, mut permit, .. }: Connection,
+        Connection { io, mut permit, port, .. }: Connection,
         tls: &[Arc<ServerConfig>; 2],
         remote: SocketAddr,
         by: Instant,
     ) -> Result<(), Refused> {
-        let on_derp_port = matches!(io, Transport::WebSocket(_));
         // Boxed, because it needs more memory than what follows, which lasts.
         let shaken = timeout_at(by, Box::pin(self.shake_hands(io, tls))).await.map_err(|_| Refused::TlsTimeout)?;
         let Applicant { tls, dialect, digest: target, credential } = shaken.map_err(|error| {
@@ -63,9 +62,9 @@ impl Relay {
             Refused::TlsFailed
         })?;
         let shown = credential.as_ref().map(|credential| &credential[..]);
-        let grant = self.access.grant(&target, shown, on_derp_port).map(|grant| (grant, self.access.holder(grant, shown)));
+        let grant = self.access.grant(&target, shown, port).map(|grant| (grant, self.access.holder(grant, shown)));
         drop(credential);
-        match grant.and_then(|(grant, holder)| self.register(target, grant, holder, remote, &mut permit)) {
+        match grant.and_then(|(grant, holder)| self.register(target, grant, holder, remote, port, &mut permit)) {
             Ok((mut registered, missed, receiver)) => {
                 tracing::debug!(%target, %remote, ?dialect, "tx3 target registered");
                 let end = tokio::select! {
@@ -109,6 +108,7 @@ impl Relay {
         grant: Grant,
         (network, user): (String, String),
         remote: SocketAddr,
+        port: Port,
         permit: &mut Permit,
     ) -> Result<(Registered, Vec<Notice>, MailboxReceiver), Refused> {
         permit.authenticate().map_err(Refused::Limit)?;
@@ -121,8 +121,8 @@ impl Relay {
         let membership =
             self.networks.join(self.networks.of_tenant(&network), client, is_registered).map_err(|_| Refused::NetworkFull)?;
         // The limit per source protects against strangers; an office of invited users shares one address.
-        let source = matches!(grant, Grant::Anonymous { .. }).then_some(remote.ip());
-        let registered = Target { mailbox: mailbox.clone(), grant, meter: Arc::clone(&membership.meter) };
+        let source = matches!(grant, Grant::Anonymous(_)).then_some(remote.ip());
+        let registered = Target { mailbox: mailbox.clone(), grant, port, meter: Arc::clone(&membership.meter) };
         let registration = rules.register(target, source, registered).map_err(Refused::Rule)?;
         // Under the lock, so that the newest registration has the newest claim.
         let claim = self.fleet.claim(key(&target));
@@ -180,7 +180,7 @@ impl Registered {
         };
         let watching = async {
             relay.access.withdrawn(target, *grant).await;
-            mailbox.close(if matches!(grant, Grant::Anonymous { .. }) { Farewell::NotAllowed } else { Farewell::Revoked });
+            mailbox.close(if matches!(grant, Grant::Anonymous(_)) { Farewell::NotAllowed } else { Farewell::Revoked });
         };
         tokio::join!(claiming, watching);
         std::future::pending().await

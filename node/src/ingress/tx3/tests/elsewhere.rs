@@ -2,8 +2,11 @@
 
 use std::sync::OnceLock;
 
+use causeway_control::{Alpn, PeerIdentity};
+use causeway_proto::tx3::mesh::Call;
+
 use super::*;
-use crate::ingress::tx3::fleet::HANDOVER;
+use crate::ingress::tx3::fleet::{HANDOVER, LEGACY_HANDOVER};
 use crate::testing::LinkedNode;
 
 /// A relay on a node that others know.
@@ -12,23 +15,46 @@ struct Node {
     open: Open,
 }
 
+/// How a node is set up.
+#[derive(Clone, Copy)]
+struct Setup {
+    protocol: Alpn,
+    on_derp_port: bool,
+    /// What it knows of the other node.
+    only_port: Option<Port>,
+}
+
+const CURRENT: Setup = Setup { protocol: HANDOVER, on_derp_port: false, only_port: None };
+
+/// As 0.2.0, it connects every initiator to every target.
+const EARLIER: Setup = Setup { protocol: LEGACY_HANDOVER, on_derp_port: true, only_port: None };
+
 impl Node {
-    fn start(seed: u8, mesh_key: &MeshKey) -> Self {
+    fn start(seed: u8, mesh_key: &MeshKey, setup: Setup) -> Self {
         let taker: Arc<OnceLock<Arc<Relay>>> = Arc::default();
         let relay = Arc::clone(&taker);
-        let take = move |stream, _| relay.get().expect("it is open").take_call(stream);
-        let linked = LinkedNode::start(seed, mesh_key, |protocols| protocols.add_streams(HANDOVER, take).expect("one taker"));
+        let take = move |stream, peer: PeerIdentity| {
+            let relay = relay.get().expect("it is open");
+            if setup.protocol == HANDOVER { relay.take_call(stream) } else { relay.take_legacy_call(stream, peer.node_id) }
+        };
+        let linked =
+            LinkedNode::start(seed, mesh_key, |protocols| protocols.add_streams(setup.protocol, take).expect("one taker"));
         linked.log.allow_all_spaces();
         let (claims, view, streams) = (linked.log.clone(), Arc::clone(&linked.view), Arc::clone(&linked.streams));
         let fleet = Fleet { claims, view, streams };
-        let open = Open::on(fleet, linked.tasks.clone(), Tx3Section::default(), Dialect::A, |_| {});
+        let options = Tx3Section { on_derp_port: setup.on_derp_port, ..Tx3Section::default() };
+        let open = Open::on(fleet, setup.only_port, linked.tasks.clone(), options, Dialect::A, |_| {});
         assert!(taker.set(Arc::clone(&open.relay)).is_ok());
         Self { linked, open }
     }
 
     fn two() -> (Self, Self) {
+        Self::two_of(CURRENT, CURRENT)
+    }
+
+    fn two_of(a: Setup, b: Setup) -> (Self, Self) {
         let mesh_key = MeshKey::generate();
-        let (a, b) = (Self::start(1, &mesh_key), Self::start(2, &mesh_key));
+        let (a, b) = (Self::start(1, &mesh_key, a), Self::start(2, &mesh_key, b));
         a.linked.meet(&[(b.linked.id, b.linked.addr)]);
         b.linked.meet(&[(a.linked.id, a.linked.addr)]);
         (a, b)
@@ -105,4 +131,56 @@ async fn a_caller_whose_target_is_at_a_dead_node_is_closed() {
     let mut caller = a.open.dial(2, target.digest().as_bytes()).await;
     closed_in_silence(&mut caller).await;
     a.open.refused(Refused::Unreachable, 1).await;
+}
+
+/// Whether the target of `control` is notified of `initiator`, or else that is closed.
+async fn is_reached(control: &mut TlsStream<TcpStream>, mut initiator: impl AsyncReadExt + Unpin) -> bool {
+    let mut token = [0; 32];
+    let outcome = async {
+        tokio::select! {
+            notice = control.read_exact(&mut token) => notice.is_ok(),
+            () = closed_in_silence(&mut initiator) => false,
+        }
+    };
+    timeout(DEADLINE, outcome).await.expect("in time")
+}
+
+#[tokio::test]
+async fn a_target_on_the_listener_is_reachable_on_a_derp_port_only_if_its_node_allows_it() {
+    let (public, knowing) = (Setup { on_derp_port: true, ..CURRENT }, |port| Setup { only_port: Some(port), ..CURRENT });
+    for (case, (of_initiator, of_target, expected)) in [
+        (CURRENT, CURRENT, false),
+        (public, CURRENT, false),
+        (CURRENT, public, true),
+        // An earlier release does not check the port, so the initiator's node decides.
+        (CURRENT, EARLIER, false),
+        (knowing(Port::Listener), EARLIER, false),
+        (knowing(Port::Derp), EARLIER, true),
+        (public, EARLIER, true),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let ((a, b), target) = (Node::two_of(of_initiator, of_target), identity());
+        let (mut control, digest) = (b.open.target(1, &target).await, target.digest());
+        a.hear(&b);
+        assert_eq!(is_reached(&mut control, a.open.dial_derp_port(digest.as_bytes()).await).await, expected, "case {case}");
+        let here = is_reached(&mut control, b.open.dial_derp_port(digest.as_bytes()).await).await;
+        assert_eq!(here, of_target.on_derp_port, "case {case}");
+        // A refusal does not hide the claim from other initiators.
+        assert!(is_reached(&mut control, a.open.dial(2, digest.as_bytes()).await).await, "case {case}");
+    }
+}
+
+#[tokio::test]
+async fn an_initiator_of_an_earlier_release_reaches_a_private_target_only_if_it_cannot_be_on_the_derp_port() {
+    for (only_port, expected) in [(Some(Port::Listener), true), (Some(Port::Derp), false), (None, false)] {
+        let (a, b) = Node::two_of(EARLIER, Setup { protocol: LEGACY_HANDOVER, on_derp_port: false, only_port });
+        let target = identity();
+        let mut control = b.open.target(1, &target).await;
+        let mut stream = a.linked.streams.open(b.linked.id, LEGACY_HANDOVER).await.expect("opened");
+        stream.write_all(&Call { target: target.digest(), origin: a.open.listens }.to_bytes()).await.expect("written");
+        stream.flush().await.expect("flushed");
+        assert_eq!(is_reached(&mut control, stream).await, expected, "{only_port:?}");
+    }
 }
