@@ -6,6 +6,7 @@ pub mod cli;
 pub mod config;
 mod doors;
 mod drain;
+mod dual_stack;
 mod enrol;
 pub(crate) mod host;
 mod limits;

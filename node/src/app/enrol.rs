@@ -6,6 +6,7 @@ use anyhow::Context;
 use causeway_control::Newcomer;
 
 use super::config::{Config, Source};
+use super::dual_stack::narrow_defaults;
 use crate::base::lifecycle::runtimes::Runtimes;
 use crate::base::lifecycle::tasks::Tasks;
 use crate::ingress::enrolment::waiting::Waiting;
@@ -17,13 +18,14 @@ use crate::server::listener::tcp::Listener;
 /// # Errors
 /// It cannot wait, or what it was given makes no valid configuration.
 pub(super) async fn with_mesh_key(
-    config: Config,
+    mut config: Config,
     source: &Source,
     metrics: &IngressMetrics,
     runtimes: &Runtimes,
     tasks: &Tasks,
     on_wait: fn(),
 ) -> anyhow::Result<(Config, Option<Listener>)> {
+    narrow_defaults(&mut config, source);
     let Some(enrolment) = config.enrolment.clone() else { return Ok((config, None)) };
     let Some(nonce) = enrolment.nonce else {
         forget(&enrolment.nonce_file);
@@ -42,7 +44,8 @@ pub(super) async fn with_mesh_key(
     on_wait();
     waiting.until_enrolled(port.another()?, runtimes.control(), tasks).await;
     forget(&enrolment.nonce_file);
-    let config = Config::validate(&source.path, &source.file)?;
+    let mut config = Config::validate(&source.path, &source.file)?;
+    narrow_defaults(&mut config, source);
     Ok((config, Some(port)))
 }
 

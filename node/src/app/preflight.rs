@@ -2,7 +2,6 @@
 
 use std::fs::{self, DirBuilder};
 use std::io;
-use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
@@ -11,7 +10,6 @@ use causeway_control::check_data_dir;
 use causeway_control::discovery::SeedFile;
 use causeway_proto::key::NodePrivate;
 use rustix::fs::{Access, access};
-use socket2::{Protocol, Type};
 
 use super::config::Config;
 use super::{reach, record};
@@ -143,7 +141,7 @@ impl Findings {
 
     fn listeners(&mut self, config: &Config) {
         for Listening { field, address, kind } in config.listeners.iter().copied() {
-            let Err(error) = bind(address, kind) else { continue };
+            let Err(error) = socket::try_bind(address, kind) else { continue };
             let kind = error.kind();
             if kind == io::ErrorKind::AddrInUse && address == METRICS_LISTEN {
                 // The node then serves metrics elsewhere.
@@ -156,16 +154,6 @@ impl Findings {
             }
         }
     }
-}
-
-/// Binds without listening, so that no client comes in.
-fn bind(address: SocketAddr, kind: Type) -> io::Result<()> {
-    let protocol = if kind == Type::STREAM { Protocol::TCP } else { Protocol::UDP };
-    let (socket, address) = socket::open(address, kind, protocol)?;
-    if kind == Type::STREAM {
-        socket.set_reuse_address(true)?;
-    }
-    socket.bind(&address.into())
 }
 
 /// Whether a directory is there and may be written to, or can be made.

@@ -25,6 +25,16 @@ pub(crate) fn open(address: SocketAddr, kind: Type, protocol: Protocol) -> io::R
     }
 }
 
+/// Checks that `address` can be bound. Does not listen, so no client can connect.
+pub(crate) fn try_bind(address: SocketAddr, kind: Type) -> io::Result<()> {
+    let protocol = if kind == Type::STREAM { Protocol::TCP } else { Protocol::UDP };
+    let (socket, address) = open(address, kind, protocol)?;
+    if kind == Type::STREAM {
+        socket.set_reuse_address(true)?;
+    }
+    socket.bind(&address.into())
+}
+
 /// Requests a receive buffer for the UDP socket of `listener`, and logs it if the kernel grants less.
 pub(crate) fn request_receive_buffer(socket: &Socket, bytes: usize, listener: &str) -> io::Result<()> {
     socket.set_recv_buffer_size(bytes)?;
