@@ -195,8 +195,7 @@ impl ClientBuilder {
     /// Servers accept at most 32 printable ASCII characters, so the name is truncated and other characters become `?`.
     #[must_use]
     pub fn app_name(mut self, name: &str) -> Self {
-        let printable = name.chars().map(|c| if matches!(c, ' '..='~') { c } else { '?' });
-        self.login.info.app_name = printable.take(causeway_proto::derp::info::APP_NAME_LEN_MAX).collect();
+        self.login.info.app_name = causeway_proto::derp::info::to_app_name(name);
         self
     }
 

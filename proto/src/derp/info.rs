@@ -28,10 +28,16 @@ pub enum InfoError {
 /// The maximum length of [`ClientInfo::app_name`] in bytes.
 pub const APP_NAME_LEN_MAX: usize = 32;
 
-/// Whether servers accept `name` as [`ClientInfo::app_name`]: at most [`APP_NAME_LEN_MAX`] bytes of printable ASCII.
+/// Whether every server accepts `name` as [`ClientInfo::app_name`]: at most [`APP_NAME_LEN_MAX`] bytes of printable ASCII.
 #[must_use]
 pub fn is_app_name(name: &str) -> bool {
     name.len() <= APP_NAME_LEN_MAX && name.bytes().all(|byte| matches!(byte, b' '..=b'~'))
+}
+
+/// Returns `name` as every server accepts it: truncated to [`APP_NAME_LEN_MAX`] characters, with `?` for any but printable ASCII.
+#[must_use]
+pub fn to_app_name(name: &str) -> String {
+    name.chars().map(|c| if matches!(c, ' '..='~') { c } else { '?' }).take(APP_NAME_LEN_MAX).collect()
 }
 
 /// What a client says of itself at login.

@@ -9,7 +9,7 @@ use std::time::Instant;
 use bytes::BytesMut;
 use causeway_proto::derp::handshake::Step;
 use causeway_proto::derp::handshake::server::{Login, LoginError, PendingLogin, ServerHandshake, ServerSession};
-use causeway_proto::derp::info::{ServerInfo, is_app_name};
+use causeway_proto::derp::info::{ServerInfo, to_app_name};
 use causeway_proto::derp::upgrade::switching_protocols;
 use causeway_proto::key::NodePublic;
 use causeway_proto::network::NetworkId;
@@ -71,8 +71,6 @@ enum AcceptError {
     Replay,
     #[error("too many wrong mesh keys from this source")]
     MeshTries,
-    #[error("invalid app name")]
-    InvalidAppName,
     #[error("the app name is in admission.deny_file")]
     DeniedAppName,
     #[error("admission denied")]
@@ -96,7 +94,6 @@ impl AcceptError {
             Self::Login(error) => error.reason(),
             Self::Replay => "replay",
             Self::MeshTries => "mesh_tries",
-            Self::InvalidAppName => "invalid_app_name",
             Self::DeniedAppName => "denied_app_name",
             Self::Denied => "denied",
             Self::NetworkFull(_) => "network_full",
@@ -159,8 +156,10 @@ impl DerpServer {
         if self.probers.as_ref().is_some_and(|probers| probers.is_prober(login)) {
             return Ok((answer_login(pending, &ServerInfo::current(), &mut stream.io).await?, None));
         }
+        // derper refuses other names, but deployed clients have them.
+        let app_name = to_app_name(&login.info.app_name);
         let decided_at = self.parts.admission.generation();
-        let network = if is_derper { None } else { Some(self.admit(applicant, &login.info.app_name).await?) };
+        let network = if is_derper { None } else { Some(self.admit(applicant, &app_name).await?) };
         stream.permit.authenticate()?;
         let membership = self.join(login.key, network)?;
         let facts = ClientFacts {
@@ -173,14 +172,14 @@ impl DerpServer {
             socket: stream.io.socket().and_then(round_trips::cookie_of),
             round_trip: stream.io.socket().map(distance::fit).unwrap_or_default(),
         };
-        let software = Software { app_name: login.info.app_name.as_str().into(), protocol_version: login.info.version };
+        let software = Software { app_name: app_name.as_str().into(), protocol_version: login.info.version };
         // Registered before the answer, so that whoever has the answer can be reached.
         let registration =
             self.parts.registry.register_with(facts, software, membership, self.parts.cancel.child_token(), now())?;
         // What changed meanwhile was not looked at for a connection that was not there yet.
         if !is_derper
             && self.parts.admission.generation() != decided_at
-            && Some(self.admit(applicant, &login.info.app_name).await?) != network
+            && Some(self.admit(applicant, &app_name).await?) != network
         {
             return Err(AcceptError::Denied);
         }
@@ -192,9 +191,6 @@ impl DerpServer {
     fn check(&self, login: &Login, source: IpAddr) -> Result<bool, AcceptError> {
         if !self.replays.is_fresh(&login.key, &login.nonce) {
             return Err(AcceptError::Replay);
-        }
-        if !is_app_name(&login.info.app_name) {
-            return Err(AcceptError::InvalidAppName);
         }
         let is_derper = login.is_mesh_peer && self.parts.mesh_sources.iter().any(|network| network.contains(source));
         if login.info.mesh_key.is_some() && !is_derper {

@@ -157,7 +157,7 @@ async fn what_changes_while_a_login_is_decided_on_holds_for_it_too() {
 }
 
 #[tokio::test]
-async fn invalid_and_denied_app_names_are_refused_and_a_changed_list_disconnects_them() {
+async fn invalid_app_names_are_cleaned_and_denied_ones_are_refused_and_disconnected() {
     let dir = tempfile::tempdir().unwrap();
     let (path, list) = file(&dir, &[]);
     let (node, _policy) = node(vec![AdmissionSource::DenyFile(list)], Duration::from_secs(3_600)).await;
@@ -165,10 +165,13 @@ async fn invalid_and_denied_app_names_are_refused_and_a_changed_list_disconnects
         let info = ClientInfo { app_name: app_name.to_owned(), ..ClientInfo::current() };
         node.login_over(Box::new(node.dial(true, None).await), NodePrivate::generate(), info).await
     };
-    for invalid in ["a".repeat(33).as_str(), "caf\u{e9}", "a\nb"] {
-        assert!(login(invalid).await.is_none(), "{invalid:?}");
+    for (invalid, cleaned) in [("a".repeat(33).as_str(), "a".repeat(32).as_str()), ("caf\u{e9}", "caf?"), ("a\nb", "a?b")] {
+        let (key, info) = (NodePrivate::generate(), ClientInfo { app_name: invalid.to_owned(), ..ClientInfo::current() });
+        let public = key.public();
+        let _client = node.login(key, info).await;
+        let name = node.server.parts.registry.with_active(&public, |active| active.software.app_name.clone());
+        assert_eq!(name.as_deref(), Some(cleaned));
     }
-    assert_eq!(node.server.metrics.refused_for("invalid_app_name"), 3);
     let (mut stays, mut goes) = (login(&"~".repeat(32)).await.unwrap(), login("scanner").await.unwrap());
     fs::write(&path, "app: scanner # too noisy\napp:\n").unwrap();
     assert!(KeyList::load_as(&path, ListKind::Allow).is_err(), "only a deny list names apps");
