@@ -24,7 +24,10 @@ fn main() -> ExitCode {
     }
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     cli.sets = match environment_overrides(std::env::vars_os()) {
-        Ok(overrides) => [overrides, cli.sets].concat(),
+        Ok(environment) => {
+            environment.ignored.iter().for_each(|problem| say(&format_args!("warning: {problem}")));
+            [environment.overrides, cli.sets].concat()
+        }
         Err(error) => return fail(EXIT_USAGE, &error),
     };
     let loaded = config::load(&cli.config, &cli.sets)

@@ -24,7 +24,7 @@ use crate::server::certificates::config::{AcmeChallenge, Tls};
 use crate::server::{admission, certificates, http, listener};
 
 #[doc(hidden)]
-pub use environment::environment_overrides;
+pub use environment::{Environment, environment_overrides};
 pub use source::Source;
 
 /// Declares the whole file, and what becomes of it: a line for each section.

@@ -12,27 +12,43 @@ const PREFIX: &str = "CAUSEWAYD_";
 /// Stands for the file in errors.
 const ORIGIN: &str = "environment";
 
-/// Converts the `CAUSEWAYD_*` variables to overrides in the form of `--set`.
-///
-/// # Errors
-/// Names each variable that matches no field, or whose value has the wrong type.
-pub fn environment_overrides(variables: impl Iterator<Item = (OsString, OsString)>) -> Result<Vec<String>, ConfigError> {
-    let fields: BTreeMap<String, String> = field_paths(&FileConfig::DECLARATION).map(|path| (variable(&path), path)).collect();
-    let variables = variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
-    let is_ours = |name: &String| fields.contains_key(name) || name.starts_with(PREFIX) && !is_service_link(name);
-    let ours: BTreeMap<_, _> = variables.filter(|(name, _)| is_ours(name)).collect();
-    let (mut overrides, mut problems) = (Vec::new(), Vec::new());
-    for (name, value) in ours {
-        match to_override(fields.get(&name), value) {
-            Ok(set) => overrides.push(set),
-            Err(message) => problems.push(Problem::new(name, message)),
-        }
-    }
-    if problems.is_empty() { Ok(overrides) } else { Err(ConfigError::new(Path::new(ORIGIN), problems)) }
+const UNKNOWN: &str = "matches no configuration field and is ignored: expected its path in capitals, such as CAUSEWAYD_REGION_ID";
+
+/// What the `CAUSEWAYD_*` variables say.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Environment {
+    /// Overrides in the form of `--set`.
+    pub overrides: Vec<String>,
+    /// The variables that match no field. They may belong to a wrapper script, or to a later release.
+    pub ignored: Vec<Problem>,
 }
 
-fn to_override(field: Option<&String>, value: OsString) -> Result<String, String> {
-    let field = field.ok_or("matches no configuration field: expected its path in capitals, such as CAUSEWAYD_REGION_ID")?;
+/// Reads the `CAUSEWAYD_*` variables.
+///
+/// # Errors
+/// Names each variable whose value is invalid for its field. Ignoring one could leave the node more open than intended.
+pub fn environment_overrides(variables: impl Iterator<Item = (OsString, OsString)>) -> Result<Environment, ConfigError> {
+    let fields: BTreeMap<String, String> = field_paths(&FileConfig::DECLARATION).map(|path| (variable(&path), path)).collect();
+    let variables = variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
+    let ours: BTreeMap<_, _> = variables.filter(|(name, _)| name.starts_with(PREFIX)).collect();
+    let (mut environment, mut problems) = (Environment::default(), Vec::new());
+    for (name, value) in ours {
+        // The field's name may be that of a link, as in CAUSEWAYD_ADVERTISE_DERP_PORT=tcp://10.0.0.1:443.
+        let is_link_url = value.to_str().is_some_and(|value| value.starts_with("tcp://") || value.starts_with("udp://"));
+        match fields.get(&name) {
+            field if is_service_link(&name) && (field.is_none() || is_link_url) => {}
+            None => environment.ignored.push(Problem::new(name, UNKNOWN)),
+            Some(field) => match to_override(field, value) {
+                Ok(set) => environment.overrides.push(set),
+                Err(message) => problems.push(Problem::new(name, message)),
+            },
+        }
+    }
+    if problems.is_empty() { Ok(environment) } else { Err(ConfigError::new(Path::new(ORIGIN), problems)) }
+}
+
+fn to_override(field: &str, value: OsString) -> Result<String, String> {
     let set = format!("{field}={}", value.into_string().map_err(|_| "is not valid UTF-8")?);
     match config::parse::<FileConfig>(Path::new(ORIGIN), "", std::slice::from_ref(&set)) {
         Ok(_) => Ok(set),
@@ -57,9 +73,11 @@ fn is_service_link(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::ffi::OsStringExt as _;
+
     use super::*;
 
-    fn overrides(variables: &[(&str, &str)]) -> Result<Vec<String>, ConfigError> {
+    fn overrides(variables: &[(&str, &str)]) -> Result<Environment, ConfigError> {
         environment_overrides(variables.iter().map(|(name, value)| (name.into(), value.into())))
     }
 
@@ -79,10 +97,11 @@ mod tests {
             ("CAUSEWAYD_DISCOVERY_STATIC", ""),
             ("CAUSEWAYD_STUN_LISTEN", ""),
             ("CAUSEWAYD_PORT", "tcp://10.0.0.1:443"),
+            ("CAUSEWAYD_ADVERTISE_DERP_PORT", "tcp://10.0.0.1:443"),
             ("CAUSEWAYD_SERVICE_HOST", "10.0.0.1"),
             ("CAUSEWAYD", "/usr/bin/causewayd"),
         ]);
-        let file: FileConfig = config::parse(Path::new("file"), "name = 'a'", &sets.expect("valid")).expect("valid");
+        let file: FileConfig = config::parse(Path::new("file"), "name = 'a'", &sets.expect("valid").overrides).expect("valid");
         assert_eq!((file.name.as_str(), file.stun.listen.as_str()), ("007", ""));
         assert_eq!(file.tls.acme.expect("enabled").contact, "ops@example.org");
         assert_eq!((file.derp_mesh.with.len(), file.discovery.r#static.len()), (2, 0));
@@ -93,6 +112,14 @@ mod tests {
         let error =
             overrides(&[("CAUSEWAYD_REGION_ID", "fra"), ("CAUSEWAYD_REGOIN_CODE", "fra")]).expect_err("invalid").to_string();
         assert!(error.contains("environment: CAUSEWAYD_REGION_ID: invalid type"), "{error}");
-        assert!(error.contains("environment: CAUSEWAYD_REGOIN_CODE: matches no configuration field"), "{error}");
+    }
+
+    #[test]
+    fn a_variable_that_matches_no_field_is_only_reported() {
+        let variables = [("CAUSEWAYD_OPTS", OsString::from_vec(vec![0xff])), ("CAUSEWAYD_PORT", "tcp://10.0.0.1:443".into())];
+        let environment = environment_overrides(variables.into_iter().map(|(name, value)| (name.into(), value))).expect("valid");
+        assert!(environment.overrides.is_empty());
+        let ignored: Vec<String> = environment.ignored.iter().map(ToString::to_string).collect();
+        assert_eq!(ignored, [format!("CAUSEWAYD_OPTS: {UNKNOWN}")]);
     }
 }
