@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context;
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
 use rustix::thread::{CapabilitySet, capabilities, configure_capability_in_ambient_set, set_capabilities};
 
 use crate::derper::{Fate, Flags, Options, convert, image};
@@ -39,6 +41,10 @@ fn command(arguments: &[String], variables: &Variables) -> Result<Command, Failu
     };
     let mut command = Command::new(program);
     if let Some(config) = config {
+        // Not an error, because --set may name another data directory, and --print-config needs none.
+        if let Err(failure) = check_access(&config, variables) {
+            note(&failure.to_string());
+        }
         command.arg("--config").arg(config);
     }
     command.args(arguments);
@@ -75,6 +81,21 @@ fn configuration(derper_arguments: &[String], variables: &Variables) -> Result<P
     Ok(file)
 }
 
+/// Fails with the remedy if this user may not read `config`, or use its data directory. The image of 0.1.0 ran as root,
+/// and left a volume that only root can open. `causewayd` reports every other problem.
+fn check_access(config: &Path, variables: &Variables) -> Result<(), Failure> {
+    let check = |path: &Path, wanted| match access(path, wanted) {
+        Err(Errno::ACCESS) => Err(unprivileged(&format!("{}: permission denied", path.display()))),
+        _ => Ok(()),
+    };
+    check(config, Access::READ_OK)?;
+    let table =
+        std::fs::read_to_string(config).ok().and_then(|text| toml::from_str::<toml::Table>(&text).ok()).unwrap_or_default();
+    let data_dir = variables.get("CAUSEWAYD_DATA_DIR").map(String::as_str).or_else(|| table.get("data_dir")?.as_str());
+    let Some(data_dir) = data_dir.map(Path::new) else { return Ok(()) };
+    [data_dir.to_owned(), data_dir.join("identity")].iter().try_for_each(|dir| check(dir, Access::WRITE_OK | Access::EXEC_OK))
+}
+
 /// Converts derper's flags or variables, writes their secrets to `out`, and returns the configuration.
 fn import(arguments: &[String], variables: &Variables, data_dir: PathBuf, out: &Path) -> Result<String, Failure> {
     let refused = |why: String| if why.contains("Permission denied") { unprivileged(&why) } else { Failure::Usage(why) };
@@ -96,7 +117,10 @@ fn import(arguments: &[String], variables: &Variables, data_dir: PathBuf, out: &
 
 fn unprivileged(why: &str) -> Failure {
     let (user, group) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-    Failure::Usage(format!("{why}. This container runs as {user}:{group}: give that user access, or run it as the files' owner"))
+    Failure::Usage(format!(
+        "{why}. This container runs as {user}:{group}: give that user access (chown -R {user}:{group}), or run it as the files' \
+         owner (--user)"
+    ))
 }
 
 /// The image lets this executable bind ports below 1024, which matters with host networking. Only an ambient capability
