@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use causeway_client::Proxy;
 use causeway_client::tx3::{Address, Caller, ConnectError, Event, Framing, Inbound, LostReason, Options, Peer, Stream};
+use causeway_client::{Proxy, Trust};
 use causeway_proto::text::{printable, with_causes};
 use causeway_proto::tx3::RefusalCode;
 use sha2::{Digest, Sha256};
@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::connect::Settings;
 use crate::failure::Failure;
 use crate::output::milliseconds;
 
@@ -34,6 +35,17 @@ const SERVICE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) fn options(framing: Framing) -> Result<Options, Failure> {
     let proxy = Proxy::from_environment().map_err(|error| Failure::Usage(error.to_string()))?;
     Ok(Options { framing, proxy: proxy.map(Arc::new), ..Options::default() })
+}
+
+/// Loads the CA file that `--tls-ca`, the environment or the configuration file names. An error says which of them it was.
+pub(super) fn configured_trust(flag: Option<&Path>, settings: &Settings) -> Result<Option<Trust>, Failure> {
+    let origin = match flag {
+        Some(_) => "--tls-ca",
+        None if std::env::var_os("CAUSEWAY_TLS_CA").is_some_and(|file| !file.is_empty()) => "CAUSEWAY_TLS_CA",
+        None => "configuration file: tls_ca",
+    };
+    let trust = flag.or(settings.tls_ca.as_deref()).map(Trust::ca_file).transpose();
+    trust.map_err(|error| Failure::Usage(format!("{origin}: {error}")))
 }
 
 /// With the exit code that says what to do.

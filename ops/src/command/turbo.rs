@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use causeway_client::tunnel::Channel;
 use causeway_client::turbo::{Stream, Tunnel, TunnelError, load_or_make_key};
-use causeway_client::{CancellationToken, ConfigError, ConnectError, Proxy, TaskTracker, Trust};
+use causeway_client::{CancellationToken, ConfigError, ConnectError, Proxy, TaskTracker};
 use causeway_proto::text::with_causes;
 use causeway_proto::turbo::dialect::ClientKey;
 use causeway_proto::turbo::mesh::SessionName;
@@ -106,8 +106,8 @@ impl Way {
             tunnel = tunnel.stock_dialect(version, false);
         } else {
             tunnel = tunnel.key(key_in(&key_file(&args.key, settings)?)?).in_websocket();
-            if let Some(file) = args.tls_ca.as_ref().or(settings.tls_ca.as_ref()) {
-                tunnel = tunnel.trust(Trust::ca_file(file).map_err(|error| Failure::Usage(format!("--tls-ca: {error}")))?);
+            if let Some(trust) = super::target::configured_trust(args.tls_ca.as_deref(), settings)? {
+                tunnel = tunnel.trust(trust);
             }
             if let Some(proxy) = Proxy::from_environment().map_err(|error| Failure::Usage(error.to_string()))? {
                 tunnel = tunnel.proxy(proxy);

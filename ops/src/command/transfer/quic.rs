@@ -163,8 +163,8 @@ pub(super) fn is_version_1(connection: &Connection) -> bool {
 
 /// What verifies the relay.
 pub(super) fn trust(args: &EndArgs, settings: &Settings) -> Result<Trust, Failure> {
-    let trust = args.tls_ca.as_ref().or(settings.tls_ca.as_ref()).map_or_else(Trust::system, Trust::ca_file);
-    trust.map_err(|error| Failure::Usage(format!("--tls-ca: {error}")))
+    let trust = crate::command::target::configured_trust(args.tls_ca.as_deref(), settings)?.map_or_else(Trust::system, Ok);
+    trust.map_err(|error| Failure::Usage(format!("{error}; name a CA file with --tls-ca")))
 }
 
 /// The relays are one region: either end connects to the first that answers.

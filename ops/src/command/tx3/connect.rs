@@ -23,7 +23,7 @@ const NOTHING_SAID: &str = "the target closed the connection without sending dat
 /// # Errors
 /// [`Failure::Unreachable`] if nobody answers, [`Failure::NotFound`] if there is no such service, [`Failure::Failed`] if somebody else answers.
 pub(super) async fn run(args: ConnectArgs, settings: &Settings) -> Result<(), Failure> {
-    let peer = peer(&args.identity, settings)?;
+    let peer = peer(&args.identity, false, settings)?;
     byte_stream::run(Service { peer, address: args.address, name: args.service, timeout: settings.timeout }, args.listen).await
 }
 

@@ -42,7 +42,7 @@ pub(in crate::command) async fn run(
         (None, None) => relay_of_node(settings, PLACES_MAX).await.map_err(unnamed_relay)?,
     };
     let names = || services.keys().map(String::as_str).filter(|name| !name.is_empty());
-    let mut peer = peer(&args.identity, settings)?.offer(names());
+    let mut peer = peer(&args.identity, relay.digest.is_none(), settings)?.offer(names());
     let is_open = args.allow.is_empty();
     if !is_open {
         peer = peer.admit(args.allow);

@@ -8,13 +8,12 @@ mod targets;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use causeway_client::Trust;
 use causeway_client::tx3::{Address, Framing, Identity, Options, Peer};
 use causeway_proto::tunnel::CHECKED_PREFIX;
 use causeway_rpc::v1::{ChangeTx3CertificatesRequest, GetNodeStatusRequest, ListNodesRequest, NodeRecord, NodeSummary};
 use serde::Serialize;
 
-use super::target::{failed, options};
+use super::target::{configured_trust, failed, note, options};
 use crate::cli::{IdentityArgs, Tx3Command};
 use crate::connect::Settings;
 use crate::failure::Failure;
@@ -74,12 +73,23 @@ pub async fn run(command: Tx3Command, settings: &Settings, output: &mut Output<'
     }
 }
 
-/// Whoever is asked for by the settings.
-fn peer(args: &IdentityArgs, settings: &Settings) -> Result<Peer, Failure> {
-    let trust = settings.tls_ca.as_ref().map(Trust::ca_file).transpose();
-    let trust = trust.map_err(|error| Failure::Usage(format!("CAUSEWAY_TLS_CA: {error}")))?;
+/// The local peer. A CA file or a proxy that cannot be used is an error only if `verifies_relay`, for a relay address without a digest.
+///
+/// Other addresses are pinned, and release 0.1.0 reached them without reading either setting.
+fn peer(args: &IdentityArgs, verifies_relay: bool, settings: &Settings) -> Result<Peer, Failure> {
+    let (trust, options) = (configured_trust(None, settings), options(Framing::Either));
+    let options = if verifies_relay {
+        Options { trust: trust?, ..options? }
+    } else {
+        let options = options.unwrap_or_else(|failure| {
+            note(&format!("{failure}; connecting without a proxy"));
+            Options { framing: Framing::Either, ..Options::default() }
+        });
+        // An HTTPS proxy may still need the CA.
+        Options { trust: trust.unwrap_or_default(), ..options }
+    };
     let peer = Peer::new(identity_in(&identity_file(args, settings)?)?).map_err(|error| failed(&error))?;
-    Ok(peer.with_options(Options { trust, ..options(Framing::Either)? }))
+    Ok(peer.with_options(options))
 }
 
 /// The ALPN name of a checked stream to the service `name`, which is empty for the first one.
