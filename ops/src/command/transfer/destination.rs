@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 use std::fs::OpenOptions;
-use std::io::{self, Write};
+use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
 use causeway_proto::transfer::manifest::Manifest;
@@ -24,6 +24,8 @@ pub(super) struct Received {
 pub(super) struct Destination {
     to: Option<PathBuf>,
     overwrite: bool,
+    /// Identifies the code in the name of a partial download of release 0.1.0.
+    code_tag: Option<String>,
     content: Option<Incoming>,
     received: Option<Received>,
 }
@@ -47,7 +49,7 @@ enum Sink {
 impl Destination {
     /// Fails early if `to` cannot be used.
     pub(super) fn new(to: Option<PathBuf>, overwrite: bool) -> Result<Self, Failure> {
-        let destination = Self { to, overwrite, content: None, received: None };
+        let destination = Self { to, overwrite, code_tag: None, content: None, received: None };
         if let Some(path) = destination.to.as_ref().filter(|path| !path.is_dir() && !destination.is_pipe()) {
             if path.as_os_str().as_encoded_bytes().ends_with(b"/") {
                 return Err(Failure::NotFound(format!("--to {}: no such directory", path.display())));
@@ -55,6 +57,11 @@ impl Destination {
             check_free(path, overwrite)?;
         }
         Ok(destination)
+    }
+
+    /// Also resumes what release 0.1.0 has downloaded with the code that has this tag.
+    pub(super) fn with_code_tag(self, tag: String) -> Self {
+        Self { code_tag: Some(tag), ..self }
     }
 
     /// Whether `--to` is standard output, a named pipe or a character device. These are written into, never replaced.
@@ -97,10 +104,16 @@ impl Destination {
             [first, rest @ ..] if !rest.is_empty() => format!("{} and {} more", first.display(), rest.len()),
             targets => targets.iter().map(|target| target.display().to_string()).collect(),
         };
+        let legacy = self.code_tag.as_ref().zip(targets.first()).filter(|_| offer.entries.is_none());
+        let legacy = legacy.map(|(tag, target)| target.with_added_extension(format!("{tag}.part")));
         let mut staging = Staging::open(manifest, targets, &id)?;
         staging.read_kept(&mut len, &mut hash)?;
         staging.check_space(offer.bytes.saturating_sub(len), len == 0)?;
-        Ok(Incoming { id, name, sink: Sink::Files(Box::new(staging)), len, hash })
+        let mut incoming = Incoming { id, name, sink: Sink::Files(Box::new(staging)), len, hash };
+        if let Some(path) = legacy {
+            incoming.adopt(&path, offer.bytes)?;
+        }
+        Ok(incoming)
     }
 
     /// The final path of each root of `manifest`.
@@ -160,6 +173,25 @@ impl Incoming {
         self.hash.update(bytes);
         self.len += bytes.len() as u64;
         Ok(())
+    }
+
+    /// Continues from the partial download of release 0.1.0 at `path`, if there is one, and removes it. The sender's hash covers it.
+    fn adopt(&mut self, path: &Path, offered: u64) -> Result<(), Failure> {
+        let Some(kept) = path.symlink_metadata().ok().filter(std::fs::Metadata::is_file) else { return Ok(()) };
+        let failed = |error: io::Error| file_failure(path, error);
+        let mut file = std::fs::File::open(path).map_err(failed)?;
+        if matches!(file.try_lock(), Err(std::fs::TryLockError::WouldBlock)) {
+            return Err(file_failure(path, "another `causeway receive` is writing this file"));
+        }
+        if (self.len..=offered).contains(&kept.len()) {
+            file.seek(io::SeekFrom::Start(self.len)).map_err(failed)?;
+            let mut buffer = vec![0; 1 << 16];
+            while let len @ 1.. = file.read(&mut buffer).map_err(failed)? {
+                self.write(&buffer[..len])?;
+            }
+        }
+        drop(file);
+        std::fs::remove_file(path).map_err(failed)
     }
 
     /// Discards what has arrived, because it is not the start of what the sender has.

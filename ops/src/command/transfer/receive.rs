@@ -51,7 +51,7 @@ pub async fn receive(args: ReceiveArgs, settings: &Settings, output: &mut Output
     let typed = args.code.map_or_else(read_code, Ok)?;
     // `send` quotes the code for a Unix shell. The prompt and cmd.exe pass those quotes on.
     let code = Code::parse(typed.trim().trim_matches('\'')).map_err(|error| Failure::Usage(error.to_string()))?;
-    let destination = Destination::new(args.to, args.overwrite)?;
+    let destination = Destination::new(args.to, args.overwrite)?.with_code_tag(code.tag());
     let relays = if args.relay.is_empty() { code.relays() } else { &args.relay };
     let peer = tcp::peer(&code.proof(), resumable()?)?;
     let sender = tcp::address(relays)?.with_digest(peer.digest());

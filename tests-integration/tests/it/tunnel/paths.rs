@@ -18,7 +18,12 @@ async fn all_commands_work(user: &User, invitation: &str) -> anyhow::Result<()> 
     user.reaches(&address).await?;
     std::fs::write(user.home.join("file"), vec![7; 1_000_000])?;
     let (sender, code) = user.start(&["send", "file"]).await?;
+    // A partial download of release 0.1.0.
+    let tag = causeway_proto::transfer::Code::parse(code.trim_matches('\''))?.tag();
+    let partial = user.home.join(format!("copy.{tag}.part"));
+    std::fs::write(&partial, [7; 1000])?;
     succeeded(&user.run(&["receive", &code, "--to", "copy"], b"").await?)?;
+    ensure!(!partial.exists(), "the partial download is left behind");
     succeeded(&finished(sender).await?)?;
     ensure!(std::fs::read(user.home.join("copy"))? == [7; 1_000_000], "the copy differs");
     Ok(())
