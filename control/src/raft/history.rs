@@ -122,6 +122,13 @@ mod tests {
     }
 
     #[test]
+    fn the_file_of_release_0_2_0_is_read() {
+        let dir = crate::testing::released::dir("0.2.0/recovered").join("data/raft/0");
+        let history = HistoryFile::in_dir(&dir).read().expect("readable").history.expect("a history");
+        assert_eq!((history.id().0, history.lost.len()), (1, 2));
+    }
+
+    #[test]
     fn only_a_log_that_the_recovery_includes_is_kept() {
         let history = recovered();
         assert!(history.continues((0, 0), at(3, 20)) && history.continues((0, 0), at(2, 11)) && history.continues((0, 0), None));

@@ -23,8 +23,39 @@ async fn a_data_directory_of_release_0_1_0_opens_whole() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_data_directory_of_release_1405f52_opens_whole() {
-    let (mut fleet, release) = (TestFleet::new(), "0.1.0+1405f52");
-    let node = open(&mut fleet, release, 6).await;
+    open_at_level_6(&mut TestFleet::new(), "0.1.0+1405f52").await.kill();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_data_directory_of_release_0_2_0_opens_whole() {
+    let mut fleet = TestFleet::new();
+    let node = open_at_level_6(&mut fleet, "0.2.0").await;
+    let tunnels = node.handles.admin.tunnels().current().unwrap();
+    assert!(tunnels.enabled);
+    assert_eq!(tunnels.invitations.keys().collect::<Vec<_>>(), ["alice"]);
+    node.kill();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_fleet_that_release_0_2_0_recovered_stays_recovered() {
+    let (mut fleet, release) = (TestFleet::new(), "0.2.0/recovered");
+    fleet.mesh_key = fs::read_to_string(released::dir(release).join("mesh.key")).unwrap().trim().parse().unwrap();
+    released::copy(&released::dir(release).join("data"), &fleet.data_dir("a-1")).unwrap();
+    let node = fleet.start("a-1", 901).await;
+    eventually("it leads again", async || node.handles.status.raft().state == "leader").await;
+    let mut lost: Vec<NodeId> = said(release, "nodes.json").iter().map(id_of).filter(|id| *id != node.id()).collect();
+    lost.sort();
+    assert_eq!(lost.len(), 2);
+    let evicted = || {
+        node.handles.status.fleet.consensus.machine().read(|state| state.fleet.evicted.keys().copied().collect::<Vec<NodeId>>())
+    };
+    eventually("the lost voters are evicted", async || evicted() == lost).await;
+    node.kill();
+}
+
+/// As [`open`], with what releases store from feature level 6.
+async fn open_at_level_6(fleet: &mut TestFleet, release: &str) -> TestNode {
+    let node = open(fleet, release, 6).await;
     let unsealed: Vec<String> = node.handles.tx3_identities.known().unwrap().into_iter().map(|secret| secret.name).collect();
     assert_eq!(unsealed, said(release, "tx3-certificates.json"));
     let status = node.cluster();
@@ -32,7 +63,7 @@ async fn a_data_directory_of_release_1405f52_opens_whole() {
     let backup = released::dir(release).join("backup.toml");
     assert_eq!(status.operator_ca_der, CertificateDer::from_pem_file(backup).unwrap().as_ref());
     assert_eq!(status.leases.iter().map(|lease| &lease.why).collect::<Vec<_>>(), ["new disk"]);
-    node.kill();
+    node
 }
 
 /// Starts a node on the data of `release`, and checks what the data of every release holds.

@@ -161,3 +161,15 @@ fn the_hash_of_a_client_never_changes() {
         [0x895b_f83f_d2a4_a32e, 0x3dbd_a63c_03d8_36d7]
     );
 }
+
+#[test]
+fn the_usage_of_release_0_2_0_is_read() {
+    let (dir, release) = (tempfile::tempdir().unwrap(), causeway_control::testing::released::dir("0.2.0"));
+    let file = dir.path().join("usage.redb");
+    fs::copy(release.join("data/usage.redb"), &file).unwrap();
+    let reported: serde_json::Value = serde_json::from_slice(&fs::read(release.join("usage.json")).unwrap()).unwrap();
+    let rows = store::Store::open(&file, 0).unwrap().rows(0..=u32::MAX).unwrap();
+    let row = rows.iter().find(|row| row.user == "alice").unwrap();
+    assert_eq!(reported["rows"][0]["sent_bytes"], row.sent_bytes);
+    assert_eq!(reported["rows"][0]["received_bytes"], row.received_bytes);
+}

@@ -117,3 +117,15 @@ fn a_change_is_recorded_once_by_whichever_node_is_left() {
     restarted.look(Default::default(), Duration::ZERO, start);
     assert_eq!(kinds(&first), ["raised", "cleared"]);
 }
+
+#[test]
+fn the_events_of_release_0_2_0_are_read() {
+    let release = causeway_control::testing::released::dir("0.2.0");
+    let reported: Vec<serde_json::Value> = serde_json::from_slice(&std::fs::read(release.join("events.json")).unwrap()).unwrap();
+    let stored = store::load(&release.join("data/events"));
+    // The node was killed, so the file may lack the newest.
+    assert!(stored.iter().any(|event| event.kind == "action"), "{stored:?}");
+    for event in stored {
+        assert!(reported.iter().any(|one| one["at_us"] == event.at_us && one["message"] == event.message), "{event:?}");
+    }
+}
