@@ -1,4 +1,4 @@
-//! Reading fixed layouts out of byte slices: what the decoders of all protocols share. All integers are big-endian.
+//! Reads fixed layouts from byte slices, for the decoders of all protocols. All integers are big-endian.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -26,7 +26,7 @@ pub(crate) fn address_bytes(address: Option<SocketAddr>) -> [u8; ADDRESS_LEN] {
 #[error("unexpected end of input")]
 pub struct UnexpectedEnd;
 
-/// Takes values off the front of a slice.
+/// A cursor that consumes values from the front of a slice.
 #[derive(Debug, Clone, Copy)]
 pub struct Reader<'a> {
     rest: &'a [u8],
@@ -39,7 +39,7 @@ impl<'a> Reader<'a> {
         Self { rest: bytes }
     }
 
-    /// What has not been read yet.
+    /// Returns the unread bytes.
     #[must_use]
     pub const fn rest(&self) -> &'a [u8] {
         self.rest
@@ -54,7 +54,7 @@ impl<'a> Reader<'a> {
     /// Takes the next `len` bytes.
     ///
     /// # Errors
-    /// [`UnexpectedEnd`]; nothing is taken then.
+    /// [`UnexpectedEnd`], in which case nothing is consumed.
     pub fn bytes(&mut self, len: usize) -> Result<&'a [u8], UnexpectedEnd> {
         let (taken, rest) = self.rest.split_at_checked(len).ok_or(UnexpectedEnd)?;
         self.rest = rest;
@@ -64,7 +64,7 @@ impl<'a> Reader<'a> {
     /// Takes the next `N` bytes.
     ///
     /// # Errors
-    /// [`UnexpectedEnd`]; nothing is taken then.
+    /// [`UnexpectedEnd`], in which case nothing is consumed.
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], UnexpectedEnd> {
         let (taken, rest) = self.rest.split_first_chunk::<N>().ok_or(UnexpectedEnd)?;
         self.rest = rest;
@@ -111,7 +111,7 @@ impl<'a> Reader<'a> {
         self.array::<KEY_LEN>().map(NodePublic::from_bytes)
     }
 
-    /// Takes an address and a port; `None` if none was told.
+    /// Reads an address and a port. Returns `None` if the address is unset.
     pub(crate) fn address(&mut self) -> Result<Option<SocketAddr>, UnexpectedEnd> {
         let ip = Ipv6Addr::from(self.array::<16>()?);
         let port = self.u16()?;

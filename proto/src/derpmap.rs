@@ -1,4 +1,4 @@
-//! The DERP map in Tailscale's JSON (`derp.md` section 11) and what is checked of it.
+//! The DERP map in Tailscale's JSON format (`derp.md` section 11), and its validation.
 
 pub mod lint;
 
@@ -14,13 +14,13 @@ use crate::limits::{DERP_MAP_LEN_MAX, DERP_MAP_NODES_MAX, DERP_MAP_REGIONS_MAX, 
 /// Regions and their nodes. Serialises in a stable order.
 #[derive(Clone, Debug, PartialEq, Default, Serialize)]
 pub struct DerpMap {
-    /// How to weigh regions when choosing a home; absent leaves what was known.
+    /// Region weights for choosing a home. If absent, clients keep their previous values.
     #[serde(rename = "HomeParams", skip_serializing_if = "Option::is_none")]
     pub home_params: Option<HomeParams>,
     /// By id.
     #[serde(rename = "Regions")]
     pub regions: BTreeMap<RegionId, Region>,
-    /// Not to be merged with the vendor's regions.
+    /// Whether clients omit Tailscale's default regions.
     #[serde(rename = "omitDefaultRegions", skip_serializing_if = "std::ops::Not::not")]
     pub omit_default_regions: bool,
 }
@@ -113,7 +113,7 @@ pub const DERP_PORT_DEFAULT: u16 = 443;
 pub const STUN_PORT_DEFAULT: u16 = 3478;
 
 impl Node {
-    /// Port of DERP; `None` if the map's is none.
+    /// Returns the DERP port, or `None` if the map's value is not a valid port.
     #[must_use]
     pub fn derp_port(&self) -> Option<u16> {
         if self.derp_port == 0 { Some(DERP_PORT_DEFAULT) } else { u16::try_from(self.derp_port).ok() }
@@ -145,7 +145,7 @@ pub enum NodeAddress<A> {
     Fixed(A),
     /// By its host name.
     Dns,
-    /// Not at all.
+    /// The address family is disabled.
     Disabled,
 }
 
@@ -217,9 +217,9 @@ pub enum DerpMapError {
     Field {
         /// Where, e.g. `Regions[900].Nodes[0].HostName`.
         field: String,
-        /// What is there.
+        /// The actual value.
         is: String,
-        /// What would be right.
+        /// A description of the expected value.
         must: &'static str,
     },
 }
@@ -245,7 +245,7 @@ impl DerpMap {
         serde_json::to_vec(self).expect("string and integer keys, strings and numbers are always JSON")
     }
 
-    /// Checks what a stock client relies on.
+    /// Checks what an upstream client relies on.
     ///
     /// # Errors
     /// [`DerpMapError::Field`] for the first field that is wrong, in the map's order.
@@ -328,14 +328,14 @@ impl Node {
     }
 }
 
-/// Whether clients can look a name up, or it is an address.
+/// Returns whether this is a valid DNS name or IP address.
 #[must_use]
 pub fn is_host_name(name: &str) -> bool {
     let label = |l: &str| (1..=63).contains(&l.len()) && l.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
     name.parse::<IpAddr>().is_ok() || (name.len() <= 253 && name.strip_suffix('.').unwrap_or(name).split('.').all(label))
 }
 
-/// Whether clients can expect a certificate by this: a name, a digest, or nothing.
+/// Returns whether this is a valid certificate name: a host name, a digest, or empty.
 #[must_use]
 pub fn is_cert_name(name: &str) -> bool {
     match name.strip_prefix("sha256-raw:") {

@@ -1,4 +1,4 @@
-//! Identities of the fleet: nodes, regions, process starts.
+//! Identifiers of nodes, regions and node processes.
 
 use std::fmt;
 use std::str::FromStr;
@@ -62,7 +62,7 @@ impl fmt::Display for RegionId {
     }
 }
 
-/// A counter in a node's data directory, raised and synced at each start. 0 is never used by a running node.
+/// A counter in a node's data directory, incremented and synced at each start. A running node never has epoch 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Epoch(pub u64);
 
@@ -72,7 +72,7 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// Random at each process start: tells two processes that offer the same epoch (a copied disk) apart.
+/// A random ID chosen at each start. It distinguishes two processes with the same epoch, as after copying a disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct BootId(pub [u8; 16]);
 

@@ -39,7 +39,7 @@ static LOW_ORDER_POINTS: LazyLock<[[u8; KEY_LEN]; 7]> = LazyLock::new(|| {
 /// A key's text is malformed. Never echoes the text: it could be a private key typed into the wrong field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ParseKeyError {
-    /// The prefix is missing or another one.
+    /// The prefix is missing or wrong.
     #[error("the key does not start with `{0}`")]
     Prefix(&'static str),
     /// Not exactly 64 hex digits.
@@ -78,14 +78,14 @@ impl NodePublic {
         &self.0
     }
 
-    /// Whether this is the all-zero key, which nobody can hold.
+    /// Returns whether this is the all-zero key, which has no private key.
     #[must_use]
     pub fn is_zero(&self) -> bool {
         self.0 == [0; KEY_LEN]
     }
 
-    /// Whether the shared secret with this key is known to everybody: a point of low order
-    /// (the all-zero key included). Such a key proves nothing and must be refused at login.
+    /// Returns whether this key is a point of low order (including the all-zero key), for which the shared secret is publicly
+    /// known. Such a key proves nothing and must be refused at login.
     #[must_use]
     pub fn is_low_order(&self) -> bool {
         let mut point = self.0;
@@ -157,7 +157,7 @@ impl<'de> Deserialize<'de> for NodePublic {
 pub struct NodePrivate([u8; KEY_LEN]);
 
 impl NodePrivate {
-    /// A fresh key, clamped as stock software does.
+    /// Generates a key, clamped as in upstream software.
     #[must_use]
     pub fn generate() -> Self {
         let mut bytes = [0; KEY_LEN];
@@ -208,7 +208,7 @@ impl FromStr for NodePrivate {
     }
 }
 
-/// A secret shared by nodes: the fleet's mesh key, or the separate one for meshing with stock derpers.
+/// A secret shared by nodes: the fleet's mesh key, or the separate one for meshing with upstream derpers.
 ///
 /// Zeroed on drop, compared in constant time, `Debug` is redacted; there is no `Display` and no `Serialize`.
 #[derive(Clone, Zeroize, ZeroizeOnDrop)]
@@ -258,7 +258,7 @@ impl fmt::Debug for MeshKey {
 impl FromStr for MeshKey {
     type Err = ParseKeyError;
 
-    /// Parses exactly 64 hex digits around which white space is ignored; all zero is refused.
+    /// Parses exactly 64 hex digits, ignoring surrounding whitespace. Rejects the all-zero key.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let key = parse_hex(text.trim())?;
         if key == [0; KEY_LEN] { Err(ParseKeyError::Zero) } else { Ok(Self(key)) }

@@ -1,16 +1,16 @@
-//! Hashing of 32-byte keys in the tables that every packet looks into.
+//! Hashing of 32-byte keys for the lookup tables on the packet path.
 //!
-//! Clients choose their keys, so the hash is keyed with secrets of the table. It is the multilinear one, m₀ + m₁x₁ + … + m₄x₄ modulo
-//! 2¹²⁸, of which the upper 64 bits count: strongly universal, so for whoever does not know the secrets, two chosen keys collide with
-//! a probability of 2⁻⁶⁴, however they are chosen. No hash is ever shown to anybody. Measured: 3 ns, the standard library's
-//! 14 ns; a look-up among 10,000 keys 16 ns instead of 30.
+//! Clients choose their keys, so each table keys its hash with its own secrets. The hash is multilinear: the upper 64 bits of the
+//! sum m₀ + m₁x₁ + … + m₄x₄ modulo 2¹²⁸. It is strongly universal: any two keys chosen without knowledge of the secrets collide
+//! with probability 2⁻⁶⁴. Hash values are never exposed. A hash takes 3 ns, against 14 ns for the standard library's, and a
+//! lookup among 10,000 keys takes 16 ns instead of 30.
 
 use std::hash::{BuildHasher, Hasher};
 
 /// Words of a key.
 const WORDS: usize = 4;
 
-/// Makes hashers that share secrets. For 32-byte keys; other types get a hash too, but without the promise above.
+/// Builds hashers that share secrets. Types other than 32-byte keys can be hashed, but without the collision guarantee.
 #[derive(Clone)]
 pub struct KeyHash {
     secrets: [u128; WORDS + 1],
@@ -79,7 +79,7 @@ impl Hasher for KeyHasher {
         }
     }
 
-    /// Lengths of slices: all keys have the same.
+    /// Ignores slice lengths, which are equal for all keys.
     #[inline]
     fn write_usize(&mut self, _: usize) {}
 

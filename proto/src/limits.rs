@@ -1,4 +1,4 @@
-//! Every maximum that is part of a wire format, in bytes unless said otherwise, and how they relate.
+//! The limits of all wire formats and the relations between them. Sizes are in bytes unless stated otherwise.
 
 use crate::key::KEY_LEN;
 use crate::packet::PATH_LEN_MAX;
@@ -10,35 +10,35 @@ pub const PACKET_LEN_MAX: usize = 65_536;
 pub const DERP_HEADER_LEN: usize = 5;
 /// Largest unknown frame that a server skips; a larger one closes the connection.
 pub const DERP_UNKNOWN_LEN_MAX: usize = 65_536;
-/// Largest frame of any type that a client takes.
+/// Largest frame of any type that a client accepts.
 pub const DERP_CLIENT_FRAME_LEN_MAX: usize = 1 << 20;
-/// Shortest and longest Ping a server takes.
+/// Shortest and longest Ping that a server accepts.
 pub const DERP_PING_LEN_MIN: usize = 8;
 /// See [`DERP_PING_LEN_MIN`].
 pub const DERP_PING_LEN_MAX: usize = 1000;
-/// Largest greeting (ServerKey frame) that a client takes.
+/// Largest greeting (ServerKey frame) that a client accepts.
 pub const DERP_GREETING_LEN_MAX: usize = 1024;
 /// Nonce and tag of a sealed box.
 pub const SEALED_OVERHEAD: usize = 40;
-/// Shortest ClientInfo: key and nonce; what is shorter than nonce and tag fails to open.
+/// Shortest ClientInfo: key and nonce. A box shorter than its nonce and tag fails to decrypt.
 pub const DERP_CLIENT_INFO_LEN_MIN: usize = KEY_LEN + 24;
-/// Largest ClientInfo that stock servers take.
+/// Largest ClientInfo that upstream servers accept.
 pub const DERP_CLIENT_INFO_LEN_MAX: usize = 262_144;
-/// Largest ClientInfo taken by default: a stock client sends under 300 bytes.
+/// Largest ClientInfo accepted by default. Upstream clients send under 300 bytes.
 pub const DERP_CLIENT_INFO_LEN_DEFAULT: usize = 16_384;
-/// Largest ServerInfo that a client takes.
+/// Largest ServerInfo that a client accepts.
 pub const DERP_SERVER_INFO_LEN_MAX: usize = 24 + (1 << 20);
-/// Deepest nesting of JSON taken from the network.
+/// Maximum nesting depth of JSON received from the network.
 pub const JSON_DEPTH_MAX: usize = 16;
 
 /// Largest HTTP head (request or response), blank line included.
 pub const HTTP_HEAD_LEN_MAX: usize = 8192;
-/// Most header lines of an HTTP head.
+/// Maximum number of header lines in an HTTP head.
 pub const HTTP_HEADERS_MAX: usize = 64;
 
 /// Longest PROXY header of version 1, line end included.
 pub const PROXY_V1_LEN_MAX: usize = 107;
-/// Most bytes behind the fixed part of a PROXY header of version 2: addresses, and extensions that may hold a certificate's name.
+/// Largest variable part of a version 2 PROXY header: addresses, and extensions that may hold a certificate's name.
 pub const PROXY_V2_BODY_LEN_MAX: usize = 2048;
 
 /// Header of a link frame: body length and type.
@@ -50,29 +50,29 @@ pub const LINK_TRACE_LEN: usize = 24;
 /// Largest body of a link frame.
 pub const LINK_BODY_LEN_MAX: usize = LINK_PACKET_FIXED_LEN + PATH_LEN_MAX * 8 + LINK_TRACE_LEN + PACKET_LEN_MAX;
 
-/// Largest STUN datagram looked at.
+/// Largest STUN datagram that is parsed.
 pub const STUN_DATAGRAM_LEN_MAX: usize = 1500;
-/// Largest STUN answer sent.
+/// Largest STUN response sent.
 pub const STUN_RESPONSE_LEN_MAX: usize = 44;
 
-/// Largest packet sent on a carrier of Turbo Tunnel: stock peers read into buffers of this size and lose what is longer.
+/// Largest packet sent on a Turbo Tunnel carrier. Upstream peers read into buffers of this size and lose longer packets.
 pub const TURBO_PACKET_LEN_MAX: usize = 1472;
-/// Largest packet taken from a carrier: what the oldest stock peers send.
+/// Largest packet accepted from a carrier. The oldest upstream peers send packets of this size.
 pub const TURBO_PACKET_LEN_TAKEN_MAX: usize = 1500;
-/// Longest text taken for an address of tx3.
+/// Longest text form of a tx3 address.
 pub const TX3_ADDRESS_LEN_MAX: usize = 2048;
-/// Most places that an address of tx3 names.
+/// Maximum number of endpoints in a tx3 address.
 pub const TX3_PLACES_MAX: usize = 16;
-/// Largest record of a type that is known on a control stream of tx3; larger ones of other types are skipped.
+/// Largest record of a known type on a tx3 control stream. Larger records of unknown types are skipped.
 pub const TX3_RECORD_LEN_MAX: usize = 1024;
-/// Largest configuration of a stock tx3 relay.
+/// Largest configuration file of an upstream tx3 relay.
 pub const TX3_RELAY_FILE_LEN_MAX: usize = 1 << 20;
 
-/// Largest DERP map taken as JSON.
+/// Largest DERP map accepted as JSON.
 pub const DERP_MAP_LEN_MAX: usize = 4 << 20;
-/// Most regions of a DERP map.
+/// Maximum number of regions in a DERP map.
 pub const DERP_MAP_REGIONS_MAX: usize = 4096;
-/// Most nodes of one region.
+/// Maximum number of nodes in a region.
 pub const DERP_MAP_NODES_MAX: usize = 1024;
 
 const _: () = assert!(2 * KEY_LEN + PACKET_LEN_MAX <= DERP_CLIENT_FRAME_LEN_MAX, "a client takes every packet");

@@ -1,7 +1,7 @@
-//! What the router moves: a packet, its class, and the route header it carries between nodes.
+//! The types that the router handles: a packet, its class, and the route header it carries between nodes.
 //!
-//! A payload is classified once, where its packet comes in. A packet waits for a client without a
-//! route, as [`ClientPacket`], and for a link with one, as [`RoutedPacket`]; [`Packet`] is either.
+//! A payload is classified once, on ingress. A packet is queued for a client as a [`ClientPacket`], which has no route, and for a
+//! link as a [`RoutedPacket`]. [`Packet`] represents either.
 
 use std::ops::Deref;
 
@@ -18,7 +18,7 @@ pub const DISCO_MAGIC: [u8; 6] = [0x54, 0x53, 0xf0, 0x9f, 0x92, 0xac];
 /// Shortest disco packet: magic 6, sender 32, nonce 24.
 pub const DISCO_LEN_MIN: usize = 62;
 
-/// How urgent a packet is: which lane it waits in.
+/// A packet's priority, which selects its queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Class {
@@ -40,7 +40,7 @@ impl Class {
     }
 }
 
-/// Whether a payload looks like disco: the rule stock servers use (`derp.md` section 5.5).
+/// Returns whether a payload looks like disco, by the rule that upstream servers use (`derp.md` section 5.5).
 #[must_use]
 pub fn is_disco(payload: &[u8]) -> bool {
     payload.len() >= DISCO_LEN_MIN && payload.starts_with(&DISCO_MAGIC)
@@ -53,10 +53,10 @@ fn is_wireguard_handshake(payload: &[u8]) -> bool {
     matches!((kind, payload.len()), (1, 148 | 1_348) | (2, 92 | 1_196) | (3, 64))
 }
 
-/// Most nodes a packet may visit, its origin included.
+/// Maximum number of nodes a packet may visit, including its origin.
 pub const PATH_LEN_MAX: usize = 5;
 
-/// Most times a target may send a packet on to a better claim.
+/// Maximum number of times a packet may be redirected to a better claim.
 pub const REDIRECTS_MAX: u8 = 2;
 
 /// The nodes a packet has visited, in order; at most [`PATH_LEN_MAX`].
@@ -72,7 +72,7 @@ pub struct Path {
 pub struct PathFull;
 
 impl Path {
-    /// Adds the node the packet is at.
+    /// Appends the current node.
     ///
     /// # Errors
     /// [`PathFull`] if there is no room.
@@ -107,30 +107,30 @@ impl std::fmt::Debug for Path {
 pub struct TraceContext {
     /// Trace id, not all zero.
     pub trace_id: [u8; 16],
-    /// Span id of the hop that sent the packet on.
+    /// Span ID of the hop that forwarded the packet.
     pub span_id: [u8; 8],
 }
 
-/// What a packet carries between nodes, beside source and destination.
+/// The route header that a packet carries between nodes, in addition to its source and destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Route {
-    /// The node whose client (or stock mesh peer) sent the packet: it chose `target` and `rank_used`.
+    /// The node whose client (or upstream mesh peer) sent the packet. It chose `target` and `rank_used`.
     pub origin: NodeId,
-    /// The node thought to hold the destination.
+    /// The node to which the destination is believed to be connected.
     pub target: NodeId,
-    /// Rank of the claim that made `target` the choice.
+    /// Rank of the claim that selected `target`.
     pub rank_used: Rank,
-    /// How often a target sent the packet on to a better claim.
+    /// Number of times a target has redirected the packet to a better claim.
     pub redirects: u8,
     /// Nodes visited.
     pub path: Path,
-    /// A stock derper forwarded it to `origin`: no node may give it to another one (`derp.md` section 5.9).
+    /// An upstream derper forwarded the packet to `origin`, so no node may forward it to another derper (`derp.md` section 5.9).
     pub from_derper: bool,
     /// Present if this packet is sampled for tracing.
     pub trace: Option<TraceContext>,
 }
 
-/// The content of a packet, with what a relay knows of it: asked once, when it is made.
+/// A packet's payload and its classification, which is computed once at construction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Payload {
     bytes: Bytes,
@@ -140,14 +140,14 @@ pub struct Payload {
 }
 
 impl Payload {
-    /// A payload that a client sent.
+    /// Classifies a payload received from a client.
     #[must_use]
     pub fn new(bytes: Bytes) -> Self {
         let is_disco = is_disco(&bytes);
         Self { class: Class::given(is_disco, &bytes), bytes, is_disco, network: NetworkId::DEFAULT }
     }
 
-    /// A payload whose class was told by the node that it comes from.
+    /// Creates a payload with the class assigned by the node that forwarded it.
     #[must_use]
     pub fn of_class(bytes: Bytes, class: Class) -> Self {
         Self { is_disco: is_disco(&bytes), bytes, class, network: NetworkId::DEFAULT }
@@ -168,24 +168,24 @@ impl Payload {
         self.network
     }
 
-    /// Which lane it waits in.
+    /// Returns the priority class.
     #[must_use]
     pub const fn class(&self) -> Class {
         self.class
     }
 
-    /// Whether it looks like disco, as [`is_disco`] has it.
+    /// Returns whether the payload looks like disco, according to [`is_disco`].
     #[must_use]
     pub const fn is_disco(&self) -> bool {
         self.is_disco
     }
 
-    /// Copies the bytes into an allocation of their own: they may be a slice of a larger one.
+    /// Copies the bytes into their own allocation, so that they no longer keep a larger buffer alive.
     pub fn detach(&mut self) {
         self.bytes = Bytes::copy_from_slice(&self.bytes);
     }
 
-    /// The bytes alone.
+    /// Returns the payload's bytes.
     #[must_use]
     pub fn into_bytes(self) -> Bytes {
         self.bytes
@@ -211,25 +211,25 @@ pub struct ClientPacket {
     pub payload: Payload,
 }
 
-/// A packet on its way between nodes.
+/// A packet in transit between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoutedPacket {
     /// The packet.
     pub packet: ClientPacket,
-    /// Where it goes, and where it has been.
+    /// The packet's target and the path it has taken.
     pub route: Route,
 }
 
-/// A packet with a route or without one.
+/// A packet with an optional route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Packet {
     /// Key of the sender, proven by its connection (or stated by a node of the fleet).
     pub src: NodePublic,
     /// Key of the receiver.
     pub dst: NodePublic,
-    /// Which lane it waits in.
+    /// The priority class.
     pub class: Class,
-    /// At most 65,536 bytes; never looked into beyond [`Class::of`].
+    /// At most 65,536 bytes. Only [`Class::of`] inspects it.
     pub payload: Bytes,
     /// `None` at its origin until a claim on another node is chosen.
     pub route: Option<Route>,

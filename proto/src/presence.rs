@@ -1,9 +1,10 @@
 //! Presence: claims of nodes on client keys, and the operations of an owner log.
 //!
-//! Only the node that holds a client speaks for it, so an operation never names its node: the owner log it stands in does.
+//! Only the node to which a client is connected can claim it. An operation therefore omits the node, which is implied by the
+//! owner log that contains it.
 //!
-//! [`PresenceKey`] and [`Op`] do not tell the space of a key, which is enough for claims of DERP
-//! clients; [`ClaimKey`] and [`LogOp`] are for all.
+//! [`PresenceKey`] and [`Op`] carry no key space, which suffices for DERP clients. [`ClaimKey`] and [`LogOp`] support all key
+//! spaces.
 
 mod bare;
 mod key;
@@ -15,7 +16,7 @@ pub use bare::{Op, PresenceKey, pack_ops, unpack_known_ops, unpack_ops};
 pub use key::{ClaimKey, KeySpace};
 pub use log::{LogOp, PACKED_OP_LEN, UnpackError, pack_log, unpack_log};
 
-/// Which front door a claim comes from.
+/// The protocol that a claim belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 #[repr(u8)]
@@ -28,7 +29,7 @@ pub enum ClaimKind {
     Turbo = 2,
     /// A quicpipe connection-id range.
     Quicpipe = 3,
-    /// A client of a stock derper that the node watches, keyed by its public key: worth less than any client of a node.
+    /// A client of a watched upstream derper, keyed by its public key. Any claim on a directly connected client is preferred.
     Derper = 4,
 }
 
@@ -58,7 +59,7 @@ impl ClaimKind {
         }
     }
 
-    /// The space of the keys that such claims are on.
+    /// Returns the key space of claims of this kind.
     #[must_use]
     pub const fn space(self) -> KeySpace {
         match self {
@@ -70,7 +71,7 @@ impl ClaimKind {
     }
 }
 
-/// When and where a claim was minted. Minted once and never changed: renewing, re-announcing or copying keeps it.
+/// When and where a claim was created. A rank is immutable: renewing, re-announcing or copying the claim preserves it.
 ///
 /// Ordered by clock, then node id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]

@@ -1,5 +1,5 @@
-//! PROXY protocol, versions 1 and 2: the header by which a load balancer in front says whose connection it passes on. Pure bytes;
-//! the reader decides from whom it believes one.
+//! PROXY protocol versions 1 and 2: the header in which a load balancer reports the client of a forwarded connection. This module
+//! only parses it; the caller decides which senders to trust.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -24,40 +24,40 @@ const V2_TCP_IPV6: u8 = 0x21;
 const V2_IPV4_LEN: usize = 12;
 const V2_IPV6_LEN: usize = 36;
 
-/// Whose connection it is.
+/// The origin of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProxyHeader {
-    /// A client's.
+    /// A connection forwarded for a client.
     Proxied {
         /// The client.
         source: SocketAddr,
         /// The address it connected to.
         destination: SocketAddr,
     },
-    /// The load balancer's own (a health check), or one whose ends it cannot tell: the connection's own address holds.
+    /// The load balancer's own connection (a health check), or one with unknown endpoints. Use the socket's addresses.
     Local,
 }
 
-/// Bytes are no PROXY header.
+/// The input is not a valid PROXY header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProxyError {
-    /// They begin otherwise.
+    /// The input does not start with a PROXY signature.
     #[error("no PROXY header")]
     Absent,
     /// Longer than [`PROXY_V1_LEN_MAX`], or with more than [`PROXY_V2_BODY_LEN_MAX`] behind the fixed part.
     #[error("PROXY header too long")]
     TooLong,
-    /// A line or field that the protocol does not have.
+    /// A malformed line or field.
     #[error("malformed PROXY header")]
     Malformed,
-    /// Another transport than TCP over IP.
+    /// A transport other than TCP over IP.
     #[error("PROXY header for a transport other than TCP")]
     NotTcp,
 }
 
 impl ProxyError {
-    /// Fixed label for counting.
+    /// Returns a fixed metric label.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
@@ -70,7 +70,7 @@ impl ProxyError {
 }
 
 impl ProxyHeader {
-    /// Takes a header off the front of `buf`; `None` if more bytes are needed. What follows it stays.
+    /// Consumes a header from `buf` and leaves the rest. Returns `None` if more bytes are needed.
     ///
     /// # Errors
     /// [`ProxyError`]; the connection cannot be used.
@@ -90,7 +90,7 @@ impl ProxyHeader {
         }
     }
 
-    /// Whether bytes begin as a header of either version does, as far as they go.
+    /// Returns whether the available bytes match the start of a header of either version.
     #[must_use]
     pub fn may_begin(bytes: &[u8]) -> bool {
         begins_alike(bytes, &V2_SIGNATURE) || begins_alike(bytes, V1_PREFIX)

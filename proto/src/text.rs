@@ -1,13 +1,13 @@
-//! Text files as people save them: with a byte-order mark, or as UTF-16. Whatever a person writes for us is read through here. And errors as
-//! people read them.
+//! Decoding of user-written text files, which may be UTF-16 or have a byte-order mark, and formatting of errors for display. All
+//! user-written input is read through this module.
 
 use std::borrow::Cow;
 use std::error::Error;
 
-/// Bytes that are no text, with what to do about it. Shows none of them: they may be a secret put into the wrong file.
+/// The bytes are not text. The message suggests a remedy but never shows the bytes, which may be a secret in the wrong file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotText {
-    /// Some older code page, most often.
+    /// Invalid UTF-8, usually a legacy code page.
     #[error("line {line} is not UTF-8: save the file as UTF-8")]
     OtherEncoding {
         /// The first such line, from 1.
@@ -16,12 +16,12 @@ pub enum NotText {
     /// Marked as UTF-16, or it looks like that, but does not decode.
     #[error("invalid UTF-16: save the file as UTF-8")]
     BrokenUtf16,
-    /// Nothing that an editor would save.
+    /// Binary data.
     #[error("not a text file")]
     Binary,
 }
 
-/// Reads the bytes of a text file: UTF-8 or UTF-16, with or without a byte-order mark, which is left out. Line ends stay as they are.
+/// Decodes a UTF-8 or UTF-16 text file and strips any byte-order mark. Line endings are preserved.
 ///
 /// # Errors
 /// [`NotText`].
@@ -55,8 +55,8 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'static, str>, No
     }
 }
 
-/// The bytes of a PEM file, for those who parse PEM and know ASCII only. What is no text stays as it is: comments beside PEM may be in any
-/// code page, and the parser says what it misses.
+/// Decodes a PEM file for parsers that support only ASCII. Input that is not valid text is returned unchanged: comments around
+/// PEM blocks may use any code page, and the parser reports what is missing.
 #[must_use]
 pub fn pem(bytes: Vec<u8>) -> Vec<u8> {
     match decode(&bytes) {
@@ -66,8 +66,8 @@ pub fn pem(bytes: Vec<u8>) -> Vec<u8> {
     }
 }
 
-/// A text from elsewhere as a terminal may show it: control characters, and those that turn the direction of writing, stand there as
-/// escapes. Lines and tabs stay.
+/// Makes untrusted text safe for a terminal by escaping control and bidirectional formatting characters. Newlines and tabs are
+/// preserved.
 #[must_use]
 pub fn printable(text: &str) -> Cow<'_, str> {
     let acts =
@@ -103,7 +103,7 @@ pub(crate) fn lookalike_in(number: usize, line: &str) -> Option<String> {
     Some(format!("line {number} contains a non-ASCII {kind} (U+{:04X}): replace it with {wanted}", u32::from(found)))
 }
 
-/// An error with all that it comes from, each said once: the text of many an error ends with its cause already.
+/// Formats an error with its chain of sources. Each appears once, although many error messages already end with their source.
 #[must_use]
 pub fn with_causes(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();

@@ -1,5 +1,5 @@
-//! WebSocket (RFC 6455) as it is needed to carry a byte stream: which requests may be upgraded, frames of the other side stripped in
-//! place, headers of our own. Message borders mean nothing (`derp.md` section 4.4), so no message is ever held.
+//! The subset of WebSocket (RFC 6455) needed to carry a byte stream: upgrade validation, in-place frame decoding and frame
+//! headers. Message boundaries are not significant (`derp.md` section 4.4), so messages are never buffered.
 
 use bytes::BytesMut;
 use data_encoding::BASE64;
@@ -45,10 +45,10 @@ pub enum HandshakeError {
     /// `Connection` does not name the upgrade.
     #[error("WebSocket requires `Connection: Upgrade`")]
     Connection,
-    /// Another method than GET.
+    /// A method other than GET.
     #[error("WebSocket requires GET")]
     Method,
-    /// Another version of the protocol.
+    /// An unsupported protocol version.
     #[error("only WebSocket version 13 is supported")]
     ProtocolVersion,
     /// `Sec-WebSocket-Key` is missing, doubled, or not 16 bytes in base64.
@@ -68,12 +68,12 @@ impl HandshakeError {
     }
 }
 
-/// A request that may become a WebSocket.
+/// A valid WebSocket upgrade request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Handshake {
-    /// As the client sent it, to be answered.
+    /// The client's `Sec-WebSocket-Key`, from which the response is computed.
     pub key: String,
-    /// It offers the subprotocol `derp` itself, not only one whose name holds that word.
+    /// Whether the client offers exactly the subprotocol `derp`, not just one whose name contains it.
     pub speaks_derp: bool,
 }
 
@@ -109,7 +109,7 @@ impl Handshake {
 pub struct CloseCode(pub u16);
 
 impl CloseCode {
-    /// All is done.
+    /// Normal closure.
     pub const NORMAL: Self = Self(1000);
     /// One side goes away.
     pub const GOING_AWAY: Self = Self(1001);
@@ -129,7 +129,7 @@ impl CloseCode {
     }
 }
 
-/// A client's bytes are not what may stand in this stream.
+/// The peer sent a frame that is not allowed in this stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FrameError {
@@ -142,7 +142,7 @@ pub enum FrameError {
 }
 
 impl FrameError {
-    /// What the client is told.
+    /// Returns the close code to send to the peer.
     #[must_use]
     pub const fn close_code(&self) -> CloseCode {
         match self {
@@ -165,7 +165,7 @@ enum State {
     Closed(CloseCode),
 }
 
-/// Strips the frames of one client, or of one server.
+/// Removes the framing from the bytes that a client or a server sends.
 #[derive(Debug)]
 pub struct Decoder {
     /// Clients mask what they send, servers must not.
@@ -195,13 +195,13 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// For what a server sends.
+    /// Creates a decoder for frames from a server.
     #[must_use]
     pub fn of_server() -> Self {
         Self { is_masked: false, ..Self::default() }
     }
 
-    /// Takes the next bytes of the connection, moves the payload in them to the front, and returns its length.
+    /// Decodes the next bytes of the connection in place, moving their payload to the front. Returns the payload's length.
     ///
     /// # Errors
     /// [`FrameError`]; nothing more may be decoded.
@@ -359,7 +359,7 @@ pub struct MessageHeader {
 }
 
 impl MessageHeader {
-    /// The header before so many bytes.
+    /// Creates the header for a payload of the given length.
     #[must_use]
     pub fn new(payload_len: usize) -> Self {
         let mut bytes = [0; SERVER_HEADER_LEN_MAX];
@@ -390,7 +390,8 @@ impl MessageHeader {
     }
 }
 
-/// Appends a client's binary message of one frame. The mask shall be random: it keeps proxies from taking the payload for something else.
+/// Appends a client's single-frame binary message. The mask must be random, so that proxies cannot mistake the payload for
+/// another protocol.
 pub fn put_client_message(payload: &[u8], mask: [u8; 4], out: &mut BytesMut) {
     put_masked(MessageHeader::new(payload.len()).as_bytes(), payload, mask, out);
 }

@@ -1,4 +1,4 @@
-//! What a relay asks an admission URL about a client, and what it is answered (`derp.md` section 10).
+//! The request that a relay sends to an admission URL, and its response (`derp.md` section 10).
 
 use std::net::IpAddr;
 
@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use crate::json::{depth_is_bounded, deserialize_folded};
 use crate::key::NodePublic;
 
-/// Bytes of an answer that are looked at; what follows does not count.
+/// Maximum number of response bytes that are parsed. The rest is ignored.
 pub const ADMIT_ANSWER_LEN_MAX: usize = 4096;
 
-/// The question, as JSON: `{"NodePublic":"nodekey:...","Source":"203.0.113.7"}`.
+/// Returns the JSON request body: `{"NodePublic":"nodekey:...","Source":"203.0.113.7"}`.
 #[must_use]
 pub fn admit_request(key: &NodePublic, source: IpAddr) -> Vec<u8> {
     #[derive(Serialize)]
@@ -24,7 +24,7 @@ pub fn admit_request(key: &NodePublic, source: IpAddr) -> Vec<u8> {
     serde_json::to_vec(&request).expect("strings are always JSON")
 }
 
-/// What the first bytes of an answer say.
+/// The result of parsing the start of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AdmitAnswer {
     /// `Allow` is true.
@@ -33,7 +33,7 @@ pub enum AdmitAnswer {
     Deny,
     /// Not yet a whole JSON value: more bytes may complete it.
     Incomplete,
-    /// Not the JSON object that is wanted.
+    /// Not the expected JSON object.
     Malformed,
 }
 
@@ -65,8 +65,8 @@ pub fn read_admit_answer(bytes: &[u8]) -> AdmitAnswer {
     }
 }
 
-/// Whether the first JSON value of an answer is an object whose `Allow` is false. Stock relays refuse whoever is not let in by it; this alone is
-/// a clear no, and not the answer of something else that stands in the server's place.
+/// Returns whether the response's first JSON value is an object whose `Allow` is false. Upstream relays refuse any client that is
+/// not allowed, but only this is an explicit denial, as opposed to a response from some other server at the same URL.
 #[must_use]
 pub fn is_clear_no(bytes: &[u8]) -> bool {
     read_admit_answer(bytes) == AdmitAnswer::Deny

@@ -1,7 +1,8 @@
-//! DERP frames from bytes. Owns no buffer: the caller reads into a `BytesMut` and calls [`Decoder::decode`] until it yields nothing.
+//! Decodes DERP frames. The caller owns the buffer: it reads into a `BytesMut` and calls [`Decoder::decode`] until it returns
+//! `None`.
 //!
-//! A frame's length is judged as soon as its 5 header bytes are there, before anything is kept for it. What is skipped is dropped from the
-//! buffer as it arrives. Payloads are slices of the caller's buffer, not copies.
+//! A frame's length is validated as soon as its 5 header bytes arrive, before any space is reserved. Skipped bytes are dropped as
+//! they arrive. Payloads are slices of the caller's buffer, not copies.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -28,7 +29,7 @@ pub enum DecodeError {
         /// Its payload's length in bytes.
         len: u32,
     },
-    /// An unknown frame is too long to skip, or any frame is longer than a client takes.
+    /// An unknown frame is too long to skip, or a frame exceeds the client's limit.
     #[error("frame of type {frame_type:#04x} is too long: {len} bytes")]
     TooLong {
         /// First byte.
@@ -36,12 +37,12 @@ pub enum DecodeError {
         /// Its payload's length in bytes.
         len: u32,
     },
-    /// Another frame than the handshake asks for at this point.
+    /// The handshake expects a different frame at this point.
     #[error("unexpected frame of type {frame_type:#04x}: expected {expected:?}")]
     Unexpected {
         /// First byte.
         frame_type: u8,
-        /// What has to come.
+        /// The expected frame type.
         expected: FrameType,
     },
     /// A greeting without the protocol's magic.
@@ -50,7 +51,7 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// Fixed label for counting.
+    /// Returns a fixed metric label.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
@@ -82,7 +83,7 @@ enum Admission {
     SkipMalformed,
 }
 
-/// Frames that were not surfaced.
+/// Counts of skipped frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Skipped {
     /// Of a type that this side does not know.
@@ -106,7 +107,7 @@ impl Decoder {
     }
 
     /// For a server's connection after login: exact size rules; unknown frames are skipped up to
-    /// [`DERP_UNKNOWN_LEN_MAX`] bytes. Pong, which stock servers do not know, is surfaced.
+    /// [`DERP_UNKNOWN_LEN_MAX`] bytes. Pong, which upstream servers do not know, is surfaced.
     #[must_use]
     pub const fn server() -> Self {
         Self::with_rules(Rules::Server)
@@ -161,7 +162,7 @@ impl Decoder {
         }
     }
 
-    /// Whether the stream may end here: no frame has begun. Otherwise its end cuts a frame off.
+    /// Returns whether the stream may end here without truncating a frame.
     #[must_use]
     pub fn at_boundary(&self, buf: &BytesMut) -> bool {
         self.skip == 0 && buf.is_empty()
@@ -212,7 +213,7 @@ fn admit_at_server(byte: u8, len: u32) -> Result<Admission, DecodeError> {
         Some(t @ FrameType::WatchConns) => exactly(t, len, n == 0),
         Some(t @ FrameType::ClosePeer) => exactly(t, len, n == KEY_LEN),
         Some(t @ FrameType::Ping) => exactly(t, len, (DERP_PING_LEN_MIN..=DERP_PING_LEN_MAX).contains(&n)),
-        // Unknown to stock servers, so no length of it may close the connection where theirs would not.
+        // Unknown to upstream servers, so no length of it may close the connection where theirs would not.
         Some(t @ FrameType::Pong) if (DERP_PING_LEN_MIN..=DERP_PING_LEN_MAX).contains(&n) => Ok(Admission::Take(t)),
         _ if n > DERP_UNKNOWN_LEN_MAX => Err(DecodeError::TooLong { frame_type: byte, len }),
         _ => Ok(Admission::SkipUnknown),

@@ -38,8 +38,8 @@ fn payload_len(frame: &Frame) -> usize {
 
 /// Appends `frame`.
 ///
-/// Does not judge sizes: a payload above [`crate::limits::PACKET_LEN_MAX`] is the caller's to refuse, since the other side closes the
-/// connection for it.
+/// Does not check sizes. The caller must reject a payload above [`crate::limits::PACKET_LEN_MAX`], because the peer would close
+/// the connection.
 pub fn encode(frame: &Frame, out: &mut BytesMut) {
     out.reserve(encoded_len(frame));
     put_header(frame.frame_type(), payload_len(frame), out);
@@ -80,7 +80,7 @@ pub fn encode_peer_present(peer: &NodePublic, addr: Option<SocketAddr>, flags: P
     }
 }
 
-/// The frame as bytes of its own.
+/// Encodes the frame into a new buffer.
 #[must_use]
 pub fn to_bytes(frame: &Frame) -> Bytes {
     let mut out = BytesMut::new();
@@ -93,19 +93,19 @@ pub const PACKET_HEADER_LEN: usize = DERP_HEADER_LEN + KEY_LEN;
 /// Length of [`forward_packet_header`].
 pub const FORWARD_HEADER_LEN: usize = DERP_HEADER_LEN + 2 * KEY_LEN;
 
-/// What precedes `payload_len` bytes of payload in a RecvPacket frame.
+/// Returns the header of a RecvPacket frame with `payload_len` bytes of payload.
 #[must_use]
 pub fn recv_packet_header(src: &NodePublic, payload_len: usize) -> [u8; PACKET_HEADER_LEN] {
     packet_header(FrameType::RecvPacket, src, payload_len)
 }
 
-/// What precedes `payload_len` bytes of payload in a SendPacket frame.
+/// Returns the header of a SendPacket frame with `payload_len` bytes of payload.
 #[must_use]
 pub fn send_packet_header(dst: &NodePublic, payload_len: usize) -> [u8; PACKET_HEADER_LEN] {
     packet_header(FrameType::SendPacket, dst, payload_len)
 }
 
-/// What precedes `payload_len` bytes of payload in a ForwardPacket frame.
+/// Returns the header of a ForwardPacket frame with `payload_len` bytes of payload.
 #[must_use]
 pub fn forward_packet_header(src: &NodePublic, dst: &NodePublic, payload_len: usize) -> [u8; FORWARD_HEADER_LEN] {
     let mut header = [0; FORWARD_HEADER_LEN];

@@ -75,7 +75,7 @@ impl FrameType {
     }
 }
 
-/// One frame. Which side sends it is said in `derp.md` section 3.
+/// A DERP frame. See `derp.md` section 3 for which side sends each.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
     /// Server's greeting: its public key.
@@ -85,7 +85,7 @@ pub enum Frame {
     },
     /// Login.
     ClientInfo {
-        /// Key that the box proves.
+        /// The client's key, authenticated by the box.
         key: NodePublic,
         /// Nonce and box around [`crate::derp::info::ClientInfo`].
         sealed: Bytes,
@@ -109,7 +109,7 @@ pub enum Frame {
         /// The packet.
         payload: Bytes,
     },
-    /// Sign of life.
+    /// A keepalive.
     KeepAlive,
     /// Whether this connection is the client's home.
     NotePreferred {
@@ -127,7 +127,7 @@ pub enum Frame {
     PeerPresent {
         /// The key.
         peer: NodePublic,
-        /// Where it comes from, if told.
+        /// The client's address, if reported.
         addr: Option<SocketAddr>,
         /// What kind of client it is.
         flags: PresentFlags,
@@ -158,7 +158,7 @@ pub enum Frame {
         /// As in the Ping.
         data: PingData,
     },
-    /// A problem to show to the user; empty when it is over.
+    /// A problem to show to the user, or empty once it is resolved.
     Health {
         /// Text; what is not UTF-8 is replaced.
         problem: String,
@@ -207,7 +207,7 @@ pub enum PeerGoneReason {
     Disconnected,
     /// No route to it is known.
     NotHere,
-    /// Made up locally by a watch loop that lost its connection; never on the wire.
+    /// Generated locally by a watch loop that lost its connection. Never sent on the wire.
     MeshConnectionBroke,
     /// A reason of a later version.
     Other(u8),
@@ -237,7 +237,7 @@ impl PeerGoneReason {
     }
 }
 
-/// What kind of client a PeerPresent is about; the bits combine. Zero means that the server did not say.
+/// Bit flags that describe the client in a PeerPresent frame. Zero means that the server reported none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub struct PresentFlags(pub u8);
 

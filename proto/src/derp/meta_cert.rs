@@ -1,5 +1,5 @@
-//! Names in the MetaCert, the extra certificate that tells a client the server's key (`derp.md` section 4.3). Making and reading
-//! certificates is the callers' business.
+//! Names in the MetaCert, the extra certificate that carries the server's key (`derp.md` section 4.3). Callers create and parse
+//! the certificates.
 
 use crate::key::NodePublic;
 
@@ -18,7 +18,7 @@ pub fn is_meta_cert(common_name: &str) -> bool {
     common_name.starts_with(COMMON_NAME_PREFIX)
 }
 
-/// What a MetaCert tells.
+/// The contents of a MetaCert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MetaCert {
     /// The server's key.
@@ -28,7 +28,8 @@ pub struct MetaCert {
 }
 
 impl MetaCert {
-    /// From common name and serial number (big-endian bytes as in the certificate). `None` if it is not usable; the slow path remains.
+    /// Parses the common name and the serial number (big-endian, as in the certificate). Returns `None` if they are unusable, in
+    /// which case the client logs in without fast start.
     #[must_use]
     pub fn parse(common_name: &str, serial: &[u8]) -> Option<Self> {
         let server_key = NodePublic::from_untyped_hex(common_name.strip_prefix(COMMON_NAME_PREFIX)?).ok()?;

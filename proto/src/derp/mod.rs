@@ -9,7 +9,7 @@
 //! | [`handshake`] | login, both sides |
 //! | [`upgrade`] | HTTP heads before the first frame |
 //! | [`meta_cert`] | names of the certificate that carries the server key |
-//! | [`admit`] | what is asked of an admission URL |
+//! | [`admit`] | admission requests and responses |
 //! | [`ping`] | bounds of a client's pings |
 
 pub mod admit;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Most pings of one connection that wait for their Pong at once.
+/// Maximum number of unanswered pings per connection.
 pub const PINGS_OUTSTANDING_MAX: usize = 16;
 
 /// How long a client waits for a Pong (`clients.md` section 2).

@@ -22,7 +22,7 @@ pub type BoxNonce = [u8; NONCE_LEN];
 #[error("failed to decrypt the sealed box")]
 pub struct OpenError;
 
-/// Seals and opens between our private and the peer's public key. Making one costs a scalar multiplication.
+/// The shared key that seals and opens boxes exchanged with one peer. Creating it costs a scalar multiplication.
 pub struct BoxKey(SalsaBox);
 
 impl fmt::Debug for BoxKey {

@@ -1,4 +1,5 @@
-//! HTTP around DERP (`derp.md` section 4.2): heads of requests and of the 101 answer. Pure bytes; used for every HTTP endpoint of a node.
+//! Parsing and encoding of the HTTP request and 101 response that precede DERP (`derp.md` section 4.2). Every HTTP endpoint of a
+//! node uses this parser.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,7 +12,7 @@ use crate::limits::{HTTP_HEAD_LEN_MAX, HTTP_HEADERS_MAX};
 /// Path of the DERP endpoint.
 pub const DERP_PATH: &str = "/derp";
 
-/// A head is not one that is taken.
+/// An HTTP head is invalid or exceeds a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HeadError {
@@ -24,13 +25,13 @@ pub enum HeadError {
     /// Not HTTP.
     #[error("malformed HTTP/1 head")]
     Malformed,
-    /// Two `Content-Length` that differ, one that is no number, or one beside `Transfer-Encoding`.
+    /// `Content-Length` has conflicting values, is not a number, or is combined with `Transfer-Encoding`.
     #[error("the length of the HTTP body is ambiguous")]
     AmbiguousLength,
 }
 
 impl HeadError {
-    /// Fixed label for counting.
+    /// Returns a fixed metric label.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
@@ -56,14 +57,14 @@ impl HeadError {
 pub enum Upgrade {
     /// `Upgrade: derp`, or `websocket` without the `derp` subprotocol (very old clients): raw frames follow.
     Derp,
-    /// `Upgrade: websocket` with a subprotocol in whose name is `derp`.
+    /// `Upgrade: websocket` with a subprotocol whose name contains `derp`.
     WebSocket,
 }
 
 /// How a request's body ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BodyLength {
-    /// So many bytes follow; 0 if there is none.
+    /// The body has this many bytes; 0 if there is none.
     Bytes(u64),
     /// Chunked or otherwise encoded: the connection cannot be used further without decoding it.
     Encoded,
@@ -87,7 +88,7 @@ pub struct RequestHead {
 }
 
 impl RequestHead {
-    /// Takes a request's head off the front of `buf`; `None` if more bytes are needed. What follows the blank line stays.
+    /// Consumes a request head from `buf` and leaves the bytes after the blank line. Returns `None` if more bytes are needed.
     ///
     /// # Errors
     /// [`HeadError`].
@@ -124,7 +125,7 @@ impl RequestHead {
         self.headers.iter().filter(move |(n, _)| n.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
     }
 
-    /// What the request wants to become. No `Connection` header is needed, any method will do.
+    /// Returns the requested upgrade. Any method is accepted, and no `Connection` header is required.
     #[must_use]
     pub fn upgrade(&self) -> Option<Upgrade> {
         let value = self.header("Upgrade")?;
@@ -134,12 +135,13 @@ impl RequestHead {
         if !value.eq_ignore_ascii_case("websocket") {
             return None;
         }
-        // As stock servers look for it: a subprotocol whose name only holds the word is refused later, as a WebSocket.
+        // As upstream servers look for it: a subprotocol whose name only holds the word is refused later, as a WebSocket.
         let names_derp = self.header_values("Sec-WebSocket-Protocol").any(|value| value.to_ascii_lowercase().contains("derp"));
         Some(if names_derp { Upgrade::WebSocket } else { Upgrade::Derp })
     }
 
-    /// Whether the client knows the server's key already and sends its login without waiting: no HTTP answer then.
+    /// Returns whether the client already knows the server's key and sends its login immediately. If so, the server sends no HTTP
+    /// response.
     #[must_use]
     pub fn fast_start(&self) -> bool {
         self.header("Derp-Fast-Start") == Some("1")
@@ -151,8 +153,8 @@ impl RequestHead {
         self.header("Ideal-Node").filter(|name| !name.is_empty())
     }
 
-    /// The client behind proxies that are trusted: the last address of `X-Forwarded-For` that is not a trusted proxy's own. `None` if
-    /// there is no such header, or if its end is no address.
+    /// Returns the client's address behind trusted proxies: the last address in `X-Forwarded-For` that is not a trusted proxy.
+    /// Returns `None` if the header is absent or does not end in an address.
     #[must_use]
     pub fn forwarded_for(&self, is_trusted: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
         let mut client = None;
@@ -278,19 +280,19 @@ pub fn switching_protocols(server_key: &NodePublic) -> Bytes {
 pub struct UpgradeRequest<'a> {
     /// `Host` header: name, and port unless it is the scheme's own.
     pub host: &'a str,
-    /// The server's key is known: it shall not answer.
+    /// The client knows the server's key, so the server must not send an HTTP response.
     pub fast_start: bool,
     /// First node of the region, if another one is dialled.
     pub ideal_node: Option<&'a str>,
 }
 
-/// A value cannot stand in an HTTP header.
+/// A value is not valid in an HTTP header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0} contains characters that are not allowed in an HTTP header")]
 pub struct HeaderValueError(&'static str);
 
 impl UpgradeRequest<'_> {
-    /// The request's bytes, headers in the order of stock clients.
+    /// The request's bytes, headers in the order of upstream clients.
     ///
     /// # Errors
     /// [`HeaderValueError`] if a value would break out of its header line.
@@ -327,7 +329,7 @@ pub struct ResponseHead {
 }
 
 impl ResponseHead {
-    /// Takes an answer's head off the front of `buf`; `None` if more bytes are needed. What follows the blank line stays.
+    /// Consumes a response head from `buf` and leaves the bytes after the blank line. Returns `None` if more bytes are needed.
     ///
     /// # Errors
     /// [`HeadError`].

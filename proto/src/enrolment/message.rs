@@ -1,4 +1,4 @@
-//! What is said on such a connection: a length of two bytes, a kind of one, then fields of fixed length.
+//! Enrolment messages: a two-byte length, a one-byte kind, then fixed-length fields.
 
 use zeroize::Zeroizing;
 
@@ -6,46 +6,46 @@ use super::{Incarnation, Proof};
 use crate::codec::{Reader, UnexpectedEnd};
 use crate::key::{KEY_LEN, MeshKey};
 
-/// Longest message behind its length.
+/// Maximum length of a message, excluding its length prefix.
 pub const LEN_MAX: usize = 256;
 
 /// A message of either side.
 #[derive(Debug, Clone)]
 pub enum Message {
-    /// An operator dialled: I know the nonce, and the mesh key.
+    /// From the operator: proofs that it knows the nonce and the mesh key.
     Offer {
         /// [`Prover::operator`](super::Prover::operator), for a machine that waits.
         nonce: Proof,
         /// [`Prover::holder`](super::Prover::holder), for one that has the key already.
         key: Proof,
     },
-    /// The machine: so do I, give me the key.
+    /// From the machine: proof that it knows the nonce, and a request for the mesh key.
     Waiting(Proof),
-    /// The machine: I have the key.
+    /// From the machine: it already has the mesh key.
     Enrolled {
-        /// By which nonce it came; zero if by none.
+        /// The incarnation of the nonce with which it enrolled; zero if it used none.
         incarnation: Incarnation,
         /// [`Prover::enrolled`](super::Prover::enrolled).
         proof: Proof,
     },
     /// The mesh key, and the next one while it is being changed.
     Keys(MeshKey, Option<MeshKey>),
-    /// The machine: they are on my disk.
+    /// From the machine: the keys are stored on disk.
     Kept,
-    /// The machine: no.
+    /// From the machine: the enrolment is refused.
     Refused(Refusal),
 }
 
-/// Why somebody gets no further.
+/// The reason for a refusal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// A proof is wrong.
     #[error("authentication failed: the two sides do not have the same nonce or mesh key")]
     Unproven,
-    /// It can be tried again.
+    /// A temporary failure; the enrolment can be retried.
     #[error("the machine cannot be enrolled now: it has just received a key, or cannot store one")]
     NotNow,
-    /// Of a later release.
+    /// A reason added by a later release.
     #[error("refused with reason code {0}, which this release does not recognise")]
     Other(u8),
 }
@@ -66,13 +66,13 @@ impl Refusal {
     }
 }
 
-/// Bytes that are no message.
+/// The bytes are not a valid message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
-    /// It ends early, or is followed by more.
+    /// The message is truncated or has trailing bytes.
     #[error("invalid message length")]
     Length,
-    /// Nothing that this release knows.
+    /// The message is unknown to this release.
     #[error("unknown message type {0}")]
     Kind(u8),
 }
@@ -109,7 +109,7 @@ impl Message {
         bytes
     }
 
-    /// Reads what came behind a length.
+    /// Decodes a message without its length prefix.
     ///
     /// # Errors
     /// [`MessageError`].

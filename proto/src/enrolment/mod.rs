@@ -1,10 +1,10 @@
-//! `causeway-enrol/1`: how a machine that knows a nonce, and no mesh key, is given the mesh key (`enrolment.md`).
+//! `causeway-enrol/1`: delivers the mesh key to a machine that has only a nonce (`enrolment.md`).
 //!
 //! | module | holds |
 //! |---|---|
 //! | [`nonce`] | the nonce, and the incarnation that it names |
-//! | [`proof`] | how both sides prove what they know, on this one connection |
-//! | [`message`] | what they say to each other |
+//! | [`proof`] | proofs of knowledge, bound to the connection |
+//! | [`message`] | the messages |
 
 pub mod message;
 pub mod nonce;

@@ -1,4 +1,4 @@
-//! The number that stands for the mesh key once.
+//! The single-use secret that a machine exchanges for the mesh key.
 
 use std::fmt;
 use std::str::FromStr;
@@ -35,7 +35,8 @@ impl Nonce {
         MeshKey::from_typed(text).map(|typed| Self(*typed.expose_bytes()))
     }
 
-    /// What may be told of it: the first 8 bytes of the SHA-256 of its 64 lower-case digits, as Terraform's `sha256` makes it.
+    /// Returns the nonce's public identifier: the first 8 bytes of the SHA-256 of its 64 lower-case hex digits, as Terraform's
+    /// `sha256` computes it.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         let digits = Zeroizing::new(HEXLOWER.encode(&self.0));
@@ -50,7 +51,8 @@ impl fmt::Debug for Nonce {
     }
 }
 
-/// Tells the machines apart that had a name one after the other: the first 8 bytes of the hash of their nonces. Text form: 16 hex digits.
+/// Distinguishes successive machines with the same name: the first 8 bytes of the hash of a machine's nonce. Text form: 16 hex
+/// digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Incarnation(pub [u8; 8]);
 
@@ -60,7 +62,7 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// The text is no incarnation.
+/// The text is not a valid incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid incarnation: expected the first 16 hex digits of the nonce's SHA-256")]
 pub struct ParseIncarnationError;

@@ -1,4 +1,4 @@
-//! Proofs that count on one TLS connection only: whoever stands between two connections can pass none of them on.
+//! Proofs bound to one TLS connection, so that a man in the middle cannot relay them.
 
 use std::fmt;
 
@@ -9,10 +9,10 @@ use subtle::ConstantTimeEq;
 use super::{Incarnation, Nonce};
 use crate::key::MeshKey;
 
-/// Parts these proofs from all else that is made with the same secrets.
+/// Domain separator from other uses of the same secrets.
 const LABEL: &[u8] = b"causeway-enrol/1 ";
 
-/// What both ends of a TLS connection know of it, and nobody else (RFC 9266): its exporter's value.
+/// The channel binding (RFC 9266): a TLS exporter value known only to the two ends of a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Binding(pub [u8; 32]);
 
@@ -27,7 +27,7 @@ impl fmt::Debug for Binding {
     }
 }
 
-/// Proves that its maker knows a secret. Compared in constant time.
+/// A proof of knowledge of a secret. Compared in constant time.
 #[derive(Debug, Clone, Copy)]
 pub struct Proof(pub [u8; 32]);
 
@@ -40,20 +40,20 @@ impl PartialEq for Proof {
 impl Eq for Proof {}
 
 impl Proof {
-    /// The machine called `name`, which knows `secret` (its nonce, later the mesh key), has this SSH key. It is bound to no connection: whoever
-    /// passes it on still lacks the private key.
+    /// Proves that the machine `name`, which knows `secret` (its nonce, later the mesh key), has this SSH key. The proof needs no
+    /// channel binding, because an attacker who relays it still lacks the private key.
     #[must_use]
     pub fn of_host_key(secret: &[u8; 32], name: &str, host_key: &str) -> Self {
         Prover { binding: Binding(Sha256::digest(host_key).into()), name }.prove(secret, b"host-key", &[])
     }
 }
 
-/// Makes the proofs of a connection about one machine. Each is made in a role, so that none can be sent back as the other side's.
+/// Creates the proofs for one connection and machine. Each proof includes its role, so that it cannot be reflected.
 #[derive(Debug, Clone, Copy)]
 pub struct Prover<'a> {
     /// The connection.
     pub binding: Binding,
-    /// What the machine is called.
+    /// The machine's name.
     pub name: &'a str,
 }
 

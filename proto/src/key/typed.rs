@@ -1,19 +1,19 @@
-//! Keys as people type and paste them: in quotes, in capitals, with a name or a comma beside them, with or without their prefix.
+//! Lenient parsing of typed or pasted keys: quoted, in upper case, next to a name or a comma, with or without a prefix.
 
 use data_encoding::HEXLOWER_PERMISSIVE;
 
 use super::{KEY_LEN, MeshKey, NodePrivate, NodePublic, PRIVATE_PREFIX, PUBLIC_PREFIX, ParseKeyError};
 
-/// What keys of another kind begin with in stock software.
+/// What keys of another kind begin with in upstream software.
 const OTHER_PREFIXES: [&str; 4] = ["mkey:", "discokey:", "tlpub:", "nlpub:"];
 
-/// A text does not tell one key with certainty. Never echoes it: it may be a secret in the wrong place.
+/// The text does not contain exactly one valid key. The error never echoes the text, which may be a misplaced secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TypedKeyError {
-    /// A secret where a public key belongs.
+    /// A secret was given where a public key is expected.
     #[error("this is a private key, which must be kept secret: expected the public key, `nodekey:` and 64 hex digits")]
     Private,
-    /// Another of a device's keys.
+    /// The key is a different kind of device key.
     #[error("this is a `{0}` key: expected the device's `nodekey:`")]
     OtherKind(&'static str),
     /// Nothing that looks like a key, or more than one.
@@ -22,7 +22,7 @@ pub enum TypedKeyError {
 }
 
 impl NodePublic {
-    /// Reads a key as people type it; a name may stand beside it.
+    /// Parses a typed or pasted key, which may be accompanied by a name.
     ///
     /// # Errors
     /// [`TypedKeyError`].
@@ -81,7 +81,7 @@ fn only_key(text: &str, prefix: &str) -> Option<[u8; KEY_LEN]> {
     keys.next().filter(|_| keys.next().is_none())
 }
 
-/// What stands around a key: spaces, also those that cannot be seen, quotes of any kind, brackets and what separates fields.
+/// Characters that may surround a key: whitespace (including invisible kinds), quotes, brackets and field separators.
 fn is_beside(c: char) -> bool {
     c.is_whitespace()
         || matches!(c, ',' | ';' | '=' | '|' | '"' | '\'' | '`' | '(' | ')' | '[' | ']' | '{' | '}' | '<' | '>')

@@ -17,7 +17,8 @@ const STALE_LEN: usize = 32 + 8 + 8 + 8;
 const PING_LEN: usize = 8;
 const NOT_HERE_LEN: usize = 32 + 32;
 
-/// Frame types that [`LinkFrameType`] was released without. Older nodes skip them, so they never deliver a packet of a named network.
+/// Frame types added after [`LinkFrameType`] was released. Older nodes skip them, so they never deliver a packet of a named
+/// network.
 const NETWORK_PACKET: u8 = 7;
 const NOT_HERE: u8 = 8;
 
@@ -27,45 +28,45 @@ const FLAG_FROM_DERPER: u8 = 0x02;
 /// Longest of what precedes a payload.
 const PACKET_HEADER_LEN_MAX: usize = LINK_HEADER_LEN + LINK_BODY_LEN_MAX - PACKET_LEN_MAX;
 
-/// First frame in each direction: who speaks.
+/// The first frame in each direction, which identifies the sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
     /// Protocol version, [`PROTOCOL_VERSION`].
     pub version: u8,
     /// The sender; must be the node of its certificate.
     pub node: NodeId,
-    /// Its process start.
+    /// The sender's epoch.
     pub epoch: Epoch,
-    /// Which of the parallel connections this is, from 0.
+    /// Zero-based index of this connection among the parallel connections.
     pub stripe: u8,
-    /// How many there are, at least 1.
+    /// Number of parallel connections, at least 1.
     pub stripes: u8,
 }
 
 impl Hello {
-    /// With our protocol version.
+    /// Creates a Hello with the current protocol version.
     #[must_use]
     pub const fn new(node: NodeId, epoch: Epoch, stripe: u8, stripes: u8) -> Self {
         Self { version: PROTOCOL_VERSION, node, epoch, stripe, stripes }
     }
 }
 
-/// Tells a packet's origin that its target does not hold the key.
+/// Notifies a packet's origin that the target does not hold the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stale {
     /// The packet's destination.
     pub key: PresenceKey,
-    /// Who was thought to hold it.
+    /// The node that was believed to hold the key.
     pub target: NodeId,
     /// Rank of the claim that was used.
     pub rank_used: Rank,
 }
 
-/// A frame that is no packet.
+/// Any frame other than a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ControlFrame {
-    /// Who speaks.
+    /// Identifies the sender.
     Hello(Hello),
     /// A claim is out of date.
     Stale(Stale),
@@ -73,7 +74,7 @@ pub enum ControlFrame {
     Ping([u8; 8]),
     /// Answers a Ping.
     Pong([u8; 8]),
-    /// Sign of life.
+    /// A keepalive.
     KeepAlive,
     /// Asks the origin of a packet to notify its sender that the destination is not connected.
     NotHere {
@@ -84,7 +85,7 @@ pub enum ControlFrame {
     },
 }
 
-/// What arrives on a link.
+/// A frame received on a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Received {
     /// A packet.
@@ -96,7 +97,7 @@ pub enum Received {
 /// One frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkFrame {
-    /// Who speaks.
+    /// Identifies the sender.
     Hello(Hello),
     /// A packet; its route is always present.
     Packet(Packet),
@@ -106,7 +107,7 @@ pub enum LinkFrame {
     Ping([u8; 8]),
     /// Answers a Ping.
     Pong([u8; 8]),
-    /// Sign of life.
+    /// A keepalive.
     KeepAlive,
 }
 
@@ -160,7 +161,7 @@ impl LinkFrameType {
     }
 }
 
-/// The other node broke the protocol: close the link.
+/// The peer violated the protocol. The link must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LinkError {
@@ -192,10 +193,10 @@ pub enum LinkError {
     /// A packet without a sender.
     #[error("packet without a source key")]
     ZeroSource,
-    /// Unknown class. Not given any more: it counts as data.
+    /// Unknown class. No longer returned: an unknown class is treated as data.
     #[error("unknown packet class {0}")]
     Class(u8),
-    /// Unknown flag bits. Not given any more: they are ignored.
+    /// Unknown flag bits. No longer returned: unknown flags are ignored.
     #[error("unknown packet flags {0:#04x}")]
     Flags(u8),
     /// More redirects than [`REDIRECTS_MAX`].
@@ -204,7 +205,7 @@ pub enum LinkError {
     /// No node on the path, or more than [`PATH_LEN_MAX`].
     #[error("invalid path length: {0} nodes")]
     PathLength(u8),
-    /// A node is twice on the path.
+    /// A node appears twice in the path.
     #[error("a node appears twice in the path")]
     PathLoop,
     /// Trace context with an all-zero trace id.
@@ -213,7 +214,7 @@ pub enum LinkError {
 }
 
 impl LinkError {
-    /// Fixed label for counting.
+    /// Returns a fixed metric label.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
@@ -242,13 +243,13 @@ pub struct LinkDecoder {
 }
 
 impl LinkDecoder {
-    /// At the start of a stream.
+    /// Creates a decoder for the start of a stream.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// As [`Self::receive`], with a packet and its route in one.
+    /// Like [`Self::receive`], but returns a packet and its route as one value.
     ///
     /// # Errors
     /// [`LinkError`]: the link must be closed.
@@ -256,8 +257,8 @@ impl LinkDecoder {
         Ok(self.receive(buf)?.map(LinkFrame::from))
     }
 
-    /// Takes the next frame off the front of `buf`; `None` if more bytes are needed. Unknown types, of a later version of this
-    /// protocol, are skipped.
+    /// Decodes the next frame from `buf`, or returns `None` if more bytes are needed. Skips unknown frame types, which a later
+    /// protocol version may add.
     ///
     /// # Errors
     /// [`LinkError`]: the link must be closed.
@@ -296,7 +297,7 @@ impl LinkDecoder {
         }
     }
 
-    /// Whether the stream may end here: no frame has begun.
+    /// Returns whether the stream may end here, which it may only between frames.
     #[must_use]
     pub fn at_boundary(&self, buf: &BytesMut) -> bool {
         self.skip == 0 && buf.is_empty()
@@ -356,7 +357,7 @@ fn read_rank(reader: &mut Reader<'_>) -> Result<Rank, UnexpectedEnd> {
     Ok(Rank { clock_us: reader.u64()?, node: NodeId(reader.u64()?) })
 }
 
-/// What precedes a payload, before it is judged.
+/// A packet header before validation.
 struct PacketHead {
     src: NodePublic,
     dst: NodePublic,
@@ -390,7 +391,7 @@ impl PacketHead {
         NetworkId(field as u32)
     }
 
-    /// The lane. Classes to come are data to this release.
+    /// The priority class. Unknown classes are treated as data.
     const fn class(&self) -> Class {
         if self.class == Class::Liveness as u8 { Class::Liveness } else { Class::Data }
     }
@@ -474,7 +475,7 @@ pub fn encode(frame: &LinkFrame, out: &mut BytesMut) -> Result<(), MissingRoute>
     Ok(())
 }
 
-/// Appends a frame that is no packet.
+/// Appends a control frame.
 pub fn encode_control(frame: &ControlFrame, out: &mut BytesMut) {
     match frame {
         ControlFrame::Hello(hello) => encode_hello(hello, out),
@@ -497,7 +498,7 @@ pub fn packet_header_len(route: &Route) -> usize {
     LINK_HEADER_LEN + LINK_PACKET_FIXED_LEN + route.path.as_slice().len() * 8 + trace_len
 }
 
-/// Appends everything of a packet's frame but the payload, which has to follow. `route` stands in for the packet's own.
+/// Appends a packet's frame without the payload, which the caller must write next. `route` replaces the packet's own route.
 pub fn encode_packet_header(packet: &Packet, route: &Route, out: &mut BytesMut) {
     let keys = [&packet.src, &packet.dst];
     build_packet_header(keys, packet.class, NetworkId::DEFAULT, packet.payload.len(), route, |header| out.put_slice(header));
@@ -509,7 +510,7 @@ pub fn encode_packet(packet: &RoutedPacket, out: &mut BytesMut) {
     out.extend_from_slice(&packet.packet.payload);
 }
 
-/// Calls `use_it` with what precedes the payload in the packet's frame.
+/// Calls `use_it` with the header of the packet's frame.
 #[doc(hidden)]
 pub fn with_packet_header<R>(RoutedPacket { packet, route }: &RoutedPacket, use_it: impl FnOnce(&[u8]) -> R) -> R {
     let ClientPacket { src, dst, payload } = packet;

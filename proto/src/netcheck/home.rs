@@ -8,23 +8,23 @@ use crate::id::RegionId;
 
 /// Reports older than this do not count.
 pub const HISTORY_AGE_MAX: Duration = Duration::from_secs(305);
-/// Most reports kept: a run every 20 s needs 16.
+/// Maximum number of reports kept. A run every 20 s needs 16.
 pub const REPORTS_MAX: usize = 64;
 
 /// A move must gain at least this much...
 const MOVE_GAIN_MIN: Duration = Duration::from_millis(10);
 /// A DERP frame this recent shows that a region is accessible.
 const HEARD_RECENTLY: Duration = Duration::from_secs(8);
-/// A home heard this recently is kept if nothing at all answered: twice the keepalive interval.
+/// If no region responds, a home that sent a frame this recently is kept. Twice the keepalive interval.
 const HEARD_LATELY: Duration = Duration::from_secs(120);
 
-/// What the choice depends on beside the reports.
+/// Inputs to the choice of a home, other than the reports.
 pub struct HomeInputs<'a> {
     /// Factors from the DERP map.
     pub scores: &'a BTreeMap<RegionId, f64>,
     /// When a DERP frame last came from a region.
     pub last_frame: &'a dyn Fn(RegionId) -> Option<Instant>,
-    /// Wins whenever it is accessible.
+    /// A region that is chosen whenever it is accessible.
     pub forced: Option<RegionId>,
 }
 
@@ -49,7 +49,7 @@ impl History {
         Self::default()
     }
 
-    /// The present home.
+    /// Returns the current home.
     #[must_use]
     pub const fn home(&self) -> Option<RegionId> {
         self.home
@@ -76,7 +76,7 @@ impl History {
         self.last_full = None;
     }
 
-    /// Takes a report and names the home, if there is any.
+    /// Records a report and returns the home region, if any.
     pub fn choose_home(&mut self, report: Report, inputs: &HomeInputs<'_>, now: Instant) -> Option<RegionId> {
         if report.is_full {
             self.last_full = Some(report.started);

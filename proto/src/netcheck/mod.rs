@@ -1,4 +1,4 @@
-//! How a client measures regions and picks its home (`clients.md` section 5). No sockets, no clock: the shell sends the probes and passes
+//! Measures the latency to regions and selects a client's home (`clients.md` section 5). The caller sends the probes and supplies
 //! the time.
 //!
 //! 1. [`Plan::full`] or [`Plan::incremental`] says which node to probe when; [`History::wants_full`] says which of the two.
@@ -26,7 +26,7 @@ pub const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 pub const STUN_TIMEOUT: Duration = Duration::from_secs(3);
 /// A full report is due at least this often.
 pub const FULL_REPORT_INTERVAL: Duration = Duration::from_secs(300);
-/// So many regions answering are enough.
+/// Number of responding regions that is sufficient for a report.
 pub const ENOUGH_REGIONS: usize = 3;
 
 /// Address family of a probe.
@@ -38,7 +38,7 @@ pub enum Family {
     V6,
 }
 
-/// What a netcheck found out.
+/// The result of a netcheck.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     /// When the netcheck began.
@@ -60,7 +60,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Nothing known yet.
+    /// Creates an empty report.
     #[must_use]
     pub const fn new(started: Instant, is_full: bool) -> Self {
         Self {
@@ -81,7 +81,7 @@ impl Report {
         !self.latency_v4.is_empty() || !self.latency_v6.is_empty()
     }
 
-    /// Notes a STUN answer. Of several of a region the lowest latency stays.
+    /// Records a STUN response, keeping the lowest latency per region.
     pub fn add_stun(&mut self, region: RegionId, family: Family, latency: Duration, global: SocketAddr) {
         let (by_family, known) = match family {
             Family::V4 => (&mut self.latency_v4, &mut self.global_v4),
@@ -92,7 +92,7 @@ impl Report {
         keep_lowest(&mut self.latency, region, latency);
     }
 
-    /// Notes a latency measured over HTTPS (or ICMP).
+    /// Records a latency measured over HTTPS (or ICMP).
     pub fn add_fallback(&mut self, region: RegionId, latency: Duration) {
         keep_lowest(&mut self.latency, region, latency);
     }

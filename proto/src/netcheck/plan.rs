@@ -12,7 +12,7 @@ const FULL_TRIES: u32 = 3;
 const FULL_SPACING: Duration = Duration::from_millis(100);
 /// Regions of an incremental plan, beside the home.
 const INCREMENTAL_REGIONS: usize = 3;
-/// So many of the fastest get a second try.
+/// Number of fastest regions that get a second attempt.
 const FASTEST: usize = 2;
 const FASTEST_TRIES: u32 = 2;
 const HOME_TRIES: u32 = 4;

@@ -1,4 +1,4 @@
-//! The STUN part of a netcheck: walks a plan, takes answers, knows when to stop (`clients.md` section 5.1).
+//! The STUN phase of a netcheck: executes a plan, records responses and decides when to stop (`clients.md` section 5.1).
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -50,7 +50,7 @@ impl StunProbes {
         }
     }
 
-    /// Takes the answer to a probe that was sent `latency` ago.
+    /// Records the response to a probe that was sent `latency` ago.
     pub fn handle_answer(&mut self, probe: &Probe, latency: Duration, global: SocketAddr, now: Instant) {
         self.report.add_stun(probe.region, probe.family, latency, global);
         if !self.enough && self.report.latency.len() >= ENOUGH_REGIONS {
@@ -61,7 +61,7 @@ impl StunProbes {
         }
     }
 
-    /// Whether nothing more is to come.
+    /// Returns whether the STUN phase is complete.
     #[must_use]
     pub fn is_done(&self, now: Instant) -> bool {
         now >= self.deadline

@@ -1,4 +1,4 @@
-//! Operations whose keys are bare bytes: what [`LogOp`] says of DERP clients, and of no other key.
+//! Operations on keys without a key space. They are equivalent to [`LogOp`] for DERP clients only.
 
 use std::fmt;
 
@@ -23,27 +23,27 @@ impl fmt::Debug for PresenceKey {
     }
 }
 
-/// One entry of an owner log; a release is that of a DERP client.
+/// An entry of an owner log. A release always refers to a DERP client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Op {
     /// The owner holds `key`.
     Claim {
-        /// What is held.
+        /// The claimed key.
         key: PresenceKey,
         /// [`Rank::clock_us`](super::Rank::clock_us); the rank's node is the owner.
         clock_us: u64,
-        /// The client called this its home (DERP NotePreferred).
+        /// The client marked this connection as its home (DERP NotePreferred).
         home: bool,
-        /// The front door it is held by.
+        /// The protocol that the claim belongs to.
         kind: ClaimKind,
     },
     /// The owner no longer holds the claim of exactly this rank.
     Release {
-        /// What was held.
+        /// The released key.
         key: PresenceKey,
         /// [`Rank::clock_us`](super::Rank::clock_us) of the claim that ends.
         clock_us: u64,
-        /// The client said goodbye (it closed its connection) instead of falling silent.
+        /// The client closed its connection instead of timing out.
         clean: bool,
     },
 }
@@ -81,7 +81,7 @@ impl From<Op> for LogOp {
 impl TryFrom<LogOp> for Op {
     type Error = UnpackError;
 
-    /// Refuses releases of other keys than those of DERP clients.
+    /// Fails for a release outside the DERP key space.
     fn try_from(op: LogOp) -> Result<Self, UnpackError> {
         let key = PresenceKey(*op.key().bytes());
         match op {
@@ -102,15 +102,15 @@ pub fn pack_ops<'a>(ops: impl IntoIterator<Item = &'a Op>) -> Bytes {
     pack_log(ops.into_iter().map(|op| LogOp::from(*op)))
 }
 
-/// Unpacks what [`pack_ops`] packed.
+/// Unpacks the output of [`pack_ops`].
 ///
 /// # Errors
-/// [`UnpackError`] if the length or a tag is not one that [`pack_ops`] makes.
+/// [`UnpackError`] if the length or a tag is not one that [`pack_ops`] produces.
 pub fn unpack_ops(packed: &[u8]) -> Result<Vec<Op>, UnpackError> {
     unpack(packed)?.collect()
 }
 
-/// As [`unpack_ops`], of a peer whose release may know more: `None` stands for each operation whose tag this one does not know.
+/// Like [`unpack_ops`], but tolerates newer peers: an operation with an unknown tag yields `None`.
 ///
 /// # Errors
 /// [`UnpackError::Length`] only.

@@ -1,4 +1,4 @@
-//! What a claim is on: 32 bytes, and whose they are.
+//! The key of a claim: 32 bytes and a key space.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -7,15 +7,14 @@ use data_encoding::HEXLOWER;
 
 use crate::key::NodePublic;
 
-/// Whose keys these are. The same bytes in two spaces are two keys that have nothing to do with each
-/// other.
+/// The namespace of a key. Equal bytes in different key spaces are unrelated keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 #[repr(u8)]
 pub enum KeySpace {
     /// Public keys of DERP clients.
     Derp = 0,
-    /// Digests of certificates, by which tx3 targets are called.
+    /// Certificate digests, which address tx3 targets.
     Certificate = 1,
     /// Ids of Turbo Tunnel sessions.
     Session = 2,
@@ -24,7 +23,7 @@ pub enum KeySpace {
 }
 
 impl KeySpace {
-    /// Every space, in the order of their numbers.
+    /// All key spaces, in numeric order.
     pub const ALL: &'static [Self] = &[Self::Derp, Self::Certificate, Self::Session, Self::ConnectionId];
 
     /// The space numbered `bits`, if there is one.
@@ -39,7 +38,7 @@ impl KeySpace {
         }
     }
 
-    /// What its keys are called.
+    /// Returns a human-readable plural name for the keys of this space.
     #[must_use]
     pub const fn keys(self) -> &'static str {
         match self {
@@ -59,7 +58,7 @@ pub struct ClaimKey {
 }
 
 impl ClaimKey {
-    /// A key as it was read from a message or a disk.
+    /// Creates a key from its parts, as read from a message or from disk.
     #[must_use]
     pub const fn new(space: KeySpace, bytes: [u8; 32]) -> Self {
         Self { bytes, space }
@@ -83,19 +82,19 @@ impl ClaimKey {
         Self::new(KeySpace::ConnectionId, padded(id))
     }
 
-    /// Whose key it is.
+    /// Returns the key space.
     #[must_use]
     pub const fn space(&self) -> KeySpace {
         self.space
     }
 
-    /// Its bytes; an id that is shorter ends in zeros.
+    /// Returns the key's bytes. Shorter IDs are padded with trailing zeros.
     #[must_use]
     pub const fn bytes(&self) -> &[u8; 32] {
         &self.bytes
     }
 
-    /// The DERP client whose key it is, if it is one's.
+    /// Returns the client's public key if this key is in the DERP key space.
     #[must_use]
     pub fn client(&self) -> Option<NodePublic> {
         (self.space == KeySpace::Derp).then(|| NodePublic::from_bytes(self.bytes))

@@ -21,22 +21,22 @@ const TAG_HOME: u8 = 0x40;
 pub enum LogOp {
     /// The owner holds `key`.
     Claim {
-        /// What is held.
+        /// The claimed key.
         key: ClaimKey,
         /// [`Rank::clock_us`](super::Rank::clock_us); the rank's node is the owner.
         clock_us: u64,
-        /// The client called this its home (DERP NotePreferred).
+        /// The client marked this connection as its home (DERP NotePreferred).
         home: bool,
-        /// It is a DERP client that is connected to a stock derper, not to the owner.
+        /// The key is a DERP client connected to an upstream derper, not to the owner.
         behind_derper: bool,
     },
     /// The owner no longer holds the claim of exactly this rank.
     Release {
-        /// What was held.
+        /// The released key.
         key: ClaimKey,
         /// [`Rank::clock_us`](super::Rank::clock_us) of the claim that ends.
         clock_us: u64,
-        /// The client said goodbye (it closed its connection) instead of falling silent.
+        /// The client closed its connection instead of timing out.
         clean: bool,
     },
 }
@@ -44,7 +44,7 @@ pub enum LogOp {
 /// Why packed operations were refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum UnpackError {
-    /// The length is no multiple of [`PACKED_OP_LEN`].
+    /// The length is not a multiple of [`PACKED_OP_LEN`].
     #[error("invalid length for packed operations: {0} bytes")]
     Length(usize),
     /// Unknown bits in an operation's tag.
@@ -107,11 +107,10 @@ pub fn pack_log(ops: impl IntoIterator<Item = impl Borrow<LogOp>>) -> Bytes {
     out.freeze()
 }
 
-/// Unpacks what [`pack_log`] packed, each operation by itself: a peer of a later release may write
-/// some that this one does not know.
+/// Unpacks the output of [`pack_log`]. Each operation has its own result, because a newer peer may send unknown operations.
 ///
 /// # Errors
-/// [`UnpackError::Length`]; the iterator's are [`UnpackError::Tag`].
+/// [`UnpackError::Length`]. The iterator yields [`UnpackError::Tag`] for an unknown operation.
 pub fn unpack_log(packed: &[u8]) -> Result<impl ExactSizeIterator<Item = Result<LogOp, UnpackError>>, UnpackError> {
     if !packed.len().is_multiple_of(PACKED_OP_LEN) {
         return Err(UnpackError::Length(packed.len()));

@@ -1,4 +1,4 @@
-//! Finding a path past the relay: what two peers tell each other for that, and the datagrams that try one.
+//! Discovery of a direct path that bypasses the relay: the candidates that peers exchange, and the probes that test them.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -12,13 +12,13 @@ use subtle::ConstantTimeEq;
 use super::id::{CONNECTION_ID_LEN, ConnectionId};
 use crate::codec::{Reader, UnexpectedEnd};
 
-/// Most addresses that a peer names, and ids.
+/// Maximum number of addresses that a peer advertises.
 pub const ADDRESSES_MAX: usize = 8;
-/// Most ids that a peer names: all that its newest connections use.
+/// Maximum number of IDs that a peer advertises, enough for all that its newest connections use.
 pub const IDS_MAX: usize = 64;
 /// Longest [`Reach`] on the wire.
 pub const REACH_LEN_MAX: usize = KEY_LEN + 2 + ADDRESSES_MAX * ADDRESS_LEN + IDS_MAX * CONNECTION_ID_LEN;
-/// Length of each datagram that tries a path.
+/// Length of a probe datagram.
 pub const PROBE_LEN: usize = 1 + NONCE_LEN + PROOF_LEN;
 
 const KEY_LEN: usize = 32;
@@ -26,23 +26,23 @@ const ADDRESS_LEN: usize = 18;
 const NONCE_LEN: usize = 8;
 const PROOF_LEN: usize = 16;
 
-/// Nobody's socket has a lower one, but many a service that answers whoever asks.
+/// Peers do not use lower ports, but many services that respond to any sender do.
 const PORT_MIN: u16 = 1024;
 
-/// How a peer is reached without the relay, as it tells the other end of a connection, over that.
+/// How to reach a peer directly. The peer sends this to the other end over their connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reach {
-    /// Datagrams that try a path to it prove that they come from who was told this.
+    /// The key that authenticates probes to this peer.
     pub key: ProbeKey,
-    /// Where it may be.
+    /// Candidate addresses.
     pub addresses: Vec<SocketAddr>,
-    /// What is for these ids is for it.
+    /// The connection IDs that belong to this peer.
     pub ids: Vec<ConnectionId>,
 }
 
 impl Reach {
-    /// With the first of these addresses and ids, as many as may be.
+    /// Creates the message, truncating the addresses and IDs to their limits.
     #[must_use]
     pub fn new(key: ProbeKey, mut addresses: Vec<SocketAddr>, mut ids: Vec<ConnectionId>) -> Self {
         addresses.truncate(ADDRESSES_MAX);
@@ -50,7 +50,7 @@ impl Reach {
         Self { key, addresses, ids }
     }
 
-    /// Writes it.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = self.key.0.to_vec();
@@ -69,7 +69,7 @@ impl Reach {
         bytes
     }
 
-    /// Reads it. What stands behind it is skipped. Of too many addresses or ids the first count.
+    /// Decodes the message. Ignores trailing bytes, and addresses or IDs beyond the limits.
     ///
     /// # Errors
     /// [`UnexpectedEnd`].
@@ -82,8 +82,9 @@ impl Reach {
     }
 }
 
-/// Whether a path to `address` may be tried because somebody says that he is there, who is connected by `relay`: only where the socket of a
-/// program may be, and not at a crowd, at nobody, at the relay, or at what is this machine's alone unless the relay is, too.
+/// Returns whether `address`, advertised by a peer connected through `relay`, may be probed. Rejects ports below 1024, multicast,
+/// broadcast, unspecified and link-local addresses, and the relay itself. Loopback is allowed only if the relay is on loopback
+/// too.
 #[must_use]
 pub fn may_be_peer(address: SocketAddr, relay: SocketAddr) -> bool {
     let (ip, relay_ip) = (address.ip().to_canonical(), relay.ip().to_canonical());
@@ -95,7 +96,7 @@ pub fn may_be_peer(address: SocketAddr, relay: SocketAddr) -> bool {
     is_host && !is_relay && address.port() >= PORT_MIN && (!ip.is_loopback() || relay_ip.is_loopback())
 }
 
-/// By which a peer knows the datagrams of another one that try a path to it. `Debug` is redacted.
+/// The key with which a peer authenticates path probes. `Debug` is redacted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct ProbeKey([u8; KEY_LEN]);
 
@@ -105,17 +106,17 @@ impl fmt::Debug for ProbeKey {
     }
 }
 
-/// What a datagram wants that tries a path.
+/// A path probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Probe {
-    /// An answer with the same number, to where it comes from.
+    /// Requests a response with the same nonce, sent to the probe's source address.
     Ask([u8; NONCE_LEN]),
-    /// Nothing: it is the answer.
+    /// The response to a request.
     Answer([u8; NONCE_LEN]),
 }
 
 impl ProbeKey {
-    /// A fresh one.
+    /// Generates a random key.
     #[must_use]
     pub fn generate() -> Self {
         let mut bytes = [0; KEY_LEN];
@@ -123,7 +124,7 @@ impl ProbeKey {
         Self(bytes)
     }
 
-    /// The datagram for whoever told this key. It is no packet of QUIC.
+    /// Encodes a probe for the peer that advertised this key. It is not a valid QUIC packet.
     #[must_use]
     pub fn seal(&self, probe: Probe) -> [u8; PROBE_LEN] {
         let (kind, nonce) = match probe {
@@ -138,7 +139,7 @@ impl ProbeKey {
         datagram
     }
 
-    /// Reads one for us, who told this key; `None` if it is none.
+    /// Decodes a probe authenticated with this key. Returns `None` for any other datagram.
     #[must_use]
     pub fn open(&self, datagram: &[u8]) -> Option<Probe> {
         let (said, proof) = datagram.split_at_checked(1 + NONCE_LEN)?;

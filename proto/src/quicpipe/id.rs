@@ -1,4 +1,4 @@
-//! Connection ids. A peer's are made of a key and a counter, so that who has the key knows them all.
+//! Connection IDs. A peer derives its IDs from a key and a counter, so the key determines all of them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,9 +15,9 @@ use zeroize::{Zeroize, ZeroizeOnDrop};
 pub const CONNECTION_ID_LEN: usize = 12;
 /// Length of a [`RegistrationId`].
 pub const REGISTRATION_ID_LEN: usize = 16;
-/// Length of a key that we make, and the shortest taken.
+/// Length of generated keys, and the minimum accepted length.
 pub const PEER_KEY_LEN: usize = 16;
-/// Longest key: BLAKE2b takes no longer one.
+/// Maximum key length, which is BLAKE2b's limit.
 pub const PEER_KEY_LEN_MAX: usize = 64;
 
 /// Set in the first byte of ids that belong to the relay itself.
@@ -59,17 +59,18 @@ impl fmt::Debug for ConnectionId {
     }
 }
 
-/// A key has another length.
+/// A key has an invalid length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid key of {0} bytes: expected {PEER_KEY_LEN} to {PEER_KEY_LEN_MAX}")]
 pub struct KeyLengthError(pub usize);
 
-/// What a peer's connection ids are made of. Whoever has it is sent that peer's packets. Zeroed on drop; `Debug` is redacted.
+/// The key from which a peer's connection IDs are derived. Any holder of the key can receive that peer's packets. Zeroed on drop;
+/// `Debug` is redacted.
 #[derive(Clone, PartialEq, Eq, Zeroize, ZeroizeOnDrop)]
 pub struct PeerKey(Vec<u8>);
 
 impl PeerKey {
-    /// A fresh one.
+    /// Generates a random key.
     #[must_use]
     pub fn generate() -> Self {
         let mut bytes = vec![0; PEER_KEY_LEN];
@@ -100,7 +101,7 @@ impl PeerKey {
         ConnectionId(id)
     }
 
-    /// The same for its connections with relays, which have a key of their own.
+    /// Derives an ID for a connection to a relay. Such connections use a separate key.
     #[must_use]
     pub fn relay_id(&self, counter: u32) -> ConnectionId {
         let mut id = self.derive(counter);
@@ -108,7 +109,7 @@ impl PeerKey {
         ConnectionId(id)
     }
 
-    /// By which the fleet speaks of it without telling it.
+    /// Returns the ID that identifies the registration without revealing the key.
     #[must_use]
     pub fn registration(&self) -> RegistrationId {
         let digest: [u8; 32] = Sha256::digest(&self.0).into();
@@ -131,7 +132,7 @@ impl fmt::Debug for PeerKey {
     }
 }
 
-/// Names a registration; half of the hash of its key. As text 32 hex digits.
+/// Identifies a registration: half of the hash of its key. Text form: 32 hex digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RegistrationId([u8; REGISTRATION_ID_LEN]);
 
@@ -161,7 +162,7 @@ impl fmt::Debug for RegistrationId {
     }
 }
 
-/// A text is no registration.
+/// The text is not a valid registration ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid registration id: expected 32 hex digits")]
 pub struct ParseRegistrationError;

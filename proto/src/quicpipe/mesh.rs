@@ -1,4 +1,4 @@
-//! What nodes tell each other about peers (`quicpipe.md` section 5): records of length 2 (big-endian), kind 1, and so many bytes.
+//! Records that nodes exchange about peers (`quicpipe.md` section 5): a 2-byte big-endian length, a 1-byte kind, and the body.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use sha2::{Digest, Sha256};
@@ -7,7 +7,7 @@ use super::id::{PeerKey, REGISTRATION_ID_LEN, RegistrationId};
 
 /// Length and kind.
 const HEADER_LEN: usize = 3;
-/// What stands before datagrams: how far they have come, their length, and who sends them.
+/// Length of the prefix of a batch of datagrams: hop count, datagram length and sender.
 const SENDER_LEN: usize = 3 + 2 * REGISTRATION_ID_LEN;
 
 /// A subject or a tenant: half of the hash of its name.
@@ -15,7 +15,7 @@ const SENDER_LEN: usize = 3 + 2 * REGISTRATION_ID_LEN;
 pub struct NameId([u8; REGISTRATION_ID_LEN]);
 
 impl NameId {
-    /// Of this name.
+    /// Hashes a name.
     #[must_use]
     pub fn of(name: &str) -> Self {
         let digest: [u8; 32] = Sha256::digest(name.as_bytes()).into();
@@ -25,12 +25,12 @@ impl NameId {
     }
 }
 
-/// Who sends a datagram.
+/// The sender of a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Party {
-    /// By which peers name it.
+    /// The sender's registration.
     pub registration: RegistrationId,
-    /// To which it belongs.
+    /// The sender's tenant.
     pub tenant: NameId,
 }
 
@@ -39,41 +39,41 @@ pub struct Party {
 pub enum Record {
     /// Datagrams for a peer at the other node.
     Datagrams {
-        /// Nobody knows where the peer is: whoever has it says [`Record::Found`].
+        /// The peer's location is unknown. The node that has the peer responds with [`Record::Found`].
         is_sought: bool,
-        /// Nodes that they were sent to, from 1.
+        /// Number of hops so far, starting at 1.
         hops: u8,
         /// Length of each; the last may be shorter.
         each: u16,
-        /// Who sends them.
+        /// The sender.
         from: Party,
-        /// One behind the other.
+        /// The concatenated datagrams.
         bytes: Bytes,
     },
-    /// The peer with this key is here, and has come to its `newest`th id.
+    /// The peer with this key is registered at the sending node, and has reached its `newest`th ID.
     Found {
-        /// All its ids are made of it.
+        /// The key from which the peer's IDs are derived.
         key: PeerKey,
         /// From 1.
         newest: u32,
     },
-    /// A peer of yours has come to me, and says that it is this subject.
+    /// Requests the handover of a peer that has registered at the sending node as this subject.
     Take {
         /// The peer.
         registration: RegistrationId,
-        /// Who he is.
+        /// The subject that the peer registered as.
         subject: NameId,
     },
-    /// He is yours. He has come to this id; 0: he was not here.
+    /// The handover is granted. Carries the peer's newest ID counter, or 0 if the peer was not registered here.
     Taken {
         /// From 1.
         newest: u32,
     },
-    /// He is somebody else's.
+    /// The handover is refused, because the registration belongs to another subject.
     Refused,
 }
 
-/// A peer node says what no node says: its stream ends.
+/// A node sent a malformed record. Its stream must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed record of type {0}")]
 pub struct RecordError(pub u8);
@@ -102,7 +102,7 @@ pub fn encode_datagrams(is_sought: bool, hops: u8, from: &Party, each: usize, da
 }
 
 impl Record {
-    /// Writes it.
+    /// Encodes the record.
     pub fn encode(&self, out: &mut BytesMut) {
         let mut put = |kind: u8, parts: [&[u8]; 2]| {
             out.put_u16(parts.iter().map(|part| part.len() as u16).sum());
@@ -120,7 +120,7 @@ impl Record {
         }
     }
 
-    /// Takes the next record; `None` if it is not complete. Kinds of later releases are passed over.
+    /// Decodes the next record, or returns `None` if it is incomplete. Skips unknown kinds from later releases.
     ///
     /// # Errors
     /// [`RecordError`].

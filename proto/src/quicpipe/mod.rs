@@ -1,13 +1,13 @@
-//! quicpipe: QUIC packets passed on by connection id (`quicpipe.md`).
+//! quicpipe: QUIC packets forwarded by connection ID (`quicpipe.md`).
 //!
 //! | module | holds |
 //! |---|---|
-//! | [`direct`] | finding a path past the relay |
-//! | [`id`] | connection ids, and the key that a peer's are made of |
-//! | [`mesh`] | what nodes tell each other about peers |
+//! | [`direct`] | discovery of direct paths |
+//! | [`id`] | connection ids, and the key they are derived from |
+//! | [`mesh`] | records between nodes about peers |
 //! | [`packet`] | where a datagram goes, by its first header |
-//! | [`registration`] | what a peer asks for, and what it is told |
-//! | [`token`] | who may register, and how much |
+//! | [`registration`] | registration requests and responses |
+//! | [`token`] | registration tokens and their limits |
 
 pub mod direct;
 pub mod id;

@@ -1,4 +1,4 @@
-//! Where a datagram goes. Only the first header is looked at, and nothing behind its connection ids.
+//! Datagram routing. Only the first header is parsed, up to the end of its connection IDs.
 
 use super::id::{CONNECTION_ID_LEN, ConnectionId};
 
@@ -19,27 +19,27 @@ const FIRST_LEN_MIN: usize = 1200;
 /// What a DERP packet with one begins with.
 const IN_DERP: u8 = b'Q';
 
-/// Who gets a datagram.
+/// The destination of a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Destination {
-    /// The relay itself: it belongs to a connection with it.
+    /// The datagram belongs to a connection with the relay itself.
     Relay,
-    /// Whoever registered this id.
+    /// The peer that registered this ID.
     Peer(ConnectionId),
 }
 
-/// A datagram is dropped without an answer.
+/// A datagram cannot be routed, and is dropped without a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Unroutable {
-    /// It is no QUIC, or cut off.
+    /// The datagram is not QUIC, or is truncated.
     #[error("not a QUIC packet")]
     Malformed,
-    /// Its connection ids are not of the form that quicpipe needs: other HTTP/3 clients have such.
+    /// The connection IDs are not in quicpipe's format, as with ordinary HTTP/3 clients.
     #[error("the packet has no quicpipe connection id")]
     OtherIds,
 }
 
-/// Reads who gets a datagram.
+/// Returns the destination of a datagram.
 ///
 /// # Errors
 /// [`Unroutable`].
@@ -69,7 +69,7 @@ fn long_ids(rest: &[u8]) -> Result<(&[u8], &[u8]), Unroutable> {
     Ok((to, from))
 }
 
-/// The id that a client has invented for whom it calls, if this is an Initial packet.
+/// Returns the destination connection ID that the client chose, if this is an Initial packet.
 #[must_use]
 pub fn first_id<const N: usize>(datagram: &[u8]) -> Option<&[u8; N]> {
     let (first, rest) = datagram.split_first()?;
@@ -77,13 +77,13 @@ pub fn first_id<const N: usize>(datagram: &[u8]) -> Option<&[u8; N]> {
     to.try_into().ok()
 }
 
-/// A DERP packet that carries the first datagram of somebody who calls.
+/// Wraps an initiator's first datagram in a DERP packet.
 #[must_use]
 pub fn pack_first(datagram: &[u8]) -> Vec<u8> {
     [&[IN_DERP], datagram].concat()
 }
 
-/// What [`pack_first`] packed; `None` for other packets, which may come to the same key.
+/// Unwraps the output of [`pack_first`]. Returns `None` for other packets, which may arrive at the same key.
 #[must_use]
 pub fn unpack_first(packet: &[u8]) -> Option<&[u8]> {
     let (kind, datagram) = packet.split_first()?;

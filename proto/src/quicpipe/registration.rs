@@ -1,4 +1,4 @@
-//! What a peer sends to `POST /v1/register`, and what it is told.
+//! The request and response of `POST /v1/register`.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,39 +8,39 @@ use serde::{Deserialize, Serialize};
 
 use super::id::{KeyLengthError, PeerKey, RegistrationId};
 
-/// Where a peer registers.
+/// The path of the registration endpoint.
 pub const PATH: &str = "/v1/register";
 /// Longest body.
 pub const REQUEST_LEN_MAX: usize = 4 * 1024;
-/// Most ids that a request may ask for.
+/// Maximum number of IDs that a request may ask for.
 pub const IDS_MAX: u32 = 256;
-/// The same without a token.
+/// Maximum number of IDs for a request without a token.
 pub const ANONYMOUS_IDS_MAX: u32 = 16;
 
-/// What a peer asks for.
+/// A registration request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Registration {
-    /// Its ids are made of this.
+    /// The key from which the peer's IDs are derived.
     pub key: PeerKey,
-    /// So many of them hold at first; later ones hold once they are used.
+    /// Number of IDs that are valid initially. Later IDs become valid as earlier ones are used.
     pub ids: u32,
-    /// Counter of the first of them: 1, unless it has used many already and comes to a relay that does not know.
+    /// Counter of the first ID. It is 1 unless the peer has already used IDs and is moving to a relay that does not know it.
     pub first: u32,
-    /// How long it may be silent; the relay has limits of its own.
+    /// The requested idle timeout, subject to the relay's limits.
     pub idle: Option<Duration>,
     /// The only registration that may send to it.
     pub peer: Option<RegistrationId>,
 }
 
-/// A body is no registration. Says which field, and never shows it: it may be the key.
+/// The body is not a valid registration. The error names the field but never shows its value, which may be the key.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RegistrationError {
     /// It is longer than [`REQUEST_LEN_MAX`].
     #[error("the request body exceeds {REQUEST_LEN_MAX} bytes")]
     TooLong,
-    /// It is no JSON, or a field is missing or of another type.
+    /// The body is not JSON, or a field is missing or has the wrong type.
     #[error("invalid request body at line {line}, column {column}")]
     Json {
         /// From 1.
@@ -60,7 +60,7 @@ pub enum RegistrationError {
     /// `first` is out of range.
     #[error("`first` is 0: ids start at 1")]
     First,
-    /// `peer` names no registration.
+    /// `peer` is not a valid registration ID.
     #[error("`peer` is not a registration id: expected 32 hex digits")]
     Peer,
 }
@@ -87,7 +87,7 @@ const fn is_one(first: &u32) -> bool {
 }
 
 impl Registration {
-    /// Of a peer that any other may reach.
+    /// Creates a request that does not restrict the sender.
     #[must_use]
     pub const fn new(key: PeerKey, ids: u32) -> Self {
         Self { key, ids, first: 1, idle: None, peer: None }
@@ -114,7 +114,7 @@ impl Registration {
         })
     }
 
-    /// Writes it as stock peers do, down to the end of the line.
+    /// Encodes the request exactly as upstream peers do, including the trailing newline.
     #[must_use]
     pub fn to_json(&self) -> String {
         let body = Body {
@@ -128,32 +128,32 @@ impl Registration {
     }
 }
 
-/// What a peer is told that accepts JSON; others get `OK`.
+/// The response to a peer that accepts JSON. Other peers receive `OK`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Registered {
     /// Always true.
     pub ok: bool,
-    /// Seconds that it may be silent.
+    /// The idle timeout in seconds.
     pub ttl: u32,
-    /// How many ids beyond the highest one used hold.
+    /// Number of valid IDs beyond the highest one used.
     pub window: u32,
     /// Where its packets come from, as the relay sees it.
     pub observed: Option<SocketAddr>,
     /// The node that sends to it.
     pub node: String,
-    /// By which operators know it, and other peers name it.
+    /// The registration ID, by which operators and other peers refer to this peer.
     pub reg: String,
 }
 
 impl Registered {
-    /// Reads it.
+    /// Parses the response.
     #[must_use]
     pub fn from_json(answer: &[u8]) -> Option<Self> {
         serde_json::from_slice(answer).ok()
     }
 
-    /// Writes it.
+    /// Encodes the response.
     #[must_use]
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()

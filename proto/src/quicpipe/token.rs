@@ -1,5 +1,5 @@
-//! Who may register: JSON Web Tokens (RFC 7519) signed with Ed25519, so that any program can issue them. Signatures are checked by whoever has
-//! the keys.
+//! Registration tokens: JSON Web Tokens (RFC 7519) signed with Ed25519, so that any program can issue them. The caller verifies
+//! the signatures.
 
 use data_encoding::BASE64URL_NOPAD;
 use serde::{Deserialize, Serialize};
@@ -12,58 +12,58 @@ pub const SIGNATURE_LEN: usize = 64;
 /// What all tokens begin with. Other orders or spaces are read as well.
 const HEADER: &str = r#"{"alg":"EdDSA","typ":"JWT"}"#;
 
-/// Who somebody is, and what he may do.
+/// The identity and limits that a token grants.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Claims {
-    /// Who registers. His registrations are his alone.
+    /// The subject. No other subject can take over its registrations.
     pub sub: String,
     /// Peers of one tenant reach each other.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub tenant: String,
-    /// Seconds since 1970 at which it all ends.
+    /// Expiry time in seconds since the Unix epoch.
     pub exp: u64,
-    /// Most registrations at a time.
+    /// Maximum number of concurrent registrations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_regs: Option<u32>,
-    /// Most packets in a second to and from each registration.
+    /// Maximum packets per second to and from each registration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_pps: Option<u32>,
-    /// Most bytes in a second.
+    /// Maximum bytes per second to and from each registration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_bps: Option<u64>,
     /// Other tenants whose peers may send to these.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<String>,
-    /// Most registrations of the tenant at a node.
+    /// Maximum number of the tenant's registrations per node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant_regs: Option<u32>,
-    /// Most packets in a second to and from all peers of the tenant at a node.
+    /// Maximum packets per second to and from all of the tenant's peers at a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant_pps: Option<u64>,
-    /// Most bytes in a second.
+    /// Maximum bytes per second to and from all of the tenant's peers at a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant_bps: Option<u64>,
-    /// Whoever knows an id of these peers may send to it, registered or not. For tests.
+    /// Any sender that knows an ID of these peers may send to it, even without a registration. For tests.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub open_ingress: bool,
 }
 
 impl Claims {
-    /// Of somebody without limits of his own.
+    /// Creates claims without individual limits.
     #[must_use]
     pub fn new(sub: impl Into<String>, exp: u64) -> Self {
         Self { sub: sub.into(), exp, ..Self::default() }
     }
 }
 
-/// A text is no token of this kind. Shows none of it.
+/// The text is not a valid token. The error never echoes the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// Not three parts of base64, or too long.
     #[error("invalid token: expected a JSON Web Token")]
     Form,
-    /// Signed in another way.
+    /// The signature algorithm is not supported.
     #[error("the token is not signed with Ed25519 (`alg` must be `EdDSA`)")]
     Algorithm,
     /// A claim is missing or of another type.
@@ -71,14 +71,14 @@ pub enum TokenError {
     Claims,
 }
 
-/// A token that was read, and not yet checked.
+/// A parsed token whose signature has not been verified.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Signed<'a> {
-    /// What was signed.
+    /// The signed part of the token.
     pub message: &'a str,
-    /// By whoever has the key.
+    /// The Ed25519 signature.
     pub signature: [u8; SIGNATURE_LEN],
-    /// True only if the signature is.
+    /// The claims, which are untrusted until the signature is verified.
     pub claims: Claims,
 }
 

@@ -1,4 +1,4 @@
-//! Binding requests and their answers, from and to bytes.
+//! Encoding and decoding of binding requests and responses.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -30,7 +30,7 @@ pub const REQUEST_LEN: usize = 40;
 /// Chosen by the client, returned by the server.
 pub type TransactionId = [u8; 12];
 
-/// A datagram is not a message that is taken; it gets no answer.
+/// The datagram is not an accepted STUN message, and gets no response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StunError {
@@ -43,7 +43,7 @@ pub enum StunError {
     /// The attributes do not fit into the datagram.
     #[error("malformed STUN attributes")]
     Attributes,
-    /// SOFTWARE is missing or another one.
+    /// SOFTWARE is missing or has another value.
     #[error("SOFTWARE is not that of a Tailscale client")]
     Software,
     /// FINGERPRINT is missing, not last, or wrong.
@@ -61,7 +61,7 @@ impl From<UnexpectedEnd> for StunError {
 }
 
 impl StunError {
-    /// Fixed label for counting.
+    /// Returns a fixed metric label.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
@@ -93,7 +93,8 @@ pub fn binding_request(transaction: &TransactionId) -> [u8; REQUEST_LEN] {
     request
 }
 
-/// Takes a binding request. With `require_software` off, one of any SOFTWARE or none is taken; FINGERPRINT is always checked.
+/// Parses a binding request. If `require_software` is false, SOFTWARE may be absent or have any value. FINGERPRINT is always
+/// checked.
 ///
 /// # Errors
 /// [`StunError`]: no answer.
@@ -157,7 +158,7 @@ pub fn binding_response(transaction: &TransactionId, from: SocketAddr) -> Respon
     Response { bytes, len: HEADER_LEN + 8 + usize::from(address_len) }
 }
 
-/// Takes an answer to a binding request: its transaction and our address as the server saw it, IPv4-mapped ones as IPv4.
+/// Parses a binding response into its transaction ID and the reflexive address. An IPv4-mapped address is returned as IPv4.
 ///
 /// # Errors
 /// [`StunError`].

@@ -1,4 +1,4 @@
-//! STUN as Tailscale's clients use it: one kind of request, one kind of answer (`docs/protocols/stun.md`).
+//! The subset of STUN that Tailscale clients use: binding requests and responses (`docs/protocols/stun.md`).
 
 mod fingerprint;
 pub mod message;

@@ -1,4 +1,5 @@
-//! Codes: whoever has one gets a file, and nobody else does. `SECRET@RELAY` has all that both ends need to find and to know each other.
+//! Transfer codes. Only the holder of a code can receive the file. `SECRET@RELAY` contains everything that the two ends need to
+//! find and authenticate each other.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -12,9 +13,9 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 use crate::derpmap::{DERP_PORT_DEFAULT, is_host_name};
 use crate::key::NodePrivate;
 
-/// Most relays that a code names.
+/// Maximum number of relays in a code.
 pub const RELAYS_MAX: usize = 4;
-/// UDP port of a quicpipe relay unless something else is said.
+/// The default UDP port of a quicpipe relay.
 pub const RELAY_PORT_DEFAULT: u16 = 7443;
 /// Longest text that may be a code.
 pub const CODE_LEN_MAX: usize = 2048;
@@ -34,7 +35,7 @@ pub struct Relay {
     pub derp_port: u16,
 }
 
-/// A text names no relay.
+/// The text is not a valid relay.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid relay {0:?}: expected HOST, HOST:PORT or HOST:PORT+PORT (the quicpipe port, then the DERP port)")]
 pub struct RelayError(String);
@@ -81,18 +82,18 @@ impl fmt::Display for Relay {
     }
 }
 
-/// A text is no code. Shows none of it: it may be a secret.
+/// The text is not a valid code. The error never echoes the text, which may be a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CodeError {
-    /// It has another form.
+    /// The text does not have the format of a code.
     #[error("invalid code: expected SECRET@RELAY, as printed by `causeway send`")]
     Form,
-    /// Some of it is wrong or missing.
+    /// The code is mistyped or incomplete.
     #[error("the code is mistyped or truncated: copy all of it, as printed by `causeway send`")]
     Mistyped,
 }
 
-/// Brings two ends together, once. Zeroed on drop; `Debug` is redacted.
+/// A single-use code that connects a sender and a receiver. Zeroed on drop; `Debug` is redacted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Code {
     secret: Secret,
@@ -103,7 +104,7 @@ pub struct Code {
 struct Secret([u8; SECRET_LEN]);
 
 impl Code {
-    /// A new one, for the first [`RELAYS_MAX`] of these relays. `None` without any.
+    /// Generates a code for the first [`RELAYS_MAX`] of these relays. Returns `None` if there are none.
     #[must_use]
     pub fn new(mut relays: Vec<Relay>) -> Option<Self> {
         let mut secret = Secret([0; SECRET_LEN]);
@@ -112,7 +113,7 @@ impl Code {
         (!relays.is_empty()).then_some(Self { secret, relays })
     }
 
-    /// Reads one as somebody has copied it: blanks around it and capitals do no harm.
+    /// Parses a code, ignoring case and surrounding whitespace.
     ///
     /// # Errors
     /// [`CodeError`].
@@ -128,32 +129,32 @@ impl Code {
         if code.check() == check { Ok(code) } else { Err(CodeError::Mistyped) }
     }
 
-    /// As it is given to the other end, and to nobody else.
+    /// Returns the secret text form, to be shared only with the other end.
     #[must_use]
     pub fn expose_text(&self) -> String {
         let secret = Zeroizing::new([&self.secret.0[..], &self.check()].concat());
         format!("{}@{}", BASE32_NOPAD.encode(&secret).to_ascii_lowercase(), self.relay_list())
     }
 
-    /// Where both ends are found: the next one is for when those before it do not answer.
+    /// Returns the relays in fallback order.
     #[must_use]
     pub fn relays(&self) -> &[Relay] {
         &self.relays
     }
 
-    /// By which the end that has the file is called.
+    /// Returns the DERP private key under which the sender waits for the receiver.
     #[must_use]
     pub fn called(&self) -> NodePrivate {
         NodePrivate::from_bytes(*self.derive("called"))
     }
 
-    /// What a key is made of that both ends prove to each other.
+    /// Returns the seed of the key with which both ends authenticate each other.
     #[must_use]
     pub fn proof(&self) -> Zeroizing<[u8; 32]> {
         self.derive("proof")
     }
 
-    /// Names what belongs to this code, and tells nobody anything: 8 hex digits.
+    /// Returns a non-secret identifier for this code: 8 hex digits.
     #[must_use]
     pub fn tag(&self) -> String {
         HEXLOWER.encode(&self.derive("tag")[..4])

@@ -2,8 +2,8 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | [`code`] | what one end shows and the other one types |
-//! | [`offer`] | what is told of a file before it comes |
+//! | [`code`] | transfer codes |
+//! | [`offer`] | the metadata sent before a file |
 
 pub mod code;
 #[doc(hidden)]

@@ -1,4 +1,4 @@
-//! What is told of a file before it comes.
+//! The metadata sent before a file.
 
 use std::borrow::Cow;
 
@@ -8,14 +8,14 @@ use crate::text::printable;
 
 /// Longest offer in JSON: the name of a file has at most 255 bytes, each of which may be written as six.
 pub const OFFER_LEN_MAX: usize = 4096;
-/// Longest name that a file gets here, in bytes: there is room for what stands behind it while it is incomplete.
+/// Maximum length of a local file name in bytes. It leaves room for the suffix of an incomplete file.
 pub const NAME_LEN_MAX: usize = 200;
 
-/// A file that one end has for the other.
+/// A file offered by the sender.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Offer {
-    /// As it is called there. See [`file_name`].
+    /// The sender's name for the file. See [`file_name`].
     pub name: String,
     /// Its length.
     pub bytes: u64,
@@ -34,26 +34,26 @@ pub struct Offer {
 }
 
 impl Offer {
-    /// Of a file called `name`.
+    /// Creates an offer for a file called `name`.
     #[must_use]
     pub const fn new(name: String, bytes: u64) -> Self {
         Self { name, bytes, mode: None, modified_ns: None, entries: None, is_stream: false }
     }
 
-    /// Reads it. Fields that are not known are skipped.
+    /// Parses an offer, ignoring unknown fields.
     #[must_use]
     pub fn from_json(json: &[u8]) -> Option<Self> {
         serde_json::from_slice(json).ok().filter(|_| json.len() <= OFFER_LEN_MAX)
     }
 
-    /// Writes it.
+    /// Encodes the offer as JSON.
     #[must_use]
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
     }
 }
 
-/// How a file is called here that somebody else calls `name`: in one directory, not hidden, and harmless to a terminal.
+/// Sanitises the sender's `name` into a local file name that has no directory part, is not hidden and is safe to print.
 #[must_use]
 pub fn file_name(name: &str) -> String {
     let safe =

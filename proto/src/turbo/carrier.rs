@@ -1,8 +1,8 @@
-//! Packets on a TCP connection that may be cut anywhere: the identifier of the session first, then each packet behind its length.
+//! Packet framing for TCP connections that may fail at any point: a session ID, then length-prefixed packets.
 //!
-//! The client begins every connection of a session with the same [`SessionId`]; the server sends none. From there on both directions are
-//! alike: a big-endian `u16` length, and so many bytes. Nothing is acknowledged or closed here. What a connection takes with it when it
-//! ends, KCP sends again on the next.
+//! The client starts every connection of a session with the same [`SessionId`]; the server sends none. After that, both
+//! directions carry packets with a big-endian `u16` length prefix. This layer has no acknowledgements and no close handshake. KCP
+//! retransmits data lost with one connection on the next.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,16 +15,16 @@ use crate::limits::{TURBO_PACKET_LEN_MAX, TURBO_PACKET_LEN_TAKEN_MAX};
 
 /// Length of a [`SessionId`].
 pub const SESSION_ID_LEN: usize = 8;
-/// Length of a packet's length.
+/// Size of a packet's length prefix.
 pub const PREFIX_LEN: usize = 2;
 
-/// Names a session on all its connections. Whoever knows it can take the session over, so it is a secret: `Debug` is redacted, and there is
-/// no `Display`.
+/// Identifies a session across its connections. It is a secret, because it suffices to take over the session: `Debug` is redacted
+/// and there is no `Display`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct SessionId([u8; SESSION_ID_LEN]);
 
 impl SessionId {
-    /// A fresh one. It never begins as the request for a WebSocket does, so that a server can take carriers of both kinds.
+    /// Generates a random ID. It never starts like a WebSocket request, so that a server can accept both kinds of carrier.
     #[must_use]
     pub fn generate() -> Self {
         let mut bytes = [0; SESSION_ID_LEN];
@@ -42,7 +42,7 @@ impl SessionId {
         Self(bytes)
     }
 
-    /// Takes the identifier off the start of a connection; `None` if more bytes are needed.
+    /// Consumes the ID at the start of a connection. Returns `None` if more bytes are needed.
     pub fn take(buf: &mut BytesMut) -> Option<Self> {
         let bytes = *buf.first_chunk()?;
         buf.advance(SESSION_ID_LEN);
@@ -86,13 +86,13 @@ impl FromStr for SessionId {
     }
 }
 
-/// A packet that nobody sends: the connection is of another protocol.
+/// A packet is longer than any peer sends, so the connection uses another protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid packet length: {0} bytes")]
 pub struct TooLong(pub usize);
 
-/// The packet at the start of `buf`, which stays there behind its [`PREFIX_LEN`] bytes; `None` if more bytes are needed. For whoever must
-/// know the first packet of a connection to decide where it belongs.
+/// Returns the first packet in `buf`, after its [`PREFIX_LEN`] bytes of prefix, without consuming it. Returns `None` if more
+/// bytes are needed. Use it to dispatch a connection by its first packet.
 ///
 /// # Errors
 /// [`TooLong`], above [`TURBO_PACKET_LEN_TAKEN_MAX`].
@@ -111,14 +111,14 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Behind the identifier, or at the start of what a server sends.
+    /// Creates a decoder for the bytes after the session ID, or for the start of a server's output.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Takes the next packet off the front of `buf`; `None` if more bytes are needed. Empty packets are passed over, and so are those above
-    /// [`TURBO_PACKET_LEN_TAKEN_MAX`], which nobody sends: a connection never needs a buffer for more.
+    /// Decodes the next packet from `buf`, or returns `None` if more bytes are needed. Skips empty packets and those above
+    /// [`TURBO_PACKET_LEN_TAKEN_MAX`], which no peer sends, so a connection never needs a larger buffer.
     pub fn decode(&mut self, buf: &mut BytesMut) -> Option<Bytes> {
         loop {
             let arrived = self.skip.min(buf.len());
@@ -147,10 +147,10 @@ impl Decoder {
     }
 }
 
-/// Appends the packet that `write` appends, behind its length: call it again and again, and many packets go out in one write.
+/// Appends the packet produced by `write`, with its length prefix. Call it repeatedly to batch packets into one write.
 ///
-/// `write` says whether there was one, as [`Kcp::poll_transmit`](super::kcp::Kcp::poll_transmit) does. If not, or if it is longer than
-/// [`TURBO_PACKET_LEN_MAX`], `out` stays as it was and the answer is `false`.
+/// `write` returns whether it produced a packet, like [`Kcp::poll_transmit`](super::kcp::Kcp::poll_transmit). If it did not, or
+/// the packet exceeds [`TURBO_PACKET_LEN_MAX`], this function leaves `out` unchanged and returns `false`.
 pub fn encode(out: &mut BytesMut, write: impl FnOnce(&mut BytesMut) -> bool) -> bool {
     let start = out.len();
     out.put_u16(0);

@@ -1,11 +1,12 @@
-//! What Causeway says around the layers and stock software does not: who a client is, and what a stream is for.
+//! Causeway's extensions to the upstream protocol: client authentication, and service selection for each stream.
 //!
-//! On each carrier the client's key follows the identifier of the session, so that who learns an identifier has no session. The key is a
-//! secret that the server sees, as a password over HTTPS: carriers of this dialect are TLS to a server that was verified. A certificate of
-//! the client would not pass the proxies that end TLS, and they are who cuts connections. A challenge would cost every carrier a round trip,
-//! and keep out only somebody who can read the session anyway. A server keeps the hash, [`ClientId`], which opens nothing.
+//! On each carrier, the client's key follows the session ID, so that the ID alone cannot hijack a session. The key is a bearer
+//! secret, like a password over HTTPS, so carriers of this dialect use TLS to a verified server. A client certificate would not
+//! pass through proxies that terminate TLS, and those are the proxies that cut connections. A challenge would add a round trip to
+//! every carrier, and would only stop an attacker who can already read the session. A server stores only the key's hash,
+//! [`ClientId`], which grants no access.
 //!
-//! A stream begins with the name of a service behind its length, one byte, and the server answers with one byte before anything else.
+//! A stream starts with a service name, prefixed by a one-byte length. The server responds with one byte before any data.
 
 use std::fmt;
 use std::str::FromStr;
@@ -20,31 +21,31 @@ use super::carrier::{SESSION_ID_LEN, SessionId};
 
 /// Length of a [`ClientKey`].
 pub const CLIENT_KEY_LEN: usize = 32;
-/// What a carrier begins with.
+/// Length of the hello that starts a carrier.
 pub const HELLO_LEN: usize = SESSION_ID_LEN + CLIENT_KEY_LEN;
-/// The service that every node has: its DERP door.
+/// The service that every node provides: DERP.
 pub const DERP: &str = "derp";
-/// Where a carrier is asked for that comes as a WebSocket.
+/// The HTTP path of WebSocket carriers.
 pub const WEBSOCKET_PATH: &str = "/turbo";
 /// Longest name of a service.
 pub const SERVICE_LEN_MAX: usize = 63;
 
-/// The text is no key. Never echoes it.
+/// The text is not a valid key. The error never echoes the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid key: expected 64 hex digits")]
 pub struct ParseKeyError;
 
-/// The text is no id.
+/// The text is not a valid client ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid id: expected 43 letters, digits, `-` and `_`")]
 pub struct ParseIdError;
 
-/// By which a client is known on every carrier. Zeroed on drop; `Debug` is redacted.
+/// The secret that authenticates a client on every carrier. Zeroed on drop; `Debug` is redacted.
 #[derive(Clone, Zeroize, ZeroizeOnDrop)]
 pub struct ClientKey([u8; CLIENT_KEY_LEN]);
 
 impl ClientKey {
-    /// A fresh one.
+    /// Generates a random key.
     #[must_use]
     pub fn generate() -> Self {
         let mut bytes = [0; CLIENT_KEY_LEN];
@@ -52,7 +53,7 @@ impl ClientKey {
         Self(bytes)
     }
 
-    /// What a server may know it by.
+    /// Returns the ID by which servers identify the client.
     #[must_use]
     pub fn id(&self) -> ClientId {
         ClientId(Sha256::digest(self.0).into())
@@ -84,7 +85,7 @@ impl FromStr for ClientKey {
     }
 }
 
-/// Hash of a [`ClientKey`]; no secret. As text base64 for URLs, so that nobody takes it for a key.
+/// The hash of a [`ClientKey`], which is not secret. Its text form is URL-safe base64, so that it is not mistaken for a key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ClientId([u8; CLIENT_KEY_LEN]);
 
@@ -123,13 +124,13 @@ impl FromStr for ClientId {
     }
 }
 
-/// Appends what a carrier begins with.
+/// Appends the hello that starts a carrier.
 pub fn put_hello(session: &SessionId, key: &ClientKey, out: &mut BytesMut) {
     out.put_slice(session.expose_bytes());
     out.put_slice(&key.0);
 }
 
-/// Takes it off the start of a connection; `None` if more bytes are needed.
+/// Consumes the hello at the start of a connection. Returns `None` if more bytes are needed.
 pub fn take_hello(buf: &mut BytesMut) -> Option<(SessionId, ClientId)> {
     if buf.len() < HELLO_LEN {
         return None;
@@ -147,21 +148,21 @@ pub fn is_service(name: &str) -> bool {
     (1..=SERVICE_LEN_MAX).contains(&name.len()) && name.bytes().all(is_fit)
 }
 
-/// What a stream begins with; `None` if no service can have this name.
+/// Returns the bytes that start a stream, or `None` if the service name is invalid.
 #[must_use]
 pub fn service_request(name: &str) -> Option<Vec<u8>> {
     is_service(name).then(|| [&[name.len() as u8], name.as_bytes()].concat())
 }
 
-/// What the server says to the name of a service.
+/// The server's response to a service name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Answer {
-    /// From here on the stream is the service's.
+    /// The stream is now connected to the service.
     Joined = 0,
-    /// There is none of this name for this client.
+    /// No service with this name is available to the client.
     Unknown = 1,
-    /// It does not answer.
+    /// The service is unreachable.
     Unreachable = 2,
 }
 

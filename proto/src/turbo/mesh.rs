@@ -1,4 +1,4 @@
-//! What the nodes of a fleet tell each other about sessions (`turbo.md` section 6).
+//! Messages that nodes exchange about sessions (`turbo.md` section 6).
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -24,13 +24,13 @@ pub const LEFT_LEN: usize = SESSION_NAME_LEN + 4;
 /// What the text form begins with.
 const PREFIX: &str = "session:";
 
-/// What nodes and operators call a session. It is a hash, which tells neither the identifier nor the client, and opens nothing. Two clients that
-/// draw the same identifier have two sessions.
+/// The name by which nodes and operators refer to a session. It is a hash that reveals neither the session ID nor the client, and
+/// grants no access. Two clients that pick the same ID have different sessions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionName([u8; SESSION_NAME_LEN]);
 
 impl SessionName {
-    /// The name of a client's session; the stock dialect has no clients.
+    /// Derives a session's name. Sessions of the upstream dialect have no client ID.
     #[must_use]
     pub fn new(session: &SessionId, client: Option<&ClientId>) -> Self {
         let client = client.map_or(&[][..], |client| client.as_bytes());
@@ -70,7 +70,7 @@ impl fmt::Debug for SessionName {
     }
 }
 
-/// The text is no name of a session.
+/// The text is not a valid session name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid session name: expected `{PREFIX}` and 64 hex digits")]
 pub struct ParseNameError;
@@ -85,19 +85,19 @@ impl FromStr for SessionName {
     }
 }
 
-/// Whose a carrier is, as the node found out where it ended.
+/// The identity of a carrier, as established by the node that terminated it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
     /// The session that it carries.
     pub session: SessionName,
-    /// `None` in the stock dialect.
+    /// `None` in the upstream dialect.
     pub client: Option<ClientId>,
-    /// Where it comes from.
+    /// The client's address.
     pub remote: SocketAddr,
 }
 
 impl Hello {
-    /// As it is sent.
+    /// Encodes the message.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; HELLO_LEN] {
         let client = self.client.map_or([0; CLIENT_KEY_LEN], |client| *client.as_bytes());
@@ -107,7 +107,7 @@ impl Hello {
         bytes
     }
 
-    /// Reads what was sent; `None` if it is none.
+    /// Decodes the message. Returns `None` if it is malformed.
     #[must_use]
     pub fn from_bytes(bytes: &[u8; HELLO_LEN]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
@@ -117,19 +117,19 @@ impl Hello {
     }
 }
 
-/// A session that a node would like another one to have. Its state follows.
+/// An offer to migrate a session to another node. The session's state follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Offer {
-    /// Of the carrier that opened it.
+    /// The hello of the carrier that opened the session.
     pub hello: Hello,
-    /// The clock of the claim on it, which the next one must exceed.
+    /// The clock value of the current claim, which the next claim must exceed.
     pub claimed_us: u64,
     /// Length of its state.
     pub len: u32,
 }
 
 impl Offer {
-    /// As it is sent.
+    /// Encodes the message.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; OFFER_LEN] {
         let mut bytes = [0; OFFER_LEN];
@@ -139,7 +139,7 @@ impl Offer {
         bytes
     }
 
-    /// Reads what was sent; `None` if it is none.
+    /// Decodes the message. Returns `None` if it is malformed.
     #[must_use]
     pub fn from_bytes(bytes: &[u8; OFFER_LEN]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
@@ -158,7 +158,7 @@ pub struct Left {
 }
 
 impl Left {
-    /// As it is sent.
+    /// Encodes the message.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; LEFT_LEN] {
         let mut bytes = [0; LEFT_LEN];
@@ -167,7 +167,7 @@ impl Left {
         bytes
     }
 
-    /// Reads what was sent.
+    /// Decodes the message.
     #[must_use]
     pub fn from_bytes(bytes: &[u8; LEFT_LEN]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
@@ -175,13 +175,13 @@ impl Left {
     }
 }
 
-/// The answer to each of them, one byte. Who offers a session repeats it when he has given the session away.
+/// The one-byte response to each message. A node that offers a session echoes it once it has given up the session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Answer {
-    /// Go on.
+    /// The request is accepted.
     Taken = 0,
-    /// The session or the stream is not here, or cannot be.
+    /// The session or stream is not at this node, or cannot be accepted.
     Refused = 1,
 }
 

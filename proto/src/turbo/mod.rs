@@ -3,10 +3,10 @@
 //! | module | layer |
 //! |---|---|
 //! | [`carrier`] | packets on a TCP connection that may be cut anywhere |
-//! | [`kcp`] | order and repeats over packets that may be lost |
+//! | [`kcp`] | ordering and retransmission over lossy packets |
 //! | [`smux`] | many byte streams in one |
-//! | [`dialect`] | who a client is, and what a stream is for, between Causeway programs |
-//! | [`mesh`] | what the nodes of a fleet tell each other about sessions |
+//! | [`dialect`] | client authentication and service selection between Causeway programs |
+//! | [`mesh`] | messages between nodes about sessions |
 
 pub mod carrier;
 pub mod dialect;

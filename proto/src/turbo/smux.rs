@@ -1,7 +1,7 @@
 //! smux, versions 1 and 2: many byte streams in one.
 //!
-//! A [`Session`] takes what the peer sent, in order and in pieces of any length, and says what to send. Its caller owns the stream below
-//! and the clock. A session at work can be [written to bytes](Session::to_bytes) and go on in another process.
+//! A [`Session`] consumes the peer's bytes, in order and in chunks of any size, and produces the bytes to send. The caller owns
+//! the transport and the clock. A running session can be [serialised](Session::to_bytes) and resumed in another process.
 
 mod frame;
 mod session;
@@ -20,21 +20,22 @@ pub struct StreamId(pub u32);
 /// How a session behaves.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// What a client speaks. A server speaks what its client does.
+    /// The version that a client uses. A server adopts its client's version.
     pub version: Version,
-    /// Whether the peer still sends after it has received our FIN. Causeway does, and stock peers do from release 1.5.55 on; older ones drop
+    /// Whether the peer still sends after it has received our FIN. Causeway does, and upstream peers do from release 1.5.55 on;
+    /// older ones drop
     /// the stream.
     pub half_close: bool,
-    /// Most streams at a time, whoever opened them.
+    /// Maximum number of concurrent streams, opened by either side.
     pub streams_max: usize,
-    /// Most bytes of one stream that the peer may send ahead of its reader, in version 2. It is less when many streams share the session's
-    /// buffer, and 262144 until the peer has been told.
+    /// Maximum receive window of a stream in bytes, in version 2. The window shrinks when many streams share the session's
+    /// buffer, and is 262144 until the first window update.
     pub stream_buffer: u32,
-    /// Most bytes of all streams that wait for their readers; then the session takes no input.
+    /// Maximum number of unread bytes in all streams. At this limit, the session stops accepting input.
     pub session_buffer: usize,
-    /// After so long without a frame of ours the peer gets a sign of life.
+    /// Idle time after which a keepalive is sent.
     pub keepalive_interval: Duration,
-    /// A peer that is silent for so long is gone. It is noticed after twice that at the latest.
+    /// Time without a frame after which the peer is considered dead. Detection takes at most twice as long.
     pub keepalive_timeout: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! Where somebody is reached, and by which certificate he is known: the text forms of both dialects (`tx3.md` section 2).
+//! tx3 addresses, which combine endpoints with a certificate digest, in the text forms of both dialects (`tx3.md` section 2).
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -9,7 +9,7 @@ use super::digest::{CertDigest, ParseDigestError};
 use crate::derpmap::is_host_name;
 use crate::limits::{TX3_ADDRESS_LEN_MAX, TX3_PLACES_MAX};
 
-/// How a place is reached.
+/// How an endpoint is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Stack {
     /// TLS over TCP, directly: `st`.
@@ -35,7 +35,7 @@ impl Stack {
     }
 }
 
-/// Where to connect.
+/// An endpoint to connect to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Place {
     /// Directly, or through a relay.
@@ -45,7 +45,7 @@ pub struct Place {
 }
 
 impl Place {
-    /// A place by its host, a name or an address without brackets, and its port.
+    /// Creates an endpoint from a port and a host, which is a name or an address without brackets.
     ///
     /// # Errors
     /// [`AddressError::Host`].
@@ -59,7 +59,7 @@ impl Place {
         &self.host
     }
 
-    /// The port; 0 only where somebody listens and takes any.
+    /// Returns the port. It is 0 only for a listener that binds to any free port.
     #[must_use]
     pub const fn port(&self) -> u16 {
         self.port
@@ -93,26 +93,27 @@ impl fmt::Display for Place {
     }
 }
 
-/// Who and where: the certificate that is expected, and places to try in order.
+/// A tx3 address: the expected certificate, and the endpoints to try in order.
 ///
-/// Text form: `tx3-rst://HOST:PORT/DIGEST` (dialect A), or `tx3:DIGEST/rst/HOST:PORT/st/HOST:PORT/` (dialect B, and always that of
-/// several places). Both are read, and written as they were.
+/// Text form: `tx3-rst://HOST:PORT/DIGEST` (dialect A), or `tx3:DIGEST/rst/HOST:PORT/st/HOST:PORT/` (dialect B, which is required
+/// for multiple endpoints). Both are parsed, and an address is displayed in the dialect it was parsed from.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Address {
-    /// The certificate that must answer: behind a relay, the target's. Where a target binds to a relay, the relay's.
+    /// The certificate that the remote end must present: the target's when connecting through a relay, or the relay's when a
+    /// target binds to it.
     pub digest: Option<CertDigest>,
     places: Vec<Place>,
     dialect: Dialect,
 }
 
 impl Address {
-    /// Of one place, in dialect A.
+    /// Creates a dialect A address with one endpoint.
     #[must_use]
     pub fn new(digest: Option<CertDigest>, place: Place) -> Self {
         Self { digest, places: vec![place], dialect: Dialect::A }
     }
 
-    /// Of several places, to be tried in this order; in dialect B.
+    /// Creates a dialect B address with endpoints to be tried in order.
     ///
     /// # Errors
     /// [`AddressError::NoPlace`], [`AddressError::TooLong`].
@@ -124,13 +125,13 @@ impl Address {
         }
     }
 
-    /// The places, at least one.
+    /// Returns the endpoints. There is at least one.
     #[must_use]
     pub fn places(&self) -> &[Place] {
         &self.places
     }
 
-    /// The same places, where another certificate answers: a relay's address becomes that of a target behind it.
+    /// Returns the same endpoints with another certificate. This turns a relay's address into that of a target behind it.
     #[must_use]
     pub fn with_digest(&self, digest: CertDigest) -> Self {
         Self { digest: Some(digest), ..self.clone() }
@@ -142,7 +143,8 @@ impl Address {
         self.dialect
     }
 
-    /// The same written in `dialect`. Several places stay in dialect B, and ours has no addresses of its own: it is spoken beside A.
+    /// Converts the address to `dialect`. An address with multiple endpoints stays in dialect B. Dialect C has no address format
+    /// and uses that of A.
     #[must_use]
     pub fn in_dialect(&self, dialect: Dialect) -> Self {
         let dialect = if dialect == Dialect::B || self.places.len() > 1 { Dialect::B } else { Dialect::A };
@@ -188,29 +190,29 @@ impl fmt::Display for Address {
     }
 }
 
-/// A text is no address.
+/// The text is not a valid address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AddressError {
-    /// It begins as neither dialect does.
+    /// The prefix matches neither dialect.
     #[error("expected an address such as tx3-rst://relay.example.com:7000/DIGEST")]
     Scheme,
-    /// A way to connect that does not exist.
+    /// The stack is neither `st` nor `rst`.
     #[error("expected `st` (direct) or `rst` (through a relay), as in tx3-rst://HOST:PORT/DIGEST")]
     Stack,
     /// Neither a name nor an address.
     #[error("invalid host: expected a DNS name, an IPv4 address, or an IPv6 address in brackets")]
     Host,
-    /// There is none, or it is no number.
+    /// The port is missing or not a number.
     #[error("the port is missing: expected HOST:PORT")]
     Port,
-    /// Nobody could be recognised by it.
+    /// The certificate digest is invalid.
     #[error(transparent)]
     Digest(#[from] ParseDigestError),
-    /// It says who, and not where.
+    /// The address has no endpoint.
     #[error("the address has no endpoint: expected tx3:DIGEST/rst/HOST:PORT/")]
     NoPlace,
-    /// More than anybody needs.
+    /// The address is too long or has too many endpoints.
     #[error("the address exceeds {TX3_ADDRESS_LEN_MAX} bytes or {TX3_PLACES_MAX} endpoints")]
     TooLong,
 }
@@ -218,7 +220,7 @@ pub enum AddressError {
 impl FromStr for Address {
     type Err = AddressError;
 
-    /// Whatever would leave somebody unrecognised or unreachable is an error, where stock programs go on without it or panic.
+    /// Rejects any address whose digest or endpoint is unusable. Upstream programs ignore such parts or panic.
     fn from_str(text: &str) -> Result<Self, AddressError> {
         if text.len() > TX3_ADDRESS_LEN_MAX {
             return Err(AddressError::TooLong);

@@ -1,4 +1,4 @@
-//! What a relay and a target tell each other on the control stream, inside TLS: notices in the dialects A and B, records in ours (`tx3.md`
+//! The control stream between a relay and a target, inside TLS: notices in dialects A and B, and records in dialect C (`tx3.md`
 //! section 3.3).
 
 use std::net::SocketAddr;
@@ -9,13 +9,14 @@ use super::digest::{DIGEST_LEN, Token};
 use crate::codec::{ADDRESS_LEN, Reader, UnexpectedEnd, address_bytes};
 use crate::limits::TX3_RECORD_LEN_MAX;
 
-/// What a relay sends once a target is registered. Stock targets take any byte for it.
+/// The byte that a relay sends once a target is registered. Upstream targets accept any byte.
 pub const ALL_CLEAR: u8 = 0;
 
-/// What a relay sends instead to a target of dialect C that it refuses: a [`Record::Refused`] follows. Others are closed without a byte.
+/// The byte that a relay sends to refuse a dialect C target, followed by a [`Record::Refused`]. Connections of other targets are
+/// closed without a response.
 pub const REFUSED: u8 = 1;
 
-/// The name of dialect C in the TLS handshake. Stock programs name none.
+/// The ALPN name of dialect C. Upstream programs do not use ALPN.
 pub const ALPN: &[u8] = b"causeway-tx3/1";
 
 /// Type and length of a record of dialect C.
@@ -27,27 +28,27 @@ const PONG: u8 = 3;
 const GO_AWAY: u8 = 4;
 const REFUSAL: u8 = 5;
 
-/// The language of a control stream.
+/// The protocol variant of a control stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Dialect {
-    /// Of the published crate: notices are tokens.
+    /// The dialect of the published upstream crate, in which a notice is a token.
     A,
-    /// Of its repository: notices name the initiator's address, too.
+    /// The dialect of the upstream repository, in which a notice also has the initiator's address.
     B,
-    /// Ours: records of several types, in both directions.
+    /// Causeway's dialect, with typed records in both directions.
     C,
 }
 
-/// Somebody waits for the target.
+/// Notifies a target of a waiting initiator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
-    /// Claims him.
+    /// The token with which the target accepts the initiator.
     pub token: Token,
-    /// Where he comes from, as the relay sees it; dialect A does not tell.
+    /// The initiator's address as seen by the relay. Dialect A omits it.
     pub origin: Option<SocketAddr>,
 }
 
-/// Why a target is not registered. Numbers that are not known stay numbers.
+/// The reason why a target is not registered. Unknown codes are preserved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RefusalCode(pub u16);
 
@@ -58,9 +59,9 @@ impl RefusalCode {
     pub const FULL: Self = Self(2);
     /// Its certificate is not among those that may register.
     pub const NOT_ALLOWED: Self = Self(3);
-    /// The relay is about to end.
+    /// The relay is shutting down.
     pub const ENDING: Self = Self(4);
-    /// Somebody else registered with the same certificate: the newest one is reached. Told to a target that was registered.
+    /// A newer registration with the same certificate has replaced this one. Sent to a target that was registered.
     pub const REPLACED: Self = Self(5);
     /// Its invitation or token is invalid or has been revoked, or tunnels are disabled.
     pub const CREDENTIAL_REJECTED: Self = Self(6);
@@ -83,28 +84,28 @@ impl std::fmt::Display for RefusalCode {
     }
 }
 
-/// What comes on a control stream. The dialects A and B have notices alone.
+/// A message on a control stream. Dialects A and B have only notices.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
-    /// To the target: somebody waits.
+    /// To the target: an initiator is waiting.
     Notice(Notice),
     /// To be answered with the same bytes.
     Ping([u8; 8]),
     /// The answer.
     Pong([u8; 8]),
-    /// To the target: the relay ends; register elsewhere, or there again later.
+    /// To the target: the relay is shutting down. Register elsewhere, or retry later.
     GoAway {
-        /// How long streams that are open may go on.
+        /// How long open streams may continue.
         grace_ms: u32,
-        /// For people.
+        /// A human-readable reason.
         reason: String,
     },
-    /// To the target: it is not registered, or no longer. The first record behind [`REFUSED`].
+    /// To the target: the registration was refused or revoked. This is the first record after [`REFUSED`].
     Refused(RefusalCode),
 }
 
 impl Dialect {
-    /// Writes a record behind what is in `out`. False: the dialect has no such record, or it would be too long, and nothing is written.
+    /// Appends a record to `out`. Returns `false` and writes nothing if the dialect lacks the record or the record is too long.
     pub fn encode(self, record: &Record, out: &mut BytesMut) -> bool {
         match (self, record) {
             (Self::A, Record::Notice(notice)) => out.put_slice(notice.token.expose_bytes()),
@@ -142,7 +143,7 @@ fn read_token(reader: &mut Reader<'_>) -> Result<Token, UnexpectedEnd> {
     reader.array::<DIGEST_LEN>().map(Token::from_bytes)
 }
 
-/// The control stream is not understood; there is no way to go on.
+/// The control stream is malformed and must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ControlError {
@@ -152,12 +153,12 @@ pub enum ControlError {
     /// A record of a known type that is longer than [`TX3_RECORD_LEN_MAX`].
     #[error("a record of type {0} is too long")]
     Long(u8),
-    /// A text that is none.
+    /// A text field is not valid UTF-8.
     #[error("the go-away reason is not valid UTF-8")]
     Text,
 }
 
-/// Takes records off the front of what has arrived, in one dialect.
+/// Decodes the records of one dialect from a byte stream.
 #[derive(Clone, Debug)]
 pub struct ControlDecoder {
     dialect: Dialect,
@@ -166,13 +167,14 @@ pub struct ControlDecoder {
 }
 
 impl ControlDecoder {
-    /// For a stream whose first byte, the all-clear, was taken already.
+    /// Creates a decoder for a stream whose first byte, the all-clear, has been consumed.
     #[must_use]
     pub const fn new(dialect: Dialect) -> Self {
         Self { dialect, skip: 0 }
     }
 
-    /// The next record; `None` if more must arrive first. At most [`TX3_RECORD_LEN_MAX`] and a header are left in `buf` then.
+    /// Decodes the next record, or returns `None` if more bytes are needed. In that case `buf` retains at most a header and
+    /// [`TX3_RECORD_LEN_MAX`] bytes.
     ///
     /// # Errors
     /// [`ControlError`].

@@ -1,4 +1,4 @@
-//! Who somebody is, and by what a target claims who waits for it: 32 bytes each.
+//! Certificate digests, which identify endpoints, and tokens, with which targets accept initiators. Both are 32 bytes.
 
 use std::fmt;
 use std::str::FromStr;
@@ -18,7 +18,7 @@ pub const DIGEST_LEN: usize = 32;
 pub struct CertDigest([u8; DIGEST_LEN]);
 
 impl CertDigest {
-    /// Of a certificate in DER.
+    /// Computes the digest of a DER certificate.
     #[must_use]
     pub fn of(certificate: &[u8]) -> Self {
         Self(Sha256::digest(certificate).into())
@@ -44,14 +44,14 @@ impl fmt::Display for CertDigest {
 }
 
 impl fmt::Debug for CertDigest {
-    /// The ends of the text form, as stock programs show it.
+    /// Shows the start and end of the text form, as upstream programs do.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = self.to_string();
         write!(f, "{}..{}", &text[..8], &text[text.len() - 8..])
     }
 }
 
-/// A text is no digest.
+/// The text is not a valid digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid digest: expected 43 characters of A-Z, a-z, 0-9, `-` and `_`")]
 pub struct ParseDigestError;
@@ -65,13 +65,13 @@ impl FromStr for CertDigest {
     }
 }
 
-/// What a relay tells a target, and the target sends back to be joined with who waits. Whoever reads it on the way could take the target's
-/// place for as long as it takes the initiator to see another certificate.
+/// The token that a relay sends to a target, and that the target returns to be spliced to the waiting initiator. An eavesdropper
+/// could use it to impersonate the target, but only until the initiator sees the wrong certificate.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Zeroize, ZeroizeOnDrop)]
 pub struct Token([u8; DIGEST_LEN]);
 
 impl Token {
-    /// A fresh one, as hard to guess as a key.
+    /// Generates a random token, as hard to guess as a key.
     #[must_use]
     pub fn generate() -> Self {
         let mut bytes = [0; DIGEST_LEN];

@@ -1,4 +1,5 @@
-//! How a node hands a caller over to the one where his target is registered: first on a byte stream between the two (`tx3.md` section 5.1).
+//! The handshake that forwards an initiator to the node where its target is registered. It starts a byte stream between the two
+//! nodes (`tx3.md` section 5.1).
 
 use std::net::SocketAddr;
 
@@ -8,17 +9,17 @@ use crate::codec::{ADDRESS_LEN, Reader, address_bytes};
 /// Length of a [`Call`].
 pub const CALL_LEN: usize = DIGEST_LEN + ADDRESS_LEN;
 
-/// Somebody waits for a target that the other node has.
+/// An initiator is waiting for a target registered at the receiving node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Call {
-    /// Whom he wants.
+    /// The requested target.
     pub target: CertDigest,
-    /// Where he comes from.
+    /// The initiator's address.
     pub origin: SocketAddr,
 }
 
 impl Call {
-    /// As it is sent.
+    /// Encodes the call.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; CALL_LEN] {
         let mut bytes = [0; CALL_LEN];
@@ -27,7 +28,7 @@ impl Call {
         bytes
     }
 
-    /// Reads what was sent; `None` if it does not tell where the caller comes from.
+    /// Decodes a call. Returns `None` if it lacks the initiator's address.
     #[must_use]
     pub fn from_bytes(bytes: &[u8; CALL_LEN]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
@@ -36,18 +37,18 @@ impl Call {
     }
 }
 
-/// The answer, one byte. None comes if the caller is refused, or his target does not come for him: the stream ends.
+/// The one-byte response. If the initiator is refused or the target does not accept it, the stream closes without a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Answer {
-    /// The target has come: what follows is between the two.
+    /// The target accepted; the rest of the stream is spliced to it.
     Joined = 0,
     /// The target is not registered there, or no longer.
     Unknown = 1,
 }
 
 impl Answer {
-    /// Reads an answer; `None` if it is none.
+    /// Decodes a response. Returns `None` if it is invalid.
     #[must_use]
     pub const fn from_byte(byte: u8) -> Option<Self> {
         match byte {

@@ -1,24 +1,24 @@
-//! What a connection to a relay is for: the first 32 bytes say so (`tx3.md` section 3.1).
+//! The first 32 bytes of a connection to a relay, which determine its purpose (`tx3.md` section 3.1).
 
 use super::digest::{CertDigest, DIGEST_LEN, Token};
 
-/// Every connection to a relay begins with so many bytes in the clear.
+/// Number of cleartext bytes that start every connection to a relay.
 pub const OPENING_LEN: usize = DIGEST_LEN;
 
-/// What those bytes stand for.
+/// The meaning of a connection's opening bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Opening {
-    /// A digest of the relay: a target that registers. TLS follows.
+    /// A digest of the relay: a target is registering. A TLS handshake follows.
     Control,
-    /// Somebody who wants to reach this target.
+    /// An initiator is connecting to this target.
     Initiator(CertDigest),
-    /// A target that claims who waits for it.
+    /// A target is accepting a waiting initiator.
     Claim(Token),
 }
 
 impl Opening {
-    /// Looks the bytes up, in the order of stock relays: the relay itself, targets, tokens. `None`: nobody here knows them, and the connection is
-    /// closed without a word.
+    /// Looks up the bytes in the same order as upstream relays: the relay itself, targets, then tokens. Returns `None` if they
+    /// are unknown, in which case the connection is closed without a response.
     #[must_use]
     pub fn of(
         first: [u8; OPENING_LEN],

@@ -1,4 +1,4 @@
-//! `tx3-relay.yml`, the configuration of a stock relay (`tx3.md` section 4).
+//! `tx3-relay.yml`, the configuration of an upstream relay (`tx3.md` section 4).
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use crate::limits::TX3_RELAY_FILE_LEN_MAX;
 use crate::text;
 use crate::yaml::{self, Scalar, Yaml};
 
-/// What such a file says. Keys that are missing have the stock relay's defaults.
+/// The contents of the file. Missing keys take the upstream relay's defaults.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RelayFile {
     /// Where it listens; only [`Stack::Relay`].
@@ -40,7 +40,7 @@ impl fmt::Debug for RelayFile {
     }
 }
 
-/// What is wrong with a file, and where. Holds none of its text: there is a private key in it.
+/// A problem in the file, and its location. It never includes the file's text, which contains a private key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{place}{what}")]
 pub struct RelayFileError {

@@ -18,10 +18,10 @@ use crate::limits::DERP_SERVER_INFO_LEN_MAX;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandshakeError {
-    /// Not the frame that has to come, or of a wrong length.
+    /// An unexpected frame, or one with an invalid length.
     #[error(transparent)]
     Frame(#[from] DecodeError),
-    /// The server's key is of low order: everybody could read the login.
+    /// The server's key is of low order, so the login would not be confidential.
     #[error("the server's key is a low-order point")]
     LowOrderKey,
     /// The server is not the one that the login was sealed for.
@@ -29,19 +29,19 @@ pub enum HandshakeError {
     OtherServerKey {
         /// Known beforehand, or from its MetaCert.
         expected: NodePublic,
-        /// What it says.
+        /// The key that the server presented.
         shown: NodePublic,
     },
     /// ServerInfo was not sealed by the server for us.
     #[error(transparent)]
     Box(#[from] OpenError),
-    /// What the box holds is no ServerInfo.
+    /// The box does not contain a valid ServerInfo.
     #[error(transparent)]
     Info(#[from] InfoError),
 }
 
 impl HandshakeError {
-    /// Fixed label for counting.
+    /// Returns a fixed metric label.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
@@ -54,7 +54,7 @@ impl HandshakeError {
     }
 }
 
-/// Does not know the server's key yet.
+/// A login that does not have the server's key yet.
 #[derive(Debug)]
 pub struct ClientHandshake {
     private: NodePrivate,
@@ -69,8 +69,8 @@ impl ClientHandshake {
         Self { private, info, decoder: Decoder::greeting() }
     }
 
-    /// Fast start (`derp.md` section 4.3): the server's key is known, in general from its MetaCert. The bytes go right behind the HTTP
-    /// request. The greeting, which comes nevertheless, must name the same key.
+    /// Logs in with fast start (`derp.md` section 4.3), using a known server key, usually from the MetaCert. Send the returned
+    /// bytes directly after the HTTP request. The server still sends its greeting, which must contain the same key.
     ///
     /// # Errors
     /// [`HandshakeError::LowOrderKey`].
@@ -78,7 +78,7 @@ impl ClientHandshake {
         self.log_in(server_key, Some(Decoder::greeting()))
     }
 
-    /// Reads the greeting off the front of `buf`; then the bytes are to be sent.
+    /// Consumes the greeting from `buf` and returns the login bytes to send.
     ///
     /// # Errors
     /// [`HandshakeError`].
@@ -104,7 +104,7 @@ fn unexpected(frame: &Frame, expected: FrameType) -> HandshakeError {
     DecodeError::Unexpected { frame_type: frame.frame_type() as u8, expected }.into()
 }
 
-/// Has sent its login.
+/// A login that has been sent and is waiting for ServerInfo.
 #[derive(Debug)]
 pub struct AwaitServerInfo {
     server_key: NodePublic,
@@ -115,7 +115,7 @@ pub struct AwaitServerInfo {
 }
 
 impl AwaitServerInfo {
-    /// Reads ServerInfo off the front of `buf`; bytes after it stay for the session. With fast start the greeting comes before it.
+    /// Consumes ServerInfo from `buf` and leaves later bytes for the session. With fast start, the greeting precedes it.
     ///
     /// # Errors
     /// [`HandshakeError`].

@@ -3,10 +3,10 @@
 pub mod client;
 pub mod server;
 
-/// What reading in a phase led to.
+/// The result of reading input in one phase.
 #[derive(Debug)]
 pub enum Step<Again, Done> {
-    /// More bytes are needed; the same phase goes on.
+    /// More bytes are needed to finish the phase.
     More(Again),
     /// The phase is over.
     Done(Done),

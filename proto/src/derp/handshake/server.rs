@@ -16,7 +16,7 @@ use crate::derp::seal::{BoxKey, BoxNonce, OpenError, nonce_of};
 use crate::key::{KEY_LEN, MeshKey, NodePrivate, NodePublic};
 use crate::limits::DERP_CLIENT_INFO_LEN_DEFAULT;
 
-/// A login is refused: close the connection without a word.
+/// A login is refused. Close the connection without a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LoginError {
@@ -35,13 +35,13 @@ pub enum LoginError {
     /// The box was not sealed by that key for this server.
     #[error(transparent)]
     Box(#[from] OpenError),
-    /// What the box holds is no ClientInfo.
+    /// The box does not contain a valid ClientInfo.
     #[error(transparent)]
     Info(#[from] InfoError),
 }
 
 impl LoginError {
-    /// Fixed label for counting.
+    /// Returns a fixed metric label.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
@@ -59,9 +59,9 @@ impl LoginError {
 /// The DERP mesh keys that give a login the rights of a mesh peer.
 #[derive(Clone, Debug, Default)]
 pub struct MeshKeys {
-    /// Taken, and used for dialling.
+    /// The key that is accepted and used for dialling.
     pub current: Option<MeshKey>,
-    /// Still taken.
+    /// A previous key that is still accepted.
     pub previous: Option<MeshKey>,
 }
 
@@ -75,7 +75,7 @@ impl MeshKeys {
     }
 }
 
-/// What all logins of one server share.
+/// State shared by all logins of a server.
 #[derive(Debug)]
 pub struct ServerIdentity {
     private: NodePrivate,
@@ -91,7 +91,7 @@ impl ServerIdentity {
         Self { public: private.public(), private, mesh_keys, login_len_max: DERP_CLIENT_INFO_LEN_DEFAULT }
     }
 
-    /// Takes ClientInfo frames of up to `len` bytes.
+    /// Accepts ClientInfo frames of up to `len` bytes.
     #[must_use]
     pub const fn with_login_len_max(mut self, len: usize) -> Self {
         self.login_len_max = len;
@@ -105,16 +105,16 @@ impl ServerIdentity {
     }
 }
 
-/// A proven login: what admission decides on.
+/// An authenticated login, the input to admission.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Login {
     /// The client's key, proven by its box.
     pub key: NodePublic,
-    /// What the client says.
+    /// The client's self-description.
     pub info: ClientInfo,
-    /// Of the box: seen twice with the same key, it is a replay.
+    /// The box's nonce. A repeated nonce with the same key indicates a replay.
     pub nonce: BoxNonce,
-    /// Knows one of the mesh keys.
+    /// Whether the client presented one of the mesh keys.
     pub is_mesh_peer: bool,
 }
 
@@ -180,13 +180,13 @@ pub struct PendingLogin {
 }
 
 impl PendingLogin {
-    /// Who wants in.
+    /// Returns the login that awaits admission.
     #[must_use]
     pub const fn login(&self) -> &Login {
         &self.login
     }
 
-    /// Lets the client in: the ServerInfo frame, which must be the next that is sent, and the session.
+    /// Admits the client. Returns the ServerInfo frame, which must be sent next, and the session.
     #[must_use]
     pub fn accept(self, info: &ServerInfo) -> (Bytes, ServerSession) {
         let answer = encoder::to_bytes(&Frame::ServerInfo { sealed: self.box_key.seal(&info.to_json()) });
@@ -197,7 +197,7 @@ impl PendingLogin {
 /// A logged-in client as the server sees it.
 #[derive(Debug)]
 pub struct ServerSession {
-    /// Who it is.
+    /// The client's login.
     pub login: Login,
     /// Decodes what follows the login.
     pub decoder: Decoder,

@@ -8,7 +8,7 @@ const TIMEOUT_INITIAL_MS: u64 = 200;
 const TIMEOUT_MIN_MS: u64 = 100;
 /// Longest that a segment waits for its answer, however often that has not come.
 pub(super) const TIMEOUT_MAX_MS: u64 = 60_000;
-/// Stock peers collect acknowledgements for at least this long.
+/// Upstream peers collect acknowledgements for at least this long.
 const VARIATION_MIN_US: u64 = 10_000;
 
 /// Smoothed round-trip time and its mean deviation in microseconds, as in RFC 6298.

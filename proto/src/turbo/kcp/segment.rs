@@ -92,11 +92,11 @@ pub(super) const fn is_before(number: u32, other: u32) -> bool {
     number.wrapping_sub(other).cast_signed() < 0
 }
 
-/// The conversation that a packet opens, if it may open one.
+/// Returns the conversation number if the packet may open a session.
 ///
-/// KCP has no opening of its own, and stock servers start a session for any packet. One that has lost the session, or never had it, then
-/// acknowledges what it cannot deliver, and the client never sends that again. So a session starts with its very first segment only, from
-/// somebody who has received nothing. A packet of an unknown session that opens none must get no answer at all.
+/// KCP has no handshake, and upstream servers start a session for any packet. A server that has lost the session, or never had
+/// it, then acknowledges data that it cannot deliver, which the client never retransmits. A session therefore starts only with
+/// its first segment, from a peer that has received nothing. Any other packet of an unknown session must get no response.
 #[must_use]
 pub fn opens_session(mut packet: &[u8]) -> Option<u32> {
     let first = Segment::take(&mut packet).ok()?;

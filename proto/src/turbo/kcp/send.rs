@@ -1,6 +1,7 @@
 //! What is sent: numbered, kept until it is acknowledged, and sent again when it is lost.
 //!
-//! Which segments are lost is decided as in QUIC rather than as in stock KCP, which looks at all of them for each acknowledgement and sends
+//! Which segments are lost is decided as in QUIC rather than as in upstream KCP, which looks at all of them for each
+//! acknowledgement and sends
 //! each of them again after a time. Carriers keep their packets in order. So a segment is lost as soon as others that were sent after it have
 //! arrived, and silence alone makes only the oldest one go out again: its acknowledgement tells what became of the rest. The peer
 //! cannot tell the difference.
@@ -16,7 +17,7 @@ use crate::codec::Reader;
 
 /// A segment is lost when the one sent so many after it has arrived. Packets that change places by less than that cost nothing.
 const REORDERING: u64 = 2;
-/// How many segments a stock peer takes before it has said how many.
+/// How many segments an upstream peer takes before it has said how many.
 const REMOTE_WINDOW_INITIAL: u16 = 32;
 /// How long to wait before a closed window is asked for, and how long at most between two questions.
 const ASK_AFTER_MS: u64 = 500;

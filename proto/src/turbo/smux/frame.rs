@@ -17,11 +17,11 @@ const PSH: u8 = 2;
 const NOP: u8 = 3;
 const UPD: u8 = 4;
 
-/// What both sides of a session must agree on; nothing in the protocol negotiates it.
+/// The protocol version. Both sides must use the same one; it is not negotiated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Version {
-    /// One window for the whole session: who does not read one stream may stall all.
+    /// One window for the whole session, so an unread stream can stall all others.
     V1 = 1,
     /// Each stream has a window of its own.
     V2 = 2,
@@ -37,7 +37,7 @@ impl Version {
     }
 }
 
-/// The peer's bytes are no frames of this session.
+/// The peer sent an invalid frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FrameError {
@@ -66,7 +66,7 @@ pub(super) enum Frame {
     Fin(StreamId),
     /// So many bytes of data follow.
     Psh(StreamId, u16),
-    /// Sign of life.
+    /// A keepalive.
     Nop,
     /// The sender has read `consumed` bytes in all (mod 2^32), and takes `window` more.
     Upd { stream: StreamId, consumed: u32, window: u32 },

@@ -1,4 +1,4 @@
-//! One end of a session: what its caller does with streams, and what time does.
+//! One end of a session: stream operations and timers.
 
 mod saved;
 mod wire;
@@ -19,14 +19,14 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a server waits for its client's first frame.
 pub(super) const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the caller should look at.
+/// An event for the caller to handle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The peer opened a stream.
     Opened(StreamId),
     /// Data or the end arrived.
     Readable(StreamId),
-    /// There is room again after a write that was not taken whole.
+    /// The stream can accept data again after a partial write.
     Writable(StreamId),
 }
 
@@ -37,10 +37,10 @@ pub enum SessionError {
     /// The peer broke the protocol.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// The peer opened a stream that would be ours to open.
+    /// The peer opened a stream with an ID reserved for this side.
     #[error("the peer opened stream {0}, which only this side may open")]
     Stream(u32),
-    /// The peer goes on opening streams above the limit without hearing that they are refused.
+    /// The peer keeps opening streams above the limit, faster than it reads the refusals.
     #[error("the peer opened too many streams")]
     TooManyStreams,
     /// No frame at all has come.
@@ -52,7 +52,7 @@ pub enum SessionError {
 }
 
 impl SessionError {
-    /// Fixed label for counting.
+    /// Returns a fixed metric label.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
@@ -71,10 +71,10 @@ impl SessionError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// As many as may be are open.
+    /// The stream limit is reached.
     #[error("the session has reached its stream limit")]
     TooManyStreams,
-    /// All names were used; a new session has new ones.
+    /// The stream IDs are exhausted. Start a new session.
     #[error("the session has run out of stream ids")]
     NoNames,
     /// A server does not know yet which version its client speaks.
@@ -128,14 +128,14 @@ pub struct Session {
 }
 
 impl Session {
-    /// The side that speaks first. It should be asked for output only once there is a connection below.
+    /// Creates the client side, which sends first. Poll it for output only once the transport is connected.
     #[must_use]
     pub fn client(config: Config, now: Instant) -> Self {
         let version = Some(config.version);
         Self::new(config, true, Decoder::new(version), now)
     }
 
-    /// The side that adopts the version of the first frame it gets. Until then it says nothing.
+    /// Creates the server side, which adopts the version of the first frame it receives and sends nothing until then.
     #[must_use]
     pub fn server(config: Config, now: Instant) -> Self {
         Self::new(config, false, Decoder::new(None), now)
@@ -164,7 +164,7 @@ impl Session {
         }
     }
 
-    /// What is spoken; a server knows it from the first frame on.
+    /// Returns the protocol version. A server learns it from the first frame.
     #[must_use]
     pub const fn version(&self) -> Option<Version> {
         self.decoder.version()
@@ -194,7 +194,7 @@ impl Session {
         self.received_len + self.streams.values().map(|stream| stream.unsent.len()).sum::<usize>()
     }
 
-    /// The connection below is a new one: a client that has no answer yet waits for it anew.
+    /// Signals a new transport connection. A client that has had no response yet restarts its timeout.
     pub fn connection_changed(&mut self, now: Instant) {
         if self.is_client && matches!(self.first_frame, FirstFrame::Due(_)) {
             self.first_frame = FirstFrame::Due(now + ANSWER_TIMEOUT);
@@ -217,8 +217,8 @@ impl Session {
         Ok(id)
     }
 
-    /// Moves what has arrived into `into` and returns its length: 0 at the end of the stream, `None` if more is to come.
-    /// [`Event::Readable`] says when.
+    /// Reads received data into `into` and returns its length, or 0 at the end of the stream. Returns `None` if no data is
+    /// available yet; wait for [`Event::Readable`].
     pub fn read(&mut self, id: StreamId, into: &mut [u8]) -> Option<usize> {
         let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.is_held) else { return Some(0) };
         let was_upd_due = stream.is_upd_due;
@@ -230,11 +230,11 @@ impl Session {
         Some(len)
     }
 
-    /// Takes data to be sent, and returns how much: less than all if the peer does not keep up. [`Event::Writable`] says when there is
-    /// room again.
+    /// Queues data and returns the number of bytes accepted, which is less than all if the peer is not keeping up.
+    /// [`Event::Writable`] signals that there is room again.
     ///
-    /// A stock peer that has closed a stream takes no more data without a word about it. So who has read a stream to its end should not
-    /// wait for room forever.
+    /// An upstream peer that has closed a stream silently stops accepting data. A caller that has read a stream to its end should
+    /// therefore not wait for room indefinitely.
     ///
     /// # Errors
     /// [`Finished`].
@@ -245,8 +245,8 @@ impl Session {
         Ok(len)
     }
 
-    /// Says that no more will be written. The peer hears of it behind all data, and, if it would take that for the end of both directions
-    /// ([`Config::half_close`]), not before it has ended its own.
+    /// Closes the write side. FIN is sent after all queued data. If the peer would treat it as closing both directions
+    /// ([`Config::half_close`]), it is delayed until the peer's FIN arrives.
     pub fn finish(&mut self, id: StreamId) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.finish(self.config.half_close);
@@ -254,7 +254,7 @@ impl Session {
         }
     }
 
-    /// Lets a stream go, to be called once for each. What was written still reaches the peer, what it sends is dropped.
+    /// Releases a stream; call it once for each. Queued data is still delivered, and incoming data is discarded.
     pub fn close(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         (stream.is_held, stream.is_upd_due) = (false, false);
@@ -267,7 +267,7 @@ impl Session {
         }
     }
 
-    /// What has happened since. Whoever takes over a stream tries first, and waits for events then.
+    /// Returns the next event. A new owner of a stream should try reading and writing before it waits for events.
     pub fn poll_event(&mut self) -> Option<Event> {
         while let Some(event) = self.events.pop_front() {
             let (Event::Opened(id) | Event::Readable(id) | Event::Writable(id)) = event;
@@ -294,7 +294,7 @@ impl Session {
         }
     }
 
-    /// Does what is due.
+    /// Handles expired timers.
     ///
     /// # Errors
     /// [`SessionError`]: the peer is gone.
@@ -317,7 +317,8 @@ impl Session {
         Ok(())
     }
 
-    /// Streams that were closed here and have stood still since the last time will not get rid of their data: stock peers that have closed
+    /// Streams that were closed here and have stood still since the last time will not get rid of their data: upstream peers that
+    /// have closed
     /// them too do not say so.
     fn give_up_stalled(&mut self) {
         for stream in self.streams.values_mut().filter(|stream| !stream.is_held) {

@@ -15,7 +15,7 @@ pub(super) const UNSENT_LEN_MAX: usize = 65_536;
 /// Capacity that an empty buffer may keep.
 const KEPT_CAPACITY: usize = 4096;
 
-/// The stream takes no more data: it was finished or closed here, or its peer lost count of it.
+/// The stream accepts no more data: it was finished or closed locally, or the peer sent an invalid window update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the stream is closed for writing")]
 pub struct Finished;

@@ -23,14 +23,14 @@ const SYN_DUE: u8 = 0x04;
 const UPD_DUE: u8 = 0x08;
 const NEW: u8 = 0x10;
 
-/// Bytes that are no session.
+/// The bytes are not a valid saved session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SavedError {
     /// Another release wrote them.
     #[error("unsupported saved smux session format {0}: expected {FORMAT}")]
     Format(u8),
-    /// They contradict themselves, or are cut.
+    /// The state is inconsistent or truncated.
     #[error("corrupt saved smux session")]
     Damaged,
 }
@@ -42,7 +42,7 @@ impl From<UnexpectedEnd> for SavedError {
 }
 
 impl Session {
-    /// All that another process needs to go on where this one stops. Nothing may be given to or taken from this session afterwards.
+    /// Serialises the session so that another process can resume it. This session must not be used afterwards.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = vec![FORMAT];
@@ -59,7 +59,8 @@ impl Session {
         out
     }
 
-    /// Goes on with what [`Self::to_bytes`] wrote. [`Self::streams`] are those that the caller had; the others are told of as new.
+    /// Resumes a session from the output of [`Self::to_bytes`]. [`Self::streams`] returns the streams that the caller held; the
+    /// others are reported as newly opened.
     ///
     /// # Errors
     /// [`SavedError`].

@@ -11,18 +11,18 @@ use crate::turbo::smux::frame::{CONTROL_LEN_MAX, Frame, HEADER_LEN};
 use crate::turbo::smux::stream::{End, Stream};
 use crate::turbo::smux::{StreamId, Version};
 
-/// Most data of one frame, so that streams take turns; as stock peers have it.
+/// Most data of one frame, so that streams take turns; as upstream peers have it.
 const DATA_LEN_MAX: usize = 32_768;
 
 /// What a stream's peer may always send ahead of its reader, unless the configuration says less.
 const WINDOW_MIN: u32 = 16_384;
 
 impl Session {
-    /// Takes what the peer sent, in pieces of any length, and returns how much of it. The rest must be given again once something was
-    /// read: there is no room for it.
+    /// Consumes the peer's bytes, in chunks of any size, and returns the number consumed. If the buffer is full, pass the rest
+    /// again after reading from a stream.
     ///
     /// # Errors
-    /// [`SessionError`]: nothing more may be given.
+    /// [`SessionError`], after which the session accepts no more input.
     pub fn input(&mut self, bytes: &[u8]) -> Result<usize, SessionError> {
         let mut rest = bytes;
         while !rest.is_empty() {
