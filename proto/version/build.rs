@@ -1,29 +1,33 @@
 //! Build script of `causeway-node` and `causeway-ops`: makes `CAUSEWAY_VERSION`, such as `0.1.0+96b31bc-dirty`, for their `VERSION`.
 //!
-//! It runs again when HEAD moves, and when a source changes of which its package is made. The package is compiled anyway then, so an
-//! edit costs nothing more, and what says `-dirty` is.
+//! Each run recompiles the package. In a debug build it runs only when a source of either program changes, so a commit alone
+//! rebuilds nothing, and both programs report the same version: the one that their sources had when they were compiled. In a
+//! release build it also runs when HEAD moves.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};
 
-/// The folders that each package is compiled from.
-const SOURCES: [(&str, &[&str]); 2] = [
-    ("causeway-node", &["node/src", "node/client/src", "control/src", "proto/src", "proto/rpc/src", "proto/rpc/schema"]),
-    (
-        "causeway-ops",
-        &["ops/src", "ops/web/src", "ops/web/vendor", "node/client/src", "proto/src", "proto/rpc/src", "proto/rpc/schema"],
-    ),
+/// The folders that the two programs are compiled from.
+const SOURCES: [&str; 10] = [
+    "control/src",
+    "node/client/src",
+    "node/src",
+    "ops/src",
+    "ops/web/src",
+    "ops/web/vendor",
+    "proto/rpc/schema",
+    "proto/rpc/src",
+    "proto/secret-file/src",
+    "proto/src",
 ];
 
 /// `git archive` writes the commit into this file, and so do the source archives of GitHub and GitLab.
 const ARCHIVED_COMMIT: &str = "proto/version/archived-commit";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let package = env::var("CARGO_PKG_NAME")?;
     let root = Path::new(&env::var("CARGO_MANIFEST_DIR")?).parent().ok_or("the package lies in the repository")?.to_owned();
-    let (_, sources) = SOURCES.iter().find(|(name, _)| *name == package).ok_or("the package is not in SOURCES")?;
-    for folder in *sources {
+    for folder in SOURCES {
         watch_sources(&root.join(folder))?;
     }
     watch(&root.join("Cargo.lock"));
@@ -31,8 +35,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Only a repository of our own: an unpacked archive may lie in somebody else's.
     let commit = match git_dir(&root) {
         Some(git_dir) => {
-            watch(&git_dir.join("HEAD"));
-            watch(&git_dir.join("logs/HEAD"));
+            if env::var("PROFILE")? == "release" {
+                watch(&git_dir.join("HEAD"));
+                watch(&git_dir.join("logs/HEAD"));
+            }
             described(&root).or_else(|| recorded(&git_dir))
         }
         None => archived(&root),

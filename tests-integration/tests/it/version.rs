@@ -23,9 +23,9 @@ impl Sources {
         let sources = Self { dir, script };
         copy_files(&repository().join("proto/version"), &sources.root().join("proto/version"), |_| true)?;
         std::fs::copy(repository().join(".gitattributes"), sources.root().join(".gitattributes"))?;
-        for folder in
-            ["ops/src", "ops/web/src", "ops/web/vendor", "node/client/src", "proto/src", "proto/rpc/src", "proto/rpc/schema"]
-        {
+        let cli = ["ops/src", "ops/web/src", "ops/web/vendor"];
+        let shared = ["node/client/src", "proto/src", "proto/rpc/src", "proto/rpc/schema", "proto/secret-file/src"];
+        for folder in cli.into_iter().chain(shared).chain(["control/src", "node/src"]) {
             std::fs::create_dir_all(sources.root().join(folder))?;
             std::fs::write(sources.root().join(folder).join("lib.rs"), "//! Old.\n")?;
         }
@@ -50,9 +50,13 @@ impl Sources {
 
     /// What the script tells cargo when it builds `causeway` from the sources in `root`, with programs from `path`.
     fn told(&self, root: &Path, path: Option<&Path>) -> anyhow::Result<Told> {
+        self.told_in("release", root, path)
+    }
+
+    fn told_in(&self, profile: &str, root: &Path, path: Option<&Path>) -> anyhow::Result<Told> {
         let mut command = Command::new(&self.script);
         command.envs(path.map(|path| ("PATH", path))).env("CARGO_MANIFEST_DIR", root.join("ops"));
-        let said = run(command.env("CARGO_PKG_NAME", "causeway-ops").env("CARGO_PKG_VERSION", "1.2.3"))?;
+        let said = run(command.env("PROFILE", profile).env("CARGO_PKG_VERSION", "1.2.3"))?;
         let values = |key: &str| said.lines().filter_map(|line| line.strip_prefix(key)).map(str::to_owned).collect::<Vec<_>>();
         let version = values("cargo::rustc-env=CAUSEWAY_VERSION=").pop().context("a version")?;
         Ok(Told { version, watched: values("cargo::rerun-if-changed=").into_iter().map(PathBuf::from).collect() })
@@ -89,6 +93,11 @@ fn the_version_tells_the_commit_of_checkouts_and_archives_with_and_without_git()
         ensure!(clean.watched.contains(&root.join(file)) == is_watched, "{file}: {:?}", clean.watched);
     }
     ensure!(clean.watched.iter().all(|file| file.exists()), "{:?}", clean.watched);
+    // A commit alone rebuilds no debug program, and a change to either program gives both the same new version.
+    let debug = sources.told_in("debug", &root, None)?;
+    ensure!(debug.version == clean.version, "{}", debug.version);
+    ensure!(!debug.watched.iter().any(|file| file.starts_with(root.join(".git"))), "{:?}", debug.watched);
+    ensure!(debug.watched.contains(&root.join("node/src/lib.rs")), "{:?}", debug.watched);
 
     std::fs::write(root.join("ops/src/lib.rs"), "//! New.\n")?;
     ensure!(sources.told(&root, None)?.version == format!("1.2.3+{first}-dirty"), "a change is marked");
