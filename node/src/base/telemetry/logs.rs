@@ -86,7 +86,25 @@ fn tell_fault(configured: &str) {
 
 fn filter(configured: &str) -> Result<EnvFilter, LogsError> {
     let configured = if fault(configured).is_some() { INSTEAD } else { configured };
-    Ok(EnvFilter::builder().parse(format!("{QUIETER},{configured}"))?)
+    let moved: String = configured.split(',').filter_map(in_layer).map(|directive| format!(",{directive}")).collect();
+    Ok(EnvFilter::builder().parse(format!("{QUIETER}{moved},{configured}"))?)
+}
+
+/// The layer of each module that was at the crate root until release 0.2.0.
+const LAYERS: [(&str, &[&str]); 5] = [
+    ("base", &["config", "http_client", "lifecycle", "telemetry"]),
+    ("dataplane", &["clients", "derp_mesh", "forward", "limits", "mesh", "networks", "pump", "router", "transport"]),
+    ("server", &["admission", "certificates", "debug", "http", "listener", "protocol"]),
+    ("admin", &["fanout", "monitor", "operator", "prober", "usage"]),
+    ("app", &["mesh_port"]),
+];
+
+/// The equivalent of a directive that names such a module by its former path.
+fn in_layer(directive: &str) -> Option<String> {
+    let rest = directive.trim().strip_prefix("causeway_node::")?;
+    let module = rest.split([':', '=', '[']).next()?;
+    let (layer, _) = LAYERS.iter().find(|(_, modules)| modules.contains(&module))?;
+    Some(format!("causeway_node::{layer}::{rest}"))
 }
 
 #[cfg(test)]
@@ -128,6 +146,13 @@ mod tests {
         let default = logged("info");
         assert!(default.contains("of ours") && !default.contains("of the library"), "{default}");
         assert!(logged("info,openraft=error").contains("of the library"));
+    }
+
+    #[test]
+    fn a_filter_may_name_a_module_by_its_former_path() {
+        assert!(logged("warn,causeway_node::telemetry::logs=info").contains("of ours"));
+        assert!(!logged("info,causeway_node::telemetry=warn").contains("of ours"));
+        assert!(!logged("warn,causeway_node::router=info").contains("of ours"));
     }
 
     #[test]
