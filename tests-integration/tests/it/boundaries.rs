@@ -126,37 +126,42 @@ fn wire_formats_need_no_async_runtime() {
     }
 }
 
-/// The modules of the node that each of them imports, without what only tests need.
-fn imports_of_the_node(files: &[String]) -> BTreeMap<String, BTreeSet<String>> {
-    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for file in files.iter().filter(|file| file.ends_with(".rs") && !file.contains("test")) {
-        let Some(path) = file.strip_prefix("node/src/") else { continue };
-        let module = path.split(['/', '.']).next().unwrap_or_default();
-        // What is listed and not there was just removed.
-        let Ok(text) = std::fs::read_to_string(repository().join(file)) else { continue };
-        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-        let named =
-            code.split("crate::").skip(1).filter_map(|rest| rest.split(|c: char| !(c.is_alphanumeric() || c == '_')).next());
-        // `compat` holds only aliases for other crates.
-        imports
-            .entry(module.to_owned())
-            .or_default()
-            .extend(named.filter(|name| ![module, "compat"].contains(name)).map(str::to_owned));
-    }
-    imports
+/// The layers of the node, lowest first.
+const LAYERS: [&str; 7] = ["base", "dataplane", "server", "ingress", "admin", "app", "embed"];
+
+/// The layers that are only folders: their modules must not import each other in a cycle either.
+const FOLDERS: [&str; 4] = ["base", "dataplane", "server", "admin"];
+
+/// The layer and, in one of [`FOLDERS`], the module that a path such as `dataplane::pump::reader` or `app/cli.rs` starts with.
+fn module_of(path: &str) -> Option<(usize, String)> {
+    let mut names = path.split(|c: char| !(c.is_alphanumeric() || c == '_')).filter(|name| !name.is_empty());
+    let layer = names.next()?;
+    let module = if FOLDERS.contains(&layer) { format!("{layer}::{}", names.next()?) } else { layer.to_owned() };
+    Some((LAYERS.iter().position(|known| *known == layer)?, module))
 }
 
 #[test]
-fn the_modules_of_the_node_import_in_no_circle() {
+fn the_modules_of_the_node_import_downwards_and_in_no_cycle() {
     let Some(files) = files() else { return };
-    let mut imports = imports_of_the_node(&files);
-    assert!(imports["config"].is_empty(), "the tools for options know their owners: {:?}", imports["config"]);
+    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for file in files.iter().filter(|file| file.ends_with(".rs") && !file.contains("test")) {
+        let Some((layer, module)) = file.strip_prefix("node/src/").and_then(module_of) else { continue };
+        // A tracked file may just have been deleted.
+        let Ok(text) = std::fs::read_to_string(repository().join(file)) else { continue };
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        let imported = imports.entry(module.clone()).or_default();
+        for (its_layer, other) in code.split("crate::").skip(1).filter_map(module_of).filter(|(_, other)| *other != module) {
+            assert!(its_layer <= layer, "{file} imports {other} from a higher layer");
+            imported.insert(other);
+        }
+    }
+    assert!(imports["base::config"].is_empty(), "the configuration tools import {:?}", imports["base::config"]);
     assert!(imports["app"].len() > 10, "the imports were found: {imports:?}");
-    // The lowest floor is taken away until none is left.
+    // Modules that import nothing are removed until none is left.
     while !imports.is_empty() {
         let above = imports.clone();
         imports.retain(|_, named| named.iter().any(|name| above.contains_key(name)));
-        assert!(imports.len() < above.len(), "these import each other in a circle: {imports:#?}");
+        assert!(imports.len() < above.len(), "these import each other in a cycle: {imports:#?}");
     }
 }
 
