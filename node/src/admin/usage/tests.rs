@@ -168,7 +168,7 @@ fn the_usage_of_release_0_2_0_is_read() {
     let file = dir.path().join("usage.redb");
     fs::copy(release.join("data/usage.redb"), &file).unwrap();
     let reported: serde_json::Value = serde_json::from_slice(&fs::read(release.join("usage.json")).unwrap()).unwrap();
-    let rows = store::Store::open(&file, 0).unwrap().rows(0..=u32::MAX).unwrap();
+    let rows = Store::open(&file, 0).unwrap().rows(0..=u32::MAX).unwrap();
     let row = rows.iter().find(|row| row.user == "alice").unwrap();
     assert_eq!(reported["rows"][0]["sent_bytes"], row.sent_bytes);
     assert_eq!(reported["rows"][0]["received_bytes"], row.received_bytes);
