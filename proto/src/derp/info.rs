@@ -35,6 +35,7 @@ pub fn is_app_name(name: &str) -> bool {
 }
 
 /// Returns `name` as every server accepts it: truncated to [`APP_NAME_LEN_MAX`] characters, with `?` for any but printable ASCII.
+#[doc(hidden)]
 #[must_use]
 pub fn to_app_name(name: &str) -> String {
     name.chars().map(|c| if matches!(c, ' '..='~') { c } else { '?' }).take(APP_NAME_LEN_MAX).collect()
