@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use causeway_proto::id::{Epoch, NodeId};
 use causeway_proto::presence::{ClaimKey, ClaimKind, Rank};
-use causeway_rpc::v1;
-use causeway_rpc::v1::change_request::Change;
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::change_request::Change;
 
 use crate::error::AdminError;
 use crate::fleet::{CALL_TIMEOUT, Fleet, HANDOVER_TIMEOUT, PROPOSE_TIMEOUT, init_cluster, within};

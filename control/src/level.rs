@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::v1::raft_command::Command as Kind;
+use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use parking_lot::Mutex;
 
 /// What a node knows that tells no level: releases up to 0.1.0 do not.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use causeway_rpc::v1::RaftState;
+use causeway_rpc::wire::v1::RaftState;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::gauge::ConstGauge;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use causeway_proto::checks::{Finding, Severity};
 use causeway_proto::id::{NodeId, RegionId};
 use causeway_proto::presence::KeySpace;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 
 use crate::discovery::NodeEntry;
 use crate::fleet::{CALL_TIMEOUT, Fleet, within};

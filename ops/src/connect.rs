@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use causeway_proto::text::with_causes;
-use causeway_rpc::v1::operator_client::OperatorClient;
+use causeway_rpc::wire::v1::operator_client::OperatorClient;
 use hyper_util::rt::TokioIo;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

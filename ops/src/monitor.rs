@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_proto::key::NodePublic;
-use causeway_rpc::{monitor, networks, v1};
+use causeway_rpc::wire::{monitor, networks, v1};
 use futures::StreamExt;
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};

@@ -7,15 +7,18 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use causeway_proto::id::NodeId;
-use causeway_rpc::monitor::monitor_client::MonitorClient;
-use causeway_rpc::networks::networks_client::NetworksClient;
 use causeway_rpc::order::signed_bytes;
-use causeway_rpc::tunnels::tunnels_client::TunnelsClient;
-use causeway_rpc::tunnels::{ChangeTunnelsRequest, GetTunnelsRequest, TunnelChange, TunnelOrder, TunnelStatus, tunnel_change};
-use causeway_rpc::v1::maintenance_options::Action;
-use causeway_rpc::v1::operator_client::OperatorClient;
-use causeway_rpc::v1::order::Wish;
-use causeway_rpc::{eviction, maintenance, v1};
+use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
+use causeway_rpc::wire::networks::networks_client::NetworksClient;
+use causeway_rpc::wire::tunnels::tunnels_client::TunnelsClient;
+use causeway_rpc::wire::tunnels::{
+    ChangeTunnelsRequest, GetTunnelsRequest, TunnelChange, TunnelOrder, TunnelStatus, tunnel_change,
+};
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::maintenance_options::Action;
+use causeway_rpc::wire::v1::operator_client::OperatorClient;
+use causeway_rpc::wire::v1::order::Wish;
+use causeway_rpc::{eviction, maintenance};
 use prost::Message;
 use rustls::SignatureScheme;
 use rustls::crypto::aws_lc_rs;

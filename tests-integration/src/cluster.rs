@@ -10,8 +10,10 @@ use causeway_ops::fleet::dev::DERP_ONLY_VARIABLE;
 use causeway_ops::fleet::node::CAUSEWAYD_VARIABLE;
 use causeway_ops::fleet::ready::{self, FleetNode, FleetReady, NodeReady};
 use causeway_proto::key::NodePublic;
-use causeway_rpc::v1::operator_client::OperatorClient;
-use causeway_rpc::v1::{CountPresenceRequest, GetClusterStatusRequest, GetNodeStatusRequest, GetPresenceRequest, PresenceEntry};
+use causeway_rpc::wire::v1::operator_client::OperatorClient;
+use causeway_rpc::wire::v1::{
+    CountPresenceRequest, GetClusterStatusRequest, GetNodeStatusRequest, GetPresenceRequest, PresenceEntry,
+};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint, Uri};
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use causeway_proto::derpmap::{DerpMap, HomeParams, Node, Region};
 use causeway_proto::id::RegionId;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 
 use super::state::{MapState, Nodes, region_id};
 use crate::level::Feature;

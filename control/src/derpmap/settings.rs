@@ -1,7 +1,7 @@
 //! Checks what an operator sets of the DERP map. Every message names the field as the settings file has it.
 
 use causeway_proto::derpmap::REGION_ID_MAX;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 
 /// Regions that settings can name.
 const REGIONS_MAX: usize = 1024;

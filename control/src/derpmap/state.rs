@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use causeway_proto::id::{NodeId, RegionId};
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 
 /// Regions without nodes that are kept at most; beyond that a region leaves the map at once.
 pub(crate) const RETIRED_REGIONS_MAX: usize = 64;

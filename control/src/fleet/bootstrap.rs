@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_proto::id::{NodeId, RegionId};
-use causeway_rpc::v1::change_request::Change;
-use causeway_rpc::{initial_level, v1};
+use causeway_rpc::initial_level;
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::change_request::Change;
 use data_encoding::HEXLOWER;
 use rand::RngCore;
 use tokio::sync::watch;

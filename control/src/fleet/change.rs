@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::v1::change_request::Change;
-use causeway_rpc::v1::raft_command::Command as Kind;
-use causeway_rpc::{audit, v1};
+use causeway_rpc::audit;
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::change_request::Change;
+use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use tonic::Code;
 
 use super::orders::Order;

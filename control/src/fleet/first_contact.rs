@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use causeway_rpc::peer::{FindPredecessorRequest, Predecessor};
+use causeway_rpc::wire::peer::{FindPredecessorRequest, Predecessor};
 use futures::StreamExt;
 use tokio::time::Instant;
 

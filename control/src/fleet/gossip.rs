@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::id::{Epoch, NodeId};
-use causeway_rpc::peer::{self, Condition, DialFailure, Probe};
+use causeway_rpc::wire::peer::{self, Condition, DialFailure, Probe};
 use futures::StreamExt;
 use futures::future::{AbortHandle, abortable};
 use futures::stream::FuturesUnordered;

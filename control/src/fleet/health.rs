@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::peer::Progress;
+use causeway_rpc::wire::peer::Progress;
 
 use super::{Fleet, now};
 use crate::raft::Group;

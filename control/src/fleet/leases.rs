@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::v1;
-use causeway_rpc::v1::raft_command::Command as Kind;
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use tokio_util::sync::CancellationToken;
 
 use super::votes::{Member, Since, is_namesake};

@@ -31,9 +31,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::id::{BootId, Epoch, NodeId};
-use causeway_rpc::peer::peer_client::PeerClient;
-use causeway_rpc::v1::fleet_client::FleetClient;
-use causeway_rpc::{convert, v1};
+use causeway_rpc::convert;
+use causeway_rpc::wire::peer::peer_client::PeerClient;
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::fleet_client::FleetClient;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::Status;
@@ -144,7 +145,7 @@ pub(crate) struct Fleet {
     keyring: Keyring,
     reports: Reports,
     /// This node's latest probes of others, for its report.
-    pub(crate) probes: Mutex<Vec<causeway_rpc::peer::Probe>>,
+    pub(crate) probes: Mutex<Vec<causeway_rpc::wire::peer::Probe>>,
     /// The highest epoch that each node has shown, and by which process first.
     seen: Mutex<BTreeMap<NodeId, Incarnation>>,
     fences: Mutex<FenceMonitor>,

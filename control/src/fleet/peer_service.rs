@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::peer::peer_server::{Peer, PeerServer};
-use causeway_rpc::peer::{FindPredecessorRequest, Predecessor, PullClaimsRequest, PulledClaims, Reports};
+use causeway_rpc::wire::peer::peer_server::{Peer, PeerServer};
+use causeway_rpc::wire::peer::{FindPredecessorRequest, Predecessor, PullClaimsRequest, PulledClaims, Reports};
 use tonic::{Request, Response, Status};
 
 use super::{Fleet, now, relay};

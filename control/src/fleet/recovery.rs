@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::peer::Progress;
+use causeway_rpc::wire::peer::Progress;
 
 use super::{Fleet, now};
 use crate::error::AdminError;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::peer::{PullClaimsRequest, PulledClaims};
+use causeway_rpc::wire::peer::{PullClaimsRequest, PulledClaims};
 use tonic::Status;
 
 use super::proposer::{Next, next_command};

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::key::MeshKey;
-use causeway_rpc::v1;
-use causeway_rpc::v1::change_request::Change;
-use causeway_rpc::v1::raft_command::Command as Kind;
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::change_request::Change;
+use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::PACKED_OP_LEN;
-use causeway_rpc::v1::fleet_server::{Fleet as FleetApi, FleetServer};
-use causeway_rpc::{convert, v1};
+use causeway_rpc::convert;
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::fleet_server::{Fleet as FleetApi, FleetServer};
 use tonic::{Code, Request, Response, Status};
 
 use super::change::{Proposed, is_for_voters};

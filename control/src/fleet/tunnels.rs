@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use causeway_rpc::tunnels::tunnel_change::Action;
-use causeway_rpc::v1;
-use causeway_rpc::v1::change_request::Change;
+use causeway_rpc::wire::tunnels::tunnel_change::Action;
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::change_request::Change;
 use tokio::sync::watch;
 
 use super::PROPOSE_TIMEOUT;

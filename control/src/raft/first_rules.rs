@@ -2,8 +2,8 @@
 //! applied by them for ever: change nothing here, nor what it calls. New rules belong to the leader, in `fleet/checked.rs`.
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::v1;
-use causeway_rpc::v1::raft_command::Command as Kind;
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::raft_command::Command as Kind;
 
 use super::fleet_state::{FleetState, check_record};
 use crate::derpmap::settings;

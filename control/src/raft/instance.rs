@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::peer::History;
+use causeway_rpc::wire::peer::History;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;
 use openraft::{RaftMetrics, ServerState};

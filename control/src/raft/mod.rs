@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::{ClaimKind, KeySpace};
-use causeway_rpc::peer::{self, History};
-use causeway_rpc::v1;
+use causeway_rpc::wire::peer::{self, History};
+use causeway_rpc::wire::v1;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, ForwardToLeader, InitializeError, LinearizableReadError, RaftError};
 use openraft::metrics::WaitError;

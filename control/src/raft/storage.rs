@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::peer::{self, History, StoredHistory};
+use causeway_rpc::wire::peer::{self, History, StoredHistory};
 use openraft::RaftLogReader as _;
 use openraft::storage::RaftLogStorage as _;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::peer::{Condition, Progress, Report};
+use causeway_rpc::wire::peer::{Condition, Progress, Report};
 use parking_lot::Mutex;
 
 use crate::presence::OWNERS_MAX;

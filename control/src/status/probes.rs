@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::NodeId;
-use causeway_rpc::peer::Probe;
+use causeway_rpc::wire::peer::Probe;
 
 use super::{Seen, Status};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::NodeId;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 
 use super::{Seen, Status};
 use crate::discovery::{NodeEntry, NodeSet};

@@ -14,7 +14,7 @@ use std::time::Duration;
 use causeway_client::{ClientBuilder, NodePrivate};
 use causeway_control::{Handles, Status};
 use causeway_proto::derpmap::DerpMap;
-use causeway_rpc::{monitor, peer};
+use causeway_rpc::wire::{monitor, peer};
 use futures::FutureExt;
 use futures::future::join_all;
 use parking_lot::Mutex;

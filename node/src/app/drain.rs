@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_control::{Admin, AdminError, PeerChannels};
-use causeway_rpc::v1;
-use causeway_rpc::v1::DrainStage;
-use causeway_rpc::v1::drain_call::Wish;
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::DrainStage;
+use causeway_rpc::wire::v1::drain_call::Wish;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse, join_all};
 

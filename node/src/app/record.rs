@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use causeway_control::{Config as ControlConfig, Deps, NodeSet, Tracing, derp_map_entry};
 use causeway_proto::key::NodePublic;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 
 use super::config::Config;
 use super::listeners::Bound;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use causeway_control::{ControlPlane, Handles, Published, incarnation};
 use causeway_proto::checks::Code;
 use causeway_proto::key::{NodePrivate, NodePublic};
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use futures::FutureExt;
 use prometheus_client::registry::Registry as MetricsRegistry;
 use tokio::sync::watch;

@@ -9,7 +9,7 @@ use causeway_control::{Alpn, MeshKeys, MeshTls, NodeEntry, NodeSet};
 use causeway_proto::enrolment::Incarnation;
 use causeway_proto::id::{NodeId, RegionId};
 use causeway_proto::key::MeshKey;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::service::Routes;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use causeway_rpc::v1;
-use causeway_rpc::v1::operator_client::OperatorClient;
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::operator_client::OperatorClient;
 use hyper_util::rt::TokioIo;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rustix::process::Signal;

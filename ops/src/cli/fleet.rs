@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use causeway_proto::presence::KeySpace;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::{Deserialize, Serialize};
 

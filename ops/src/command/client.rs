@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use causeway_proto::key::NodePublic;
-use causeway_rpc::monitor::{self, ClientPage, ListClientsRequest};
+use causeway_rpc::wire::monitor::{self, ClientPage, ListClientsRequest};
 use serde::Serialize;
 
 use super::machines::{self, History, Identity, LastSeen, Unanswered};

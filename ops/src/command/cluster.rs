@@ -8,8 +8,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use causeway_proto::checks::Severity;
 use causeway_proto::id::NodeId;
-use causeway_rpc::v1::operator_client::OperatorClient;
-use causeway_rpc::{initial_level, monitor, v1};
+use causeway_rpc::initial_level;
+use causeway_rpc::wire::v1::operator_client::OperatorClient;
+use causeway_rpc::wire::{monitor, v1};
 use serde::Serialize;
 use tokio::time::Instant;
 

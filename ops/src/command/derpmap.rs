@@ -12,7 +12,7 @@ use anyhow::Context;
 use causeway_client::{MapError, Trust, load_map_json};
 use causeway_proto::derpmap::lint::{Finding, Level, lint, lint_file, lint_yaml};
 use causeway_proto::limits::DERP_MAP_LEN_MAX;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use serde::Serialize;
 
 use crate::cli::DerpmapCommand;

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::{maintenance, v1};
+use causeway_rpc::maintenance;
+use causeway_rpc::wire::v1;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use causeway_rpc::monitor::{Event, EventPage, ListEventsRequest};
+use causeway_rpc::wire::monitor::{Event, EventPage, ListEventsRequest};
 use tokio::time::sleep;
 
 use super::interrupted;

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::Bytes;
 use causeway_proto::key::NodePublic;
 use causeway_proto::network::clean_name;
-use causeway_rpc::monitor;
-use causeway_rpc::networks::{self, Client, FindClientsRequest, Report};
+use causeway_rpc::wire::monitor;
+use causeway_rpc::wire::networks::{self, Client, FindClientsRequest, Report};
 use serde::Serialize;
 use tonic::{Code, Response, Status, Streaming};
 

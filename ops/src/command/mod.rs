@@ -154,7 +154,7 @@ fn key_text(key: &[u8]) -> String {
 
 /// The name of a kind of claim.
 fn kind_text(kind: i32) -> &'static str {
-    use causeway_rpc::v1::ClaimKind;
+    use causeway_rpc::wire::v1::ClaimKind;
     match ClaimKind::try_from(kind) {
         Ok(ClaimKind::Derp) => "derp",
         Ok(ClaimKind::Tx3) => "tx3",
@@ -167,11 +167,11 @@ fn kind_text(kind: i32) -> &'static str {
 
 /// Names of the fleet's nodes, for answers that hold ids only.
 #[derive(Debug)]
-struct Names(Vec<causeway_rpc::v1::NodeSummary>);
+struct Names(Vec<causeway_rpc::wire::v1::NodeSummary>);
 
 impl Names {
     async fn fetch(operator: &mut crate::connect::Operator) -> Result<Self, Failure> {
-        let nodes = operator.list_nodes(causeway_rpc::v1::ListNodesRequest {}).await?.into_inner().nodes;
+        let nodes = operator.list_nodes(causeway_rpc::wire::v1::ListNodesRequest {}).await?.into_inner().nodes;
         Ok(Self(nodes))
     }
 
@@ -182,12 +182,13 @@ impl Names {
     }
 
     /// The one node with this name or id.
-    fn find(&self, name_or_id: &str) -> Result<&causeway_rpc::v1::NodeSummary, Failure> {
-        let id = naming::find(self.0.iter().filter_map(Named::of), name_or_id).map_err(|error| match error {
+    fn find(&self, name_or_id: &str) -> Result<&causeway_rpc::wire::v1::NodeSummary, Failure> {
+        let id = naming::find(self.0.iter().filter_map(Named::of_summary), name_or_id).map_err(|error| match error {
             NotOneNode::None(why) => Failure::NotFound(why),
             NotOneNode::Several(why) => Failure::Usage(why),
         })?;
-        let is_it = |summary: &&causeway_rpc::v1::NodeSummary| summary.node.as_ref().is_some_and(|record| record.node_id == id.0);
+        let is_it =
+            |summary: &&causeway_rpc::wire::v1::NodeSummary| summary.node.as_ref().is_some_and(|record| record.node_id == id.0);
         self.0.iter().find(is_it).ok_or_else(|| Failure::NotFound(format!("there is no node {name_or_id:?}")))
     }
 }

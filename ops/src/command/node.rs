@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal};
 
 use anyhow::Context;
 use causeway_proto::id::NodeId;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use serde::Serialize;
 use tokio::io::{AsyncBufReadExt, BufReader};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_proto::turbo::mesh::SessionName;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use futures::StreamExt;
 use serde::Serialize;
 

@@ -1,6 +1,6 @@
 //! `causeway raft`.
 
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use serde::Serialize;
 
 use super::{Names, node_id_text};

@@ -1,7 +1,7 @@
 //! Whom the doors have claimed: where each registered last.
 
 use bytes::Bytes;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use serde::Serialize;
 
 use crate::connect::Settings;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use causeway_rpc::maintenance::is_rollout_reason;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use tonic::Code;

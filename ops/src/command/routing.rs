@@ -1,6 +1,6 @@
 //! `causeway trace`, `causeway ping`.
 
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use serde::Serialize;
 
 use super::machines::{self, Identity};

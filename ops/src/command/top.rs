@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::Context;
-use causeway_rpc::monitor::{ClientPage, Fleet, ListClientsRequest};
+use causeway_rpc::wire::monitor::{ClientPage, Fleet, ListClientsRequest};
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};

@@ -10,7 +10,7 @@ use causeway_client::{CancellationToken, ConfigError, ConnectError, Proxy, TaskT
 use causeway_proto::text::with_causes;
 use causeway_proto::turbo::dialect::ClientKey;
 use causeway_proto::turbo::mesh::SessionName;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use serde::Serialize;
 use tokio::time::timeout;
 

@@ -3,8 +3,8 @@
 use std::time::SystemTime;
 
 use anyhow::Context;
-use causeway_rpc::networks::{Budget, GetBudgetsRequest, GetUsageRequest, Grouping, Report, UsageRow};
 use causeway_rpc::report::{DAY_SECONDS, day_of};
+use causeway_rpc::wire::networks::{Budget, GetBudgetsRequest, GetUsageRequest, Grouping, Report, UsageRow};
 use serde::Serialize;
 
 use super::machines::{Unanswered, receive};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::bring_up::DemoFleet;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use causeway_client::{Trust, load_map};
 use causeway_proto::network::DEFAULT_NETWORK;
-use causeway_rpc::networks::{Machine, NameList};
+use causeway_rpc::wire::networks::{Machine, NameList};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::guests::{Guest, Guests, connect_to_each_region};

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use serde::Serialize;
 use tokio::time::Instant;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use causeway_proto::key::MeshKey;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use futures::future::try_join_all;
 use serde::Serialize;
 use tokio::time::Instant;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use causeway_proto::id::NodeId;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use tokio::time::Instant;
 
 use super::health::{self, ASK_INTERVAL, Asked, Init, QUESTION_TIMEOUT};

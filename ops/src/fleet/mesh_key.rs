@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use causeway_proto::key::MeshKey;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use tokio::time::{Instant, sleep};
 
 use super::health::Asked;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -327,7 +327,7 @@ impl NodeSpec {
 mod tests {
     use std::path::Path;
 
-    use causeway_rpc::v1;
+    use causeway_rpc::wire::v1;
 
     use super::*;
 

@@ -6,7 +6,7 @@ use anyhow::anyhow;
 use causeway_client::Trust;
 use causeway_proto::key::NodePublic;
 use causeway_proto::network::clean_name;
-use causeway_rpc::networks::Machine;
+use causeway_rpc::wire::networks::Machine;
 use reqwest::{Client, StatusCode, Url};
 use serde::Deserialize;
 use zeroize::Zeroizing;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use futures::future::try_join_all;
 use serde::Serialize;
 use serde_json::Value;

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use tokio::time::{Instant, sleep};
 
 pub use super::paths::{CONFIG, DATA, MESH_KEY, NONCE, PROGRAM, SEEDS};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use causeway_rpc::monitor::Fleet;
+use causeway_rpc::wire::monitor::Fleet;
 
 use crate::connect::Target;
 use crate::fleet::layout::{FleetDir, NodeDir};

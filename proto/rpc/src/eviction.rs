@@ -5,7 +5,7 @@
 use tonic::Request;
 use tonic::metadata::MetadataValue;
 
-use crate::v1::EvictNodeRequest;
+use crate::wire::v1::EvictNodeRequest;
 
 const ONLY_IF_DOWN: &str = "causeway-only-if-down";
 

@@ -1,6 +1,6 @@
 //! What both a node and the CLI derive from the fleet's status.
 
-use crate::v1;
+use crate::wire::v1;
 
 impl v1::ClusterStatus {
     /// How many more voters may fail before the quorum is lost.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::v1::Listeners;
+use crate::wire::v1::Listeners;
 
 impl Listeners {
     /// The listeners of a node by their names. What is off is empty or not there.

@@ -6,8 +6,8 @@ use prost::Message;
 use tonic::Request;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-use crate::v1::maintenance_options::Action;
-use crate::v1::{MaintenanceDetails, MaintenanceOptions};
+use crate::wire::v1::maintenance_options::Action;
+use crate::wire::v1::{MaintenanceDetails, MaintenanceOptions};
 
 const KEY: &str = "causeway-maintenance-bin";
 const CUT_STREAMS_KEY: &str = "causeway-cut-streams";

@@ -2,7 +2,7 @@
 
 use causeway_proto::id::NodeId;
 
-use crate::v1;
+use crate::wire::v1;
 
 /// A node that may be meant.
 #[derive(Debug, Clone, Copy)]
@@ -18,12 +18,16 @@ pub struct Named<'a> {
 }
 
 impl<'a> Named<'a> {
-    /// A node of a list that operators get; `None` if it lacks its record.
+    /// The node that `summary` describes, or `None` if it has no record.
+    #[doc(hidden)]
     #[must_use]
-    pub fn of(summary: &'a v1::NodeSummary) -> Option<Self> {
-        let record = summary.node.as_ref()?;
+    pub fn of_summary(summary: &'a v1::NodeSummary) -> Option<Self> {
+        Some(Self::of_record(summary.node.as_ref()?, summary.heard))
+    }
+
+    pub(crate) fn of_record(record: &'a v1::NodeRecord, heard: bool) -> Self {
         let region = record.region.as_ref().map_or("", |region| &region.code);
-        Some(Self { id: NodeId(record.node_id), name: &record.name, region, heard: summary.heard })
+        Self { id: NodeId(record.node_id), name: &record.name, region, heard }
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use tonic::{Status, Streaming};
 
-use crate::networks::{NameList, Report};
+use crate::wire::networks::{NameList, Report};
 
 /// Entries per message. With the longest names, a message stays below 1 MiB.
 const CHUNK_LEN: usize = 500;

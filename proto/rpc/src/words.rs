@@ -1,7 +1,7 @@
 //! Closed sets of the schema, and their words: what the strings beside them say, and what people
 //! and scripts read.
 
-use crate::v1;
+use crate::wire::v1;
 
 /// An enumeration's words are its names in the schema, in small letters and without what all of
 /// them begin with.

@@ -159,7 +159,7 @@ impl Chaos<'_> {
                     .cluster
                     .operator(node)
                     .await?
-                    .get_derp_map_settings(causeway_rpc::v1::GetDerpMapSettingsRequest {})
+                    .get_derp_map_settings(causeway_rpc::wire::v1::GetDerpMapSettingsRequest {})
                     .await?;
                 values.insert(u64::from(settings.get_ref().grace_s));
             }

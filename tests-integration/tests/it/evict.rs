@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::process::Command;
 
 use causeway_rpc::eviction;
-use causeway_rpc::v1::EvictNodeRequest;
+use causeway_rpc::wire::v1::EvictNodeRequest;
 use causeway_tests_integration::cluster::Cluster;
 use causeway_tests_integration::logs::Expected;
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};

@@ -4,8 +4,8 @@ use std::fs;
 
 use anyhow::{Context as _, ensure};
 use causeway_proto::key::NodePrivate;
-use causeway_rpc::monitor::monitor_client::MonitorClient;
-use causeway_rpc::monitor::{Client, Event, Fleet, GetFleetRequest, ListClientsRequest, ListEventsRequest};
+use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
+use causeway_rpc::wire::monitor::{Client, Event, Fleet, GetFleetRequest, ListClientsRequest, ListEventsRequest};
 use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, channel_to, wait_for};
 use tonic::transport::Channel;

@@ -11,7 +11,7 @@ const REPAIR_ROUNDS_MAX: usize = 8;
 impl World {
     fn is_healthy(&self) -> bool {
         let running = self.running();
-        let is_healthy = |status: causeway_rpc::v1::ClusterStatus| status.healthy && status.nodes.len() == self.size();
+        let is_healthy = |status: causeway_rpc::wire::v1::ClusterStatus| status.healthy && status.nodes.len() == self.size();
         running.len() == self.size() && running.iter().all(|(_, process)| is_healthy(process.status()))
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use causeway_control::Secret;
 use causeway_control::testing::sim::{Applied, state_checksum};
 use causeway_proto::presence::Rank;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use causeway_control::testing::sim;
 use causeway_control::{Config, ControlPlane, Deps, Fatal, Handles, StartError, Tracing};
 use causeway_proto::id::NodeId;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use causeway_control::testing::sim::is_changing_voters;
 use causeway_control::{Fatal, StartError};
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 
 use crate::clients::BOUND;
 use crate::process::{Exit, Process};

@@ -1,6 +1,6 @@
 //! Nodes that are evicted, copied, restored or slandered.
 
-use causeway_rpc::v1::change_request::Change;
+use causeway_rpc::wire::v1::change_request::Change;
 
 use super::*;
 

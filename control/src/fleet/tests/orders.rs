@@ -1,7 +1,7 @@
 //! What operators have signed, passed on by a node that does not vote.
 
-use causeway_rpc::v1::change_request::Change;
-use causeway_rpc::v1::order::Wish;
+use causeway_rpc::wire::v1::change_request::Change;
+use causeway_rpc::wire::v1::order::Wish;
 
 use super::*;
 use crate::AdminError;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use causeway_proto::key::NodePublic;
-use causeway_rpc::monitor::monitor_client::MonitorClient;
-use causeway_rpc::monitor::{Client, ClientPage, ListClientsRequest, Unanswered};
+use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
+use causeway_rpc::wire::monitor::{Client, ClientPage, ListClientsRequest, Unanswered};
 use parking_lot::Mutex;
 use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::sleep_until;

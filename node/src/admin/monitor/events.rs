@@ -11,7 +11,7 @@ use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use causeway_rpc::monitor::{Cursor, Event, EventPage, ListEventsRequest};
+use causeway_rpc::wire::monitor::{Cursor, Event, EventPage, ListEventsRequest};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 

@@ -3,7 +3,7 @@
 use causeway_control::Status;
 use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::NodeId;
-use causeway_rpc::{monitor, v1};
+use causeway_rpc::wire::{monitor, v1};
 
 /// The status and its findings at one moment.
 pub(super) struct Snapshot {

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::time::UNIX_EPOCH;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::monitor::monitor_client::MonitorClient;
-use causeway_rpc::monitor::{Certificate, Fleet, GetFleetRequest, Lease, Link, Node, NodeStats, Region, TrafficSample};
-use causeway_rpc::v1;
+use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
+use causeway_rpc::wire::monitor::{Certificate, Fleet, GetFleetRequest, Lease, Link, Node, NodeStats, Region, TrafficSample};
+use causeway_rpc::wire::v1;
 
 use super::health::Snapshot;
 use super::{Monitor, micros, traffic};

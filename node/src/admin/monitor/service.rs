@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_control::PeerIdentity;
-use causeway_rpc::monitor::event_sync_server::{EventSync, EventSyncServer};
-use causeway_rpc::monitor::monitor_server::{self, MonitorServer};
-use causeway_rpc::monitor::{
+use causeway_rpc::wire::monitor::event_sync_server::{EventSync, EventSyncServer};
+use causeway_rpc::wire::monitor::monitor_server::{self, MonitorServer};
+use causeway_rpc::wire::monitor::{
     ClientPage, EventPage, Fleet, GetFleetRequest, GetHealthRequest, Health, ListClientsRequest, ListEventsRequest,
 };
 use tokio_util::sync::CancellationToken;

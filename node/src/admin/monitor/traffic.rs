@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use causeway_rpc::monitor::{Fleet, TrafficSample};
+use causeway_rpc::wire::monitor::{Fleet, TrafficSample};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use causeway_control::{PeerChannel, PeerIdentity};
 use causeway_proto::id::NodeId;
 use causeway_proto::key::{KEY_LEN, NodePublic};
-use causeway_rpc::networks::networks_client::NetworksClient;
-use causeway_rpc::networks::networks_server::{self, NetworksServer};
-use causeway_rpc::networks::{
+use causeway_rpc::wire::networks::networks_client::NetworksClient;
+use causeway_rpc::wire::networks::networks_server::{self, NetworksServer};
+use causeway_rpc::wire::networks::{
     FindClientsRequest, GetBudgetsRequest, GetNamesDigestRequest, GetUsageRequest, NameList, NamesDigest, Report, Unanswered,
     UsageRow,
 };

@@ -6,7 +6,7 @@ use causeway_control::presence::{Candidate, EventBatch, PresenceCounts, Presence
 use causeway_control::{CommittedClaim, NodeSet};
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::{ClaimKey, ClaimKind, KeySpace, Rank};
-use causeway_rpc::v1::{self, PresenceChangeKind};
+use causeway_rpc::wire::v1::{self, PresenceChangeKind};
 use futures::Stream;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use causeway_control::{ChannelUse, Status as ControlStatus};
 use causeway_proto::id::NodeId;
-use causeway_rpc::v1;
-use causeway_rpc::v1::configuration_client::ConfigurationClient;
-use causeway_rpc::v1::configuration_server::{Configuration, ConfigurationServer};
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::configuration_client::ConfigurationClient;
+use causeway_rpc::wire::v1::configuration_server::{Configuration, ConfigurationServer};
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Code, Request, Response, Status};
 

@@ -1,7 +1,7 @@
 //! Which nodes a packet would pass, and why.
 
 use causeway_rpc::convert::node_public;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use tonic::Status;
 
 use super::{NetworksService, OperatorParts};

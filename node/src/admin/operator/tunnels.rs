@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use causeway_rpc::tunnels::tunnel_change::Action;
-use causeway_rpc::tunnels::tunnels_server::Tunnels;
-use causeway_rpc::tunnels::{ChangeTunnelsRequest, GetTunnelsRequest, TunnelStatus};
-use causeway_rpc::v1;
+use causeway_rpc::wire::tunnels::tunnel_change::Action;
+use causeway_rpc::wire::tunnels::tunnels_server::Tunnels;
+use causeway_rpc::wire::tunnels::{ChangeTunnelsRequest, GetTunnelsRequest, TunnelStatus};
+use causeway_rpc::wire::v1;
 use prost::Message;
 use tonic::{Request, Response, Status};
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use causeway_client::tx3::{CertDigest, Identity};
 use causeway_control::{ChannelUse, Secret, Status as ControlStatus};
 use causeway_proto::presence::ClaimKey;
-use causeway_rpc::v1;
-use causeway_rpc::v1::tx3_client::Tx3Client;
-use causeway_rpc::v1::tx3_server::{Tx3, Tx3Server};
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::tx3_client::Tx3Client;
+use causeway_rpc::wire::v1::tx3_server::{Tx3, Tx3Server};
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use causeway_control::{ChannelUse, PeerChannels};
 use causeway_proto::id::NodeId;
-use causeway_rpc::monitor::GetHealthRequest;
-use causeway_rpc::monitor::monitor_client::MonitorClient;
+use causeway_rpc::wire::monitor::GetHealthRequest;
+use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
 use futures::future::join_all;
 use tokio::time::timeout;
 

@@ -4,7 +4,7 @@ use causeway_control::{Status, balancer_entry};
 use causeway_proto::checks::Code;
 use causeway_proto::derpmap::{DerpMap, Node};
 use causeway_proto::id::{NodeId, RegionId};
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 
 /// What `cluster status` says of a node that turns clients away, or is about to.
 const NOT_SERVING: [Code; 4] = [Code::NodeMaintenance, Code::NodeNotServing, Code::CertificateUnusable, Code::MeshKeyWrong];

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use causeway_proto::checks::Code;
-use causeway_rpc::networks;
 use causeway_rpc::report::{DAY_SECONDS, day_of};
+use causeway_rpc::wire::networks;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry as MetricsRegistry;

@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, SystemTime};
 
 use causeway_proto::key::NodePublic;
-use causeway_rpc::networks::{self, UsageRow};
 use causeway_rpc::report::day_of;
+use causeway_rpc::wire::networks::{self, UsageRow};
 use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
 use tokio_util::sync::CancellationToken;

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
-use causeway_rpc::networks::{Grouping, UsageRow};
+use causeway_rpc::wire::networks::{Grouping, UsageRow};
 
 /// One row for each group, with the largest total first. Rows that are grouped already can be grouped again with those of other nodes.
 pub(crate) fn group(rows: impl IntoIterator<Item = UsageRow>, by: Grouping) -> Vec<UsageRow> {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use causeway_rpc::networks::Grouping;
+use causeway_rpc::wire::networks::Grouping;
 use tempfile::TempDir;
 
 use super::store::Capacity;

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use serde::{Deserialize, Serialize};
 
 use crate::base::atomic_file;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use causeway_proto::key::NodePublic;
-use causeway_rpc::networks::NameList;
+use causeway_rpc::wire::networks::NameList;
 use parking_lot::Mutex;
 use prost::Message;
 use sha2::{Digest, Sha256};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use causeway_proto::quicpipe::RegistrationId;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 
 use super::fleet::Fleet;
 

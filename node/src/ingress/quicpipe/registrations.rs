@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use causeway_proto::quicpipe::mesh::{NameId, Party, Record};
 use causeway_proto::quicpipe::registration::Registration;
 use causeway_proto::quicpipe::{ConnectionId, PeerKey, RegistrationId};
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use parking_lot::{Mutex, RwLock};
 
 use super::NAME;

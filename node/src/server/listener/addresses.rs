@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use causeway_control::Published;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use tokio::sync::watch;
 
 /// The host by which clients reach a door. Nobody else's machine reaches loopback, whatever the node's name leads to.

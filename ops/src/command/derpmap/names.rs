@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use causeway_proto::text::printable;
-use causeway_rpc::networks::NameList;
+use causeway_rpc::wire::networks::NameList;
 use tokio::time::sleep;
 
 use crate::command::machines::{Unanswered, explain};

@@ -5,7 +5,7 @@
 use anyhow::{Context, bail, ensure};
 use causeway_client::{Endpoint, Trust, http_get, load_map, parse_http_url};
 use causeway_proto::derpmap::DerpMap;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 
 use super::not_loaded;
 use crate::connect::Settings;

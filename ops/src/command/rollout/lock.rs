@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use causeway_rpc::maintenance::ROLLOUT_LOCK_TTL;
-use causeway_rpc::v1;
-use causeway_rpc::v1::maintenance_options::Action;
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::maintenance_options::Action;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use causeway_rpc::maintenance::{is_rollout_reason, rollout_reason};
 use causeway_rpc::naming::Named;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use serde::Serialize;
 
 use super::super::node_id_text;
@@ -93,7 +93,7 @@ impl Rollout {
 
     /// Fails if a selected node shares its name: COMMAND receives a name, and could restart the wrong node.
     pub(super) fn check_names(&self, status: &v1::ClusterStatus) -> Result<(), Failure> {
-        let nodes: Vec<Named<'_>> = status.nodes.iter().filter_map(Named::of).collect();
+        let nodes: Vec<Named<'_>> = status.nodes.iter().filter_map(Named::of_summary).collect();
         for record in status.nodes.iter().filter_map(|summary| summary.node.as_ref()).filter(|record| self.selects(record)) {
             let namesakes: Vec<_> = nodes.iter().filter(|node| node.name == record.name).collect();
             if namesakes.len() > 1 {

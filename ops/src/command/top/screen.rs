@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use causeway_rpc::monitor::{Health, TrafficSample};
+use causeway_rpc::wire::monitor::{Health, TrafficSample};
 use ratatui::Frame;
 use ratatui::layout::Rect;
 use ratatui::style::{Color, Style, Stylize};
@@ -122,7 +122,7 @@ fn style(state: &str) -> Style {
 
 #[cfg(test)]
 mod tests {
-    use causeway_rpc::monitor::{Client, ClientPage, Finding, Fleet, Node};
+    use causeway_rpc::wire::monitor::{Client, ClientPage, Finding, Fleet, Node};
     use ratatui::Terminal;
     use ratatui::backend::TestBackend;
     use ratatui::buffer::{Buffer, Cell};

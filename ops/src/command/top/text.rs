@@ -1,6 +1,6 @@
 //! The text of a snapshot, for the screen and for plain output. All of it is escaped.
 
-use causeway_rpc::monitor::{Client, Health, Node, TrafficSample};
+use causeway_rpc::wire::monitor::{Client, Health, Node, TrafficSample};
 
 use super::Snapshot;
 use crate::output::{Table, byte_rate, count, microseconds, milliseconds, one_line};

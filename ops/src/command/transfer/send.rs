@@ -15,7 +15,7 @@ use causeway_client::{CancellationToken, ClientEvent, Event, TaskTracker};
 use causeway_proto::transfer::code::RELAY_PORT_DEFAULT;
 use causeway_proto::transfer::{Code, Relay};
 use causeway_proto::tunnel::ticket::Ticket;
-use causeway_rpc::v1::GetNodeStatusRequest;
+use causeway_rpc::wire::v1::GetNodeStatusRequest;
 use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::io::AsyncReadExt;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use causeway_client::tx3::{Address, Framing, Identity, Options, Peer};
 use causeway_proto::tunnel::CHECKED_PREFIX;
-use causeway_rpc::v1::{ChangeTx3CertificatesRequest, GetNodeStatusRequest, ListNodesRequest, NodeRecord, NodeSummary};
+use causeway_rpc::wire::v1::{ChangeTx3CertificatesRequest, GetNodeStatusRequest, ListNodesRequest, NodeRecord, NodeSummary};
 use serde::Serialize;
 
 use super::target::{configured_trust, failed, note, options};
@@ -145,7 +145,7 @@ fn with_others<'a>(own: Address, own_region: u64, others: impl Iterator<Item = &
 
 #[cfg(test)]
 mod tests {
-    use causeway_rpc::v1::Region;
+    use causeway_rpc::wire::v1::Region;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! `causeway tx3 ls`, `get` and `kick`: who is registered, and at which node.
 
 use causeway_client::tx3::CertDigest;
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 use serde::Serialize;
 
 use crate::command::node_id_text;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use causeway_control::NodeEntry;
 use causeway_proto::id::NodeId;
-use causeway_rpc::monitor::EventPage;
-use causeway_rpc::monitor::event_sync_client::EventSyncClient;
+use causeway_rpc::wire::monitor::EventPage;
+use causeway_rpc::wire::monitor::event_sync_client::EventSyncClient;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout};

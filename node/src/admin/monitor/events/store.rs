@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 
-use causeway_rpc::monitor::{Event, StoredEvents};
+use causeway_rpc::wire::monitor::{Event, StoredEvents};
 use prost::Message;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use causeway_rpc::maintenance::{ROLLOUT_LOCK_TTL, is_rollout_reason};
-use causeway_rpc::v1;
+use causeway_rpc::wire::v1;
 
 #[derive(Debug)]
 pub(super) struct Ownership {

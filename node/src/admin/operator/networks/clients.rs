@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use causeway_proto::key::NodePublic;
-use causeway_rpc::networks::{self, Client, FindClientsRequest};
+use causeway_rpc::wire::networks::{self, Client, FindClientsRequest};
 
 use super::NetworksService;
 use crate::dataplane::networks::{Machine, Network};

@@ -1,0 +1,29 @@
+//! The live schema, generated from `schema/`. It is internal to nodes and the CLI, so its types may gain fields in any release.
+
+#![allow(
+    clippy::all,
+    clippy::allow_attributes_without_reason,
+    clippy::use_self,
+    unused_qualifications,
+    reason = "generated code"
+)]
+
+pub mod monitor {
+    tonic::include_proto!("causeway.monitor");
+}
+
+pub mod networks {
+    tonic::include_proto!("causeway.networks");
+}
+
+pub mod peer {
+    tonic::include_proto!("causeway.peer");
+}
+
+pub mod tunnels {
+    tonic::include_proto!("causeway.tunnels");
+}
+
+pub mod v1 {
+    tonic::include_proto!("causeway.v1");
+}
