@@ -9,10 +9,14 @@ use causeway_tests_integration::programs::repository;
 use serde_json::Value;
 
 /// For each of our packages, those it may import (development dependencies included).
-const ARROWS: [(&str, &[&str]); 11] = [
+const ARROWS: [(&str, &[&str]); 12] = [
     ("base2histogram", &[]),
     ("causeway-test-entropy", &[]),
     ("causeway-test-support", &[]),
+    (
+        "causeway-test-features",
+        &["causeway-proto", "causeway-control", "causeway-node", "causeway-tests-integration", "causeway-test-entropy"],
+    ),
     ("causeway-proto", &[]),
     ("causeway-secret-file", &[]),
     ("causeway-rpc", &["causeway-proto"]),
