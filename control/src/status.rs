@@ -3,7 +3,7 @@
 mod probes;
 mod problems;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -93,6 +93,7 @@ impl Status {
             leader: seen.leader.map_or(0, |leader| leader.0),
             term: seen.group.term,
             voters: seen.group.voters.iter().map(|voter| voter.0).collect(),
+            voter_sets: seen.group.voter_sets.iter().map(voter_set).collect(),
             voters_unreachable: seen.unreachable.iter().map(|voter| voter.0).collect(),
             quorum: seen.quorum,
             healthy,
@@ -298,6 +299,10 @@ impl Status {
         let counts = kinds.map(|(space, what)| (what.to_owned(), self.fleet.view.count(space).keys as u64));
         counts.into_iter().filter(|(_, count)| *count > 0).collect()
     }
+}
+
+fn voter_set(voters: &BTreeSet<NodeId>) -> v1::RaftVoterSet {
+    v1::RaftVoterSet { voters: voters.iter().map(|voter| voter.0).collect() }
 }
 
 fn whole_ms(duration: Duration) -> u64 {

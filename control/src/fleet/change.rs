@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::audit;
+use causeway_rpc::quorum::Tally;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::change_request::Change;
 use causeway_rpc::wire::v1::raft_command::Command as Kind;
@@ -17,8 +18,8 @@ use super::orders::Order;
 use super::{Fleet, PROPOSE_TIMEOUT, choose_voters, majority_without, within};
 use crate::error::AdminError;
 use crate::level::Feature;
+use crate::raft::NotDone;
 use crate::raft::types::Reply;
-use crate::raft::{NotDone, Tally};
 
 /// How long a change waits for the next leader, and how often it looks.
 const ELECTION_MAX: Duration = Duration::from_secs(5);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
+use causeway_rpc::quorum::Tally;
 
 /// A leader that no quorum has acknowledged for so long has lost it, or is about to.
 const QUORUM_ACK_AGE_MAX: Duration = Duration::from_secs(5);
@@ -27,13 +28,6 @@ pub(crate) struct Group {
     pub(crate) stopped: Option<String>,
 }
 
-/// A set of voters, divided into those that count and the others.
-#[derive(Debug, Default)]
-pub(crate) struct Tally {
-    pub(crate) able: Vec<NodeId>,
-    pub(crate) unable: Vec<NodeId>,
-}
-
 impl Group {
     /// On the leader: whether a quorum has acknowledged it recently.
     pub(crate) fn is_acknowledged(&self) -> bool {
@@ -42,32 +36,12 @@ impl Group {
 
     /// The tally of the voter set with the narrowest margin, which decides whether the able voters are a quorum.
     pub(crate) fn tally(&self, is_able: impl Fn(NodeId) -> bool) -> Tally {
-        let tallies = self.voter_sets.iter().map(|voters| Tally::of(voters, &is_able));
-        tallies.min_by_key(|tally| tally.able.len().cast_signed() - tally.unable.len().cast_signed()).unwrap_or_default()
+        Tally::narrowest(self.voter_sets.iter().map(|voters| voters.iter().copied()), is_able)
     }
 
     /// The new voters, while a change of voters is unfinished.
     pub(crate) fn unfinished_voters(&self) -> Option<&BTreeSet<NodeId>> {
         self.voter_sets.iter().skip(1).next_back()
-    }
-}
-
-impl Tally {
-    pub(crate) fn of(voters: &BTreeSet<NodeId>, is_able: impl Fn(NodeId) -> bool) -> Self {
-        let (able, unable) = voters.iter().partition(|voter| is_able(**voter));
-        Self { able, unable }
-    }
-
-    pub(crate) const fn is_majority(&self) -> bool {
-        self.able.len() > self.unable.len()
-    }
-
-    pub(crate) const fn total(&self) -> usize {
-        self.able.len() + self.unable.len()
-    }
-
-    pub(crate) const fn needed(&self) -> usize {
-        self.total() / 2 + 1
     }
 }
 

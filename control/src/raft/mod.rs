@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::{ClaimKind, KeySpace};
+use causeway_rpc::quorum::Tally;
 use causeway_rpc::wire::peer::{self, History};
 use causeway_rpc::wire::v1;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -31,7 +32,7 @@ use openraft::{EmptyNode, Instant as _, RaftMetrics, ReadPolicy, ServerState};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-pub(crate) use group::{Group, Tally};
+pub(crate) use group::Group;
 pub use log::LogError;
 pub use snapshot::SnapshotError;
 pub(crate) use storage::Storage;
@@ -409,7 +410,7 @@ impl Consensus {
             // Only a leader has heartbeats. If this node no longer leads, the change itself fails.
             metrics.heartbeat.as_ref().is_none_or(|sent| {
                 let has_answered = |voter: NodeId| sent.get(&voter.0).copied().flatten().is_some_and(|at| *at >= began);
-                Tally::of(voters, |voter| voter.0 == metrics.id || has_answered(voter)).is_majority()
+                Tally::of(voters.iter().copied(), |voter| voter.0 == metrics.id || has_answered(voter)).is_majority()
             })
         };
         let answered = raft.wait(Some(NEW_VOTERS_TIMEOUT)).metrics(is_decided, "the new voters answer").await;

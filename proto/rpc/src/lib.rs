@@ -7,7 +7,6 @@ pub mod audit;
 pub mod convert;
 #[doc(hidden)]
 pub mod eviction;
-mod health;
 #[doc(hidden)]
 pub mod initial_level;
 mod listeners;
@@ -15,6 +14,8 @@ mod listeners;
 pub mod maintenance;
 pub mod naming;
 pub mod order;
+#[doc(hidden)]
+pub mod quorum;
 mod released;
 #[doc(hidden)]
 pub mod report;
