@@ -16,9 +16,9 @@
 //! | [`link`] | `causeway-link/1`, packets between nodes |
 //! | [`netcheck`] | measuring regions and choosing the home |
 //! | [`proxy_protocol`] | the header that load balancers send before a connection |
-//! | [`quicpipe`] | QUIC packets passed on by connection id |
+//! | [`quicpipe`] | QUIC packets forwarded by connection id |
 //! | [`stun`] | binding requests and answers |
-//! | [`text`] | text files as people save them |
+//! | [`text`] | decoding of user-written text files |
 //! | [`transfer`] | files from one machine to another |
 //! | [`turbo`] | sessions that outlive their TCP connections |
 //! | [`tx3`] | byte streams addressed by the digest of a certificate |

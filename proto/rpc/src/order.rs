@@ -1,15 +1,15 @@
-//! What operators sign, so that no node can change the fleet in their name.
+//! Signed operator orders, which prevent a node from changing the fleet in an operator's name.
 
-/// Nothing else that an operator's key signs begins like this: the same key proves itself in TLS.
+/// Domain separator. The operator's key also signs TLS handshakes, which never start with this prefix.
 const LABEL: &[u8] = b"causeway operator's order v1\0";
 
-/// What the signature of an encoded [`Order`](crate::v1::Order) is over.
+/// Returns the bytes to sign for an encoded [`Order`](crate::v1::Order).
 #[must_use]
 pub fn signed_bytes(order: &[u8]) -> Vec<u8> {
     [LABEL, order].concat()
 }
 
-/// Begins every refusal that is due to a missing or invalid signature.
+/// The prefix of every refusal caused by a missing or invalid signature.
 #[doc(hidden)]
 pub const NOT_AUTHORISED: &str = "not authorised";
 

@@ -1,29 +1,27 @@
-//! Closed sets of the schema, and their words: what the strings beside them say, and what people
-//! and scripts read.
+//! String forms of the schema's enums, as used in their twin string fields and in output for people and scripts.
 
 use crate::wire::v1;
 
-/// An enumeration's words are its names in the schema, in small letters and without what all of
-/// them begin with.
+/// The string form of an enum value is its schema name in lower case, without the enum's prefix.
 macro_rules! words {
     ($($set:ident: $prefix:literal),* $(,)?) => {$(
         impl v1::$set {
-            /// Its word; empty if it is not specified.
+            /// Returns the string form, which is empty for `Unspecified`.
             #[must_use]
             pub fn word(self) -> String {
                 let name = self.as_str_name().strip_prefix($prefix).unwrap_or_default();
                 if self == Self::Unspecified { String::new() } else { name.to_ascii_lowercase() }
             }
 
-            /// The member with this word; not specified if there is none.
+            /// Parses the string form. Returns `Unspecified` if it is unknown.
             #[must_use]
             pub fn of_word(word: &str) -> Self {
                 Self::from_str_name(&format!("{}{}", $prefix, word.to_ascii_uppercase())).unwrap_or_default()
             }
 
-            /// The word for what a message tells both ways. What only its sender knows has the
-            /// sender's word; releases without the enumeration tell the word alone, and some
-            /// programs may tell the number alone.
+            /// Returns the string form of a value that a message carries as both a number and a string. Falls back to `word` if
+            /// the number is unknown (a newer sender) or unset (a release without the enum). An unknown number without a string
+            /// is returned in decimal.
             #[must_use]
             pub fn told(number: i32, word: &str) -> String {
                 match Self::try_from(number) {
@@ -47,14 +45,15 @@ words! {
 }
 
 impl v1::Lease {
-    /// The reason of a node that does not come back: the fleet removes it as soon as it has ended.
+    /// The lease reason of a node that is leaving permanently. The fleet evicts the node as soon as it has stopped.
     pub const LEAVES: &str = "leaves the fleet";
-    /// The reason of a node whose machine is made anew: the fleet removes it when a new node of its name serves, or does not come.
+    /// The lease reason of a node whose machine is being replaced. The fleet evicts the node once a new node with the same name
+    /// is serving, or after [`Self::SUCCESSOR_MAX`].
     pub const IS_REPLACED: &str = "makes room for its successor";
-    /// How long the fleet waits for that: a machine of a cloud has to be made, to boot and to get its certificate.
+    /// How long the fleet waits for a replacement: a cloud machine must be created, boot and obtain its certificate.
     pub const SUCCESSOR_MAX: std::time::Duration = std::time::Duration::from_secs(540);
 
-    /// Whether whoever is away for this reason does not come back.
+    /// Returns whether a node with this lease reason is leaving permanently.
     #[must_use]
     pub fn is_for_good(why: &str) -> bool {
         [Self::LEAVES, Self::IS_REPLACED].contains(&why)
@@ -62,7 +61,7 @@ impl v1::Lease {
 }
 
 impl v1::ClusterStatus {
-    /// How the warning begins that a change of the mesh key can be ended.
+    /// The prefix of the warning that a mesh key rotation can be completed.
     pub const NEXT_MESH_KEY_IN_USE: &str = "every node uses the next mesh key";
 }
 

@@ -9,7 +9,7 @@ use crate::json::{depth_is_bounded, deserialize_folded};
 use crate::key::{KEY_LEN, MeshKey};
 use crate::limits::JSON_DEPTH_MAX;
 
-/// The JSON is not one that DERP takes. Never echoes the text: it may hold a mesh key.
+/// The JSON is not valid for DERP. The error never echoes the text, which may contain a mesh key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InfoError {
     /// Arrays and objects nest too deep.
@@ -41,12 +41,12 @@ pub fn to_app_name(name: &str) -> String {
     name.chars().map(|c| if matches!(c, ' '..='~') { c } else { '?' }).take(APP_NAME_LEN_MAX).collect()
 }
 
-/// What a client says of itself at login.
+/// A client's self-description at login.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct ClientInfo {
     /// Asks for the rights of a mesh peer.
     pub mesh_key: Option<MeshKey>,
-    /// DERP protocol version; any is taken.
+    /// DERP protocol version. Any value is accepted.
     pub version: i64,
     /// Answers pings of the server.
     pub can_ack_pings: bool,
@@ -57,7 +57,7 @@ pub struct ClientInfo {
 }
 
 impl ClientInfo {
-    /// What a present client sends: our protocol version, all else as given by the caller later.
+    /// Returns the current protocol version, with defaults for all other fields.
     #[must_use]
     pub fn current() -> Self {
         Self { version: i64::from(PROTOCOL_VERSION), ..Self::default() }
@@ -78,7 +78,7 @@ impl ClientInfo {
         })
     }
 
-    /// To JSON, in the order of stock clients.
+    /// To JSON, in the order of upstream clients.
     #[must_use]
     pub fn to_json(&self) -> Vec<u8> {
         let fields = ClientJson {
@@ -92,7 +92,7 @@ impl ClientInfo {
     }
 }
 
-/// What a server says of itself in its answer.
+/// A server's self-description in its response to a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize)]
 pub struct ServerInfo {
     /// DERP protocol version.

@@ -1,5 +1,5 @@
-//! What stock clients, stock probers and Headscale would trip over in a DERP map. Unlike [`DerpMap::validate`] it tells everything at once, takes
-//! maps that others have written, and also finds what is legal but costs something.
+//! Finds problems in a DERP map that affect upstream clients, upstream probers and Headscale. Unlike [`DerpMap::validate`], it
+//! reports all problems at once, accepts third-party maps, and also flags settings that are valid but harmful.
 
 mod pasted;
 mod reach;
@@ -19,15 +19,15 @@ use crate::limits::{DERP_MAP_LEN_MAX, DERP_MAP_NODES_MAX, DERP_MAP_REGIONS_MAX, 
 pub use pasted::lint_file;
 pub use yaml::{is_yaml, lint_yaml};
 
-/// How bad a finding is.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
     /// Clients refuse the map, or cannot use a part of it.
     Error,
-    /// It works, but hardly as meant.
+    /// The map works, but probably not as intended.
     Warning,
-    /// Worth knowing, nothing to mend.
+    /// Informational; nothing needs fixing.
     Note,
 }
 
@@ -41,16 +41,16 @@ impl fmt::Display for Level {
     }
 }
 
-/// One thing found.
+/// A problem found in a map.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// How bad it is.
+    /// The severity.
     pub level: Level,
     /// Where, e.g. `Regions[900].Nodes[0].HostName`; empty: the whole map.
     pub path: String,
     /// What is wrong.
     pub problem: String,
-    /// What would be right.
+    /// The suggested fix.
     pub advice: String,
 }
 
@@ -83,7 +83,7 @@ impl Findings {
     }
 }
 
-/// Judges the JSON of a DERP map; errors first, else in the map's order.
+/// Lints the JSON of a DERP map. Returns errors first, and otherwise follows the map's order.
 #[must_use]
 pub fn lint(json: &[u8]) -> Vec<Finding> {
     let mut findings = Findings::default();

@@ -8,8 +8,8 @@
 //!    takes no more; while there is no carrier, not at all;
 //! 4. calls [`Kcp::carrier_changed`] when packets will take another way from now on.
 //!
-//! KCP has no opening and no close: [`opens_session`] says which packet may start a session, and the layer above ends it.
-//! The packets are those of kcp-go and its relatives. Fragments of messages are delivered as they come: the payloads are one stream.
+//! KCP has no handshake and no close. [`opens_session`] identifies the packet that may start a session, and the layer above ends
+//! it.
 
 mod receive;
 mod rtt;
@@ -38,9 +38,9 @@ const MTU_MAX: u16 = TURBO_PACKET_LEN_MAX as u16;
 /// Settings of one end. The two ends need not agree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Most segments that are sent and not acknowledged, or taken and not sent; at least 1.
+    /// Maximum number of unacknowledged segments, and of queued unsent segments. At least 1.
     pub send_window: u16,
-    /// Most segments that wait for the application or for a missing one; at least 128.
+    /// Maximum number of received segments that are unread or out of order. At least 128.
     pub receive_window: u16,
     /// Longest packet sent; from 64 to [`TURBO_PACKET_LEN_MAX`].
     pub mtu: u16,
@@ -63,15 +63,15 @@ impl Config {
     }
 }
 
-/// What has happened so far, for metrics. Not handed over with the session.
+/// Counters for metrics. They are not saved with the session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Counters {
-    /// Segments of the stream sent, repeated ones included.
+    /// Data segments sent, including retransmissions.
     pub sent: u64,
-    /// Segments sent again.
+    /// Segments retransmitted.
     pub repeated: u64,
-    /// How often nothing was heard for too long.
+    /// Retransmission timeouts.
     pub timeouts: u64,
     /// Segments that arrived again.
     pub duplicates: u64,
@@ -79,7 +79,7 @@ pub struct Counters {
     pub beyond_window: u64,
 }
 
-/// A packet, or the end of one, that was ignored. The segments before the faulty one count.
+/// A packet, or its tail, was ignored. Segments before the invalid one were processed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PacketError {
@@ -98,7 +98,7 @@ pub enum PacketError {
 }
 
 impl PacketError {
-    /// Fixed label for counting.
+    /// Returns a fixed metric label.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
@@ -139,7 +139,8 @@ pub struct Kcp {
 }
 
 impl Kcp {
-    /// A new conversation. The client draws its number, the server takes it from [`opens_session`]. Settings out of range are brought into it.
+    /// Creates a conversation. The client picks its number at random, and the server gets it from [`opens_session`]. Settings are
+    /// clamped to their ranges.
     #[must_use]
     pub fn new(conversation: u32, config: Config, now: Instant) -> Self {
         Self::starting_at(0, conversation, config, now)
@@ -164,7 +165,7 @@ impl Kcp {
         self.conversation
     }
 
-    /// Takes a packet that a carrier brought.
+    /// Processes a packet received from a carrier.
     ///
     /// # Errors
     /// [`PacketError`]: all or a part of it was ignored. The session goes on.
@@ -196,12 +197,12 @@ impl Kcp {
         }
     }
 
-    /// All bytes that are in order; often none. What is left here closes the window of the other end.
+    /// Returns all in-order bytes, which may be none. Unread bytes reduce the window advertised to the peer.
     pub fn recv(&mut self) -> BytesMut {
         self.receiver.take_ready()
     }
 
-    /// Takes bytes to send, and says how many: [`Self::send_room`] at most.
+    /// Queues bytes and returns the number accepted, at most [`Self::send_room`].
     #[must_use = "the rest must be given again"]
     pub fn send(&mut self, bytes: &[u8]) -> usize {
         self.sender.push(bytes)
@@ -258,8 +259,8 @@ impl Kcp {
         self.sender.timeout_ms().map(|ms| self.clock.instant(ms))
     }
 
-    /// Packets take another way from now on, and those under way may be lost: everything that is not acknowledged goes out again at once,
-    /// and the other end hears from us even if there is nothing.
+    /// Signals a new carrier; packets in flight may be lost. All unacknowledged data is retransmitted immediately, and a packet
+    /// is sent even if there is none.
     pub fn carrier_changed(&mut self) {
         self.sender.send_all_again();
         if self.is_answered {
@@ -285,13 +286,13 @@ impl Kcp {
         self.receiver.buffered()
     }
 
-    /// Whether the other end has everything, and we have nothing to say: the session can be left alone, or ended.
+    /// Returns whether all data is acknowledged and nothing is left to send, so that the session can idle or be closed.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.unsent() == 0 && self.unacknowledged() == 0 && !self.receiver.has_answer()
     }
 
-    /// What has happened so far.
+    /// Returns the counters.
     #[must_use]
     pub const fn counters(&self) -> Counters {
         self.counters

@@ -1,4 +1,4 @@
-//! A session on its way to another process.
+//! Saving and restoring a session, to migrate it to another process.
 
 use std::time::Instant;
 
@@ -29,7 +29,7 @@ impl From<UnexpectedEnd> for StateError {
 }
 
 impl Kcp {
-    /// The whole state, for [`Self::restore`] in another process. Only one of the two may go on.
+    /// Serialises the state for [`Self::restore`] in another process. Only one of the two copies may continue.
     #[must_use]
     pub fn save(&self, now: Instant) -> Vec<u8> {
         let Config { send_window, receive_window, mtu } = self.config;
@@ -42,7 +42,7 @@ impl Kcp {
         out
     }
 
-    /// Goes on where [`Self::save`] ended, with the same settings, and as after [`Self::carrier_changed`].
+    /// Resumes from the output of [`Self::save`], with the same settings and as if [`Self::carrier_changed`] had been called.
     ///
     /// # Errors
     /// [`StateError`] for bytes that [`Self::save`] cannot have written.
