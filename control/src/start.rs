@@ -190,7 +190,7 @@ fn start_tasks(
     tracker.spawn(fleet::keep_members(Arc::clone(fleet), cancel.clone()));
     tracker.spawn(fleet::keep_leases(Arc::clone(fleet), cancel.clone()));
     tracker.spawn(fleet::exchange_reports(Arc::clone(fleet), cancel.clone()));
-    tracker.spawn(fleet::propose_own_log(Arc::clone(fleet), cancel.clone()));
+    tracker.spawn(fleet::propose_own_log(Arc::clone(fleet), deps.tracing, cancel.clone()));
     tracker.spawn(fleet::keep_leader_connected(Arc::clone(fleet), cancel.clone()));
     tracker.spawn(fleet::change_mesh_keys(Arc::clone(fleet), Arc::clone(mesh_tls), cancel.clone()));
     tracker.spawn(fleet::keep_secrets_readable(Arc::clone(fleet), cancel.clone()));
@@ -211,18 +211,18 @@ fn handles(
     derp_map: watch::Receiver<Option<Arc<DerpMap>>>,
     deps: &Deps,
 ) -> Handles {
-    let watch_service = WatchService::new(
+    let watch_service = WatchService::with_ticker(
         fleet.owner_log.clone(),
         Arc::clone(&fleet.view),
         Arc::clone(&fleet.usability),
         Arc::clone(&deps.clock),
         metrics.watch.clone(),
         deps.cancel.clone(),
-    )
-    .with_ticker(fleet.ticker);
+        fleet.ticker,
+    );
     let refused = metrics.calls_refused.clone();
     let known = Arc::clone(&fleet);
-    let is_newest = Arc::new(move |node, epoch, boot_id| known.is_newest(node, Incarnation { epoch, boot_id }));
+    let is_newest = Arc::new(move |node, epoch, boot_id| known.incarnations.is_newest(node, Incarnation { epoch, boot_id }));
     let routes = Routes::new(FleetService::new(Arc::clone(&fleet), refused.clone()).into_server())
         .add_service(fleet.consensus.service(refused, is_newest, deps.cancel.clone()).into_server())
         .add_service(PeerService::server(Arc::clone(&fleet)))
@@ -236,7 +236,7 @@ fn handles(
         nodes: fleet.directory.subscribe(),
         derp_map,
         mesh_tls,
-        mesh_keys: fleet.mesh_keys.clone(),
+        mesh_keys: fleet.rotation.keys().clone(),
         usability: Arc::clone(&fleet.usability),
         peers: fleet.peers.clone(),
         routes,
@@ -244,7 +244,7 @@ fn handles(
         admin: Admin { fleet: Arc::clone(&fleet), signed: None },
         tx3_identities: Secrets::new(Arc::clone(&fleet), fleet::TX3),
         metrics,
-        fatal: fleet.fatal(),
+        fatal: fleet.fatal.subscribe(),
     }
 }
 
@@ -256,10 +256,10 @@ async fn follow_state(fleet: Arc<Fleet>, mesh_tls: Arc<MeshTls>, cancel: tokio_u
         let view = Arc::clone(&changes.borrow_and_update());
         let evicted: BTreeSet<NodeId> = view.fleet.evicted.keys().copied().collect();
         if evicted.contains(&fleet.own.id()) {
-            fleet.fail(Fatal::Evicted);
+            fleet.fatal.raise(Fatal::Evicted);
         }
         if let Err(too_new) = TooNew::check(view.fleet.level()) {
-            fleet.fail(too_new.into());
+            fleet.fatal.raise(too_new.into());
         }
         mesh_tls.set_evicted(evicted);
         fleet.directory.update(view);
@@ -283,6 +283,6 @@ async fn stop_when_superseded(fleet: Arc<Fleet>, cancel: tokio_util::sync::Cance
     if let Some(Ok(seen)) = seen
         && let Some(theirs) = *seen
     {
-        fleet.fail(Fatal::OwnEpochSuperseded { ours: fleet.own.epoch, theirs });
+        fleet.fatal.raise(Fatal::OwnEpochSuperseded { ours: fleet.own.epoch, theirs });
     }
 }

@@ -139,7 +139,7 @@ impl Status {
         v1::NodeSummary {
             node: Some(node.record.clone()),
             raft_role: role.word(),
-            epoch: self.fleet.epoch_of(id).max(known).0,
+            epoch: self.fleet.incarnations.epoch_of(id).max(known).0,
             heard: self.fleet.is_heard(id),
             fenced: node.fenced,
             claims: owner.map_or(0, |owner| owner.claims[KeySpace::Derp] as u64),
@@ -262,7 +262,8 @@ impl Status {
             let nodes = self.fleet.directory.nodes();
             let own = nodes.get(nodes.own());
             if own.is_none_or(|own| !own.admitted) {
-                reasons.push(self.fleet.join_problem().unwrap_or_else(|| "the fleet has not admitted this node yet".to_owned()));
+                reasons
+                    .push(self.fleet.joining.problem().unwrap_or_else(|| "the fleet has not admitted this node yet".to_owned()));
             }
             if own.is_some_and(|own| own.fenced) {
                 reasons.push("this node is fenced: the leader has had no heartbeat from it".to_owned());

@@ -15,6 +15,11 @@ impl Ticker {
         Self { origin: Instant::now() }
     }
 
+    /// The time since its creation.
+    pub(crate) fn elapsed(self) -> Duration {
+        self.origin.elapsed()
+    }
+
     /// The first tick after now.
     pub(crate) fn next(self, period: Duration) -> Instant {
         let now = Instant::now();

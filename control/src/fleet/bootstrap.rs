@@ -35,6 +35,10 @@ const WAIT_MAX: Duration = Duration::from_secs(600);
 const DESCRIBE_ROUNDS_MAX: usize = 5;
 const DESCRIBE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Locked while this node forms a fleet, so that the requests of two operators cannot interleave.
+#[derive(Debug, Default)]
+pub(super) struct Formation(tokio::sync::Mutex<()>);
+
 /// What a proposal that found no leader waits for.
 struct News {
     group: Happenings,
@@ -64,7 +68,7 @@ impl Fleet {
     /// # Errors
     /// `INVALID_ARGUMENT` for a request that names no voters or not this node; `UNAVAILABLE` if no leader is elected in time.
     pub(crate) async fn form(&self, request: v1::FormRequest, level: u32) -> Result<v1::FormResponse, Status> {
-        let _alone = self.forming.lock().await;
+        let _alone = self.formation.0.lock().await;
         let voters: BTreeSet<NodeId> = request.voters.iter().copied().map(NodeId).collect();
         let mut already = !self.fleet_id().is_empty();
         if !already && self.consensus.is_pristine().await {
@@ -255,7 +259,7 @@ async fn found_formed(
     // Dropped at once: the guard would freeze the state.
     drop(tokio::time::timeout(FORM_TIMEOUT, joined).await);
     already_formed(fleet, request)?.ok_or_else(|| {
-        let why = fleet.join_problem().unwrap_or_else(|| "it has not admitted this node yet".to_owned());
+        let why = fleet.joining.problem().unwrap_or_else(|| "it has not admitted this node yet".to_owned());
         AdminError::Unavailable(format!("other nodes are in the fleet {theirs} already, and nothing was changed: {why}"))
     })
 }

@@ -13,6 +13,16 @@ use crate::raft::NotDone;
 use crate::raft::state_machine::Replicated;
 use crate::raft::types::{Command, Reply};
 
+/// Held while a change of the fleet is checked and proposed, so that the next one is checked against its result.
+#[derive(Debug, Default)]
+pub(super) struct ChangeLock(tokio::sync::Mutex<()>);
+
+impl ChangeLock {
+    pub(super) async fn lock(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.0.lock().await
+    }
+}
+
 /// Whether a command may be proposed: the rules of today, which may change with every release, for what was committed stays as it is.
 ///
 /// In a fleet of level 1 the first rules hold as well, because its nodes apply by them. Above it, a fleet of any size may change who may
@@ -66,7 +76,7 @@ impl Fleet {
         if !self.consensus.is_leader() {
             return Err(NotDone::Forward(self.consensus.leader().filter(|leader| *leader != self.own.id())));
         }
-        let _one_at_a_time = tokio::time::timeout(PROPOSE_TIMEOUT, self.changing.lock()).await.map_err(|_| NotDone::TimedOut)?;
+        let _one_at_a_time = tokio::time::timeout(PROPOSE_TIMEOUT, self.changes.lock()).await.map_err(|_| NotDone::TimedOut)?;
         self.consensus.apply_all_appended().await?;
         if let Some(reason) = refusal() {
             return Ok(Reply::Refused(reason));

@@ -74,9 +74,9 @@ fn shortened(text: &str) -> String {
 impl Fleet {
     fn update_report(&self, sequence: u64, check: &mut SelfCheck, published: &watch::Sender<Condition>) {
         if self.consensus.was_given_up(self.own.id()) {
-            self.fail(Fatal::Evicted);
+            self.fatal.raise(Fatal::Evicted);
         }
-        let (group, progress, keys) = (self.consensus.group(), self.consensus.progress(), self.mesh_keys.fingerprints());
+        let (group, progress, keys) = (self.consensus.group(), self.consensus.progress(), self.rotation.keys().fingerprints());
         let nodes = self.directory.nodes();
         let failure =
             |node: NodeId| Some(DialFailure { node_id: node.0, error: shortened(&self.dial_failure(node)?.0.to_string()) });
@@ -92,7 +92,12 @@ impl Fleet {
             mesh_key: keys.0,
             next_mesh_key: keys.1.unwrap_or_default(),
             presented_key: self.peers.fingerprint(),
-            probes: self.probes.lock().iter().map(|probe| Probe { detail: shortened(&probe.detail), ..probe.clone() }).collect(),
+            probes: self
+                .reports
+                .own_probes()
+                .into_iter()
+                .map(|probe| Probe { detail: shortened(&probe.detail), ..probe })
+                .collect(),
         };
         let (node_id, epoch) = (self.own.id().0, self.own.epoch.0);
         let report =
@@ -130,7 +135,7 @@ impl Fleet {
             let is_member = self.fleet_id().is_empty() || self.directory.nodes().get(peer).is_some_and(|node| node.admitted);
             // Nobody replicates to an evicted node, so its own log never says so. After a recovery, any member may be the only one to know.
             if is_member && matches!(contact, Contact::Failed { error: DialError::Evicted, .. }) {
-                self.fail(Fatal::Evicted);
+                self.fatal.raise(Fatal::Evicted);
             }
             self.reports.set_contact(peer, Some(contact));
             drop(tokio::time::timeout_at(self.ticker.next(EXCHANGE_INTERVAL), condition.changed()).await);
@@ -173,9 +178,9 @@ impl Fleet {
         let of_others = reports.into_iter().filter(|report| report.node_id != self.own.id().0).filter(is_ours);
         for known in of_others.filter_map(|report| self.reports.record(report, now())) {
             // A report is a heartbeat that needs no direct link to the leader. It must not raise the epoch, because any node can forge it.
-            let epoch = self.epoch_of(known.node);
+            let epoch = self.incarnations.epoch_of(known.node);
             if Epoch(known.epoch) >= epoch {
-                self.fences.lock().heartbeat(known.node, epoch, known.made_at);
+                self.fences.heartbeat(known.node, epoch, known.made_at);
             }
             if let Some(history) =
                 known.condition.history.as_ref().filter(|history| history.id.is_some() && history.fleet_id == self.fleet_id())

@@ -2,20 +2,32 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use causeway_proto::id::{Epoch, NodeId};
 use causeway_rpc::wire::v1;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::{CALL_TIMEOUT, Fleet, within};
 use crate::error::Fatal;
-use crate::presence::fence::{HEARTBEAT_INTERVAL, Member};
+use crate::presence::fence::{FenceMonitor, HEARTBEAT_INTERVAL, Member};
 use crate::raft::state_machine::FleetView;
 use crate::raft::types::Command;
 
 /// How often the leader looks for silence, at most.
 const FENCE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Collects the heartbeats from which [`drive_fences`] decides which nodes to fence.
+#[derive(Debug, Default)]
+pub(super) struct Fences(Mutex<FenceMonitor>);
+
+impl Fences {
+    /// Records that the process of `node` with this `epoch` was alive at `time`.
+    pub(super) fn heartbeat(&self, node: NodeId, epoch: Epoch, time: Instant) {
+        self.0.lock().heartbeat(node, epoch, time);
+    }
+}
 
 /// Tells the leader every [`HEARTBEAT_INTERVAL`], and at once when there is a new one, that this node lives.
 pub(crate) async fn send_heartbeats(fleet: Arc<Fleet>, cancel: CancellationToken) {
@@ -60,7 +72,7 @@ impl Fleet {
     /// Sends one heartbeat; whether `leader` took it as the leader.
     async fn beat_leader(&self, leader: NodeId) -> bool {
         let Some(reply) = self.beat(leader).await.filter(|reply| reply.is_leader) else { return false };
-        self.heard_of_ourselves(leader, reply.caller_seen.as_ref(), false);
+        self.incarnations.stop_if_superseded(leader, reply.caller_seen.as_ref(), false);
         true
     }
 
@@ -70,16 +82,17 @@ impl Fleet {
         let beats = others.map(async |voter| Some((*voter, self.beat(*voter).await?)));
         let replies: Vec<_> = futures::future::join_all(beats).await.into_iter().flatten().collect();
         for (voter, reply) in replies.iter().filter(|(_, reply)| reply.is_leader) {
-            self.heard_of_ourselves(*voter, reply.caller_seen.as_ref(), true);
+            self.incarnations.stop_if_superseded(*voter, reply.caller_seen.as_ref(), true);
         }
         // If two copies of a leader both believe that they lead, nobody else does; but most voters know the newer one.
-        let superseding =
-            replies.iter().filter_map(|(voter, reply)| Some((*voter, self.superseding(reply.caller_seen.as_ref())?)));
+        let superseding = replies
+            .iter()
+            .filter_map(|(voter, reply)| Some((*voter, self.incarnations.superseding(reply.caller_seen.as_ref())?)));
         let seen: BTreeMap<NodeId, Epoch> = superseding.collect();
         if group.tally(|voter| seen.contains_key(&voter)).is_majority()
             && let Some(theirs) = seen.into_values().max()
         {
-            self.fail(Fatal::OwnEpochSuperseded { ours: self.own.epoch, theirs });
+            self.fatal.raise(Fatal::OwnEpochSuperseded { ours: self.own.epoch, theirs });
         }
     }
 
@@ -88,7 +101,7 @@ impl Fleet {
         let member = |node: &NodeId| {
             let applied = view.owners.get(node).copied();
             let mut member = applied.unwrap_or(Member { node: *node, epoch: Epoch(0), fenced: false, dropped: false });
-            let seen = self.epoch_of(*node);
+            let seen = self.incarnations.epoch_of(*node);
             if seen > member.epoch && !member.fenced {
                 member.epoch = seen;
             }
@@ -108,7 +121,7 @@ pub(crate) async fn drive_fences(fleet: Arc<Fleet>, cancel: CancellationToken) {
         let leads = fleet.consensus.is_leader();
         let view = Arc::clone(&changes.borrow_and_update());
         {
-            let mut fences = fleet.fences.lock();
+            let mut fences = fleet.fences.0.lock();
             match (leading, leads) {
                 (false, true) => fences.became_leader(fleet.watched(&view), now),
                 (true, false) => fences.lost_leadership(),
@@ -124,7 +137,7 @@ pub(crate) async fn drive_fences(fleet: Arc<Fleet>, cancel: CancellationToken) {
         if !leads {
             continue;
         }
-        let commands = fleet.fences.lock().handle_timeout(now);
+        let commands = fleet.fences.0.lock().handle_timeout(now);
         for command in commands {
             tracing::info!(?command, "proposing a change of a fence");
             if let Err(error) = fleet.consensus.propose(Command::presence(&command)).await {

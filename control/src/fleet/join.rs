@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1;
 use futures::StreamExt;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
@@ -28,6 +29,28 @@ const ROUND_NODES: usize = 8;
 const ROUND_SETTLED: Duration = Duration::from_secs(5);
 /// Introductions under way at a time.
 pub(super) const INTRODUCTIONS_MAX: usize = 16;
+
+/// The outcome of the last round of [`meet_and_join`].
+#[derive(Debug, Default)]
+pub(crate) struct Joining {
+    problem: Mutex<Option<String>>,
+    /// The seeds that did not answer, and why.
+    failed_seeds: Mutex<BTreeMap<String, DialError>>,
+}
+
+impl Joining {
+    /// Why this node cannot join or update its record, for operators.
+    pub(crate) fn problem(&self) -> Option<String> {
+        self.problem.lock().clone()
+    }
+
+    /// Seeds that are not members, and have evicted this node.
+    pub(crate) fn rivals(&self) -> Vec<String> {
+        let failed = self.failed_seeds.lock();
+        let rivals = failed.iter().filter(|(_, error)| matches!(error, DialError::Evicted | DialError::MutualEviction));
+        rivals.map(|(seed, _)| seed.clone()).collect()
+    }
+}
 
 /// What a peer said at an introduction.
 pub(crate) struct Met {
@@ -73,7 +96,7 @@ pub(crate) async fn meet_and_join(fleet: Arc<Fleet>, mut sources: Vec<Box<dyn Di
             let problem = if settled { None } else { fleet.join().await };
             let stranger = stranger.map(|error| error.to_string());
             obstacles.note(&stranger.clone().map_or_else(|| fleet.seed_failures(), |stranger| vec![stranger]), now());
-            *fleet.join_problem.lock() = problem.or(stranger);
+            *fleet.joining.problem.lock() = problem.or(stranger);
             let searching = searching_pause(nodes.borrow_and_update().iter().filter(|node| !node.admitted).count());
             // A newly known node is met soon.
             tokio::select! {
@@ -138,10 +161,10 @@ impl Fleet {
         if (self.fleet_id().is_empty() || self.consensus.is_rebuilding())
             && failed.values().any(|error| *error == DialError::Evicted)
         {
-            self.fail(Fatal::Evicted);
+            self.fatal.raise(Fatal::Evicted);
         }
         let stranger = failed.values().find_map(|error| wrong_mesh_key(&self.peers, error)).filter(|_| !answered && !settled);
-        *self.failed_seeds.lock() = failed;
+        *self.joining.failed_seeds.lock() = failed;
         stranger
     }
 
@@ -150,14 +173,7 @@ impl Fleet {
         let describe = |(seed, error)| {
             format!("the seed {seed} is unreachable ({error}): check that a node runs there, and that its mesh port is open")
         };
-        if self.fleet_id().is_empty() { self.failed_seeds.lock().iter().map(describe).collect() } else { Vec::new() }
-    }
-
-    /// Seeds that are not members, and have evicted this node.
-    pub(crate) fn rivals(&self) -> Vec<String> {
-        let failed = self.failed_seeds.lock();
-        let rivals = failed.iter().filter(|(_, error)| matches!(error, DialError::Evicted | DialError::MutualEviction));
-        rivals.map(|(seed, _)| seed.clone()).collect()
+        if self.fleet_id().is_empty() { self.joining.failed_seeds.lock().iter().map(describe).collect() } else { Vec::new() }
     }
 
     /// `proven`: the node that the connection proved, if it was not one to a seed.
@@ -240,7 +256,7 @@ impl Fleet {
         let request = v1::JoinRequest { caller: Some(self.introduction()) };
         Ok(match within(super::PROPOSE_TIMEOUT, client.join(request)).await?.outcome {
             Some(Outcome::Admitted(admitted)) => {
-                self.heard_of_ourselves(node, admitted.caller_seen.as_ref(), false);
+                self.incarnations.stop_if_superseded(node, admitted.caller_seen.as_ref(), false);
                 Asked::Admitted
             }
             Some(Outcome::Leader(record)) => {

@@ -2,12 +2,14 @@
 //!
 //! A node on which a door waits for that says so in its heartbeats, and the leader raises the fleet's level.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::raft_command::Command as Kind;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::Fleet;
@@ -15,6 +17,22 @@ use crate::level::Feature;
 
 /// Between looks at the fleet's level, and at what keeps it from rising.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The nodes whose heartbeats to this one ask for [`Feature::KeySpaces`].
+#[derive(Debug, Default)]
+pub(super) struct KeySpaceRequests(Mutex<BTreeSet<NodeId>>);
+
+impl KeySpaceRequests {
+    /// Records whether a protocol on `node` is waiting for the feature.
+    pub(super) fn set(&self, node: NodeId, is_waiting: bool) {
+        let mut nodes = self.0.lock();
+        if is_waiting {
+            nodes.insert(node)
+        } else {
+            nodes.remove(&node)
+        };
+    }
+}
 
 /// Waits until this node's doors may claim keys of all spaces, and does what the leader has to do for it.
 pub(crate) async fn allow_all_spaces(fleet: Arc<Fleet>, cancel: CancellationToken) {
@@ -29,19 +47,9 @@ pub(crate) async fn allow_all_spaces(fleet: Arc<Fleet>, cancel: CancellationToke
 }
 
 impl Fleet {
-    /// Notes whether a door waits at `node`, which took this one for the leader.
-    pub(super) fn door_waits_at(&self, node: NodeId, waits: bool) {
-        let mut nodes = self.all_spaces_wanted.lock();
-        if waits {
-            nodes.insert(node)
-        } else {
-            nodes.remove(&node)
-        };
-    }
-
     /// Whether a door waits for the fleet's level: here, or, as far as the leader knows, at another living node.
     fn doors_wait(&self) -> bool {
-        let elsewhere = || self.all_spaces_wanted.lock().iter().any(|node| self.is_heard(*node));
+        let elsewhere = || self.key_spaces.0.lock().iter().any(|node| self.is_heard(*node));
         self.owner_log.wants_all_spaces() || (self.consensus.is_leader() && elsewhere())
     }
 

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use causeway_proto::id::{NodeId, RegionId};
 use causeway_rpc::wire::v1;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::conflicts::other_region;
-use super::votes::{Member, next_voters};
+use super::votes::{Member, Steadiness, next_voters};
 use super::{Fleet, now};
 use crate::error::AdminError;
 use crate::raft::{Group, NotDone};
@@ -23,13 +24,28 @@ const FOLLOW_TIMEOUT: Duration = Duration::from_secs(4);
 /// All nodes notice within this that one has fallen silent, and say so.
 const SILENCE_AGREED: Duration = Duration::from_secs(5);
 
+/// The leader's state for changing Raft's members.
+#[derive(Debug)]
+pub(super) struct Membership {
+    /// Held while the voters change, so that an operator's change and the leader's own do not interleave.
+    changing_voters: tokio::sync::Mutex<()>,
+    /// Which members may become voters.
+    steadiness: Mutex<Steadiness>,
+}
+
+impl Membership {
+    pub(super) fn new(settle_time: Duration) -> Self {
+        Self { changing_voters: tokio::sync::Mutex::default(), steadiness: Mutex::new(Steadiness::new(settle_time)) }
+    }
+}
+
 /// Keeps Raft's members in step with the admitted nodes, one change at a time.
 pub(crate) async fn keep_members(fleet: Arc<Fleet>, cancel: CancellationToken) {
     while cancel.run_until_cancelled(fleet.ticker.tick(CHECK_INTERVAL)).await.is_some() {
         if fleet.consensus.is_leader() {
             fleet.mend_members().await;
         } else {
-            fleet.steadiness.lock().forget();
+            fleet.membership.steadiness.lock().forget();
         }
     }
 }
@@ -39,7 +55,7 @@ impl Fleet {
     async fn mend_members(&self) {
         let members = self.look_at_members();
         // An operator's change is under way.
-        let Ok(_alone) = self.changing_voters.try_lock() else { return };
+        let Ok(_alone) = self.membership.changing_voters.try_lock() else { return };
         let group = self.consensus.group();
         if let Some(voters) = group.unfinished_voters().cloned().or_else(|| next_voters(&members, self.own.id())) {
             report(&voters, "change the voters", self.consensus.change_voters(&voters).await);
@@ -65,7 +81,7 @@ impl Fleet {
             (view.fenced.contains(id) && !self.is_reachable(*id)) || undialable.contains(id) || self.raft_fault(*id).is_some()
         };
         let lost = group.members.iter().copied().filter(is_lost).collect();
-        let mut steadiness = self.steadiness.lock();
+        let mut steadiness = self.membership.steadiness.lock();
         steadiness.look(status.committed_index, &followed, &lost, now);
         let member = |(id, record, evicted): (&NodeId, &v1::NodeRecord, bool)| Member {
             id: *id,
@@ -92,11 +108,11 @@ impl Fleet {
     /// # Errors
     /// [`AdminError`], naming the node that cannot vote and why.
     pub(super) async fn set_voters(&self, wanted: &BTreeSet<NodeId>) -> Result<(), AdminError> {
-        let _alone = self.changing_voters.lock().await;
+        let _alone = self.membership.changing_voters.lock().await;
         let deadline = Instant::now() + FOLLOW_TIMEOUT;
         loop {
             // Nobody is evicted between the look and the change.
-            let evicting = self.changing.lock().await;
+            let evicting = self.changes.lock().await;
             let Some(why) = self.cannot_vote(wanted, &self.look_at_members())? else {
                 return match self.consensus.change_voters(wanted).await {
                     Ok(()) => Ok(()),

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Fleet;
 use super::bootstrap::describe_all;
+use crate::data_dir::DataDir;
 use crate::identity::{FleetCa, FleetTrust, MeshTls};
 use crate::reports::DialError;
 
@@ -23,71 +24,97 @@ const LOOK_PERIOD: Duration = Duration::from_secs(1);
 /// What a node's files hold: its mesh key, and the one that comes next.
 type Given = (MeshKey, Option<MeshKey>);
 
-/// Takes up other mesh keys while the node runs.
+/// Reloads the mesh keys while the node runs.
 #[derive(Debug, Clone)]
-pub struct MeshKeys(watch::Sender<Given>, Arc<Mutex<Fingerprints>>);
+pub struct MeshKeys(watch::Sender<Configured>);
 
-// Part of the released API. The fingerprints are replaced whole, so a panic cannot leave them half written.
+// Part of the released API. The value is replaced in one assignment, so a panic cannot leave it half written.
 impl std::panic::UnwindSafe for MeshKeys {}
 impl std::panic::RefUnwindSafe for MeshKeys {}
 
-/// Those of the two keys. Deriving one takes a signature, so they are kept.
+/// The fingerprints of the mesh key and of the next one.
 type Fingerprints = (String, Option<String>);
 
-fn fingerprints((key, next): &Given) -> Fingerprints {
-    let of = |key: &MeshKey| FleetCa::derive(key).fingerprint().to_owned();
-    (of(key), next.as_ref().map(of))
+#[derive(Debug)]
+struct Configured {
+    keys: Given,
+    /// Cached, because deriving one takes a signature.
+    fingerprints: Fingerprints,
+}
+
+impl Configured {
+    fn new(keys: Given) -> Self {
+        let of = |key: &MeshKey| FleetCa::derive(key).fingerprint().to_owned();
+        Self { fingerprints: (of(&keys.0), keys.1.as_ref().map(of)), keys }
+    }
 }
 
 impl MeshKeys {
-    /// What the files hold at the start.
+    /// Starts with the keys that the files hold.
     #[must_use]
     pub fn new(key: MeshKey, next: Option<MeshKey>) -> Self {
-        let given = (key, next);
-        let fingerprints = Arc::new(Mutex::new(fingerprints(&given)));
-        Self(watch::Sender::new(given), fingerprints)
+        Self(watch::Sender::new(Configured::new((key, next))))
     }
 
     pub(super) fn fingerprints(&self) -> Fingerprints {
-        self.1.lock().clone()
+        self.0.borrow().fingerprints.clone()
     }
 
     /// The mesh key, and the one that comes next.
     #[must_use]
     pub fn given(&self) -> (MeshKey, Option<MeshKey>) {
-        self.0.borrow().clone()
+        self.0.borrow().keys.clone()
     }
 
-    /// Takes up what the files hold now; whether that is something else than before.
+    /// Applies the keys that the files hold now. Returns whether they have changed.
     #[must_use]
     pub fn take_up(&self, key: &MeshKey, next: Option<&MeshKey>) -> bool {
-        let given = (key.clone(), next.cloned());
-        self.0.send_if_modified(|known| {
-            let changed = *known != given;
-            *self.1.lock() = fingerprints(&given);
-            *known = given;
-            changed
-        })
+        let new = Configured::new((key.clone(), next.cloned()));
+        self.0.send_if_modified(|current| std::mem::replace(current, new).keys != current.keys)
+    }
+}
+
+/// This node's mesh keys, and the progress of their rotation.
+#[derive(Debug)]
+pub(crate) struct KeyRotation {
+    keys: MeshKeys,
+    progress: Mutex<Option<String>>,
+    /// Records the switch to the next key, which a restart must not undo.
+    dir: Arc<DataDir>,
+}
+
+impl KeyRotation {
+    pub(super) fn new(keys: MeshKeys, dir: Arc<DataDir>) -> Self {
+        Self { keys, progress: Mutex::default(), dir }
+    }
+
+    pub(crate) const fn keys(&self) -> &MeshKeys {
+        &self.keys
+    }
+
+    /// How far the rotation is, for operators; `None` if this node has no next key.
+    pub(crate) fn progress(&self) -> Option<String> {
+        self.progress.lock().clone()
     }
 }
 
 /// Applies changes of the node's mesh keys, and switches to the next one as soon as all nodes know it.
 pub(crate) fn change_mesh_keys(fleet: Arc<Fleet>, tls: Arc<MeshTls>, cancel: CancellationToken) -> impl Future<Output = ()> {
-    let given = fleet.mesh_keys.0.subscribe();
-    let started_with = given.borrow().clone();
+    let given = fleet.rotation.keys.0.subscribe();
+    let started_with = given.borrow().keys.clone();
     follow_key_files(fleet, tls, given, started_with, cancel)
 }
 
 async fn follow_key_files(
     fleet: Arc<Fleet>,
     tls: Arc<MeshTls>,
-    mut given: watch::Receiver<Given>,
+    mut given: watch::Receiver<Configured>,
     started_with: Given,
     cancel: CancellationToken,
 ) {
     let bring_into_force = async |key: &MeshKey, other: Option<&MeshKey>| {
         tls.set_trust(FleetTrust::new(key, other));
-        fleet.keyring.set(key, other);
+        fleet.secrets.set_keys(key, other);
         // Shows the others the new certificate, and learns theirs.
         fleet.peers.renew();
         describe_all(&fleet, &fleet.directory.nodes()).await;
@@ -109,24 +136,24 @@ async fn follow_key_files(
                             .any(|(node, error)| *error == DialError::MeshKey(None) && !ignorant.contains(node));
                     if !uses_next && (is_overdue || ignorant.is_empty() && !fleet.fleet_id().is_empty()) {
                         tracing::info!(fingerprint = authority.fingerprint(), "switching to the next mesh key");
-                        fleet.dir.set_next_key_in_use(Some(authority.fingerprint()));
+                        fleet.rotation.dir.set_next_key_in_use(Some(authority.fingerprint()));
                         bring_into_force(next, Some(&key)).await;
                         uses_next = true;
                     }
-                    *fleet.mesh_key_change.lock() = Some(fleet.rotation_progress(&tls, next, &authority, &ignorant));
+                    *fleet.rotation.progress.lock() = Some(fleet.rotation_progress(&tls, next, &authority, &ignorant));
                     tokio::select! {
                         () = tokio::time::sleep(LOOK_PERIOD) => {}
                         _ = given.changed() => given.mark_changed(),
                     }
                 }
-                *fleet.mesh_key_change.lock() = None;
+                *fleet.rotation.progress.lock() = None;
             } else {
-                fleet.dir.set_next_key_in_use(None);
+                fleet.rotation.dir.set_next_key_in_use(None);
                 if given.changed().await.is_err() {
                     return;
                 }
             }
-            (key, next) = given.borrow_and_update().clone();
+            (key, next) = given.borrow_and_update().keys.clone();
             tracing::info!(fingerprint = FleetCa::derive(&key).fingerprint(), next = next.is_some(), "the mesh key has changed");
             bring_into_force(&key, next.as_ref()).await;
         }
@@ -160,7 +187,7 @@ impl Fleet {
             format!("the next mesh key ({fingerprint}) is not known to {} yet, or it does not answer", self.names_of(ignorant))
         } else if !behind.is_empty() || self.fleet_id().is_empty() {
             format!("the next mesh key ({fingerprint}) is known to all nodes, and not used yet by {}", self.names_of(&behind))
-        } else if self.has_secrets_to_reseal(next) {
+        } else if self.secrets.needs_resealing(next) {
             format!(
                 "the leader is resealing the fleet's secrets with the next mesh key ({fingerprint}): keep the old key until it has finished"
             )
@@ -172,7 +199,7 @@ impl Fleet {
 
     /// Names the nodes that still trust the old key, if this one has finished the rotation.
     pub(crate) fn unfinished_rotation(&self) -> Option<String> {
-        let ((current, _), nodes) = (self.mesh_keys.fingerprints(), self.directory.nodes());
+        let ((current, _), nodes) = (self.rotation.keys.fingerprints(), self.directory.nodes());
         let trusts_old = |node: &NodeId| self.report_of(*node).is_some_and(|known| known.condition.next_mesh_key == current);
         let behind: Vec<NodeId> = nodes.others().map(|node| node.id()).filter(trusts_old).collect();
         (!behind.is_empty()).then(|| {

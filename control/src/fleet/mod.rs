@@ -6,10 +6,12 @@ pub(crate) mod change;
 mod checked;
 mod clocks;
 pub(crate) mod conflicts;
+mod fatal;
 mod first_contact;
 mod gossip;
 mod health;
 mod heartbeat;
+mod incarnations;
 mod join;
 mod key_spaces;
 mod leadership;
@@ -18,6 +20,7 @@ mod membership;
 mod mesh_keys;
 mod orders;
 mod peer_service;
+mod proposal_rates;
 mod proposer;
 mod recovery;
 mod relay;
@@ -26,23 +29,20 @@ mod service;
 mod tunnels;
 mod votes;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::id::{BootId, Epoch, NodeId};
-use causeway_rpc::convert;
 use causeway_rpc::wire::peer::peer_client::PeerClient;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::fleet_client::FleetClient;
-use parking_lot::Mutex;
-use tokio::sync::watch;
 use tonic::Status;
 
 pub(crate) use bootstrap::{choose_voters, init_cluster, keep_standalone_formed};
 pub(crate) use first_contact::Starting;
 pub(crate) use gossip::exchange_reports;
 pub(crate) use heartbeat::{drive_fences, send_heartbeats};
+pub(crate) use incarnations::Incarnation;
 pub(crate) use join::meet_and_join;
 pub(crate) use key_spaces::allow_all_spaces;
 pub(crate) use leadership::{HANDOVER_TIMEOUT, keep_leader_connected};
@@ -57,27 +57,33 @@ pub(crate) use secrets::{TX3, keep_secrets_readable};
 pub(crate) use service::FleetService;
 pub use tunnels::{TunnelSettings, TunnelWatch};
 
-use crate::config::{Config, Deps, Tracing, WallClock};
+use crate::config::{Config, Deps, WallClock};
 use crate::data_dir::{DataDir, SEALING_KEYS_FILE};
 use crate::discovery::Directory;
-use crate::error::Fatal;
 use crate::identity::{Keyring, PeerIdentity};
 use crate::level::{HeardLevels, LEVEL_KNOWN};
 use crate::peers::{ChannelUse, MESSAGE_SIZE_MAX, PeerChannel, PeerChannels};
-use crate::presence::{FenceMonitor, OWNERS_MAX, OwnerLog, PresenceView};
+use crate::presence::{OwnerLog, PresenceView};
 use crate::raft::Consensus;
-use crate::reports::{DialError, Reports};
+use crate::reports::Reports;
 use crate::ticker::Ticker;
 use crate::usability::UsabilityBoard;
-use crate::watch::{OpsBucket, micros};
+use crate::watch::micros;
+use bootstrap::Formation;
+use checked::ChangeLock;
+use fatal::FatalSignal;
+use heartbeat::Fences;
+use incarnations::Incarnations;
+use join::Joining;
+use key_spaces::KeySpaceRequests;
+use membership::Membership;
+use mesh_keys::KeyRotation;
+use secrets::SecretStore;
 
 /// One question to a peer takes at most this.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A proposal at the leader takes at most this, a quorum round trip included.
 pub(crate) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(6);
-
-/// A node that proposes faster than it may is slowed down by so much at most, then refused.
-const PROPOSAL_WAIT_MAX: Duration = Duration::from_secs(4);
 
 /// What this process says of itself.
 #[derive(Debug, Clone)]
@@ -94,6 +100,10 @@ impl Own {
         self.identity.node_id
     }
 
+    const fn incarnation(&self) -> Incarnation {
+        Incarnation { epoch: self.epoch, boot_id: self.boot_id }
+    }
+
     pub(crate) fn introduction(&self, clock: &WallClock, fleet_id: String) -> v1::Introduction {
         v1::Introduction {
             fleet_id,
@@ -106,78 +116,40 @@ impl Own {
     }
 }
 
-/// A process of a node: its epoch, and which process that is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Incarnation {
-    pub(crate) epoch: Epoch,
-    pub(crate) boot_id: BootId,
-}
-
-impl Incarnation {
-    /// Reads an epoch and boot id of a message.
-    pub(crate) fn from_message(epoch: u64, boot_id: &[u8]) -> Result<Self, Status> {
-        if epoch == 0 {
-            return Err(Status::invalid_argument("field epoch: starts with 1"));
-        }
-        Ok(Self { epoch: Epoch(epoch), boot_id: convert::boot_id("boot_id", boot_id)? })
-    }
-
-    fn to_message(self) -> v1::EpochSeen {
-        let boot_id = if self.epoch == Epoch(0) { bytes::Bytes::new() } else { self.boot_id.0.to_vec().into() };
-        v1::EpochSeen { epoch: self.epoch.0, boot_id }
-    }
-}
-
-/// What the control plane's tasks and services share.
+/// The state that the control plane's tasks and services share: handles that most of them need, and one part per concern.
+///
+/// A part's fields are private to its module. Operations that span several parts are methods of `Fleet`.
+///
+/// Lock order: [`Formation`] or the voter lock of [`Membership`], then [`ChangeLock`].
 #[derive(Debug)]
 pub(crate) struct Fleet {
     pub(crate) own: Own,
-    pub(crate) clock: SharedClock,
+    clock: SharedClock,
     pub(crate) ticker: Ticker,
-    pub(crate) tracing: Tracing,
     pub(crate) consensus: Consensus,
     pub(crate) directory: Arc<Directory>,
     pub(crate) peers: PeerChannels,
     pub(crate) view: Arc<PresenceView>,
-    pub(crate) usability: Arc<UsabilityBoard>,
     pub(crate) owner_log: OwnerLog,
-    pub(crate) mesh_keys: MeshKeys,
-    keyring: Keyring,
-    reports: Reports,
-    /// This node's latest probes of others, for its report.
-    pub(crate) probes: Mutex<Vec<causeway_rpc::wire::peer::Probe>>,
-    /// The highest epoch that each node has shown, and by which process first.
-    seen: Mutex<BTreeMap<NodeId, Incarnation>>,
-    fences: Mutex<FenceMonitor>,
-    fatal: watch::Sender<Option<Fatal>>,
-    /// What the nodes heard here know.
+
+    pub(crate) usability: Arc<UsabilityBoard>,
     pub(crate) levels: Arc<HeardLevels>,
-    /// Nodes that took this one for the leader, and have a door that waits for [`Feature::KeySpaces`](crate::Feature::KeySpaces).
-    all_spaces_wanted: Mutex<BTreeSet<NodeId>>,
-    /// Held while this node forms a fleet, so that two operators cannot interleave.
-    forming: tokio::sync::Mutex<()>,
-    /// Held while a change of the fleet is checked and proposed: the next one is checked against it.
-    changing: tokio::sync::Mutex<()>,
-    /// Why joining does not get on, for operators.
-    join_problem: Mutex<Option<String>>,
-    /// The seeds that did not answer in the last round of introductions, and why.
-    failed_seeds: Mutex<BTreeMap<String, DialError>>,
-    started_at: std::time::Instant,
-    /// How far a change of the mesh key is, for operators.
-    mesh_key_change: Mutex<Option<String>>,
-    /// Held while the voters change, so that an operator's wish and the leader's own changes come one after the other.
-    changing_voters: tokio::sync::Mutex<()>,
-    /// Which members may be given a vote.
-    steadiness: Mutex<votes::Steadiness>,
-    /// What each node may still propose.
-    proposal_rates: Mutex<BTreeMap<NodeId, OpsBucket>>,
-    /// Locked until the last task has ended.
-    dir: DataDir,
+    pub(crate) reports: Reports,
+    pub(crate) incarnations: Incarnations,
+    pub(crate) joining: Joining,
+    formation: Formation,
+    membership: Membership,
+    changes: ChangeLock,
+    fences: Fences,
+    key_spaces: KeySpaceRequests,
+    pub(crate) secrets: SecretStore,
+    pub(crate) rotation: KeyRotation,
+    pub(crate) fatal: FatalSignal,
 }
 
 /// A wall clock that can stand in a type with `Debug`.
 #[derive(Clone)]
-pub(crate) struct SharedClock(pub(crate) WallClock);
+struct SharedClock(WallClock);
 
 impl std::fmt::Debug for SharedClock {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -198,56 +170,33 @@ impl Fleet {
         owner_log: OwnerLog,
         config: &Config,
     ) -> Self {
+        let keyring = Keyring::open(dir.path().join(SEALING_KEYS_FILE), &config.mesh_key, config.mesh_key_next.as_ref());
+        // The parts keep the directory locked until the last task has ended.
+        let dir = Arc::new(dir);
+        let fatal = FatalSignal::new(Arc::clone(&dir));
         Self {
             usability: Arc::new(UsabilityBoard::new(own.id())),
+            levels: Arc::default(),
+            reports: Reports::default(),
+            incarnations: Incarnations::new(own.id(), own.incarnation(), consensus.clone(), fatal.clone()),
+            joining: Joining::default(),
+            formation: Formation::default(),
+            membership: Membership::new(config.settle_time),
+            changes: ChangeLock::default(),
+            fences: Fences::default(),
+            key_spaces: KeySpaceRequests::default(),
+            secrets: SecretStore::new(consensus.clone(), keyring),
+            rotation: KeyRotation::new(MeshKeys::new(config.mesh_key.clone(), config.mesh_key_next.clone()), dir),
+            fatal,
             own,
             clock: SharedClock(Arc::clone(&deps.clock)),
             ticker: Ticker::new(),
-            tracing: deps.tracing,
             consensus,
             directory,
             peers,
             view,
             owner_log,
-            mesh_keys: MeshKeys::new(config.mesh_key.clone(), config.mesh_key_next.clone()),
-            keyring: Keyring::open(dir.path().join(SEALING_KEYS_FILE), &config.mesh_key, config.mesh_key_next.as_ref()),
-            reports: Reports::default(),
-            probes: Mutex::default(),
-            failed_seeds: Mutex::default(),
-            started_at: now(),
-            seen: Mutex::default(),
-            fences: Mutex::default(),
-            fatal: watch::Sender::default(),
-            levels: Arc::default(),
-            all_spaces_wanted: Mutex::default(),
-            forming: tokio::sync::Mutex::default(),
-            changing: tokio::sync::Mutex::default(),
-            join_problem: Mutex::default(),
-            mesh_key_change: Mutex::default(),
-            changing_voters: tokio::sync::Mutex::default(),
-            steadiness: Mutex::new(votes::Steadiness::new(config.settle_time)),
-            proposal_rates: Mutex::default(),
-            dir,
         }
-    }
-
-    pub(crate) fn fatal(&self) -> watch::Receiver<Option<Fatal>> {
-        self.fatal.subscribe()
-    }
-
-    /// Tells the process to stop; the first reason stands.
-    pub(crate) fn fail(&self, reason: Fatal) {
-        if reason == Fatal::Evicted {
-            self.dir.mark_evicted();
-        }
-        self.fatal.send_if_modified(|fatal| {
-            let first = fatal.is_none();
-            if first {
-                tracing::error!(%reason, "this node must stop");
-                *fatal = Some(reason);
-            }
-            first
-        });
     }
 
     /// The fleet's id as far as Raft has it; empty if this node is in none.
@@ -269,14 +218,6 @@ impl Fleet {
         self.view.clock().corrected(self.now_us())
     }
 
-    pub(crate) fn join_problem(&self) -> Option<String> {
-        self.join_problem.lock().clone()
-    }
-
-    pub(crate) fn mesh_key_change(&self) -> Option<String> {
-        self.mesh_key_change.lock().clone()
-    }
-
     /// A node as messages to operators call it.
     pub(crate) fn name_of(&self, node: NodeId) -> String {
         self.directory.nodes().get(node).map_or_else(|| format!("node {node}"), |entry| format!("node `{}`", entry.record.name))
@@ -294,75 +235,10 @@ impl Fleet {
         Ok(fleet_client(channel))
     }
 
-    /// Takes note of a process of a node; answers with the highest known of that node before.
-    pub(crate) fn saw(&self, node: NodeId, process: Incarnation) -> Incarnation {
-        let applied = self.consensus.machine().read(|state| {
-            state.table.owner(node).map(|owner| Incarnation { epoch: owner.epoch, boot_id: owner.boot_id }).unwrap_or_default()
-        });
-        let mut seen = self.seen.lock();
-        if seen.len() >= OWNERS_MAX && !seen.contains_key(&node) {
-            return applied;
-        }
-        let known = seen.entry(node).or_default();
-        if applied.epoch > known.epoch {
-            *known = applied;
-        }
-        let before = *known;
-        if process.epoch > known.epoch {
-            *known = process;
-        }
-        before
-    }
-
-    /// Takes note of a process of a node; whether it is the newest one seen of that node.
-    pub(crate) fn is_newest(&self, node: NodeId, process: Incarnation) -> bool {
-        let before = self.saw(node, process);
-        process.epoch > before.epoch || process == before
-    }
-
-    /// How long a proposal of so many operations must wait, so that no node fills the log; `None`: longer than it is worth.
-    fn proposal_wait(&self, node: NodeId, ops: usize) -> Option<Duration> {
-        let now = tokio::time::Instant::now();
-        let mut rates = self.proposal_rates.lock();
-        let wait = rates.entry(node).or_insert_with(|| OpsBucket::new(now)).take(ops, now).unwrap_or_default();
-        (wait <= PROPOSAL_WAIT_MAX).then_some(wait)
-    }
-
     /// Whether a peer that says it is of `fleet_id` may be dealt with; nodes that are in no fleet may.
     pub(crate) fn is_of_ours(&self, fleet_id: &str) -> bool {
         let ours = self.fleet_id();
         ours.is_empty() || fleet_id.is_empty() || ours == fleet_id
-    }
-
-    /// The highest epoch seen of a node by any way; 0 if none.
-    pub(crate) fn epoch_of(&self, node: NodeId) -> Epoch {
-        if node == self.own.id() {
-            return self.own.epoch;
-        }
-        let applied = self.consensus.machine().read(|state| state.table.owner(node).map(|owner| owner.epoch)).unwrap_or_default();
-        self.seen.lock().get(&node).map_or(applied, |seen| seen.epoch.max(applied))
-    }
-
-    /// `from` told what it has seen of this very node: a higher epoch, or ours by another process, means a copied data directory.
-    ///
-    /// Believed of this node's own Raft and of the elected leader, if it is a voter: any other peer's word must not end a process. A node
-    /// that is `cut_off` (nobody it knows as leader answers as one, perhaps because a copy took its place in Raft) believes any voter.
-    pub(crate) fn heard_of_ourselves(&self, from: NodeId, seen: Option<&v1::EpochSeen>, cut_off: bool) {
-        let Some(theirs) = self.superseding(seen) else { return };
-        let group = self.consensus.group();
-        let may_lead = group.voters.contains(&from) && (cut_off || group.leader == Some(from));
-        if from != self.own.id() && !may_lead {
-            tracing::debug!(%from, epoch = %theirs, "ignoring a report of another process with this identity, because it is not from the leader");
-            return;
-        }
-        self.fail(Fatal::OwnEpochSuperseded { ours: self.own.epoch, theirs });
-    }
-
-    /// The epoch of another process under this identity that is ours or higher, if that is what was seen.
-    fn superseding(&self, seen: Option<&v1::EpochSeen>) -> Option<Epoch> {
-        let seen = seen.filter(|seen| seen.epoch >= self.own.epoch.0)?;
-        let other = seen.epoch > self.own.epoch.0 || seen.boot_id.as_ref() != self.own.boot_id.0.as_slice();
-        other.then_some(Epoch(seen.epoch))
     }
 }
 

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use super::{Fleet, Incarnation, PROPOSE_TIMEOUT, within};
+use crate::config::Tracing;
 use crate::peers::transfer_time;
 use crate::presence::Command as PresenceCommand;
 use crate::raft::NotDone;
@@ -35,11 +36,11 @@ pub(super) enum Next {
 }
 
 /// Proposes the owner log until `cancel` fires or a higher epoch of this node shows up.
-pub(crate) async fn propose_own_log(fleet: Arc<Fleet>, cancel: CancellationToken) {
-    cancel.run_until_cancelled(run(&fleet)).await;
+pub(crate) async fn propose_own_log(fleet: Arc<Fleet>, spans: Tracing, cancel: CancellationToken) {
+    cancel.run_until_cancelled(run(&fleet, spans)).await;
 }
 
-async fn run(fleet: &Fleet) {
+async fn run(fleet: &Fleet, spans: Tracing) {
     let mut news = fleet.owner_log.subscribe();
     let mut changes = fleet.consensus.machine().subscribe();
     let mut next = Next::From(1);
@@ -71,7 +72,7 @@ async fn run(fleet: &Fleet) {
             continue;
         }
         let (command, after) = next_command(fleet, next);
-        let (from, answer) = offer(fleet, command).await;
+        let (from, answer) = offer(fleet, command, spans).await;
         match answer {
             Ok(Reply::Applied { seq }) => {
                 announced = true;
@@ -80,7 +81,7 @@ async fn run(fleet: &Fleet) {
             Ok(Reply::Gap { expected_seq }) => next = Next::From(expected_seq),
             Ok(Reply::NeedsReset { at_least_seq }) => next = Next::Reset(at_least_seq),
             Ok(Reply::Superseded { epoch, boot_id }) => {
-                fleet.heard_of_ourselves(from, Some(&Incarnation { epoch, boot_id }.to_message()), false);
+                fleet.incarnations.stop_if_superseded(from, Some(&Incarnation { epoch, boot_id }.to_message()), false);
                 tokio::time::sleep(REFUSED_WAIT).await;
             }
             Ok(Reply::Refused(reason)) => {
@@ -116,7 +117,7 @@ pub(super) fn next_command(fleet: &Fleet, next: Next) -> (PresenceCommand, u64) 
 }
 
 /// Offers a command to the leader, here or elsewhere; says who answered.
-async fn offer(fleet: &Fleet, command: PresenceCommand) -> (NodeId, Result<Reply, NotDone>) {
+async fn offer(fleet: &Fleet, command: PresenceCommand, spans: Tracing) -> (NodeId, Result<Reply, NotDone>) {
     let own = fleet.own.id();
     let admitted = fleet.consensus.machine().read(|state| state.fleet.nodes.contains_key(&own));
     if !admitted {
@@ -128,7 +129,7 @@ async fn offer(fleet: &Fleet, command: PresenceCommand) -> (NodeId, Result<Reply
             done => (own, done),
         }
     };
-    proposal.instrument((fleet.tracing.proposal)()).await
+    proposal.instrument((spans.proposal)()).await
 }
 
 async fn offer_to(fleet: &Fleet, leader: NodeId, command: &PresenceCommand) -> Result<Reply, NotDone> {

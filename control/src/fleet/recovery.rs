@@ -5,7 +5,7 @@ use std::time::Duration;
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::Progress;
 
-use super::{Fleet, now};
+use super::Fleet;
 use crate::error::AdminError;
 use crate::raft::history::log_id;
 
@@ -68,7 +68,7 @@ impl Fleet {
                 self.name_of(node)
             ));
         }
-        if now().duration_since(self.started_at) < UPTIME_MIN {
+        if self.ticker.elapsed() < UPTIME_MIN {
             return Some("this node has only just started: try again in a few seconds".to_owned());
         }
         let nodes = self.directory.nodes();

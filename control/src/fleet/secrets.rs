@@ -13,7 +13,8 @@ use zeroize::Zeroizing;
 
 use super::{Fleet, PROPOSE_TIMEOUT, tunnels};
 use crate::error::AdminError;
-use crate::identity::SealingKey;
+use crate::identity::{Keyring, SealingKey};
+use crate::raft::Consensus;
 use crate::raft::state_machine::{FleetView, Replicated};
 
 /// The kind of the certificates that the fleet's tx3 relays share.
@@ -85,7 +86,7 @@ impl Secrets {
         let state = Arc::clone(&self.changes.borrow().fleet);
         let of_kind = state.secrets.iter().filter(|secret| secret.kind == self.kind);
         let opened = of_kind.filter_map(|secret| {
-            let (value, _) = self.fleet.keyring.unseal(&about(secret), &secret.sealed)?;
+            let (value, _) = self.fleet.secrets.keyring.unseal(&about(secret), &secret.sealed)?;
             Some(Secret { name: secret.name.clone(), value })
         });
         (!state.fleet_id.is_empty()).then(|| opened.collect())
@@ -149,7 +150,7 @@ impl Secrets {
 
     fn sealed(&self, Secret { name, value }: &Secret) -> v1::Secret {
         let secret = v1::Secret { kind: self.kind.to_owned(), name: name.clone(), ..v1::Secret::default() };
-        let sealed = self.fleet.keyring.seal(&about(&secret), value).into();
+        let sealed = self.fleet.secrets.keyring.seal(&about(&secret), value).into();
         v1::Secret { sealed, ..secret }
     }
 }
@@ -158,7 +159,7 @@ impl Secrets {
 pub(crate) async fn keep_secrets_readable(fleet: Arc<Fleet>, cancel: CancellationToken) {
     let work = async {
         loop {
-            drop(fleet.keyring.store());
+            drop(fleet.secrets.keyring.store());
             if fleet.consensus.is_leader() {
                 fleet.reseal().await;
             }
@@ -169,41 +170,58 @@ pub(crate) async fn keep_secrets_readable(fleet: Arc<Fleet>, cancel: Cancellatio
 }
 
 impl Fleet {
-    /// The secrets that are sealed.
-    fn secrets(&self) -> Vec<v1::Secret> {
-        let is_sealed = |secret: &&v1::Secret| !tunnels::is_tunnel_record(secret);
-        self.consensus.machine().read(|state| state.fleet.secrets.iter().filter(is_sealed).cloned().collect())
-    }
-
     async fn reseal(&self) {
-        let next = self.mesh_keys.given().1.map(|next| SealingKey::derive(&next));
-        for secret in self.secrets() {
+        let next = self.rotation.keys().given().1.map(|next| SealingKey::derive(&next));
+        for secret in self.secrets.sealed() {
             let about = about(&secret);
-            let Some((value, false)) = self.keyring.unseal(&about, &secret.sealed) else { continue };
+            let Some((value, false)) = self.secrets.keyring.unseal(&about, &secret.sealed) else { continue };
             // An earlier leader was further along in the rotation than this one.
             if next.as_ref().is_some_and(|next| next.open(&about, &secret.sealed).is_some()) {
                 continue;
             }
-            let sealed = self.keyring.seal(&about, &value).into();
+            let sealed = self.secrets.keyring.seal(&about, &value).into();
             let put = Kind::PutSecret(v1::PutSecret { secret: Some(v1::Secret { sealed, ..secret.clone() }) });
-            let gone = || (!self.secrets().contains(&secret)).then(|| "it was removed or replaced".to_owned());
+            let gone = || (!self.secrets.sealed().contains(&secret)).then(|| "it was removed or replaced".to_owned());
             if let Err(error) = self.propose_unless(gone, put).await {
                 tracing::debug!(%error, "failed to reseal a secret; retrying");
             }
         }
     }
+}
+
+/// The sealed secrets in Raft's state, and this node's keys for them.
+#[derive(Debug)]
+pub(crate) struct SecretStore {
+    consensus: Consensus,
+    keyring: Keyring,
+}
+
+impl SecretStore {
+    pub(super) const fn new(consensus: Consensus, keyring: Keyring) -> Self {
+        Self { consensus, keyring }
+    }
+
+    /// Seals with `current` from now on. `other` and earlier keys still unseal.
+    pub(super) fn set_keys(&self, current: &MeshKey, other: Option<&MeshKey>) {
+        self.keyring.set(current, other);
+    }
+
+    /// The stored secrets, without the tunnel settings, which are not sealed.
+    fn sealed(&self) -> Vec<v1::Secret> {
+        let is_sealed = |secret: &&v1::Secret| !tunnels::is_tunnel_record(secret);
+        self.consensus.machine().read(|state| state.fleet.secrets.iter().filter(is_sealed).cloned().collect())
+    }
 
     /// Whether a secret that this node can read still needs another mesh key than `key`.
-    pub(super) fn has_secrets_to_reseal(&self, key: &MeshKey) -> bool {
+    pub(super) fn needs_resealing(&self, key: &MeshKey) -> bool {
         let key = SealingKey::derive(key);
         let is_readable = |secret: &&v1::Secret| self.keyring.unseal(&about(secret), &secret.sealed).is_some();
-        self.secrets().iter().filter(is_readable).any(|secret| key.open(&about(secret), &secret.sealed).is_none())
+        self.sealed().iter().filter(is_readable).any(|secret| key.open(&about(secret), &secret.sealed).is_none())
     }
 
     /// A problem for each secret that this node cannot read.
-    pub(crate) fn unreadable_secrets(&self) -> Vec<String> {
-        let unreadable =
-            self.secrets().into_iter().filter(|secret| self.keyring.unseal(&about(secret), &secret.sealed).is_none());
+    pub(crate) fn unreadable(&self) -> Vec<String> {
+        let unreadable = self.sealed().into_iter().filter(|secret| self.keyring.unseal(&about(secret), &secret.sealed).is_none());
         let problem = |secret: v1::Secret| {
             format!(
                 "this node cannot unseal the {} certificate {}, which another mesh key sealed: start the leader once with that key as `mesh_key_file` and the current key as its next key, or remove the certificate (`causeway tx3 certificates --help`)",

@@ -11,6 +11,7 @@ use causeway_rpc::wire::v1::fleet_server::{Fleet as FleetApi, FleetServer};
 use tonic::{Code, Request, Response, Status};
 
 use super::change::{Proposed, is_for_voters};
+use super::proposal_rates::ProposalRates;
 use super::proposer::BATCH_BYTES_MAX;
 use super::{CALL_TIMEOUT, Fleet, Incarnation, clocks, now, within};
 use crate::AUDIT_TARGET;
@@ -29,15 +30,16 @@ use crate::refusals::{CallRefused, CallsRefused};
 const NAMED_NODES_MAX: usize = 256;
 
 /// Serves [`Fleet`] to peers.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(crate) struct FleetService {
     fleet: Arc<Fleet>,
     refused: CallsRefused,
+    proposal_rates: ProposalRates,
 }
 
 impl FleetService {
-    pub(crate) const fn new(fleet: Arc<Fleet>, refused: CallsRefused) -> Self {
-        Self { fleet, refused }
+    pub(crate) fn new(fleet: Arc<Fleet>, refused: CallsRefused) -> Self {
+        Self { fleet, refused, proposal_rates: ProposalRates::default() }
     }
 
     pub(crate) fn into_server(self) -> FleetServer<Self> {
@@ -66,9 +68,9 @@ impl FleetService {
             introduce(&self.fleet.directory, record.clone()).map_err(malformed)?;
         }
         let before = if peer.node_id == self.fleet.own.id() {
-            Incarnation { epoch: self.fleet.own.epoch, boot_id: self.fleet.own.boot_id }
+            self.fleet.own.incarnation()
         } else {
-            self.fleet.saw(peer.node_id, process)
+            self.fleet.incarnations.observe(peer.node_id, process)
         };
         Ok(Caller { record, before, clock_off })
     }
@@ -123,7 +125,7 @@ impl FleetService {
         }
         // A reset states at most what a node may hold; it costs no more than the burst.
         let ops = ops.len().min(BATCH_BYTES_MAX / PACKED_OP_LEN);
-        self.fleet.proposal_wait(peer.node_id, ops).ok_or_else(|| {
+        self.proposal_rates.delay(peer.node_id, ops).ok_or_else(|| {
             let status = Status::resource_exhausted("this node exceeds the rate limit for presence changes");
             self.refused.count(CallRefused::TooFast, status)
         })
@@ -202,12 +204,12 @@ impl FleetApi for FleetService {
         }
         let process = Incarnation::from_message(heartbeat.epoch, &heartbeat.boot_id)
             .map_err(|status| self.refused.count(CallRefused::Malformed, status))?;
-        let before = self.fleet.saw(peer.node_id, process);
+        let before = self.fleet.incarnations.observe(peer.node_id, process);
         if process.epoch > before.epoch || process == before {
-            self.fleet.fences.lock().heartbeat(peer.node_id, process.epoch, tokio::time::Instant::now().into_std());
+            self.fleet.fences.heartbeat(peer.node_id, process.epoch, now());
         }
         let admitted = self.fleet.consensus.machine().read(|state| state.fleet.nodes.contains_key(&peer.node_id));
-        self.fleet.door_waits_at(peer.node_id, admitted && heartbeat.all_spaces_wanted);
+        self.fleet.key_spaces.set(peer.node_id, admitted && heartbeat.all_spaces_wanted);
         Ok(Response::new(v1::FleetHeartbeatReply {
             clock_us: self.fleet.now_us(),
             caller_seen: Some(before.to_message()),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::peer::{Condition, Progress, Report};
+use causeway_rpc::wire::peer::{Condition, Probe, Progress, Report};
 use parking_lot::Mutex;
 
 use crate::presence::OWNERS_MAX;
@@ -78,6 +78,8 @@ impl Known {
 pub(crate) struct Reports {
     reports: Mutex<BTreeMap<NodeId, Arc<Known>>>,
     contacts: Mutex<BTreeMap<NodeId, Contact>>,
+    /// This node's latest probes of other nodes, for its next report.
+    own_probes: Mutex<Vec<Probe>>,
 }
 
 impl Reports {
@@ -112,6 +114,14 @@ impl Reports {
     /// All recent reports, this node's included.
     pub(crate) fn all(&self, now: Instant) -> Vec<Arc<Known>> {
         self.reports.lock().values().filter(|known| known.is_fresh(now)).cloned().collect()
+    }
+
+    pub(crate) fn own_probes(&self) -> Vec<Probe> {
+        self.own_probes.lock().clone()
+    }
+
+    pub(crate) fn set_own_probes(&self, probes: Vec<Probe>) {
+        *self.own_probes.lock() = probes;
     }
 
     pub(crate) fn contact(&self, node: NodeId) -> Option<Contact> {

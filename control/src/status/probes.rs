@@ -23,7 +23,7 @@ impl Status {
     /// Publishes this node's latest probes of other nodes, in place of the earlier ones.
     #[doc(hidden)]
     pub fn set_probes(&self, probes: Vec<Probe>) {
-        *self.fleet.probes.lock() = probes;
+        self.fleet.reports.set_own_probes(probes);
     }
 
     /// One finding for each node that seems to serve clients, but fails a probe.
@@ -41,7 +41,7 @@ impl Status {
             observations.iter().find(|seen| !seen.probe.code.is_empty())?;
             let is_serving =
                 fleet.is_heard(target) && !seen.leased.contains(&target) && fleet.usability.of(target).aside_because.is_empty();
-            let epoch = fleet.epoch_of(target).0;
+            let epoch = fleet.incarnations.epoch_of(target).0;
             observations.retain(|seen| is_serving && seen.probe.epoch >= epoch);
             let (code, severity, failed) = judge(&observations)?;
             let message = format!(

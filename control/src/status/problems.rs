@@ -38,13 +38,13 @@ impl Status {
             let faults = connection.into_iter().chain(self.reported_faults(node));
             problems.extend(faults.map(|(code, fault)| code.of_node(node.id(), format!("node `{}` {fault}", node.record.name))));
         }
-        problems.extend(self.fleet.unreadable_secrets().into_iter().map(of_this_node(Code::SecretUnreadable)));
+        problems.extend(self.fleet.secrets.unreadable().into_iter().map(of_this_node(Code::SecretUnreadable)));
         problems
     }
 
     pub(super) fn why_in_no_fleet(&self) -> Vec<String> {
         let seeds = self.fleet.seed_failures();
-        let reason = self.fleet.join_problem().unwrap_or_else(|| {
+        let reason = self.fleet.joining.problem().unwrap_or_else(|| {
             let advice = if seeds.is_empty() {
                 "run `causeway cluster init` once, or give it the seeds of an existing fleet"
             } else {
@@ -71,14 +71,14 @@ impl Status {
     /// Until the fleet stores this node's new ports or addresses, the DERP map sends clients to the old ones.
     fn stale_record(&self) -> Option<String> {
         (self.fleet.is_own_record_stored() == Some(false)).then(|| {
-            let cause = self.fleet.join_problem().map(|problem| format!(": {problem}")).unwrap_or_default();
+            let cause = self.fleet.joining.problem().map(|problem| format!(": {problem}")).unwrap_or_default();
             format!("the fleet and its DERP map do not have this node's changed configuration yet{cause}")
         })
     }
 
     /// Nodes that have evicted each other never talk, so neither side can tell that the other is newer.
     fn split_fleet(&self) -> Option<String> {
-        let rivals = self.fleet.rivals();
+        let rivals = self.fleet.joining.rivals();
         (!rivals.is_empty()).then(|| {
             format!(
                 "the fleet has split in two: this node is evicted at {}, which is not a member here. Keep one side, and restart the nodes of the other with empty data directories",
@@ -236,7 +236,7 @@ impl Status {
         }
         let waiting = self.fleet.doors_wait_because().map(|why| format!("a tunnel protocol refuses its clients: {why}"));
         warnings.extend(waiting.map(|why| Code::TunnelsWaiting.of_fleet(why)));
-        let rotation = self.fleet.mesh_key_change().into_iter().chain(self.fleet.unfinished_rotation());
+        let rotation = self.fleet.rotation.progress().into_iter().chain(self.fleet.unfinished_rotation());
         warnings.extend(rotation.map(|state| Code::MeshKeyRotating.of_fleet(state)));
         let name = |id: &NodeId| nodes.get(*id).map_or_else(|| id.to_string(), |node| node.record.name.clone());
         let voters: Vec<String> = group.voters.iter().map(name).collect();

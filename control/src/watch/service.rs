@@ -27,7 +27,6 @@ use crate::usability::UsabilityBoard;
 #[derive(Clone)]
 pub struct WatchService {
     inner: Arc<Inner>,
-    ticker: Ticker,
 }
 
 struct Inner {
@@ -35,6 +34,7 @@ struct Inner {
     view: Arc<PresenceView>,
     usability: Arc<UsabilityBoard>,
     clock: WallClock,
+    ticker: Ticker,
     metrics: WatchMetrics,
     cancel: CancellationToken,
     /// The open stream of each follower, by a number of its own.
@@ -59,16 +59,21 @@ impl WatchService {
         metrics: WatchMetrics,
         cancel: CancellationToken,
     ) -> Self {
-        let (streams, next_stream) = (Mutex::default(), AtomicU64::new(0));
-        Self {
-            inner: Arc::new(Inner { log, view, usability, clock, metrics, cancel, streams, next_stream }),
-            ticker: Ticker::new(),
-        }
+        Self::with_ticker(log, view, usability, clock, metrics, cancel, Ticker::new())
     }
 
-    /// Sends heartbeats together with the other work of `ticker`.
-    pub(crate) fn with_ticker(self, ticker: Ticker) -> Self {
-        Self { ticker, ..self }
+    /// As [`Self::new`], with heartbeats aligned to the node's other periodic work.
+    pub(crate) fn with_ticker(
+        log: OwnerLog,
+        view: Arc<PresenceView>,
+        usability: Arc<UsabilityBoard>,
+        clock: WallClock,
+        metrics: WatchMetrics,
+        cancel: CancellationToken,
+        ticker: Ticker,
+    ) -> Self {
+        let (streams, next_stream) = (Mutex::default(), AtomicU64::new(0));
+        Self { inner: Arc::new(Inner { log, view, usability, clock, ticker, metrics, cancel, streams, next_stream }) }
     }
 
     /// The gRPC service, for the mesh server's routes.
@@ -153,7 +158,7 @@ impl Watch for WatchService {
             inner.view.live_nodes(),
             inner.usability.own(),
             Arc::clone(&inner.clock),
-            self.ticker,
+            inner.ticker,
             inner.metrics.clone(),
             open.cancel.clone(),
             cursor,
