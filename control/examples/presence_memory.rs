@@ -81,8 +81,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut longest = began.elapsed();
     let owners = view.owners().len();
     std::thread::scope(|scope| -> Result<(), IngestError> {
-        let telling = scope.spawn(|| view.tell_changed_owners());
-        while !telling.is_finished() {
+        let sweeping = scope.spawn(|| view.sweep());
+        while !sweeping.is_finished() {
             let at = Instant::now();
             view.ingest_watch(NodeId(2), Epoch(1), WatchInput::Heartbeat { hears: Vec::new() }, at)?;
             longest = longest.max(at.elapsed());

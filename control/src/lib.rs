@@ -38,6 +38,7 @@ pub mod presence;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use the items at the crate root"))]
 pub mod raft;
 mod refusals;
+mod released;
 mod reports;
 mod start;
 #[doc(hidden)]

@@ -178,11 +178,11 @@ fn start_tasks(
         Arc::clone(&deps.clock),
         watch_metrics.clone(),
     )
-    .telling_levels(Arc::clone(&fleet.levels));
+    .with_levels(Arc::clone(&fleet.levels));
     let nodes = fleet.directory.subscribe();
     tracker.spawn(follow_all(Arc::new(follower), Arc::clone(&fleet.view), nodes, tracker.clone(), cancel.clone()));
     tracker.spawn(follow_state(Arc::clone(fleet), Arc::clone(mesh_tls), cancel.clone()));
-    tracker.spawn(tell_changed_owners(Arc::clone(&fleet.view), cancel.clone()));
+    tracker.spawn(sweep_presence(Arc::clone(&fleet.view), cancel.clone()));
     tracker.spawn(stop_when_superseded(Arc::clone(fleet), cancel.clone()));
     tracker.spawn(fleet::meet_and_join(Arc::clone(fleet), sources, cancel.clone()));
     tracker.spawn(fleet::send_heartbeats(Arc::clone(fleet), cancel.clone()));
@@ -266,11 +266,11 @@ async fn follow_state(fleet: Arc<Fleet>, mesh_tls: Arc<MeshTls>, cancel: tokio_u
     }
 }
 
-/// Tells what owners lost and back mean for their keys, on a thread that may be held up.
-async fn tell_changed_owners(view: Arc<PresenceView>, cancel: tokio_util::sync::CancellationToken) {
-    while cancel.run_until_cancelled(view.changed_owners()).await.is_some() {
+/// Runs the view's sweep on a blocking thread whenever it has work.
+async fn sweep_presence(view: Arc<PresenceView>, cancel: tokio_util::sync::CancellationToken) {
+    while cancel.run_until_cancelled(view.sweep_needed()).await.is_some() {
         let view = Arc::clone(&view);
-        if crate::platform::blocking(move || view.tell_changed_owners()).await.is_err() {
+        if crate::platform::blocking(move || view.sweep()).await.is_err() {
             return;
         }
     }

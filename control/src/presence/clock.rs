@@ -1,4 +1,4 @@
-//! The hybrid clock that mints ranks, and what is known of the peers' clocks. Reads no clock itself.
+//! The hybrid clock that assigns ranks, and the offsets of the peers' clocks. The caller supplies the time.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::LogOp;
 
-/// Operations further ahead of the local wall clock than this are refused, with their whole batch.
+/// A batch is rejected if any of its operations is further ahead of the local wall clock than this.
 pub const AHEAD_MAX_US: u64 = 3_600_000_000;
-/// A clock further off than this from the median of its peers does not mint ranks on its own.
+/// The local clock is corrected if it differs from the median of all clocks by more than this.
 pub const STEP_MAX_US: i64 = 5_000_000;
-/// Peers whose clocks are remembered.
+/// Maximum number of peers whose clock offsets are tracked.
 const PEERS_MAX: usize = super::OWNERS_MAX;
 
-/// Mints ranks: greater than everything seen, close to wall time. Shared, lock-free.
+/// Assigns the timestamps of ranks: greater than any observed so far, and close to wall time. Lock-free.
 #[derive(Debug, Default)]
 pub struct HybridClock {
     highest_us: AtomicU64,
@@ -21,12 +21,12 @@ pub struct HybridClock {
 }
 
 impl HybridClock {
-    /// Takes note of a rank seen anywhere.
+    /// Records the timestamp of a rank from any node.
     pub fn observe(&self, clock_us: u64) {
         self.highest_us.fetch_max(clock_us, Ordering::Relaxed);
     }
 
-    /// A clock value greater than all minted and observed before, and at least `now_us` (wall time, corrected if it stepped).
+    /// Returns a timestamp greater than all earlier ones, assigned or observed, and than the corrected wall time `now_us`.
     pub fn mint(&self, now_us: u64) -> u64 {
         let now_us = self.corrected(now_us);
         let next = |highest: u64| now_us.max(highest).saturating_add(1);
@@ -34,25 +34,25 @@ impl HybridClock {
         next(previous.unwrap_or_else(|highest| highest))
     }
 
-    /// The greatest rank clock minted or observed.
+    /// The highest timestamp assigned or observed.
     #[must_use]
     pub fn highest_us(&self) -> u64 {
         self.highest_us.load(Ordering::Relaxed)
     }
 
-    /// Sets what is added to the local wall clock: 0, or the median offset of the peers once the local clock stepped.
-    /// Returns what it was.
+    /// Sets the offset that is added to the local wall clock, and returns the previous one. It is 0 unless the local clock
+    /// disagrees with the peers.
     pub fn set_correction_us(&self, correction_us: i64) -> i64 {
         self.correction_us.swap(correction_us, Ordering::Relaxed)
     }
 
-    /// Local wall time as ranks and the "1 h ahead" check use it.
+    /// The local wall time `now_us` with the correction applied, as used for ranks and by [`Self::too_far_ahead`].
     #[must_use]
     pub fn corrected(&self, now_us: u64) -> u64 {
         now_us.saturating_add_signed(self.correction_us.load(Ordering::Relaxed))
     }
 
-    /// Whether any of `ops` lies more than 1 h ahead of `now_us` (local wall time): the batch must be refused whole.
+    /// Whether any of `ops` is more than 1 h ahead of the local wall time `now_us`. If so, the whole batch must be rejected.
     #[must_use]
     pub fn too_far_ahead<'a>(&self, ops: impl IntoIterator<Item = &'a LogOp>, now_us: u64) -> bool {
         let limit = self.corrected(now_us).saturating_add(AHEAD_MAX_US);
@@ -60,14 +60,14 @@ impl HybridClock {
     }
 }
 
-/// Offsets of the peers' clocks, as their hellos and heartbeats showed them.
+/// The offsets of the peers' clocks, from their hello and heartbeat messages.
 #[derive(Debug, Default)]
 pub struct PeerClocks {
     offsets_us: BTreeMap<NodeId, i64>,
 }
 
 impl PeerClocks {
-    /// Records that `peer` said `peer_us` when the local wall clock read `local_us`.
+    /// Records that `peer` reported the time `peer_us` when the local wall clock read `local_us`.
     pub fn observe(&mut self, peer: NodeId, peer_us: u64, local_us: u64) {
         let offset = i64::try_from(i128::from(peer_us) - i128::from(local_us)).unwrap_or(i64::MAX);
         if self.offsets_us.len() < PEERS_MAX || self.offsets_us.contains_key(&peer) {
@@ -75,24 +75,24 @@ impl PeerClocks {
         }
     }
 
-    /// Forgets a peer that is no longer heard.
+    /// Removes a peer's offset.
     pub fn forget(&mut self, peer: NodeId) {
         self.offsets_us.remove(&peer);
     }
 
-    /// The median offset of the peers, microseconds; the local clock counts as one of them with offset 0.
+    /// The median offset in microseconds, counting the local clock with offset 0.
     ///
-    /// With the local clock among them, one peer that lies cannot move a fleet of two.
+    /// Counting the local clock keeps a single faulty peer from shifting a fleet of two.
     #[must_use]
     pub fn median_offset_us(&self) -> i64 {
         let mut offsets: Vec<i64> = self.offsets_us.values().copied().chain([0]).collect();
         offsets.sort_unstable();
-        // The lower middle of an even number, by magnitude: the smaller correction.
+        // Of two middle values, choose the smaller correction.
         let (low, high) = (offsets[(offsets.len() - 1) / 2], offsets[offsets.len() / 2]);
         if low.unsigned_abs() <= high.unsigned_abs() { low } else { high }
     }
 
-    /// What must be added to the local clock: the median offset if it is more than 5 s, else nothing.
+    /// The offset to add to the local clock: the median if it exceeds 5 s, otherwise 0.
     #[must_use]
     pub fn correction_us(&self) -> i64 {
         let median = self.median_offset_us();

@@ -1,36 +1,36 @@
-//! The clone alarm: two home claims of one key, both proven, for 30 s. It changes no routing.
+//! Detects cloned client keys: two responsive connections that both claim to be a key's home for 30 s. Routing is not affected.
 //!
-//! Each node runs it for the keys it holds itself: it knows by its own probes that its connection is proven, and takes another
-//! node's home claim as proven while it is valid and its owner's watch stream is live.
+//! Each node checks the keys that it holds. It confirms its own connection by probing it, and treats another node's home claim as
+//! confirmed while the claim is valid and that node's watch stream is live.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use causeway_proto::key::NodePublic;
 
-/// How long the overlap must last.
+/// How long two home claims must overlap before the alarm is raised.
 pub const CLONE_ALARM_AFTER: Duration = Duration::from_secs(30);
-/// Keys under suspicion at a time: as many as a node may claim.
+/// Maximum number of keys tracked: as many as a node may claim.
 pub const SUSPECTS_MAX: usize = super::CLIENTS_PER_OWNER_MAX;
 
-/// A change of the alarm of a key.
+/// A change in the alarm state of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CloneAlarmChange {
-    /// Tell the client, count it, log it.
+    /// The caller should notify the client, and count and log the alarm.
     Raised(NodePublic),
     /// The overlap ended after an alarm.
     Cleared(NodePublic),
 }
 
-/// Overlapping home claims and how long they last.
+/// Tracks how long the home claims of each key have overlapped.
 #[derive(Debug, Default)]
 pub struct CloneAlarm {
-    /// Since when, and whether the alarm was raised.
+    /// When the overlap began, and whether the alarm has been raised.
     suspects: BTreeMap<NodePublic, (Instant, bool)>,
 }
 
 impl CloneAlarm {
-    /// States whether `key` is, right now, home both on a proven connection here and by a proven claim elsewhere.
+    /// Records whether `key` currently has both a confirmed home connection here and a confirmed home claim elsewhere.
     pub fn observe(&mut self, key: NodePublic, overlaps: bool, now: Instant) -> Option<CloneAlarmChange> {
         if !overlaps {
             let (_, raised) = self.suspects.remove(&key)?;
@@ -42,7 +42,7 @@ impl CloneAlarm {
         None
     }
 
-    /// Raises what has lasted long enough.
+    /// Raises the alarm for every overlap that has lasted long enough.
     pub fn handle_timeout(&mut self, now: Instant) -> Vec<CloneAlarmChange> {
         let mut changes = Vec::new();
         for (key, (since, raised)) in &mut self.suspects {
@@ -61,7 +61,7 @@ impl CloneAlarm {
         waiting.map(|(since, _)| (*since + CLONE_ALARM_AFTER, "clone alarm")).min()
     }
 
-    /// Keys with a raised alarm.
+    /// The number of keys whose alarm is raised.
     #[must_use]
     pub fn raised(&self) -> usize {
         self.suspects.values().filter(|(_, raised)| *raised).count()

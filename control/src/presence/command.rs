@@ -1,4 +1,4 @@
-//! What Raft orders about presence, and its encoding in the log.
+//! The presence commands of the Raft log, and their encoding.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use causeway_proto::id::{BootId, Epoch, NodeId};
@@ -11,7 +11,7 @@ use super::{unpack_claims, unpack_log};
 /// One change of the presence table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// The next part of an owner log. An empty first part (`first_seq` 1) announces a new epoch.
+    /// The next operations of an owner log. An empty command with `first_seq` 1 announces a new epoch.
     Apply {
         /// The owner.
         node: NodeId,
@@ -19,12 +19,12 @@ pub enum Command {
         epoch: Epoch,
         /// The owner's process.
         boot_id: BootId,
-        /// Sequence of the first operation.
+        /// The sequence number of the first operation.
         first_seq: u64,
         /// Operations `first_seq`, `first_seq + 1`, …
         ops: Vec<LogOp>,
     },
-    /// All claims of an owner as of `seq`; for an owner log that cannot be continued where the table stands.
+    /// All claims of an owner as of `seq`. Used when the owner log cannot be continued from the table's position.
     Reset {
         /// The owner.
         node: NodeId,
@@ -32,49 +32,49 @@ pub enum Command {
         epoch: Epoch,
         /// The owner's process.
         boot_id: BootId,
-        /// The last sequence that is included.
+        /// The last sequence number included.
         seq: u64,
         /// Claims only, at most one per key.
         ops: Vec<LogOp>,
     },
-    /// The owner is silent: its claims of this epoch and older ones do not count.
+    /// The owner's heartbeats have timed out. Fences its claims of this epoch and earlier ones.
     Fence {
         /// The owner.
         node: NodeId,
-        /// The highest epoch that was silent.
+        /// The highest epoch to fence.
         epoch: Epoch,
     },
-    /// The owner was heard again.
+    /// The owner's heartbeats have resumed.
     Unfence {
         /// The owner.
         node: NodeId,
-        /// The epoch it was heard in.
+        /// The epoch of its latest heartbeat.
         epoch: Epoch,
     },
-    /// The owner stayed fenced: its claims are dropped. They come back by a [`Command::Reset`] only.
+    /// Deletes the claims of an owner that has stayed fenced. Within the epoch, only a [`Command::Reset`] restores them.
     DropFenced {
         /// The owner.
         node: NodeId,
-        /// The epoch that is fenced.
+        /// The fenced epoch.
         epoch: Epoch,
     },
-    /// The owner left the fleet for good: its claims are dropped and none is accepted again.
+    /// The owner has left the fleet permanently. Deletes its claims and rejects all later ones.
     Evict {
         /// The owner.
         node: NodeId,
     },
 }
 
-/// Why bytes are no [`Command`].
+/// An error from decoding a [`Command`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeCommandError {
-    /// Shorter than its kind needs.
+    /// The input is truncated.
     #[error("the command is cut short")]
     Short,
-    /// Bytes behind the end.
+    /// The input has this many trailing bytes.
     #[error("{0} bytes follow the command")]
     Trailing(usize),
-    /// No such kind.
+    /// The command kind is unknown.
     #[error("unknown command kind {0}")]
     Kind(u8),
     /// More operations than an owner may have claims.
@@ -85,7 +85,7 @@ pub enum DecodeCommandError {
     Ops(#[from] UnpackError),
 }
 
-/// Operations a command may hold; of one space as many as a node may have claims there.
+/// Maximum number of operations in a command. Each key space is also limited to [`claims_max`].
 pub const COMMAND_OPS_MAX: usize = CLAIMS_PER_OWNER_MAX;
 
 const KIND_APPLY: u8 = 1;
@@ -109,7 +109,8 @@ impl Command {
         }
     }
 
-    /// Encodes for the Raft log: kind 1, node 8, epoch 8, then boot id 16, sequence 8 and packed operations where there are any.
+    /// Encodes the command for the Raft log. Field sizes in bytes: kind 1, node 8, then epoch 8 except in `Evict`. `Apply` and
+    /// `Reset` continue with boot id 16, sequence number 8 and the packed operations.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
@@ -118,9 +119,9 @@ impl Command {
                 put_log(&mut out, KIND_APPLY, *node, *epoch, boot_id, *first_seq, ops);
             }
             Self::Reset { node, epoch, boot_id, seq, ops } => put_log(&mut out, KIND_RESET, *node, *epoch, boot_id, *seq, ops),
-            Self::Fence { node, epoch } => put_head(&mut out, KIND_FENCE, *node, *epoch),
-            Self::Unfence { node, epoch } => put_head(&mut out, KIND_UNFENCE, *node, *epoch),
-            Self::DropFenced { node, epoch } => put_head(&mut out, KIND_DROP_FENCED, *node, *epoch),
+            Self::Fence { node, epoch } => put_header(&mut out, KIND_FENCE, *node, *epoch),
+            Self::Unfence { node, epoch } => put_header(&mut out, KIND_UNFENCE, *node, *epoch),
+            Self::DropFenced { node, epoch } => put_header(&mut out, KIND_DROP_FENCED, *node, *epoch),
             Self::Evict { node } => {
                 out.put_u8(KIND_EVICT);
                 out.put_u64(node.0);
@@ -129,8 +130,8 @@ impl Command {
         out.freeze()
     }
 
-    /// Decodes what [`Self::encode`] made, in this release or another; reserves nothing before the length is checked. Operations of kinds
-    /// that this release does not know change nothing.
+    /// Decodes the output of [`Self::encode`] from any release. Lengths are checked before allocating. Operations of unknown
+    /// kinds have no effect.
     ///
     /// # Errors
     /// [`DecodeCommandError`].
@@ -138,16 +139,16 @@ impl Command {
         let kind = bytes.try_get_u8().map_err(short)?;
         let node = NodeId(bytes.try_get_u64().map_err(short)?);
         if kind == KIND_EVICT {
-            return end(bytes, Self::Evict { node });
+            return expect_end(bytes, Self::Evict { node });
         }
         if !(KIND_APPLY..=KIND_DROP_FENCED).contains(&kind) {
             return Err(DecodeCommandError::Kind(kind));
         }
         let epoch = Epoch(bytes.try_get_u64().map_err(short)?);
         match kind {
-            KIND_FENCE => return end(bytes, Self::Fence { node, epoch }),
-            KIND_UNFENCE => return end(bytes, Self::Unfence { node, epoch }),
-            KIND_DROP_FENCED => return end(bytes, Self::DropFenced { node, epoch }),
+            KIND_FENCE => return expect_end(bytes, Self::Fence { node, epoch }),
+            KIND_UNFENCE => return expect_end(bytes, Self::Unfence { node, epoch }),
+            KIND_DROP_FENCED => return expect_end(bytes, Self::DropFenced { node, epoch }),
             _ => {}
         }
         let mut boot_id = BootId::default();
@@ -176,14 +177,14 @@ fn check_count(ops: &[LogOp]) -> Result<(), DecodeCommandError> {
     }
 }
 
-fn put_head(out: &mut BytesMut, kind: u8, node: NodeId, epoch: Epoch) {
+fn put_header(out: &mut BytesMut, kind: u8, node: NodeId, epoch: Epoch) {
     out.put_u8(kind);
     out.put_u64(node.0);
     out.put_u64(epoch.0);
 }
 
 fn put_log(out: &mut BytesMut, kind: u8, node: NodeId, epoch: Epoch, boot_id: &BootId, seq: u64, ops: &[LogOp]) {
-    put_head(out, kind, node, epoch);
+    put_header(out, kind, node, epoch);
     out.put_slice(&boot_id.0);
     out.put_u64(seq);
     out.put_slice(&pack_log(ops));
@@ -193,7 +194,7 @@ fn short(_: bytes::TryGetError) -> DecodeCommandError {
     DecodeCommandError::Short
 }
 
-fn end(rest: &[u8], command: Command) -> Result<Command, DecodeCommandError> {
+fn expect_end(rest: &[u8], command: Command) -> Result<Command, DecodeCommandError> {
     if rest.is_empty() { Ok(command) } else { Err(DecodeCommandError::Trailing(rest.len())) }
 }
 
@@ -226,7 +227,7 @@ mod tests {
             let bytes = command.encode();
             prop_assert_eq!(Command::decode(&bytes), Ok(command));
             let cut = cut.index(bytes.len());
-            // A cut between two operations leaves a shorter command.
+            // Truncating between two operations leaves a valid, shorter command.
             if let Ok(shorter) = Command::decode(&bytes[..cut]) {
                 prop_assert_eq!(&shorter.encode(), &bytes[..cut]);
             }

@@ -1,4 +1,6 @@
-//! Who is silent: run by the Raft leader, which hears a heartbeat of every node. Pure; proposals may be lost and are repeated.
+//! The failure detector of the Raft leader, which receives a heartbeat from every node.
+//!
+//! Performs no I/O. Proposals may be lost, so they are retried.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,30 +10,30 @@ use causeway_proto::id::{Epoch, NodeId};
 use super::command::Command;
 use super::table::TableOwner;
 
-/// Nodes send the leader a heartbeat this often.
+/// How often nodes send a heartbeat to the leader.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
-/// A node silent for so long is fenced.
+/// A node is fenced after this long without a heartbeat.
 pub const SILENCE_MAX: Duration = Duration::from_secs(6);
-/// Claims of a fenced node are dropped after this.
+/// A fenced node's claims are deleted after this long.
 pub const DROP_AFTER: Duration = Duration::from_secs(600);
-/// A proposal whose effect did not show by then is made again.
+/// A proposal is retried if it has not taken effect after this long.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// A node as the table has it.
+/// A node's state in the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Member {
     /// The node.
     pub node: NodeId,
-    /// The highest epoch known of it.
+    /// Its highest known epoch.
     pub epoch: Epoch,
-    /// That epoch is fenced.
+    /// Whether that epoch is fenced.
     pub fenced: bool,
-    /// Its claims were dropped already.
+    /// Whether its claims have been deleted.
     pub dropped: bool,
 }
 
 impl Member {
-    /// From the table.
+    /// Builds a member from its entry in the table.
     #[must_use]
     pub fn of_table(node: NodeId, owner: &TableOwner) -> Self {
         Self { node, epoch: owner.epoch, fenced: owner.is_fenced(), dropped: owner.dropped }
@@ -39,77 +41,77 @@ impl Member {
 }
 
 #[derive(Debug)]
-struct Watched {
+struct Monitored {
     member: Member,
-    last_heard: Instant,
+    last_heartbeat: Instant,
     /// When the fence took effect, as far as this leader knows; `None` without a fence.
     fenced_at: Option<Instant>,
     proposed_at: Option<Instant>,
 }
 
-/// Decides which nodes to fence, unfence and drop. Idle unless this node leads.
+/// Decides which nodes to fence or unfence, and whose claims to delete. Idle unless this node is the leader.
 #[derive(Debug, Default)]
 pub struct FenceMonitor {
-    watched: BTreeMap<NodeId, Watched>,
+    monitored: BTreeMap<NodeId, Monitored>,
     leading: bool,
 }
 
 impl FenceMonitor {
-    /// This node became leader: everybody gets a full period before anything is concluded from silence.
+    /// Starts monitoring, because this node has become the leader. Every member gets a full timeout.
     pub fn became_leader(&mut self, members: impl IntoIterator<Item = Member>, now: Instant) {
         self.leading = true;
-        self.watched.clear();
+        self.monitored.clear();
         for member in members {
-            self.watch(member, now);
+            self.monitor(member, now);
         }
     }
 
-    /// This node leads no more.
+    /// Stops monitoring, because this node is no longer the leader.
     pub fn lost_leadership(&mut self) {
         self.leading = false;
-        self.watched.clear();
+        self.monitored.clear();
     }
 
-    /// The table or the membership has this of a node now: it joined, or one of the proposed commands took effect.
+    /// Updates a member from the replicated state, after it has joined or a proposed command has taken effect.
     pub fn applied(&mut self, member: Member, now: Instant) {
         if !self.leading {
             return;
         }
-        match self.watched.get_mut(&member.node) {
-            None => self.watch(member, now),
-            Some(watched) => {
-                let (was, is) = (watched.member, member);
+        match self.monitored.get_mut(&member.node) {
+            None => self.monitor(member, now),
+            Some(monitored) => {
+                let (was, is) = (monitored.member, member);
                 if (was.fenced, was.dropped) != (is.fenced, is.dropped) {
-                    watched.proposed_at = None;
-                    watched.fenced_at = is.fenced.then(|| watched.fenced_at.unwrap_or(now));
+                    monitored.proposed_at = None;
+                    monitored.fenced_at = is.fenced.then(|| monitored.fenced_at.unwrap_or(now));
                 }
                 // A heartbeat may have shown a newer epoch than the table has.
-                watched.member = Member { epoch: was.epoch.max(is.epoch), ..is };
+                monitored.member = Member { epoch: was.epoch.max(is.epoch), ..is };
             }
         }
     }
 
-    /// The node left the fleet.
+    /// Stops monitoring a node that has left the fleet.
     pub fn forget(&mut self, node: NodeId) {
-        self.watched.remove(&node);
+        self.monitored.remove(&node);
     }
 
-    /// A heartbeat came (the leader counts as heard all the time: it sends itself one). Ones of older epochs prove nothing.
+    /// Records a heartbeat, unless it is from an earlier epoch. The leader must also record its own.
     pub fn heartbeat(&mut self, node: NodeId, epoch: Epoch, now: Instant) {
-        if let Some(watched) = self.watched.get_mut(&node).filter(|watched| watched.member.epoch <= epoch) {
-            watched.member.epoch = epoch;
-            watched.last_heard = watched.last_heard.max(now);
+        if let Some(monitored) = self.monitored.get_mut(&node).filter(|monitored| monitored.member.epoch <= epoch) {
+            monitored.member.epoch = epoch;
+            monitored.last_heartbeat = monitored.last_heartbeat.max(now);
         }
     }
 
     /// The commands to propose now.
     pub fn handle_timeout(&mut self, now: Instant) -> Vec<Command> {
         let mut commands = Vec::new();
-        for watched in self.watched.values_mut() {
-            watched.relapse(now);
-            let Some((due, command)) = watched.next() else { continue };
+        for monitored in self.monitored.values_mut() {
+            monitored.restart_drop_timer(now);
+            let Some((due, command)) = monitored.next() else { continue };
             if due <= now {
-                watched.proposed_at = Some(now);
+                monitored.proposed_at = Some(now);
                 commands.push(command);
             }
         }
@@ -119,32 +121,32 @@ impl FenceMonitor {
     /// When to call [`Self::handle_timeout`] next, and the timer's name.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
-        let next = self.watched.values().filter_map(|watched| Some(watched.next()?.0)).min();
+        let next = self.monitored.values().filter_map(|monitored| Some(monitored.next()?.0)).min();
         next.map(|due| (due, "fence"))
     }
 
-    fn watch(&mut self, member: Member, now: Instant) {
+    fn monitor(&mut self, member: Member, now: Instant) {
         let fenced_at = member.fenced.then_some(now);
-        // A member that is fenced already has to be heard first; one that is not gets the benefit of the doubt.
-        let last_heard = if member.fenced { now.checked_sub(SILENCE_MAX).unwrap_or(now) } else { now };
-        self.watched.insert(member.node, Watched { member, last_heard, fenced_at, proposed_at: None });
+        // A fenced member stays fenced until it sends a heartbeat. Any other is presumed alive.
+        let last_heartbeat = if member.fenced { now.checked_sub(SILENCE_MAX).unwrap_or(now) } else { now };
+        self.monitored.insert(member.node, Monitored { member, last_heartbeat, fenced_at, proposed_at: None });
     }
 }
 
-impl Watched {
-    /// A fenced node that was heard for a moment only counts as fenced since then.
-    fn relapse(&mut self, now: Instant) {
-        if self.fenced_at.is_some_and(|fenced_at| self.last_heard > fenced_at) && now >= self.last_heard + SILENCE_MAX {
-            self.fenced_at = Some(self.last_heard);
+impl Monitored {
+    /// If a fenced node sent a heartbeat but timed out again before it was unfenced, restarts its drop timer from that heartbeat.
+    fn restart_drop_timer(&mut self, now: Instant) {
+        if self.fenced_at.is_some_and(|fenced_at| self.last_heartbeat > fenced_at) && now >= self.last_heartbeat + SILENCE_MAX {
+            self.fenced_at = Some(self.last_heartbeat);
         }
     }
 
-    /// The next command about this node, and when it is due.
+    /// The next command for this node, and when it is due.
     fn next(&self) -> Option<(Instant, Command)> {
         let Member { node, epoch, dropped, .. } = self.member;
         let (due, command) = match self.fenced_at {
-            None => (self.last_heard + SILENCE_MAX, Command::Fence { node, epoch }),
-            Some(fenced_at) if self.last_heard > fenced_at => (self.last_heard, Command::Unfence { node, epoch }),
+            None => (self.last_heartbeat + SILENCE_MAX, Command::Fence { node, epoch }),
+            Some(fenced_at) if self.last_heartbeat > fenced_at => (self.last_heartbeat, Command::Unfence { node, epoch }),
             Some(_) if dropped => return None,
             Some(fenced_at) => (fenced_at + DROP_AFTER, Command::DropFenced { node, epoch }),
         };

@@ -1,4 +1,5 @@
-//! When to tell clients that a peer is gone: after a linger, unless a valid claim comes back; at once after a clean goodbye.
+//! Decides when to send DERP's PeerGone frame: at once after a clean disconnect, otherwise after a delay that a valid claim
+//! cancels.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use causeway_proto::key::NodePublic;
 
-/// Mean wait between the end of a key's last valid claim and the notice.
+/// Mean delay between the end of a key's last valid claim and PeerGone.
 pub const LINGER: Duration = Duration::from_secs(2);
-/// Keys waiting at a time; one more is told at once.
+/// Maximum number of pending timers. Further keys are reported immediately.
 pub const PENDING_MAX: usize = 65_536;
 
-/// The linger of every key that is gone. Pure: a timer machine.
+/// The pending PeerGone timer of each key that has lost its last valid claim. Performs no I/O.
 #[derive(Debug, Default)]
 pub struct GoneTimers {
     due: BTreeMap<NodePublic, Instant>,
@@ -19,9 +20,9 @@ pub struct GoneTimers {
 }
 
 impl GoneTimers {
-    /// The last valid claim on `key` ended; `jitter` in 0..=1 spreads the linger over 2 s ± 25 %.
+    /// Handles the end of the last valid claim on `key`. `jitter`, in 0..=1, spreads the delay over 2 s ± 25 %.
     ///
-    /// `true`: tell clients now.
+    /// Returns `true` if clients must be notified now.
     #[must_use]
     pub fn handle_gone(&mut self, key: NodePublic, clean: bool, jitter: f64, now: Instant) -> bool {
         if clean || (self.due.len() >= PENDING_MAX && !self.due.contains_key(&key)) {
@@ -36,14 +37,14 @@ impl GoneTimers {
         false
     }
 
-    /// A valid claim on `key` is known again.
+    /// Cancels the timer of `key`, which has a valid claim again.
     pub fn handle_claimed(&mut self, key: &NodePublic) {
         if let Some(due) = self.due.remove(key) {
             self.order.remove(&(due, *key));
         }
     }
 
-    /// The keys to tell clients about now; those with a valid claim are left out, whatever events said.
+    /// Returns the keys whose timers have expired. Keys with a valid claim are omitted, even if no event cancelled their timer.
     pub fn handle_timeout(&mut self, has_valid_claim: impl Fn(&NodePublic) -> bool, now: Instant) -> Vec<NodePublic> {
         let mut gone = Vec::new();
         while let Some((due, key)) = self.order.first().copied().filter(|(due, _)| *due <= now) {

@@ -1,4 +1,4 @@
-//! How much presence there may be.
+//! Limits on the number of claims and owners.
 
 use std::collections::BTreeMap;
 
@@ -6,39 +6,39 @@ use causeway_proto::presence::{ClaimKey, KeySpace, LogOp};
 
 use super::spaces::PerSpace;
 
-/// DERP clients a node may claim at a time: 1.2 x the default connection limit of a node (`threat-model.md` section 4.4).
+/// Maximum number of DERP clients per node: 1.2 times its default connection limit (`threat-model.md` section 4.4).
 pub const CLIENTS_PER_OWNER_MAX: usize = 60_000;
-/// Certificate digests a node may claim at a time: whoever is called by one holds a connection, as a client does.
+/// Maximum number of certificate digests per node. Each stands for a tx3 target, which holds a connection like a DERP client.
 pub const CERTIFICATES_PER_OWNER_MAX: usize = 60_000;
-/// Sessions a node may claim at a time: each has a connection, or had one a moment ago.
+/// Maximum number of sessions per node. Each has a connection, or had one recently.
 pub const SESSIONS_PER_OWNER_MAX: usize = 60_000;
-/// Connection ids a node may claim at a time.
+/// Maximum number of connection ids per node.
 pub const CONNECTION_IDS_PER_OWNER_MAX: usize = 100_000;
 
-/// By the numbers of the spaces.
+/// Indexed by [`KeySpace`].
 const CLAIMS_MAX: [usize; KeySpace::ALL.len()] =
     [CLIENTS_PER_OWNER_MAX, CERTIFICATES_PER_OWNER_MAX, SESSIONS_PER_OWNER_MAX, CONNECTION_IDS_PER_OWNER_MAX];
 
-/// Claims a node may hold at a time, of all spaces.
+/// Maximum number of claims per node, over all key spaces.
 pub const CLAIMS_PER_OWNER_MAX: usize = CLAIMS_MAX[0] + CLAIMS_MAX[1] + CLAIMS_MAX[2] + CLAIMS_MAX[3];
 
-/// Nodes whose presence is kept; a fleet is at most about 10^2 nodes today.
+/// Maximum number of nodes with presence. Fleets have up to about 100 nodes.
 pub const OWNERS_MAX: usize = 1024;
 
-/// Claims a node may hold in one space at a time. What it holds in others does not matter.
+/// Maximum number of claims per node in one key space, independent of the other spaces.
 #[must_use]
 pub const fn claims_max(space: KeySpace) -> usize {
     CLAIMS_MAX[space as usize]
 }
 
-/// More claims of one node than [`claims_max`] allows.
+/// A node would exceed [`claims_max`] in this key space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("more than {} {} of one node", claims_max(self.0), self.0.keys())]
 pub struct TooManyClaims(pub KeySpace);
 
-/// Checks that an owner which holds `held` claims would at no time hold too many while `ops` are applied.
+/// Checks that an owner with `held` claims stays within the limits at every step of `ops`.
 ///
-/// `clock_of` gives the clock of the claim it holds on a key.
+/// `clock_of` returns the timestamp of the owner's current claim on a key.
 pub(super) fn check_claims_max(
     held: &PerSpace<usize>,
     ops: &[LogOp],

@@ -1,8 +1,8 @@
-//! Whose log an owner log is.
+//! The identity of an owner log.
 
 use causeway_proto::id::{BootId, Epoch, NodeId};
 
-/// Whose log, of which process.
+/// Identifies an owner log by the process that writes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogIdentity {
     /// The owner.

@@ -1,8 +1,10 @@
 //! Presence: which node holds which client key (`architecture.md` section 3).
 //!
-//! Only the node holding a client speaks for it, in its [`OwnerLog`]. Prefixes of that log reach every node by watch and by Raft;
-//! [`Table`] is what Raft applied, [`PresenceView`] the longest prefix known by either way, and the one answer to "who holds K?".
-//! Everything here is pure: no sockets, no clock, no iteration order of a hash map that could be seen.
+//! Only the node that holds a client, its *owner*, may claim it, and does so in its [`OwnerLog`]. Prefixes of that log reach
+//! every node over watch streams and through Raft. [`Table`] is the state that Raft has applied. [`PresenceView`] holds the
+//! longest prefix known from either path, and answers all routing lookups.
+//!
+//! This module is deterministic: it performs no I/O, reads no clock and lets no hash map's iteration order affect its events.
 
 #[doc(hidden)]
 pub mod clock;

@@ -1,7 +1,7 @@
-//! This node's owner log: the only place where claims of this node are made, numbered and ended.
+//! This node's owner log: the only place where its claims are created, sequenced and released.
 //!
-//! Watch streams and the Raft proposer read it by sequence, from a bounded ring of recent operations or from a snapshot of the
-//! present claims. The node's own [`PresenceView`] follows it the same way, before a call here returns.
+//! Watch streams and the Raft proposer read it by sequence number, from a bounded ring buffer of recent operations or from a
+//! snapshot of the current claims. The local [`PresenceView`] reads it the same way, and is updated before a write returns.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -20,57 +20,59 @@ use super::spaces::PerSpace;
 use super::unpack_claims;
 use super::view::PresenceView;
 
-/// Operations kept for readers that resume: 16 s at the 2,000 operations/s a node may sustain (`threat-model.md` section 4.4), 1.8 MB.
+/// Operations kept for readers that resume: 1.8 MB, or 16 s at the sustained limit of 2,000 per second (`threat-model.md` section
+/// 4.4).
 pub const RING_OPS_MAX: usize = 32_768;
-/// Bytes of the log that the own view reads at a time.
+/// Bytes of the log that the local view reads at a time.
 const VIEW_READ_MAX: usize = 64 << 10;
 
-/// Why a node does not claim a key: refuse the connection.
+/// Why this node cannot claim a key. The caller should refuse the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ClaimError {
-    /// It holds [`claims_max`] claims of that space.
+    /// The node already holds [`claims_max`] claims in this key space.
     #[error("this node claims {} {}, which is the limit", claims_max(*.0), .0.keys())]
     Full(KeySpace),
-    /// A node of the fleet may not know claims of that space. This asks for them: they are taken once all nodes do.
+    /// Some node of the fleet may not support this key space. The attempt requests it, and it is enabled once all nodes support
+    /// it.
     #[error(
         "the fleet accepts no claims on {} until every node supports them: `causeway cluster status` names the nodes that do not", .0.keys()
     )]
     NotYet(KeySpace),
 }
 
-/// The ring does not reach back (or forward) to the sequence asked for: take a snapshot.
+/// The requested sequence number is outside the ring buffer. The reader must take a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("operations from sequence {asked} are not kept; the oldest kept is {oldest}")]
 pub struct TooOld {
-    /// The sequence asked for.
+    /// The requested sequence number.
     pub asked: u64,
-    /// The oldest sequence kept.
+    /// The oldest sequence number available.
     pub oldest: u64,
 }
 
 /// Consecutive operations of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch {
-    /// Sequence of the first operation.
+    /// The sequence number of the first operation.
     pub first_seq: u64,
-    /// Operations from there on; empty if there is nothing new.
+    /// The operations; empty if the reader is up to date.
     pub ops: Vec<LogOp>,
 }
 
 impl Batch {
-    /// The sequence after the last operation: where to go on.
+    /// The sequence number from which to continue reading.
     #[must_use]
     pub const fn next_seq(&self) -> u64 {
         self.first_seq + self.ops.len() as u64
     }
 }
 
-/// All claims as of a sequence.
+/// All claims as of a sequence number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnerSnapshot {
-    /// The last sequence included.
+    /// The last sequence number included.
     pub seq: u64,
-    /// Packed claims, sorted by key; a whole number of [`PACKED_OP_LEN`].
+    /// Packed claims, sorted by key. The length is a multiple of [`PACKED_OP_LEN`].
     pub packed: Bytes,
 }
 
@@ -83,13 +85,13 @@ impl OwnerSnapshot {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Held {
+struct OwnClaim {
     clock_us: u64,
     home: bool,
     behind_derper: bool,
 }
 
-impl Held {
+impl OwnClaim {
     const fn claim(self, key: ClaimKey) -> LogOp {
         LogOp::Claim { key, clock_us: self.clock_us, home: self.home, behind_derper: self.behind_derper }
     }
@@ -99,9 +101,9 @@ impl Held {
 struct State {
     seq: u64,
     ring: VecDeque<LogOp>,
-    claims: BTreeMap<ClaimKey, Held>,
+    claims: BTreeMap<ClaimKey, OwnClaim>,
     counts: PerSpace<usize>,
-    /// Of those on DERP clients.
+    /// How many of the claimed DERP clients are behind a derper.
     behind_derpers: usize,
     snapshot: Option<OwnerSnapshot>,
 }
@@ -116,16 +118,16 @@ impl State {
         self.snapshot = None;
     }
 
-    fn claim(&mut self, key: ClaimKey, held: Held) {
+    fn claim(&mut self, key: ClaimKey, held: OwnClaim) {
         self.append(held.claim(key));
         self.counts[key.space()] += 1;
         self.behind_derpers += usize::from(held.behind_derper);
         if let Some(old) = self.claims.insert(key, held) {
-            self.ended(key, old, true);
+            self.append_release(key, old, true);
         }
     }
 
-    fn ended(&mut self, key: ClaimKey, held: Held, clean: bool) {
+    fn append_release(&mut self, key: ClaimKey, held: OwnClaim, clean: bool) {
         self.counts[key.space()] -= 1;
         self.behind_derpers -= usize::from(held.behind_derper);
         self.append(LogOp::Release { key, clock_us: held.clock_us, clean });
@@ -142,19 +144,19 @@ struct Inner {
     view: Arc<PresenceView>,
     state: Mutex<State>,
     last_seq: watch::Sender<u64>,
-    /// Whether other keys than those of DERP clients may be claimed, and whether any door wants to.
+    /// Whether key spaces other than DERP's are enabled, and whether a protocol has requested them.
     all_spaces: AtomicBool,
     all_spaces_wanted: AtomicBool,
 }
 
-/// Handle to this node's owner log; cheap to clone, every call holds a lock for microseconds.
+/// A handle to this node's owner log. Cheap to clone. Calls hold a lock for microseconds.
 #[derive(Debug, Clone)]
 pub struct OwnerLog {
     inner: Arc<Inner>,
 }
 
 impl OwnerLog {
-    /// An empty log of this process, followed by `view`, which must be this node's.
+    /// Creates an empty log for this process. It updates `view`, which must be this node's.
     #[must_use]
     pub fn new(node: NodeId, epoch: Epoch, boot_id: BootId, view: Arc<PresenceView>) -> Self {
         let identity = LogIdentity { node, epoch, boot_id };
@@ -170,18 +172,19 @@ impl OwnerLog {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Every node of the fleet knows claims of all spaces, now and later: they may be made.
+    /// Enables all key spaces. Call it once every current and future node of the fleet is certain to support them.
     pub fn allow_all_spaces(&self) {
         self.inner.all_spaces.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a door waits for that.
+    /// Whether a protocol is waiting for [`Self::allow_all_spaces`].
     #[must_use]
     pub fn wants_all_spaces(&self) -> bool {
         self.inner.all_spaces_wanted.load(Ordering::Relaxed) && !self.inner.all_spaces.load(Ordering::Relaxed)
     }
 
-    /// Whether keys of a space may be claimed; asks for it if not. A door that starts does well to call this before its first client comes.
+    /// Checks that a key space is enabled, and requests it if not. A protocol should call this at startup, before its first
+    /// client.
     ///
     /// # Errors
     /// [`ClaimError::NotYet`].
@@ -193,15 +196,15 @@ impl OwnerLog {
         Err(ClaimError::NotYet(space))
     }
 
-    /// Whose log this is.
+    /// The process that writes this log.
     #[must_use]
     pub fn identity(&self) -> LogIdentity {
         self.inner.identity
     }
 
-    /// States that this node holds `key`; `now_us` is the wall clock, microseconds since the Unix epoch.
+    /// Claims `key` for this node. `now_us` is the wall time in microseconds since the Unix epoch.
     ///
-    /// A key that is claimed already gets a new rank: the new claim and the release of the old one go out in one batch.
+    /// If the key is already claimed, it gets a new rank. The new claim and the release of the old one are appended together.
     ///
     /// # Errors
     /// [`ClaimError`].
@@ -209,7 +212,7 @@ impl OwnerLog {
         self.claim_as(key, home, false, now_us)
     }
 
-    /// As [`Self::claim`], for a client that is connected to a stock derper which this node watches.
+    /// As [`Self::claim`], for a client of an upstream derper that this node watches.
     ///
     /// # Errors
     /// [`ClaimError`].
@@ -225,14 +228,14 @@ impl OwnerLog {
                 return Err(ClaimError::Full(key.space()));
             }
             let clock_us = self.mint(now_us);
-            state.claim(key, Held { clock_us, home, behind_derper });
+            state.claim(key, OwnClaim { clock_us, home, behind_derper });
             clock_us
         };
-        self.published();
+        self.publish();
         Ok(self.rank(clock_us))
     }
 
-    /// Changes whether a held key is home here; the claim gets a new rank if that is news. `None` if the key is not held.
+    /// Sets the home flag of a claim, which gets a new rank if the flag changes. Returns `None` if the key is not claimed.
     pub fn set_home(&self, key: ClaimKey, home: bool, now_us: u64) -> Option<Rank> {
         let clock_us = {
             let mut state = self.inner.state.lock();
@@ -241,14 +244,15 @@ impl OwnerLog {
                 return Some(self.rank(held.clock_us));
             }
             let clock_us = self.mint(now_us);
-            state.claim(key, Held { clock_us, home, ..held });
+            state.claim(key, OwnClaim { clock_us, home, ..held });
             clock_us
         };
-        self.published();
+        self.publish();
         Some(self.rank(clock_us))
     }
 
-    /// Ends the claim of exactly this rank; `clean` if the client closed the connection. Whether there was such a claim.
+    /// Releases the claim with exactly this rank, and returns whether it existed. `clean` means that the client closed the
+    /// connection.
     pub fn release(&self, key: ClaimKey, rank: Rank, clean: bool) -> bool {
         {
             let mut state = self.inner.state.lock();
@@ -256,19 +260,19 @@ impl OwnerLog {
                 return false;
             };
             state.claims.remove(&key);
-            state.ended(key, held, clean);
+            state.append_release(key, held, clean);
         }
-        self.published();
+        self.publish();
         true
     }
 
-    /// The last sequence; 0 before the first operation.
+    /// The last sequence number, or 0 if the log is empty.
     #[must_use]
     pub fn last_seq(&self) -> u64 {
         *self.inner.last_seq.borrow()
     }
 
-    /// Claims held now.
+    /// The number of current claims.
     #[must_use]
     pub fn len(&self) -> usize {
         self.inner.state.lock().claims.len()
@@ -281,7 +285,7 @@ impl OwnerLog {
         Some(self.rank(clock_us))
     }
 
-    /// DERP clients held now that are connected to this node, not to a stock derper.
+    /// The number of DERP clients connected to this node itself, excluding those behind a derper.
     #[must_use]
     pub fn clients(&self) -> usize {
         let state = self.inner.state.lock();
@@ -294,16 +298,16 @@ impl OwnerLog {
         self.len() == 0
     }
 
-    /// Tells of each new last sequence, at once.
+    /// Subscribes to the last sequence number, which is updated after every write.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<u64> {
         self.inner.last_seq.subscribe()
     }
 
-    /// Operations from sequence `seq` on, as many as pack into `max_bytes` (at least one if there is any).
+    /// Returns as many operations from `seq` onwards as fit into `max_bytes` when packed, but at least one if any exist.
     ///
     /// # Errors
-    /// [`TooOld`] if the ring does not hold `seq` and it is not the next one either.
+    /// [`TooOld`] if `seq` is neither in the ring buffer nor the next sequence number.
     pub fn ops_from(&self, seq: u64, max_bytes: usize) -> Result<Batch, TooOld> {
         let state = self.inner.state.lock();
         let oldest = state.oldest();
@@ -315,7 +319,7 @@ impl OwnerLog {
         Ok(Batch { first_seq: seq, ops })
     }
 
-    /// All claims as of the last sequence. Shared between readers until the next operation.
+    /// Returns all current claims. Readers share one snapshot until the next operation.
     #[must_use]
     pub fn snapshot(&self) -> OwnerSnapshot {
         let mut state = self.inner.state.lock();
@@ -328,7 +332,7 @@ impl OwnerLog {
         snapshot
     }
 
-    /// Called under the lock, so that the ranks of a key ascend in the log.
+    /// Must be called under the state lock, so that a key's ranks ascend in the log.
     fn mint(&self, now_us: u64) -> u64 {
         self.inner.view.clock().mint(now_us)
     }
@@ -337,8 +341,8 @@ impl OwnerLog {
         Rank { clock_us, node: self.inner.identity.node }
     }
 
-    /// Several callers may do so at once: operations count by their sequence.
-    fn catch_view_up(&self) {
+    /// Safe to call concurrently: the view skips sequence numbers that it has already applied.
+    fn update_view(&self) {
         let view = &self.inner.view;
         loop {
             match self.ops_from(view.own_seq() + 1, VIEW_READ_MAX) {
@@ -352,14 +356,14 @@ impl OwnerLog {
         }
     }
 
-    /// Lets the own view catch up, then wakes the readers.
-    fn published(&self) {
-        self.catch_view_up();
+    /// Updates the local view, then wakes the readers.
+    fn publish(&self) {
+        self.update_view();
         let seq = self.inner.state.lock().seq;
         self.inner.last_seq.send_if_modified(|last| {
-            let news = seq > *last;
+            let changed = seq > *last;
             *last = seq.max(*last);
-            news
+            changed
         });
     }
 }
@@ -428,12 +432,12 @@ mod tests {
         let (log, _) = log();
         assert_eq!(log.ops_from(1, 1), Ok(Batch { first_seq: 1, ops: Vec::new() }));
         assert_eq!(log.ops_from(2, 1), Err(TooOld { asked: 2, oldest: 1 }), "nothing is known of the future");
-        let mut news = log.subscribe();
+        let mut updates = log.subscribe();
         for n in 0..=RING_OPS_MAX as u64 {
             log.claim(key(n % 10), false, n).unwrap();
         }
-        assert!(news.has_changed().unwrap());
-        let last = *news.borrow_and_update();
+        assert!(updates.has_changed().unwrap());
+        let last = *updates.borrow_and_update();
         let oldest = last + 1 - RING_OPS_MAX as u64;
         assert_eq!(log.ops_from(oldest - 1, 1), Err(TooOld { asked: oldest - 1, oldest }));
         assert_eq!(log.ops_from(oldest, 3 * PACKED_OP_LEN + 1).unwrap().ops.len(), 3);

@@ -1,35 +1,35 @@
-//! The order of claims for an observer: a pure function of the valid claims and the observer, never of arrival order.
+//! Orders the claims on a key. The order depends only on the valid claims and the observer, never on their order of arrival.
 //!
-//! An own proven connection comes before all of these; that is the router's business.
+//! A local connection that is known to be alive precedes all claims. The router applies that rule.
 
 use std::fmt;
 
 use causeway_proto::id::{Epoch, NodeId};
 use causeway_proto::presence::Rank;
 
-/// Whether and why an owner's claims count here (`docs/protocols/presence.md`).
+/// Whether an owner's claims are valid at this node, and why (`docs/protocols/presence.md`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Validity {
     /// This node's own claims.
     Own,
     /// The owner's watch stream is live here, in its highest known epoch.
     Live,
-    /// As [`Self::Live`], but a heartbeat is late: the owner may have frozen just now.
+    /// As [`Self::Live`], but a heartbeat is overdue: the owner may have just stalled.
     Late,
-    /// A peer whose stream is live here hears the owner, or has a route to it.
+    /// This peer, whose stream is live here, has a live stream from the owner or a route to it.
     Vouched(NodeId),
-    /// Its stream was never live here in this epoch, and Raft has not fenced it.
+    /// The owner's stream has never been live here in this epoch, and Raft has not fenced it.
     Unfenced,
-    /// Its stream was live here and broke, and no peer hears it.
+    /// The owner's stream was live here but has failed, and no peer reaches the owner.
     Lost,
     /// Raft has fenced the epoch.
     Fenced,
-    /// The owner left the fleet for good.
+    /// The owner has left the fleet permanently.
     Evicted,
 }
 
 impl Validity {
-    /// Whether claims count.
+    /// Whether the owner's claims are valid.
     #[must_use]
     pub const fn is_valid(self) -> bool {
         !matches!(self, Self::Lost | Self::Fenced | Self::Evicted)
@@ -68,28 +68,28 @@ impl fmt::Display for Validity {
 pub struct Candidate {
     /// The claiming node.
     pub node: NodeId,
-    /// When and where it was minted.
+    /// When and by which node the claim was made.
     pub rank: Rank,
-    /// The client calls that connection its home.
+    /// Whether the client has marked this connection as its home.
     pub home: bool,
-    /// The client is connected to a stock derper that the node watches, not to the node.
+    /// Whether the client is connected to an upstream derper that the node watches, instead of to the node.
     pub behind_derper: bool,
     /// The owner's epoch.
     pub epoch: Epoch,
-    /// Whether it counts, and why.
+    /// Whether the claim is valid, and why.
     pub validity: Validity,
-    /// The owner is of the observer's region.
+    /// Whether the owner is in the observer's region.
     pub own_region: bool,
-    /// A stale notice hides it until its owner's log goes on.
+    /// Whether a Stale frame hides the claim, which lasts until the owner's log advances.
     pub hidden: bool,
 }
 
-/// Sort key: the greatest is preferred.
+/// The sort key of a claim. The greatest is preferred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Preference {
     usable: bool,
-    punctual: bool,
-    held: bool,
+    on_time: bool,
+    direct: bool,
     own: bool,
     live: bool,
     own_region: bool,
@@ -98,20 +98,20 @@ pub struct Preference {
 }
 
 impl Candidate {
-    /// Whether the router may choose it.
+    /// Whether the router may choose this claim.
     #[must_use]
     pub const fn is_usable(&self) -> bool {
         self.validity.is_valid() && !self.hidden
     }
 
-    /// Its place among the claims of one key: heartbeat in time, connected to the node itself, live stream, own region, home, greatest rank, in
-    /// this order.
+    /// The sort key among the claims on one key. In order of precedence: usable, no overdue heartbeat, not behind a derper, this
+    /// node's own, live stream, own region, home, highest rank.
     #[must_use]
     pub fn preference(&self) -> Preference {
         Preference {
             usable: self.is_usable(),
-            punctual: self.validity != Validity::Late,
-            held: !self.behind_derper,
+            on_time: self.validity != Validity::Late,
+            direct: !self.behind_derper,
             own: self.validity == Validity::Own,
             live: self.validity.is_live(),
             own_region: self.own_region,
@@ -120,7 +120,7 @@ impl Candidate {
         }
     }
 
-    /// What decided its place, for operators.
+    /// Describes the claim's validity and preference for operators.
     #[must_use]
     pub fn why(&self) -> String {
         let mut why = self.validity.to_string();
@@ -172,7 +172,7 @@ mod tests {
         })
     }
 
-    /// The rule of the design, sentence by sentence: whether `a` comes before `b`.
+    /// Whether `a` precedes `b`, by the documented rules applied one at a time.
     fn before(a: &Candidate, b: &Candidate) -> bool {
         let rules: [fn(&Candidate) -> bool; 6] = [
             Candidate::is_usable,

@@ -1,4 +1,4 @@
-//! One of something for each space of keys.
+//! An array indexed by key space.
 
 use std::ops::{Index, IndexMut};
 
@@ -9,7 +9,7 @@ use causeway_proto::presence::KeySpace;
 pub struct PerSpace<T>([T; KeySpace::ALL.len()]);
 
 impl<T> PerSpace<T> {
-    /// Makes the value of each space.
+    /// Calls `make` for each key space.
     pub fn from_fn(mut make: impl FnMut(KeySpace) -> T) -> Self {
         Self(std::array::from_fn(|at| make(KeySpace::ALL[at])))
     }

@@ -1,7 +1,8 @@
-//! What Raft applied: a deterministic function of the commands in log order, the only thing snapshots and consistent reads see.
+//! The presence state that Raft has applied: a deterministic function of the commands in log order. Snapshots and consistent
+//! reads see only this state.
 //!
-//! Records are packed and kept sorted in shards by key prefix, so that equal tables have equal bytes, an insertion moves a few
-//! kilobytes at most, and a snapshot clones nothing but one `Arc` per shard.
+//! Records are packed, sharded by key prefix and sorted. Equal tables therefore have equal bytes, an insertion moves a few
+//! kilobytes at most, and a snapshot clones only one `Arc` per shard.
 
 mod outcome;
 mod snapshot;
@@ -14,6 +15,7 @@ use causeway_proto::presence::{ClaimKey, ClaimKind, LogOp, Rank};
 
 use super::command::Command;
 use super::limits::{OWNERS_MAX, check_claims_max};
+use super::log_identity::LogIdentity;
 use super::spaces::PerSpace;
 
 pub use outcome::{Applied, Outcome, Refusal, TableEvent};
@@ -22,6 +24,7 @@ pub use snapshot::{BLOCK_SIZE_MAX, BlockError, TableSnapshot};
 /// Shards by the first 12 bits of the key: about 12 KB each at 10^6 claims, 120 KB at 10^7.
 const SHARD_BITS: u32 = 12;
 const SHARDS: usize = 1 << SHARD_BITS;
+
 /// One claim, without padding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Record {
@@ -35,8 +38,8 @@ const _: () = assert!(size_of::<Record>() == 49 && align_of::<Record>() == 1);
 
 const TAG_HOME: u8 = 0x40;
 
-/// Where a record stands: records are ordered by this.
-type Place = (ClaimKey, NodeId);
+/// The order of records in the table.
+type SortKey = (ClaimKey, NodeId);
 
 impl Record {
     fn new(key: &ClaimKey, node: NodeId, clock_us: u64, home: bool, behind_derper: bool) -> Self {
@@ -44,7 +47,7 @@ impl Record {
         Self { key: *key.bytes(), node: node.0.to_be_bytes(), clock_us: clock_us.to_be_bytes(), tag }
     }
 
-    fn place(&self) -> Place {
+    fn sort_key(&self) -> SortKey {
         (self.key(), self.owner())
     }
 
@@ -69,27 +72,27 @@ impl Record {
     }
 }
 
-/// What the table knows of an owner.
+/// An owner's entry in the table.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TableOwner {
-    /// The highest epoch applied; 0 if nothing was.
+    /// The highest epoch applied, or 0.
     pub epoch: Epoch,
     /// The process of that epoch.
     pub boot_id: BootId,
-    /// The last sequence applied.
+    /// The last sequence number applied.
     pub seq: u64,
-    /// This epoch and all before are fenced.
+    /// This epoch and all earlier ones are fenced.
     pub fenced_epoch: Option<Epoch>,
-    /// Its claims were dropped after a long fence; only a reset brings them back.
+    /// Whether its claims were deleted after a long fence. Within the epoch, only a reset restores them.
     pub dropped: bool,
-    /// It left for good.
+    /// Whether it has left the fleet permanently.
     pub evicted: bool,
-    /// Claims it holds.
+    /// The number of its claims in each key space.
     pub claims: PerSpace<usize>,
 }
 
 impl TableOwner {
-    /// Whether its present epoch is fenced.
+    /// Whether its current epoch is fenced.
     #[must_use]
     pub fn is_fenced(&self) -> bool {
         self.fenced_epoch.is_some_and(|fenced| self.epoch <= fenced)
@@ -99,15 +102,15 @@ impl TableOwner {
 /// A claim in the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TableClaim {
-    /// When and by whom it was minted.
+    /// When and by which node the claim was made.
     pub rank: Rank,
     /// The owner's epoch.
     pub epoch: Epoch,
-    /// The client calls it its home.
+    /// Whether the client has marked this connection as its home.
     pub home: bool,
-    /// It is connected to a stock derper that the node watches.
+    /// Whether the client is connected to an upstream derper that the node watches.
     pub behind_derper: bool,
-    /// The owner's epoch is fenced.
+    /// Whether the owner's epoch is fenced.
     pub fenced: bool,
 }
 
@@ -128,13 +131,6 @@ fn shard_of(key: &[u8; 32]) -> usize {
     usize::from(u16::from_be_bytes([key[0], key[1]]) >> (16 - SHARD_BITS))
 }
 
-/// A log part's header, as the epoch rules see it.
-struct Part {
-    node: NodeId,
-    epoch: Epoch,
-    boot_id: BootId,
-}
-
 impl Table {
     /// Applies one command. Deterministic; reads no clock.
     pub fn apply(&mut self, command: &Command) -> Applied {
@@ -146,10 +142,10 @@ impl Table {
     fn try_apply(&mut self, command: &Command, events: &mut Vec<TableEvent>) -> Result<Outcome, Refusal> {
         match command {
             Command::Apply { node, epoch, boot_id, first_seq, ops } => {
-                self.advance(&Part { node: *node, epoch: *epoch, boot_id: *boot_id }, *first_seq, ops, events)
+                self.advance(&LogIdentity { node: *node, epoch: *epoch, boot_id: *boot_id }, *first_seq, ops, events)
             }
             Command::Reset { node, epoch, boot_id, seq, ops } => {
-                self.reset(&Part { node: *node, epoch: *epoch, boot_id: *boot_id }, *seq, ops, events)
+                self.reset(&LogIdentity { node: *node, epoch: *epoch, boot_id: *boot_id }, *seq, ops, events)
             }
             Command::Fence { node, epoch } => self.fence(*node, *epoch, events),
             Command::Unfence { node, epoch } => self.unfence(*node, *epoch, events),
@@ -158,7 +154,7 @@ impl Table {
         }
     }
 
-    /// The owner's record if it may be written: `Ok(None)` if nothing is known of it.
+    /// Checks that the entry of `node` may be written, and returns it if it exists.
     fn writable(&self, node: NodeId) -> Result<Option<&TableOwner>, Refusal> {
         match self.owners.get(&node) {
             Some(owner) if owner.evicted => Err(Refusal::Evicted),
@@ -167,31 +163,37 @@ impl Table {
         }
     }
 
-    /// Whether `part` opens a new epoch; refuses old epochs and a second process in the same one.
-    fn opens_epoch(&self, part: &Part) -> Result<bool, Refusal> {
-        if part.epoch == Epoch(0) {
+    /// Whether `log` starts a new epoch. Rejects earlier epochs, and a second process in the current one.
+    fn opens_epoch(&self, log: &LogIdentity) -> Result<bool, Refusal> {
+        if log.epoch == Epoch(0) {
             return Err(Refusal::Malformed);
         }
-        let Some(owner) = self.writable(part.node)? else { return Ok(true) };
-        if part.epoch < owner.epoch {
+        let Some(owner) = self.writable(log.node)? else { return Ok(true) };
+        if log.epoch < owner.epoch {
             return Err(Refusal::LowerEpoch { highest: owner.epoch });
         }
-        if part.epoch == owner.epoch && part.boot_id != owner.boot_id {
+        if log.epoch == owner.epoch && log.boot_id != owner.boot_id {
             return Err(Refusal::OtherBootId { epoch: owner.epoch });
         }
-        Ok(part.epoch > owner.epoch)
+        Ok(log.epoch > owner.epoch)
     }
 
-    fn advance(&mut self, part: &Part, first_seq: u64, ops: &[LogOp], events: &mut Vec<TableEvent>) -> Result<Outcome, Refusal> {
-        let opens = self.opens_epoch(part)?;
-        let known = if opens { 0 } else { self.owners[&part.node].seq };
+    fn advance(
+        &mut self,
+        log: &LogIdentity,
+        first_seq: u64,
+        ops: &[LogOp],
+        events: &mut Vec<TableEvent>,
+    ) -> Result<Outcome, Refusal> {
+        let opens = self.opens_epoch(log)?;
+        let known = if opens { 0 } else { self.owners[&log.node].seq };
         if first_seq == 0 || first_seq.checked_add(ops.len() as u64).is_none() {
             return Err(Refusal::Malformed);
         }
         if first_seq > known + 1 {
             return Err(Refusal::Gap { expected_seq: known + 1 });
         }
-        if !opens && self.owners[&part.node].dropped {
+        if !opens && self.owners[&log.node].dropped {
             return Err(Refusal::NeedsReset { at_least_seq: known });
         }
         let skip = usize::try_from(known + 1 - first_seq).unwrap_or(usize::MAX);
@@ -199,39 +201,33 @@ impl Table {
         if new.is_empty() && !opens {
             return Ok(Outcome::Unchanged { seq: known });
         }
-        let held = if opens { PerSpace::default() } else { self.owners[&part.node].claims };
-        let clock_of = |key: &ClaimKey| self.find(key, part.node).filter(|_| !opens).map(Record::clock_us);
+        let held = if opens { PerSpace::default() } else { self.owners[&log.node].claims };
+        let clock_of = |key: &ClaimKey| self.find(key, log.node).filter(|_| !opens).map(Record::clock_us);
         check_claims_max(&held, new, clock_of)?;
         if opens {
-            self.open_epoch(part, 0);
-            events.push(TableEvent::Replaced {
-                node: part.node,
-                epoch: part.epoch,
-                boot_id: part.boot_id,
-                seq: 0,
-                ops: Vec::new(),
-            });
+            self.open_epoch(log, 0);
+            events.push(TableEvent::Replaced { node: log.node, epoch: log.epoch, boot_id: log.boot_id, seq: 0, ops: Vec::new() });
         }
         for op in new {
-            self.apply_op(part.node, op);
+            self.apply_op(log.node, op);
         }
         let seq = known + new.len() as u64;
-        self.owner_mut(part.node).seq = seq;
+        self.owner_mut(log.node).seq = seq;
         if !new.is_empty() {
-            let (node, epoch, boot_id) = (part.node, part.epoch, part.boot_id);
+            let (node, epoch, boot_id) = (log.node, log.epoch, log.boot_id);
             events.push(TableEvent::Advanced { node, epoch, boot_id, first_seq: known + 1, ops: new.to_vec() });
         }
         Ok(Outcome::Applied { seq })
     }
 
-    fn reset(&mut self, part: &Part, seq: u64, ops: &[LogOp], events: &mut Vec<TableEvent>) -> Result<Outcome, Refusal> {
-        let opens = self.opens_epoch(part)?;
+    fn reset(&mut self, log: &LogIdentity, seq: u64, ops: &[LogOp], events: &mut Vec<TableEvent>) -> Result<Outcome, Refusal> {
+        let opens = self.opens_epoch(log)?;
         if !is_claims_in_key_order(ops) || seq < ops.len() as u64 {
             return Err(Refusal::Malformed);
         }
         check_claims_max(&PerSpace::default(), ops, |_| None)?;
         if !opens {
-            let owner = &self.owners[&part.node];
+            let owner = &self.owners[&log.node];
             if seq < owner.seq {
                 return Err(Refusal::NeedsReset { at_least_seq: owner.seq });
             }
@@ -239,11 +235,11 @@ impl Table {
                 return Ok(Outcome::Unchanged { seq });
             }
         }
-        self.open_epoch(part, seq);
+        self.open_epoch(log, seq);
         for op in ops {
-            self.apply_op(part.node, op);
+            self.apply_op(log.node, op);
         }
-        let (node, epoch, boot_id) = (part.node, part.epoch, part.boot_id);
+        let (node, epoch, boot_id) = (log.node, log.epoch, log.boot_id);
         events.push(TableEvent::Replaced { node, epoch, boot_id, seq, ops: ops.to_vec() });
         Ok(Outcome::Applied { seq })
     }
@@ -292,11 +288,11 @@ impl Table {
         Ok(Outcome::Applied { seq: 0 })
     }
 
-    /// Starts an owner's claims afresh; a fence of older epochs stays on record and does not touch this one.
-    fn open_epoch(&mut self, part: &Part, seq: u64) {
-        self.remove_claims(part.node);
-        let owner = self.owner_mut(part.node);
-        (owner.epoch, owner.boot_id, owner.seq, owner.dropped) = (part.epoch, part.boot_id, seq, false);
+    /// Deletes an owner's claims and sets its position. A fence on earlier epochs stays recorded, but does not cover this one.
+    fn open_epoch(&mut self, log: &LogIdentity, seq: u64) {
+        self.remove_claims(log.node);
+        let owner = self.owner_mut(log.node);
+        (owner.epoch, owner.boot_id, owner.seq, owner.dropped) = (log.epoch, log.boot_id, seq, false);
     }
 
     fn owner_mut(&mut self, node: NodeId) -> &mut TableOwner {
@@ -305,14 +301,14 @@ impl Table {
 
     fn find(&self, key: &ClaimKey, node: NodeId) -> Option<&Record> {
         let shard = &self.shards[shard_of(key.bytes())];
-        shard.binary_search_by_key(&(*key, node), Record::place).ok().map(|index| &shard[index])
+        shard.binary_search_by_key(&(*key, node), Record::sort_key).ok().map(|index| &shard[index])
     }
 
-    /// A claim replaces the owner's older claim of the key; a release ends the claim of exactly its rank.
+    /// A claim replaces the owner's older claim on the key. A release removes only the claim with exactly its rank.
     fn apply_op(&mut self, node: NodeId, op: &LogOp) {
         let key = op.key();
         let shard = &mut self.shards[shard_of(key.bytes())];
-        let found = shard.binary_search_by_key(&(*key, node), Record::place);
+        let found = shard.binary_search_by_key(&(*key, node), Record::sort_key);
         match (*op, found) {
             (LogOp::Claim { clock_us, home, behind_derper, .. }, found) => {
                 let record = Record::new(key, node, clock_us, home, behind_derper);
@@ -346,7 +342,7 @@ impl Table {
         }
     }
 
-    /// All claims on a key, greatest rank first.
+    /// All claims on a key, highest rank first.
     #[must_use]
     pub fn claims(&self, key: &ClaimKey) -> Vec<TableClaim> {
         let shard = &self.shards[shard_of(key.bytes())];
@@ -374,13 +370,13 @@ impl Table {
         self.owners.iter().map(|(node, owner)| (*node, owner))
     }
 
-    /// One owner.
+    /// The entry of one owner.
     #[must_use]
     pub fn owner(&self, node: NodeId) -> Option<&TableOwner> {
         self.owners.get(&node)
     }
 
-    /// Claims of all owners.
+    /// The total number of claims.
     #[must_use]
     pub fn len(&self) -> usize {
         self.owners.values().map(|owner| owner.claims.sum()).sum()
@@ -392,7 +388,7 @@ impl Table {
         self.len() == 0
     }
 
-    /// A frozen copy that shares all shards; takes microseconds.
+    /// An immutable copy that shares all shards. Takes microseconds.
     #[must_use]
     pub fn snapshot(&self) -> TableSnapshot {
         TableSnapshot { table: self.clone() }

@@ -1,13 +1,13 @@
-//! Operations as peers of other releases write them: what this one does not know of is passed over, and nothing else.
+//! Unpacks operations written by any release. Only operations of unknown kinds are ignored.
 
 use causeway_proto::presence::{self, ClaimKey, KeySpace, LogOp, UnpackError};
 
-/// Keeps the place of an operation that this release does not know: no claim was ever made at this time.
-const NOTHING: LogOp = LogOp::Release { key: ClaimKey::new(KeySpace::Derp, [0; 32]), clock_us: 0, clean: false };
+/// Stands in for an operation of an unknown kind. It releases nothing, because no claim has the timestamp 0.
+const NO_OP: LogOp = LogOp::Release { key: ClaimKey::new(KeySpace::Derp, [0; 32]), clock_us: 0, clean: false };
 
-/// Unpacks a part of an owner log; every operation keeps its sequence number.
+/// Unpacks consecutive operations of an owner log, preserving their sequence numbers.
 pub(crate) fn unpack_log(packed: &[u8]) -> Result<Vec<LogOp>, UnpackError> {
-    Ok(presence::unpack_log(packed)?.map(|op| op.unwrap_or(NOTHING)).collect())
+    Ok(presence::unpack_log(packed)?.map(|op| op.unwrap_or(NO_OP)).collect())
 }
 
 /// Unpacks the claims of a snapshot or reset, which have no sequence numbers.

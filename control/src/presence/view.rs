@@ -1,7 +1,8 @@
-//! The one answer to "who holds K?" at this node: per key, the claims of all owners' longest known prefixes.
+//! This node's routing table: for each key, the claims in the longest known prefix of every owner's log.
 //!
-//! Fed by watch, by Raft and by the own log; an operation counts only if its sequence is beyond what is known of its owner, so it
-//! does not matter by which way it came first. Reads take no lock; writers take turns.
+//! Operations arrive over watch streams, through Raft, relayed by peers and from the local log. One is applied only if its
+//! sequence number is new for its owner, so it does not matter which path delivers it first. Lookups do not take the write lock,
+//! which serialises the writers.
 
 mod change;
 mod claims;
@@ -14,8 +15,8 @@ mod from_watch;
 mod hidden;
 mod input;
 mod owner;
-mod seen;
-mod tell;
+mod return_routes;
+mod sweep;
 mod write;
 mod writer;
 
@@ -43,45 +44,45 @@ pub use hidden::HIDDEN_MAX;
 use hidden::Hidden;
 pub use input::{IngestError, WatchInput};
 use owner::Owner;
-use seen::Seen;
+use return_routes::ReturnRoutes;
 use writer::Writer;
 
-/// Event batches a subscriber may fall behind; then it must look afresh at the keys it cares for.
+/// How many event batches a subscriber may lag. Beyond that, it must look up its keys again.
 pub const EVENT_BATCHES_MAX: usize = 1024;
 
-/// Up to where an owner's log is known: what a follower asks for.
+/// The known position in an owner's log, from which a follower resumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Cursor {
-    /// The highest epoch known; 0 if none.
+    /// The highest known epoch, or 0.
     pub epoch: Epoch,
     /// Its process.
     pub boot_id: BootId,
-    /// The first sequence not known; 0 if a snapshot is needed.
+    /// The first unknown sequence number, or 0 if a snapshot is needed.
     pub next_seq: u64,
 }
 
-/// What is known of an owner, for operators.
+/// The state of an owner, for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnerStatus {
     /// The node.
     pub node: NodeId,
     /// Its region, if known.
     pub region: Option<RegionId>,
-    /// Its highest known epoch; 0 if none.
+    /// Its highest known epoch, or 0.
     pub epoch: Epoch,
     /// The process of that epoch.
     pub boot_id: BootId,
-    /// The last sequence known of its log.
+    /// The last known sequence number of its log.
     pub seq: u64,
-    /// Whether its claims count here, and why.
+    /// Whether its claims are valid here, and why.
     pub validity: Validity,
-    /// Raft has fenced its epoch.
+    /// Whether Raft has fenced its epoch.
     pub fenced: bool,
-    /// Claims known of it.
+    /// The number of its known claims in each key space.
     pub claims: PerSpace<usize>,
-    /// When its watch stream last said anything.
+    /// When the last message arrived on its watch stream.
     pub last_heard: Option<Instant>,
-    /// The nodes it hears, by its last heartbeat.
+    /// The nodes that it reported as reachable in its last heartbeat.
     pub hears: Arc<[NodeId]>,
 }
 
@@ -90,15 +91,15 @@ pub struct OwnerStatus {
 pub struct PresenceView {
     own: NodeId,
     region: RegionId,
-    /// A table for each space, so that a look-up among DERP clients costs nothing for the others.
+    /// One map per key space, so that the other spaces do not slow down lookups of DERP clients.
     claims: PerSpace<papaya::HashMap<[u8; 32], Claims, KeyHash>>,
     owners: ArcSwap<Vec<OwnerEntry>>,
     hidden: Hidden,
-    seen: Seen,
+    return_routes: ReturnRoutes,
     writer: Mutex<Writer>,
-    /// Held by the one that tells what changed owners mean for their keys.
-    telling: Mutex<()>,
-    untold: Notify,
+    /// Held during [`Self::sweep`].
+    sweeping: Mutex<()>,
+    sweep_needed: Notify,
     clock: HybridClock,
     events: broadcast::Sender<EventBatch>,
     live: watch::Sender<Arc<[NodeId]>>,
@@ -106,7 +107,7 @@ pub struct PresenceView {
 }
 
 impl PresenceView {
-    /// An empty view of the observer `own` in `region`.
+    /// Creates an empty view for the node `own` in `region`.
     #[must_use]
     pub fn new(own: NodeId, region: RegionId) -> Self {
         let view = Self {
@@ -115,10 +116,10 @@ impl PresenceView {
             claims: PerSpace::from_fn(|_| papaya::HashMap::with_hasher(KeyHash::new())),
             owners: ArcSwap::default(),
             hidden: Hidden::default(),
-            seen: Seen::new(),
+            return_routes: ReturnRoutes::new(),
             writer: Mutex::default(),
-            telling: Mutex::default(),
-            untold: Notify::new(),
+            sweeping: Mutex::default(),
+            sweep_needed: Notify::new(),
             clock: HybridClock::default(),
             events: broadcast::channel(EVENT_BATCHES_MAX).0,
             live: watch::channel(Arc::default()).0,
@@ -134,17 +135,17 @@ impl PresenceView {
         self.own
     }
 
-    /// The clock that mints this node's ranks; it has seen every rank of the view.
+    /// The clock that assigns this node's ranks. It has observed every rank in the view.
     #[must_use]
     pub const fn clock(&self) -> &HybridClock {
         &self.clock
     }
 
-    /// The best usable claim of another node, leaving out nodes for which `excluded` holds.
+    /// The most preferred usable claim of another node, ignoring nodes for which `excluded` returns `true`.
     pub fn prefer(&self, key: &ClaimKey, excluded: &dyn Fn(NodeId) -> bool) -> Option<Candidate> {
         let claims = self.claims[key.space()].pin();
         let claims = claims.get(key.bytes())?.as_slice();
-        // After the claims: their owners are then in it.
+        // Loaded after the claims, so that it contains their owners.
         let owners = self.owners.load();
         claims
             .iter()
@@ -153,7 +154,7 @@ impl PresenceView {
             .max_by_key(Candidate::preference)
     }
 
-    /// All claims on a key, this node's own and those that do not count included, preferred first.
+    /// All claims on a key, most preferred first, including this node's own and invalid ones.
     #[must_use]
     pub fn claims(&self, key: &ClaimKey) -> Vec<Candidate> {
         let claims = self.claims[key.space()].pin();
@@ -161,7 +162,7 @@ impl PresenceView {
         self.candidates(&self.owners.load(), key, claims)
     }
 
-    /// Whether any node, this one included, has a claim that counts.
+    /// Whether any node, including this one, has a valid claim on the key.
     #[must_use]
     pub fn has_valid_claim(&self, key: &ClaimKey) -> bool {
         let claims = self.claims[key.space()].pin();
@@ -169,20 +170,21 @@ impl PresenceView {
         any_valid(&self.owners.load(), claims.as_slice())
     }
 
-    /// A packet of `client` came from `node`, which must hold it: its claim may be on the way still. Called for every packet.
+    /// Records that `node` forwarded a packet from `client`, whose claim may still be in transit. Called for every such packet.
     pub fn saw(&self, client: &NodePublic, node: NodeId, now: impl FnOnce() -> Instant) {
-        self.seen.note(client, node, now);
+        self.return_routes.learn(client, node, now);
     }
 
-    /// The node that packets of `client` came from lately, if it has said nothing of its key since. To be asked where nobody validly claims it.
+    /// The node that recently forwarded packets from `client`, unless it has since claimed or released the key or reported it
+    /// stale. Use it only if the key has no valid claim.
     #[must_use]
     pub fn seen_at(&self, client: &NodePublic, now: Instant) -> Option<NodeId> {
-        self.seen.find(client, now).filter(|node| *node != self.own)
+        self.return_routes.find(client, now).filter(|node| *node != self.own)
     }
 
-    /// Hides the claim of `rank` until its owner's log passes what is known of it now: its target said it is stale.
+    /// Hides the claim with this `rank`, which its owner has reported as stale, until the owner's log advances.
     pub fn hide(&self, key: ClaimKey, rank: Rank) {
-        self.seen.forget(&key, rank.node);
+        self.return_routes.forget(&key, rank.node);
         let owners = self.owners.load();
         let Some(slot) = owners.iter().position(|owner| owner.node == rank.node && !owner.retired) else { return };
         let claims = self.claims[key.space()].pin();
@@ -200,7 +202,7 @@ impl PresenceView {
         self.owners.load().iter().any(|owner| owner.node == node && owner.validity.is_heard())
     }
 
-    /// Live peers that hear `node`: they can be transit to it. Ordered by node id.
+    /// The live peers that report `node` as reachable, and so can forward packets to it. Sorted by node id.
     #[must_use]
     pub fn heard_by(&self, node: NodeId) -> Vec<NodeId> {
         let owners = self.owners.load();
@@ -210,25 +212,25 @@ impl PresenceView {
         peers
     }
 
-    /// Changes from now on. A subscriber that falls behind `EVENT_BATCHES_MAX` batches must look afresh at its keys.
+    /// Subscribes to future events. A subscriber that lags by `EVENT_BATCHES_MAX` batches must look up its keys again.
     #[must_use]
     pub fn subscribe(&self) -> broadcast::Receiver<EventBatch> {
         self.events.subscribe()
     }
 
-    /// The nodes whose watch stream is live here, sorted; heartbeats carry them to the peers.
+    /// The nodes whose watch stream is live here, sorted. Heartbeats advertise them to peers.
     #[must_use]
     pub fn live_nodes(&self) -> watch::Receiver<Arc<[NodeId]>> {
         self.live.subscribe()
     }
 
-    /// Set once somebody knows a higher epoch of this very node: the process must stop.
+    /// Set once a higher epoch of this node is known. The process must then stop.
     #[must_use]
     pub fn superseded(&self) -> watch::Receiver<Option<Epoch>> {
         self.superseded.subscribe()
     }
 
-    /// Calls `each` with every key of a space and its claims, preferred first, in no particular order.
+    /// Calls `each` with every key of a space, in no particular order, and its claims, most preferred first.
     pub fn for_each(&self, space: KeySpace, mut each: impl FnMut(ClaimKey, Vec<Candidate>)) {
         for (bytes, claims) in &self.claims[space].pin() {
             let key = ClaimKey::new(space, *bytes);
@@ -239,7 +241,7 @@ impl PresenceView {
         }
     }
 
-    /// Up to `limit` keys of a space that have a `wanted` claim, in no particular order. Looks no further than it must.
+    /// Up to `limit` keys of a space that have a `wanted` claim, in no particular order. Stops scanning at the limit.
     #[doc(hidden)]
     pub fn find_keys(&self, space: KeySpace, limit: usize, wanted: impl Fn(&Candidate) -> bool) -> Vec<ClaimKey> {
         let is_wanted = |(key, claims): &(ClaimKey, &Claims)| {
@@ -251,7 +253,7 @@ impl PresenceView {
         entries.filter(is_wanted).map(|(key, _)| key).take(limit).collect()
     }
 
-    /// What is known of each node, by node id.
+    /// The state of every known node, sorted by node id.
     #[must_use]
     pub fn owners(&self) -> Vec<OwnerStatus> {
         let writer = self.writer.lock();
@@ -270,7 +272,7 @@ impl PresenceView {
         writer.slots.values().map(|slot| status(&writer.owners[*slot])).collect()
     }
 
-    /// Up to where the node's log is known.
+    /// The known position in the node's log.
     #[must_use]
     pub fn cursor(&self, node: NodeId) -> Cursor {
         let writer = self.writer.lock();

@@ -1,4 +1,5 @@
-//! Follows one peer's owner log and feeds the view: dials, resumes, checks every message, and says when the peer is no longer live.
+//! The client side of watch: dials a peer, resumes its log, validates each message and applies it to the view, and tracks
+//! liveness.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -27,21 +28,21 @@ use crate::peers::{ChannelError, ChannelUse, PeerChannel, PeerChannels};
 use crate::presence::{CLAIMS_PER_OWNER_MAX, IngestError, PeerClocks, PresenceView, WatchInput, unpack_claims, unpack_log};
 use crate::usability::{Usability, UsabilityBoard};
 
-/// Until the stream's hello: TCP, TLS and one round trip.
+/// Timeout until the stream's hello arrives. Covers TCP, TLS and one round trip.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// A stream that lasted so long is redialled at once when it ends.
-const LASTED: Duration = Duration::from_secs(1);
-/// Wait after a peer broke the rules in a way that the next stream will not mend.
-const REFUSED_PAUSE: Duration = Duration::from_secs(5);
-/// Operations a peer may send: 2,000 a second, 20,000 at once (`threat-model.md` section 4.4). Reading slows down beyond.
+/// A stream that stayed live for this long is redialled immediately when it closes.
+const STABLE_AFTER: Duration = Duration::from_secs(1);
+/// Delay before redialling after a protocol violation that a new stream is unlikely to fix.
+const REFUSED_DELAY: Duration = Duration::from_secs(5);
+/// Rate limit for a peer's operations (`threat-model.md` section 4.4). Beyond it, reading is throttled.
 const OPS_RATE: Rate = Rate { per_second: 2_000, burst: 20_000 };
 
-/// Delay before a peer is dialled again.
+/// The backoff between attempts to dial a peer.
 const REDIAL: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
-/// Where a follower gets its connection.
+/// Provides followers with connections.
 pub trait ChannelSource: Send + Sync + 'static {
-    /// A channel to `node`, whose server has proven to be that node.
+    /// Returns a channel whose server is authenticated as `node`.
     ///
     /// # Errors
     /// [`ChannelError`] if the node cannot be dialled at all.
@@ -54,7 +55,7 @@ impl ChannelSource for PeerChannels {
     }
 }
 
-/// Follows peers; one [`Follower::run`] task each.
+/// Follows the owner logs of peers, with one [`Follower::run`] task for each.
 pub struct Follower {
     view: Arc<PresenceView>,
     usability: Arc<UsabilityBoard>,
@@ -71,9 +72,9 @@ impl std::fmt::Debug for Follower {
     }
 }
 
-/// Why a stream ended.
+/// Why a stream closed.
 #[derive(Debug, thiserror::Error)]
-enum End {
+enum CloseReason {
     #[error("cannot dial: {0}")]
     NoChannel(#[from] ChannelError),
     #[error("{}", .0.message())]
@@ -88,29 +89,29 @@ enum End {
     Refused { reason: RefusedReason, what: String },
 }
 
-impl From<tonic::Status> for End {
+impl From<tonic::Status> for CloseReason {
     fn from(status: tonic::Status) -> Self {
         Self::Status(Box::new(status))
     }
 }
 
-impl End {
-    /// The least wait before the next dial.
-    const fn pause(&self) -> Duration {
+impl CloseReason {
+    /// The minimum delay before redialling.
+    const fn min_delay(&self) -> Duration {
         match self {
-            // A new stream begins where the view stands, and a newer process may answer it.
+            // A new stream resumes from the view's position, and may reach a newer process.
             Self::Refused { reason: RefusedReason::Gap | RefusedReason::LowerEpoch, .. } => Duration::ZERO,
-            Self::Refused { .. } => REFUSED_PAUSE,
+            Self::Refused { .. } => REFUSED_DELAY,
             _ => Duration::ZERO,
         }
     }
 }
 
-fn refused(reason: RefusedReason, what: impl std::fmt::Display) -> End {
-    End::Refused { reason, what: what.to_string() }
+fn refused(reason: RefusedReason, what: impl std::fmt::Display) -> CloseReason {
+    CloseReason::Refused { reason, what: what.to_string() }
 }
 
-impl From<IngestError> for End {
+impl From<IngestError> for CloseReason {
     fn from(error: IngestError) -> Self {
         let reason = match error {
             IngestError::LowerEpoch { .. } => RefusedReason::LowerEpoch,
@@ -128,13 +129,13 @@ impl From<IngestError> for End {
 struct Stream {
     messages: Streaming<v1::WatchMessage>,
     epoch: Epoch,
-    /// Pieces of a snapshot that is not complete.
+    /// The sequence number and the claims so far of an incomplete snapshot.
     snapshot: Option<(u64, Vec<LogOp>)>,
     bucket: OpsBucket,
 }
 
 impl Follower {
-    /// Feeds `view` and `usability` with what the peers reached through `channels` say.
+    /// Creates a follower that dials peers through `channels`, and applies their messages to `view` and `usability`.
     #[must_use]
     pub fn new(
         view: Arc<PresenceView>,
@@ -146,18 +147,18 @@ impl Follower {
         Self { view, usability, channels, clock, peer_clocks: Mutex::default(), levels: Arc::default(), metrics }
     }
 
-    /// Writes down in `levels` what the peers heard know.
+    /// Records the feature level of each live peer in `levels`.
     #[must_use]
-    pub fn telling_levels(self, levels: Arc<HeardLevels>) -> Self {
+    pub fn with_levels(self, levels: Arc<HeardLevels>) -> Self {
         Self { levels, ..self }
     }
 
-    /// Follows `peer` until `cancel` fires; `wake` makes it dial at once (its address changed, a drill is over).
+    /// Follows `peer` until `cancel` fires. `wake` skips the backoff, for example after the peer's address has changed.
     pub async fn run(self: Arc<Self>, peer: NodeId, wake: Arc<Notify>, cancel: CancellationToken) {
         let mut task = Task { follower: &self, peer, live: None, backoff: REDIAL };
-        // Everything inside may be dropped at any await: what was taken in is in the view already.
+        // Cancel safe: each message is applied to the view before the next await.
         cancel.run_until_cancelled(task.follow(&wake)).await;
-        task.down();
+        task.mark_down();
         self.usability.heard(peer, Usability::default());
         self.peer_clocks.lock().forget(peer);
     }
@@ -179,11 +180,11 @@ impl Follower {
     }
 }
 
-/// One peer's follower.
+/// The state of following one peer.
 struct Task<'a> {
     follower: &'a Follower,
     peer: NodeId,
-    /// The epoch that is live in the view, and when the stream was heard last.
+    /// The epoch that is live in the view, and when its last message arrived.
     live: Option<(Epoch, Instant)>,
     backoff: Backoff,
 }
@@ -192,16 +193,16 @@ impl Task<'_> {
     async fn follow(&mut self, wake: &Notify) {
         loop {
             let began = Instant::now();
-            let end = self.follow_once().await;
-            let lasted = self.live.is_some_and(|(_, heard)| heard >= began + LASTED);
-            self.ended(&end);
-            if lasted {
+            let close = self.follow_once().await;
+            let was_stable = self.live.is_some_and(|(_, last_message)| last_message >= began + STABLE_AFTER);
+            self.handle_close(&close);
+            if was_stable {
                 self.backoff.reset();
             }
-            if lasted && end.pause().is_zero() {
+            if was_stable && close.min_delay().is_zero() {
                 continue;
             }
-            let wait = redial_delay(&mut self.backoff, rand::random()).max(end.pause());
+            let wait = redial_delay(&mut self.backoff, rand::random()).max(close.min_delay());
             tokio::select! {
                 () = wake.notified() => self.backoff.reset(),
                 () = tokio::time::sleep(wait) => {}
@@ -209,42 +210,43 @@ impl Task<'_> {
         }
     }
 
-    /// A refused or silent stream is not live; one that broke stays live until the redial fails or 3 s are over.
-    fn ended(&mut self, end: &End) {
-        match end {
-            End::Refused { reason, .. } => {
+    /// Counts and logs the close. After a rejection or timeout the peer is down. After a connection error it stays live until the
+    /// redial fails or 3 s have passed.
+    fn handle_close(&mut self, close: &CloseReason) {
+        match close {
+            CloseReason::Refused { reason, .. } => {
                 self.follower.metrics.refuse(*reason);
-                self.down();
-                // The stream of a node that is evicted while it runs always ends this way.
+                self.mark_down();
+                // Not worth a warning: this is how the stream of a node closes that is evicted while it runs.
                 if !matches!(reason, RefusedReason::Evicted) {
-                    tracing::warn!(peer = %self.peer, error = %end, "refused a watch stream");
+                    tracing::warn!(peer = %self.peer, error = %close, "refused a watch stream");
                 }
                 return;
             }
-            End::Silent => self.follower.metrics.silent.inc(),
+            CloseReason::Silent => self.follower.metrics.silent.inc(),
             _ => 0,
         };
-        tracing::debug!(peer = %self.peer, error = %end, "watch stream ended");
+        tracing::debug!(peer = %self.peer, error = %close, "watch stream ended");
     }
 
-    async fn follow_once(&mut self) -> End {
+    async fn follow_once(&mut self) -> CloseReason {
         let mut stream = match self.dial().await {
             Ok(stream) => stream,
-            Err(end) => {
+            Err(close) => {
                 self.follower.metrics.dials_failed.inc();
-                self.down();
-                return end;
+                self.mark_down();
+                return close;
             }
         };
         loop {
-            if let Err(end) = self.read(&mut stream).await {
-                return end;
+            if let Err(close) = self.read(&mut stream).await {
+                return close;
             }
         }
     }
 
-    /// Connects and waits for the hello, while the former stream's liveness runs out.
-    async fn dial(&mut self) -> Result<Stream, End> {
+    /// Connects and waits for the hello. Meanwhile the previous stream's liveness timers keep running.
+    async fn dial(&mut self) -> Result<Stream, CloseReason> {
         self.follower.metrics.dials.inc();
         let follower = self.follower;
         let peer = self.peer;
@@ -261,22 +263,22 @@ impl Task<'_> {
                 clock_us: micros((follower.clock)()),
             };
             let mut messages = client.follow(request).await?.into_inner();
-            let first = messages.message().await?.ok_or(End::Closed)?;
-            Ok::<_, End>((messages, first))
+            let first = messages.message().await?.ok_or(CloseReason::Closed)?;
+            Ok::<_, CloseReason>((messages, first))
         };
         tokio::pin!(dial);
         let deadline = Instant::now() + DIAL_TIMEOUT;
-        let mut late_at = self.live.map(|(_, heard)| heard + WATCH_LATE_AFTER);
+        let mut late_at = self.live.map(|(_, last_message)| last_message + WATCH_LATE_AFTER);
         let (messages, first) = loop {
-            let live_until = self.live.map(|(_, heard)| heard + WATCH_SILENCE_MAX);
+            let live_until = self.live.map(|(_, last_message)| last_message + WATCH_SILENCE_MAX);
             tokio::select! {
                 dialled = &mut dial => break dialled?,
                 () = tokio::time::sleep_until(late_at.unwrap_or(deadline)), if late_at.is_some() => {
-                    self.late();
+                    self.mark_late();
                     late_at = None;
                 }
-                () = tokio::time::sleep_until(live_until.unwrap_or(deadline)), if live_until.is_some() => self.down(),
-                () = tokio::time::sleep_until(deadline) => return Err(End::DialTimeout),
+                () = tokio::time::sleep_until(live_until.unwrap_or(deadline)), if live_until.is_some() => self.mark_down(),
+                () = tokio::time::sleep_until(deadline) => return Err(CloseReason::DialTimeout),
             }
         };
         let Some(Message::Hello(hello)) = first.message else {
@@ -286,7 +288,7 @@ impl Task<'_> {
         Ok(Stream { messages, epoch, snapshot: None, bucket: OpsBucket::new(Instant::now()) })
     }
 
-    fn hello(&mut self, hello: &v1::WatchHello) -> Result<Epoch, End> {
+    fn hello(&mut self, hello: &v1::WatchHello) -> Result<Epoch, CloseReason> {
         if hello.node_id != self.peer.0 {
             let what = format!("node {} answered instead of {}", NodeId(hello.node_id), self.peer);
             return Err(refused(RefusedReason::WrongNode, what));
@@ -304,17 +306,17 @@ impl Task<'_> {
         Ok(epoch)
     }
 
-    async fn read(&mut self, stream: &mut Stream) -> Result<(), End> {
-        let heard = self.live.map_or_else(Instant::now, |(_, heard)| heard);
-        let message = match self.next(&mut stream.messages, heard).await {
-            Ok(message) => message?.ok_or(End::Closed)?,
+    async fn read(&mut self, stream: &mut Stream) -> Result<(), CloseReason> {
+        let last_message = self.live.map_or_else(Instant::now, |(_, last_message)| last_message);
+        let message = match self.next(&mut stream.messages, last_message).await {
+            Ok(message) => message?.ok_or(CloseReason::Closed)?,
             Err(_) => {
-                self.down();
-                return Err(End::Silent);
+                self.mark_down();
+                return Err(CloseReason::Silent);
             }
         };
-        let ops = self.take(stream, message)?;
-        // Reading late is what slows a peer down: its stream is busy then. It is live all the same.
+        let ops = self.apply(stream, message)?;
+        // Delaying the next read applies backpressure to the peer, which stays live meanwhile.
         if let Some(wait) = stream.bucket.take(ops, Instant::now()) {
             self.follower.metrics.throttled.inc();
             tokio::time::sleep(wait).await;
@@ -323,23 +325,23 @@ impl Task<'_> {
         Ok(())
     }
 
-    /// The next message, if it comes before the stream is lost.
+    /// Waits for the next message until the liveness timeout, and marks the stream late on the way.
     async fn next(
         &self,
         messages: &mut Streaming<v1::WatchMessage>,
-        heard: Instant,
+        last_message: Instant,
     ) -> Result<Result<Option<v1::WatchMessage>, tonic::Status>, tokio::time::error::Elapsed> {
         let next = messages.message();
         tokio::pin!(next);
-        if let Ok(message) = tokio::time::timeout_at(heard + WATCH_LATE_AFTER, &mut next).await {
+        if let Ok(message) = tokio::time::timeout_at(last_message + WATCH_LATE_AFTER, &mut next).await {
             return Ok(message);
         }
-        self.late();
-        tokio::time::timeout_at(heard + WATCH_SILENCE_MAX, next).await
+        self.mark_late();
+        tokio::time::timeout_at(last_message + WATCH_SILENCE_MAX, next).await
     }
 
-    /// Takes in one message; returns how many operations count against the peer's rate.
-    fn take(&self, stream: &mut Stream, message: v1::WatchMessage) -> Result<usize, End> {
+    /// Applies one message. Returns the number of operations to charge to the peer's rate limit.
+    fn apply(&self, stream: &mut Stream, message: v1::WatchMessage) -> Result<usize, CloseReason> {
         match message.message {
             Some(Message::Delta(delta)) if stream.snapshot.is_none() => {
                 let ops = self.unpack(&delta.ops, unpack_log)?;
@@ -351,14 +353,14 @@ impl Task<'_> {
             Some(Message::Heartbeat(heartbeat)) => {
                 self.follower.observe_clock(self.peer, heartbeat.clock_us);
                 let v1::WatchHeartbeat { hears, aside_because, warnings, doors, .. } = heartbeat;
-                let said = Usability { aside_because, warnings, doors };
+                let usability = Usability { aside_because, warnings, doors };
                 let hears = hears.into_iter().map(NodeId).collect();
                 self.ingest(stream.epoch, WatchInput::Heartbeat { hears })?;
-                self.follower.usability.heard(self.peer, said);
+                self.follower.usability.heard(self.peer, usability);
                 Ok(0)
             }
-            Some(Message::Snapshot(piece)) => {
-                if let ControlFlow::Break((seq, ops)) = self.add_piece(stream, &piece)? {
+            Some(Message::Snapshot(chunk)) => {
+                if let ControlFlow::Break((seq, ops)) = self.add_chunk(stream, &chunk)? {
                     self.ingest(stream.epoch, WatchInput::Snapshot { seq, ops })?;
                     self.follower.metrics.snapshots_received.inc();
                 }
@@ -368,27 +370,27 @@ impl Task<'_> {
         }
     }
 
-    /// Gathers a snapshot; breaks with the whole of it.
-    fn add_piece(&self, stream: &mut Stream, piece: &v1::WatchSnapshot) -> Result<ControlFlow<(u64, Vec<LogOp>)>, End> {
-        let (seq, mut ops) = stream.snapshot.take().unwrap_or((piece.seq, Vec::new()));
-        if seq != piece.seq {
+    /// Adds a chunk to the snapshot being received. Breaks with the complete snapshot after the last one.
+    fn add_chunk(&self, stream: &mut Stream, chunk: &v1::WatchSnapshot) -> Result<ControlFlow<(u64, Vec<LogOp>)>, CloseReason> {
+        let (seq, mut ops) = stream.snapshot.take().unwrap_or((chunk.seq, Vec::new()));
+        if seq != chunk.seq {
             return Err(refused(RefusedReason::Malformed, "pieces of two snapshots"));
         }
-        if ops.len() + piece.ops.len() / PACKED_OP_LEN > CLAIMS_PER_OWNER_MAX {
+        if ops.len() + chunk.ops.len() / PACKED_OP_LEN > CLAIMS_PER_OWNER_MAX {
             return Err(refused(RefusedReason::TooMany, format_args!("more than {CLAIMS_PER_OWNER_MAX} claims of one node")));
         }
-        ops.append(&mut self.unpack(&piece.ops, unpack_claims)?);
-        if piece.last {
+        ops.append(&mut self.unpack(&chunk.ops, unpack_claims)?);
+        if chunk.last {
             return Ok(ControlFlow::Break((seq, ops)));
         }
-        if piece.ops.is_empty() {
+        if chunk.ops.is_empty() {
             return Err(refused(RefusedReason::Malformed, "an empty piece of a snapshot"));
         }
         stream.snapshot = Some((seq, ops));
         Ok(ControlFlow::Continue(()))
     }
 
-    fn unpack(&self, packed: &[u8], unpack: fn(&[u8]) -> Result<Vec<LogOp>, UnpackError>) -> Result<Vec<LogOp>, End> {
+    fn unpack(&self, packed: &[u8], unpack: fn(&[u8]) -> Result<Vec<LogOp>, UnpackError>) -> Result<Vec<LogOp>, CloseReason> {
         if packed.len() > WATCH_OPS_BYTES_MAX {
             return Err(refused(RefusedReason::TooMany, "more than 1 MiB of operations"));
         }
@@ -403,27 +405,28 @@ impl Task<'_> {
         self.follower.view.ingest_watch(self.peer, epoch, input, Instant::now().into_std())
     }
 
-    /// The stream is live, but should have said something.
-    fn late(&self) {
+    /// Marks the stream as live but overdue.
+    fn mark_late(&self) {
         if let Some((epoch, _)) = self.live {
-            self.follower.view.is_late(self.peer, epoch);
+            self.follower.view.mark_late(self.peer, epoch);
         }
     }
 
-    /// The stream is no longer live.
-    fn down(&mut self) {
+    /// Marks the stream as no longer live.
+    fn mark_down(&mut self) {
         let Some((epoch, _)) = self.live.take() else { return };
         self.follower.levels.silent(self.peer);
         self.follower.metrics.streams_live.dec();
         tracing::info!(peer = %self.peer, "watch stream is no longer live");
         if let Err(error) = self.ingest(epoch, WatchInput::Down) {
-            // A newer process of the peer is known by Raft: nothing of this one counts any more.
+            // Raft has already reported a newer process of the peer, which invalidated this one's claims.
             tracing::debug!(peer = %self.peer, %error, "the stream was of an old process");
         }
     }
 }
 
-/// A token bucket of operations that may run into debt: a message is taken whole, and the wait after it pays.
+/// A token bucket for operations that may go negative: a message is always accepted whole, and the delay after it repays the
+/// debt.
 #[derive(Debug)]
 pub(crate) struct OpsBucket(TokenBucket);
 
@@ -432,13 +435,13 @@ impl OpsBucket {
         Self(TokenBucket::new(OPS_RATE, now.into_std()))
     }
 
-    /// How long to wait after these operations.
+    /// Charges `ops` operations. Returns how long to wait, if at all.
     pub(crate) fn take(&mut self, ops: usize, now: Instant) -> Option<Duration> {
         Some(self.0.spend(ops as u64, now.into_std())).filter(|wait| !wait.is_zero())
     }
 }
 
-/// Between half of the next delay and all of it; `jitter` is in 0..1.
+/// Returns between half and all of the next backoff delay. `jitter` is in 0..1.
 fn redial_delay(backoff: &mut Backoff, jitter: f64) -> Duration {
     backoff.next_delay().mul_f64(0.5 + 0.5 * jitter)
 }

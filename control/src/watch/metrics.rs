@@ -1,4 +1,4 @@
-//! What the watch counts.
+//! The metrics of watch streams.
 
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
@@ -6,27 +6,27 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
-/// Why a stream or a message of it was refused.
+/// Why a stream or one of its messages was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum RefusedReason {
-    /// The caller proved no node identity.
+    /// The caller presented no node certificate.
     NoIdentity,
-    /// The follower's id is not that of its certificate.
+    /// The follower's id does not match its certificate.
     WrongFollower,
-    /// The hello came from another node than the one dialled.
+    /// The hello came from a node other than the one dialled.
     WrongNode,
-    /// A field of the wrong shape, or messages out of order.
+    /// A field is invalid, or messages arrived out of order.
     Malformed,
-    /// Operations more than 1 h ahead.
+    /// Operations are more than 1 h ahead of the local clock.
     TooFarAhead,
-    /// An epoch below the highest known.
+    /// The epoch is below the highest known.
     LowerEpoch,
-    /// The same epoch by another process.
+    /// Another process has used the same epoch.
     OtherBootId,
-    /// Operations were missing.
+    /// Earlier operations are missing.
     Gap,
-    /// More claims, or more nodes, than may be.
+    /// A limit on claims, nodes or message size is exceeded.
     TooMany,
     /// The node is evicted.
     Evicted,
@@ -55,7 +55,7 @@ struct Refused {
     reason: RefusedReason,
 }
 
-/// Counters and gauges of the watch, shared by service and followers.
+/// The counters and gauges of watch streams, shared by the service and the followers.
 #[derive(Debug, Clone, Default)]
 pub struct WatchMetrics {
     pub(super) streams_served: Gauge,
@@ -73,7 +73,7 @@ pub struct WatchMetrics {
 }
 
 impl WatchMetrics {
-    /// Registers everything below `causeway_watch_`.
+    /// Registers all metrics with the prefix `causeway_watch_`.
     pub fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("causeway_watch");
         registry.register("streams_served", "Watch streams to peers that are open", self.streams_served.clone());
@@ -100,7 +100,7 @@ impl WatchMetrics {
         self.refused.get_or_create(&Refused { reason }).inc();
     }
 
-    /// How often something was refused for this reason.
+    /// The number of rejections for this reason.
     #[must_use]
     pub fn refused(&self, reason: RefusedReason) -> u64 {
         self.refused.get_or_create(&Refused { reason }).get()

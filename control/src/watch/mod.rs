@@ -1,4 +1,4 @@
-//! Watch, the fast way of presence: every node streams its owner log to its peers over gRPC (`architecture.md` section 3).
+//! Watch, the fast path of presence: every node streams its owner log to its peers over gRPC (`architecture.md` section 3).
 //!
 //! [`WatchService`] serves this node's log; one [`Follower`] task per peer feeds the [`PresenceView`](crate::presence::PresenceView).
 
@@ -17,18 +17,18 @@ pub use service::WatchService;
 
 use std::time::{Duration, SystemTime};
 
-/// A node says something on every watch stream at least this often.
+/// Maximum interval between heartbeats on a watch stream.
 pub const WATCH_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// A stream that said nothing for so long is late: whoever else claims a key of its node goes first.
+/// A stream is late after this long without a message. Other nodes' claims on the same keys are then preferred.
 pub const WATCH_LATE_AFTER: Duration = Duration::from_millis(1_500);
-/// A stream that said nothing for so long is not live.
+/// A stream stops being live after this long without a message.
 pub const WATCH_SILENCE_MAX: Duration = Duration::from_secs(3);
-/// Packed operations in one message.
+/// Maximum size of the packed operations in one message.
 pub const WATCH_OPS_BYTES_MAX: usize = 1 << 20;
-/// Largest message either side takes: the operations and their envelope.
+/// Maximum message size in either direction: the operations and their envelope.
 pub const WATCH_MESSAGE_SIZE_MAX: usize = WATCH_OPS_BYTES_MAX + (64 << 10);
 
-/// Wall time as ranks count it: microseconds since the Unix epoch.
+/// Converts wall time to the unit of ranks: microseconds since the Unix epoch.
 #[must_use]
 pub fn micros(time: SystemTime) -> u64 {
     let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();

@@ -1,5 +1,7 @@
-//! One follower's stream of this node's owner log. Pulled by the transport: what is not yet asked for is not yet made, so a slow
-//! follower costs nothing but its place in the log, and operations coalesce exactly while it is busy.
+//! Produces one follower's stream of this node's owner log.
+//!
+//! Messages are built only when the transport polls for them. A slow follower therefore costs only its position in the log, and
+//! operations are batched exactly while it is busy.
 
 use std::sync::Arc;
 
@@ -19,10 +21,10 @@ use crate::presence::{OwnerLog, OwnerSnapshot};
 use crate::ticker::Ticker;
 use crate::usability::Usability;
 
-/// Operations in one delta: small enough that a heartbeat never waits long behind one on a slow path.
+/// Maximum size of a delta's operations. Small enough not to delay a heartbeat for long on a slow path.
 const DELTA_BYTES_MAX: usize = 256 << 10;
-/// Claims in one piece of a snapshot.
-const PIECE_BYTES_MAX: usize = WATCH_OPS_BYTES_MAX / PACKED_OP_LEN * PACKED_OP_LEN;
+/// Maximum size of the claims in one chunk of a snapshot.
+const CHUNK_BYTES_MAX: usize = WATCH_OPS_BYTES_MAX / PACKED_OP_LEN * PACKED_OP_LEN;
 
 /// What comes next on the stream.
 enum Phase {
@@ -80,7 +82,7 @@ impl Publisher {
         }
     }
 
-    /// The next message; `None` when the stream is to end.
+    /// Waits for the next message. Returns `None` when the stream must close.
     pub(super) async fn next(&mut self) -> Option<v1::WatchMessage> {
         loop {
             if self.cancel.is_cancelled() {
@@ -89,7 +91,7 @@ impl Publisher {
             if let Some(message) = self.ready() {
                 return Some(v1::WatchMessage { message: Some(message) });
             }
-            // All of these may be dropped and waited for again. A closed channel would mean that the node is gone.
+            // All branches are cancel safe. A closed channel means that the node is shutting down.
             let alive = tokio::select! {
                 () = self.cancel.cancelled() => false,
                 changed = self.last_seq.changed() => changed.is_ok(),
@@ -109,7 +111,7 @@ impl Publisher {
         }
     }
 
-    /// What can be said at once.
+    /// The next message, if one is ready without waiting.
     fn ready(&mut self) -> Option<Message> {
         match &mut self.phase {
             Phase::Hello => {
@@ -118,7 +120,7 @@ impl Publisher {
                 return Some(message);
             }
             Phase::Snapshot { snapshot, sent } => {
-                let end = snapshot.packed.len().min(*sent + PIECE_BYTES_MAX);
+                let end = snapshot.packed.len().min(*sent + CHUNK_BYTES_MAX);
                 let ops = snapshot.packed.slice(*sent..end);
                 let (seq, last) = (snapshot.seq, end == snapshot.packed.len());
                 *sent = end;

@@ -1,4 +1,4 @@
-//! `Watch.Follow`: who may follow, and one stream per follower.
+//! The server side of `Watch.Follow`: authenticates followers, and keeps one stream for each.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -37,7 +37,7 @@ struct Inner {
     ticker: Ticker,
     metrics: WatchMetrics,
     cancel: CancellationToken,
-    /// The open stream of each follower, by a number of its own.
+    /// The open stream of each follower, with a unique stream id.
     streams: Mutex<HashMap<NodeId, (u64, CancellationToken)>>,
     next_stream: AtomicU64,
 }
@@ -49,7 +49,7 @@ impl std::fmt::Debug for WatchService {
 }
 
 impl WatchService {
-    /// Serves `log`; `view` is this node's and says whom it hears, `usability` what clients have of it. Streams end with `cancel`.
+    /// Serves `log` until `cancel` fires. Heartbeats advertise the live peers of `view` and this node's entry in `usability`.
     #[must_use]
     pub fn new(
         log: OwnerLog,
@@ -82,7 +82,7 @@ impl WatchService {
         WatchServer::new(self).max_decoding_message_size(WATCH_MESSAGE_SIZE_MAX).max_encoding_message_size(WATCH_MESSAGE_SIZE_MAX)
     }
 
-    /// Whether the caller is the follower it says it is.
+    /// Checks that the follower id in the request matches the caller's certificate.
     fn identify(&self, request: &Request<v1::FollowRequest>) -> Result<NodeId, Status> {
         let Some(peer) = request.extensions().get::<PeerIdentity>() else {
             self.inner.metrics.refuse(RefusedReason::NoIdentity);
@@ -97,7 +97,7 @@ impl WatchService {
         Ok(follower)
     }
 
-    /// Registers a follower's stream and ends its former one, which can only be a broken connection's.
+    /// Registers a follower's stream and cancels its previous one, whose connection must have failed.
     fn open(&self, follower: NodeId) -> Result<OpenStream, Status> {
         let id = self.inner.next_stream.fetch_add(1, Ordering::Relaxed);
         let cancel = self.inner.cancel.child_token();
@@ -114,7 +114,7 @@ impl WatchService {
     }
 }
 
-/// A stream's place in the register; leaves it when dropped.
+/// A stream's registration, which is removed on drop.
 struct OpenStream {
     inner: Arc<Inner>,
     follower: NodeId,
@@ -148,7 +148,7 @@ impl Watch for WatchService {
         };
         let own = self.inner.log.identity();
         if cursor.epoch > own.epoch {
-            // Only a word of a peer: the process stops when Raft says so, or else any node could stop all others.
+            // One peer's report must not stop the process, or any node could stop all others. Raft has to confirm it.
             tracing::warn!(%follower, known = %cursor.epoch, own = %own.epoch, "a peer knows a higher epoch of this node");
         }
         let open = self.open(follower)?;

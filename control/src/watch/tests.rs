@@ -43,7 +43,7 @@ enum Mode {
     Open,
     /// New and old connections are closed.
     Cut,
-    /// Bytes stop, nothing closes.
+    /// Stops forwarding bytes without closing connections.
     Frozen,
 }
 
@@ -59,7 +59,7 @@ async fn pipe(mut near: TcpStream, addr: String, mut mode: watch::Receiver<Mode>
     let _closed = mode.wait_for(|mode| *mode == Mode::Cut).await;
 }
 
-/// A listener that passes connections on, to be put in front of a node.
+/// A TCP proxy in front of a node.
 async fn gate(addr: String, tracker: &TaskTracker, cancel: &CancellationToken) -> (String, watch::Sender<Mode>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let gate_addr = listener.local_addr().unwrap().to_string();
@@ -150,7 +150,7 @@ impl Node {
         self.log.claim(key(n), true, self.now_us()).unwrap();
     }
 
-    /// Makes this node know where `peer` is, without following it.
+    /// Gives this node the address of `peer`, without following it.
     fn introduce(&self, peer: NodeId, addr: &str) {
         let record = v1::NodeRecord { node_id: peer.0, mesh_addr: addr.to_owned(), ..v1::NodeRecord::default() };
         let entry = NodeEntry { record, admitted: true, fenced: false };
@@ -175,7 +175,7 @@ impl Node {
         self.view.owners().into_iter().find(|status| status.node == owner).map(|status| status.validity)
     }
 
-    /// Waits until the view, which is looked at after every event, is as wanted.
+    /// Waits until the view satisfies the condition, checking after every event.
     async fn until(&self, what: &str, wanted: impl Fn(&PresenceView) -> bool) {
         let (mut events, mut live) = (self.view.subscribe(), self.view.live_nodes());
         let waiting = async {
@@ -226,7 +226,7 @@ async fn claims_and_releases_cross_at_once_and_hearing_is_told() {
     let batch = events.recv().await.unwrap();
     let released = PresenceEvent::Released { key: key(2), rank, clean: true };
     assert_eq!(*batch, [released, PresenceEvent::LastClaimGone { key: key(2), clean: true }]);
-    // B hears A, and says so in its heartbeats.
+    // B reaches A, and advertises that in its heartbeats.
     let request = v1::FollowRequest { follower_id: a.id.0, ..v1::FollowRequest::default() };
     let mut stream = a.stream_of(&b, request).await;
     let hears = loop {
@@ -271,7 +271,7 @@ async fn a_cut_stream_is_not_live_and_resumes_where_it_was() {
     b.until("the cut shows", |view| !view.has_valid_claim(&key(1))).await;
     assert_eq!(b.validity(a.id), Some(Validity::Lost));
     assert_eq!(*events.recv().await.unwrap(), [PresenceEvent::OwnerLost { node: a.id }]);
-    b.view.tell_changed_owners();
+    b.view.sweep();
     assert_eq!(*events.recv().await.unwrap(), [PresenceEvent::LastClaimGone { key: key(1), clean: false }]);
     a.claim(2);
     gate.send_replace(Mode::Open);
@@ -287,7 +287,7 @@ async fn a_silent_stream_stops_counting_within_three_seconds() {
     b.until("A is followed", |view| view.has_valid_claim(&key(1))).await;
     let frozen = std::time::Instant::now();
     gate.send_replace(Mode::Frozen);
-    // That tells nobody anything, so there is no event to wait for.
+    // That emits no event to wait for.
     let late = async {
         while b.validity(a.id) != Some(Validity::Late) {
             tokio::time::sleep(Duration::from_millis(5)).await;

@@ -1,65 +1,66 @@
-//! What became of a command, and what the view must learn of it.
+//! The result of applying a command, and the events for the view.
 
 use causeway_proto::id::{BootId, Epoch, NodeId};
 use causeway_proto::presence::LogOp;
 
 use crate::presence::limits::{OWNERS_MAX, TooManyClaims};
 
-/// Why a command changed nothing and must not be repeated as it is.
+/// Why a command was rejected. It had no effect, and must not be retried unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// A higher epoch of the node was applied: this process is not the newest.
+    /// A higher epoch of the node has been applied, so the proposing process is superseded.
     #[error("epoch is below the highest seen, {highest}")]
     LowerEpoch {
         /// The highest epoch seen.
         highest: Epoch,
     },
-    /// Another process used this epoch: the data directory was copied.
+    /// Another process has used this epoch, which means that the data directory was copied.
     #[error("epoch {epoch} belongs to another process")]
     OtherBootId {
-        /// The epoch both offer.
+        /// The epoch that both use.
         epoch: Epoch,
     },
-    /// Operations are missing before these.
+    /// Earlier operations are missing.
     #[error("expected sequence {expected_seq}")]
     Gap {
-        /// The next sequence to propose.
+        /// The next sequence number to propose.
         expected_seq: u64,
     },
-    /// The claims were dropped, or more is known than the reset has: propose a [`Command::Reset`](crate::presence::Command::Reset) of the present state.
+    /// The claims were deleted, or the table is ahead of the reset. Propose a [`Command::Reset`](crate::presence::Command::Reset)
+    /// with the current claims.
     #[error("a reset at sequence {at_least_seq} or later is needed")]
     NeedsReset {
-        /// The lowest sequence that a reset may state.
+        /// The lowest sequence number that the reset may have.
         at_least_seq: u64,
     },
-    /// The node left the fleet for good.
+    /// The node has left the fleet permanently.
     #[error("the node is evicted")]
     Evicted,
-    /// The owner would hold more claims than it may.
+    /// The owner would exceed its limit of claims.
     #[error(transparent)]
     TooManyClaims(#[from] TooManyClaims),
     /// There are [`OWNERS_MAX`] owners already.
     #[error("more than {OWNERS_MAX} nodes")]
     TooManyOwners,
-    /// Epoch or sequence 0, or a reset with releases or unordered keys.
+    /// The epoch or sequence number is 0, or a reset contains releases or unsorted keys.
     #[error("the command is malformed")]
     Malformed,
 }
 
-/// What became of a command.
+/// The result of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// It took effect; for operations, `seq` is the last one applied now.
+    /// The command took effect.
     Applied {
-        /// Last sequence applied of that owner.
+        /// The owner's last applied sequence number.
         seq: u64,
     },
-    /// Everything in it was known before.
+    /// The table already reflected the command.
     Unchanged {
-        /// Last sequence applied of that owner.
+        /// The owner's last applied sequence number.
         seq: u64,
     },
-    /// It changed nothing.
+    /// The command was rejected.
     Refused(Refusal),
 }
 
@@ -74,9 +75,9 @@ pub enum TableEvent {
         epoch: Epoch,
         /// Its process.
         boot_id: BootId,
-        /// Sequence of the first operation.
+        /// The sequence number of the first operation.
         first_seq: u64,
-        /// Exactly the operations that were new.
+        /// Only the operations that had not been applied before.
         ops: Vec<LogOp>,
     },
     /// All claims of the owner were replaced.
@@ -87,42 +88,42 @@ pub enum TableEvent {
         epoch: Epoch,
         /// Its process.
         boot_id: BootId,
-        /// The last sequence included.
+        /// The last sequence number included.
         seq: u64,
         /// All its claims, sorted by key.
         ops: Vec<LogOp>,
     },
-    /// The owner's epochs up to this one stopped counting by Raft.
+    /// Raft has fenced the owner's epochs up to this one.
     Fenced {
         /// The owner.
         node: NodeId,
         /// Highest fenced epoch.
         epoch: Epoch,
     },
-    /// The fence is lifted.
+    /// The fence was lifted.
     Unfenced {
         /// The owner.
         node: NodeId,
     },
-    /// The fenced owner's claims are dropped.
+    /// The fenced owner's claims were deleted.
     Dropped {
         /// The owner.
         node: NodeId,
         /// Its epoch.
         epoch: Epoch,
     },
-    /// The owner left for good.
+    /// The owner has left the fleet permanently.
     Evicted {
         /// The owner.
         node: NodeId,
     },
 }
 
-/// What [`Table::apply`](super::Table::apply) did.
+/// The result of [`Table::apply`](super::Table::apply).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// The answer to the proposer.
+    /// The reply to the proposer.
     pub outcome: Outcome,
-    /// What the view must learn, in order.
+    /// The events to pass to the view, in order.
     pub events: Vec<TableEvent>,
 }

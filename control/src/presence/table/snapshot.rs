@@ -1,4 +1,4 @@
-//! A frozen table and its packed form, for Raft snapshots.
+//! An immutable copy of the table and its packed form, for Raft snapshots.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,13 +8,13 @@ use causeway_proto::id::{BootId, Epoch, NodeId};
 use causeway_proto::presence::{ClaimKind, LogOp};
 use sha2::{Digest, Sha256};
 
-use super::{Place, Record, Table, TableOwner, kind_of, shard_of};
+use super::{Record, SortKey, Table, TableOwner, kind_of, shard_of};
 use crate::presence::limits::OWNERS_MAX;
 use crate::presence::spaces::PerSpace;
 
 /// A snapshot block ends with the shard that makes it at least this long.
 const BLOCK_TARGET: usize = 256 << 10;
-/// Longest block that [`Table::from_blocks`] reads.
+/// Maximum size of a block that [`Table::from_blocks`] accepts.
 pub const BLOCK_SIZE_MAX: usize = 64 << 20;
 pub(super) const OWNER_LEN: usize = 8 + 8 + 16 + 8 + 1 + 8 + 4;
 pub(super) const RECORD_LEN: usize = size_of::<Record>();
@@ -23,13 +23,13 @@ const OWNER_FENCED: u8 = 1;
 const OWNER_DROPPED: u8 = 2;
 const OWNER_EVICTED: u8 = 4;
 
-/// Why blocks are no table.
+/// An error from decoding the blocks of a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BlockError {
-    /// There is no first block, which lists the owners.
+    /// The first block, which lists the owners, is missing.
     #[error("the block of owners is missing")]
     NoOwners,
-    /// A block of this length holds no whole number of records, or too many.
+    /// A block of this length is too large, or is not a multiple of the record size.
     #[error("a block of {0} bytes holds no whole number of records, or too many")]
     Length(usize),
     /// Records are not in strictly ascending order.
@@ -38,25 +38,26 @@ pub enum BlockError {
     /// An unknown tag.
     #[error("unknown record tag {0:#04x}")]
     Tag(u8),
-    /// The number of claims is not the one stated for this owner.
+    /// This owner's number of claims differs from the declared one.
     #[error("node {0} has another number of claims than stated")]
     Count(NodeId),
 }
 
-/// A frozen table.
+/// An immutable copy of a table.
 #[derive(Debug, Clone)]
 pub struct TableSnapshot {
     pub(super) table: Table,
 }
 
 impl TableSnapshot {
-    /// The table it was taken of, unchanging.
+    /// The table at the time of the snapshot.
     #[must_use]
     pub const fn table(&self) -> &Table {
         &self.table
     }
 
-    /// Packed bytes: first the owners, then the claims in ascending order, in blocks of about 256 KiB. Equal tables give equal blocks.
+    /// Packs the table: one block of owners, then the claims in ascending order in blocks of about 256 KiB. Equal tables give
+    /// equal blocks.
     pub fn blocks(&self) -> impl Iterator<Item = Bytes> {
         let mut shards = self.table.shards.iter();
         let claims = std::iter::from_fn(move || {
@@ -93,7 +94,7 @@ impl TableSnapshot {
         block.freeze()
     }
 
-    /// SHA-256 over all blocks: equal exactly for equal tables.
+    /// The SHA-256 of all blocks. Digests are equal if and only if the tables are.
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         let mut digest = Sha256::new();
@@ -112,7 +113,7 @@ impl TableSnapshot {
         records.map(claim_op).collect()
     }
 
-    /// The claims of every owner, each sorted by key, in one walk.
+    /// The claims of every owner, each sorted by key, collected in one pass.
     #[must_use]
     pub fn claims_by_owner(&self) -> BTreeMap<NodeId, Vec<LogOp>> {
         let mut by_owner: BTreeMap<NodeId, Vec<LogOp>> = BTreeMap::new();
@@ -132,12 +133,12 @@ impl Table {
     /// Rebuilds a table from [`TableSnapshot::blocks`].
     ///
     /// # Errors
-    /// `BlockError` if the blocks are not exactly what a table makes.
+    /// `BlockError` if the blocks are not a valid encoding of a table.
     pub fn from_blocks(blocks: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Result<Self, BlockError> {
         let mut blocks = blocks.into_iter();
         let mut table = Self::default();
-        let stated = table.read_owners(blocks.next().ok_or(BlockError::NoOwners)?.as_ref())?;
-        let mut last: Option<Place> = None;
+        let declared = table.read_owners(blocks.next().ok_or(BlockError::NoOwners)?.as_ref())?;
+        let mut last: Option<SortKey> = None;
         for block in blocks {
             let block = block.as_ref();
             if block.len() > BLOCK_SIZE_MAX || !block.len().is_multiple_of(RECORD_LEN) {
@@ -145,27 +146,27 @@ impl Table {
             }
             for bytes in block.chunks_exact(RECORD_LEN) {
                 let record = read_record(bytes)?;
-                if last >= Some(record.place()) {
+                if last >= Some(record.sort_key()) {
                     return Err(BlockError::Order);
                 }
-                last = Some(record.place());
+                last = Some(record.sort_key());
                 let owner = table.owners.get_mut(&record.owner()).ok_or(BlockError::Count(record.owner()))?;
                 owner.claims[record.key().space()] += 1;
                 Arc::make_mut(&mut table.shards[shard_of(&record.key)]).push(record);
             }
         }
-        match table.owners.iter().zip(stated).find(|((_, owner), stated)| owner.claims.sum() != *stated) {
+        match table.owners.iter().zip(declared).find(|((_, owner), declared)| owner.claims.sum() != *declared) {
             Some(((node, _), _)) => Err(BlockError::Count(*node)),
             None => Ok(table),
         }
     }
 
-    /// Returns how many claims each owner is said to have, in the order of the owners.
+    /// Returns each owner's declared number of claims, in the order of the owners.
     fn read_owners(&mut self, mut block: &[u8]) -> Result<Vec<usize>, BlockError> {
         if !block.len().is_multiple_of(OWNER_LEN) || block.len() / OWNER_LEN > OWNERS_MAX {
             return Err(BlockError::Length(block.len()));
         }
-        let mut stated = Vec::new();
+        let mut declared = Vec::new();
         while block.has_remaining() {
             let node = NodeId(block.get_u64());
             let epoch = Epoch(block.get_u64());
@@ -175,14 +176,14 @@ impl Table {
             let flags = block.get_u8();
             let fenced_epoch = Some(Epoch(block.get_u64())).filter(|_| flags & OWNER_FENCED != 0);
             let (dropped, evicted) = (flags & OWNER_DROPPED != 0, flags & OWNER_EVICTED != 0);
-            stated.push(block.get_u32() as usize);
+            declared.push(block.get_u32() as usize);
             if self.owners.last_key_value().is_some_and(|(last, _)| *last >= node) {
                 return Err(BlockError::Order);
             }
             let owner = TableOwner { epoch, boot_id, seq, fenced_epoch, dropped, evicted, claims: PerSpace::default() };
             self.owners.insert(node, owner);
         }
-        Ok(stated)
+        Ok(declared)
     }
 }
 

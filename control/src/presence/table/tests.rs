@@ -194,7 +194,7 @@ fn blocks_that_no_table_makes_are_refused() {
     assert_eq!(with(&blocks[0], &bad_tag), Some(BlockError::Tag(0x3f)));
 }
 
-/// Commands of two owners that mostly fit together.
+/// Commands of two owners, most of which are valid in sequence.
 fn commands() -> impl Strategy<Value = Vec<Command>> {
     let op =
         (0u8..6, 1u64..6, any::<bool>()).prop_map(|(n, clock, claims)| if claims { claim(n, clock) } else { release(n, clock) });

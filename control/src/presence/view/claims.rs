@@ -1,6 +1,6 @@
-//! The claims of one key, as the view's map holds them, and what the key counts as.
+//! The values of the view's map: the claims on one key, and how the key is counted.
 
-/// A claim in the map; the owner is an index, so that it takes 16 bytes.
+/// A claim in the map. It refers to its owner by slot, so that it fits into 16 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Claim {
     pub(super) clock_us: u64,
@@ -9,34 +9,34 @@ pub(super) struct Claim {
     pub(super) behind_derper: bool,
 }
 
-/// What a key is counted as.
+/// Which of the [`KeyCounts`] include a key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Standing {
-    /// A claim on it is valid.
+pub(super) struct KeyStatus {
+    /// The key has a valid claim.
     pub(super) present: bool,
-    /// So is one of a node in the observer's region.
+    /// The key has a valid claim by a node in the observer's region.
     pub(super) in_region: bool,
 }
 
-/// Distinct keys of a space.
+/// The number of distinct keys in a key space.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Keys {
+pub(super) struct KeyCounts {
     pub(super) present: usize,
     pub(super) in_region: usize,
 }
 
-impl Keys {
-    pub(super) fn count(&mut self, old: Standing, new: Standing) {
+impl KeyCounts {
+    pub(super) fn count(&mut self, old: KeyStatus, new: KeyStatus) {
         self.present = self.present + usize::from(new.present) - usize::from(old.present);
         self.in_region = self.in_region + usize::from(new.in_region) - usize::from(old.in_region);
     }
 }
 
-/// Claims of one key, at most one per owner; nearly always a single one.
+/// The claims on one key: at most one per owner, and nearly always just one.
 #[derive(Debug, Clone)]
 pub(super) enum Claims {
-    One(Claim, Standing),
-    Many(Box<[Claim]>, Standing),
+    One(Claim, KeyStatus),
+    Many(Box<[Claim]>, KeyStatus),
 }
 
 const _: () = assert!(size_of::<Claim>() == 16 && size_of::<Claims>() == 24);
@@ -49,17 +49,17 @@ impl Claims {
         }
     }
 
-    pub(super) const fn standing(&self) -> Standing {
+    pub(super) const fn status(&self) -> KeyStatus {
         match self {
-            Self::One(_, standing) | Self::Many(_, standing) => *standing,
+            Self::One(_, status) | Self::Many(_, status) => *status,
         }
     }
 
-    pub(super) fn from_vec(claims: Vec<Claim>, standing: Standing) -> Option<Self> {
+    pub(super) fn from_vec(claims: Vec<Claim>, status: KeyStatus) -> Option<Self> {
         match claims.as_slice() {
             [] => None,
-            [claim] => Some(Self::One(*claim, standing)),
-            _ => Some(Self::Many(claims.into_boxed_slice(), standing)),
+            [claim] => Some(Self::One(*claim, status)),
+            _ => Some(Self::Many(claims.into_boxed_slice(), status)),
         }
     }
 }

@@ -1,8 +1,8 @@
-//! How much is present, counted where claims change: nobody who asks has to walk over them.
+//! Counts of keys and claims, maintained on every change so that reading them needs no scan.
 //!
-//! Claims are counted by owner, and count while it does. A key counts once however many nodes claim it, so
-//! its entry says what it was counted as. When an owner is lost or back, its keys are counted anew as
-//! they are [told](super::tell).
+//! Claims are counted per owner, and included in the totals while the owner is valid. A key is counted once however many nodes
+//! claim it, so its entry records how it was counted. When an owner's validity changes, the [sweep](super::sweep) recounts its
+//! keys.
 
 use std::collections::BTreeMap;
 
@@ -10,34 +10,34 @@ use causeway_proto::id::NodeId;
 use causeway_proto::presence::{ClaimKey, KeySpace};
 
 use super::PresenceView;
-use super::claims::{Claim, Claims, Keys, Standing};
+use super::claims::{Claim, Claims, KeyCounts, KeyStatus};
 use super::entry::is_valid;
 use super::writer::Writer;
 
-/// How much is present in a space, counting valid claims only.
+/// The totals of a key space, counting only valid claims.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PresenceCounts {
     /// Distinct keys.
     pub keys: usize,
-    /// Those that a node of the observer's region claims.
+    /// Distinct keys claimed by a node in the observer's region.
     pub keys_in_region: usize,
     /// Claims.
     pub claims: usize,
-    /// Claims that are home.
+    /// Claims with the home flag.
     pub home_claims: usize,
-    /// Claims of each node that holds any.
+    /// The number of claims of each node that has any.
     pub by_node: BTreeMap<NodeId, usize>,
 }
 
 impl PresenceView {
-    /// What is present of a space.
+    /// Returns the totals of a key space.
     #[must_use]
     pub fn count(&self, space: KeySpace) -> PresenceCounts {
         let writer = self.writer.lock();
-        let Keys { present, in_region } = writer.keys[space];
+        let KeyCounts { present, in_region } = writer.keys[space];
         let mut counts = PresenceCounts { keys: present, keys_in_region: in_region, ..PresenceCounts::default() };
         for (owner, entry) in writer.owners.iter().zip(self.owners.load().iter()) {
-            let held = owner.held[space];
+            let held = owner.counts[space];
             if held.claims > 0 && entry.validity.is_valid() {
                 counts.claims += held.claims;
                 counts.home_claims += held.home;
@@ -47,11 +47,11 @@ impl PresenceView {
         counts
     }
 
-    /// Makes `claims` the claims on a key, and counts it as what it is now.
+    /// Stores the claims on a key, and updates the key counts.
     pub(super) fn put(&self, writer: &mut Writer, key: &ClaimKey, claims: Vec<Claim>) {
         let map = self.claims[key.space()].pin();
-        let old = map.get(key.bytes()).map(Claims::standing).unwrap_or_default();
-        let new = self.standing(&claims);
+        let old = map.get(key.bytes()).map(Claims::status).unwrap_or_default();
+        let new = self.status(&claims);
         writer.keys[key.space()].count(old, new);
         match Claims::from_vec(claims, new) {
             Some(claims) => map.insert(*key.bytes(), claims),
@@ -59,11 +59,11 @@ impl PresenceView {
         };
     }
 
-    pub(super) fn standing(&self, claims: &[Claim]) -> Standing {
+    pub(super) fn status(&self, claims: &[Claim]) -> KeyStatus {
         let owners = self.owners.load();
         let mut valid = claims.iter().filter(|claim| is_valid(&owners, claim)).peekable();
         let present = valid.peek().is_some();
-        Standing { present, in_region: valid.any(|claim| owners[usize::from(claim.owner)].region == Some(self.region)) }
+        KeyStatus { present, in_region: valid.any(|claim| owners[usize::from(claim.owner)].region == Some(self.region)) }
     }
 }
 

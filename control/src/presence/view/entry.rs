@@ -1,4 +1,4 @@
-//! What the view's readers need of an owner.
+//! The owner state that is published to the view's readers.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -8,7 +8,7 @@ use causeway_proto::id::{Epoch, NodeId, RegionId};
 use super::claims::Claim;
 use crate::presence::prefer::Validity;
 
-/// What readers need of an owner; replaced as a whole whenever anything in it changes.
+/// The readers' copy of an owner. Replaced whenever a field changes.
 #[derive(Debug, Clone)]
 pub(super) struct OwnerEntry {
     pub(super) node: NodeId,
@@ -17,9 +17,9 @@ pub(super) struct OwnerEntry {
     pub(super) validity: Validity,
     pub(super) hears: Arc<[NodeId]>,
     pub(super) first_hops: Arc<[NodeId]>,
-    /// Shared with the writer: moves without replacing the entry.
+    /// Shared with the writer, so that it advances without replacing the entry.
     pub(super) seq: Arc<AtomicU64>,
-    /// Claims of a former process, which nobody may see.
+    /// The slot holds only obsolete claims, which readers must ignore.
     pub(super) retired: bool,
 }
 

@@ -1,57 +1,57 @@
-//! What subscribers of the view are told.
+//! The events that subscribers of the view receive.
 
 use std::sync::Arc;
 
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::{ClaimKey, Rank};
 
-/// What changed at this observer. Sent in batches, in the order it was learnt.
+/// A change of presence at this node. Events are sent in batches, in the order in which they were applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PresenceEvent {
-    /// A claim began to count here: it is new, or its owner is back and nobody else held the key.
+    /// A claim has become valid: it is new, or its owner is valid again and the key had no other valid claim.
     Claimed {
         /// The key.
         key: ClaimKey,
-        /// The claim.
+        /// The claim's rank.
         rank: Rank,
-        /// The client calls it its home.
+        /// Whether the client has marked this connection as its home.
         home: bool,
-        /// It is connected to a stock derper that the node watches.
+        /// Whether the client is connected to an upstream derper that the node watches.
         behind_derper: bool,
     },
-    /// The owner ended the claim of this rank.
+    /// The owner has released the claim with this rank.
     Released {
         /// The key.
         key: ClaimKey,
-        /// The claim.
+        /// The claim's rank.
         rank: Rank,
-        /// The client said goodbye.
+        /// Whether the client closed the connection.
         clean: bool,
     },
-    /// All claims of this node stopped counting here.
+    /// All claims of a node have become invalid here.
     OwnerLost {
         /// The node.
         node: NodeId,
     },
-    /// They count again.
+    /// The claims of a node are valid again.
     OwnerBack {
         /// The node.
         node: NodeId,
     },
-    /// The node's region became known, or is another now.
+    /// A node's region has become known, or has changed.
     RegionLearnt {
         /// The node.
         node: NodeId,
     },
-    /// No valid claim on the key is left.
+    /// The key has no valid claim left.
     LastClaimGone {
         /// The key.
         key: ClaimKey,
-        /// The client said goodbye to the node that held it last.
+        /// Whether the client closed its connection to the last node that held it.
         clean: bool,
     },
 }
 
-/// Events that belong together.
+/// A batch of events from one write.
 pub type EventBatch = Arc<[PresenceEvent]>;

@@ -1,4 +1,4 @@
-//! Takes in what is known, through other nodes, of an owner that this node cannot dial.
+//! Applies the claims and routes of owners that this node can reach only through other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use super::input::IngestError;
 use crate::presence::Command;
 
 impl PresenceView {
-    /// Takes in a part of an owner log that another node has relayed. That does not make the owner live.
+    /// Applies a part of an owner log that another node has relayed. The owner does not become live.
     pub(crate) fn ingest_relayed(&self, command: &Command) -> Result<(), IngestError> {
         let (Command::Apply { node, epoch, boot_id, ops, .. } | Command::Reset { node, epoch, boot_id, ops, .. }) = command
         else {
@@ -19,20 +19,20 @@ impl PresenceView {
         if *node == self.own || *epoch == Epoch(0) {
             return Err(IngestError::Malformed);
         }
-        self.write(|writer, news| {
-            let slot = self.enter_epoch(writer, news, *node, *epoch, *boot_id)?;
-            self.publish(writer, news);
+        self.write(|writer, pending| {
+            let slot = self.enter_epoch(writer, pending, *node, *epoch, *boot_id)?;
+            self.publish(writer, pending);
             match command {
-                Command::Apply { first_seq, .. } => self.extend(writer, news, slot, *first_seq, ops),
-                Command::Reset { seq, .. } => self.watch_snapshot(writer, news, slot, *seq, ops),
+                Command::Apply { first_seq, .. } => self.extend(writer, pending, slot, *first_seq, ops),
+                Command::Reset { seq, .. } => self.watch_snapshot(writer, pending, slot, *seq, ops),
                 _ => Ok(()),
             }
         })
     }
 
-    /// Sets the first hops towards the nodes that no live peer hears.
+    /// Sets the first hops towards the nodes that no live peer reaches directly.
     pub(crate) fn set_routes(&self, routes: &BTreeMap<NodeId, BTreeSet<NodeId>>) {
-        self.write_and_yield(|writer, news| {
+        self.write_and_yield(|writer, pending| {
             let mut changed = false;
             for owner in writer.owners.iter_mut().filter(|owner| !owner.retired) {
                 let first_hops = || routes.get(&owner.node).into_iter().flatten().copied();
@@ -41,12 +41,12 @@ impl PresenceView {
                 }
             }
             if changed {
-                self.publish(writer, news);
+                self.publish(writer, pending);
             }
         });
     }
 
-    /// Live peers that are one step closer to `node` than this one, if its direct link is down. Ordered by node id.
+    /// The live peers that can forward packets to `node` if the direct link is down. Sorted by node id.
     #[must_use]
     pub fn transits(&self, node: NodeId) -> Vec<NodeId> {
         let near = self.heard_by(node);

@@ -1,4 +1,4 @@
-//! Takes in what Raft applied.
+//! Applies changes of the Raft table to the view.
 
 use std::sync::Arc;
 
@@ -7,28 +7,28 @@ use causeway_proto::presence::LogOp;
 
 use super::PresenceView;
 use super::input::IngestError;
-use super::writer::{News, Writer};
+use super::writer::{PendingEvents, Writer};
 use crate::presence::table::{TableEvent, TableSnapshot};
 
 impl PresenceView {
-    /// Takes in what Raft applied, in log order.
+    /// Applies the table's events, which must be in log order.
     pub fn ingest_table(&self, events: &[TableEvent]) {
         for event in events {
-            self.write(|writer, news| self.table_event(writer, news, event)).unwrap_or_else(|error| {
+            self.write(|writer, pending| self.table_event(writer, pending, event)).unwrap_or_else(|error| {
                 tracing::warn!(%error, "failed to apply a committed presence change to this node's view");
             });
         }
     }
 
-    /// Takes in a whole table: after a start or the installation of a snapshot.
+    /// Applies a whole table, at startup or after a Raft snapshot is installed.
     pub fn ingest_table_snapshot(&self, snapshot: &TableSnapshot) {
         // A recovery may have undone an eviction.
-        self.write_and_yield(|writer, news| {
+        self.write_and_yield(|writer, pending| {
             let is_evicted = |node| snapshot.table().owner(node).is_some_and(|owner| owner.evicted);
             for owner in writer.owners.iter_mut().filter(|owner| owner.evicted && !is_evicted(owner.node)) {
                 (owner.evicted, owner.incomplete) = (false, true);
             }
-            self.publish(writer, news);
+            self.publish(writer, pending);
         });
         let mut claims = snapshot.claims_by_owner();
         for (node, owner) in snapshot.table().owners() {
@@ -52,7 +52,7 @@ impl PresenceView {
         }
     }
 
-    fn table_event(&self, writer: &mut Writer, news: &mut News, event: &TableEvent) -> Result<(), IngestError> {
+    fn table_event(&self, writer: &mut Writer, pending: &mut PendingEvents, event: &TableEvent) -> Result<(), IngestError> {
         let (TableEvent::Advanced { node, .. }
         | TableEvent::Replaced { node, .. }
         | TableEvent::Fenced { node, .. }
@@ -73,33 +73,33 @@ impl PresenceView {
             TableEvent::Advanced { epoch, boot_id, first_seq, ops, .. } => {
                 let owner = &writer.owners[slot];
                 if (*epoch, *boot_id) == (owner.epoch, owner.boot_id) && !owner.incomplete {
-                    self.extend(writer, news, slot, *first_seq, ops)?;
+                    self.extend(writer, pending, slot, *first_seq, ops)?;
                 }
             }
             TableEvent::Replaced { epoch, boot_id, seq, ops, .. } => {
-                self.table_replaced(writer, news, slot, (*epoch, *boot_id), *seq, ops);
+                self.table_replaced(writer, pending, slot, (*epoch, *boot_id), *seq, ops);
             }
             TableEvent::Fenced { epoch, .. } => {
                 writer.owners[slot].fenced_epoch = Some(*epoch);
-                self.publish(writer, news);
+                self.publish(writer, pending);
             }
             TableEvent::Unfenced { .. } => {
                 writer.owners[slot].fenced_epoch = None;
-                self.publish(writer, news);
+                self.publish(writer, pending);
             }
             TableEvent::Dropped { epoch, .. } => {
                 let owner = &writer.owners[slot];
                 if owner.epoch == *epoch && !writer.validity(self.own, owner).is_valid() {
-                    let slot = self.clear(writer, news, slot);
+                    let slot = self.clear(writer, pending, slot);
                     writer.owners[slot].incomplete = true;
-                    self.publish(writer, news);
+                    self.publish(writer, pending);
                 }
             }
             TableEvent::Evicted { .. } => {
-                let slot = self.clear(writer, news, slot);
+                let slot = self.clear(writer, pending, slot);
                 let owner = &mut writer.owners[slot];
                 (owner.evicted, owner.live, owner.hears) = (true, false, Arc::default());
-                self.publish(writer, news);
+                self.publish(writer, pending);
             }
         }
         Ok(())
@@ -108,22 +108,22 @@ impl PresenceView {
     fn table_replaced(
         &self,
         writer: &mut Writer,
-        news: &mut News,
+        pending: &mut PendingEvents,
         mut slot: usize,
         (epoch, boot_id): (Epoch, BootId),
         seq: u64,
         ops: &[LogOp],
     ) {
         let owner = &writer.owners[slot];
-        // Two processes with one epoch (a copied data directory): the one that speaks here is believed while it does.
+        // If two processes share an epoch (a copied data directory), keep the one whose watch stream is live here.
         let other_process = epoch == owner.epoch && boot_id != owner.boot_id && !owner.live;
         if epoch > owner.epoch || other_process {
-            slot = self.open_epoch(writer, news, slot, epoch, boot_id);
-            self.publish(writer, news);
+            slot = self.open_epoch(writer, pending, slot, epoch, boot_id);
+            self.publish(writer, pending);
         }
         let owner = &writer.owners[slot];
         if (epoch, boot_id) == (owner.epoch, owner.boot_id) && (owner.incomplete || seq > owner.seq()) {
-            self.replace(writer, news, slot, seq, ops);
+            self.replace(writer, pending, slot, seq, ops);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Takes in what watch streams say.
+//! Applies the messages of watch streams to the view.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -9,17 +9,17 @@ use causeway_proto::presence::LogOp;
 
 use super::PresenceView;
 use super::input::{IngestError, WatchInput};
-use super::writer::{News, Writer};
+use super::writer::{PendingEvents, Writer};
 use crate::presence::limits::{OWNERS_MAX, check_claims_max};
 use crate::presence::log_identity::LogIdentity;
 use crate::presence::spaces::PerSpace;
 use crate::presence::table::is_claims_in_key_order;
 
-/// Nodes a peer may vouch for.
+/// Maximum number of reachable nodes in a heartbeat.
 pub(super) const HEARS_MAX: usize = OWNERS_MAX;
 
 impl PresenceView {
-    /// Takes in what a watch stream of `node` in `epoch` said at `now`.
+    /// Applies `input`, received at `now` on the watch stream of `node` in `epoch`.
     ///
     /// # Errors
     /// [`IngestError`]: the stream must be closed.
@@ -27,9 +27,9 @@ impl PresenceView {
         if node == self.own {
             return Err(IngestError::Own);
         }
-        self.write(|writer, news| {
+        self.write(|writer, pending| {
             if let WatchInput::Hello { boot_id } = input {
-                return self.hello(writer, news, LogIdentity { node, epoch, boot_id }, now);
+                return self.hello(writer, pending, LogIdentity { node, epoch, boot_id }, now);
             }
             let slot = writer.slots.get(&node).copied().ok_or(IngestError::NoHello)?;
             let owner = &mut writer.owners[slot];
@@ -43,17 +43,17 @@ impl PresenceView {
                 return Err(IngestError::NoHello);
             }
             if std::mem::take(&mut owner.late) {
-                self.publish(writer, news);
+                self.publish(writer, pending);
             }
             let owner = &mut writer.owners[slot];
             match input {
                 WatchInput::Hello { .. } => {}
-                WatchInput::Snapshot { seq, ops } => self.watch_snapshot(writer, news, slot, seq, &ops)?,
-                WatchInput::Delta { first_seq, ops } => self.extend(writer, news, slot, first_seq, &ops)?,
-                WatchInput::Heartbeat { hears } => self.heartbeat(writer, news, slot, hears)?,
+                WatchInput::Snapshot { seq, ops } => self.watch_snapshot(writer, pending, slot, seq, &ops)?,
+                WatchInput::Delta { first_seq, ops } => self.extend(writer, pending, slot, first_seq, &ops)?,
+                WatchInput::Heartbeat { hears } => self.heartbeat(writer, pending, slot, hears)?,
                 WatchInput::Down => {
                     (owner.live, owner.hears) = (false, Arc::default());
-                    self.publish(writer, news);
+                    self.publish(writer, pending);
                     return Ok(());
                 }
             }
@@ -62,37 +62,44 @@ impl PresenceView {
         })
     }
 
-    /// The watch stream of `node` in `epoch` has said nothing for longer than a heartbeat takes. Its claims count on, but after all others: if the
-    /// node froze, its clients are coming back elsewhere. Whatever the stream says next ends this.
-    pub fn is_late(&self, node: NodeId, epoch: Epoch) {
-        let late = self.write(|writer, news| {
+    /// Marks the heartbeat of `node` in `epoch` as overdue, until the next message on its watch stream.
+    ///
+    /// Its claims stay valid but are preferred last: if the node has stalled, its clients are reconnecting elsewhere.
+    pub fn mark_late(&self, node: NodeId, epoch: Epoch) {
+        let late = self.write(|writer, pending| {
             let slot = writer.slots.get(&node).copied().ok_or(IngestError::NoHello)?;
             let owner = &mut writer.owners[slot];
             if owner.epoch == epoch && owner.live && !std::mem::replace(&mut owner.late, true) {
-                self.publish(writer, news);
+                self.publish(writer, pending);
             }
             Ok(())
         });
-        // Of a node that is not known there is nothing to prefer.
+        // An unknown node has no claims to demote.
         late.ok();
     }
 
-    fn hello(&self, writer: &mut Writer, news: &mut News, hello: LogIdentity, now: Instant) -> Result<(), IngestError> {
+    fn hello(
+        &self,
+        writer: &mut Writer,
+        pending: &mut PendingEvents,
+        hello: LogIdentity,
+        now: Instant,
+    ) -> Result<(), IngestError> {
         if hello.epoch == Epoch(0) {
             return Err(IngestError::Malformed);
         }
-        let slot = self.enter_epoch(writer, news, hello.node, hello.epoch, hello.boot_id)?;
+        let slot = self.enter_epoch(writer, pending, hello.node, hello.epoch, hello.boot_id)?;
         let owner = &mut writer.owners[slot];
         (owner.live, owner.was_live, owner.late, owner.last_heard) = (true, true, false, Some(now));
-        self.publish(writer, news);
+        self.publish(writer, pending);
         Ok(())
     }
 
-    /// The slot of a process of `node`, which replaces an older one.
+    /// Returns the slot for this process of `node`. A higher epoch replaces the previous process.
     pub(super) fn enter_epoch(
         &self,
         writer: &mut Writer,
-        news: &mut News,
+        pending: &mut PendingEvents,
         node: NodeId,
         epoch: Epoch,
         boot_id: BootId,
@@ -104,14 +111,14 @@ impl PresenceView {
             Ordering::Less => Err(IngestError::LowerEpoch { highest: owner.epoch }),
             Ordering::Equal if boot_id != owner.boot_id => Err(IngestError::OtherBootId { epoch }),
             Ordering::Equal => Ok(slot),
-            Ordering::Greater => Ok(self.open_epoch(writer, news, slot, epoch, boot_id)),
+            Ordering::Greater => Ok(self.open_epoch(writer, pending, slot, epoch, boot_id)),
         }
     }
 
     pub(super) fn watch_snapshot(
         &self,
         writer: &mut Writer,
-        news: &mut News,
+        pending: &mut PendingEvents,
         slot: usize,
         seq: u64,
         ops: &[LogOp],
@@ -122,12 +129,18 @@ impl PresenceView {
         check_claims_max(&PerSpace::default(), ops, |_| None)?;
         let owner = &writer.owners[slot];
         if owner.incomplete || seq > owner.seq() {
-            self.replace(writer, news, slot, seq, ops);
+            self.replace(writer, pending, slot, seq, ops);
         }
         Ok(())
     }
 
-    fn heartbeat(&self, writer: &mut Writer, news: &mut News, slot: usize, mut hears: Vec<NodeId>) -> Result<(), IngestError> {
+    fn heartbeat(
+        &self,
+        writer: &mut Writer,
+        pending: &mut PendingEvents,
+        slot: usize,
+        mut hears: Vec<NodeId>,
+    ) -> Result<(), IngestError> {
         if hears.len() > HEARS_MAX {
             return Err(IngestError::Malformed);
         }
@@ -135,7 +148,7 @@ impl PresenceView {
         hears.dedup();
         if *writer.owners[slot].hears != *hears {
             writer.owners[slot].hears = hears.into();
-            self.publish(writer, news);
+            self.publish(writer, pending);
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Claims that stale notices hide: bounded, the oldest makes room.
+//! The claims that Stale frames have hidden.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use causeway_proto::presence::{ClaimKey, Rank};
 use parking_lot::Mutex;
 
-/// Claims that stale notices hide at a time.
+/// Maximum number of hidden claims. Beyond it, the oldest entry is evicted.
 pub const HIDDEN_MAX: usize = 65_536;
 
-/// Claims that stale notices hide.
+/// A bounded set of hidden claims.
 #[derive(Debug, Default)]
 pub(super) struct Hidden {
-    /// Until the owner's log passes this sequence.
+    /// Each claim is hidden until its owner's log passes this sequence number.
     pub(super) until_seq: papaya::HashMap<(ClaimKey, Rank), u64>,
     count: AtomicUsize,
     pub(super) order: Mutex<VecDeque<(ClaimKey, Rank)>>,

@@ -1,4 +1,4 @@
-//! What the view's writers know of one owner.
+//! The state of one owner, kept under the view's write lock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,15 +10,15 @@ use causeway_proto::presence::KeySpace;
 use super::claims::Claim;
 use crate::presence::spaces::PerSpace;
 
-/// Claims of an owner in one space.
+/// The number of an owner's claims in one key space.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Held {
+pub(super) struct ClaimCounts {
     pub(super) claims: usize,
-    /// Those that are their client's home.
+    /// How many of them have the home flag.
     pub(super) home: usize,
 }
 
-/// What writers know of an owner.
+/// The writer's state of an owner.
 #[derive(Debug)]
 pub(super) struct Owner {
     pub(super) node: NodeId,
@@ -26,28 +26,28 @@ pub(super) struct Owner {
     pub(super) epoch: Epoch,
     pub(super) boot_id: BootId,
     pub(super) seq: Arc<AtomicU64>,
-    /// Claims were dropped after a long fence: only a full set of them makes sense of more operations.
+    /// Its claims were deleted, for example after a long fence. Further operations need a snapshot first.
     pub(super) incomplete: bool,
     pub(super) evicted: bool,
     pub(super) fenced_epoch: Option<Epoch>,
     pub(super) live: bool,
     pub(super) was_live: bool,
-    /// Live, but a heartbeat is missing.
+    /// The stream is live, but a heartbeat is overdue.
     pub(super) late: bool,
     pub(super) hears: Arc<[NodeId]>,
     /// The neighbours at which routes to it begin, if it is three or more links away.
     pub(super) first_hops: Arc<[NodeId]>,
     pub(super) last_heard: Option<Instant>,
-    pub(super) held: PerSpace<Held>,
-    /// It came into the observer's region or left it: its keys are to be counted anew.
-    pub(super) moved: bool,
-    /// Claims of a former process, to be taken out: nobody sees them, and the node has another slot.
+    pub(super) counts: PerSpace<ClaimCounts>,
+    /// It has entered or left the observer's region, so its keys must be recounted.
+    pub(super) region_changed: bool,
+    /// The slot holds only obsolete claims, which readers ignore and the sweep removes. The node has a new slot.
     pub(super) retired: bool,
-    /// As subscribers were told of the owner; `None` before it is published.
+    /// The validity that was last published, or `None` before the first time.
     pub(super) published_valid: Option<bool>,
-    /// How often its claims began or ceased to count, and up to which time its keys were gathered to be told one by one.
-    pub(super) changes: u64,
-    pub(super) gathered: u64,
+    /// How often its validity has changed, and that count when a sweep last collected its keys.
+    pub(super) validity_changes: u64,
+    pub(super) swept_changes: u64,
 }
 
 impl Owner {
@@ -67,30 +67,30 @@ impl Owner {
             hears: Arc::default(),
             first_hops: Arc::default(),
             last_heard: None,
-            held: PerSpace::default(),
-            moved: false,
+            counts: PerSpace::default(),
+            region_changed: false,
             retired: false,
             published_valid: None,
-            changes: 0,
-            gathered: 0,
+            validity_changes: 0,
+            swept_changes: 0,
         }
     }
 
-    /// Counts a claim that it has now.
-    pub(super) fn gains(&mut self, space: KeySpace, claim: &Claim) {
-        self.held[space].claims += 1;
-        self.held[space].home += usize::from(claim.home);
+    /// Adds a claim to the counts.
+    pub(super) fn count_added(&mut self, space: KeySpace, claim: &Claim) {
+        self.counts[space].claims += 1;
+        self.counts[space].home += usize::from(claim.home);
     }
 
-    /// Counts a claim that it has no more.
-    pub(super) fn loses(&mut self, space: KeySpace, claim: &Claim) {
-        self.held[space].claims -= 1;
-        self.held[space].home -= usize::from(claim.home);
+    /// Removes a claim from the counts.
+    pub(super) fn count_removed(&mut self, space: KeySpace, claim: &Claim) {
+        self.counts[space].claims -= 1;
+        self.counts[space].home -= usize::from(claim.home);
     }
 
-    /// Its claims in each space.
+    /// The number of its claims in each key space.
     pub(super) fn claims(&self) -> PerSpace<usize> {
-        PerSpace::from_fn(|space| self.held[space].claims)
+        PerSpace::from_fn(|space| self.counts[space].claims)
     }
 
     pub(super) fn seq(&self) -> u64 {

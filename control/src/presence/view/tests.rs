@@ -8,8 +8,8 @@ use causeway_proto::presence::{ClaimKey, KeySpace, LogOp};
 
 use super::from_watch::HEARS_MAX;
 use super::hidden::HIDDEN_MAX;
-use super::seen::SEEN_COUNTS_FOR;
-use super::tell::SLICE_KEYS_MAX;
+use super::return_routes::RETURN_ROUTE_TTL;
+use super::sweep::SLICE_KEYS_MAX;
 use super::*;
 use crate::presence::{Command, OWNERS_MAX, OwnerLog, Table, TooManyClaims, claims_max};
 
@@ -44,7 +44,7 @@ fn view() -> PresenceView {
 
 fn watch(view: &PresenceView, node: NodeId, input: WatchInput) -> Result<(), IngestError> {
     let result = view.ingest_watch(node, E1, input, Instant::now());
-    view.tell_changed_owners();
+    view.sweep();
     result
 }
 
@@ -58,7 +58,7 @@ fn delta(view: &PresenceView, node: NodeId, first_seq: u64, ops: Vec<LogOp>) {
 
 fn apply(view: &PresenceView, table: &mut Table, command: Command) {
     view.ingest_table(&table.apply(&command).events);
-    view.tell_changed_owners();
+    view.sweep();
 }
 
 fn raft(node: NodeId, first_seq: u64, ops: Vec<LogOp>) -> Command {
@@ -130,15 +130,15 @@ fn a_claim_elsewhere_wins_as_soon_as_the_heartbeat_of_its_former_node_is_late() 
     delta(&view, Y, 1, vec![claim(1, 20)]);
     assert_eq!(preferred(&view, 1), Some(X), "own region, and home");
     let mut receiver = view.subscribe();
-    view.is_late(X, E1);
+    view.mark_late(X, E1);
     assert_eq!(preferred(&view, 1), Some(Y));
     assert_eq!(view.claims(&key(1))[1].why(), "watch stream live, its heartbeat late, own region, home");
     assert_eq!(events(&mut receiver), [], "its claims count on");
     assert!(view.hears(X) && view.live_nodes().borrow().contains(&X));
     watch(&view, X, WatchInput::Heartbeat { hears: vec![] }).unwrap();
     assert_eq!(preferred(&view, 1), Some(X));
-    view.is_late(X, Epoch(9));
-    view.is_late(Z, E1);
+    view.mark_late(X, Epoch(9));
+    view.mark_late(Z, E1);
     assert_eq!((preferred(&view, 1), view.owners().len()), (Some(X), 3), "of a process or node that is not known");
 }
 
@@ -164,7 +164,7 @@ fn packets_show_where_a_key_is_until_its_node_speaks_of_it() {
     view.hide(key(1), Rank { clock_us: 0, node: X });
     assert_eq!(seen(1), None, "its node says that it is not there");
     view.saw(&client(1), X, || start);
-    let late = start + SEEN_COUNTS_FOR;
+    let late = start + RETURN_ROUTE_TTL;
     assert_eq!((view.seen_at(&client(1), late), seen(1)), (None, None));
     view.saw(&client(1), X, || late);
     assert_eq!(view.seen_at(&client(1), late), Some(X), "the next packet counts anew");
@@ -271,7 +271,7 @@ fn streams_of_old_processes_and_copies_are_refused() {
     delta(&view, X, 1, vec![claim(1, 10)]);
     let copy = WatchInput::Hello { boot_id: BootId([2; 16]) };
     assert_eq!(watch(&view, X, copy), Err(IngestError::OtherBootId { epoch: E1 }));
-    // Raft tells of a newer process while the old stream still stands.
+    // Raft reports a newer process while the old stream is still live.
     let (epoch, boot_id) = (Epoch(2), BootId([3; 16]));
     apply(&view, &mut table, Command::Apply { node: X, epoch, boot_id, first_seq: 1, ops: vec![claim(2, 20)] });
     assert!(view.claims(&key(1)).is_empty() && !view.hears(X));
@@ -353,11 +353,11 @@ fn the_claims_of_a_former_process_are_not_seen_and_are_taken_out_in_slices() {
     assert!(view.claims(&key(2)).is_empty() && !view.has_valid_claim(&key(2)), "before anything is taken out");
     assert_eq!((preferred(&view, 0), preferred(&view, 1), view.count(KeySpace::Derp).claims), (Some(X), Some(Y), 2));
     events(&mut receiver);
-    view.tell_changed_owners();
+    view.sweep();
     let gone: Vec<_> = (2..count).map(|n| PresenceEvent::LastClaimGone { key: key(n), clean: false }).collect();
     assert_eq!(events(&mut receiver), gone);
     assert_eq!(view.claims[KeySpace::Derp].len(), 2);
-    view.tell_changed_owners();
+    view.sweep();
     assert_eq!(events(&mut receiver), [], "told once");
 }
 
@@ -366,15 +366,15 @@ fn restarts_use_up_neither_slots_nor_memory() {
     let view = view();
     for epoch in 1..=2 * OWNERS_MAX as u64 {
         restart(&view, X, epoch, vec![claim(epoch, epoch)]);
-        view.tell_changed_owners();
+        view.sweep();
     }
     assert_eq!((view.claims[KeySpace::Derp].len(), view.writer.lock().owners.len()), (1, 3));
-    // Faster than they are taken out.
+    // Faster than the sweep removes them.
     for epoch in 1..=3 * OWNERS_MAX as u64 {
         restart(&view, Y, epoch, vec![claim(epoch, epoch)]);
     }
     assert_eq!((view.count(KeySpace::Derp).claims, view.writer.lock().owners.len()), (2, 2 * OWNERS_MAX));
-    view.tell_changed_owners();
+    view.sweep();
     assert_eq!(view.claims[KeySpace::Derp].len(), 2);
 }
 
@@ -389,7 +389,7 @@ fn others_write_while_the_keys_of_a_lost_owner_are_told() {
     view.ingest_watch(X, E1, WatchInput::Down, Instant::now()).unwrap();
     let teller = std::thread::spawn({
         let view = Arc::clone(&view);
-        move || view.tell_changed_owners()
+        move || view.sweep()
     });
     for n in 0..500 {
         view.ingest_watch(Y, E1, WatchInput::Delta { first_seq: n + 1, ops: vec![claim(n, 20)] }, Instant::now()).unwrap();
@@ -460,7 +460,7 @@ fn counts_are_of_valid_claims() {
     assert_eq!(view.count(KeySpace::Derp), PresenceCounts { keys: 2, keys_in_region: 2, claims: 2, home_claims: 1, by_node });
 }
 
-/// Owner logs as owners write them: ranks ascend, a claim may be repeated, a release may be of an older rank.
+/// Realistic owner logs: ranks ascend, a claim may be repeated, and a release may name an older rank.
 fn owner_log() -> impl Strategy<Value = Vec<LogOp>> {
     let step = (0u64..5, any::<bool>(), any::<bool>(), 0u64..3);
     prop::collection::vec(step, 0..25).prop_map(|steps| {
@@ -478,7 +478,7 @@ fn owner_log() -> impl Strategy<Value = Vec<LogOp>> {
     })
 }
 
-/// How a part of a log travels: by which way, from where, how far.
+/// The delivery of a part of a log: its path, start and length.
 fn deliveries() -> impl Strategy<Value = Vec<(usize, bool, prop::sample::Index, prop::sample::Index)>> {
     prop::collection::vec((0usize..3, any::<bool>(), any::<prop::sample::Index>(), any::<prop::sample::Index>()), 0..40)
 }

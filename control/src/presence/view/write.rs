@@ -1,4 +1,4 @@
-//! The writing side of the view: one writer at a time, and readers see the owners it leaves.
+//! The view's write path: serialises writers, publishes owner state to readers and sends events.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,81 +12,82 @@ use super::entry::{OwnerEntry, any_valid};
 use super::event::PresenceEvent;
 use super::input::IngestError;
 use super::owner::Owner;
-use super::writer::{News, Writer};
+use super::writer::{PendingEvents, Writer};
 use crate::presence::log_identity::LogIdentity;
 
-/// Events in one batch, so that what a slow subscriber pins is bounded.
+/// Maximum number of events in a batch. Bounds the memory that a slow subscriber retains.
 const BATCH_EVENTS_MAX: usize = 1024;
 
 impl PresenceView {
-    /// Learns a node's region.
+    /// Sets a node's region.
     pub fn set_region(&self, node: NodeId, region: RegionId) {
-        self.write(|writer, news| {
+        self.write(|writer, pending| {
             let slot = writer.slot(node)?;
             let owner = &mut writer.owners[slot];
             if owner.region != Some(region) {
-                owner.moved |= [owner.region, Some(region)].contains(&Some(self.region));
+                owner.region_changed |= [owner.region, Some(region)].contains(&Some(self.region));
                 owner.region = Some(region);
-                self.publish(writer, news);
-                news.events.push(PresenceEvent::RegionLearnt { node });
+                self.publish(writer, pending);
+                pending.events.push(PresenceEvent::RegionLearnt { node });
             }
             Ok(())
         })
         .unwrap_or_else(|error| tracing::warn!(%node, %error, "failed to record the region of a node"));
     }
 
-    /// Starts the own log of this process.
+    /// Starts the epoch of the local log.
     pub(in crate::presence) fn open_own(&self, identity: LogIdentity) {
-        self.write(|writer, news| {
+        self.write(|writer, pending| {
             let slot = writer.slot(identity.node)?;
-            self.open_epoch(writer, news, slot, identity.epoch, identity.boot_id);
-            self.publish(writer, news);
+            self.open_epoch(writer, pending, slot, identity.epoch, identity.boot_id);
+            self.publish(writer, pending);
             Ok(())
         })
         .expect("the own node is the first owner");
     }
 
-    /// The sequence up to which the own log is known here.
+    /// The last sequence number of the local log that has been applied.
     pub(in crate::presence) fn own_seq(&self) -> u64 {
         self.owners.load()[0].seq.load(Ordering::Relaxed)
     }
 
-    /// Takes in operations of the own log, from [`Self::own_seq`] on or from before. Several callers may do so at once: operations count
-    /// by their sequence.
+    /// Applies operations of the local log. There must be no gap after [`Self::own_seq`]. Safe to call concurrently, because
+    /// known sequence numbers are skipped.
     pub(in crate::presence) fn extend_own(&self, first_seq: u64, ops: &[LogOp]) {
-        self.write(|writer, news| self.extend(writer, news, 0, first_seq, ops))
+        self.write(|writer, pending| self.extend(writer, pending, 0, first_seq, ops))
             .expect("the own log is contiguous and within its limits");
     }
 
-    /// Takes in all claims of the own log as of `seq`.
+    /// Applies a snapshot of the local log as of `seq`.
     pub(in crate::presence) fn replace_own(&self, seq: u64, claims: &[LogOp]) {
-        self.write(|writer, news| self.watch_snapshot(writer, news, 0, seq, claims)).expect("the own log is within its limits");
+        self.write(|writer, pending| self.watch_snapshot(writer, pending, 0, seq, claims))
+            .expect("the own log is within its limits");
     }
 
-    /// Somebody knows a higher epoch of this node than its own.
+    /// Records an epoch of this node that was seen elsewhere. Sets [`Self::superseded`] if it is higher than this process's.
     pub fn own_epoch_seen(&self, epoch: Epoch) {
         let own = self.owners.load()[0].epoch;
         if own > Epoch(0) && epoch > own {
             self.superseded.send_if_modified(|seen| {
-                let news = Some(epoch) > *seen;
+                let changed = Some(epoch) > *seen;
                 *seen = (*seen).max(Some(epoch));
-                news
+                changed
             });
         }
     }
 
     pub(super) fn write<T>(
         &self,
-        write: impl FnOnce(&mut Writer, &mut News) -> Result<T, IngestError>,
+        write: impl FnOnce(&mut Writer, &mut PendingEvents) -> Result<T, IngestError>,
     ) -> Result<T, IngestError> {
         self.write_locked(&mut self.writer.lock(), write)
     }
 
-    /// As [`Self::write`], for a caller that writes again at once: whoever waits goes first.
-    pub(super) fn write_and_yield(&self, write: impl FnOnce(&mut Writer, &mut News)) {
+    /// As [`Self::write`], but hands the lock to a waiting writer, so that a caller in a loop does not starve it.
+    pub(super) fn write_and_yield(&self, write: impl FnOnce(&mut Writer, &mut PendingEvents)) {
         let mut writer = self.writer.lock();
-        self.write_locked(&mut writer, |writer, news| {
-            write(writer, news);
+        self.write_locked(&mut writer, |writer, pending| {
+            write(writer, pending);
             Ok(())
         })
         .expect("it refuses nothing");
@@ -96,18 +97,18 @@ impl PresenceView {
     fn write_locked<T>(
         &self,
         writer: &mut Writer,
-        write: impl FnOnce(&mut Writer, &mut News) -> Result<T, IngestError>,
+        write: impl FnOnce(&mut Writer, &mut PendingEvents) -> Result<T, IngestError>,
     ) -> Result<T, IngestError> {
-        let mut news = News::default();
-        let result = write(writer, &mut news);
+        let mut pending = PendingEvents::default();
+        let result = write(writer, &mut pending);
         let owners = self.owners.load();
-        for (key, clean) in news.lost {
+        for (key, clean) in pending.lost {
             if self.claims[key.space()].pin().get(key.bytes()).is_none_or(|claims| !any_valid(&owners, claims.as_slice())) {
-                news.events.push(PresenceEvent::LastClaimGone { key, clean });
+                pending.events.push(PresenceEvent::LastClaimGone { key, clean });
             }
         }
-        // Under the lock, so that subscribers see changes in their order.
-        for batch in news.events.chunks(BATCH_EVENTS_MAX) {
+        // Sent under the lock, so that subscribers see changes in order.
+        for batch in pending.events.chunks(BATCH_EVENTS_MAX) {
             if self.events.send(batch.into()).is_err() {
                 break;
             }
@@ -115,8 +116,8 @@ impl PresenceView {
         result
     }
 
-    /// Lets readers see the owners as they are now, and tells whose claims stopped or began to count.
-    pub(super) fn publish(&self, writer: &mut Writer, news: &mut News) {
+    /// Publishes the current owner state to readers, and emits an event for each owner whose validity has changed.
+    pub(super) fn publish(&self, writer: &mut Writer, pending: &mut PendingEvents) {
         let entry = |owner: &Owner| OwnerEntry {
             node: owner.node,
             region: owner.region,
@@ -129,24 +130,24 @@ impl PresenceView {
         };
         let entries: Vec<OwnerEntry> = writer.owners.iter().map(entry).collect();
         self.publish_live(&entries);
-        let mut untold = false;
+        let mut sweep_needed = false;
         for (owner, entry) in writer.owners.iter_mut().zip(&entries) {
             let (node, valid) = (owner.node, entry.validity.is_valid());
             let holds_any = owner.claims().sum() > 0;
-            untold |= owner.moved && holds_any;
+            sweep_needed |= owner.region_changed && holds_any;
             if !owner.retired {
                 match (owner.published_valid.replace(valid), valid) {
-                    (Some(true), false) => news.events.push(PresenceEvent::OwnerLost { node }),
-                    (Some(false), true) => news.events.push(PresenceEvent::OwnerBack { node }),
+                    (Some(true), false) => pending.events.push(PresenceEvent::OwnerLost { node }),
+                    (Some(false), true) => pending.events.push(PresenceEvent::OwnerBack { node }),
                     _ => continue,
                 }
-                owner.changes += 1;
+                owner.validity_changes += 1;
             }
-            untold |= holds_any;
+            sweep_needed |= holds_any;
         }
         self.owners.store(Arc::new(entries));
-        if untold {
-            self.untold.notify_one();
+        if sweep_needed {
+            self.sweep_needed.notify_one();
         }
     }
 
@@ -154,11 +155,11 @@ impl PresenceView {
         let mut live: Vec<NodeId> = owners.iter().filter(|owner| owner.validity.is_heard()).map(|owner| owner.node).collect();
         live.sort_unstable();
         self.live.send_if_modified(|last| {
-            let news = **last != *live;
-            if news {
+            let changed = **last != *live;
+            if changed {
                 *last = live.into();
             }
-            news
+            changed
         });
     }
 }

@@ -1,4 +1,4 @@
-//! What writers of the view share: the owners, their slots, and what one write learnt. One writer at a time.
+//! The state behind the view's write lock, and the events that one write collects.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::ClaimKey;
 
-use super::claims::Keys;
+use super::claims::KeyCounts;
 use super::event::PresenceEvent;
 use super::input::IngestError;
 use super::owner::Owner;
@@ -14,20 +14,20 @@ use crate::presence::limits::OWNERS_MAX;
 use crate::presence::prefer::Validity;
 use crate::presence::spaces::PerSpace;
 
-/// Owners and former owners whose claims are still being taken out; with more of those, claims are taken out at once.
+/// Maximum number of slots, including retired ones that await the sweep. When none is left, claims are removed immediately.
 const SLOTS_MAX: usize = 2 * OWNERS_MAX;
 
 #[derive(Debug, Default)]
 pub(super) struct Writer {
     pub(super) owners: Vec<Owner>,
     pub(super) slots: BTreeMap<NodeId, usize>,
-    /// Slots whose claims are all taken out. The oldest is used first, long after any reader saw a claim of its former owner.
+    /// Retired slots that have been swept. The oldest is reused first, long after any reader saw a claim of its previous owner.
     pub(super) free: VecDeque<usize>,
-    pub(super) keys: PerSpace<Keys>,
+    pub(super) keys: PerSpace<KeyCounts>,
 }
 
 impl Writer {
-    /// The owner's index, made if it is new.
+    /// Returns the node's slot, and allocates one if the node is new.
     pub(super) fn slot(&mut self, node: NodeId) -> Result<usize, IngestError> {
         if let Some(slot) = self.slots.get(&node) {
             return Ok(*slot);
@@ -38,7 +38,7 @@ impl Writer {
         self.take_slot(Owner::new(node)).ok_or(IngestError::TooManyOwners)
     }
 
-    /// Gives `owner` a slot; `None` if all are taken.
+    /// Allocates a slot for `owner`. Returns `None` if none is left.
     fn take_slot(&mut self, owner: Owner) -> Option<usize> {
         let node = owner.node;
         let slot = match self.free.pop_front() {
@@ -56,21 +56,21 @@ impl Writer {
         Some(slot)
     }
 
-    /// Moves a node to a slot without claims; its claims stay behind with the old one. `None` if no slot is left.
+    /// Moves a node to an empty slot, and leaves its claims in the retired one. Returns `None` if no slot is left.
     pub(super) fn retire(&mut self, slot: usize) -> Option<usize> {
         let old = &self.owners[slot];
         let successor = Owner {
             seq: Arc::default(),
-            held: PerSpace::default(),
-            moved: false,
-            gathered: old.changes,
+            counts: PerSpace::default(),
+            region_changed: false,
+            swept_changes: old.validity_changes,
             hears: Arc::clone(&old.hears),
             first_hops: Arc::clone(&old.first_hops),
             ..*old
         };
         let taken = self.take_slot(successor)?;
         let old = &mut self.owners[slot];
-        old.changes += u64::from(old.published_valid == Some(true));
+        old.validity_changes += u64::from(old.published_valid == Some(true));
         (old.retired, old.live, old.hears) = (true, false, Arc::default());
         Some(taken)
     }
@@ -101,10 +101,10 @@ impl Writer {
     }
 }
 
-/// What one write learnt, until it is told to subscribers.
+/// The events of one write, until they are sent to subscribers.
 #[derive(Debug, Default)]
-pub(super) struct News {
+pub(super) struct PendingEvents {
     pub(super) events: Vec<PresenceEvent>,
-    /// Keys that lost a valid claim, in order, with whether the client said goodbye.
+    /// Keys that lost a valid claim, each with whether the client closed the connection.
     pub(super) lost: BTreeMap<ClaimKey, bool>,
 }

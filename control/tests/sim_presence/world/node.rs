@@ -83,7 +83,7 @@ impl Node {
 
     /// Follows the events, with the jitter of `rng`; returns the clients told to be gone.
     pub(super) fn drain(&mut self, jitter: f64, now: Instant, coverage: &mut Coverage) -> Vec<NodePublic> {
-        self.view.tell_changed_owners();
+        self.view.sweep();
         let mut told = Vec::new();
         while let Ok(batch) = self.events.try_recv() {
             for event in batch.iter() {

@@ -138,7 +138,7 @@ impl World {
         if !heard.is_empty() {
             let (from, epoch) = heard[self.rng.random_range(0..heard.len())];
             self.coverage.late += usize::from(observer.reference.silent(from, epoch));
-            observer.view.is_late(from, epoch);
+            observer.view.mark_late(from, epoch);
         }
     }
 

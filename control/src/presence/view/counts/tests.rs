@@ -14,7 +14,7 @@ const OWN: NodeId = NodeId(1);
 const OTHERS: [NodeId; 3] = [NodeId(2), NodeId(3), NodeId(4)];
 const BOOT: BootId = BootId([1; 16]);
 
-/// What the counts must be, by a walk over all claims.
+/// The expected counts, from a scan of all claims.
 fn walked(view: &PresenceView, space: KeySpace) -> PresenceCounts {
     let mut counts = PresenceCounts::default();
     view.for_each(space, |_, claims| {
@@ -36,7 +36,7 @@ struct World {
     clock_us: u64,
 }
 
-/// What happens: which of the kinds below, to which node and key, and two flags.
+/// A random step: its kind, node and key, and two flags.
 type Step = (u8, usize, u8, bool, bool);
 
 impl World {
@@ -48,7 +48,7 @@ impl World {
     }
 
     fn says(&self, node: usize, input: WatchInput) {
-        // What is refused changes nothing, and must not be counted.
+        // Rejected input changes nothing, and must not be counted.
         let _refused = self.view.ingest_watch(OTHERS[node], Epoch(self.epochs[node]), input, Instant::now());
     }
 
@@ -59,7 +59,7 @@ impl World {
     fn take(&mut self, (kind, at, key, home, flag): Step) {
         self.clock_us += 1;
         let (node, epoch, clock_us) = (OTHERS[at], Epoch(self.epochs[at]), self.clock_us);
-        // Few bytes in each space, so that claims meet.
+        // Few distinct keys in each space, so that claims collide.
         let key = ClaimKey::new(KeySpace::ALL[usize::from(key % 4)], [key / 4; 32]);
         let claim = LogOp::Claim { key, clock_us, home, behind_derper: flag && key.client().is_some() };
         let held = self.view.claims(&key).into_iter().find(|claim| claim.node == node);
@@ -90,7 +90,7 @@ impl World {
             19 => self.applied(&Command::DropFenced { node, epoch }),
             20 => self.view.ingest_table_snapshot(&self.table.snapshot()),
             21 if home && flag => self.applied(&Command::Evict { node }),
-            _ => self.view.tell_changed_owners(),
+            _ => self.view.sweep(),
         }
     }
 }
@@ -108,7 +108,7 @@ proptest! {
                 prop_assert_eq!((kept.claims, kept.home_claims, kept.by_node), (walked.claims, walked.home_claims, walked.by_node));
             }
         }
-        world.view.tell_changed_owners();
+        world.view.sweep();
         for space in KeySpace::ALL {
             prop_assert_eq!(world.view.count(*space), walked(&world.view, *space));
         }
@@ -124,6 +124,6 @@ fn keys_are_counted_at_once_and_those_of_a_lost_owner_as_they_are_told() {
     world.take((3, 0, 4, false, false));
     assert_eq!((keys(&world), world.view.count(KeySpace::Session)), (2, PresenceCounts::default()));
     world.take((12, 0, 0, false, false));
-    world.view.tell_changed_owners();
+    world.view.sweep();
     assert_eq!(keys(&world), 1);
 }

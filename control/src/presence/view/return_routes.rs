@@ -1,7 +1,8 @@
-//! Keys whose packets came from a node before their claim did: whoever forwards a packet of K has K.
+//! Return routes learnt from packets: a node that forwards a client's packet holds that client.
 //!
-//! Links and watch streams are different ways, so the first packet of a client that has just logged in may overtake its claim. Whoever answers it
-//! would have nowhere to send. This is asked only where nobody validly claims the key, and any word of the node itself about the key ends it.
+//! Packets and claims travel over different connections, so a new client's first packet can overtake its claim, and a reply would
+//! have no route. The cache is used only for keys without a valid claim. An entry is removed as soon as its node claims or
+//! releases the key, or reports it stale.
 
 use std::hash::BuildHasher;
 use std::sync::OnceLock;
@@ -13,40 +14,40 @@ use causeway_proto::key::NodePublic;
 use causeway_proto::key_hash::KeyHash;
 use causeway_proto::presence::ClaimKey;
 
-/// How long a packet counts: a claim that takes longer is not under way.
-pub const SEEN_COUNTS_FOR: Duration = Duration::from_secs(10);
+/// How long an entry is used. A claim that has not arrived by then is not in transit.
+pub const RETURN_ROUTE_TTL: Duration = Duration::from_secs(10);
 
-/// Keys remembered; a later one takes the place of another, and most are needed for milliseconds.
+/// The size of the cache. A colliding key overwrites the entry; most are needed only for milliseconds.
 const SLOTS: usize = 4_096;
 
-/// One key. Written without a lock: what two writers mixed fits no key.
+/// One entry, written without a lock. If the stores of two writers interleave, the entry matches no key.
 #[derive(Debug, Default)]
 struct Slot {
-    /// Hash of the key, combined with the node.
+    /// The hash of the key, XORed with the node id.
     tag: AtomicU64,
     node: AtomicU64,
-    /// Milliseconds since the first packet of all.
+    /// When the entry was written, in milliseconds since [`ReturnRoutes::since`].
     at_ms: AtomicU64,
 }
 
-/// Where packets of keys came from lately.
+/// A direct-mapped cache from client keys to the node that last forwarded their packets.
 #[derive(Debug)]
-pub(super) struct Seen {
-    /// When the first one came.
+pub(super) struct ReturnRoutes {
+    /// When the first packet arrived.
     since: OnceLock<Instant>,
     hasher: KeyHash,
     slots: Box<[Slot]>,
 }
 
-impl Seen {
+impl ReturnRoutes {
     pub(super) fn new() -> Self {
         Self { since: OnceLock::new(), hasher: KeyHash::new(), slots: (0..SLOTS).map(|_| Slot::default()).collect() }
     }
 
-    /// A packet of `key` came from `node`.
-    pub(super) fn note(&self, key: &NodePublic, node: NodeId, now: impl FnOnce() -> Instant) {
+    /// Records that `node` forwarded a packet from `key`.
+    pub(super) fn learn(&self, key: &NodePublic, node: NodeId, now: impl FnOnce() -> Instant) {
         let (hash, slot) = self.slot(key);
-        // Nearly always: one look for each packet, and the line stays shared.
+        // The common case: one load per packet and no store, so the cache line stays shared.
         if slot.tag.load(Ordering::Relaxed) == hash ^ node.0 {
             return;
         }
@@ -55,7 +56,7 @@ impl Seen {
         slot.tag.store(hash ^ node.0, Ordering::Release);
     }
 
-    /// The node that packets of `key` came from.
+    /// The node that forwarded packets from `key`, unless the entry has expired.
     pub(super) fn find(&self, key: &NodePublic, now: Instant) -> Option<NodeId> {
         let (hash, slot) = self.slot(key);
         let tag = slot.tag.load(Ordering::Acquire);
@@ -64,15 +65,15 @@ impl Seen {
             return None;
         }
         let age_ms = self.age_ms(now).saturating_sub(slot.at_ms.load(Ordering::Relaxed));
-        if u128::from(age_ms) >= SEEN_COUNTS_FOR.as_millis() {
-            // The next packet counts anew.
+        if u128::from(age_ms) >= RETURN_ROUTE_TTL.as_millis() {
+            // Clear the entry, so that the next packet renews it.
             slot.tag.store(0, Ordering::Relaxed);
             return None;
         }
         Some(NodeId(node))
     }
 
-    /// `node` has said something of the key itself: that it has it, has it no more, or does not know it.
+    /// Removes the entry for `key` if it names `node`, which has claimed or released the key, or reported it stale.
     pub(super) fn forget(&self, key: &ClaimKey, node: NodeId) {
         let Some(client) = key.client() else { return };
         let (hash, slot) = self.slot(&client);
