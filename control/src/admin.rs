@@ -1,5 +1,8 @@
 //! What operators may do through a node.
 
+mod derp_map;
+mod tunnels;
+
 use std::sync::Arc;
 
 use causeway_proto::id::{Epoch, NodeId};

@@ -15,6 +15,7 @@ pub mod config;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use the items at the crate root"))]
 pub mod data_dir;
 mod derpmap;
+mod directory;
 pub mod discovery;
 mod durable;
 #[doc(hidden)]

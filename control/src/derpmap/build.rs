@@ -6,9 +6,9 @@ use causeway_proto::derpmap::{DerpMap, HomeParams, Node, Region};
 use causeway_proto::id::RegionId;
 use causeway_rpc::wire::v1;
 
-use super::state::{MapState, Nodes, region_id};
 use crate::level::Feature;
 use crate::raft::fleet_state::FleetState;
+use crate::raft::map_state::{MapState, Nodes, region_id};
 
 /// Nodes of other regions that a region lists at most. A client gives up after 10 s, which is six nodes that do not answer at all.
 const SUBSTITUTES_MAX: usize = 32;

@@ -10,10 +10,10 @@ use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use tokio_util::sync::CancellationToken;
 
-use super::settings::GRACE_DEFAULT_S;
-use super::state::region_id;
 use crate::fleet::Fleet;
 use crate::raft::fleet_state::FleetState;
+use crate::raft::map_settings::GRACE_DEFAULT_S;
+use crate::raft::map_state::region_id;
 use crate::watch::WATCH_SILENCE_MAX;
 
 /// How often the leader looks.

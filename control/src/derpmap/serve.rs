@@ -14,10 +14,10 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::build::build;
-use super::state::Nodes;
 use crate::durable::write_durably;
 use crate::raft::fleet_state::FleetState;
 use crate::raft::history::HistoryId;
+use crate::raft::map_state::Nodes;
 use crate::raft::state_machine::FleetView;
 
 /// Room for what stands around the map in its file.

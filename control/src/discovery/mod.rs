@@ -1,13 +1,11 @@
 //! Who is there: seeds to find the fleet by, and the set of known nodes that everything else follows.
 
-mod directory;
 mod dns;
 mod file;
 mod metrics;
 mod node_set;
 mod static_list;
 
-pub(crate) use directory::Directory;
 pub use dns::{DNS_NAMES_MAX, DnsName, DnsSeeds, MESH_PORT, Pace};
 pub use file::SeedFile;
 pub use metrics::DiscoveryMetrics;

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::join::{INTRODUCTIONS_MAX, Met, introduce, remember, wrong_mesh_key};
 use super::{CALL_TIMEOUT, Incarnation, Own, clocks, peer_client, within};
 use crate::config::WallClock;
-use crate::discovery::Directory;
+use crate::directory::Directory;
 use crate::error::StartError;
 use crate::peers::{PeerChannel, PeerChannels};
 use crate::reports::DialError;

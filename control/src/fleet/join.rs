@@ -13,7 +13,8 @@ use tonic::{Code, Status};
 
 use super::{CALL_TIMEOUT, Fleet, clocks, fleet_client, now, within};
 use crate::config::WallClock;
-use crate::discovery::{Directory, Discovery, NodeEntry};
+use crate::directory::Directory;
+use crate::discovery::{Discovery, NodeEntry};
 use crate::error::{Fatal, StartError};
 use crate::peers::{ChannelUse, PeerChannels};
 use crate::reports::DialError;

@@ -26,7 +26,7 @@ mod recovery;
 mod relay;
 mod secrets;
 mod service;
-mod tunnels;
+pub(crate) mod tunnels;
 mod votes;
 
 use std::sync::Arc;
@@ -59,7 +59,7 @@ pub use tunnels::{TunnelSettings, TunnelWatch};
 
 use crate::config::{Config, Deps, WallClock};
 use crate::data_dir::{DataDir, SEALING_KEYS_FILE};
-use crate::discovery::Directory;
+use crate::directory::Directory;
 use crate::identity::{Keyring, PeerIdentity};
 use crate::level::{HeardLevels, LEVEL_KNOWN};
 use crate::peers::{ChannelUse, MESSAGE_SIZE_MAX, PeerChannel, PeerChannels};

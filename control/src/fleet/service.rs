@@ -15,7 +15,7 @@ use super::proposal_rates::ProposalRates;
 use super::proposer::BATCH_BYTES_MAX;
 use super::{CALL_TIMEOUT, Fleet, Incarnation, clocks, now, within};
 use crate::AUDIT_TARGET;
-use crate::discovery::Directory;
+use crate::directory::Directory;
 use crate::identity::PeerIdentity;
 use crate::level::{Feature, LEVEL_FIRST};
 use crate::peers::MESSAGE_SIZE_MAX;

@@ -11,9 +11,7 @@ use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::change_request::Change;
 use tokio::sync::watch;
 
-use super::PROPOSE_TIMEOUT;
-use crate::admin::Admin;
-use crate::error::AdminError;
+use super::{Fleet, PROPOSE_TIMEOUT};
 use crate::raft::fleet_state::FleetState;
 use crate::raft::state_machine::FleetView;
 
@@ -57,7 +55,7 @@ pub(super) fn is_tunnel_record(record: &v1::Secret) -> bool {
 }
 
 /// The change of the fleet that carries out `action`.
-pub(super) fn change_for(action: &Action) -> Change {
+pub(crate) fn change_for(action: &Action) -> Change {
     let put =
         |kind: &str, name: &str, sealed| Change::Secret(v1::Secret { kind: kind.to_owned(), name: name.to_owned(), sealed });
     let remove = |kind: &str, name: &str| Change::DropSecret(v1::DropSecret { kind: kind.to_owned(), name: name.to_owned() });
@@ -74,6 +72,16 @@ pub(super) fn change_for(action: &Action) -> Change {
 pub struct TunnelWatch(watch::Receiver<Arc<FleetView>>);
 
 impl TunnelWatch {
+    pub(crate) fn new(fleet: &Fleet) -> Self {
+        Self(fleet.consensus.machine().subscribe())
+    }
+
+    /// Waits for a limited time until this node has applied `action`.
+    pub(crate) async fn wait_until_applied(mut self, action: &Action) {
+        let applied = self.0.wait_for(|view| TunnelSettings::of(&view.fleet).reflects(action));
+        drop(tokio::time::timeout(PROPOSE_TIMEOUT, applied).await);
+    }
+
     /// Returns `None` until the node has the state of a fleet.
     #[must_use]
     pub fn current(&self) -> Option<TunnelSettings> {
@@ -87,27 +95,5 @@ impl TunnelWatch {
             // The control plane has stopped.
             std::future::pending::<()>().await;
         }
-    }
-}
-
-#[doc(hidden)]
-impl Admin {
-    /// The tunnel settings, as applied on this node.
-    #[must_use]
-    pub fn tunnels(&self) -> TunnelWatch {
-        TunnelWatch(self.fleet.consensus.machine().subscribe())
-    }
-
-    /// Commits a change of the tunnel settings, and waits briefly for this node to apply it.
-    ///
-    /// # Errors
-    /// [`AdminError`], as for any change of the fleet.
-    pub async fn change_tunnels(&self, action: &Action) -> Result<(), AdminError> {
-        self.change(change_for(action)).await?;
-        let TunnelWatch(mut state) = self.tunnels();
-        let applied = state.wait_for(|view| TunnelSettings::of(&view.fleet).reflects(action));
-        // The change is committed even if this node lags.
-        drop(tokio::time::timeout(PROPOSE_TIMEOUT, applied).await);
-        Ok(())
     }
 }

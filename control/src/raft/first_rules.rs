@@ -6,7 +6,7 @@ use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::raft_command::Command as Kind;
 
 use super::fleet_state::{FleetState, check_record};
-use crate::derpmap::settings;
+use super::map_settings;
 use crate::presence::OWNERS_MAX;
 
 impl FleetState {
@@ -25,7 +25,7 @@ impl FleetState {
                 let known = self.nodes.contains_key(&id) || self.evicted.contains_key(&id);
                 if known { Ok(()) } else { Err(format!("node {id} is not in the fleet")) }
             }
-            Kind::SetDerpMap(set) => settings::check(&set.settings.clone().unwrap_or_default()),
+            Kind::SetDerpMap(set) => map_settings::check(&set.settings.clone().unwrap_or_default()),
             Kind::ListNode(v1::ListNode { node_id, listed: true }) if !self.derp_map.may_list(NodeId(*node_id), &self.nodes) => {
                 let id = NodeId(*node_id);
                 Err(format!("node {id} is not in the fleet, or another node is listed under its name"))

@@ -7,8 +7,8 @@ use causeway_proto::id::{NodeId, RegionId};
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::raft_command::Command as Kind;
 
+use super::map_state::MapState;
 use super::types::Reply;
-use crate::derpmap::state::MapState;
 use crate::level::{Feature, level_told};
 use crate::presence::OWNERS_MAX;
 

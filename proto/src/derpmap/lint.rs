@@ -17,7 +17,15 @@ use crate::id::RegionId;
 use crate::limits::{DERP_MAP_LEN_MAX, DERP_MAP_NODES_MAX, DERP_MAP_REGIONS_MAX, JSON_DEPTH_MAX};
 
 pub use pasted::lint_file;
-pub use yaml::{is_yaml, lint_yaml};
+pub use yaml::lint_yaml;
+
+/// Whether a text that shall be a map is YAML rather than JSON, which begins with a brace.
+#[must_use]
+pub fn is_yaml(text: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(text);
+    let first = text.lines().map(str::trim_start).find(|line| !line.is_empty()).unwrap_or_default();
+    !first.starts_with(['{', '[']) && (first.starts_with(['#', '-', '%']) || first.contains(':'))
+}
 
 /// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -22,18 +22,39 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 
+use crate::codec::UnexpectedEnd;
 use crate::limits::TURBO_PACKET_LEN_MAX;
 use receive::{Ack, Receiver};
 pub use segment::opens_session;
 use segment::{Command, HEADER_LEN, Segment};
 use send::Sender;
-pub use state::StateError;
 
 /// So many segments a peer may send before it has been told our window.
 const RECEIVE_WINDOW_MIN: u16 = 128;
 /// Shortest packets that can be asked for.
 const MTU_MIN: u16 = 64;
 const MTU_MAX: u16 = TURBO_PACKET_LEN_MAX as u16;
+
+/// Version of what [`Kcp::save`] writes.
+const STATE_VERSION: u8 = 1;
+
+/// A state that [`Kcp::save`] did not write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum StateError {
+    /// Of another release.
+    #[error("unsupported KCP session state version {0}: expected {STATE_VERSION}")]
+    Version(u8),
+    /// Cut off, too long, or beyond its own limits.
+    #[error("malformed KCP session state")]
+    Malformed,
+}
+
+impl From<UnexpectedEnd> for StateError {
+    fn from(_: UnexpectedEnd) -> Self {
+        Self::Malformed
+    }
+}
 
 /// Settings of one end. The two ends need not agree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

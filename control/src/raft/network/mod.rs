@@ -1,11 +1,9 @@
-//! Raft between nodes, over gRPC on the mesh port.
+//! Sends Raft calls to other nodes, over gRPC on the mesh port. [`service`](super::service) answers them.
 
 mod attempts;
 mod client;
-mod service;
 
 pub(crate) use client::Network;
-pub(crate) use service::{IsNewest, RaftService};
 
 /// The metadata in which a Raft call names its history.
-const HISTORY_METADATA: &str = "causeway-history-bin";
+pub(super) const HISTORY_METADATA: &str = "causeway-history-bin";

@@ -23,14 +23,6 @@ pub fn lint_yaml(yaml: &[u8]) -> Vec<Finding> {
     findings.0
 }
 
-/// Whether a text that shall be a map is YAML rather than JSON, which begins with a brace.
-#[must_use]
-pub fn is_yaml(text: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(text);
-    let first = text.lines().map(str::trim_start).find(|line| !line.is_empty()).unwrap_or_default();
-    !first.starts_with(['{', '[']) && (first.starts_with(['#', '-', '%']) || first.contains(':'))
-}
-
 /// The map, unless Headscale would refuse the file or there is nothing further to judge.
 fn read(yaml: &[u8], findings: &mut Findings) -> Option<DerpMap> {
     if yaml.len() > DERP_MAP_LEN_MAX {

@@ -4,29 +4,8 @@ use std::time::Instant;
 
 use super::receive::Receiver;
 use super::send::Sender;
-use super::{Clock, Config, Counters, Kcp};
-use crate::codec::{Reader, UnexpectedEnd};
-
-/// Version of what [`Kcp::save`] writes.
-const STATE_VERSION: u8 = 1;
-
-/// A state that [`Kcp::save`] did not write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum StateError {
-    /// Of another release.
-    #[error("unsupported KCP session state version {0}: expected {STATE_VERSION}")]
-    Version(u8),
-    /// Cut off, too long, or beyond its own limits.
-    #[error("malformed KCP session state")]
-    Malformed,
-}
-
-impl From<UnexpectedEnd> for StateError {
-    fn from(_: UnexpectedEnd) -> Self {
-        Self::Malformed
-    }
-}
+use super::{Clock, Config, Counters, Kcp, STATE_VERSION, StateError};
+use crate::codec::Reader;
 
 impl Kcp {
     /// Serialises the state for [`Self::restore`] in another process. Only one of the two copies may continue.

@@ -4,6 +4,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
+use crate::derpmap::lint::is_yaml;
 use Level::{Error, Note, Warning};
 
 /// A file without any finding.

@@ -9,7 +9,7 @@ use causeway_rpc::wire::v1;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{NodeEntry, NodeSet};
+use crate::discovery::{NodeEntry, NodeSet};
 use crate::presence::OWNERS_MAX;
 use crate::raft::fleet_state::check_record;
 use crate::raft::state_machine::FleetView;

@@ -14,14 +14,14 @@ use prost::Message;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::HISTORY_METADATA;
+use super::Consensus;
+use super::codec::{entry_from, log_id_from, log_id_to, stored_membership_from, vote_from, vote_to};
+use super::history::Branch;
+use super::instance::Instance;
+use super::network::HISTORY_METADATA;
+use super::types::{GROUP_ID, SnapshotMeta, TypeConfig, Vote};
 use crate::identity::PeerIdentity;
 use crate::peers::MESSAGE_SIZE_MAX;
-use crate::raft::Consensus;
-use crate::raft::codec::{entry_from, log_id_from, log_id_to, stored_membership_from, vote_from, vote_to};
-use crate::raft::history::Branch;
-use crate::raft::instance::Instance;
-use crate::raft::types::{GROUP_ID, SnapshotMeta, TypeConfig, Vote};
 use crate::refusals::{CallRefused, CallsRefused};
 
 /// Whether a process is the newest one seen of its node; takes note of it if so.

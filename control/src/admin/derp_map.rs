@@ -5,12 +5,12 @@ use causeway_proto::id::RegionId;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::change_request::Change;
 
-use super::build::{build, without_balancer};
-use super::settings;
-use crate::admin::Admin;
+use super::Admin;
+use crate::derpmap::build::{build, without_balancer};
 use crate::error::AdminError;
 use crate::fleet::change;
 use crate::raft::fleet_state::FleetState;
+use crate::raft::map_settings;
 
 impl Admin {
     /// How the DERP map is made.
@@ -28,7 +28,7 @@ impl Admin {
         new: v1::DerpMapSettings,
         dry_run: bool,
     ) -> Result<v1::SetDerpMapSettingsResponse, AdminError> {
-        settings::check(&new).map_err(AdminError::Invalid)?;
+        map_settings::check(&new).map_err(AdminError::Invalid)?;
         let before = self.fleet.consensus.machine().read(|state| state.fleet.clone());
         let mut after = before.clone();
         after.apply(change::set_derp_map(new.clone()), |_| false);
