@@ -353,14 +353,17 @@ impl NodeWatch {
     }
 }
 
-/// Waits until a node that serves has written down all its addresses, as long as that is worth it: that of its tx3 relay comes with the fleet.
-async fn await_addresses(node: &NodeDir) {
-    let written = async {
-        while !NodeReady::read(&node.ready()).ok().flatten().is_some_and(|ready| ready.is_complete()) {
-            tokio::time::sleep(RESTART_LOOK_INTERVAL).await;
+/// Waits up to [`ADDRESSES_WAIT`] for a running node's ready file to list all addresses, and returns the file as last read. The
+/// address of the tx3 relay is added only once the fleet has formed.
+async fn await_addresses(node: &NodeDir) -> Option<NodeReady> {
+    let deadline = tokio::time::Instant::now() + ADDRESSES_WAIT;
+    loop {
+        let ready = NodeReady::read(&node.ready()).ok().flatten();
+        if ready.as_ref().is_some_and(NodeReady::is_complete) || tokio::time::Instant::now() >= deadline {
+            return ready;
         }
-    };
-    let _late = tokio::time::timeout(ADDRESSES_WAIT, written).await;
+        tokio::time::sleep(RESTART_LOOK_INTERVAL).await;
+    }
 }
 
 fn describe(dir: &FleetDir, nodes: &[(NodeDir, NodeSpec)], derp_mesh_key_file: PathBuf) -> anyhow::Result<FleetReady> {
@@ -443,8 +446,7 @@ pub async fn start_again(fleet: &FleetDir, node: &NodeDir) -> anyhow::Result<Fle
         None => node::spawn(&node::named_causewayd()?.unwrap_or(state.causewayd), node, &spec, &fleet.leash())?,
     };
     let ready = node::await_ready(node, &process, SERVE_WAIT + STOP_GRACE).await?;
-    await_addresses(node).await;
-    let ready = NodeReady::read(&node.ready())?.unwrap_or(ready);
+    let ready = await_addresses(node).await.unwrap_or(ready);
     Ok(FleetNode::new(ready, node, &spec.region.code, spec.region.id))
 }
 
