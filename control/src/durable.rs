@@ -1,8 +1,10 @@
 //! Files and directories that a power cut does not take away again.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
+
+use causeway_secret_file::atomic_file::{self, Mode, parent, sync_dir};
 
 /// Replaces a file so that after a crash it holds either the old or the new content: the new file has mode 0600.
 ///
@@ -10,11 +12,7 @@ use std::path::Path;
 /// Any I/O error; the old content stands then.
 pub(crate) fn write_durably(path: &Path, content: &[u8]) -> io::Result<()> {
     crate::platform::before_write()?;
-    let mut file = tempfile::NamedTempFile::new_in(parent(path))?;
-    file.write_all(content)?;
-    file.as_file().sync_all()?;
-    file.persist(path)?;
-    sync_dir(parent(path))
+    atomic_file::replace(path, content, Mode::Masked(0o600))
 }
 
 /// Removes a file or a directory tree, if it exists. After a crash, a tree is either intact or gone.
@@ -43,10 +41,6 @@ pub(crate) fn check_space(dir: &Path) -> io::Result<()> {
     file.sync_all()
 }
 
-fn parent(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
-
 /// Makes a directory, mode 0700, and what is missing above it, so that a power cut takes none of them away again.
 ///
 /// # Errors
@@ -70,11 +64,6 @@ fn make_dir_and_sync(dir: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) 
         }
     }
     Ok(())
-}
-
-/// Makes renames and new files of a directory durable.
-pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::{Context, bail};
+use causeway_secret_file::atomic_file::{self, Mode};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P256_SHA256, SanType,
@@ -14,7 +15,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use time::{Duration, OffsetDateTime};
 
 use crate::cli::Role;
-use crate::{atomic_file, text};
+use crate::text;
 
 /// How far back certificates are valid, for machines whose clock is behind.
 const BACKDATED: Duration = Duration::hours(48);
@@ -160,7 +161,7 @@ pub fn write_public(file: &Path, text: &str) -> anyhow::Result<()> {
 }
 
 fn write_new(file: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
-    match atomic_file::create(file, text.as_bytes(), mode) {
+    match atomic_file::create(file, text.as_bytes(), Mode::Masked(mode)) {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
             bail!("{} already exists and was not overwritten; remove it first if you no longer need it", file.display())
         }

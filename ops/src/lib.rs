@@ -6,7 +6,6 @@
 
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "helpers of the commands that need Linux"))]
 
-mod atomic_file;
 pub mod ca;
 pub mod cli;
 pub mod command;

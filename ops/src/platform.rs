@@ -44,7 +44,7 @@ mod unix {
         rustix::fs::statvfs(path).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
-    /// Opens a directory, to sync it or to set its attributes.
+    /// Opens a directory, to set its attributes.
     pub(crate) fn open_dir(path: &Path) -> io::Result<Option<File>> {
         File::open(path).map(Some)
     }
@@ -83,14 +83,4 @@ mod windows {
     pub(crate) const fn open_dir(_: &Path) -> io::Result<Option<File>> {
         Ok(None)
     }
-}
-
-/// Makes the entries of a directory durable.
-pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
-    open_dir(path)?.map_or(Ok(()), |dir| dir.sync_all())
-}
-
-/// The directory that `path` is in.
-pub(crate) fn parent(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

@@ -1,12 +1,12 @@
 //! Files that their owner alone may read, from the first moment on.
 
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, ErrorKind, Write};
+use std::fs::{self, DirBuilder};
+use std::io::{self, ErrorKind};
 #[cfg(unix)]
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use tempfile::NamedTempFile;
+use causeway_secret_file::atomic_file::{self, Mode};
 use zeroize::Zeroizing;
 
 use crate::error::ConfigError;
@@ -31,23 +31,18 @@ pub(crate) fn load_or_make(path: &Path, make: impl FnOnce() -> Zeroizing<String>
 
 /// Creates the file atomically and durably, with mode 0600. Fails with [`ErrorKind::AlreadyExists`] if it exists.
 pub(crate) fn save_new(path: &Path, text: &[u8]) -> io::Result<()> {
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut directories = DirBuilder::new();
     #[cfg(unix)]
     directories.mode(0o700);
-    directories.recursive(true).create(dir)?;
-    let mut file = NamedTempFile::new_in(dir)?;
-    // The umask may have removed the owner's permissions.
-    #[cfg(unix)]
-    file.as_file().set_permissions(fs::Permissions::from_mode(0o600))?;
-    file.write_all(text)?;
-    file.as_file().sync_all()?;
-    file.persist_noclobber(path)?;
-    if cfg!(unix) { File::open(dir)?.sync_all() } else { Ok(()) }
+    directories.recursive(true).create(atomic_file::parent(path))?;
+    // The umask could remove the owner's permissions.
+    atomic_file::create(path, text, Mode::Exact(0o600))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     #[test]

@@ -1,6 +1,5 @@
 //! What every other layer needs: configuration tools, the process lifecycle, logs, traces and metrics.
 
-pub(crate) mod atomic_file;
 pub mod config;
 pub(crate) mod http_client;
 pub mod lifecycle;

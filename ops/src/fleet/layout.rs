@@ -5,8 +5,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use causeway_secret_file::atomic_file::{self, Mode};
 
-use crate::{atomic_file, platform};
+use crate::platform;
 
 /// Longest path a Unix socket may have (`sun_path` without its final zero).
 const SOCKET_PATH_LEN_MAX: usize = 107;
@@ -312,7 +313,7 @@ pub fn make_private_dir(path: &Path) -> anyhow::Result<()> {
 /// # Errors
 /// Naming the file.
 pub fn write_atomically(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
-    atomic_file::replace(path, text.as_bytes(), mode).with_context(|| format!("failed to write {}", path.display()))
+    atomic_file::replace(path, text.as_bytes(), Mode::Masked(mode)).with_context(|| format!("failed to write {}", path.display()))
 }
 
 /// Removes a file; a missing one is fine.

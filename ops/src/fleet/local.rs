@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::Context;
 use causeway_proto::key::MeshKey;
 use causeway_rpc::wire::v1;
+use causeway_secret_file::atomic_file;
 use futures::future::try_join_all;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -112,8 +113,7 @@ pub async fn change_mesh_key(fleet: &FleetDir, key: &MeshKey, wait: Duration) ->
         write_atomically(&fleet.next_mesh_key(), &format!("{}\n", key.expose_hex()), 0o600)?;
         try_join_all(nodes.iter().map(reload)).await?;
         mesh_key::wait_next_in_use(asked(fleet)?.iter().collect(), deadline).await?;
-        crate::atomic_file::rename(&fleet.next_mesh_key(), &fleet.mesh_key())
-            .with_context(|| fleet.mesh_key().display().to_string())?;
+        atomic_file::rename(&fleet.next_mesh_key(), &fleet.mesh_key()).with_context(|| fleet.mesh_key().display().to_string())?;
     }
     // In any case: an earlier attempt may have been killed here.
     try_join_all(nodes.iter().map(reload)).await?;

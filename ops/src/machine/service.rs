@@ -5,6 +5,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use causeway_secret_file::atomic_file;
 use tokio::process::Command;
 
 use super::paths::{CONFIG, PROGRAM};
@@ -12,7 +13,6 @@ use crate::fleet::layout::{make_private_dir, remove_dir, remove_file, write_atom
 use crate::fleet::process::{Identity, STOP_GRACE, detached, launch};
 use crate::fleet::ready::NodeReady;
 use crate::fleet::supervisor::{self, Post, SUPERVISOR_GRACE};
-use crate::platform;
 
 const NAME: &str = "causeway";
 const UNIT: &str = include_str!("../../systemd/causeway.service");
@@ -88,7 +88,7 @@ impl Service {
             if !Path::new(PACKAGED_UNIT).exists() {
                 write_atomically(Path::new(OWN_UNIT), UNIT, 0o644)?;
                 for (path, text) in SYSTEM_FILES.map(|(path, text)| (Path::new(path), text)) {
-                    std::fs::create_dir_all(platform::parent(path))?;
+                    std::fs::create_dir_all(atomic_file::parent(path))?;
                     write_atomically(path, text, 0o644)?;
                 }
                 succeed("sh", &["-c", TUNE]).await?;

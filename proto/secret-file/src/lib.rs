@@ -1,9 +1,12 @@
-//! The permissions that a file with a secret must have. Internal to Causeway: this crate has no stable API.
+//! The permissions that a file with a secret must have, and [atomic writes](atomic_file). Internal to Causeway: this crate
+//! has no stable API.
 //!
 //! Only the file's owner and the groups of the process may have access. Group access is allowed because Kubernetes hands
 //! Secrets and volumes to an unprivileged pod through its `fsGroup`.
 //!
 //! Windows has no modes: a file inherits the access list of its directory, which is private inside a user's profile.
+
+pub mod atomic_file;
 
 use std::fs::Metadata;
 use std::path::Path;

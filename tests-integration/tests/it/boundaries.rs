@@ -23,7 +23,7 @@ const ARROWS: [(&str, &[&str]); 12] = [
     ("causeway-client", &["causeway-proto", "causeway-secret-file"]),
     ("causeway-control", &["causeway-proto", "causeway-rpc", "causeway-secret-file"]),
     ("causeway-node", &["causeway-proto", "causeway-rpc", "causeway-control", "causeway-client", "causeway-secret-file"]),
-    ("causeway-ops", &["causeway-proto", "causeway-rpc", "causeway-client"]),
+    ("causeway-ops", &["causeway-proto", "causeway-rpc", "causeway-client", "causeway-secret-file"]),
     (
         "causeway-tests-integration",
         &[

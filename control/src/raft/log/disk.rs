@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_rpc::wire::v1;
+use causeway_secret_file::atomic_file::sync_dir;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
@@ -20,7 +21,7 @@ use raft_log::api::raft_log_writer::RaftLogWriter;
 use raft_log::codeq::{Decode, Encode};
 use tokio::sync::oneshot;
 
-use crate::durable::{make_dir, sync_dir};
+use crate::durable::make_dir;
 use crate::platform;
 use crate::raft::codec::{payload_from, payload_to};
 use crate::raft::types::{Entry, LeaderId, LogId, TypeConfig, Vote};

@@ -5,9 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use causeway_rpc::wire::v1;
+use causeway_secret_file::atomic_file::{self, Mode};
 use serde::{Deserialize, Serialize};
-
-use crate::base::atomic_file;
 
 /// Version of the format.
 pub const VERSION: u32 = 1;
@@ -77,7 +76,7 @@ impl ReadyFile {
         let failed = |source| ReadyFileError { path: path.clone(), source };
         let mut text = serde_json::to_vec_pretty(ready).map_err(|error| failed(error.into()))?;
         text.push(b'\n');
-        atomic_file::write(path, &text, 0o666).map_err(failed)
+        atomic_file::replace(path, &text, Mode::Masked(0o666)).map_err(failed)
     }
 }
 

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use causeway_proto::key::NodePublic;
 use causeway_rpc::wire::networks::NameList;
+use causeway_secret_file::atomic_file::{self, Mode};
 use parking_lot::Mutex;
 use prost::Message;
 use sha2::{Digest, Sha256};
 
 use super::{Machine, Network, Networks, Roster};
-use crate::base::atomic_file;
 
 /// The most machines in one list.
 pub(crate) const MACHINES_MAX: usize = 250_000;
@@ -51,7 +51,7 @@ impl PushedNames {
         let digest = digest_of(&encoded);
         if digest != self.digest(network) {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-            atomic_file::write(&self.file(network), &encoded, 0o600)?;
+            atomic_file::replace(&self.file(network), &encoded, Mode::Masked(0o600))?;
         }
         network.pushed.replace(roster(list));
         Ok(digest)

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::key::NodePrivate;
+use causeway_secret_file::atomic_file::{self, Mode};
 use serde_json::json;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -174,7 +175,7 @@ async fn tailscales_api_admits_and_names_the_valid_devices_of_a_tailnet() {
     ]);
     let (api, address) = Server::tcp(Behaviour::TailscaleApi(devices.to_string())).await;
     let secret = dir.path().join("secret");
-    crate::base::atomic_file::write(&secret, b"wrong", 0o600).unwrap();
+    atomic_file::replace(&secret, b"wrong", Mode::Masked(0o600)).unwrap();
     let node = Node::start(&format!(
         "default_network = false\ntailscale_api_url = 'http://{address}/'\n[[networks]]\nname = 'a'\ntailscale_client_id = 'id'\n\
          tailscale_client_secret_file = '{}'",
@@ -183,7 +184,7 @@ async fn tailscales_api_admits_and_names_the_valid_devices_of_a_tailnet() {
     assert!(node.network_of(laptop).await.is_err_and(Denial::is_outage));
     assert!(node.policy.warnings()[0].contains("invalid credentials; check the OAuth client"), "{:?}", node.policy.warnings());
 
-    crate::base::atomic_file::write(&secret, b"sesame\r\n", 0o600).unwrap();
+    atomic_file::replace(&secret, b"sesame\r\n", Mode::Masked(0o600)).unwrap();
     let decisions = futures::future::join_all([laptop, expired, unauthorised].map(|key| node.network_of(key))).await;
     assert_eq!(decisions, [Ok("a".to_owned()), Err(Denial::NotListed), Err(Denial::NotListed)]);
     assert_eq!(

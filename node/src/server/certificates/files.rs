@@ -5,12 +5,12 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use causeway_proto::text;
+use causeway_secret_file::atomic_file::{self, Mode};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{X509Certificate, X509Version};
 
 use super::{CertificateError, Pair, provider};
-use crate::base::atomic_file;
 use crate::base::lifecycle::file_stamp::FileStamp;
 
 /// Most certificates in a chain, and largest file worth reading.
@@ -120,7 +120,7 @@ pub(super) fn write_private(field: &'static str, path: &Path, content: &str) -> 
     let write = || {
         let dir = path.parent().unwrap_or(Path::new("."));
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-        atomic_file::write(path, content.as_bytes(), 0o600)
+        atomic_file::replace(path, content.as_bytes(), Mode::Masked(0o600))
     };
     write().map_err(|source| CertificateError::Write { field, path: path.to_owned(), source })
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use causeway_client::Trust;
 use causeway_proto::derpmap::DerpMap;
+use causeway_secret_file::atomic_file::{self, Mode};
 use futures::future::OptionFuture;
 use serde::Serialize;
 use similar::TextDiff;
@@ -22,7 +23,7 @@ use crate::headscale::{self, HEADER, for_headscale};
 use crate::output::{News, Output, note};
 use crate::tailscale::api::Api;
 use crate::tailscale::policy::with_regions;
-use crate::{atomic_file, text};
+use crate::text;
 
 /// How often a policy that somebody edits at the same time is read again.
 const POLICY_ATTEMPTS: usize = 3;
@@ -133,7 +134,8 @@ fn write_file(file: &Path, map: &DerpMap, dry_run: bool) -> Result<(String, Stri
     if new != old && !dry_run {
         // A symbolic link stays, and its target is replaced.
         let target = file.canonicalize().unwrap_or_else(|_| file.to_owned());
-        let written = atomic_file::replace_for_others(&target, new.as_bytes());
+        // Another user reads the file.
+        let written = atomic_file::replace(&target, new.as_bytes(), Mode::Exact(0o644));
         written.map_err(|error| unusable(&format_args!("{error}: its directory must exist and be writable")))?;
     }
     Ok((old, new))

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use causeway_proto::transfer::manifest::{Content, Entry, Manifest};
+use causeway_secret_file::atomic_file;
 use sha2::Sha256;
 
 use super::{Hash, file_failure};
@@ -41,7 +42,7 @@ impl Staging {
         dir.push(SUFFIX);
         let dir = PathBuf::from(dir);
         let failed = |error| file_failure(&dir, format!("{error}; choose another path with --to"));
-        platform::parent(&dir).metadata().and_then(|_| platform::create_private_dir(&dir)).map_err(failed)?;
+        atomic_file::parent(&dir).metadata().and_then(|_| platform::create_private_dir(&dir)).map_err(failed)?;
         if dir.is_symlink() {
             return Err(file_failure(&dir, "is a symbolic link: remove it"));
         }
@@ -194,8 +195,8 @@ impl Staging {
             let set = platform::open_dir(&target).and_then(|dir| dir.map_or(Ok(()), |dir| set_attributes(&dir, entry)));
             set.map_err(|error| file_failure(&target, error))?;
         }
-        let parent = platform::parent(&self.dir).to_owned();
-        let synced = self.sync_many().and_then(|()| platform::sync_dir(&parent));
+        let parent = atomic_file::parent(&self.dir).to_owned();
+        let synced = self.sync_many().and_then(|()| atomic_file::sync_dir(&parent));
         self.discard();
         synced.map_err(|error| file_failure(&parent, error))
     }

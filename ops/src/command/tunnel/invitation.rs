@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 use causeway_client::tx3::{Framing, Identity, Options, Peer};
 use causeway_proto::tunnel::ticket::{Kind, TICKET_LEN_MAX, Ticket};
+use causeway_secret_file::atomic_file::{self, Mode};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
@@ -14,7 +15,7 @@ use crate::command::target::{failed, options};
 use crate::connect::Settings;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::{atomic_file, platform, text};
+use crate::{platform, text};
 
 const FILE: &str = "invitation";
 
@@ -34,7 +35,8 @@ pub(super) async fn login(typed: Option<String>, settings: &Settings, output: &m
 
     let file = dir.join(FILE);
     let content = Zeroizing::new(invitation.expose_text() + "\n");
-    let saved = platform::create_private_dir(dir).and_then(|()| atomic_file::replace(&file, content.as_bytes(), 0o600));
+    let saved =
+        platform::create_private_dir(dir).and_then(|()| atomic_file::replace(&file, content.as_bytes(), Mode::Masked(0o600)));
     saved.with_context(|| file.display().to_string())?;
     let relays = invitation.address().places().iter().map(ToString::to_string).collect();
     Ok(output.one(&LoggedIn { relays, file }, || {

@@ -5,12 +5,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use causeway_rpc::wire::monitor::{Event, StoredEvents};
+use causeway_secret_file::atomic_file::{self, Mode};
 use prost::Message;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::EventLog;
-use crate::base::atomic_file;
 
 pub(super) const FILE_NAME: &str = "events";
 const FORMAT: u32 = 1;
@@ -39,7 +39,9 @@ impl EventLog {
             let is_last = cancel.is_cancelled();
             let stored = StoredEvents { format: FORMAT, events: changes.borrow_and_update().all.clone() };
             let file = self.file.clone();
-            let saved = tokio::task::spawn_blocking(move || atomic_file::write(&file, &stored.encode_to_vec(), 0o600)).await;
+            let saved =
+                tokio::task::spawn_blocking(move || atomic_file::replace(&file, &stored.encode_to_vec(), Mode::Masked(0o600)))
+                    .await;
             let error = saved.unwrap_or_else(|error| Err(error.into())).err();
             if let Some(error) = error.as_ref().filter(|_| !is_failing) {
                 tracing::warn!(file = %self.file.display(), %error, "failed to save the event log; retrying");
