@@ -52,6 +52,7 @@
 
 #![warn(missing_docs)]
 
+mod backoff;
 mod builder;
 mod connection;
 mod derpmap;

@@ -14,10 +14,10 @@ use tokio::time::{Sleep, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::backoff::RESTART_WAIT_MAX;
 use crate::builder::{ClientBuilder, Server};
 use crate::connection::{Connection, Event};
 use crate::error::{ConfigError, ConnectError, ConnectionError};
-use crate::reconnect::RESTART_WAIT_MAX;
 use crate::sender::Sender;
 use crate::shared::ConnectionInfo;
 

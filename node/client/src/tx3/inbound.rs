@@ -17,7 +17,7 @@ use super::dial::{Dialed, Hop, Keepalive, plain_link};
 use super::error::{ConnectError, LostReason};
 use super::peer::{Peer, failed_handshake};
 use super::stream::Stream;
-use crate::reconnect::{STABLE_AFTER, backoff};
+use crate::backoff::{STABLE_AFTER, backoff};
 
 /// How long a caller may take until his stream is there.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(20);
