@@ -80,7 +80,7 @@ impl ClientBuilder {
     #[must_use]
     pub fn new(key: NodePrivate) -> Self {
         let info = ClientInfo { can_ack_pings: true, ..ClientInfo::current() };
-        let login = Login { key, info, route: Route::default(), server_key: None, preferred: true, watch: false };
+        let login = Login { key, info, route: Route::default(), tunnel: None, server_key: None, preferred: true, watch: false };
         Self { server: None, forced_home: None, login }
     }
 
@@ -163,7 +163,7 @@ impl ClientBuilder {
     #[must_use]
     pub fn tunnel(mut self, tunnel: Tunnel) -> Self {
         self.server = Some(Server::Endpoint(tunnel.endpoint().clone()));
-        self.login.route.tunnel = Some(tunnel);
+        self.login.tunnel = Some(tunnel);
         self
     }
 

@@ -23,11 +23,10 @@ use tokio_util::task::TaskTracker;
 
 use crate::endpoint::Endpoint;
 use crate::error::{ConnectError, ConnectionError};
-use crate::login::{LoggedIn, Login, is_hang_up, log_in};
+use crate::login::{DerpStream, LoggedIn, Login, is_hang_up, log_in};
 use crate::outbox::Outbox;
 use crate::sender::{Sender, stall_max, write_batches};
 use crate::shared::{ConnectionInfo, Shared};
-use crate::transport::Transport;
 
 /// The time after which a connection that has received nothing is closed. Servers send a keepalive at least every 65 s.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(120);
@@ -198,7 +197,7 @@ fn limit_of(info: &ServerInfo) -> Option<TokenBucket> {
 pub struct Receiver {
     shared: Arc<Shared>,
     session: ClientSession,
-    read: ReadHalf<Transport>,
+    read: ReadHalf<DerpStream>,
     buffer: BytesMut,
     /// Fires at the earliest moment the connection could be dead; re-armed then, not at every read.
     silence: Pin<Box<Sleep>>,

@@ -11,9 +11,8 @@ use tokio::time::timeout;
 use crate::dial::Route;
 use crate::endpoint::Endpoint;
 use crate::error::{ConnectError, MapError, Phase};
-use crate::http;
 use crate::tls::Trust;
-use crate::transport::Transport;
+use crate::{http, transport};
 
 /// The time limit for fetching a DERP map from a URL.
 pub const MAP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,7 +77,7 @@ pub(crate) async fn get_by(route: &Route, endpoint: &Endpoint, path: &str, url: 
     let exchange = async {
         let connect = async {
             let reached = route.reach(endpoint).await?;
-            Transport::new(reached.socket, endpoint, route.trust.as_ref()).await
+            transport::open(reached.socket, endpoint, route.trust.as_ref()).await
         };
         let (mut transport, _) = connect.await.map_err(failed)?;
         let response = http::get(&mut transport, &endpoint.host_header(), path, DERP_MAP_LEN_MAX).await;

@@ -16,7 +16,6 @@ use crate::error::ConnectError;
 use crate::proxy::Proxy;
 use crate::tls::Trust;
 use crate::transport::Socket;
-use crate::turbo::Tunnel;
 
 /// The time limit for DNS resolution and the TCP connection to one node, after which the region's next node is tried.
 pub const NODE_DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -33,8 +32,6 @@ pub(crate) struct Route {
     /// `None`: the system's roots.
     pub(crate) trust: Option<Trust>,
     pub(crate) proxy: Option<Arc<Proxy>>,
-    /// Logins go through it, and nothing else does.
-    pub(crate) tunnel: Option<Tunnel>,
 }
 
 /// A stream to a server's port.

@@ -11,7 +11,9 @@ use causeway_proto::derp::handshake::client::HandshakeError;
 use causeway_proto::derpmap::DerpMapError;
 use causeway_proto::id::RegionId;
 
-use crate::turbo::TunnelError;
+use self::tunnel::TunnelError;
+
+pub(crate) mod tunnel;
 
 /// The client's configuration is invalid. Retrying does not help.
 #[derive(Debug, thiserror::Error)]

@@ -54,6 +54,7 @@
 
 mod backoff;
 mod builder;
+mod channel;
 mod connection;
 mod derpmap;
 mod dial;

@@ -14,12 +14,14 @@ use causeway_proto::key::{NodePrivate, NodePublic};
 use causeway_proto::turbo::dialect;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout_at};
+use tokio_util::either::Either;
 
 use crate::dial::Route;
 use crate::endpoint::Endpoint;
 use crate::error::{ConfigError, ConnectError, Phase};
 use crate::shared::ConnectionInfo;
-use crate::transport::Transport;
+use crate::transport::{self, Transport};
+use crate::turbo::{self, Tunnel};
 
 /// The time limit for a whole connection attempt, from DNS resolution to the server's response to the login.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,12 +29,17 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Room made for one read while logging in: answers are a few hundred bytes.
 const LOGIN_READ_LEN: usize = 2048;
 
+/// The byte stream below DERP: a connection of its own, or a stream in a Turbo Tunnel session.
+pub(crate) type DerpStream = Either<Transport, turbo::Stream>;
+
 /// What a login says, and how the server is reached; the same for every node that is tried.
 #[derive(Clone, Debug)]
 pub(crate) struct Login {
     pub(crate) key: NodePrivate,
     pub(crate) info: ClientInfo,
     pub(crate) route: Route,
+    /// If set, it is used instead of `route`.
+    pub(crate) tunnel: Option<Tunnel>,
     /// The only key that the server may have.
     pub(crate) server_key: Option<NodePublic>,
     pub(crate) preferred: bool,
@@ -45,7 +52,7 @@ pub(crate) struct Login {
 /// Returned by [`ClientBuilder::log_in`](crate::ClientBuilder::log_in). Nothing has been sent after the login.
 #[derive(Debug)]
 pub struct LoggedIn {
-    pub(crate) transport: Transport,
+    pub(crate) transport: DerpStream,
     /// Received behind the answer.
     pub(crate) buffer: BytesMut,
     pub(crate) session: ClientSession,
@@ -74,15 +81,15 @@ pub(crate) async fn log_in(
     login: &Login,
     deadline: Instant,
 ) -> Result<LoggedIn, ConnectError> {
-    let (transport, meta, (addr, local_addr)) = if let Some(tunnel) = &login.route.tunnel {
+    let (transport, meta, (addr, local_addr)) = if let Some(tunnel) = &login.tunnel {
         let stream = within(deadline, Phase::Dial, async { Ok(tunnel.connect(dialect::DERP).await?) }).await?;
         let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        (Transport::Tunnel(stream), None, tunnel.addresses().unwrap_or((nowhere, nowhere)))
+        (Either::Right(stream), None, tunnel.addresses().unwrap_or((nowhere, nowhere)))
     } else {
         let reached = within(deadline, Phase::Dial, login.route.reach(endpoint)).await?;
-        let tls = Transport::new(reached.socket, endpoint, login.route.trust.as_ref());
+        let tls = transport::open(reached.socket, endpoint, login.route.trust.as_ref());
         let (transport, meta) = within(deadline, Phase::Tls, tls).await?;
-        (transport, meta, (reached.remote_addr, reached.local_addr))
+        (Either::Left(transport), meta, (reached.remote_addr, reached.local_addr))
     };
 
     let known_key = known_key(addr, login.server_key, meta)?;
@@ -120,7 +127,7 @@ async fn within<T>(
 
 /// Upgrade and login over a fresh byte stream.
 struct Greeter {
-    transport: Transport,
+    transport: DerpStream,
     addr: SocketAddr,
     deadline: Instant,
     /// Received and not used yet.

@@ -18,9 +18,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::dial::Route;
 use crate::endpoint::Endpoint;
-use crate::http;
 use crate::tls::Trust;
-use crate::transport::Transport;
+use crate::{http, transport};
 
 /// Regions measured over HTTPS at a time.
 const HTTPS_AT_ONCE: usize = 16;
@@ -232,7 +231,7 @@ async fn measure_https(map: &DerpMap, report: &mut Report, deadline: Instant, ro
 /// The time of one request over a connection that is already there.
 async fn https_latency(endpoint: &Endpoint, route: &Route) -> Option<Duration> {
     let reached = route.reach(endpoint).await.ok()?;
-    let (mut transport, _) = Transport::new(reached.socket, endpoint, route.trust.as_ref()).await.ok()?;
+    let (mut transport, _) = transport::open(reached.socket, endpoint, route.trust.as_ref()).await.ok()?;
     let started = Instant::now();
     let answer = http::get(&mut transport, &endpoint.host_header(), "/derp/latency-check", LATENCY_CHECK_LEN_MAX).await;
     let (status, _) = answer.ok()?;

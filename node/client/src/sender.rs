@@ -16,9 +16,9 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use crate::error::{ConnectionError, PingError, SendError};
+use crate::login::DerpStream;
 use crate::outbox::Refused;
 use crate::shared::{ConnectionInfo, Shared};
-use crate::transport::Transport;
 use crate::turbo::GIVE_UP_AFTER;
 
 /// The time after which a connection is closed if no data can be written to it.
@@ -203,15 +203,15 @@ const fn check_len(payload: &[u8]) -> Result<(), SendError> {
 }
 
 /// How long what carries a connection may take nothing. A tunnel says itself when it is over, and may stand still before.
-pub(crate) const fn stall_max(transport: &Transport) -> Duration {
+pub(crate) const fn stall_max(transport: &DerpStream) -> Duration {
     match transport {
-        Transport::Tunnel(_) => GIVE_UP_AFTER,
-        Transport::Plain(_) | Transport::Tls(_) => WRITE_STALL_MAX,
+        DerpStream::Right(_) => GIVE_UP_AFTER,
+        DerpStream::Left(_) => WRITE_STALL_MAX,
     }
 }
 
 /// Writes what senders queue, all that is there at a time, until the connection is over.
-pub(crate) async fn write_batches(shared: Arc<Shared>, mut write: WriteHalf<Transport>, stall_max: Duration) {
+pub(crate) async fn write_batches(shared: Arc<Shared>, mut write: WriteHalf<DerpStream>, stall_max: Duration) {
     let mut batch = BytesMut::new();
     let mut cancelled = false;
     loop {
@@ -241,7 +241,7 @@ pub(crate) async fn write_batches(shared: Arc<Shared>, mut write: WriteHalf<Tran
     shared.drained.cancel();
 }
 
-async fn write_batch(write: &mut WriteHalf<Transport>, batch: &[u8], stall: Duration) -> Result<(), ConnectionError> {
+async fn write_batch(write: &mut WriteHalf<DerpStream>, batch: &[u8], stall: Duration) -> Result<(), ConnectionError> {
     let mut written = 0;
     while written < batch.len() {
         match timeout(stall, write.write(&batch[written..])).await {

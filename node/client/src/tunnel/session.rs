@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 use zeroize::Zeroizing;
 
-use super::channel::Channel;
+use crate::channel::Channel;
 use crate::sync::lock;
 use crate::turbo::keeper::{Attempt, keep_carried};
 use crate::turbo::{Carriers, Session, SessionConfig, SessionEnd, Stream};

@@ -13,7 +13,7 @@ use super::carrier::Io;
 use crate::dial::Route;
 use crate::endpoint::Endpoint;
 use crate::error::{ConnectError, Phase};
-use crate::transport::Transport;
+use crate::transport;
 use crate::websocket::WebSocket;
 
 /// Time for a carrier: DNS, TCP, TLS and WebSocket.
@@ -46,7 +46,7 @@ impl Dialler {
     async fn connect(&self, session: &SessionId) -> Result<Dialled, ConnectError> {
         let reached = self.route.reach(&self.endpoint).await?;
         let (remote_addr, local_addr) = (reached.remote_addr, reached.local_addr);
-        let (transport, _) = Transport::new(reached.socket, &self.endpoint, self.route.trust.as_ref()).await?;
+        let (transport, _) = transport::open(reached.socket, &self.endpoint, self.route.trust.as_ref()).await?;
         let io: Box<dyn Io> = if self.in_websocket {
             let upgraded = WebSocket::connect(transport, &self.endpoint.host_header(), WEBSOCKET_PATH).await;
             let failed = |source| ConnectError::Io { addr: remote_addr, phase: Phase::Upgrade, source: explained(source) };

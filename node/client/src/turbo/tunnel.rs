@@ -9,7 +9,7 @@ use bytes::BytesMut;
 use causeway_proto::tunnel::CHECKED_PREFIX;
 use causeway_proto::turbo::carrier::SessionId;
 use causeway_proto::turbo::dialect::{Answer, ClientKey, is_service, service_request};
-use causeway_proto::turbo::smux::{OpenError, Version};
+use causeway_proto::turbo::smux::Version;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
@@ -21,39 +21,16 @@ use super::keeper::{Attempt, keep_carried};
 use super::session::{Carriers, Session, SessionConfig};
 use super::state::SessionEnd;
 use super::stream::Stream;
+use crate::channel::Channel;
 use crate::dial::Route;
 use crate::endpoint::Endpoint;
+use crate::error::tunnel::TunnelError;
 use crate::error::{ConnectError, Phase};
 use crate::proxy::Proxy;
 use crate::tls::Trust;
-use crate::tunnel::Channel;
 
 /// The default for [`TunnelBuilder::give_up_after`].
 pub const GIVE_UP_AFTER: Duration = Duration::from_secs(300);
-
-/// A stream to a service could not be opened.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum TunnelError {
-    /// The service name is invalid.
-    #[error("invalid service name `{0}`: expected 1 to 63 letters, digits, `.`, `-` or `_`")]
-    Name(String),
-    /// The node has no such service for this client.
-    #[error("the node has no service `{0}` for this client")]
-    Unknown(String),
-    /// The node cannot connect to the service's backend.
-    #[error("the node cannot connect to its service `{0}`")]
-    Unreachable(String),
-    /// The session cannot have another stream.
-    #[error(transparent)]
-    Open(#[from] OpenError),
-    /// The connection to the node failed.
-    #[error("{0}")]
-    Connect(Arc<ConnectError>),
-    /// The session ended before the node responded.
-    #[error("no response from the node: {0}")]
-    Io(#[from] io::Error),
-}
 
 /// Configures and starts a [`Tunnel`]. Created by [`Tunnel::to`].
 #[derive(Clone, Debug)]

@@ -100,7 +100,7 @@ impl Options {
         let mut endpoint = Endpoint::new(&hop.place.to_string()).map_err(crate::ConnectError::from)?;
         let (socket, addr) = match self.proxy.clone().filter(|proxy| proxy.is_for(hop.place.host(), hop.place.port())) {
             Some(proxy) => {
-                let reached = Route { trust: self.trust.clone(), proxy: Some(proxy), tunnel: None }.reach(&endpoint).await?;
+                let reached = Route { trust: self.trust.clone(), proxy: Some(proxy) }.reach(&endpoint).await?;
                 (reached.socket, reached.remote_addr)
             }
             None => connect(hop).await.map(|(socket, addr)| (Either::Left(socket), addr))?,

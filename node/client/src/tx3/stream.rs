@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
 use super::dial::Link;
-use crate::tunnel::cut;
+use crate::channel::frames::cut;
 
 /// An end-to-end encrypted byte stream between two peers.
 ///

@@ -1,5 +1,7 @@
 //! Forwards between a tunnel stream and a local connection. Success means that every byte has arrived, in both directions.
 
+pub(crate) mod frames;
+
 use std::io;
 use std::time::Duration;
 
@@ -10,7 +12,7 @@ use tokio::sync::{Mutex, Notify};
 use tokio::time::timeout;
 use tokio::{join, try_join};
 
-use super::frames::{Frame, FrameReader, FrameWriter, PAYLOAD_LEN_MAX, invalid};
+use self::frames::{Frame, FrameReader, FrameWriter, PAYLOAD_LEN_MAX, invalid};
 
 /// How long the last frame may take to reach the peer.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
