@@ -1,15 +1,36 @@
-//! One GET over a fresh connection: the DERP map and the latency check.
+//! One HTTP/1 request over a new connection.
 
 use std::io;
 
 use bytes::BytesMut;
 use causeway_proto::derp::upgrade::ResponseHead;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::transport::Transport;
 
-/// Room made for one read.
-const READ_LEN: usize = 8 * 1024;
+/// The buffer space for one read of a response head. It is small, because an upgraded connection keeps the buffer.
+const HEAD_READ_LEN: usize = 1024;
+
+/// The buffer space for one read of a body.
+const BODY_READ_LEN: usize = 8 * 1024;
+
+/// Sends `request`, and returns the head of the response and the bytes that were received after it.
+pub(crate) async fn exchange(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    request: &[u8],
+) -> io::Result<(ResponseHead, BytesMut)> {
+    stream.write_all(request).await?;
+    stream.flush().await?;
+    let mut buffer = BytesMut::new();
+    loop {
+        if let Some(head) = ResponseHead::take(&mut buffer).map_err(|e| invalid(&e.to_string()))? {
+            return Ok((head, buffer));
+        }
+        if !read_more(stream, &mut buffer, HEAD_READ_LEN).await? {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+}
 
 /// Asks for `path` and reads the whole answer, whose body may have `body_len_max` bytes. Returns its status and body.
 ///
@@ -19,17 +40,7 @@ pub(crate) async fn get(transport: &mut Transport, host: &str, path: &str, body_
         return Err(invalid("the host name or path contains characters that are invalid in an HTTP request"));
     }
     let request = format!("GET {path} HTTP/1.0\r\nHost: {host}\r\nUser-Agent: causeway\r\n\r\n");
-    transport.write_all(request.as_bytes()).await?;
-    transport.flush().await?;
-
-    let mut buffer = BytesMut::new();
-    let head = loop {
-        match ResponseHead::take(&mut buffer).map_err(|e| invalid(&e.to_string()))? {
-            Some(head) => break head,
-            None if read_more(transport, &mut buffer).await? => {}
-            None => return Err(io::ErrorKind::UnexpectedEof.into()),
-        }
-    };
+    let (head, mut buffer) = exchange(transport, request.as_bytes()).await?;
     if head.header("Transfer-Encoding").is_some() {
         return Err(invalid("the response uses a transfer encoding, which HTTP/1.0 does not allow"));
     }
@@ -45,7 +56,7 @@ pub(crate) async fn get(transport: &mut Transport, host: &str, path: &str, body_
         if buffer.len() > body_len_max {
             return Err(too_long());
         }
-        if !read_more(transport, &mut buffer).await? {
+        if !read_more(transport, &mut buffer, BODY_READ_LEN).await? {
             break;
         }
     }
@@ -57,10 +68,10 @@ pub(crate) async fn get(transport: &mut Transport, host: &str, path: &str, body_
     }
 }
 
-/// `false` at the end of the stream; a server need not say goodbye on the TLS level.
-async fn read_more(transport: &mut Transport, buffer: &mut BytesMut) -> io::Result<bool> {
-    buffer.reserve(READ_LEN);
-    match transport.read_buf(buffer).await {
+/// Returns false at the end of the stream, with or without a TLS `close_notify`.
+async fn read_more(stream: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut, len: usize) -> io::Result<bool> {
+    buffer.reserve(len);
+    match stream.read_buf(buffer).await {
         Ok(n) => Ok(n > 0),
         Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
         Err(e) => Err(e),

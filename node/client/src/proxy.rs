@@ -1,22 +1,17 @@
 //! HTTP proxies: which servers are behind one, and CONNECT (`clients.md` section 1).
 
-use std::fmt;
 use std::net::IpAddr;
+use std::{fmt, io};
 
-use bytes::BytesMut;
-use causeway_proto::derp::upgrade::ResponseHead;
 use data_encoding::BASE64;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_util::either::Either as Stream;
 
 use crate::endpoint::Endpoint;
 use crate::error::{ConfigError, ConnectError};
+use crate::http;
 use crate::tls::Trust;
 use crate::transport::{Socket, secure};
-
-/// Room made for one read of the proxy's answer.
-const ANSWER_READ_LEN: usize = 1024;
 
 /// Variables that name the proxy for `https` servers; the first that is set and not empty counts.
 const PROXY_VARIABLES: [&str; 2] = ["HTTPS_PROXY", "https_proxy"];
@@ -158,23 +153,10 @@ impl Proxy {
             request.push_str("\r\n");
         }
         request.push_str("\r\n");
-        let asked = async {
-            socket.write_all(request.as_bytes()).await?;
-            socket.flush().await
-        };
-        asked.await.map_err(|e| e.to_string())?;
-        let mut buffer = BytesMut::new();
-        let head = loop {
-            match ResponseHead::take(&mut buffer).map_err(|e| e.to_string())? {
-                Some(head) => break head,
-                None => buffer.reserve(ANSWER_READ_LEN),
-            }
-            match socket.read_buf(&mut buffer).await {
-                Ok(0) => return Err("the proxy closed the connection".to_owned()),
-                Ok(_) => {}
-                Err(e) => return Err(e.to_string()),
-            }
-        };
+        let (head, buffer) = http::exchange(socket, request.as_bytes()).await.map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => "the proxy closed the connection".to_owned(),
+            _ => error.to_string(),
+        })?;
         match (head.status, buffer.is_empty()) {
             (200, true) => Ok(()),
             // The server speaks only when spoken to.

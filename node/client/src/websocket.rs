@@ -9,10 +9,10 @@ use bytes::{Buf, BytesMut};
 use causeway_proto::derp::upgrade::ResponseHead;
 use causeway_proto::websocket::{Decoder, KEY_SUFFIX, put_client_message, put_client_pong};
 use data_encoding::BASE64;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Room made for one read of the answer.
-const ANSWER_READ_LEN: usize = 1024;
+use crate::http;
+
 /// Most bytes of one message.
 const MESSAGE_LEN_MAX: usize = 32 * 1024;
 
@@ -35,18 +35,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> WebSocket<Io> {
             "GET {target} HTTP/1.1\r\nHost: {host}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Key: {key}\r\n\
              Sec-WebSocket-Version: 13\r\n\r\n"
         );
-        io.write_all(request.as_bytes()).await?;
-        io.flush().await?;
-        let mut early = BytesMut::new();
-        let head = loop {
-            match ResponseHead::take(&mut early).map_err(invalid)? {
-                Some(head) => break head,
-                None => early.reserve(ANSWER_READ_LEN),
-            }
-            if io.read_buf(&mut early).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-        };
+        let (head, mut early) = http::exchange(&mut io, request.as_bytes()).await?;
         let accept = digest(&SHA1_FOR_LEGACY_USE_ONLY, format!("{key}{KEY_SUFFIX}").as_bytes());
         if head.status != 101 || head.header("Sec-WebSocket-Accept") != Some(&BASE64.encode(accept.as_ref())) {
             return Err(io::Error::new(io::ErrorKind::Unsupported, format!("HTTP status {}", head.status)));

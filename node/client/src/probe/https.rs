@@ -4,12 +4,11 @@ use std::io;
 use std::ops::Range;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bytes::BytesMut;
 use causeway_proto::checks::Code;
 use causeway_proto::derp::upgrade::{ResponseHead, UpgradeRequest};
 use humantime::{format_duration, format_rfc3339_seconds};
 use rustls::CertificateError;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
 
@@ -17,7 +16,7 @@ use super::addresses::{self, within_time};
 use super::{Check, STEP_TIMEOUT, Step, proxy_for};
 use crate::tls::PIN_PREFIX;
 use crate::transport::secure;
-use crate::{ClientBuilder, ConfigError, ConnectError, Endpoint, Phase};
+use crate::{ClientBuilder, ConfigError, ConnectError, Endpoint, Phase, http};
 
 /// The `Date` header has whole seconds, and a response takes time.
 const SKEW_MAX: Duration = Duration::from_secs(10);
@@ -117,19 +116,7 @@ async fn request_probe(stream: impl AsyncRead + AsyncWrite + Unpin, endpoint: &E
 }
 
 async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &[u8]) -> io::Result<ResponseHead> {
-    within_time(async {
-        stream.write_all(request).await?;
-        stream.flush().await?;
-        let mut received = BytesMut::new();
-        loop {
-            match ResponseHead::take(&mut received).map_err(io::Error::other)? {
-                Some(response) => return Ok(response),
-                None if stream.read_buf(&mut received).await? == 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                None => {}
-            }
-        }
-    })
-    .await
+    Ok(within_time(http::exchange(&mut stream, request)).await?.0)
 }
 
 /// Looks at a rejected certificate without verifying it, to describe it, and to tell its expiry from a wrong clock.
