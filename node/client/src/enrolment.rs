@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, TlsStream};
 use zeroize::Zeroizing;
 
-use crate::tls::config_for_anybody;
+use crate::tls::{config_for_anybody, offers_alpn};
 
 /// It is in every certificate, and says nothing.
 const NAME: &str = "node.causeway.internal";
@@ -50,7 +50,7 @@ pub fn server_config() -> io::Result<Arc<ServerConfig>> {
 /// Returns whether the client offers the enrolment protocol in ALPN.
 #[must_use]
 pub fn is_wanted(hello: &ClientHello<'_>) -> bool {
-    hello.alpn().is_some_and(|mut names| names.any(|name| name == ALPN.as_bytes()))
+    offers_alpn(hello, ALPN.as_bytes())
 }
 
 impl Channel {

@@ -112,3 +112,6 @@ pub use sender::{Sender, WRITE_STALL_MAX};
 pub use shared::ConnectionInfo;
 pub use tls::Trust;
 pub use watch::{WATCH_RETRY, WATCHED_PEERS_MAX, Watch, WatchEvent, WatchFailure};
+/// Internal to the node.
+#[doc(hidden)]
+pub use {dial::is_private, tls::offers_alpn};

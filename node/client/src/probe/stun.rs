@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use super::addresses::udp_socket_to;
 use super::{Check, Status, Step};
+use crate::dial::is_private;
 
 /// Starts the transaction IDs of checks, so that a node does not take their many source ports for clients behind a proxy.
 pub const STUN_PREFIX: [u8; 4] = *b"cway";
@@ -65,11 +66,4 @@ async fn ask(socket: &UdpSocket) -> Option<(SocketAddr, Duration)> {
         }
     }
     None
-}
-
-fn is_private(ip: IpAddr) -> bool {
-    match ip.to_canonical() {
-        IpAddr::V4(ip) => ip.is_private() || ip.is_loopback() || ip.is_link_local(),
-        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback() || ip.is_unicast_link_local(),
-    }
 }

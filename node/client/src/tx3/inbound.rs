@@ -18,6 +18,7 @@ use super::error::{ConnectError, LostReason};
 use super::peer::{Peer, failed_handshake};
 use super::stream::Stream;
 use crate::backoff::{STABLE_AFTER, backoff};
+use crate::tls::offers_alpn;
 
 /// How long a caller may take until his stream is there.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -246,8 +247,7 @@ impl Caller {
         };
         let failed = |error| failed_handshake(error, addr, GONE);
         let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), link).await.map_err(failed)?;
-        let is_offered =
-            |name: &&String| start.client_hello().alpn().is_some_and(|mut offered| offered.any(|offer| offer == name.as_bytes()));
+        let is_offered = |name: &&String| offers_alpn(&start.client_hello(), name.as_bytes());
         let names = self.peer.preferred.iter().find(is_offered).map_or(&*self.peer.services, std::slice::from_ref);
         let config =
             self.peer.profile.server(self.peer.admitted.clone(), &names.iter().map(String::as_bytes).collect::<Vec<_>>())?;
