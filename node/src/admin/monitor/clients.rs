@@ -34,14 +34,21 @@ fn bytes_of(connection: &ClientConnection) -> [u64; 2] {
     [connection.traffic().packets_received.bytes(), connection.traffic().packets_sent.bytes()]
 }
 
-/// The counters of all connections at one moment.
+/// The counters of some connections at one moment.
 #[derive(Debug)]
 struct Baseline {
     at: Instant,
     bytes: HashMap<u64, [u64; 2]>,
 }
 
-/// The last two baselines.
+impl Baseline {
+    fn of(connections: &[Arc<ClientConnection>]) -> Self {
+        let bytes = connections.iter().map(|connection| (connection.id(), bytes_of(connection))).collect();
+        Self { at: Instant::now(), bytes }
+    }
+}
+
+/// The last two baselines of all connections.
 #[derive(Debug, Default)]
 pub(super) struct Baselines(Mutex<VecDeque<Arc<Baseline>>>);
 
@@ -57,8 +64,7 @@ impl Baselines {
     fn get(&self, registry: &Registry) -> Arc<Baseline> {
         let mut baselines = self.0.lock();
         if baselines.back().is_none_or(|newest| newest.at.elapsed() >= BASELINE_INTERVAL) {
-            let bytes = registry.connections().iter().map(|connection| (connection.id(), bytes_of(connection))).collect();
-            baselines.push_back(Arc::new(Baseline { at: Instant::now(), bytes }));
+            baselines.push_back(Arc::new(Baseline::of(&registry.connections())));
         }
         if baselines.len() > 2 {
             baselines.pop_front();
@@ -81,11 +87,19 @@ impl Search {
         Self { text: text.to_lowercase(), is_exact: request.exact, key: NodePublic::from_typed(text).ok() }
     }
 
-    fn matches(&self, connection: &ClientConnection) -> bool {
-        let key = &connection.facts().key;
-        if self.text.is_empty() || self.key.is_some() {
-            return self.key.is_none_or(|wanted| wanted == *key);
+    /// The active connections that match. A whole key takes one lookup.
+    fn find(&self, registry: &Registry) -> Vec<Arc<ClientConnection>> {
+        if let Some(key) = &self.key {
+            return registry.with_active(key, Arc::clone).into_iter().collect();
         }
+        registry.connections().into_iter().filter(|connection| connection.is_active() && self.matches(connection)).collect()
+    }
+
+    fn matches(&self, connection: &ClientConnection) -> bool {
+        if self.text.is_empty() {
+            return true;
+        }
+        let key = &connection.facts().key;
         let machine = connection.meter.machine().unwrap_or_default();
         if self.is_exact {
             return machine.name.to_lowercase() == self.text;
@@ -120,7 +134,10 @@ impl Monitor {
     pub(super) async fn own_clients(self: &Arc<Self>, request: &ListClientsRequest) -> Result<ClientPage, Status> {
         let (search, count) = (Search::new(request), page_end(request)? as usize);
         let (monitor, failed) = (Arc::clone(self), |error: JoinError| Status::internal(error.to_string()));
-        let baseline = spawn_blocking(move || monitor.baselines.get(&monitor.registry)).await.map_err(failed)?;
+        let baseline = match search.key {
+            Some(_) => Arc::new(Baseline::of(&search.find(&self.registry))),
+            None => spawn_blocking(move || monitor.baselines.get(&monitor.registry)).await.map_err(failed)?,
+        };
         sleep_until((baseline.at + WINDOW_MIN).into()).await;
         let monitor = Arc::clone(self);
         spawn_blocking(move || monitor.busiest(&baseline, &search, count)).await.map_err(failed)
@@ -157,8 +174,7 @@ impl Monitor {
             let rates = [0, 1].map(|direction| (bytes[direction].saturating_sub(before[direction]) as f64 / seconds).ceil());
             Measured { connection, bytes, rates }
         };
-        let listed = |connection: &Arc<ClientConnection>| connection.is_active() && search.matches(connection);
-        let mut found: Vec<Measured> = registry.connections().into_iter().filter(listed).map(measure).collect();
+        let mut found: Vec<Measured> = search.find(registry).into_iter().map(measure).collect();
         let total = found.len() as u64;
         if found.len() > count {
             found.select_nth_unstable_by(count, |a, b| busiest_first(a.rank(), b.rank()));

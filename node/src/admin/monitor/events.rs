@@ -56,6 +56,17 @@ fn shortened(mut event: Event) -> Event {
 }
 
 impl Events {
+    /// The newest events that `request` selects and `cursor` lacks, oldest first. Advances `cursor` past all events of this copy.
+    fn take_newest(&self, request: &ListEventsRequest, cursor: &mut Cursor) -> Vec<Event> {
+        let limit = if request.limit == 0 { usize::MAX } else { request.limit as usize };
+        let recent = self.all.iter().rev().take_while(|event| event.at_us >= request.since_us);
+        let mut events: Vec<Event> = recent.filter(|event| lacks(cursor, event)).take(limit).cloned().collect();
+        events.reverse();
+        // The caller may have come from a node that is ahead of this one.
+        self.cursor.sequences.iter().for_each(|(origin, sequence)| raise(cursor, origin, *sequence));
+        events
+    }
+
     /// Returns whether any of `events` is new.
     fn merge(&mut self, events: Vec<Event>) -> bool {
         let new: Vec<Event> = events.into_iter().map(shortened).filter(|event| lacks(&self.cursor, event)).collect();
@@ -137,13 +148,7 @@ impl EventLog {
         let (mut changes, deadline) = (self.events.subscribe(), Instant::now() + wait);
         let mut cursor = request.after.clone().unwrap_or_default();
         loop {
-            let EventPage { mut events, cursor: own } = self.after(&cursor);
-            // The caller may have come from a node that is ahead of this one.
-            own.iter().flat_map(|own| &own.sequences).for_each(|(origin, sequence)| raise(&mut cursor, origin, *sequence));
-            events.retain(|event| event.at_us >= request.since_us);
-            if request.limit > 0 {
-                events.drain(..events.len().saturating_sub(request.limit as usize));
-            }
+            let events = self.events.borrow().take_newest(request, &mut cursor);
             if !events.is_empty() || timeout_at(deadline, changes.changed()).await.is_err() {
                 return EventPage { events, cursor: Some(cursor) };
             }

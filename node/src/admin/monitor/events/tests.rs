@@ -49,6 +49,19 @@ fn the_oldest_events_and_long_texts_are_cut() {
     assert_eq!((page.events[0].at_us, page.events[0].message.len()), (1_001, TEXT_LEN_MAX));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_list_has_the_newest_selected_events_and_a_cursor_for_all() {
+    let log = log("a");
+    let started = all(&log)[0].at_us;
+    let event = |sequence| Event { origin: "b".to_owned(), sequence, at_us: started + sequence, ..Event::default() };
+    log.merge((1..=5).map(event).collect());
+    for (since, limit, expected) in [(1, 2, vec![4, 5]), (3, 0, vec![3, 4, 5]), (5, 2, vec![5]), (6, 0, vec![])] {
+        let page = log.list(&ListEventsRequest { since_us: started + since, limit, ..Default::default() }, Duration::ZERO).await;
+        assert_eq!(page.events.iter().map(|event| event.sequence).collect::<Vec<_>>(), expected);
+        assert_eq!(page.cursor, log.after(&Cursor::default()).cursor);
+    }
+}
+
 #[test]
 fn a_command_that_retries_records_its_failure_once() {
     let log = log("a");
