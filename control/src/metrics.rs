@@ -41,8 +41,8 @@ struct FleetCollector {
 
 impl Collector for FleetCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let raft = self.status.raft();
-        let cluster = self.status.cluster();
+        let raft = self.status.raft_status();
+        let cluster = self.status.cluster_status();
         let heard = cluster.nodes.iter().filter(|node| node.heard).count() as u64;
         let fenced = cluster.nodes.iter().filter(|node| node.fenced).count() as u64;
         let values: [(&str, &str, u64); 13] = [

@@ -227,7 +227,7 @@ fn handles(
     let routes = Routes::new(FleetService::new(Arc::clone(&fleet), refused.clone()).into_server())
         .add_service(fleet.consensus.service(refused, is_newest, deps.cancel.clone()).into_server())
         .add_service(PeerService::server(Arc::clone(&fleet)))
-        .add_service(watch_service.into_server());
+        .add_service(watch_service.into_live_server());
     Handles {
         identity: fleet.own.identity,
         epoch: fleet.own.epoch,

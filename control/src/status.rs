@@ -56,8 +56,9 @@ impl Status {
     }
 
     /// Whether an operator has signed that this node be drained just so.
+    #[doc(hidden)]
     #[must_use]
-    pub fn is_ordered(&self, drain: &v1::Drain) -> bool {
+    pub fn is_drain_ordered(&self, drain: &v1::Drain) -> bool {
         self.fleet.is_ordered(drain)
     }
 
@@ -69,17 +70,18 @@ impl Status {
     }
 
     /// The fleet as this node sees it.
+    #[doc(hidden)]
     #[must_use]
-    pub fn cluster(&self) -> v1::ClusterStatus {
+    pub fn cluster_status(&self) -> v1::ClusterStatus {
         self.cluster_with_findings().0
     }
 
-    /// As [`Self::cluster`], with the findings behind its problems and warnings.
+    /// As [`Self::cluster_status`], with the findings behind its problems and warnings.
     #[doc(hidden)]
     #[must_use]
     pub fn cluster_with_findings(&self) -> (v1::ClusterStatus, Vec<Finding>) {
         let seen = self.group();
-        let nodes = self.nodes();
+        let nodes = self.node_summaries();
         let findings = [self.problems(&seen, &nodes), self.failed_probes(&seen), self.warnings(&seen.group)].concat();
         // Maintenance is among the problems, because rollouts and scripts wait for `healthy` before they take the next node.
         let (warnings, problems): (Vec<_>, Vec<_>) = findings.iter().partition(|finding| finding.severity == Severity::Warning);
@@ -114,8 +116,9 @@ impl Status {
     }
 
     /// All nodes, in the order of their names.
+    #[doc(hidden)]
     #[must_use]
-    pub fn nodes(&self) -> Vec<v1::NodeSummary> {
+    pub fn node_summaries(&self) -> Vec<v1::NodeSummary> {
         let seen = self.group();
         let owners: BTreeMap<NodeId, OwnerStatus> =
             self.fleet.view.owners().into_iter().map(|owner| (owner.node, owner)).collect();
@@ -158,10 +161,11 @@ impl Status {
     }
 
     /// All regions, in the order of their ids.
+    #[doc(hidden)]
     #[must_use]
-    pub fn regions(&self) -> Vec<v1::RegionSummary> {
+    pub fn region_summaries(&self) -> Vec<v1::RegionSummary> {
         let mut regions: BTreeMap<RegionId, v1::RegionSummary> = BTreeMap::new();
-        for summary in self.nodes() {
+        for summary in self.node_summaries() {
             let Some(region) = summary.node.and_then(|node| node.region) else { continue };
             let entry = regions.entry(RegionId(region.id)).or_default();
             entry.nodes += 1;
@@ -173,8 +177,9 @@ impl Status {
     }
 
     /// This node's part in Raft.
+    #[doc(hidden)]
     #[must_use]
-    pub fn raft(&self) -> v1::RaftStatus {
+    pub fn raft_status(&self) -> v1::RaftStatus {
         let nodes = self.fleet.directory.nodes();
         let mut status = self.fleet.consensus.status();
         for member in &mut status.members {
@@ -186,9 +191,10 @@ impl Status {
         status
     }
 
-    /// As [`Self::raft`], with what only the leader knows of the members, if it tells that in time.
-    pub async fn raft_with_leader(&self) -> v1::RaftStatus {
-        let mut status = self.raft();
+    /// As [`Self::raft_status`], with what only the leader knows of the members, if it tells that in time.
+    #[doc(hidden)]
+    pub async fn raft_status_with_leader(&self) -> v1::RaftStatus {
+        let mut status = self.raft_status();
         if status.leader_told || status.leader == 0 {
             return status;
         }
@@ -211,8 +217,9 @@ impl Status {
     }
 
     /// What this node knows of each other node's streams; the node fills in `link_up`.
+    #[doc(hidden)]
     #[must_use]
-    pub fn peers(&self) -> Vec<v1::PeerStatus> {
+    pub fn peer_statuses(&self) -> Vec<v1::PeerStatus> {
         let nodes = self.fleet.directory.nodes();
         let owners: BTreeMap<NodeId, OwnerStatus> =
             self.fleet.view.owners().into_iter().map(|owner| (owner.node, owner)).collect();

@@ -176,7 +176,7 @@ impl TestNode {
     }
 
     fn cluster(&self) -> v1::ClusterStatus {
-        self.handles.status.cluster()
+        self.handles.status.cluster_status()
     }
 
     /// Waits for a finding with this code, and returns its message.

@@ -1,3 +1,5 @@
-//! Released names and signatures that the rest of the crate no longer uses.
+//! Names and signatures of earlier releases. Working code never imports this module.
 
 mod presence;
+mod status;
+mod watch;

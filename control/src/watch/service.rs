@@ -77,8 +77,7 @@ impl WatchService {
     }
 
     /// The gRPC service, for the mesh server's routes.
-    #[must_use]
-    pub fn into_server(self) -> WatchServer<Self> {
+    pub(crate) fn into_live_server(self) -> WatchServer<Self> {
         WatchServer::new(self).max_decoding_message_size(WATCH_MESSAGE_SIZE_MAX).max_encoding_message_size(WATCH_MESSAGE_SIZE_MAX)
     }
 

@@ -121,7 +121,7 @@ impl Node {
             metrics.clone(),
             cancel.clone(),
         )
-        .into_server();
+        .into_live_server();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         let (accepted, incoming) = mpsc::channel(4);

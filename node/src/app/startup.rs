@@ -390,7 +390,7 @@ fn mesh_routes(core: &Core, operator: &OperatorParts, monitor: MonitorService) -
     let routes = control
         .routes
         .clone()
-        .add_service(RoutingService::new(Arc::clone(&packets.router), control.peers.clone()).server())
+        .add_service(RoutingService::new(Arc::clone(&packets.router), control.peers.clone()).live_server())
         .add_service(ConfigurationService::new(operator.reload.clone(), control.status.clone()).server())
         .add_service(MaintenanceService::new(operator.drain.clone(), control.status.clone()).server())
         .add_service(core.networks.mesh_server())

@@ -135,7 +135,7 @@ async fn busy_cores(duration: Duration) -> anyhow::Result<f64> {
 
 /// Prints what the nodes use. Returns whether the machine is saturated.
 async fn measure_load(cluster: &Cluster, member: &Handles) -> anyhow::Result<bool> {
-    let status = member.status.raft();
+    let status = member.status.raft_status();
     let leader =
         cluster.nodes().iter().find(|node| u64::from_str_radix(&node.node_id, 16) == Ok(status.leader)).context("no leader")?;
     let follower = cluster.nodes().iter().find(|node| node.pid != leader.pid).context("no follower")?;
@@ -157,9 +157,10 @@ async fn measure_operations(cluster: &Cluster, entries: usize, member: &Handles,
         command_ms(cluster, &["presence", "ls", "--limit=0", "--output=jsonl", "--timeout=5m"], 1).await?,
     );
 
-    let (began, applied) = (Instant::now(), member.status.raft().applied_index);
+    let (began, applied) = (Instant::now(), member.status.raft_status().applied_index);
     sim::trigger_snapshot(member).await;
-    wait_for("the snapshot", DEADLINE, async || Ok((member.status.raft().snapshot_index >= applied).then_some(()))).await?;
+    wait_for("the snapshot", DEADLINE, async || Ok((member.status.raft_status().snapshot_index >= applied).then_some(())))
+        .await?;
     row("snapshot, s", began.elapsed().as_secs_f64());
 
     let began = Instant::now();

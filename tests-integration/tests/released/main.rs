@@ -7,6 +7,7 @@
 mod causewayd;
 mod library;
 mod paths;
+mod status;
 
 use std::process::Stdio;
 use std::time::Duration;

@@ -30,7 +30,7 @@ impl Process {
 
     pub(crate) fn status(&self) -> v1::ClusterStatus {
         let _clock = self.runtime.enter();
-        self.handles.status.cluster()
+        self.handles.status.cluster_status()
     }
 
     pub(crate) fn applied(&self) -> sim::Applied {

@@ -43,7 +43,7 @@ async fn snapshots_go_on_while_a_member_that_needs_one_is_gone() {
             nodes[0].claim(ClaimKey::new(KeySpace::Derp, key));
         }
         for node in &nodes {
-            let raft = || node.handles.status.raft();
+            let raft = || node.handles.status.raft_status();
             let applied = raft().applied_index;
             eventually("a newer snapshot", async || {
                 let stopped = raft().stopped_because;

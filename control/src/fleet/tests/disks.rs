@@ -12,7 +12,7 @@ async fn a_whole_fleet_restarts_from_its_disks_snapshots_included() {
     eventually("a committed claim", async || nodes[0].committed(key(5)).await.is_some_and(|claims| claims.len() == 1)).await;
     for node in &nodes {
         node.handles.status.fleet.consensus.snapshot().await.unwrap();
-        eventually("a snapshot", async || node.handles.status.raft().snapshot_index > 0).await;
+        eventually("a snapshot", async || node.handles.status.raft_status().snapshot_index > 0).await;
     }
     let killed: Vec<Killed> = nodes.into_iter().map(TestNode::kill).collect();
     let mut nodes = Vec::new();
@@ -30,15 +30,15 @@ async fn a_whole_fleet_restarts_from_its_disks_snapshots_included() {
     // The log is gone: a node that joins now needs the snapshot.
     for node in &nodes {
         let consensus = &node.handles.status.fleet.consensus;
-        let applied = node.handles.status.raft().applied_index;
+        let applied = node.handles.status.raft_status().applied_index;
         consensus.snapshot().await.unwrap();
-        eventually("a newer snapshot", async || node.handles.status.raft().snapshot_index >= applied).await;
+        eventually("a newer snapshot", async || node.handles.status.raft_status().snapshot_index >= applied).await;
         consensus.purge().await;
-        eventually("a shorter log", async || node.handles.status.raft().purged_index >= applied).await;
+        eventually("a shorter log", async || node.handles.status.raft_status().purged_index >= applied).await;
     }
     nodes.push(fleet.start("d1", 4).await);
     all_healthy(&nodes).await;
-    assert!(nodes[3].handles.status.raft().snapshot_index > 0, "installed, not replayed");
+    assert!(nodes[3].handles.status.raft_status().snapshot_index > 0, "installed, not replayed");
     assert_eq!(nodes[3].handles.status.fleet_id(), formed.fleet_id);
     let applied = |node: &TestNode| node.handles.status.fleet.consensus.machine().read(|state| state.table.snapshot().digest());
     eventually("equal tables", async || nodes.iter().all(|node| applied(node) == applied(&nodes[0]))).await;
@@ -53,7 +53,7 @@ async fn a_long_log_is_followed_by_a_snapshot() {
     let (status, cancel) = (&nodes[0].handles.status, CancellationToken::new());
     let snapshots = status.fleet.consensus.clone().take_snapshots(8 << 10, Duration::from_millis(10), cancel.clone());
     let snapshots = nodes[0].runtime.spawn(snapshots);
-    let index = async || status.raft().snapshot_index;
+    let index = async || status.raft_status().snapshot_index;
     for round in 0..2 {
         let before = index().await;
         for n in 0..=255 {
@@ -85,7 +85,7 @@ async fn a_log_that_ends_early_is_repaired_by_the_leader() {
     }
     eventually("committed", async || nodes[0].committed(key(19)).await.is_some_and(|claims| claims.len() == 1)).await;
     eventually("applied at the learner", async || {
-        nodes[3].handles.status.raft().applied_index >= nodes[0].handles.status.raft().applied_index
+        nodes[3].handles.status.raft_status().applied_index >= nodes[0].handles.status.raft_status().applied_index
     })
     .await;
     let killed = nodes.pop().unwrap().kill();
@@ -96,7 +96,7 @@ async fn a_log_that_ends_early_is_repaired_by_the_leader() {
     let digest = |node: &TestNode| node.handles.status.fleet.consensus.machine().read(|state| state.table.snapshot().digest());
     eventually("equal tables", async || nodes.iter().all(|node| digest(node) == digest(&nodes[0]))).await;
     // Also at the leader that knew it to be further.
-    assert!(nodes.iter().all(|node| node.handles.status.raft().stopped_because.is_empty()));
+    assert!(nodes.iter().all(|node| node.handles.status.raft_status().stopped_because.is_empty()));
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
 
@@ -132,10 +132,10 @@ async fn with_no_room_on_disk() {
             bytes[..8].copy_from_slice(&count.to_be_bytes());
             nodes[0].claim(ClaimKey::new(KeySpace::Derp, bytes));
         }
-        status.raft().state == "shutdown"
+        status.raft_status().state == "shutdown"
     })
     .await;
-    let why = status.raft().stopped_because;
+    let why = status.raft_status().stopped_because;
     assert!(why.contains("File too large"), "{why}");
     assert!(status.not_ready_because().iter().any(|reason| reason.contains("left Raft")), "{:?}", status.not_ready_because());
     // Presence does not need Raft.
@@ -155,8 +155,8 @@ async fn a_panic_of_raft_shows_and_the_others_go_on() {
     let led = nodes.iter().find(|node| node.id() == leader).unwrap();
     let status = &led.handles.status;
     status.fleet.consensus.panic().await;
-    eventually("the end of raft here", async || status.raft().state == "shutdown").await;
-    assert_eq!(status.raft().stopped_because, "its task panicked");
+    eventually("the end of raft here", async || status.raft_status().state == "shutdown").await;
+    assert_eq!(status.raft_status().stopped_because, "its task panicked");
     assert!(status.not_ready_because().iter().any(|reason| reason.contains("left Raft (its task panicked)")));
     assert!(!status.fleet.consensus.is_leader() && status.fleet.consensus.leader().is_none());
     let others = || nodes.iter().filter(|node| node.id() != leader);

@@ -29,7 +29,7 @@ async fn a_fleet_forms_takes_claims_survives_its_leader_and_takes_it_back() {
     let position = nodes.iter().position(|node| node.id() == leader).unwrap();
     let killed = nodes.remove(position).kill();
     let took = eventually("a new leader", async || {
-        nodes.iter().any(|node| node.handles.status.raft().state == "leader" && node.cluster().quorum)
+        nodes.iter().any(|node| node.handles.status.raft_status().state == "leader" && node.cluster().quorum)
     })
     .await;
     assert!(took < Duration::from_secs(3), "a new leader took {took:?}");

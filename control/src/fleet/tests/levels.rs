@@ -49,7 +49,7 @@ async fn the_level_rises_when_every_member_knows_it_and_keeps_older_releases_out
     assert_eq!(raise(&nodes[0]).await, Ok(LEVEL_KNOWN), "repeating it changes nothing");
 
     // What a node of release 0.1.0 would send, and read in its own status.
-    let leader = nodes.iter().position(|node| node.handles.status.raft().state == "leader").unwrap();
+    let leader = nodes.iter().position(|node| node.handles.status.raft_status().state == "leader").unwrap();
     let late = &nodes[(leader + 1) % 3];
     let caller = Some(v1::Introduction { feature_level: 0, ..late.handles.status.fleet.introduction() });
     let mut leader = late.handles.status.fleet.client(nodes[leader].id()).unwrap();
@@ -65,7 +65,7 @@ async fn the_first_claim_of_another_door_raises_the_level_once_every_node_knows_
     let nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
     form_at_first_level(&nodes[0], init(3)).await;
     all_healthy(&nodes).await;
-    let leader = nodes.iter().position(|node| node.handles.status.raft().state == "leader").unwrap();
+    let leader = nodes.iter().position(|node| node.handles.status.raft_status().state == "leader").unwrap();
     let (door, old) = (&nodes[(leader + 1) % 3], &nodes[(leader + 2) % 3]);
     let old_knows = |level| nodes.iter().for_each(|node| node.handles.status.fleet.levels.heard(old.id(), level));
     let digest = ClaimKey::certificate([7; 32]);
@@ -127,7 +127,7 @@ async fn a_node_set_back_below_its_fleets_level_stops_and_says_what_to_install()
     let reason = tokio::time::timeout(PATIENCE, fatal.wait_for(Option::is_some)).await.unwrap().unwrap().clone().unwrap();
     assert!(matches!(reason, Fatal::TooNew(_)) && reason.to_string().contains("install the release"), "{reason}");
     // What follows in the log may be unknown here: nothing of it is applied.
-    eventually("the end of raft here", async || node.handles.status.raft().state == "shutdown").await;
+    eventually("the end of raft here", async || node.handles.status.raft_status().state == "shutdown").await;
     node.kill();
 }
 

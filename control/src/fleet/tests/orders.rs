@@ -123,9 +123,9 @@ async fn a_fleet_that_asks_for_signatures_takes_no_other_change_and_keeps_its_op
     let drain = v1::Drain { why: "a new disk".to_owned(), ..v1::Drain::default() };
     let wish = Wish::DrainNode(v1::DrainNodeRequest { node: "b1".to_owned(), drain: Some(drain.clone()) });
     let signed = Some(sign(b1, &alice, wish, Duration::ZERO));
-    assert!(b1.handles.status.is_ordered(&v1::Drain { signed: signed.clone(), ..drain.clone() }));
+    assert!(b1.handles.status.is_drain_ordered(&v1::Drain { signed: signed.clone(), ..drain.clone() }));
     assert!(
-        !b1.handles.status.is_ordered(&v1::Drain { signed: signed.clone(), over_ms: 1, ..drain }),
+        !b1.handles.status.is_drain_ordered(&v1::Drain { signed: signed.clone(), over_ms: 1, ..drain }),
         "it was changed on the way"
     );
     b1.handles.admin.signed(signed).take_lease("a new disk").await.unwrap();

@@ -12,7 +12,7 @@ async fn what_makes_a_start_unsafe_is_refused_by_name() {
     let ahead: crate::WallClock = Arc::new(|| SystemTime::now() + Duration::from_secs(2 * 3600));
     let off = fleet.try_start_at(|addr| fleet.config("b1", 2, addr), None, ahead).await.err().expect("clock").to_string();
     assert!(off.contains("this node's clock") && off.contains("ahead of its peers"), "{off}");
-    assert_eq!(nodes[0].handles.status.nodes().len(), 1, "nobody takes note of it");
+    assert_eq!(nodes[0].handles.status.node_summaries().len(), 1, "nobody takes note of it");
     let no_region = |addr| {
         let mut config = fleet.config("c1", 3, addr);
         config.record.region = None;
@@ -140,7 +140,7 @@ async fn a_node_speaks_only_for_itself() {
     let status = fleet_api.join(v1::JoinRequest { caller }).await.expect_err("its clock is off");
     assert!(status.message().contains("the clock of node `b1` is") && status.message().contains("behind"), "{status}");
     assert_eq!((status.code(), refused.counted(CallRefused::ClockOff)), (tonic::Code::FailedPrecondition, 1));
-    assert!(a.cluster().healthy && a.handles.status.raft().term < 99);
+    assert!(a.cluster().healthy && a.handles.status.raft_status().term < 99);
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
 

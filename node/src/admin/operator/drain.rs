@@ -277,7 +277,7 @@ impl Maintenance for MaintenanceService {
         let action = maintenance::action(request.metadata());
         let call = v1::DrainCall { who: request.get_ref().who.chars().take(WHO_LEN_MAX).collect(), ..request.into_inner() };
         let is_signed = || match (&call.wish, &action) {
-            (Some(Wish::Drain(drain)), _) => self.status.is_ordered(drain),
+            (Some(Wish::Drain(drain)), _) => self.status.is_drain_ordered(drain),
             (Some(Wish::Undrain(_)), Some(Action::UndrainOrder(signed))) => {
                 let drain_id = self.desk.owner().map(|owner| owner.ownership.lock().drain_id());
                 drain_id.is_ok_and(|drain_id| self.status.is_undrain_ordered(signed, drain_id))

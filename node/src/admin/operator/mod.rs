@@ -271,15 +271,15 @@ impl Operator for OperatorService {
     }
 
     async fn get_cluster_status(&self, _: Request<v1::GetClusterStatusRequest>) -> Result<Response<v1::ClusterStatus>, Status> {
-        Ok(Response::new(self.parts.status.cluster()))
+        Ok(Response::new(self.parts.status.cluster_status()))
     }
 
     async fn list_nodes(&self, _: Request<v1::ListNodesRequest>) -> Result<Response<v1::ListNodesResponse>, Status> {
-        Ok(Response::new(v1::ListNodesResponse { nodes: self.parts.status.nodes() }))
+        Ok(Response::new(v1::ListNodesResponse { nodes: self.parts.status.node_summaries() }))
     }
 
     async fn list_regions(&self, _: Request<v1::ListRegionsRequest>) -> Result<Response<v1::ListRegionsResponse>, Status> {
-        Ok(Response::new(v1::ListRegionsResponse { regions: self.parts.status.regions() }))
+        Ok(Response::new(v1::ListRegionsResponse { regions: self.parts.status.region_summaries() }))
     }
 
     async fn get_presence(&self, request: Request<v1::GetPresenceRequest>) -> Result<Response<v1::PresenceEntry>, Status> {
@@ -349,7 +349,7 @@ impl Operator for OperatorService {
     }
 
     async fn get_raft_status(&self, _: Request<v1::GetRaftStatusRequest>) -> Result<Response<v1::RaftStatus>, Status> {
-        Ok(Response::new(self.parts.status.raft_with_leader().await))
+        Ok(Response::new(self.parts.status.raft_status_with_leader().await))
     }
 
     async fn trace(&self, request: Request<v1::TraceRequest>) -> Result<Response<v1::TraceResponse>, Status> {

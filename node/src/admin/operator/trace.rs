@@ -5,7 +5,7 @@ use causeway_rpc::wire::v1;
 use tonic::Status;
 
 use super::{NetworksService, OperatorParts};
-use crate::dataplane::router::explain::{RoutingService, Way};
+use crate::dataplane::router::explain::{Explanation, RoutingService};
 
 /// Follows a packet from the node that holds `src` (this one, if nobody does) to its end.
 pub(super) async fn trace(parts: &OperatorParts, request: &v1::TraceRequest) -> Result<v1::TraceResponse, Status> {
@@ -15,7 +15,7 @@ pub(super) async fn trace(parts: &OperatorParts, request: &v1::TraceRequest) -> 
     let origin = claims.iter().find(|claim| claim.is_usable()).map_or(parts.router.own(), |claim| claim.node);
     let question = v1::ExplainRequest { src: request.src.clone(), dst: request.dst.clone(), ..v1::ExplainRequest::default() };
     let routing = RoutingService::new(parts.router.clone(), parts.peers.clone());
-    let Way { mut hops, unanswered } = routing.explain_from(origin, question).await?;
+    let Explanation { mut hops, unanswered } = routing.explain_path(origin, question).await?;
     if let (Some(last), Some(networks)) =
         (hops.last_mut().filter(|hop| hop.action == "deliver"), parts.handles.get::<NetworksService>())
         && let Some([from, to]) = networks.isolation([src, dst]).await

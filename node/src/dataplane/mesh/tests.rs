@@ -218,11 +218,11 @@ async fn a_way_that_cannot_be_asked_to_its_end_is_told_as_far_as_it_is_known() {
         RoutingService::new(Arc::clone(&a.router), PeerChannels::new(Arc::clone(&a.tls), a.nodes.subscribe(), Tracing::OFF));
     let bytes = |key: NodePublic| Bytes::copy_from_slice(key.as_bytes());
     let question = v1::ExplainRequest { src: bytes(key()), dst: bytes(y), ..Default::default() };
-    let way = routing.explain_from(a.id, question.clone()).await.unwrap();
+    let way = routing.explain_path(a.id, question.clone()).await.unwrap();
     let [hop] = way.hops.as_slice() else { panic!("{way:?}") };
     assert_eq!((hop.node_id, hop.action.as_str(), hop.next_hop), (a.id.0, "forward", b.id.0));
     assert!(way.unanswered.is_some_and(|unanswered| unanswered.node_id == b.id.0 && !unanswered.why.is_empty()));
-    let way = routing.explain_from(NodeId(7), question).await.unwrap();
+    let way = routing.explain_path(NodeId(7), question).await.unwrap();
     assert_eq!((way.hops.len(), way.unanswered.unwrap().node_id), (0, 7));
 }
 

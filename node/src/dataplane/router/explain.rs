@@ -32,11 +32,11 @@ type Steps = BoxStream<'static, Result<v1::ExplainStep, Status>>;
 
 /// The traced route of a packet.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Way {
+pub(crate) struct Explanation {
     /// The hops that were reported.
-    pub hops: Vec<v1::ExplainResponse>,
+    pub(crate) hops: Vec<v1::ExplainResponse>,
     /// The node that did not report its hop, if the route is incomplete.
-    pub unanswered: Option<v1::Unanswered>,
+    pub(crate) unanswered: Option<v1::Unanswered>,
 }
 
 /// Reports this node's hop, and relays the request to the next node.
@@ -54,8 +54,7 @@ impl RoutingService {
     }
 
     /// The service, to be added to the routes of the mesh port.
-    #[must_use]
-    pub fn server(self) -> RoutingServer<Self> {
+    pub(crate) fn live_server(self) -> RoutingServer<Self> {
         RoutingServer::new(self)
     }
 
@@ -65,7 +64,7 @@ impl RoutingService {
     ///
     /// # Errors
     /// The request is malformed.
-    pub async fn explain_from(&self, origin: NodeId, mut question: v1::ExplainRequest) -> Result<Way, Status> {
+    pub(crate) async fn explain_path(&self, origin: NodeId, mut question: v1::ExplainRequest) -> Result<Explanation, Status> {
         let router = &self.router;
         let mut steps = if origin == router.own() {
             self.steps_from_here(question)?
@@ -78,7 +77,7 @@ impl RoutingService {
             question.at = if ask == origin { 0 } else { origin.0 };
             self.ask(ask, question)
         };
-        let mut way = Way::default();
+        let mut way = Explanation::default();
         while let Some(step) = steps.try_next().await? {
             match step.step {
                 Some(Step::Hop(hop)) => way.hops.push(hop),
@@ -92,7 +91,7 @@ impl RoutingService {
     /// This node's hop, followed by those of the later nodes.
     fn steps_from_here(&self, mut question: v1::ExplainRequest) -> Result<Steps, Status> {
         let own = self.router.own();
-        let hop = self.router.explain_request(&question)?;
+        let hop = self.router.explain_hop(&question)?;
         let next = (hop.action == "forward").then_some(NodeId(hop.next_hop));
         if question.origin == 0 {
             question.origin = own.0;
@@ -198,7 +197,7 @@ impl Router {
     ///
     /// # Errors
     /// [`MalformedMessage`] naming the field.
-    pub fn explain_request(&self, request: &v1::ExplainRequest) -> Result<v1::ExplainResponse, MalformedMessage> {
+    pub(crate) fn explain_hop(&self, request: &v1::ExplainRequest) -> Result<v1::ExplainResponse, MalformedMessage> {
         let src = node_public("src", &request.src)?;
         let dst = node_public("dst", &request.dst)?;
         let arrival = arrival_of(request)?;
