@@ -90,7 +90,11 @@ impl Search {
     /// The active connections that match. A whole key takes one lookup.
     fn find(&self, registry: &Registry) -> Vec<Arc<ClientConnection>> {
         if let Some(key) = &self.key {
-            return registry.with_active(key, Arc::clone).into_iter().collect();
+            return registry
+                .with_active(key, Arc::clone)
+                .into_iter()
+                .filter(|connection| !connection.facts().is_derper)
+                .collect();
         }
         registry.connections().into_iter().filter(|connection| connection.is_active() && self.matches(connection)).collect()
     }
