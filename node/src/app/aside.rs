@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_control::{Published, Usability, UsabilityBoard};
-use causeway_proto::checks::Code;
+use causeway_proto::checks::{Code, Finding};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -56,9 +56,9 @@ impl StepAside {
     }
 
     fn look(&mut self) {
-        let (warnings, doubts) = (self.health.warnings(), self.health.doubts());
+        let (warnings, doubts) = (tagged(&self.health.warning_findings()), tagged(&self.health.doubt_findings()));
         let now = Usability {
-            aside_because: self.health.faults_for_clients(),
+            aside_because: tagged(&self.health.fault_findings()),
             warnings: [warnings.clone(), doubts].concat(),
             doors: self.published.borrow().clone(),
         };
@@ -85,6 +85,11 @@ impl StepAside {
         }
         self.board.say(now);
     }
+}
+
+/// Findings as the sentences that heartbeats carry.
+fn tagged(findings: &[Finding]) -> Vec<String> {
+    findings.iter().map(|finding| finding.code.tag(&finding.message)).collect()
 }
 
 /// Makes what is wrong with the certificate count by what it means for clients.

@@ -187,7 +187,7 @@ impl Startup<'_> {
         let watched = Arc::clone(&usage);
         health.add_check(Code::UsageLost, move || watched.warnings());
         let watched = Arc::clone(&usage);
-        health.add_warning(move || watched.budget.warning().into_iter().collect());
+        health.add_findings(move || watched.budget.warning().into_iter().collect());
         self.tasks.spawn_on(self.runtimes.control(), Arc::clone(&usage).run(self.tasks.cancel.clone()));
         NetworksService { name: node.name.clone(), registry, usage, pushed, fleet: Some(OtherNodes::new(control)) }
     }

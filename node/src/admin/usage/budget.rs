@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use causeway_proto::checks::Code;
+use causeway_proto::checks::{Code, Finding};
 use causeway_rpc::report::{DAY_SECONDS, day_of};
 use causeway_rpc::wire::networks;
 use parking_lot::Mutex;
@@ -142,18 +142,22 @@ impl Budget {
         self.state.lock().status(now).0
     }
 
-    /// Tagged with its code. Has no figures, because each new text is logged.
-    pub(crate) fn warning(&self) -> Option<String> {
+    /// The message has no figures, because each new text is logged.
+    pub(crate) fn warning(&self) -> Option<Finding> {
         match self.state.lock().level {
             Level::Unlimited | Level::Ok => None,
-            Level::Warning => Some(
-                Code::EgressBudgetLow
-                    .tag(&format!("{WARNING_PERCENT} % of the monthly egress budget is used: `causeway budget` has a forecast")),
+            Level::Warning => {
+                Some(Code::EgressBudgetLow.of_fleet(format!(
+                    "{WARNING_PERCENT} % of the monthly egress budget is used: `causeway budget` has a forecast"
+                )))
+            }
+            Level::Spent => Some(
+                Code::EgressBudgetSpent.of_fleet(
+                    "the monthly egress budget is spent, so relayed data is throttled: raise limits.egress_bytes_per_month, or \
+                 wait for the billing day"
+                        .to_owned(),
+                ),
             ),
-            Level::Spent => Some(Code::EgressBudgetSpent.tag(
-                "the monthly egress budget is spent, so relayed data is throttled: raise limits.egress_bytes_per_month, or \
-                 wait for the billing day",
-            )),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use causeway_proto::checks::Code;
+use causeway_proto::checks::{Code, Finding};
 use parking_lot::RwLock;
 
 /// What can be amiss. The list is closed, because each entry decides whether the node goes on taking clients.
@@ -56,11 +56,14 @@ impl Cause {
 /// Says what is amiss; nothing if all is well.
 pub type Condition = Box<dyn Fn() -> Vec<String> + Send + Sync>;
 
-/// The node's conditions. What it reports to its peers is [tagged](Code::tag) with a code. Cheap to clone.
+/// Returns the findings of one health check; none if it passes.
+type Check = Box<dyn Fn() -> Vec<Finding> + Send + Sync>;
+
+/// The node's conditions. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Health {
     conditions: Arc<RwLock<Vec<(Cause, Condition)>>>,
-    warnings: Arc<RwLock<Vec<Condition>>>,
+    warnings: Arc<RwLock<Vec<Check>>>,
 }
 
 impl std::fmt::Debug for Health {
@@ -77,25 +80,40 @@ impl Health {
 
     /// Adds a condition that leaves the node ready: what clients could have better.
     pub fn add_warning(&self, condition: impl Fn() -> Vec<String> + Send + Sync + 'static) {
-        self.warnings.write().push(Box::new(condition));
+        self.add_check(Code::NodeWarning, condition);
     }
 
     /// As [`Self::add_warning`], for a condition whose sentences all have this code.
     pub(crate) fn add_check(&self, code: Code, condition: impl Fn() -> Vec<String> + Send + Sync + 'static) {
-        self.add_warning(move || condition().iter().map(|warning| code.tag(warning)).collect());
+        self.add_findings(move || condition().into_iter().map(|warning| code.of_fleet(warning)).collect());
     }
 
-    /// What clients could have better of this node, and what keeps out new ones although nothing is wrong with it.
+    /// As [`Self::add_warning`], for a check that chooses the codes itself.
+    pub(crate) fn add_findings(&self, check: impl Fn() -> Vec<Finding> + Send + Sync + 'static) {
+        self.warnings.write().push(Box::new(check));
+    }
+
+    /// What degrades the service to clients, and what refuses new clients although the node has no fault.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        let passing = self.tagged_reasons(|cause| cause.keeps_clients_out() && !cause.is_fault());
-        self.warnings.read().iter().flat_map(|condition| condition()).chain(passing).collect()
+        messages(self.warning_findings())
     }
 
-    /// What is wrong for whoever reaches the node itself, and may be mended by a proxy in front.
+    /// The findings behind [`Self::warnings`].
+    pub(crate) fn warning_findings(&self) -> Vec<Finding> {
+        let transient = self.findings(|cause| cause.keeps_clients_out() && !cause.is_fault());
+        self.warnings.read().iter().flat_map(|check| check()).chain(transient).collect()
+    }
+
+    /// Faults that clients see if they connect directly, and that a proxy in front may hide.
     #[must_use]
     pub fn doubts(&self) -> Vec<String> {
-        self.tagged_reasons(|cause| cause == Cause::UnseenCertificate)
+        messages(self.doubt_findings())
+    }
+
+    /// The findings behind [`Self::doubts`].
+    pub(crate) fn doubt_findings(&self) -> Vec<Finding> {
+        self.findings(|cause| cause == Cause::UnseenCertificate)
     }
 
     /// Everything that is amiss; empty if the node is ready.
@@ -118,7 +136,12 @@ impl Health {
     /// What of it must be mended before clients can use the node.
     #[must_use]
     pub fn faults_for_clients(&self) -> Vec<String> {
-        self.tagged_reasons(|cause| cause.keeps_clients_out() && cause.is_fault())
+        messages(self.fault_findings())
+    }
+
+    /// The findings behind [`Self::faults_for_clients`].
+    pub(crate) fn fault_findings(&self) -> Vec<Finding> {
+        self.findings(|cause| cause.keeps_clients_out() && cause.is_fault())
     }
 
     /// Whether new clients can use the node.
@@ -127,18 +150,21 @@ impl Health {
         self.reasons(Cause::keeps_clients_out).is_empty()
     }
 
-    fn tagged_reasons(&self, of: impl Fn(Cause) -> bool) -> Vec<String> {
-        let conditions = self.conditions.read();
-        let tagged = |(cause, condition): &(Cause, Condition)| {
+    fn findings(&self, of: impl Fn(Cause) -> bool) -> Vec<Finding> {
+        let findings = |(cause, condition): &(Cause, Condition)| {
             let code = cause.code();
-            condition().into_iter().map(move |reason| code.tag(&reason))
+            condition().into_iter().map(move |reason| code.of_fleet(reason))
         };
-        conditions.iter().filter(|(cause, _)| of(*cause)).flat_map(tagged).collect()
+        self.conditions.read().iter().filter(|(cause, _)| of(*cause)).flat_map(findings).collect()
     }
 
     fn reasons(&self, of: impl Fn(Cause) -> bool) -> Vec<String> {
-        self.conditions.read().iter().filter(|(cause, _)| of(*cause)).flat_map(|(_, condition)| condition()).collect()
+        messages(self.findings(of))
     }
+}
+
+fn messages(findings: Vec<Finding>) -> Vec<String> {
+    findings.into_iter().map(|finding| finding.message).collect()
 }
 
 #[cfg(test)]
@@ -164,12 +190,15 @@ mod tests {
         health.add(Cause::Fleet, || vec!["no quorum".into()]);
         health.add(Cause::UnseenCertificate, || vec!["expired behind a proxy".into()]);
         assert!(health.lets_clients_in());
-        assert_eq!(health.doubts(), ["certificate_doubtful: expired behind a proxy"]);
+        assert_eq!(health.doubts(), ["expired behind a proxy"]);
+        assert_eq!(health.doubt_findings(), [Code::CertificateDoubtful.of_fleet("expired behind a proxy".into())]);
         health.add(Cause::Full, || vec!["full".into()]);
         assert!(!health.lets_clients_in() && health.faults_for_clients().is_empty());
-        assert_eq!(health.warnings(), ["node_full: full"]);
+        assert_eq!(health.warnings(), ["full"]);
+        assert_eq!(health.warning_findings(), [Code::NodeFull.of_fleet("full".into())]);
         health.add(Cause::Certificate, || vec!["expired".into()]);
-        assert_eq!(health.faults_for_clients(), ["certificate_unusable: expired"]);
+        assert_eq!(health.faults_for_clients(), ["expired"]);
+        assert_eq!(health.fault_findings(), [Code::CertificateUnusable.of_fleet("expired".into())]);
         assert_eq!(health.not_ready_because().len(), 4);
     }
 }
