@@ -78,8 +78,8 @@ async fn open(fleet: &mut TestFleet, release: &str, level: u32) -> TestNode {
     assert_eq!(node.handles.epoch, Epoch(own["epoch"].as_u64().unwrap() + 1));
     assert_eq!(fs::read_to_string(fleet.data_dir("a-1").join("version")).unwrap(), "1\n");
     // The only voter: it leads once it has applied all that was committed.
-    eventually("it leads again", async || node.handles.status.raft().state == "leader").await;
-    let raft = node.handles.status.raft();
+    eventually("it leads again", async || node.handles.status.raft_status().state == "leader").await;
+    let raft = node.handles.status.raft_status();
     assert!(0 < raft.snapshot_index && raft.snapshot_index < raft.applied_index, "{raft:?}");
 
     node.handles.status.fleet.consensus.machine().read(|state| {

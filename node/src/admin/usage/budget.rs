@@ -154,7 +154,7 @@ impl Budget {
             Level::Spent => Some(
                 Code::EgressBudgetSpent.of_fleet(
                     "the monthly egress budget is spent, so relayed data is throttled: raise limits.egress_bytes_per_month, or \
-                 wait for the billing day"
+                     wait for the billing day"
                         .to_owned(),
                 ),
             ),
