@@ -24,7 +24,7 @@ use crate::ca;
 use crate::cli::{Global, parse_duration};
 use crate::failure::{Failure, innermost};
 pub use crate::operator::Operator;
-use crate::operator::identity;
+use crate::operator::{ANSWER_LEN_MAX, identity};
 use crate::output::Format;
 use crate::text;
 
@@ -38,8 +38,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the answer to that ping may take.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
-/// Largest answer taken: as large as nodes send, such as the DERP map of a large fleet.
-pub(crate) const ANSWER_LEN_MAX: usize = 16 << 20;
 /// The name asked for in TLS. Node certificates carry no DNS name; the chain to the fleet's CA is the check.
 const SERVER_NAME: &str = "node.causeway.internal";
 

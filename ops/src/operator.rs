@@ -26,8 +26,10 @@ use rustls::sign::CertifiedKey;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::connect::ANSWER_LEN_MAX;
 use crate::{ca, text};
+
+/// The largest response that is accepted. It must hold the DERP map of a large fleet.
+pub(crate) const ANSWER_LEN_MAX: usize = 16 << 20;
 
 /// How keys sign, whatever kind they are.
 const SCHEMES: [SignatureScheme; 5] = [

@@ -24,6 +24,8 @@ use super::layout::write_atomically;
 pub const STOP_GRACE: Duration = Duration::from_secs(10);
 /// How long the kernel may take to end a killed process.
 const KILL_GRACE: Duration = Duration::from_secs(5);
+/// How often a process without a pid descriptor is checked for its exit.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Which process something is; stays wrong for ever once that process has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,7 +137,7 @@ impl Identity {
             Some(descriptor) => drop(descriptor.readable().await),
             None => {
                 while self.is_alive() {
-                    tokio::time::sleep(super::node::POLL_INTERVAL).await;
+                    tokio::time::sleep(EXIT_POLL_INTERVAL).await;
                 }
             }
         }
