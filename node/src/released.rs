@@ -2,6 +2,7 @@
 //!
 //! Single items are type aliases because the compiler ignores `#[deprecated]` on a `pub use`.
 
+mod dataplane;
 mod routing;
 
 use std::path::Path;
@@ -16,19 +17,11 @@ pub(crate) mod paths {
     #[doc(hidden)]
     pub use crate::base::{lifecycle, telemetry};
     #[doc(hidden)]
-    pub use crate::dataplane::{clients, derp_mesh, forward, limits, mesh, pump};
+    pub use crate::dataplane::{clients, derp_mesh, forward, limits, mesh, router};
+    #[doc(hidden)]
+    pub use crate::released::dataplane::pump;
     #[doc(hidden)]
     pub use crate::server::admission;
-
-    #[doc(hidden)]
-    pub mod router {
-        pub use crate::dataplane::router::*;
-
-        pub mod explain {
-            pub use crate::dataplane::router::explain::RoutingService;
-            pub use crate::released::routing::Way;
-        }
-    }
 
     /// Reads and checks a node's configuration: see [`load`](config::load).
     pub mod config {

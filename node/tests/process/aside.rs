@@ -110,7 +110,9 @@ async fn what_the_map_tells_clients_and_nobody_serves_is_told() {
         let port = node.ready.listeners.stun.rsplit(':').next().unwrap().parse::<u16>().unwrap();
         for _ in 0..10 {
             let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-            socket.send_to(&binding_request(&[3; 12]), ("127.0.0.1", port)).await.unwrap();
+            for transaction in [[3; 12], [4; 12]] {
+                socket.send_to(&binding_request(&transaction), ("127.0.0.1", port)).await.unwrap();
+            }
         }
         until_warned(&node, &["node `a-1`: ", told]).await;
         until_found(&node, if told.contains("STUN") { "stun_address_private" } else { "listener_mismatch" }, "warning").await;

@@ -13,7 +13,8 @@ use super::addresses::udp_socket_to;
 use super::{Check, Status, Step};
 use crate::dial::is_private;
 
-/// Starts the transaction IDs of checks, so that a node does not take their many source ports for clients behind a proxy.
+/// Starts the transaction IDs of checks, so that a node of release 0.2.0 does not take their many source ports for clients behind a
+/// proxy. Later releases ignore it.
 pub const STUN_PREFIX: [u8; 4] = *b"cway";
 
 const ATTEMPTS: usize = 3;

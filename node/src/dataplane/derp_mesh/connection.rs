@@ -61,7 +61,7 @@ impl std::fmt::Display for LinkEnd {
 /// Watches the derper and forwards packets to it until the link closes. Removes all keys learned on it, even if cancelled.
 pub(super) async fn run(logged_in: LoggedIn, parts: &DerpMeshParts) -> LinkEnd {
     let (io, buffered, session) = logged_in.into_parts();
-    let (read_half, write_half) = tokio::io::split(io);
+    let (read_half, mut write_half) = tokio::io::split(io);
     let link = Arc::new(DerperLink::new(parts.pump.clone()));
     link.outbox().push_control(Frame::WatchConns).expect("the lane is empty");
     let heard = Mutex::new(now());
@@ -71,10 +71,10 @@ pub(super) async fn run(logged_in: LoggedIn, parts: &DerpMeshParts) -> LinkEnd {
         own: parts.server_key.public(),
         learned: Learned { derpers: Arc::clone(&parts.derpers), link: Arc::clone(&link), keys: HashSet::new() },
     };
-    let cancel = parts.cancel.child_token();
+    let (cancel, mut encode) = (parts.cancel.child_token(), LinkEncode);
     let end = tokio::select! {
         end = reader::run(read_half, buffered, &mut handler, &cancel) => LinkEnd::Reader(end),
-        end = writer::run(write_half, link.outbox(), LinkEncode, WriterLimits::DERPER, cancel.clone()) => LinkEnd::Writer(end),
+        end = writer::run(&mut write_half, link.outbox(), &mut encode, &WriterLimits::DERPER, &cancel) => LinkEnd::Writer(end),
         () = silence(&heard) => LinkEnd::Silent,
     };
     handler.learned.forget().await;

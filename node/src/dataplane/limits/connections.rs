@@ -160,15 +160,7 @@ impl ConnectionGate {
         let id = counts.enter(sources, &evict, now);
         drop(counts);
         let login_deadline = now + if is_pressed { LOGIN_DEADLINE_PRESSED } else { LOGIN_DEADLINE };
-        Ok(Permit {
-            gate: Arc::clone(self),
-            id,
-            sources,
-            authenticated: false,
-            evicted: Some(evict),
-            login_deadline,
-            descriptor: None,
-        })
+        Ok(Permit { gate: Arc::clone(self), id, sources, evicted: Some(evict), login_deadline, descriptor: None })
     }
 }
 
@@ -228,7 +220,6 @@ pub struct Permit {
     gate: Arc<ConnectionGate>,
     id: u64,
     sources: [Option<(Source, usize)>; 2],
-    authenticated: bool,
     /// `None` once the connection is authenticated.
     evicted: Option<CancellationToken>,
     login_deadline: Instant,
@@ -238,11 +229,15 @@ pub struct Permit {
 
 impl std::fmt::Debug for Permit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Permit").field("id", &self.id).field("authenticated", &self.authenticated).finish_non_exhaustive()
+        f.debug_struct("Permit").field("id", &self.id).field("authenticated", &self.is_authenticated()).finish_non_exhaustive()
     }
 }
 
 impl Permit {
+    const fn is_authenticated(&self) -> bool {
+        self.evicted.is_none()
+    }
+
     /// Keeps `descriptor` reserved for as long as the permit lives.
     pub(crate) fn holding(mut self, descriptor: Option<Descriptor>) -> Self {
         self.descriptor = descriptor;
@@ -271,7 +266,7 @@ impl Permit {
     /// # Errors
     /// [`Refusal::SourceAuthenticated`] if its source has too many logged-in connections.
     pub fn authenticate(&mut self) -> Result<(), Refusal> {
-        if self.authenticated {
+        if self.is_authenticated() {
             return Ok(());
         }
         let limits = **self.gate.limits.load();
@@ -294,7 +289,7 @@ impl Permit {
             }
         }
         drop(counts);
-        (self.authenticated, self.evicted) = (true, None);
+        self.evicted = None;
         Ok(())
     }
 }
@@ -303,13 +298,13 @@ impl Drop for Permit {
     fn drop(&mut self) {
         let mut counts = self.gate.counts.lock();
         counts.total -= 1;
-        if !self.authenticated {
+        if !self.is_authenticated() {
             counts.unauthenticated -= 1;
             counts.beginning.remove(&self.id);
         }
         for (source, _) in self.sources.into_iter().flatten() {
             if let Some(state) = counts.sources.get_mut(&source) {
-                if self.authenticated {
+                if self.is_authenticated() {
                     state.authenticated -= 1;
                 } else {
                     state.unauthenticated.remove(&self.id);

@@ -28,6 +28,9 @@ const HELLO_DEADLINE: Duration = Duration::from_secs(5);
 /// The interval between checks for silence.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The interval between the dialling side's pings.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The accepting side sends its own pings if the dialler's are this late, which happens when they queue behind packets.
 const PING_LATE_AFTER: Duration = Duration::from_millis(1_250);
 
@@ -184,8 +187,8 @@ where
     end
 }
 
-async fn write<W: AsyncWrite + Unpin + Send>(stripe: Arc<Stripe>, io: W, cancel: CancellationToken) {
-    let end = writer::run(io, &stripe.outbox, LinkEncode, WriterLimits::LINK, cancel).await;
+async fn write<W: AsyncWrite + Unpin + Send>(stripe: Arc<Stripe>, mut io: W, cancel: CancellationToken) {
+    let end = writer::run(&mut io, &stripe.outbox, &mut LinkEncode, &WriterLimits::LINK, &cancel).await;
     tracing::debug!(?end, "link stopped writing");
 }
 
@@ -200,22 +203,28 @@ struct Heard {
 /// Sends pings, which carry the time since `origin`, and marks the stripe while it is silent. Returns when it is dead.
 async fn keep_alive(heard: &Mutex<Heard>, stripe: &Stripe, origin: tokio::time::Instant, is_dialled: bool) {
     let since = now();
-    let mut checks = tokio::time::interval_at(origin, CHECK_INTERVAL);
-    checks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let mut pinged_in = None;
+    let [mut checks, mut pings] = [CHECK_INTERVAL, PING_INTERVAL].map(|period| {
+        let mut interval = tokio::time::interval_at(origin, period);
+        interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        interval
+    });
+    let mut must_ping = is_dialled;
     loop {
-        checks.tick().await;
-        let (now, heard) = (now(), *heard.lock());
-        let silent = now.saturating_duration_since(heard.at);
-        if silent > DEAD_AFTER || (!heard.hello && now.saturating_duration_since(since) > HELLO_DEADLINE) {
-            return;
-        }
-        stripe.silent.store(silent > SILENT_AFTER, Ordering::Relaxed);
-        let second = now.saturating_duration_since(origin.into_std()).as_secs();
-        let must_ping = is_dialled || now.saturating_duration_since(heard.ping_at) > PING_LATE_AFTER;
-        if must_ping && pinged_in.replace(second) != Some(second) {
-            // A refusal means that the connection is closing.
-            let _refused = stripe.outbox.push_control(ControlFrame::Ping(micros(now, origin.into_std()).to_be_bytes()));
+        tokio::select! {
+            biased;
+            _ = checks.tick() => {
+                let (now, heard) = (now(), *heard.lock());
+                let silent = now.saturating_duration_since(heard.at);
+                if silent > DEAD_AFTER || (!heard.hello && now.saturating_duration_since(since) > HELLO_DEADLINE) {
+                    return;
+                }
+                stripe.silent.store(silent > SILENT_AFTER, Ordering::Relaxed);
+                must_ping = is_dialled || now.saturating_duration_since(heard.ping_at) > PING_LATE_AFTER;
+            }
+            _ = pings.tick(), if must_ping => {
+                // A refusal means that the connection is closing.
+                let _refused = stripe.outbox.push_control(ControlFrame::Ping(micros(now(), origin.into_std()).to_be_bytes()));
+            }
         }
     }
 }

@@ -112,30 +112,47 @@ async fn handle_all<H: FrameHandler>(
             tokio::task::yield_now().await;
             *turn = handler.turn_bytes();
         }
-        let now = now();
-        if !wake::after(|| handle_turn(pending, handler, turn, now))? {
-            return Ok(handler.paused_until().filter(|until| *until > now));
+        match wake::after(|| handle_turn(pending, handler, turn, now()))? {
+            TurnEnd::Spent => {}
+            TurnEnd::NoFrame => break,
+            TurnEnd::Paused(until) => return Ok(Some(until)),
         }
     }
     Ok(None)
 }
 
-/// Handles frames until the turn is over. It ends early when a queue fills, whose writer must run before it overflows. Returns
-/// false if no complete frame is left.
+enum TurnEnd {
+    /// Its bytes are used up, or a queue is filling, whose writer must run before it overflows.
+    Spent,
+    /// No complete frame is left.
+    NoFrame,
+    Paused(Instant),
+}
+
 fn handle_turn<H: FrameHandler>(
     pending: &mut BytesMut,
     handler: &mut H,
     turn: &mut usize,
     now: Instant,
-) -> Result<bool, H::Refusal> {
-    while *turn > 0 {
-        let len = pending.len();
-        if handler.paused_until().is_some_and(|until| until > now) || !handler.handle_frame(pending, now)? {
-            return Ok(false);
+) -> Result<TurnEnd, H::Refusal> {
+    let mut had_frame = true;
+    loop {
+        // First, because the last frame of a turn or the skipped bytes of an incomplete one can also exceed a rate limit.
+        if let Some(until) = handler.paused_until().filter(|until| *until > now) {
+            return Ok(TurnEnd::Paused(until));
         }
-        *turn = if wake::take_filling() { 0 } else { turn.saturating_sub(FRAME_COST.max(len - pending.len())) };
+        if !had_frame {
+            return Ok(TurnEnd::NoFrame);
+        }
+        if *turn == 0 {
+            return Ok(TurnEnd::Spent);
+        }
+        let len = pending.len();
+        had_frame = handler.handle_frame(pending, now)?;
+        if had_frame {
+            *turn = if wake::take_filling() { 0 } else { turn.saturating_sub(FRAME_COST.max(len - pending.len())) };
+        }
     }
-    Ok(handler.paused_until().is_none_or(|until| until <= now))
 }
 
 /// Reads into `pending`. While no data is available, releases the read buffer and calls `waits`.

@@ -123,23 +123,10 @@ pub enum WriterEnd {
     Io(io::Error),
 }
 
-/// Writes until the connection ends, then closes the queues, so that everything queued is accounted for.
-pub async fn run<W, E>(
-    mut io: W,
-    outbox: &Outbox<E::Control, E::Packet>,
-    mut encode: E,
-    limits: WriterLimits,
-    cancel: CancellationToken,
-) -> WriterEnd
-where
-    W: AsyncWrite + Unpin,
-    E: Encode,
-{
-    run_borrowed(&mut io, outbox, &mut encode, &limits, &cancel).await
-}
-
-/// [`run`], as a smaller future.
-pub(crate) async fn run_borrowed<W: AsyncWrite + Unpin, E: Encode>(
+/// Writes until the connection closes, and then closes the queues, so that every packet is accounted for.
+///
+/// The arguments are borrowed because a future holds each one twice, and every idle connection has this future.
+pub(crate) async fn run<W: AsyncWrite + Unpin, E: Encode>(
     io: &mut W,
     outbox: &Outbox<E::Control, E::Packet>,
     encode: &mut E,

@@ -101,7 +101,7 @@ async fn write(io: &mut Writing, encode: &mut DerpEncode, limits: &WriterLimits)
     let cancel = connection.cancel();
     // However this task ends, the reader ends with it.
     let _ends_reader = cancel.drop_guard_ref();
-    let end = writer::run_borrowed(io, connection.outbox(), encode, limits, cancel).await;
+    let end = writer::run(io, connection.outbox(), encode, limits, cancel).await;
     // A notice for the closed queue would cut the reader off.
     encode.tracked.clear();
     if matches!(end, WriterEnd::Closed) && !cancel.is_cancelled() {

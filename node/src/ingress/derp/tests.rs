@@ -25,6 +25,7 @@ use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 
 use super::*;
+use crate::base::lifecycle::runtimes::adopt;
 use crate::dataplane::clients::{ClientLimits, events};
 use crate::dataplane::forward::DropReason;
 use crate::dataplane::forward::accounting::Books;
@@ -249,6 +250,20 @@ async fn the_upgrade_is_answered_byte_for_byte_and_server_info_comes_next() {
     assert_eq!(header, [3, 0, 0, 0, 53], "ServerInfo of today's length");
     let not_ideal = node.server.parts.registry.with_active(&private.public(), |connection| connection.facts().is_not_ideal);
     assert_eq!(not_ideal, Some(true));
+}
+
+#[tokio::test]
+async fn after_login_the_socket_belongs_to_the_packet_runtime() {
+    let node = TestNode::start().await;
+    let control = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_io().build().unwrap();
+    let dialled = TcpStream::connect(node.listener.local_addr().unwrap()).await.unwrap();
+    let (socket, remote) = node.listener.accept().await.unwrap();
+    node.serve(Transport::Plain(adopt(control.handle(), socket.into_std().unwrap()).unwrap()), remote, true, None);
+    let mut client = node.login_over(Box::new(dialled), NodePrivate::generate(), ClientInfo::current()).await.unwrap();
+    client.settle().await;
+    // All I/O fails on a socket whose reactor has shut down.
+    tokio::task::spawn_blocking(move || drop(control)).await.unwrap();
+    client.settle().await;
 }
 
 #[tokio::test]

@@ -9,7 +9,6 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use causeway_client::probe::STUN_PREFIX;
 use causeway_proto::checks::Code;
 use causeway_proto::stun::message::{binding_response, parse_binding_request};
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
@@ -165,9 +164,7 @@ impl StunServer {
         };
         let family = if from.ip().to_canonical().is_ipv4() { &self.metrics.ipv4 } else { &self.metrics.ipv6 };
         family.inc();
-        if !transaction.starts_with(&STUN_PREFIX) {
-            self.sources.note(from, now);
-        }
+        self.sources.note(from, now);
         if !self.limiter.take(1, now) {
             self.metrics.limited.inc();
             return;

@@ -1,6 +1,6 @@
 //! Notices a proxy that hides clients: then all requests come from one address, and every client is told that address as its own.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,11 +15,16 @@ const PORTS_TELLING: usize = 8;
 /// After so long everything is looked at afresh: a proxy may have come.
 const PERIOD: Duration = Duration::from_secs(600);
 
+/// The most sockets remembered until they send a second request. Beyond it, all are forgotten.
+const SOCKETS_MAX: usize = 4_096;
+
 /// Where requests came from of late.
 #[derive(Debug)]
 pub(super) struct Sources {
     since: Instant,
     seen: Seen,
+    /// The sockets that have sent a request in this period.
+    sockets: HashSet<SocketAddr>,
     /// The only address that requests come from, if there is one and many have asked.
     only: Arc<Mutex<Option<IpAddr>>>,
 }
@@ -33,7 +38,7 @@ enum Seen {
 
 impl Sources {
     pub(super) fn new(now: Instant) -> Self {
-        Self { since: now, seen: Seen::Nobody, only: Arc::default() }
+        Self { since: now, seen: Seen::Nobody, sockets: HashSet::new(), only: Arc::default() }
     }
 
     /// Says what is to be said of a single address that all requests come from.
@@ -56,10 +61,17 @@ impl Sources {
         }
     }
 
-    /// Takes note of a request.
+    /// Records a request. A socket counts from its second one: clients keep their socket, but each probe or check opens a new one.
     pub(super) fn note(&mut self, from: SocketAddr, now: Instant) {
         if now.saturating_duration_since(self.since) >= PERIOD {
             (self.since, self.seen) = (now, Seen::Nobody);
+            self.sockets.clear();
+        }
+        if self.sockets.len() >= SOCKETS_MAX {
+            self.sockets.clear();
+        }
+        if matches!(self.seen, Seen::Several) || self.sockets.insert(from) {
+            return;
         }
         let ip = from.ip().to_canonical();
         match &mut self.seen {
@@ -101,11 +113,13 @@ mod tests {
         }
         assert_eq!(*only.lock(), None, "one client that asks often");
         (0..8).for_each(|port| sources.note(from(1, port), start));
+        assert_eq!(*only.lock(), None, "probes, which ask once from each port");
+        (0..8).for_each(|port| sources.note(from(1, port), start));
         assert_eq!(*only.lock(), Some([172, 17, 0, 1].into()));
-        sources.note(from(2, 1), start);
+        (0..2).for_each(|_| sources.note(from(2, 1), start));
         (0..8).for_each(|port| sources.note(from(1, port), start));
         assert_eq!(*only.lock(), None);
-        (0..8).for_each(|port| sources.note(from(1, port), start + PERIOD));
+        (0..16).for_each(|request| sources.note(from(1, request / 2), start + PERIOD));
         assert_eq!(*only.lock(), Some([172, 17, 0, 1].into()), "a proxy that came later");
     }
 }

@@ -27,6 +27,7 @@ const UNDECIDED_MAX: usize = 131_072;
 
 #[derive(Debug)]
 enum Rule {
+    /// The kind is the configured source's. It can differ from the list's, because [`KeyList::load`] parses any list as a deny list.
     List(ListKind, Arc<KeyList>),
     VerifyUrl(Cached<VerifyUrl>),
     Tailscaled(Cached<Tailscaled>),

@@ -110,7 +110,7 @@ async fn packets_pass_the_pump_over_tls_in_order_and_the_books_balance() {
     let (read_half, write_half) = tokio::io::split(server);
     let writing = tokio::spawn({
         let (outbox, cancel) = (Arc::clone(&outbox), cancel.clone());
-        async move { run(write_half, &outbox, Plain, WriterLimits::LINK, cancel).await }
+        async move { run(&mut { write_half }, &outbox, &mut Plain, &WriterLimits::LINK, &cancel).await }
     });
     let reading = tokio::spawn({
         let mut handler = Forward { outbox: Arc::clone(&outbox), shared: shared.clone(), frames: Arc::clone(&frames) };
@@ -164,7 +164,10 @@ async fn a_reader_whose_socket_is_full_leaves_the_writer_its_turns_and_nothing_i
     let (ours, _theirs) = duplex(4 << 20);
     let writing = tokio::spawn({
         let outbox = Arc::clone(&outbox);
-        async move { run(ours, &outbox, Plain, WriterLimits::client(Duration::from_secs(60)), CancellationToken::new()).await }
+        async move {
+            run(&mut { ours }, &outbox, &mut Plain, &WriterLimits::client(Duration::from_secs(60)), &CancellationToken::new())
+                .await
+        }
     });
     let mut flood = BytesMut::new();
     for len in [60; 5_000].into_iter().chain([1_400; 1_000]) {
@@ -209,7 +212,7 @@ async fn a_write_without_progress_marks_a_stall_and_then_ends_with_counted_packe
     let started = Instant::now();
     let writing = tokio::spawn({
         let outbox = Arc::clone(&outbox);
-        async move { run(ours, &outbox, Plain, WriterLimits::LINK, CancellationToken::new()).await }
+        async move { run(&mut { ours }, &outbox, &mut Plain, &WriterLimits::LINK, &CancellationToken::new()).await }
     });
     sleep(Duration::from_millis(1_900)).await;
     assert!(!outbox.is_stalled());
@@ -231,7 +234,7 @@ async fn a_stalled_reader_that_goes_on_is_not_cut() {
     let cancel = CancellationToken::new();
     let writing = tokio::spawn({
         let (outbox, cancel) = (Arc::clone(&outbox), cancel.clone());
-        async move { run(ours, &outbox, Plain, WriterLimits::LINK, cancel).await }
+        async move { run(&mut { ours }, &outbox, &mut Plain, &WriterLimits::LINK, &cancel).await }
     });
     sleep(Duration::from_secs(3)).await;
     assert!(outbox.is_stalled());
@@ -250,7 +253,7 @@ async fn ticks_come_at_their_period_whatever_else_is_written() {
     let limits = WriterLimits::client(Duration::from_secs(62));
     tokio::spawn({
         let outbox = Arc::clone(&outbox);
-        async move { run(ours, &outbox, Plain, limits, CancellationToken::new()).await }
+        async move { run(&mut { ours }, &outbox, &mut Plain, &limits, &CancellationToken::new()).await }
     });
     let started = Instant::now();
     outbox.push_control(7).unwrap();
