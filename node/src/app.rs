@@ -111,7 +111,7 @@ async fn live<H: Host>(
             return Ok(());
         }
     };
-    let listeners = Listeners::bind(&config, &source.file, mesh_port)?;
+    let listeners = Listeners::bind(&config, &source.file, mesh_port, host.derp_listener())?;
     let (reload, mut reloads) = ReloadHandle::new();
     let bootstrap_expect = source.file.enrolment.bootstrap_expect;
     let mut node = Startup { config: &config, bootstrap_expect, runtimes, tasks, metrics }.run(listeners, reload).await?;

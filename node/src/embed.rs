@@ -1,6 +1,7 @@
 //! Runs a node inside another program.
 //!
-//! [`Node::start`] takes the configuration file of `causewayd`. The program can then receive the packets for a key with its own
+//! [`Node::start`] takes the configuration file of `causewayd`, and [`Node::start_with`] a [`Config`] that needs no file. The program
+//! can then serve DERP from its own HTTP server with a [`DerpHandler`], receive the packets for a key with its own
 //! [`PacketForwarder`], send packets, and watch clients connect and disconnect.
 //!
 //! The node runs on its own threads and raises the process's soft limit on open files. It installs no signal handler and no `tracing`
@@ -12,32 +13,35 @@
 #![doc = include_str!("../examples/embed.rs")]
 //! ```
 
+mod config;
 mod connections;
 mod forwarder;
+mod handler;
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use anyhow::Context;
 use causeway_proto::limits::PACKET_LEN_MAX;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::app::config::{Config, Source};
-use crate::app::host::{Host, Serving};
-use crate::base::config;
+use crate::app::host::{DerpListener, Host, Serving};
 use crate::base::lifecycle::runtimes::Runtimes;
 use crate::base::lifecycle::shutdown::Wanted;
 use crate::dataplane::forward::Neighbour;
 use crate::dataplane::router::decide::Arrival;
 use crate::{Ready, app};
+use config::Loaded;
 
 pub use crate::dataplane::forward::chain::ForwarderChain;
 pub use crate::dataplane::forward::{DropReason, PacketForwarder, Verdict};
 pub use causeway_proto::key::{NodePrivate, NodePublic};
 pub use causeway_proto::packet::{ClientPacket, Payload};
+pub use config::Config;
 pub use connections::{ConnectionChange, ConnectionWatcher};
 pub use forwarder::ForwarderGuard;
+pub use handler::DerpHandler;
 
 /// Why a running node refused a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,6 +59,9 @@ pub enum Error {
     /// The packet was dropped at this node.
     #[error("the packet was dropped: {}", .0.label())]
     Dropped(DropReason),
+    /// The node is drained or shutting down, or has reached a connection limit.
+    #[error("the node is not accepting this connection: it is drained or at a connection limit")]
+    NotAccepting,
 }
 
 /// A running node. Dropping it starts a graceful shutdown; [`Self::shutdown`] also waits for it.
@@ -78,16 +85,28 @@ impl Node {
     /// # Errors
     /// The configuration is invalid, or the node cannot bind a listener or open its data directory.
     pub async fn start(config_file: impl AsRef<Path>, overrides: &[&str]) -> anyhow::Result<Self> {
-        let path = config_file.as_ref().to_owned();
-        let sets = overrides.iter().map(ToString::to_string).collect();
+        let config = Config::from_file(config_file.as_ref());
+        Self::start_with(overrides.iter().map(ToString::to_string).fold(config, Config::with_override)).await
+    }
+
+    /// Starts a node from a configuration value, and returns once it accepts clients.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_with(config: Config) -> anyhow::Result<Self> {
         let ((on_start, started), (on_exit, result)) = (oneshot::channel(), oneshot::channel());
-        let host = Program { stop: CancellationToken::new(), on_start: Some(on_start), ready: None };
+        let host = Program {
+            derp_listener: config.derp_listener(),
+            stop: CancellationToken::new(),
+            on_start: Some(on_start),
+            ready: None,
+        };
         let stop = host.stop.clone().drop_guard();
         let stopped = CancellationToken::new();
         let running = stopped.clone().drop_guard();
         let thread = std::thread::Builder::new().name("causeway".to_owned()).spawn(move || {
             let _running = running;
-            drop(on_exit.send(run(host, &path, sets)));
+            drop(on_exit.send(run(host, config)));
         });
         thread.context("failed to start the node's thread")?;
         let Ok((serving, ready)) = started.await else {
@@ -101,6 +120,12 @@ impl Node {
     #[must_use]
     pub fn ready(&self) -> Ready {
         self.ready.borrow().clone()
+    }
+
+    /// Returns a handler for the `/derp` route of the program's HTTP server. It works with or without the node's own listener.
+    #[must_use]
+    pub fn derp_handler(&self) -> DerpHandler {
+        DerpHandler { frontend: Weak::clone(&self.serving.frontend), server_key: self.serving.server_key }
     }
 
     /// Routes the fleet's packets for `key` to `forwarder`, until the guard is dropped.
@@ -160,26 +185,30 @@ impl Node {
     }
 }
 
-fn run(host: Program, path: &Path, sets: Vec<String>) -> anyhow::Result<()> {
-    let file = config::load(path, &sets)?;
-    let config = Config::validate(path, &file)?;
-    let source = Source { path: path.to_owned(), sets, file };
+fn run(host: Program, config: Config) -> anyhow::Result<()> {
+    let Loaded { config, source, temporary_dir } = config.load()?;
     let runtimes =
         Runtimes::start(config.runtime.control, config.runtime.packet).context("failed to start the node's runtimes")?;
     // Boxed because a spawned thread has a small stack.
     let result = runtimes.block_on(Box::pin(app::run_in(host, config, (source, None), &runtimes)));
     runtimes.stop();
+    drop(temporary_dir);
     result
 }
 
 /// The embedding program, as the node sees it.
 struct Program {
+    derp_listener: DerpListener,
     stop: CancellationToken,
     on_start: Option<oneshot::Sender<(Serving, watch::Receiver<Ready>)>>,
     ready: Option<watch::Sender<Ready>>,
 }
 
 impl Host for Program {
+    fn derp_listener(&self) -> DerpListener {
+        self.derp_listener
+    }
+
     async fn next_request(&mut self) -> Wanted {
         self.stop.cancelled().await;
         Wanted::End("requested by the embedding program")

@@ -9,6 +9,7 @@ use causeway_proto::derp::handshake::server::MeshKeys;
 use futures::future::{BoxFuture, join_all};
 
 use super::config::{Config, FileConfig};
+use super::host::DerpListener;
 use super::limits;
 use crate::dataplane::clients::ClientLimits;
 use crate::dataplane::limits::connections::ConnectionLimits;
@@ -25,10 +26,14 @@ use crate::server::protocol::context::NodeContext;
 use crate::server::protocol::contract::{Door, DrainPlan, OpenDoor};
 
 /// Binds every door that the configuration has, or none.
-pub(super) fn bind(config: &Config, file: &FileConfig) -> Result<BoundDoors, BindError> {
+pub(super) fn bind(config: &Config, file: &FileConfig, derp_listener: DerpListener) -> Result<BoundDoors, BindError> {
     limits::log_if_lowered(&config.limits);
+    let bind_derp = match derp_listener {
+        DerpListener::Node => DerpDoor::bind,
+        DerpListener::Host => DerpDoor::bind_external,
+    };
     let doors = [
-        bound::<DerpDoor>(config, file, |config, _| Some(derp(config)))?,
+        bound_with::<DerpDoor>(config, file, |config, _| Some(derp(config)), bind_derp)?,
         bound::<StunServer>(config, file, |config, _| stun(config))?,
         bound::<Tx3Door>(config, file, |config, file| Some(tx3(config, file)))?,
         bound::<TurboDoor>(config, file, turbo)?,
@@ -161,8 +166,12 @@ trait Open: Send + Sync {
 }
 
 fn bound<D: Door>(config: &Config, file: &FileConfig, part: Part<D>) -> Result<Option<Box<dyn Bound>>, BindError> {
+    bound_with(config, file, part, D::bind)
+}
+
+fn bound_with<D: Door>(config: &Config, file: &FileConfig, part: Part<D>, bind: fn(D::Settings) -> Result<D, BindError>) -> Result<Option<Box<dyn Bound>>, BindError> {
     let Some(settings) = part(config, file) else { return Ok(None) };
-    Ok(Some(Box::new(Listed::<D, D> { state: D::bind(settings)?, part })))
+    Ok(Some(Box::new(Listed::<D, D> { state: bind(settings)?, part })))
 }
 
 impl<D: Door> Bound for Listed<D, D> {

@@ -1,10 +1,11 @@
 //! The interface between a node and the program that runs it, and its implementation for `causewayd`.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use anyhow::Context;
 use causeway_control::presence::PresenceView;
+use causeway_proto::key::NodePublic;
 use tokio_util::sync::CancellationToken;
 
 use super::Options;
@@ -14,6 +15,7 @@ use crate::base::lifecycle::{leash, service_manager};
 use crate::dataplane::derp_mesh::Derpers;
 use crate::dataplane::forward::Accounting;
 use crate::dataplane::router::Router;
+use crate::ingress::derp::frontend::Frontend;
 
 /// The parts of a started node that its host may use.
 #[derive(Clone)]
@@ -23,10 +25,24 @@ pub(crate) struct Serving {
     pub(crate) router: Arc<Router>,
     pub(crate) derpers: Arc<Derpers>,
     pub(crate) accounting: Arc<Accounting>,
+    pub(crate) frontend: Weak<Frontend>,
+    pub(crate) server_key: NodePublic,
+}
+
+/// The owner of the listener at `derp.listen`, and of its certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DerpListener {
+    Node,
+    /// The host passes upgraded connections to the node.
+    Host,
 }
 
 /// Controls a node and observes its lifecycle.
 pub(crate) trait Host {
+    fn derp_listener(&self) -> DerpListener {
+        DerpListener::Node
+    }
+
     /// Waits for a request to reload or stop. Cancel safe.
     async fn next_request(&mut self) -> Wanted;
 

@@ -9,6 +9,7 @@ use tokio::runtime::Handle;
 
 use super::config::{Config, FileConfig};
 use super::doors::{self, BoundDoors};
+use super::host::DerpListener;
 use crate::admin::operator::server::{self as operator_port, OperatorPort};
 use crate::app::mesh_port::{self, MeshPort};
 use crate::base::lifecycle::tasks::Tasks;
@@ -23,6 +24,7 @@ use crate::server::listener::tcp::{BindError, Listener};
 pub(super) struct Bound {
     /// Of DERP over TLS.
     pub(super) derp: SocketAddr,
+    pub(super) derp_listener: DerpListener,
     /// All of them, by the names that operators see.
     pub(super) all: BTreeMap<&'static str, SocketAddr>,
 }
@@ -65,9 +67,14 @@ pub(super) struct OwnPorts {
 
 impl Listeners {
     /// Binds every address of the configuration, or none. The mesh port may be open already.
-    pub(super) fn bind(config: &Config, file: &FileConfig, mesh: Option<Listener>) -> Result<Self, BindError> {
+    pub(super) fn bind(
+        config: &Config,
+        file: &FileConfig,
+        mesh: Option<Listener>,
+        derp_listener: DerpListener,
+    ) -> Result<Self, BindError> {
         let optional = |field, address: Option<SocketAddr>| address.map(|address| Listener::bind(field, address)).transpose();
-        let doors = doors::bind(config, file)?;
+        let doors = doors::bind(config, file, derp_listener)?;
         let mesh = mesh.map_or_else(|| optional("mesh.listen", config.mesh.listen), |mesh| Ok(Some(mesh)))?;
         let operator = optional("operator.listen", config.operator.listen)?;
         let metrics = config.metrics.listen.map(bind_metrics).transpose()?;
@@ -75,7 +82,7 @@ impl Listeners {
         let own = own.into_iter().filter_map(|(name, listener)| Some((name, listener.as_ref()?.local_addr())));
         let all: BTreeMap<_, _> = doors.listeners().chain(own).collect();
         let derp = all[Port::Derp.label()];
-        Ok(Self { bound: Bound { derp, all }, doors, own: OwnPorts { metrics, mesh, operator } })
+        Ok(Self { bound: Bound { derp, derp_listener, all }, doors, own: OwnPorts { metrics, mesh, operator } })
     }
 }
 

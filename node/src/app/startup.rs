@@ -20,7 +20,7 @@ use super::bootstrap;
 use super::config::Config;
 use super::doors::OpenDoors;
 use super::drain::Drainer;
-use super::host::Serving;
+use super::host::{DerpListener, Serving};
 use super::listeners::{Bound, Listeners, Takers};
 use super::packets::PacketPath;
 use super::reach::{self, Reach};
@@ -47,6 +47,7 @@ use crate::dataplane::clients::Registry;
 use crate::dataplane::mesh::protocols::Protocols;
 use crate::dataplane::networks::pushed::PushedNames;
 use crate::dataplane::router::explain::RoutingService;
+use crate::ingress::derp::frontend::Frontend;
 use crate::ingress::derp::server_key::server_key;
 use crate::ingress::enrolment::responder::EnrolmentResponder;
 use crate::server::admission::{self, Policy};
@@ -87,6 +88,8 @@ pub(super) struct Startup<'a> {
 struct Identity {
     server_key: NodePrivate,
     certificate: Arc<ServerCertificate>,
+    /// The pin of a self-signed certificate, if clients see it.
+    pin: Option<String>,
     tls: TlsAcceptor,
 }
 
@@ -148,6 +151,8 @@ impl Startup<'_> {
             router: packets.router,
             derpers: packets.derpers,
             accounting: packets.pump.accounting,
+            frontend: context.handles.get::<Arc<Frontend>>().as_ref().map(Arc::downgrade).unwrap_or_default(),
+            server_key: identity.server_key.public(),
         };
         Ok(Node {
             control,
@@ -164,7 +169,7 @@ impl Startup<'_> {
 
     async fn core(&self, bound: &Bound) -> anyhow::Result<Core> {
         restrict_files(&self.config.node.data_dir);
-        let identity = self.identity()?;
+        let identity = self.identity(bound)?;
         let reach = Reach::new(self.config, bound);
         let control = self.control_plane(bound, &reach, &identity).await?;
         let packets = PacketPath::start(self.config, &control, self.runtimes, self.tasks);
@@ -192,22 +197,25 @@ impl Startup<'_> {
         NetworksService { name: node.name.clone(), registry, usage, pushed, fleet: Some(OtherNodes::new(control)) }
     }
 
-    fn identity(&self) -> anyhow::Result<Identity> {
+    fn identity(&self, bound: &Bound) -> anyhow::Result<Identity> {
         let server_key = server_key(&self.config.derp)?;
         let names = record::certificate_names(&self.config.advertise);
         let certificate = ServerCertificate::load(&self.config.tls, &names, &server_key.public(), wall_clock())?;
         let tls = TlsAcceptor::from(certificate.server_config()?);
-        Ok(Identity { server_key, certificate, tls })
+        let pin = certificate.pin().filter(|_| bound.derp_listener == DerpListener::Node);
+        Ok(Identity { server_key, certificate, pin, tls })
     }
 
     /// Starts the control plane. From then on the certificate is checked against the DERP map.
     async fn control_plane(&self, bound: &Bound, reach: &Reach, identity: &Identity) -> anyhow::Result<Handles> {
         let config = self.config;
-        let record = record::node_record(config, bound, reach, &identity.server_key.public(), identity.certificate.pin());
+        let record = record::node_record(config, bound, reach, &identity.server_key.public(), identity.pin.clone());
         let control = ControlPlane::start(record::control_config(config, record), record::control_deps(self.tasks)).await?;
+        if bound.derp_listener == DerpListener::Node {
         let proxied = reach::ends_tls_elsewhere(config);
         let expected = Expected::new(config.region.id, &config.advertise, bound.derp.port(), proxied, control.derp_map.clone());
         identity.certificate.expect(expected, wall_clock());
+        }
         Ok(control)
     }
 
@@ -344,8 +352,8 @@ impl Startup<'_> {
         let (runtime, tasks) = (self.runtimes.control(), self.tasks);
         let certificate = Arc::clone(&core.identity.certificate);
         tasks.spawn_on(runtime, step_aside.keep_looking(certificate.standing(), tasks.cancel.clone()));
-        if let Some(pin) = certificate.pin() {
-            record::tell_map_entry(&pin, &core.control.nodes.borrow());
+        if let Some(pin) = &core.identity.pin {
+            record::tell_map_entry(pin, &core.control.nodes.borrow());
         }
         tasks.spawn_on(runtime, certificate.keep(tasks.clone(), self.metrics.clone(), wall_clock));
     }

@@ -23,6 +23,7 @@ mod doctor;
 mod doors;
 mod drain;
 mod embed;
+mod embed_server;
 mod enrolment;
 mod evict;
 mod failover;

@@ -8,7 +8,7 @@ use crate::base::config::{self, ConfigError, Declared, Problem};
 /// Where the running configuration comes from.
 #[derive(Debug, Clone, Default)]
 pub struct Source {
-    /// `--config`.
+    /// `--config`. Empty if there is no file; a reload then only rereads the files that the configuration names.
     pub path: PathBuf,
     /// `--set`, in order.
     pub sets: Vec<String>,
@@ -22,7 +22,7 @@ impl Source {
     /// # Errors
     /// [`ConfigError`]: it is not valid, or fields have changed that need a restart. What is in force stays as it is.
     pub fn reload(&mut self) -> Result<(Config, Vec<String>), ConfigError> {
-        let file = config::load(&self.path, &self.sets)?;
+        let file = if self.path.as_os_str().is_empty() { self.file.clone() } else { config::load(&self.path, &self.sets)? };
         let config = Config::validate(&self.path, &file)?;
         let changed = changed_fields(&self.file, &file);
         let fixed = changed.iter().filter(|field| !is_live(field));

@@ -31,7 +31,7 @@ impl fmt::Display for Problem {
 /// The configuration is not valid: all problems found, with the file's name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigError {
-    /// The configuration file.
+    /// The configuration file, or an empty path if there is none.
     pub file: PathBuf,
     /// At least one.
     pub problems: Vec<Problem>,
@@ -47,7 +47,8 @@ impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, problem) in self.problems.iter().enumerate() {
             let line = if index == 0 { "" } else { "\n" };
-            write!(f, "{line}{}: {problem}", self.file.display())?;
+            let separator = if self.file.as_os_str().is_empty() { "" } else { ": " };
+            write!(f, "{line}{}{separator}{problem}", self.file.display())?;
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
-//! What carries a client's connection: TLS, a plain socket, a WebSocket or a tunnel. It is one type, because
-//! code that is generic over all of them takes minutes to compile, and it knows its socket.
+//! The transport of a client's connection: TLS, plain TCP, a WebSocket, a tunnel or an external stream.
+//!
+//! It is an enum because code that is generic over all of them takes minutes to compile, and because it exposes the socket.
 
 mod congestion;
 mod tls;
@@ -11,9 +12,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use causeway_client::turbo;
+use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
-#[cfg(test)]
-use tokio::io::DuplexStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, split};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
@@ -29,37 +29,47 @@ use websocket::WebSocketStream;
 pub enum Transport {
     /// TLS.
     Tls(Box<TlsSocket>),
-    /// Nothing but TCP.
+    /// Plain TCP.
     Plain(TcpStream),
-    /// Messages of a WebSocket over one of the others.
+    /// A WebSocket over one of the others.
     WebSocket(Box<WebSocketStream<Self>>),
-    /// A stream of a session that outlives its connections.
+    /// A stream of a Turbo Tunnel session, which outlives its carriers.
     Tunnel(Box<turbo::Stream>),
-    /// A pipe, for tests whose time is not the real one.
-    #[cfg(test)]
-    Memory(DuplexStream),
+    /// A stream of the embedding program, or an in-memory pipe in tests.
+    External(ExternalStream),
 }
 
-/// What a transport is read from, by one task.
+/// Any byte stream. The mutex is never locked: it only makes [`Transport`] `Sync`.
+pub struct ExternalStream(Mutex<Box<dyn Stream + Send>>);
+
+impl std::fmt::Debug for ExternalStream {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ExternalStream").finish_non_exhaustive()
+    }
+}
+
+/// The read half of a transport.
 pub type Reading = Box<dyn AsyncRead + Unpin + Send>;
 
-/// What a transport is written to, by another.
+/// The write half of a transport.
 pub type Writing = Box<dyn AsyncWrite + Unpin + Send>;
 
 trait Stream: AsyncRead + AsyncWrite + Unpin {}
 impl<Io: AsyncRead + AsyncWrite + Unpin> Stream for Io {}
 
 impl Transport {
-    /// The socket below it.
+    pub(crate) fn external(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Self {
+        Self::External(ExternalStream(Mutex::new(Box::new(stream))))
+    }
+
+    /// The underlying socket, if the node owns one.
     #[must_use]
     pub fn socket(&self) -> Option<&TcpStream> {
         match self {
             Self::Tls(io) => Some(io.socket()),
             Self::Plain(socket) => Some(socket),
             Self::WebSocket(io) => io.get_ref().socket(),
-            Self::Tunnel(_) => None,
-            #[cfg(test)]
-            Self::Memory(_) => None,
+            Self::Tunnel(_) | Self::External(_) => None,
         }
     }
 
@@ -75,13 +85,11 @@ impl Transport {
                 stream.io = stream.io.moved_to(runtime)?;
                 Self::WebSocket(stream)
             }
-            Self::Tunnel(_) => self,
-            #[cfg(test)]
-            Self::Memory(_) => self,
+            Self::Tunnel(_) | Self::External(_) => self,
         })
     }
 
-    /// Both directions apart. Those of a plain socket share no lock.
+    /// Splits it for two tasks. The halves of a plain socket share no lock.
     #[must_use]
     pub fn into_halves(self) -> (Reading, Writing) {
         match self {
@@ -92,12 +100,11 @@ impl Transport {
             }
             Self::WebSocket(io) => shared(*io),
             Self::Tunnel(io) => shared(*io),
-            #[cfg(test)]
-            Self::Memory(io) => shared(io),
+            Self::External(io) => shared(io.0.into_inner()),
         }
     }
 
-    /// The same for a client that is so far away.
+    /// As [`Self::into_halves`], with congestion control for a client at this RTT.
     pub(crate) fn into_halves_at(self, round_trip: Duration) -> (Reading, Writing) {
         if round_trip < NEAR { self.into_halves() } else { shared(Distant::new(self)) }
     }
@@ -108,13 +115,12 @@ impl Transport {
             Self::Plain(socket) => Pin::new(socket),
             Self::WebSocket(io) => Pin::new(io),
             Self::Tunnel(io) => Pin::new(io),
-            #[cfg(test)]
-            Self::Memory(io) => Pin::new(io),
+            Self::External(io) => Pin::new(io.0.get_mut()),
         }
     }
 }
 
-/// Halves of a stream whose two directions have state in common.
+/// Splits a stream whose two directions share state.
 fn shared(io: impl Stream + Send + 'static) -> (Reading, Writing) {
     let (reading, writing) = split(io);
     (Box::new(reading), Box::new(writing))
@@ -136,7 +142,7 @@ impl AsyncWrite for Transport {
     }
 
     fn is_write_vectored(&self) -> bool {
-        // Whatever carries it takes several slices in one go.
+        // The node's own transports all write several slices at once.
         true
     }
 
@@ -196,7 +202,7 @@ mod tests {
             }
             assert_eq!(io.socket().unwrap().peer_addr().unwrap(), remote);
             let (mut reading, mut writing) = io.into_halves();
-            // A message of one byte, masked with zeros; and its answer, which is not masked.
+            // A one-byte message masked with zeros, and its unmasked answer.
             let sent: &[u8] = if in_websocket { &[0x82, 0x81, 0, 0, 0, 0, 7] } else { &[7] };
             let answer: &[u8] = if in_websocket { &[0x82, 1, 8] } else { &[8] };
             client.write_all(sent).await.unwrap();

@@ -33,6 +33,8 @@ pub enum Opening {
     Upgrade,
     /// `Derp-Fast-Start: 1`: without a response.
     FastStart,
+    /// After a response that the embedding program has sent.
+    Answered,
     /// Inside a WebSocket, whose handshake has been answered.
     WebSocket,
 }

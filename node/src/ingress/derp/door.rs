@@ -51,7 +51,8 @@ pub struct DerpSettings {
 /// The door, bound.
 #[derive(Debug)]
 pub struct DerpDoor {
-    tls: Listener,
+    /// `None` if the embedding program owns the listener.
+    tls: Option<Listener>,
     plain_http: Option<Listener>,
     settings: DerpSettings,
 }
@@ -63,19 +64,30 @@ pub struct OpenDerpDoor {
     clients: Arc<Registry>,
 }
 
+impl DerpDoor {
+    /// As [`Door::bind`], but leaves `derp.listen` to the embedding program.
+    pub(crate) fn bind_external(settings: DerpSettings) -> Result<Self, BindError> {
+        Self::with_listener(None, settings)
+    }
+
+    fn with_listener(tls: Option<Listener>, settings: DerpSettings) -> Result<Self, BindError> {
+        let plain_http = settings.plain_http_listen.map(|address| Listener::bind("derp.plain_http_listen", address));
+        Ok(Self { tls, plain_http: plain_http.transpose()?, settings })
+    }
+}
+
 impl Door for DerpDoor {
     type Settings = DerpSettings;
     type Open = OpenDerpDoor;
 
     fn bind(settings: DerpSettings) -> Result<Self, BindError> {
-        let tls = Listener::bind("derp.listen", settings.listen)?;
-        let plain_http = settings.plain_http_listen.map(|address| Listener::bind("derp.plain_http_listen", address));
-        Ok(Self { tls, plain_http: plain_http.transpose()?, settings })
+        Self::with_listener(Some(Listener::bind("derp.listen", settings.listen)?), settings)
     }
 
     fn listeners(&self) -> Vec<(&'static str, SocketAddr)> {
         let plain_http = self.plain_http.as_ref().map(|listener| (http::Port::Plain.label(), listener.local_addr()));
-        std::iter::once((http::Port::Derp.label(), self.tls.local_addr())).chain(plain_http).collect()
+        let tls = self.tls.as_ref().map_or(self.settings.listen, Listener::local_addr);
+        std::iter::once((http::Port::Derp.label(), tls)).chain(plain_http).collect()
     }
 
     fn open(self, node: &mut NodeContext) -> anyhow::Result<OpenDerpDoor> {
@@ -115,7 +127,7 @@ impl Door for DerpDoor {
         node.handles.register(Arc::clone(&front));
         // Only where clients verify our certificate are they refused for its sake. The plain port also answers an ACME directory.
         let ports =
-            [(http::Port::Derp, Some(tls), Arc::clone(&node.gate)), (http::Port::Plain, plain_http, Arc::clone(&node.accepting))];
+            [(http::Port::Derp, tls, Arc::clone(&node.gate)), (http::Port::Plain, plain_http, Arc::clone(&node.accepting))];
         for (port, listener, gate) in ports {
             let Some(listener) = listener else { continue };
             let front = Arc::clone(&front);

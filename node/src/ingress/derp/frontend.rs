@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::BytesMut;
+use causeway_proto::derp::upgrade::{self, RequestHead};
 use causeway_proto::websocket::Handshake;
 use parking_lot::Mutex;
 use rustls::ProtocolVersion;
@@ -22,7 +23,7 @@ use super::balancers::Balancers;
 use super::{DerpServer, Opening, UpgradedStream};
 use crate::base::lifecycle::descriptors::Descriptor;
 use crate::base::lifecycle::tasks::{Executor, Tasks};
-use crate::dataplane::limits::connections::{ConnectionGate, ConnectionLimits};
+use crate::dataplane::limits::connections::{ConnectionGate, ConnectionLimits, Permit};
 use crate::dataplane::limits::turn::Turn;
 use crate::dataplane::transport::websocket::{self, WebSocketStream};
 use crate::dataplane::transport::{TlsSocket, Transport};
@@ -165,6 +166,56 @@ impl Frontend {
         }
     }
 
+    /// Serves a connection whose upgrade `request` the embedding program answers. `io` resolves once the response has been sent.
+    ///
+    /// Refusals are counted as the DERP listener's. Those that are known at once are also returned.
+    pub(crate) fn adopt(
+        &self,
+        io: impl Future<Output = io::Result<Transport>> + Send + 'static,
+        remote: SocketAddr,
+        request: Option<&RequestHead>,
+    ) -> Result<(), RefusalReason> {
+        let (turn, descriptor) =
+            self.reserve(remote).inspect_err(|reason| self.parts.metrics.refused(Port::Derp.label(), *reason))?;
+        let ideal_node = request.and_then(RequestHead::ideal_node).map(ToOwned::to_owned);
+        let opening = match request {
+            Some(request) if request.upgrade() == Some(upgrade::Upgrade::WebSocket) => Opening::WebSocket,
+            Some(request) if request.fast_start() => Opening::FastStart,
+            _ => Opening::Answered,
+        };
+        let FrontendParts { derp, accepting, metrics, .. } = self.parts.clone();
+        let serve = move |permit: Permit| async move {
+            let io = timeout_at(permit.login_deadline().into(), io).await.map_err(|_| RefusalReason::HttpWriteTimeout)?;
+            let mut io = io.map_err(|_| RefusalReason::HttpIo)?;
+            // A drain may have begun during the wait.
+            if !accepting.is_for_clients() {
+                return Err(RefusalReason::Shutdown);
+            }
+            if opening == Opening::WebSocket {
+                io = in_websocket(io, BytesMut::new())?;
+            }
+            derp.serve(UpgradedStream { io, buffered: BytesMut::new(), remote, opening, ideal_node, permit }).await;
+            Ok(())
+        };
+        self.tls_acceptor
+            .serve_in_turn(Ok(turn), remote, Some(descriptor), serve, move |reason| metrics.refused(Port::Derp.label(), reason));
+        Ok(())
+    }
+
+    fn reserve(&self, remote: SocketAddr) -> Result<(Turn, Descriptor), RefusalReason> {
+        if !self.parts.accepting.is_for_clients() {
+            return Err(RefusalReason::Shutdown);
+        }
+        let reserved = (Turn::of(&self.parts.gate, remote.ip())?, Descriptor::reserve().ok_or(RefusalReason::OpenFiles)?);
+        // In this state the node's own listener is closed.
+        if self.parts.site.health.lets_clients_in() { Ok(reserved) } else { Err(RefusalReason::NotServing) }
+    }
+
+    /// Whether the node's tasks have been cancelled.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.parts.tasks.cancel.is_cancelled()
+    }
+
     async fn serve_tls(&self, socket: TcpStream, remote: SocketAddr, admitted: Admitted) -> Result<(), RefusalReason> {
         let turns = self.handshakes.load_full();
         let turn = timeout(HANDSHAKE_WAIT_MAX, turns.acquire()).await.map_err(|_| RefusalReason::HandshakeQueue)?;
@@ -272,12 +323,15 @@ impl Frontend {
         if !handshake.speaks_derp {
             return Err(RefusalReason::WebsocketSubprotocol);
         }
-        let io =
-            Transport::WebSocket(Box::new(WebSocketStream::new(io, buffered).map_err(|_| RefusalReason::WebsocketProtocol)?));
+        let io = in_websocket(io, buffered)?;
         let (buffered, opening) = (BytesMut::new(), Opening::WebSocket);
         self.parts.derp.serve(UpgradedStream { io, buffered, remote, opening, ideal_node, permit }).await;
         Ok(())
     }
+}
+
+fn in_websocket(io: Transport, buffered: BytesMut) -> Result<Transport, RefusalReason> {
+    Ok(Transport::WebSocket(Box::new(WebSocketStream::new(io, buffered).map_err(|_| RefusalReason::WebsocketProtocol)?)))
 }
 
 async fn refuse_unencrypted(socket: TcpStream) -> io::Error {

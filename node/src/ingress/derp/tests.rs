@@ -98,7 +98,7 @@ impl TestNode {
     /// The same without a socket, so that paused time waits for nothing.
     fn dial_in_memory(&self, ideal_node: Option<&str>) -> DuplexStream {
         let (dialled, io) = tokio::io::duplex(PIPE_LEN);
-        self.serve(Transport::Memory(io), SocketAddr::from(([127, 0, 0, 1], 1)), true, ideal_node);
+        self.serve(Transport::external(io), SocketAddr::from(([127, 0, 0, 1], 1)), true, ideal_node);
         dialled
     }
 

@@ -34,12 +34,12 @@ pub fn route(port: Port, site: &Site, head: &RequestHead, visitor: &Visitor) -> 
         Port::Metrics => metrics_port(site, &path),
         Port::Plain if path.starts_with(CHALLENGE_PATH) => ("acme_challenge", acme_challenge(site, &path)),
         Port::Plain if !serves_all(site, visitor) => plain_port(site, head, &path, visitor),
-        Port::Plain | Port::Derp if path == DERP_PATH => match derp(head) {
-            Ok(upgrade) => return upgrade,
+        Port::Plain | Port::Derp if path == DERP_PATH => match derp_upgrade(head) {
+            Ok(websocket) => return websocket.map_or(Reply::UpgradeToDerp, Reply::UpgradeToWebSocket),
             Err(response) => ("derp", response),
         },
         Port::Plain | Port::Derp if is_tunnel(head) => match websocket(head) {
-            Ok(upgrade) => return upgrade,
+            Ok(handshake) => return Reply::UpgradeToWebSocket(handshake),
             Err(response) => ("tunnel", response),
         },
         Port::Plain | Port::Derp => derp_port(port, site, head, &path, visitor),
@@ -76,10 +76,11 @@ fn connect(port: Port) -> Response {
     }
 }
 
-fn derp(head: &RequestHead) -> Result<Reply, Response> {
+/// Checks a request for `/derp`. Returns the handshake if it asks for a WebSocket.
+pub(crate) fn derp_upgrade(head: &RequestHead) -> Result<Option<Handshake>, Response> {
     match head.upgrade() {
-        Some(Upgrade::Derp) => Ok(Reply::UpgradeToDerp),
-        Some(Upgrade::WebSocket) => websocket(head),
+        Some(Upgrade::Derp) => Ok(None),
+        Some(Upgrade::WebSocket) => websocket(head).map(Some),
         None => Err(Response::error(426, "DERP requires connection upgrade")),
     }
 }
@@ -89,8 +90,8 @@ pub(crate) fn is_tunnel(head: &RequestHead) -> bool {
     [TX3_PATH, WEBSOCKET_PATH].contains(&head.path.as_str()) && head.lists("Upgrade", "websocket")
 }
 
-fn websocket(head: &RequestHead) -> Result<Reply, Response> {
-    Handshake::of(head).map(Reply::UpgradeToWebSocket).map_err(|error| {
+fn websocket(head: &RequestHead) -> Result<Handshake, Response> {
+    Handshake::of(head).map_err(|error| {
         Response::error(error.status(), &error.to_string()).with("Upgrade", "websocket").with("Sec-WebSocket-Version", "13")
     })
 }

@@ -19,7 +19,7 @@ use crate::base::config::Cidr;
 use crate::base::lifecycle::descriptors::Descriptor;
 use crate::base::lifecycle::runtimes::adopt;
 use crate::base::lifecycle::tasks::Tasks;
-use crate::dataplane::limits::connections::{ConnectionGate, Permit};
+use crate::dataplane::limits::connections::{ConnectionGate, Permit, Refusal};
 use crate::dataplane::limits::turn::Turn;
 
 /// How long one connection of an HTTP proxy may carry requests.
@@ -186,7 +186,21 @@ impl Acceptor {
         E: From<RefusalReason> + Debug + Send,
         F: Future<Output = Result<(), E>> + Send,
     {
-        let turn = Turn::of(&self.gate, client.ip());
+        self.serve_in_turn(Turn::of(&self.gate, client.ip()), client, descriptor, serve, refused);
+    }
+
+    /// As [`Self::take_over`], for a connection that has already asked for its turn.
+    pub(crate) fn serve_in_turn<E, F>(
+        &self,
+        turn: Result<Turn, Refusal>,
+        client: SocketAddr,
+        descriptor: Option<Descriptor>,
+        serve: impl FnOnce(Permit) -> F + Send + 'static,
+        refused: impl FnOnce(E) + Send + 'static,
+    ) where
+        E: From<RefusalReason> + Debug + Send,
+        F: Future<Output = Result<(), E>> + Send,
+    {
         self.spawn(client, refused, async move {
             let permit = async { turn?.taken().await }.await.map_err(RefusalReason::Limit)?.holding(descriptor);
             unless_evicted(permit.evicted(), || serve(permit)).await

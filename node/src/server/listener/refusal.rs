@@ -21,6 +21,8 @@ pub enum RefusalReason {
     Reactor,
     /// The node shuts down.
     Shutdown,
+    /// The embedding program passed a connection while the node's health keeps clients out.
+    NotServing,
     /// Closed to make room for others.
     Evicted,
     /// Nothing came in time.
@@ -98,6 +100,7 @@ impl RefusalReason {
             Self::HandshakeQueue => "handshake_queue",
             Self::Reactor => "reactor",
             Self::Shutdown => "shutdown",
+            Self::NotServing => "not_serving",
             Self::Evicted => "evicted",
             Self::Silent => "silent",
             Self::ProxyHeader(error) => error.reason(),
