@@ -85,7 +85,7 @@ pub(crate) async fn run_in(
     reloadable: (Source, Option<LogFilter>),
     runtimes: &Runtimes,
 ) -> anyhow::Result<()> {
-    crate::dataplane::pump::distance::announce();
+    crate::dataplane::pump::distance::log_congestion_control();
     let tasks = Tasks::default();
     let ended = live(host, config, reloadable, runtimes, &tasks).await;
     if let Err(left) = tasks.end(SHUTDOWN_DEADLINE).await {

@@ -2,7 +2,7 @@
 //!
 //! Single items are type aliases because the compiler ignores `#[deprecated]` on a `pub use`.
 
-mod dataplane;
+pub(crate) mod dataplane;
 mod routing;
 
 use std::path::Path;
@@ -17,9 +17,9 @@ pub(crate) mod paths {
     #[doc(hidden)]
     pub use crate::base::{lifecycle, telemetry};
     #[doc(hidden)]
-    pub use crate::dataplane::{clients, derp_mesh, forward, limits, mesh, router};
+    pub use crate::dataplane::{clients, derp_mesh, limits, mesh};
     #[doc(hidden)]
-    pub use crate::released::dataplane::pump;
+    pub use crate::released::dataplane::{forward, pump, router};
     #[doc(hidden)]
     pub use crate::server::admission;
 

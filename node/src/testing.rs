@@ -15,12 +15,13 @@ use tokio_util::sync::CancellationToken;
 
 /// What models of a fleet are made of.
 pub mod parts {
+    pub use crate::released::dataplane::pump::lanes::LaneLimits;
     pub use crate::dataplane::clients::proven::ANSWER_TIME;
     pub use crate::dataplane::clients::{ClientFacts, Delivery, Registration, Registry};
     pub use crate::dataplane::derp_mesh::{DerperLink, Derpers};
     pub use crate::dataplane::forward::links::NodeLinks;
     pub use crate::dataplane::forward::{Neighbour, PacketForwarder, PacketTaker, Verdict};
-    pub use crate::dataplane::pump::lanes::{Batch, LaneLimits, Outbox, PumpShared};
+    pub use crate::dataplane::pump::queues::{Batch, QueueLimits, Outbox, PumpShared};
     pub use crate::dataplane::router::Router;
     pub use crate::dataplane::router::decide::Arrival;
 }
@@ -30,7 +31,7 @@ use crate::dataplane::derp_mesh::Derpers;
 use crate::dataplane::forward::Verdict;
 use crate::dataplane::forward::links::NodeLinks;
 use crate::dataplane::networks::Networks;
-use crate::dataplane::pump::lanes::PumpShared;
+use crate::dataplane::pump::queues::PumpShared;
 use crate::dataplane::router::{Router, RouterParts};
 pub use linked::LinkedNode;
 
@@ -58,7 +59,7 @@ impl NodeLinks for NoLinks {
 /// Keys that its stock derpers may hold.
 const DERPER_KEYS_MAX: usize = 100;
 
-/// Who is connected, who holds which key, and the books.
+/// Who is connected, who holds which key, and the packet accounting.
 #[derive(Debug)]
 pub struct LoneNode {
     /// Who it is.
@@ -71,7 +72,7 @@ pub struct LoneNode {
     pub registry: Arc<Registry>,
     /// Its stock derpers.
     pub derpers: Arc<Derpers>,
-    /// Books and memory of its queues.
+    /// Packet accounting and memory of its queues.
     pub pump: PumpShared,
 }
 

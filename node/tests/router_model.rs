@@ -3,7 +3,7 @@
 //! Many nodes joined by in-memory links, driven by a seed: disagreeing presence, cut links, suspect connections, redirects.
 //!
 //! Registry, owner log, view, router and lanes are the real ones; only sockets are missing. Checked throughout: only the right key
-//! gets a packet, at most once; what a stock derper forwarded reaches no other; no node is twice on a path and no path is longer than five; and at rest every node's books balance.
+//! gets a packet, at most once; what a stock derper forwarded reaches no other; no node is twice on a path and no path is longer than five; and at rest every node's totals balance.
 //! After healing, every packet to a connected key arrives, in order, also where a client moved and left a half-open connection behind.
 //! `SEED=n` replays one run.
 
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use causeway_control::presence::{OwnerLog, PresenceView, WatchInput};
 use causeway_node::testing::LoneNode;
 use causeway_node::testing::parts::{
-    ANSWER_TIME, Arrival, Batch, ClientFacts, Delivery, DerperLink, Derpers, LaneLimits, Neighbour, NodeLinks, Outbox,
+    ANSWER_TIME, Arrival, Batch, ClientFacts, Delivery, DerperLink, Derpers, QueueLimits, Neighbour, NodeLinks, Outbox,
     PacketForwarder, PacketTaker, PumpShared, Registration, Registry, Router, Verdict,
 };
 use causeway_proto::id::{Epoch, NodeId, RegionId};
@@ -70,7 +70,7 @@ struct Node {
 impl Node {
     fn new(id: NodeId, all: &[NodeId]) -> Self {
         let node = LoneNode::new(id, RegionId(1 + id.0 % 3));
-        let lane = || Outbox::new(LaneLimits::LINK, Neighbour::Node, node.pump.clone());
+        let lane = || Outbox::new(QueueLimits::LINK, Neighbour::Node, node.pump.clone());
         let lanes = all.iter().filter(|other| **other != id).map(|other| (*other, lane())).collect();
         let wires = Arc::new(Wires { lanes, cut: Mutex::default() });
         let router = node.router(Arc::clone(&wires) as _);
@@ -464,13 +464,13 @@ impl World {
             }
             self.nodes.iter().for_each(Node::answer);
             self.drain_clients();
-            if self.nodes.iter().all(|node| node.pump.accounting.books().queued == 0) {
+            if self.nodes.iter().all(|node| node.pump.accounting.totals().queued == 0) {
                 break;
             }
         }
         for node in &self.nodes {
-            let books = node.pump.accounting.books();
-            assert_eq!((books.queued, books.imbalance()), (0, 0), "books of {}: {books:?}", node.id);
+            let totals = node.pump.accounting.totals();
+            assert_eq!((totals.queued, totals.imbalance()), (0, 0), "books of {}: {totals:?}", node.id);
         }
     }
 

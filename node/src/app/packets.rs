@@ -20,8 +20,8 @@ use crate::dataplane::mesh::streams::{StreamParts, Streams};
 use crate::dataplane::mesh::{LinkAcceptor, Mesh, MeshParts};
 use crate::dataplane::networks::Networks;
 use crate::dataplane::pump::PacketSpawner;
-use crate::dataplane::pump::lanes::{MemoryBudget, PumpShared};
-use crate::dataplane::router::metrics::PacketBooks;
+use crate::dataplane::pump::queues::{MemoryBudget, PumpShared};
+use crate::dataplane::router::metrics::PacketCollector;
 use crate::dataplane::router::{Router, RouterParts};
 
 /// All of it.
@@ -101,7 +101,7 @@ impl PacketPath {
         self.mesh.metrics().register(registry);
         self.streams.metrics().register(registry);
         self.derpers.metrics().register(registry);
-        registry.register_collector(Box::new(PacketBooks(Arc::clone(&self.pump.accounting))));
+        registry.register_collector(Box::new(PacketCollector(Arc::clone(&self.pump.accounting))));
     }
 
     /// Dials the stock derpers of the configuration.

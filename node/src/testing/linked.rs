@@ -22,7 +22,7 @@ use crate::dataplane::mesh::protocols::Protocols;
 use crate::dataplane::mesh::streams::{StreamParts, Streams};
 use crate::dataplane::mesh::{Mesh, MeshParts};
 use crate::dataplane::pump::PacketSpawner;
-use crate::dataplane::pump::lanes::PumpShared;
+use crate::dataplane::pump::queues::PumpShared;
 use crate::dataplane::router::Router;
 use crate::ingress::enrolment::responder::EnrolmentResponder;
 use crate::server::listener::metrics::IngressMetrics;
@@ -45,7 +45,7 @@ pub struct LinkedNode {
     pub log: OwnerLog,
     /// Its clients.
     pub registry: Arc<Registry>,
-    /// Books and memory of its queues.
+    /// Packet accounting and memory of its queues.
     pub pump: PumpShared,
     /// Where packets go.
     pub router: Arc<Router>,

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use causeway_control::presence::PresenceView;
-use causeway_node::router::decide::{Action, Arrival, Claimed, Local, Question, Tables, decide};
+use causeway_node::router::decide::{Action, Arrival, Claimed, Local, RouteQuery, Tables, decide};
 use causeway_proto::id::{Epoch, NodeId};
 use causeway_proto::key::NodePublic;
 use causeway_proto::packet::{PATH_LEN_MAX, Path, Route};
@@ -136,7 +136,7 @@ impl World {
         loop {
             let tables = NodeTables { view: &process.handles.view, holds_destination: machine == to.machine };
             let decision =
-                decide(process.id(), &tables, &Question { src: &src, dst: &to.key, arrival: &arrival, ignore_local: false });
+                decide(process.id(), &tables, &RouteQuery { src: &src, dst: &to.key, arrival: &arrival, ignore_local: false });
             let Action::Forward { next_hop, rank_used, redirects } = decision.action else {
                 let delivered = decision.action == Action::Deliver;
                 invariant!(!delivered || machine == to.machine, "reachability: n{machine} misdelivers a packet");

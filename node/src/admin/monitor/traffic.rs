@@ -66,13 +66,13 @@ impl Monitor {
 
     /// The counters behind the rates of a sample, in their order, without probes.
     fn totals(&self) -> [u64; 5] {
-        let (books, probe_bytes) = (self.accounting.books(), self.registry.networks().egress().probe_bytes());
+        let (totals, probe_bytes) = (self.accounting.totals(), self.registry.networks().egress().probe_bytes());
         [
-            books.accepted_bytes[Neighbour::Client as usize].saturating_sub(probe_bytes),
-            books.delivered_bytes[Neighbour::Client as usize],
-            books.delivered_bytes[Neighbour::Node as usize].saturating_sub(probe_bytes),
-            books.delivered[Neighbour::Client as usize].saturating_sub(self.router.probe_packets()),
-            books.dropped.iter().map(Tally::packets).sum(),
+            totals.accepted_bytes[Neighbour::Client as usize].saturating_sub(probe_bytes),
+            totals.delivered_bytes[Neighbour::Client as usize],
+            totals.delivered_bytes[Neighbour::Node as usize].saturating_sub(probe_bytes),
+            totals.delivered[Neighbour::Client as usize].saturating_sub(self.router.probe_packets()),
+            totals.dropped.iter().map(Tally::packets).sum(),
         ]
     }
 }

@@ -147,7 +147,7 @@ impl Usage {
 
     /// Brings the budget up to date.
     fn count_egress(&self, now: SystemTime) {
-        let derp: u64 = self.accounting.books().delivered_bytes.iter().sum();
+        let derp: u64 = self.accounting.totals().delivered_bytes.iter().sum();
         let egress = self.networks.egress();
         self.budget.count(derp.saturating_sub(egress.probe_bytes()) + egress.bytes(), now);
     }

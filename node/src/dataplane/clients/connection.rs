@@ -16,7 +16,7 @@ use super::proven::{Doubt, Proof};
 use super::traffic::Traffic;
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::networks::Meter;
-use crate::dataplane::pump::lanes::{ControlRefused, Outbox, Parcel};
+use crate::dataplane::pump::queues::{ControlRefused, Outbox, Parcel};
 
 /// The rate limit for PeerGone (not here) frames to one connection (`derp.md` section 5.5).
 pub(super) const NOT_HERE_RATE: Rate = Rate { per_second: 1, burst: 3 };
@@ -126,7 +126,7 @@ pub struct ClientConnection {
     /// The clock of the newest claim of the key that was known at login, or that has since triggered a liveness check.
     pub(super) known_us: AtomicU64,
     /// The connection is in the list of pending liveness checks.
-    pub(super) is_questioned: AtomicBool,
+    pub(super) has_pending_check: AtomicBool,
     pub(super) closed_because: OnceLock<CloseReason>,
     pub(super) traffic: Traffic,
     /// The network of `meter`, cached for the router.

@@ -14,13 +14,13 @@ use tokio::sync::watch;
 
 use super::Delivery;
 use crate::dataplane::forward::{Neighbour, PacketForwarder, Verdict};
-use crate::dataplane::pump::lanes::{LaneLimits, Outbox, PumpShared};
+use crate::dataplane::pump::queues::{QueueLimits, Outbox, PumpShared};
 
 /// The longest time from a disconnect to the next login, which is the maximum backoff of upstream clients.
-pub(super) const ON_THE_WAY: Duration = Duration::from_secs(5);
+pub(super) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time from the new login until every node routes packets there.
-pub(super) const KNOWN_AFTER: Duration = Duration::from_secs(1);
+pub(super) const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 
 /// The packets held for a reconnecting client. This queue has no writer.
 pub(super) type Kept = Outbox<Frame, Delivery>;
@@ -59,7 +59,7 @@ impl Clients {
 }
 
 /// An expired entry.
-pub(super) struct Forgotten {
+pub(super) struct Expired {
     pub(super) key: NodePublic,
     /// The held packets, if the client never reconnected.
     pub(super) kept: Option<Kept>,
@@ -72,20 +72,20 @@ pub(super) struct Departed {
     clients: Mutex<Clients>,
     /// Lets the packet path skip the lock while the table is empty.
     has_some: AtomicBool,
-    on_the_way: watch::Sender<usize>,
+    reconnecting: watch::Sender<usize>,
 }
 
 impl std::fmt::Debug for Departed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Departed").field("on_the_way", &*self.on_the_way.borrow()).finish_non_exhaustive()
+        f.debug_struct("Departed").field("on_the_way", &*self.reconnecting.borrow()).finish_non_exhaustive()
     }
 }
 
 impl Departed {
     /// Starts holding packets for a client that was told to reconnect.
-    pub(super) fn add(&self, key: NodePublic, limits: LaneLimits, pump: &PumpShared, now: Instant) {
+    pub(super) fn add(&self, key: NodePublic, limits: QueueLimits, pump: &PumpShared, now: Instant) {
         let mut clients = self.clients.lock();
-        let due = now + ON_THE_WAY;
+        let due = now + RECONNECT_TIMEOUT;
         let client = clients.by_key.entry(key).or_insert(Client { kept: None, has_left: false, due });
         if client.kept.is_none() {
             let kept = Outbox::new(limits, Neighbour::Client, pump.clone());
@@ -93,7 +93,7 @@ impl Departed {
             client.kept = Some(kept);
             clients.set_due(key, due);
             self.has_some.store(true, Ordering::Relaxed);
-            self.on_the_way.send_modify(|count| *count += 1);
+            self.reconnecting.send_modify(|count| *count += 1);
         }
     }
 
@@ -132,23 +132,23 @@ impl Departed {
         }
         let mut clients = self.clients.lock();
         let kept = clients.by_key.get_mut(key)?.kept.take()?;
-        clients.set_due(*key, now + KNOWN_AFTER);
-        self.on_the_way.send_modify(|count| *count -= 1);
+        clients.set_due(*key, now + PROPAGATION_DELAY);
+        self.reconnecting.send_modify(|count| *count -= 1);
         Some(kept)
     }
 
     /// Removes and returns the expired entries.
-    pub(super) fn forget(&self, now: Instant) -> Vec<Forgotten> {
+    pub(super) fn forget(&self, now: Instant) -> Vec<Expired> {
         let mut clients = self.clients.lock();
         let mut forgotten = Vec::new();
         while let Some((_, key)) = clients.due.first().copied().filter(|(due, _)| *due <= now) {
             clients.due.pop_first();
             let Some(Client { kept, has_left, .. }) = clients.by_key.remove(&key) else { continue };
-            forgotten.push(Forgotten { key, kept, has_left });
+            forgotten.push(Expired { key, kept, has_left });
         }
         self.has_some.store(!clients.by_key.is_empty(), Ordering::Relaxed);
         let late = forgotten.iter().filter(|forgotten| forgotten.kept.is_some()).count();
-        self.on_the_way.send_modify(|count| *count -= late);
+        self.reconnecting.send_modify(|count| *count -= late);
         forgotten
     }
 
@@ -159,7 +159,7 @@ impl Departed {
 
     /// Waits until the next entry expires. Cancel safe.
     pub(super) async fn due(&self) {
-        let mut on_the_way = self.on_the_way.subscribe();
+        let mut reconnecting = self.reconnecting.subscribe();
         loop {
             let first = self.clients.lock().due.first().map(|(due, _)| *due);
             let first_is_due = async {
@@ -171,13 +171,13 @@ impl Departed {
             tokio::select! {
                 () = first_is_due => return,
                 // Cannot fail: `self` owns the sender.
-                changed = on_the_way.changed() => drop(changed),
+                changed = reconnecting.changed() => drop(changed),
             }
         }
     }
 
     /// Waits until every client has reconnected or expired. Cancel safe.
     pub(super) async fn all_arrived(&self) {
-        drop(self.on_the_way.subscribe().wait_for(|count| *count == 0).await);
+        drop(self.reconnecting.subscribe().wait_for(|count| *count == 0).await);
     }
 }

@@ -37,7 +37,7 @@ pub fn follow(
                     Err(RecvError::Lagged(_)) => follower.catch_up(now()),
                     Err(RecvError::Closed) => return,
                 },
-                () = sleep_until(due) => follower.tell_gone(now()),
+                () = sleep_until(due) => follower.send_peer_gone(now()),
                 () = registry.answer_due() => registry.handle_timeout(now()),
                 () = registry.departed_due() => registry.forget_departed(now()),
                 () = sleep_until(follower.clones.poll_timeout()) => follower.clones.handle_timeout(now()),
@@ -123,7 +123,7 @@ impl Follower {
         }
     }
 
-    fn tell_gone(&mut self, now: Instant) {
+    fn send_peer_gone(&mut self, now: Instant) {
         for client in self.timers.handle_timeout(|client| self.view.has_valid_claim(&(*client).into()), now) {
             self.registry.peer_gone().peer_gone(client);
         }

@@ -10,7 +10,7 @@ pub mod metrics;
 pub mod pace;
 pub mod peer_gone;
 pub mod proven;
-mod questions;
+mod liveness_checks;
 pub mod registry;
 pub mod set;
 pub mod traffic;

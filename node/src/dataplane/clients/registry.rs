@@ -36,14 +36,14 @@ use super::metrics::ClientMetrics;
 use super::pace::{KeyBucket, Pace};
 use super::peer_gone::PeerGoneIndex;
 use super::proven::Proof;
-use super::questions::Questions;
+use super::liveness_checks::PendingChecks;
 use super::set::ClientSet;
 use super::traffic::Traffic;
 use super::watchers::{Announce, Elsewhere, TooManyWatchers, Watchers};
 use crate::dataplane::forward::Neighbour;
 use crate::dataplane::limits::bucket::TokenBucket;
 use crate::dataplane::networks::{Client, Membership, Meter, Networks};
-use crate::dataplane::pump::lanes::{Outbox, PumpShared};
+use crate::dataplane::pump::queues::{Outbox, PumpShared};
 use notices::Notices;
 
 /// The number of locks for changes.
@@ -102,7 +102,7 @@ pub struct Registry {
     watchers: Watchers,
     behind_derpers: BehindDerpers,
     peer_gone: Arc<PeerGoneIndex>,
-    questions: Questions,
+    pending_checks: PendingChecks,
     departed: Departed,
     networks: Arc<Networks>,
     notices: Mutex<Notices>,
@@ -131,7 +131,7 @@ impl Registry {
             watchers: Watchers::default(),
             behind_derpers: BehindDerpers::default(),
             peer_gone: Arc::default(),
-            questions: Questions::default(),
+            pending_checks: PendingChecks::default(),
             departed: Departed::default(),
             networks,
             notices: Mutex::default(),
@@ -436,7 +436,7 @@ impl Registry {
             is_active: AtomicBool::new(false),
             preferred: AtomicBool::new(false),
             known_us: AtomicU64::new(0),
-            is_questioned: AtomicBool::new(false),
+            has_pending_check: AtomicBool::new(false),
             closed_because: OnceLock::new(),
             traffic: Traffic::default(),
             network: meter.network.id,

@@ -117,14 +117,14 @@ impl Watchers {
     }
 
     pub(super) fn connected(&self, connection: &ClientConnection) {
-        self.state.lock().tell_all(|| present(connection));
+        self.state.lock().notify_all(|| present(connection));
     }
 
     /// Announces that the last local connection of `key` closed, unless another announced node has the key.
     pub(super) fn gone(&self, key: NodePublic) {
         let state = self.state.lock();
         if !state.elsewhere.contains(&key) {
-            state.tell_all(|| gone(key));
+            state.notify_all(|| gone(key));
         }
     }
 
@@ -166,17 +166,17 @@ impl State {
         if present {
             let full = self.elsewhere.len() >= ELSEWHERE_MAX && !self.elsewhere.contains(&key);
             if !full && self.elsewhere.insert(key) && !is_here {
-                self.tell_all(|| present_elsewhere(key));
+                self.notify_all(|| present_elsewhere(key));
             }
             return full;
         }
         if self.elsewhere.remove(&key) && !is_here {
-            self.tell_all(|| gone(key));
+            self.notify_all(|| gone(key));
         }
         false
     }
 
-    fn tell_all(&self, frame: impl Fn() -> Frame) {
+    fn notify_all(&self, frame: impl Fn() -> Frame) {
         for watcher in &self.watching {
             tell(watcher, frame());
         }

@@ -6,7 +6,7 @@ use causeway_proto::derp::frame::Frame;
 use causeway_proto::packet::ClientPacket;
 
 use crate::dataplane::forward::{Neighbour, PacketForwarder, Verdict};
-use crate::dataplane::pump::lanes::{LaneLimits, Outbox, PumpShared};
+use crate::dataplane::pump::queues::{QueueLimits, Outbox, PumpShared};
 
 /// One logged-in link.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ impl DerperLink {
     /// A link with empty queues.
     #[must_use]
     pub fn new(pump: PumpShared) -> Self {
-        Self { outbox: Outbox::new(LaneLimits::DERPER, Neighbour::Derper, pump), over: AtomicBool::new(false) }
+        Self { outbox: Outbox::new(QueueLimits::DERPER, Neighbour::Derper, pump), over: AtomicBool::new(false) }
     }
 
     /// The outgoing queues.

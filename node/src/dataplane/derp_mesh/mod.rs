@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::dataplane::pump::PacketSpawner;
-use crate::dataplane::pump::lanes::PumpShared;
+use crate::dataplane::pump::queues::PumpShared;
 use config::Derper;
 pub use link::DerperLink;
 pub(crate) use table::ExternalLink;

@@ -26,7 +26,7 @@ use super::table::KeysFull;
 use super::*;
 use crate::dataplane::clients::{Registration, Registry};
 use crate::dataplane::forward::{DropReason, Neighbour, PacketForwarder, Verdict};
-use crate::dataplane::pump::lanes::Batch;
+use crate::dataplane::pump::queues::Batch;
 use crate::testing::{LoneNode, connect};
 
 const OWN: NodeId = NodeId(1);
@@ -161,8 +161,8 @@ fn what_waits_for_a_link_that_ends_is_dropped_and_counted() {
     world.pump.accounting.accepted(Neighbour::Client, &payload());
     assert_eq!(world.derpers.forward(packet(key(1))), Verdict::Queued);
     link.end();
-    let books = world.pump.accounting.books();
-    assert_eq!((books.dropped_for(DropReason::GoneDisconnected), books.queued, books.imbalance()), (1, 0, 0));
+    let totals = world.pump.accounting.totals();
+    assert_eq!((totals.dropped_for(DropReason::GoneDisconnected), totals.queued, totals.imbalance()), (1, 0, 0));
 }
 
 /// A scripted derper, over plain TCP.
@@ -301,7 +301,7 @@ async fn a_link_watches_claims_forwards_and_forgets_everything_when_it_is_lost()
     assert_eq!(world.derpers.forward(packet(key(1))), Verdict::Queued);
     let forwarded = Frame::ForwardPacket { src: key(99), dst: key(1), payload: Bytes::from_static(b"payload") };
     assert_eq!(link.next().await, Some(forwarded));
-    until("delivered", || world.pump.accounting.books().imbalance() == 0 && world.pump.accounting.books().queued == 0).await;
+    until("delivered", || world.pump.accounting.totals().imbalance() == 0 && world.pump.accounting.totals().queued == 0).await;
 
     // The key is not there after all.
     link.send(&[Frame::PeerGone { peer: key(1), reason: PeerGoneReason::NotHere }]).await;
@@ -351,7 +351,7 @@ async fn a_derper_that_reads_nothing_loses_the_oldest_packets_and_then_its_link_
 
     // Far more than the queues and the kernel hold. No call blocks.
     let large = Payload::new(Bytes::from(vec![0; 32 * 1024]));
-    while world.pump.accounting.books().dropped_for(DropReason::QueueHead) < 500 {
+    while world.pump.accounting.totals().dropped_for(DropReason::QueueHead) < 500 {
         for _ in 0..64 {
             world.pump.accounting.accepted(Neighbour::Client, &large);
             let offered = world.derpers.forward(ClientPacket { payload: large.clone(), ..packet(key(1)) });
@@ -364,8 +364,8 @@ async fn a_derper_that_reads_nothing_loses_the_oldest_packets_and_then_its_link_
     until("cut", || world.derpers.metrics().ended_for("write_stalled") == 1).await;
     assert!(stalled_at.elapsed() < Duration::from_secs(6), "after 5 s");
     assert!(!world.derpers.can_reach(&key(1)) && world.claimed(key(1)).is_empty());
-    let books = world.pump.accounting.books();
-    assert_eq!((books.queued, books.imbalance()), (0, 0));
-    assert!(books.dropped_for(DropReason::GoneDisconnected) + books.dropped_for(DropReason::WriteError) > 0);
+    let totals = world.pump.accounting.totals();
+    assert_eq!((totals.queued, totals.imbalance()), (0, 0));
+    assert!(totals.dropped_for(DropReason::GoneDisconnected) + totals.dropped_for(DropReason::WriteError) > 0);
     linked.abort();
 }

@@ -106,7 +106,7 @@ const SHARDS: usize = 16;
 /// The weight of a new sample in the moving average, as in upstream servers.
 const QUEUE_WEIGHT: f64 = 0.1;
 
-/// Upper bounds of [`Books::writes`], in frames.
+/// Upper bounds of [`PacketTotals::writes`], in frames.
 pub const WRITE_BOUNDS: [u64; 16] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 15, 20, 25, 50, 100];
 
 #[derive(Debug, Default)]
@@ -140,7 +140,7 @@ pub struct Accounting {
 
 /// A snapshot of the packet accounting.
 #[derive(Clone, Debug, PartialEq, Default)]
-pub struct Books {
+pub struct PacketTotals {
     /// Packets by the [`Neighbour`] they came from.
     pub accepted: [u64; Neighbour::ALL.len()],
     /// Payload bytes by the [`Neighbour`] they came from.
@@ -163,7 +163,7 @@ pub struct Books {
     pub queued: i64,
 }
 
-impl Books {
+impl PacketTotals {
     /// Packets that are accepted but neither delivered, dropped nor queued. Zero when no packet is in motion.
     #[must_use]
     pub fn imbalance(&self) -> i128 {
@@ -261,29 +261,29 @@ impl Accounting {
 
     /// Sums all shards. Exact only while no packet moves.
     #[must_use]
-    pub fn books(&self) -> Books {
-        let (mut books, mut measured) = (Books::default(), 0.0);
+    pub fn totals(&self) -> PacketTotals {
+        let (mut totals, mut measured) = (PacketTotals::default(), 0.0);
         for shard in &self.shards {
-            add(&mut books.accepted, &shard.accepted);
-            add(&mut books.accepted_bytes, &shard.accepted_bytes);
-            add(&mut books.accepted_disco, &shard.accepted_disco);
-            add(&mut books.delivered, &shard.delivered);
-            add(&mut books.delivered_bytes, &shard.delivered_bytes);
-            for (sums, counts) in books.dropped.iter_mut().zip(&shard.dropped) {
+            add(&mut totals.accepted, &shard.accepted);
+            add(&mut totals.accepted_bytes, &shard.accepted_bytes);
+            add(&mut totals.accepted_disco, &shard.accepted_disco);
+            add(&mut totals.delivered, &shard.delivered);
+            add(&mut totals.delivered_bytes, &shard.delivered_bytes);
+            for (sums, counts) in totals.dropped.iter_mut().zip(&shard.dropped) {
                 add(&mut sums.packets, &counts.packets);
                 add(&mut sums.bytes, &counts.bytes);
             }
-            add(&mut books.writes, &shard.writes);
-            books.written_frames += shard.written_frames.load(Ordering::Relaxed);
-            books.queued += shard.queued.load(Ordering::Relaxed);
+            add(&mut totals.writes, &shard.writes);
+            totals.written_frames += shard.written_frames.load(Ordering::Relaxed);
+            totals.queued += shard.queued.load(Ordering::Relaxed);
             let queue_ms = f64::from_bits(shard.queue_ms.load(Ordering::Relaxed));
             if queue_ms > 0.0 {
                 measured += 1.0;
                 // The mean of the shards' averages so far.
-                books.queue_ms += (queue_ms - books.queue_ms) / measured;
+                totals.queue_ms += (queue_ms - totals.queue_ms) / measured;
             }
         }
-        books
+        totals
     }
 }
 
@@ -324,15 +324,15 @@ mod tests {
                 });
             }
         });
-        assert_eq!(accounting.books().queued, 4_000);
+        assert_eq!(accounting.totals().queued, 4_000);
         accounting.delivered(Neighbour::Node, 3_000, 30_000);
         let mut dropped = Tally::default();
         (0..1_000).for_each(|_| dropped.add(&payload));
         accounting.dropped_from_queue(DropReason::QueueHead, &dropped);
-        let books = accounting.books();
-        assert_eq!((books.imbalance(), books.queued), (0, 0));
-        assert_eq!(books.dropped_for(DropReason::QueueHead), 1_000);
-        assert_eq!(books.delivered_bytes[Neighbour::Node as usize], 30_000);
+        let totals = accounting.totals();
+        assert_eq!((totals.imbalance(), totals.queued), (0, 0));
+        assert_eq!(totals.dropped_for(DropReason::QueueHead), 1_000);
+        assert_eq!(totals.delivered_bytes[Neighbour::Node as usize], 30_000);
     }
 
     #[test]
@@ -345,21 +345,21 @@ mod tests {
         for frames in [1, 11, 15, 101] {
             accounting.written(frames);
         }
-        let books = accounting.books();
-        assert_eq!(books.accepted_disco, [1, 0, 0]);
-        assert_eq!(books.dropped_of(DropReason::UnknownDest, PacketKind::Disco), (1, 66));
-        assert_eq!(books.dropped_of(DropReason::UnknownDest, PacketKind::Other), (1, 5));
-        assert_eq!((books.writes[1], books.writes[11], books.writes[16], books.written_frames), (1, 2, 1, 128));
+        let totals = accounting.totals();
+        assert_eq!(totals.accepted_disco, [1, 0, 0]);
+        assert_eq!(totals.dropped_of(DropReason::UnknownDest, PacketKind::Disco), (1, 66));
+        assert_eq!(totals.dropped_of(DropReason::UnknownDest, PacketKind::Other), (1, 5));
+        assert_eq!((totals.writes[1], totals.writes[11], totals.writes[16], totals.written_frames), (1, 2, 1, 128));
     }
 
     #[test]
     fn the_time_in_queues_is_a_moving_average() {
         let accounting = Accounting::default();
-        assert_eq!(accounting.books().queue_ms, 0.0);
+        assert_eq!(accounting.totals().queue_ms, 0.0);
         (0..200).for_each(|_| accounting.waited(Duration::from_millis(5)));
-        assert!((accounting.books().queue_ms - 5.0).abs() < 0.01);
+        assert!((accounting.totals().queue_ms - 5.0).abs() < 0.01);
         accounting.waited(Duration::from_millis(15));
-        assert!((accounting.books().queue_ms - 6.0).abs() < 0.01, "a tenth of the new one");
+        assert!((accounting.totals().queue_ms - 6.0).abs() < 0.01, "a tenth of the new one");
     }
 
     #[test]

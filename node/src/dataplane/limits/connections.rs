@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::rules::{ConnectionLimits, Refusal};
 use self::sources::{Counts, Source, sources_of};
 use super::bucket::TokenBucket;
-use super::queue::Place;
+use super::queue::Position;
 use crate::base::lifecycle::descriptors::Descriptor;
 
 /// The most connections in the login queue.
@@ -36,11 +36,11 @@ const LOGIN_DEADLINE_PRESSED: Duration = Duration::from_secs(2);
 
 /// How a connection asks for a permit.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Asks {
+enum Attempt {
     /// On arrival, without queueing.
-    First,
+    Direct,
     /// From the head of the login queue.
-    InTurn,
+    Queued,
 }
 
 /// Shared by all listeners of a node.
@@ -78,7 +78,7 @@ impl ConnectionGate {
     /// # Errors
     /// [`Refusal`]. Per-source limits are checked first.
     pub fn admit(self: &Arc<Self>, address: IpAddr, now: Instant) -> Result<Permit, Refusal> {
-        self.decide(address, now, Asks::First)
+        self.decide(address, now, Attempt::Direct)
     }
 
     /// Reserves a position in the login queue.
@@ -108,12 +108,12 @@ impl ConnectionGate {
             return Err(Refusal::Rate);
         }
         counts.waiting += 1;
-        let place = Place { demoted: false, due, id: counts.new_id() };
+        let position = Position { demoted: false, due, id: counts.new_id() };
         drop(counts);
-        Ok(Waiting { gate: Arc::clone(self), address, place })
+        Ok(Waiting { gate: Arc::clone(self), address, position })
     }
 
-    fn decide(self: &Arc<Self>, address: IpAddr, now: Instant, asks: Asks) -> Result<Permit, Refusal> {
+    fn decide(self: &Arc<Self>, address: IpAddr, now: Instant, attempt: Attempt) -> Result<Permit, Refusal> {
         let sources = sources_of(address);
         let evict = CancellationToken::new();
         let limits = **self.limits.load();
@@ -126,7 +126,7 @@ impl ConnectionGate {
                 return Err(Refusal::SourceUnauthenticated);
             }
             // A queued connection was charged on arrival.
-            if asks == Asks::First && !state.bucket.take(1, now) {
+            if attempt == Attempt::Direct && !state.bucket.take(1, now) {
                 return Err(Refusal::SourceRate);
             }
             if state.crowds_out(&limits, total, factor) {
@@ -137,12 +137,12 @@ impl ConnectionGate {
             return Err(Refusal::Total);
         }
         let reserved = if counts.is_busy(address, &limits) { limits.reserved() } else { 0 };
-        if asks == Asks::InTurn && counts.beginning(now) + reserved >= limits.beginning() {
+        if attempt == Attempt::Queued && counts.beginning(now) + reserved >= limits.beginning() {
             return Err(Refusal::Rate);
         }
         let newcomer_weight = sources[0].map_or(0, |(source, _)| counts.unauthenticated_of(source));
         let is_pressed = limits.is_pressed(counts.unauthenticated);
-        if is_pressed && asks == Asks::InTurn && newcomer_weight > 0 {
+        if is_pressed && attempt == Attempt::Queued && newcomer_weight > 0 {
             return Err(Refusal::Unauthenticated);
         }
         let has_room = counts.unauthenticated < limits.unauthenticated;
@@ -168,7 +168,7 @@ impl ConnectionGate {
 pub struct Waiting {
     gate: Arc<ConnectionGate>,
     address: IpAddr,
-    place: Place,
+    position: Position,
 }
 
 impl std::fmt::Debug for Waiting {
@@ -180,21 +180,21 @@ impl std::fmt::Debug for Waiting {
 impl Waiting {
     /// Joins the queue, and waits until it is near the head.
     pub async fn called(&self) {
-        let called = self.gate.counts.lock().queue.join(self.place);
+        let called = self.gate.counts.lock().queue.join(self.position);
         called.notified().await;
     }
 
     /// Leaves the queue to those behind it, until [`Self::called`] is called again.
     pub fn step_aside(&self) {
-        self.gate.counts.lock().queue.leave(self.place);
+        self.gate.counts.lock().queue.leave(self.position);
     }
 
     /// Moves behind the other sources if its own has many logins in progress: they may be stalled, and must not block the queue.
     pub fn demote_if_busy(&mut self) {
         let mut counts = self.gate.counts.lock();
-        if !self.place.demoted && counts.is_busy(self.address, &self.gate.limits.load()) {
-            counts.queue.leave(self.place);
-            self.place.demoted = true;
+        if !self.position.demoted && counts.is_busy(self.address, &self.gate.limits.load()) {
+            counts.queue.leave(self.position);
+            self.position.demoted = true;
         }
     }
 
@@ -203,7 +203,7 @@ impl Waiting {
     /// # Errors
     /// As [`ConnectionGate::admit`].
     pub fn admit(&self, now: Instant) -> Result<Permit, Refusal> {
-        self.gate.decide(self.address, now, Asks::InTurn)
+        self.gate.decide(self.address, now, Attempt::Queued)
     }
 }
 
@@ -211,7 +211,7 @@ impl Drop for Waiting {
     fn drop(&mut self) {
         let mut counts = self.gate.counts.lock();
         counts.waiting -= 1;
-        counts.queue.leave(self.place);
+        counts.queue.leave(self.position);
     }
 }
 

@@ -3,7 +3,7 @@
 pub(crate) mod buckets;
 pub(crate) mod config;
 pub mod connections;
-pub(crate) mod places;
+pub(crate) mod slots;
 mod queue;
 pub(crate) mod shared_rate;
 pub(crate) mod turn;

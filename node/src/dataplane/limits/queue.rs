@@ -15,7 +15,7 @@ const SPACING: Duration = Duration::from_millis(1);
 
 /// A position in the queue. The lowest is served first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct Position {
     /// Its source has many logins in progress, so it queues behind the connections of all sources that have few.
     pub(super) demoted: bool,
     pub(super) due: Instant,
@@ -42,21 +42,21 @@ impl Pace {
 /// The waiting connections, in order.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    waiting: BTreeMap<Place, Arc<Notify>>,
+    waiting: BTreeMap<Position, Arc<Notify>>,
 }
 
 impl Queue {
     /// Joins the queue. The result is notified when the position is near the head.
-    pub(super) fn join(&mut self, place: Place) -> Arc<Notify> {
+    pub(super) fn join(&mut self, position: Position) -> Arc<Notify> {
         let called = Arc::new(Notify::new());
-        self.waiting.insert(place, Arc::clone(&called));
+        self.waiting.insert(position, Arc::clone(&called));
         self.call();
         called
     }
 
     /// Leaves the queue, if it was in it, and notifies the new head.
-    pub(super) fn leave(&mut self, place: Place) {
-        if self.waiting.remove(&place).is_some() {
+    pub(super) fn leave(&mut self, position: Position) {
+        if self.waiting.remove(&position).is_some() {
             self.call();
         }
     }
@@ -79,13 +79,13 @@ mod tests {
     #[test]
     fn the_first_are_called_and_the_next_when_one_of_them_leaves() {
         let (mut queue, now) = (Queue::default(), Instant::now());
-        let place = |id| Place { demoted: false, due: now, id };
-        let waiting: Vec<_> = (0..6).map(|id| queue.join(place(id))).collect();
+        let position = |id| Position { demoted: false, due: now, id };
+        let waiting: Vec<_> = (0..6).map(|id| queue.join(position(id))).collect();
         let called = || waiting.iter().map(|one| is_called(one)).collect::<Vec<_>>();
         assert_eq!(called(), [true, true, true, true, false, false]);
-        queue.leave(place(2));
+        queue.leave(position(2));
         assert!(is_called(&waiting[4]) && !is_called(&waiting[5]));
-        queue.leave(place(2));
+        queue.leave(position(2));
         assert!(!is_called(&waiting[5]), "who has left makes no more room");
     }
 

@@ -16,10 +16,10 @@ use super::connections::{ConnectionGate, Permit, Refusal, Waiting};
 const WAIT_MAX: Duration = Duration::from_secs(8);
 
 /// The retry interval at the head of the queue.
-const MOMENT: Duration = Duration::from_millis(5);
+const HEAD_RETRY: Duration = Duration::from_millis(5);
 
 /// How long a connection leaves the queue when its source has too many logins in progress, with 50 % jitter.
-const ASIDE: Duration = Duration::from_millis(100);
+const SOURCE_RETRY: Duration = Duration::from_millis(100);
 
 /// A connection that is waiting for its permit.
 #[derive(Debug)]
@@ -49,10 +49,10 @@ impl Turn {
                 Err(refusal) if refusal.passes() && Instant::now() < by => {
                     let pause = if refusal == Refusal::Rate {
                         waiting.demote_if_busy();
-                        MOMENT
+                        HEAD_RETRY
                     } else {
                         waiting.step_aside();
-                        ASIDE.mul_f64(rand::random_range(0.5..1.5))
+                        SOURCE_RETRY.mul_f64(rand::random_range(0.5..1.5))
                     };
                     sleep(pause).await;
                 }
@@ -147,7 +147,7 @@ mod tests {
                     _ = stalling => panic!("the other source is still waiting"),
                     waited = other => waited,
                 };
-                assert!(waited.is_ok_and(|waited| waited <= MOMENT), "{stalled} stalled, arrival at {arrival:?}: {waited:?}");
+                assert!(waited.is_ok_and(|waited| waited <= HEAD_RETRY), "{stalled} stalled, arrival at {arrival:?}: {waited:?}");
             }
         }
     }

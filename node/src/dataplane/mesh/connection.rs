@@ -18,7 +18,7 @@ use super::Mesh;
 use super::link::{MeshLink, Stripe};
 use crate::dataplane::forward::{DropReason, Followers, Neighbour, PacketTaker};
 use crate::dataplane::pump::PacketSpawner;
-use crate::dataplane::pump::lanes::{LaneLimits, Outbox};
+use crate::dataplane::pump::queues::{QueueLimits, Outbox};
 use crate::dataplane::pump::reader::{self, FrameHandler, ReaderEnd};
 use crate::dataplane::pump::writer::{self, Encode, WriterLimits};
 
@@ -158,7 +158,7 @@ where
     let (tls, peer) = (Arc::clone(&connection.mesh.parts.tls), connection.peer);
     let pump = connection.mesh.parts.pump.clone();
     let stripe = Arc::new(Stripe {
-        outbox: Outbox::new(LaneLimits::LINK, Neighbour::Node, pump),
+        outbox: Outbox::new(QueueLimits::LINK, Neighbour::Node, pump),
         silent: AtomicBool::new(false),
         round_trip_us: AtomicU64::new(0),
     });

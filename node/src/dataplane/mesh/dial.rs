@@ -37,8 +37,8 @@ pub(super) async fn dial(
 }
 
 fn tune(socket: &TcpStream) -> io::Result<()> {
-    if distance::fit(socket) >= distance::NEAR {
-        distance::bear_losses(socket);
+    if distance::tune(socket) >= distance::NEAR {
+        distance::enable_bbr(socket);
     }
     socket.set_nodelay(true)?;
     let socket = SockRef::from(socket);

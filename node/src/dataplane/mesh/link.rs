@@ -15,7 +15,7 @@ use super::LinkStatus;
 use crate::dataplane::forward::chain::ForwarderChain;
 use crate::dataplane::forward::links::flow_hash;
 use crate::dataplane::forward::{Followers, PacketForwarder, Verdict};
-use crate::dataplane::pump::lanes::Outbox;
+use crate::dataplane::pump::queues::Outbox;
 
 /// One connection of a link, after the peer's hello.
 #[derive(Debug)]

@@ -33,9 +33,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::dataplane::forward::links::NodeLinks;
 use crate::dataplane::forward::{Followers, PacketTaker, Verdict};
-use crate::dataplane::limits::places::Places;
+use crate::dataplane::limits::slots::Slots;
 use crate::dataplane::pump::PacketSpawner;
-use crate::dataplane::pump::lanes::PumpShared;
+use crate::dataplane::pump::queues::PumpShared;
 pub use link::MeshLink;
 use metrics::MeshMetrics;
 
@@ -76,7 +76,7 @@ pub struct Mesh {
     parts: MeshParts,
     /// Only the supervisor writes it, and removes the links of nodes that have left.
     links: ArcSwap<HashMap<NodeId, Arc<MeshLink>>>,
-    incoming: Places<NodeId>,
+    incoming: Slots<NodeId>,
     /// The origin of all connections' timers, so that one wakeup serves them all.
     started_at: Instant,
     metrics: MeshMetrics,
@@ -104,7 +104,7 @@ impl Mesh {
     #[must_use]
     pub fn new(parts: MeshParts) -> Arc<Self> {
         let metrics = MeshMetrics::default();
-        Arc::new(Self { parts, links: ArcSwap::default(), incoming: Places::default(), started_at: Instant::now(), metrics })
+        Arc::new(Self { parts, links: ArcSwap::default(), incoming: Slots::default(), started_at: Instant::now(), metrics })
     }
 
     /// Starts dialling every other node, and returns the acceptor for their incoming links. Received packets go to `router`.
@@ -193,7 +193,7 @@ impl LinkAcceptor {
     where
         Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let Some(place) = self.mesh.incoming.enter(peer, INCOMING_PER_NODE_MAX) else {
+        let Some(slot) = self.mesh.incoming.enter(peer, INCOMING_PER_NODE_MAX) else {
             self.mesh.metrics.refused("too_many_links");
             tracing::warn!(%peer, "refused a link: the peer node has too many");
             return;
@@ -202,7 +202,7 @@ impl LinkAcceptor {
         let served = connection::serve(io, peer, mesh, router, self.spawner.clone(), self.cancel.child_token());
         self.spawner.spawn(async move {
             served.await;
-            drop(place);
+            drop(slot);
         });
     }
 }

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::dial::dial;
 use crate::base::lifecycle::descriptors::Descriptor;
-use crate::dataplane::limits::places::{Place, Places};
+use crate::dataplane::limits::slots::{Slot, Slots};
 use crate::dataplane::transport::tolerate_outages;
 use metrics::StreamMetrics;
 
@@ -59,14 +59,14 @@ pub enum OpenError {
 /// this node stops.
 pub struct Streams {
     parts: StreamParts,
-    open: Places<(Alpn, NodeId)>,
+    open: Slots<(Alpn, NodeId)>,
     /// The protocols whose streams may stall because a client pauses.
     pausing: Mutex<BTreeSet<Alpn>>,
     metrics: StreamMetrics,
 }
 
 /// A stream's share of the limits.
-type Slot = (Place<(Alpn, NodeId)>, Descriptor);
+type Reservation = (Slot<(Alpn, NodeId)>, Descriptor);
 
 impl std::fmt::Debug for Streams {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -78,7 +78,7 @@ impl Streams {
     /// Starts without streams.
     #[must_use]
     pub fn new(parts: StreamParts) -> Arc<Self> {
-        Arc::new(Self { parts, open: Places::default(), pausing: Mutex::default(), metrics: StreamMetrics::default() })
+        Arc::new(Self { parts, open: Slots::default(), pausing: Mutex::default(), metrics: StreamMetrics::default() })
     }
 
     /// Keeps the streams of `alpn` open while their reader pauses, and through an outage of minutes.
@@ -111,10 +111,10 @@ impl Streams {
             let other = nodes.others().find(|other| other.id() == node).ok_or(OpenError::UnknownNode(node))?;
             other.record.mesh_addr.clone()
         };
-        let place = self.reserve(alpn, node).ok_or(OpenError::TooMany(node))?;
+        let slot = self.reserve(alpn, node).ok_or(OpenError::TooMany(node))?;
         let dial = |alpn| TokioContext::new(dial(&self.parts.tls, node, &addr, alpn), self.parts.packet.clone());
         match dial(alpn).await {
-            Ok((connection, peer)) => Ok(self.guard(alpn, place, connection, peer)),
+            Ok((connection, peer)) => Ok(self.guard(alpn, slot, connection, peer)),
             // An ALPN rejection precedes the certificate, so check that it came from the right node.
             Err(MeshTlsError::Protocol) => Err(match dial(Alpn::GRPC).await {
                 Ok(_) => OpenError::NotSpoken(node, alpn),
@@ -126,16 +126,16 @@ impl Streams {
 
     /// Accepts a stream that `peer` opened. Returns `None` if it has too many.
     pub(super) fn accept(&self, alpn: Alpn, connection: MeshStream, peer: PeerIdentity) -> Option<PeerStream> {
-        let place = self.reserve(alpn, peer.node_id);
-        self.metrics.count(alpn, if place.is_some() { "accepted" } else { "refused" });
-        Some(self.guard(alpn, place?, connection, peer))
+        let slot = self.reserve(alpn, peer.node_id);
+        self.metrics.count(alpn, if slot.is_some() { "accepted" } else { "refused" });
+        Some(self.guard(alpn, slot?, connection, peer))
     }
 
-    fn reserve(&self, alpn: Alpn, node: NodeId) -> Option<Slot> {
+    fn reserve(&self, alpn: Alpn, node: NodeId) -> Option<Reservation> {
         self.open.enter((alpn, node), STREAMS_PER_NODE_MAX).zip(Descriptor::reserve())
     }
 
-    fn guard(&self, alpn: Alpn, place: Slot, connection: MeshStream, peer: PeerIdentity) -> PeerStream {
+    fn guard(&self, alpn: Alpn, slot: Reservation, connection: MeshStream, peer: PeerIdentity) -> PeerStream {
         if self.pausing.lock().contains(&alpn) {
             // A socket that refuses this has failed, which its first use reports.
             drop(tolerate_outages(connection.get_ref().0));
@@ -143,7 +143,7 @@ impl Streams {
         let (tls, cancel) = (Arc::clone(&self.parts.tls), self.parts.cancel.clone());
         let counted = self.metrics.open(alpn);
         PeerStream::until(connection, peer, async move {
-            let _until_over = (place, counted);
+            let _until_over = (slot, counted);
             tokio::select! {
                 () = tls.evicted(peer.node_id) => "the peer is evicted",
                 () = cancel.cancelled() => "this node is shutting down",

@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use super::*;
 use crate::dataplane::clients::Registration;
 use crate::dataplane::forward::{DropReason, Followers, Neighbour};
-use crate::dataplane::pump::lanes::Batch;
+use crate::dataplane::pump::queues::Batch;
 use crate::dataplane::router::decide::Arrival;
 use crate::dataplane::router::explain::RoutingService;
 use crate::testing::{EPOCH, LinkedNode as TestNode, connect};
@@ -54,8 +54,8 @@ impl TestNode {
 
     async fn rests_balanced(&self) {
         until("balanced books", || {
-            let books = self.pump.accounting.books();
-            books.imbalance() == 0 && books.queued == 0
+            let totals = self.pump.accounting.totals();
+            totals.imbalance() == 0 && totals.queued == 0
         })
         .await;
     }
@@ -133,7 +133,7 @@ async fn bursts_cross_a_transit_node_in_order_and_every_book_balances() {
     }
     for node in [a, transit, b] {
         node.rests_balanced().await;
-        assert_eq!(node.pump.accounting.books().delivered.iter().sum::<u64>(), 32);
+        assert_eq!(node.pump.accounting.totals().delivered.iter().sum::<u64>(), 32);
     }
 }
 
@@ -151,7 +151,7 @@ async fn a_stale_claim_is_told_to_the_origin_which_hides_it() {
     assert_eq!(a.send(key(), y, vec![1]), Ok(()), "b's release is not known here yet");
     until("the notice", || a.view.prefer(&ClaimKey::from(y), &|_| false).is_none()).await;
     assert_eq!(a.send(key(), y, vec![1]), Err(DropReason::UnknownDest));
-    until("the drop", || b.pump.accounting.books().dropped_for(DropReason::Stale) == 1).await;
+    until("the drop", || b.pump.accounting.totals().dropped_for(DropReason::Stale) == 1).await;
     a.rests_balanced().await;
     b.rests_balanced().await;
 }
@@ -192,7 +192,7 @@ async fn a_cut_link_is_passed_by_a_transit_node_until_it_is_back() {
     c.link_up(b.id).await;
     assert_eq!(a.send(key(), y, vec![1]), Ok(()));
     assert_eq!(b.next(&at_b).await.payload[..], [1]);
-    let passed_on = || c.pump.accounting.books().accepted[Neighbour::Node as usize];
+    let passed_on = || c.pump.accounting.totals().accepted[Neighbour::Node as usize];
     assert_eq!(passed_on(), 1);
     until("an error to show", || a.mesh.status().iter().any(|link| link.node == b.id && !link.last_error.is_empty())).await;
     a.meet(&[(b.id, b.addr), (c.id, c.addr)]);
@@ -339,8 +339,8 @@ async fn headers_that_contradict_themselves_or_their_sender_are_dropped() {
     stream.write_all(&out).await.unwrap();
     stream.flush().await.unwrap();
     assert_eq!(a.next(&at_a).await.payload[..], [5], "only the good one");
-    let books = a.pump.accounting.books();
-    assert_eq!((books.dropped_for(DropReason::BadHeader), books.dropped_for(DropReason::Loop)), (4, 1));
+    let totals = a.pump.accounting.totals();
+    assert_eq!((totals.dropped_for(DropReason::BadHeader), totals.dropped_for(DropReason::Loop)), (4, 1));
     a.rests_balanced().await;
 
     // Its pings are answered, and an invalid frame closes the link.

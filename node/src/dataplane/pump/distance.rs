@@ -38,12 +38,12 @@ fn chooses_congestion() -> io::Result<()> {
 }
 
 /// Logs the congestion control that distant connections use.
-pub(crate) fn announce() {
+pub(crate) fn log_congestion_control() {
     LazyLock::force(&HAS_CONGESTION);
 }
 
 /// Tunes a socket for its RTT, and returns that RTT, or zero if the kernel does not report it.
-pub(crate) fn fit(socket: &TcpStream) -> Duration {
+pub(crate) fn tune(socket: &TcpStream) -> Duration {
     let round_trip = TcpInfo::of(socket).map_or(Duration::ZERO, |info| info.distance);
     if round_trip >= NEAR {
         // Only an optimisation.
@@ -53,7 +53,7 @@ pub(crate) fn fit(socket: &TcpStream) -> Duration {
 }
 
 /// Switches the socket to BBR if the kernel allows it, so that isolated losses do not slow it.
-pub(crate) fn bear_losses(socket: &TcpStream) {
+pub(crate) fn enable_bbr(socket: &TcpStream) {
     if *HAS_CONGESTION {
         let _unchanged = SockRef::from(socket).set_tcp_congestion(CONGESTION.as_bytes());
     }
@@ -72,7 +72,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let before = SockRef::from(&socket).tcp_congestion().unwrap();
-        let round_trip = fit(&socket);
+        let round_trip = tune(&socket);
         assert!(!round_trip.is_zero() && round_trip < NEAR, "{round_trip:?}");
         assert_eq!(SockRef::from(&socket).tcp_congestion().unwrap(), before);
         assert_eq!(SockRef::from(&socket).tcp_notsent_lowat().unwrap(), 0);

@@ -6,7 +6,7 @@
 
 mod buffers;
 pub(crate) mod distance;
-pub mod lanes;
+pub mod queues;
 mod pacer;
 pub mod reader;
 pub(crate) mod tcp_info;

@@ -16,11 +16,11 @@ const SPREAD_MAX: f64 = 0.010;
 
 /// The bounds of the rate at which a burst is sent. The maximum is about 50 Mbit/s. A transfer in slow start sends twice that,
 /// which a slow client still handles, and leaves slow start without loss once it fills the link (HyStart, RFC 9406).
-const CLUMP_RATE_MIN: f64 = 1_000.0;
-const CLUMP_RATE_MAX: f64 = 5_000.0;
+const BURST_RATE_MIN: f64 = 1_000.0;
+const BURST_RATE_MAX: f64 = 5_000.0;
 
 /// The time constant, in seconds, with which the burst size decays. It is reset when the queue empties.
-const CLUMP_MEMORY: f64 = 0.050;
+const BURST_MEMORY: f64 = 0.050;
 
 /// This many slots may be sent at once.
 const AT_ONCE: f64 = 5.0;
@@ -35,7 +35,7 @@ const MEMORY_MIN: f64 = 0.04;
 const MEMORY_MAX: f64 = 0.4;
 
 /// Credit accumulates for at most one interval of a punctual writer, in seconds, because catching up would cause a burst.
-const LOOKS: f64 = 0.001_25;
+const CREDIT_INTERVAL: f64 = 0.001_25;
 
 /// A writer that is always late must still keep up, so it may send this share of the backlog.
 const SHARE_WHEN_LATE: f64 = 0.125;
@@ -52,11 +52,11 @@ pub(super) const fn slots(len: usize) -> f64 {
 #[derive(Debug, Default)]
 pub(super) struct Pacer {
     /// The moving average of arriving slots per second.
-    coming: f64,
-    /// The queued slots that `coming` already includes.
+    arrival_rate: f64,
+    /// The queued slots that `arrival_rate` already includes.
     counted: f64,
     /// The recent peak of queued slots.
-    clump: f64,
+    burst: f64,
     /// Slots that may be used now.
     free: f64,
     /// The time of the last call to [`Self::allows`].
@@ -74,11 +74,11 @@ impl Pacer {
         let elapsed = self.at.replace(now).map_or(f64::INFINITY, |at| now.saturating_duration_since(at).as_secs_f64());
         let memory = (round_trip * MEMORY_ROUND_TRIPS).clamp(MEMORY_MIN, MEMORY_MAX);
         let left_over = std::mem::replace(&mut self.counted, waiting).clamp(0.0, waiting);
-        self.coming = self.coming * (-elapsed / memory).exp() + (waiting - left_over) / memory;
-        self.clump = if left_over > 0.0 { waiting.max(self.clump * (-elapsed / CLUMP_MEMORY).exp()) } else { waiting };
-        let for_clump = (self.clump / SPREAD_MAX.min(round_trip / 2.0)).clamp(CLUMP_RATE_MIN, CLUMP_RATE_MAX);
-        let rate = for_clump.max(self.coming * HEADROOM + waiting / memory);
-        self.free = (self.free + rate * elapsed).min(AT_ONCE.max(rate * LOOKS).max(left_over * SHARE_WHEN_LATE));
+        self.arrival_rate = self.arrival_rate * (-elapsed / memory).exp() + (waiting - left_over) / memory;
+        self.burst = if left_over > 0.0 { waiting.max(self.burst * (-elapsed / BURST_MEMORY).exp()) } else { waiting };
+        let for_burst = (self.burst / SPREAD_MAX.min(round_trip / 2.0)).clamp(BURST_RATE_MIN, BURST_RATE_MAX);
+        let rate = for_burst.max(self.arrival_rate * HEADROOM + waiting / memory);
+        self.free = (self.free + rate * elapsed).min(AT_ONCE.max(rate * CREDIT_INTERVAL).max(left_over * SHARE_WHEN_LATE));
         self.free
     }
 
@@ -120,13 +120,13 @@ mod tests {
         looks
     }
 
-    fn clump(packets: usize, len: usize, round_trip_ms: u64) -> Vec<Look> {
+    fn burst(packets: usize, len: usize, round_trip_ms: u64) -> Vec<Look> {
         looks(|ms| if ms == 0 { packets } else { 0 }, len, round_trip_ms, 1)
     }
 
     #[test]
     fn near_clients_get_a_clump_at_once_and_distant_ones_over_more_time_the_farther_they_are() {
-        let takes = |packets, round_trip_ms| clump(packets, FULL, round_trip_ms).iter().filter(|look| look.waiting > 0).count();
+        let takes = |packets, round_trip_ms| burst(packets, FULL, round_trip_ms).iter().filter(|look| look.waiting > 0).count();
         let ms = [0, 3, 4, 10, 50, 200].map(|round_trip_ms| takes(20, round_trip_ms));
         assert_eq!(ms, [0, 0, 3, 4, 8, 8]);
         assert_eq!([takes(1_000, 0), takes(1_000, 3)], [0, 0]);
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn acknowledgements_leave_few_at_a_time() {
-        assert!(clump(100, 100, 50).iter().all(|look| look.left <= 4));
+        assert!(burst(100, 100, 50).iter().all(|look| look.left <= 4));
     }
 
     #[test]

@@ -81,11 +81,11 @@ pub(crate) fn wake(sleeper: &Arc<Notify>) {
 }
 
 /// Signals that a queue is filling although its writer is not blocked, so the reader should yield.
-pub(crate) fn lane_fills() {
+pub(crate) fn queue_fills() {
     FILLING.set(true);
 }
 
-/// Whether [`lane_fills`] was called on this thread since the last call.
+/// Whether [`queue_fills`] was called on this thread since the last call.
 pub(crate) fn take_filling() -> bool {
     FILLING.take()
 }

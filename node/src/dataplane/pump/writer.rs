@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::buffers;
-use super::lanes::{Batch, Outbox, Parcel};
+use super::queues::{Batch, Outbox, Parcel};
 use crate::dataplane::forward::DropReason;
 use crate::dataplane::forward::accounting::Tally;
 

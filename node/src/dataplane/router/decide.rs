@@ -93,7 +93,7 @@ pub trait Tables {
 
 /// The inputs of a decision that come from the packet.
 #[derive(Clone, Copy, Debug)]
-pub struct Question<'a> {
+pub struct RouteQuery<'a> {
     /// Sender.
     pub src: &'a NodePublic,
     /// Destination.
@@ -144,31 +144,31 @@ pub struct Decision {
 const CLAIMS_TRIED_MAX: usize = 4;
 
 /// Decides what to do with a packet. Depends only on its arguments.
-pub fn decide(own: NodeId, tables: &impl Tables, question: &Question<'_>) -> Decision {
-    match question.arrival {
-        Arrival::Client | Arrival::Derper => decide_at_origin(own, tables, question),
+pub fn decide(own: NodeId, tables: &impl Tables, query: &RouteQuery<'_>) -> Decision {
+    match query.arrival {
+        Arrival::Client | Arrival::Derper => decide_at_origin(own, tables, query),
         Arrival::Link(route) if route.path.contains(own) => {
             drop_it(Role::Transit, DropReason::Loop, "the packet has already visited this node")
         }
-        Arrival::Link(route) if route.target == own => decide_at_target(own, tables, question, route),
-        Arrival::Link(route) => decide_in_transit(own, tables, question, route),
+        Arrival::Link(route) if route.target == own => decide_at_target(own, tables, query, route),
+        Arrival::Link(route) => decide_in_transit(own, tables, query, route),
     }
 }
 
-fn decide_at_origin(own: NodeId, tables: &impl Tables, question: &Question<'_>) -> Decision {
+fn decide_at_origin(own: NodeId, tables: &impl Tables, query: &RouteQuery<'_>) -> Decision {
     let role = Role::Origin;
-    let local = local(tables, question);
+    let local = local(tables, query);
     if local == Some(true) {
         return Decision { role, action: Action::Deliver, why: "the key has a verified live connection on this node" };
     }
-    let choice = choose(own, tables, question, &Path::default());
-    match choice.way {
-        Some(Way::Node { rank_used, next_hop }) => {
+    let choice = choose(own, tables, query, &Path::default());
+    match choice.exit {
+        Some(Exit::Node { rank_used, next_hop }) => {
             let direct = next_hop == rank_used.node;
             let why = if direct { "the preferred claim" } else { "the preferred claim; its direct link is down" };
             return Decision { role, action: Action::Forward { next_hop, rank_used, redirects: 0 }, why };
         }
-        Some(Way::Derper) => return to_derper(role),
+        Some(Exit::Derper) => return to_derper(role),
         None => {}
     }
     if local.is_some() {
@@ -181,26 +181,26 @@ fn decide_at_origin(own: NodeId, tables: &impl Tables, question: &Question<'_>) 
     if choice.any {
         return drop_it(role, DropReason::LinkDown, "no link to any node that claims the key, and no transit node");
     }
-    match question.arrival {
+    match query.arrival {
         Arrival::Derper => drop_it(role, DropReason::UnknownDestOnForward, "no client of the fleet has the key"),
         Arrival::Client | Arrival::Link(_) => drop_it(role, DropReason::UnknownDest, "the key has no valid claim"),
     }
 }
 
-fn decide_at_target(own: NodeId, tables: &impl Tables, question: &Question<'_>, route: &Route) -> Decision {
+fn decide_at_target(own: NodeId, tables: &impl Tables, query: &RouteQuery<'_>, route: &Route) -> Decision {
     let role = Role::Target;
-    let local = local(tables, question);
+    let local = local(tables, query);
     if local == Some(true) {
         return Decision { role, action: Action::Deliver, why: "the key has a verified live connection on this node" };
     }
     let may_redirect = route.redirects < REDIRECTS_MAX && route.path.as_slice().len() < PATH_LEN_MAX;
-    let way = if may_redirect { choose(own, tables, question, &route.path).way } else { derper(tables, question) };
-    match way {
-        Some(Way::Node { rank_used, next_hop }) => {
+    let exit = if may_redirect { choose(own, tables, query, &route.path).exit } else { derper(tables, query) };
+    match exit {
+        Some(Exit::Node { rank_used, next_hop }) => {
             let why = "no verified connection on this node; redirected to the best claim on a node not yet visited";
             return Decision { role, action: Action::Forward { next_hop, rank_used, redirects: route.redirects + 1 }, why };
         }
-        Some(Way::Derper) => return to_derper(role),
+        Some(Exit::Derper) => return to_derper(role),
         None => {}
     }
     if local.is_some() {
@@ -214,7 +214,7 @@ fn decide_at_target(own: NodeId, tables: &impl Tables, question: &Question<'_>, 
     Decision { role, action, why: "the key is not on this node and the packet cannot be redirected; the origin node is notified" }
 }
 
-fn decide_in_transit(own: NodeId, tables: &impl Tables, question: &Question<'_>, route: &Route) -> Decision {
+fn decide_in_transit(own: NodeId, tables: &impl Tables, query: &RouteQuery<'_>, route: &Route) -> Decision {
     let role = Role::Transit;
     if route.path.as_slice().len() >= PATH_LEN_MAX {
         return drop_it(role, DropReason::PathFull, "the packet has reached the hop limit");
@@ -222,7 +222,7 @@ fn decide_in_transit(own: NodeId, tables: &impl Tables, question: &Question<'_>,
     if route.path.contains(route.target) {
         return drop_it(role, DropReason::Loop, "the packet has already visited its target node");
     }
-    match next_hop(own, tables, question, route.target, &route.path) {
+    match next_hop(own, tables, query, route.target, &route.path) {
         Some(next_hop) => {
             let action = Action::Forward { next_hop, rank_used: route.rank_used, redirects: route.redirects };
             Decision { role, action, why: "forwarded towards its target node" }
@@ -232,24 +232,24 @@ fn decide_in_transit(own: NodeId, tables: &impl Tables, question: &Question<'_>,
 }
 
 /// Whether the key's local connection is proven live, or `None` if it has no usable one.
-fn local(tables: &impl Tables, question: &Question<'_>) -> Option<bool> {
-    if question.ignore_local {
+fn local(tables: &impl Tables, query: &RouteQuery<'_>) -> Option<bool> {
+    if query.ignore_local {
         return None;
     }
-    let local = tables.local(question.dst)?;
+    let local = tables.local(query.dst)?;
     // DERP allows only one hop between derpers.
-    let stock_to_stock = local.is_derper && question.arrival.is_from_derper();
+    let stock_to_stock = local.is_derper && query.arrival.is_from_derper();
     (!stock_to_stock).then_some(local.proven)
 }
 
 struct Choice {
     /// Where the best reachable claim leads.
-    way: Option<Way>,
+    exit: Option<Exit>,
     /// Whether the key has any claim.
     any: bool,
 }
 
-enum Way {
+enum Exit {
     /// Over the link to `next_hop`, towards the node of the claim.
     Node { rank_used: Rank, next_hop: NodeId },
     /// To an upstream derper that this node has a link to.
@@ -257,51 +257,51 @@ enum Way {
 }
 
 /// The route to a linked derper that has the key, unless the packet came from a derper.
-fn derper(tables: &impl Tables, question: &Question<'_>) -> Option<Way> {
-    (!question.arrival.is_from_derper() && tables.derper_holds(question.dst)).then_some(Way::Derper)
+fn derper(tables: &impl Tables, query: &RouteQuery<'_>) -> Option<Exit> {
+    (!query.arrival.is_from_derper() && tables.derper_holds(query.dst)).then_some(Exit::Derper)
 }
 
 /// Chooses the best claim of a reachable node that is neither this one nor on the path. Derpers' clients come last, and among
 /// them this node's own links come first.
-fn choose(own: NodeId, tables: &impl Tables, question: &Question<'_>, path: &Path) -> Choice {
+fn choose(own: NodeId, tables: &impl Tables, query: &RouteQuery<'_>, path: &Path) -> Choice {
     let mut unreachable = [own; CLAIMS_TRIED_MAX];
     for tried in 0..CLAIMS_TRIED_MAX {
         let skipped = &unreachable[..tried];
         let excluded = |node: NodeId| node == own || path.contains(node) || skipped.contains(&node);
-        let claimed = tables.prefer(question.dst, &excluded);
+        let claimed = tables.prefer(query.dst, &excluded);
         let Some(Claimed { rank: rank_used, behind_derper }) = claimed else {
-            let way = derper(tables, question);
-            if way.is_some() || tried > 0 {
-                return Choice { way, any: tried > 0 };
+            let exit = derper(tables, query);
+            if exit.is_some() || tried > 0 {
+                return Choice { exit, any: tried > 0 };
             }
-            return Choice { way: seen(own, tables, question, path), any: false };
+            return Choice { exit: seen(own, tables, query, path), any: false };
         };
         if behind_derper {
-            if question.arrival.is_from_derper() {
-                return Choice { way: None, any: tried > 0 };
+            if query.arrival.is_from_derper() {
+                return Choice { exit: None, any: tried > 0 };
             }
-            if let Some(way) = derper(tables, question) {
-                return Choice { way: Some(way), any: true };
+            if let Some(exit) = derper(tables, query) {
+                return Choice { exit: Some(exit), any: true };
             }
         }
-        if let Some(next_hop) = next_hop(own, tables, question, rank_used.node, path) {
-            return Choice { way: Some(Way::Node { rank_used, next_hop }), any: true };
+        if let Some(next_hop) = next_hop(own, tables, query, rank_used.node, path) {
+            return Choice { exit: Some(Exit::Node { rank_used, next_hop }), any: true };
         }
         unreachable[tried] = rank_used.node;
     }
-    Choice { way: derper(tables, question), any: true }
+    Choice { exit: derper(tables, query), any: true }
 }
 
 /// The route for an unclaimed key whose packets recently came from another node. Its rank has clock 0, which no claim has.
-fn seen(own: NodeId, tables: &impl Tables, question: &Question<'_>, path: &Path) -> Option<Way> {
-    let node = tables.seen_at(question.dst).filter(|node| *node != own && !path.contains(*node))?;
-    let next_hop = next_hop(own, tables, question, node, path)?;
-    Some(Way::Node { rank_used: Rank { clock_us: 0, node }, next_hop })
+fn seen(own: NodeId, tables: &impl Tables, query: &RouteQuery<'_>, path: &Path) -> Option<Exit> {
+    let node = tables.seen_at(query.dst).filter(|node| *node != own && !path.contains(*node))?;
+    let next_hop = next_hop(own, tables, query, node, path)?;
+    Some(Exit::Node { rank_used: Rank { clock_us: 0, node }, next_hop })
 }
 
 /// The direct link if it is up, or else a transit node that reaches the target. A flow always uses the same one, to preserve
 /// order.
-fn next_hop(own: NodeId, tables: &impl Tables, question: &Question<'_>, target: NodeId, path: &Path) -> Option<NodeId> {
+fn next_hop(own: NodeId, tables: &impl Tables, query: &RouteQuery<'_>, target: NodeId, path: &Path) -> Option<NodeId> {
     if tables.link_is_up(target) {
         return Some(target);
     }
@@ -309,7 +309,7 @@ fn next_hop(own: NodeId, tables: &impl Tables, question: &Question<'_>, target: 
     if path.as_slice().len() + 2 > PATH_LEN_MAX {
         return None;
     }
-    let flow = flow_hash(question.src, question.dst);
+    let flow = flow_hash(query.src, query.dst);
     tables
         .transits(target)
         .into_iter()

@@ -19,7 +19,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use tonic::{Request, Response, Status};
 
 use super::Router;
-use super::decide::{Action, Arrival, Decision, Question};
+use super::decide::{Action, Arrival, Decision, RouteQuery};
 
 /// How long a node may take to report its own hop.
 const HOP_DEADLINE: Duration = Duration::from_secs(2);
@@ -109,7 +109,7 @@ impl RoutingService {
 
     /// The hops of `node` and of the later nodes.
     fn ask(&self, node: NodeId, question: v1::ExplainRequest) -> Steps {
-        let patience = Patience::of(&question);
+        let timeouts = Timeouts::of(&question);
         let channel = self.peers.channel(node, ChannelUse::Fleet);
         let asked = async move {
             let answer = match channel {
@@ -121,20 +121,20 @@ impl RoutingService {
                 Err(status) => stream::iter([Err(status)]).boxed(),
             }
         };
-        told_by(node, patience, asked.flatten_stream().boxed())
+        with_timeouts(node, timeouts, asked.flatten_stream().boxed())
     }
 }
 
 /// The timeouts for the steps that a node reports.
 #[derive(Debug, Clone, Copy)]
-struct Patience {
+struct Timeouts {
     /// For its own hop.
     first: Duration,
     /// For each further hop. It covers that node's own timeout for the next one.
     further: Duration,
 }
 
-impl Patience {
+impl Timeouts {
     fn of(question: &v1::ExplainRequest) -> Self {
         // A node that only relays the request reports no hop of its own.
         let first = HOP_DEADLINE * (1 + u32::from(question.at != 0));
@@ -143,8 +143,8 @@ impl Patience {
 }
 
 /// Applies timeouts to the steps from `node`. The node whose step is late is named, and ends the trace.
-fn told_by(node: NodeId, patience: Patience, steps: Steps) -> Steps {
-    let waiting = Some((steps, node, patience.first));
+fn with_timeouts(node: NodeId, timeouts: Timeouts, steps: Steps) -> Steps {
+    let waiting = Some((steps, node, timeouts.first));
     let told = stream::unfold(waiting, move |waiting| async move {
         let (mut steps, expected, deadline) = waiting?;
         let silent = |why: &str| {
@@ -157,7 +157,7 @@ fn told_by(node: NodeId, patience: Patience, steps: Steps) -> Steps {
                     Some(Step::Hop(hop)) => NodeId(hop.next_hop),
                     Some(Step::Unanswered(_)) | None => expected,
                 };
-                Some((Ok(step), Some((steps, next, patience.further))))
+                Some((Ok(step), Some((steps, next, timeouts.further))))
             }
             // An older release without this method returns only a status code.
             Ok(Some(Err(status))) if status.message().is_empty() => silent(status.code().description()),
@@ -201,7 +201,7 @@ impl Router {
         let src = node_public("src", &request.src)?;
         let dst = node_public("dst", &request.dst)?;
         let arrival = arrival_of(request)?;
-        let question = Question { src: &src, dst: &dst, arrival: &arrival, ignore_local: false };
+        let question = RouteQuery { src: &src, dst: &dst, arrival: &arrival, ignore_local: false };
         let decision = self.explain(&question);
         let mut response = response_of(self.own(), &decision);
         if let Action::Forward { rank_used, .. } = decision.action {
@@ -280,7 +280,7 @@ mod tests {
         }
     }
 
-    const FULL: Patience = Patience { first: HOP_DEADLINE, further: HOP_DEADLINE };
+    const FULL: Timeouts = Timeouts { first: HOP_DEADLINE, further: HOP_DEADLINE };
 
     fn hop(node: u64, next_hop: u64) -> Steps {
         let hop = v1::ExplainResponse { node_id: node, next_hop, ..v1::ExplainResponse::default() };
@@ -303,15 +303,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_silent_node_is_named_after_its_own_deadline_wherever_it_stands() {
         let question = |asked: usize| v1::ExplainRequest { path: vec![0; asked], ..v1::ExplainRequest::default() };
-        let patience = |asked| Patience::of(&question(asked));
+        let timeouts = |asked| Timeouts::of(&question(asked));
         // A silent first node, and a silent third node behind two that relay.
-        let silent = |node, asked| told_by(NodeId(node), patience(asked), stream::pending().boxed());
+        let silent = |node, asked| with_timeouts(NodeId(node), timeouts(asked), stream::pending().boxed());
         assert_eq!(outcome(silent(1, 1)).await, (vec![], Some(1), HOP_DEADLINE));
-        let behind_two = told_by(NodeId(2), patience(2), hop(2, 3).chain(silent(3, 3)).boxed());
-        let behind_one = told_by(NodeId(1), patience(1), hop(1, 2).chain(behind_two).boxed());
+        let behind_two = with_timeouts(NodeId(2), timeouts(2), hop(2, 3).chain(silent(3, 3)).boxed());
+        let behind_one = with_timeouts(NodeId(1), timeouts(1), hop(1, 2).chain(behind_two).boxed());
         assert_eq!(outcome(behind_one).await, (vec![1, 2], Some(3), HOP_DEADLINE));
         // A node that answers and then dies takes a little longer, since the next might still answer through it.
-        let died = told_by(NodeId(1), patience(1), hop(1, 2).chain(stream::pending()).boxed());
+        let died = with_timeouts(NodeId(1), timeouts(1), hop(1, 2).chain(stream::pending()).boxed());
         let (hops, unanswered, after) = outcome(died).await;
         assert_eq!((hops, unanswered), (vec![1], Some(2)));
         assert!(after < HOP_DEADLINE * 2, "{after:?}");
@@ -319,9 +319,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_breaks_off_or_goes_on_for_ever_ends_the_way() {
-        let broken = told_by(NodeId(1), FULL, stream::iter([Err(Status::unavailable("gone"))]).boxed());
+        let broken = with_timeouts(NodeId(1), FULL, stream::iter([Err(Status::unavailable("gone"))]).boxed());
         assert_eq!(outcome(broken).await.1, Some(1));
         let endless = stream::repeat_with(|| hop(1, 1)).flatten().boxed();
-        assert_eq!(outcome(told_by(NodeId(1), FULL, endless)).await.0.len(), STEPS_MAX);
+        assert_eq!(outcome(with_timeouts(NodeId(1), FULL, endless)).await.0.len(), STEPS_MAX);
     }
 }

@@ -11,7 +11,7 @@ use prometheus_client::registry::{Registry, Unit};
 
 use super::decide::Role;
 use crate::dataplane::forward::DropReason;
-use crate::dataplane::forward::accounting::{Accounting, Books, Neighbour, PacketKind, WRITE_BOUNDS};
+use crate::dataplane::forward::accounting::{Accounting, PacketTotals, Neighbour, PacketKind, WRITE_BOUNDS};
 
 /// Counters of forwarding between nodes.
 #[derive(Debug, Default)]
@@ -64,14 +64,14 @@ impl RouterMetrics {
 
 /// Exports the packet accounting as `causeway_packets_*`.
 #[derive(Debug)]
-pub struct PacketBooks(pub Arc<Accounting>);
+pub struct PacketCollector(pub Arc<Accounting>);
 
-impl Collector for PacketBooks {
+impl Collector for PacketCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let books = self.0.books();
+        let totals = self.0.totals();
         let neighbours = Neighbour::ALL.map(Neighbour::label);
         let out = &mut encoder;
-        accepted(out, &books)?;
+        accepted(out, &totals)?;
         family(
             out,
             "causeway_packets_accepted",
@@ -79,9 +79,9 @@ impl Collector for PacketBooks {
             Some(&Unit::Bytes),
             "from",
             &neighbours,
-            &books.accepted_bytes,
+            &totals.accepted_bytes,
         )?;
-        family(out, "causeway_packets_delivered", "Packets written", None, "to", &neighbours, &books.delivered)?;
+        family(out, "causeway_packets_delivered", "Packets written", None, "to", &neighbours, &totals.delivered)?;
         family(
             out,
             "causeway_packets_delivered",
@@ -89,15 +89,15 @@ impl Collector for PacketBooks {
             Some(&Unit::Bytes),
             "to",
             &neighbours,
-            &books.delivered_bytes,
+            &totals.delivered_bytes,
         )?;
-        dropped(out, "Packets dropped", None, |reason, kind| books.dropped_of(reason, kind).0)?;
-        dropped(out, "Payload bytes dropped", Some(&Unit::Bytes), |reason, kind| books.dropped_of(reason, kind).1)?;
-        writes(out, &books)?;
-        let waited = ConstGauge::new(books.queue_ms);
+        dropped(out, "Packets dropped", None, |reason, kind| totals.dropped_of(reason, kind).0)?;
+        dropped(out, "Payload bytes dropped", Some(&Unit::Bytes), |reason, kind| totals.dropped_of(reason, kind).1)?;
+        writes(out, &totals)?;
+        let waited = ConstGauge::new(totals.queue_ms);
         let help = "Moving average of the time that data packets spend queued";
         waited.encode(out.encode_descriptor("causeway_packets_queue_milliseconds", help, None, waited.metric_type())?)?;
-        let queued = ConstGauge::new(books.queued);
+        let queued = ConstGauge::new(totals.queued);
         queued.encode(out.encode_descriptor(
             "causeway_packets_queued",
             "Packets waiting to be written",
@@ -107,12 +107,12 @@ impl Collector for PacketBooks {
     }
 }
 
-fn accepted(out: &mut DescriptorEncoder<'_>, books: &Books) -> Result<(), std::fmt::Error> {
+fn accepted(out: &mut DescriptorEncoder<'_>, totals: &PacketTotals) -> Result<(), std::fmt::Error> {
     let metric_type = ConstCounter::new(0u64).metric_type();
     let mut family = out.encode_descriptor("causeway_packets_accepted", "Packets received", None, metric_type)?;
     for (index, from) in Neighbour::ALL.into_iter().enumerate() {
-        let disco = books.accepted_disco[index];
-        for (kind, packets) in [(PacketKind::Disco, disco), (PacketKind::Other, books.accepted[index].saturating_sub(disco))] {
+        let disco = totals.accepted_disco[index];
+        for (kind, packets) in [(PacketKind::Disco, disco), (PacketKind::Other, totals.accepted[index].saturating_sub(disco))] {
             ConstCounter::new(packets).encode(family.encode_family(&[("from", from.label()), ("kind", kind.label())])?)?;
         }
     }
@@ -137,13 +137,13 @@ fn dropped(
 }
 
 /// Frames per write to a client or node.
-fn writes(out: &mut DescriptorEncoder<'_>, books: &Books) -> Result<(), std::fmt::Error> {
+fn writes(out: &mut DescriptorEncoder<'_>, totals: &PacketTotals) -> Result<(), std::fmt::Error> {
     let bounds = WRITE_BOUNDS.iter().map(|bound| *bound as f64).chain([f64::INFINITY]);
-    let buckets: Vec<(f64, u64)> = bounds.zip(books.writes).collect();
+    let buckets: Vec<(f64, u64)> = bounds.zip(totals.writes).collect();
     let help = "Frames per write to a client or node";
     let mut histogram = out.encode_descriptor("causeway_packets_write_frames", help, None, MetricType::Histogram)?;
-    let count = books.writes.iter().sum();
-    histogram.encode_histogram::<NoLabelSet>(books.written_frames as f64, count, &buckets, None)
+    let count = totals.writes.iter().sum();
+    histogram.encode_histogram::<NoLabelSet>(totals.written_frames as f64, count, &buckets, None)
 }
 
 fn family(

@@ -27,7 +27,7 @@ use crate::dataplane::forward::links::NodeLinks;
 use crate::dataplane::forward::{Accounting, DropReason, Followers, PacketForwarder, PacketTaker, Verdict};
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::networks::Network;
-use decide::{Action, Arrival, Claimed, Decision, Local, Question, Role, Tables, decide};
+use decide::{Action, Arrival, Claimed, Decision, Local, RouteQuery, Role, Tables, decide};
 use metrics::RouterMetrics;
 pub use trace::Sampler;
 
@@ -121,11 +121,11 @@ impl Router {
             followers.truncate(0);
         }
         let (src, dst, network) = (packet.src, packet.dst, packet.payload.network());
-        let mut question = Question { src: &src, dst: &dst, arrival, ignore_local: false };
+        let mut query = RouteQuery { src: &src, dst: &dst, arrival, ignore_local: false };
         for _ in 0..ATTEMPTS_MAX {
             let verdict = self.parts.registry.look_up(&dst, |connection| {
                 let reachable = connection.filter(|to| to.network == network || to.meter.network.accepts(network));
-                let decision = self.decide(&question, network, reachable);
+                let decision = self.decide(&query, network, reachable);
                 match self.isolating(&decision, &packet, connection) {
                     Some(isolating) => Verdict::Dropped(self.drop_isolated(isolating, arrival, &packet)),
                     None => self.execute(decision, arrival, packet, followers, reachable),
@@ -136,7 +136,7 @@ impl Router {
                 Verdict::Dropped(reason) => return Err(reason),
                 Verdict::LinkDown(packet) => packet,
                 Verdict::NotHere(packet) => {
-                    question.ignore_local = true;
+                    query.ignore_local = true;
                     packet
                 }
             };
@@ -146,12 +146,12 @@ impl Router {
 
     /// What [`Self::route`] would do if the sender were in the destination's network.
     #[must_use]
-    pub fn explain(&self, question: &Question<'_>) -> Decision {
-        self.parts.registry.look_up(question.dst, |connection| self.decide(question, NetworkId::DEFAULT, connection))
+    pub fn explain(&self, query: &RouteQuery<'_>) -> Decision {
+        self.parts.registry.look_up(query.dst, |connection| self.decide(query, NetworkId::DEFAULT, connection))
     }
 
-    fn decide(&self, question: &Question<'_>, network: NetworkId, connection: Option<&Arc<ClientConnection>>) -> Decision {
-        decide(self.parts.own, &Seen { parts: &self.parts, network, connection }, question)
+    fn decide(&self, query: &RouteQuery<'_>, network: NetworkId, connection: Option<&Arc<ClientConnection>>) -> Decision {
+        decide(self.parts.own, &LiveTables { parts: &self.parts, network, connection }, query)
     }
 
     /// The destination's network, if the packet is dropped because that does not accept the sender's. Derpers are in the default network.
@@ -305,7 +305,7 @@ impl PacketTaker<Delivery> for Router {
 }
 
 /// The node's current state, for a decision about one destination.
-struct Seen<'a> {
+struct LiveTables<'a> {
     parts: &'a RouterParts,
     /// The sender's network.
     network: NetworkId,
@@ -313,7 +313,7 @@ struct Seen<'a> {
     connection: Option<&'a Arc<ClientConnection>>,
 }
 
-impl Tables for Seen<'_> {
+impl Tables for LiveTables<'_> {
     fn local(&self, _: &NodePublic) -> Option<Local> {
         let connection = self.connection?;
         Some(Local { proven: connection.proof().is_proven(), is_derper: connection.facts().is_derper })
@@ -327,7 +327,7 @@ impl Tables for Seen<'_> {
     fn seen_at(&self, key: &NodePublic) -> Option<NodeId> {
         // Only a heuristic: a node also sends packets that it held for another client. For a drained client, holding them until
         // it claims its key is reliable.
-        self.parts.view.seen_at(key, now()).filter(|_| !self.parts.registry.has_let_go(key))
+        self.parts.view.seen_at(key, now()).filter(|_| !self.parts.registry.is_departing(key))
     }
 
     fn derper_holds(&self, key: &NodePublic) -> bool {

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::Router;
-use super::decide::{Action, Arrival, Decision, Question, Role};
+use super::decide::{Action, Arrival, Decision, RouteQuery, Role};
 use crate::dataplane::forward::{DropReason, Followers, Neighbour, Verdict};
 
 /// No network accepts packets of this one, so a probe cannot reach a client.
@@ -71,7 +71,7 @@ impl Mailbox {
         // A packet that already has a target needs no claim.
         let arrival = Arrival::Link(router.first_route(Rank { clock_us: 0, node }, false));
         let decision =
-            router.decide(&Question { src: &self.key, dst: &dst, arrival: &arrival, ignore_local: true }, NETWORK, None);
+            router.decide(&RouteQuery { src: &self.key, dst: &dst, arrival: &arrival, ignore_local: true }, NETWORK, None);
         if matches!(decision.action, Action::Forward { .. }) {
             router.parts.registry.networks().egress().count_probe(packet.payload.len() as u64);
             router.parts.accounting.accepted(Neighbour::Client, &packet.payload);

@@ -13,26 +13,26 @@ use crate::dataplane::pump::distance;
 use crate::dataplane::pump::tcp_info::TcpInfo;
 
 /// The number of writes between two reads of `TCP_INFO`.
-const LOOK_EVERY: u8 = 32;
+const CHECK_EVERY: u8 = 32;
 
 pub(super) struct Distant {
     io: Transport,
     /// Writes until the next check, or `None` once a loss has been seen.
-    look_in: Option<u8>,
+    check_in: Option<u8>,
 }
 
 impl Distant {
     pub(super) const fn new(io: Transport) -> Self {
-        Self { io, look_in: Some(LOOK_EVERY) }
+        Self { io, check_in: Some(CHECK_EVERY) }
     }
 
     fn note_write(&mut self) {
-        self.look_in = match (self.look_in, self.io.socket()) {
+        self.check_in = match (self.check_in, self.io.socket()) {
             (Some(0), Some(socket)) if TcpInfo::of(socket).is_some_and(|info| info.has_lost) => {
-                distance::bear_losses(socket);
+                distance::enable_bbr(socket);
                 None
             }
-            (Some(0), _) => Some(LOOK_EVERY),
+            (Some(0), _) => Some(CHECK_EVERY),
             (writes, _) => writes.map(|writes| writes - 1),
         };
     }

@@ -172,7 +172,7 @@ impl DerpServer {
             is_not_ideal: stream.ideal_node.is_some(),
             can_ack_pings: login.info.can_ack_pings,
             socket: stream.io.socket().and_then(round_trips::cookie_of),
-            round_trip: stream.io.socket().map(distance::fit).unwrap_or_default(),
+            round_trip: stream.io.socket().map(distance::tune).unwrap_or_default(),
         };
         let software = Software { app_name: app_name.as_str().into(), protocol_version: login.info.version };
         // Registered before the answer, so that whoever has the answer can be reached.

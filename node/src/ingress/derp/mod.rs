@@ -46,7 +46,7 @@ pub struct DerpParts {
     pub registry: Arc<Registry>,
     /// Where packets go.
     pub router: Arc<Router>,
-    /// The node's books.
+    /// The node's packet accounting.
     pub accounting: Arc<Accounting>,
     /// Where connections live after login.
     pub spawner: PacketSpawner,

@@ -28,10 +28,10 @@ use super::*;
 use crate::base::lifecycle::runtimes::adopt;
 use crate::dataplane::clients::{ClientLimits, events};
 use crate::dataplane::forward::DropReason;
-use crate::dataplane::forward::accounting::Books;
+use crate::dataplane::forward::accounting::PacketTotals;
 use crate::dataplane::limits::config::Limits;
 use crate::dataplane::limits::connections::{ConnectionGate, ConnectionLimits};
-use crate::dataplane::pump::lanes::PumpShared;
+use crate::dataplane::pump::queues::PumpShared;
 use crate::dataplane::transport::Transport;
 use crate::server::admission::{Applicant, Decision, Denial, Open};
 use crate::testing::{LoneNode, NoLinks};
@@ -144,15 +144,15 @@ impl TestNode {
     }
 
     /// Waits until nothing moves and everything is accounted for.
-    async fn books_at_rest(&self) -> Books {
+    async fn totals_at_rest(&self) -> PacketTotals {
         for _ in 0..2_000 {
-            let books = self.pump.accounting.books();
-            if books.imbalance() == 0 && books.queued == 0 {
-                return books;
+            let totals = self.pump.accounting.totals();
+            if totals.imbalance() == 0 && totals.queued == 0 {
+                return totals;
             }
             tokio::task::yield_now().await;
         }
-        panic!("the books do not balance: {:?}", self.pump.accounting.books());
+        panic!("the books do not balance: {:?}", self.pump.accounting.totals());
     }
 
     /// Waits for a counter that other tasks move.
@@ -281,8 +281,8 @@ async fn packets_pass_between_clients_and_to_oneself_and_the_books_balance() {
     assert_eq!(b.next().await, Some(Frame::RecvPacket { src: a.key, payload: big }));
     a.send_packet(NodePrivate::generate().public(), &b"nobody"[..]).await;
     a.settle().await;
-    let books = node.books_at_rest().await;
-    assert_eq!((books.accepted[0], books.delivered[0], books.dropped_for(DropReason::UnknownDest)), (5, 4, 1));
+    let totals = node.totals_at_rest().await;
+    assert_eq!((totals.accepted[0], totals.delivered[0], totals.dropped_for(DropReason::UnknownDest)), (5, 4, 1));
 }
 
 #[tokio::test]
@@ -361,8 +361,8 @@ async fn a_stock_mesh_peer_watches_forwards_and_closes() {
     stock.send(&Frame::ClosePeer { peer: a.key }).await;
     assert_eq!(a.next().await, None);
     assert_eq!(stock.next().await, Some(Frame::PeerGone { peer: a.key, reason: PeerGoneReason::Disconnected }));
-    let books = node.books_at_rest().await;
-    assert_eq!((books.accepted[2], books.dropped_for(DropReason::UnknownDestOnForward)), (2, 1));
+    let totals = node.totals_at_rest().await;
+    assert_eq!((totals.accepted[2], totals.dropped_for(DropReason::UnknownDestOnForward)), (2, 1));
 }
 
 #[tokio::test]
@@ -468,6 +468,6 @@ async fn a_client_that_stops_reading_loses_the_oldest_packets_and_then_its_conne
     };
     timeout(DEADLINE, cut).await.expect("cut after 2 s without progress");
     sender.settle().await;
-    let books = node.books_at_rest().await;
-    assert!(books.dropped_for(DropReason::QueueHead) > 0 && books.dropped_for(DropReason::WriteError) > 0);
+    let totals = node.totals_at_rest().await;
+    assert!(totals.dropped_for(DropReason::QueueHead) > 0 && totals.dropped_for(DropReason::WriteError) > 0);
 }

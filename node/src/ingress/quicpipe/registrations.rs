@@ -21,7 +21,7 @@ use super::verdict::{Lost, Refusal};
 use super::ways::Ways;
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::limits::buckets::Buckets;
-use crate::dataplane::limits::places::network_of;
+use crate::dataplane::limits::slots::network_of;
 use crate::dataplane::networks::{Client, Networks};
 
 /// Until a peer has sent something it may wait so long: whoever it calls has yet to come.

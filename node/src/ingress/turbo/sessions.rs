@@ -23,7 +23,7 @@ use tokio_util::task::TaskTracker;
 use super::config::{Dialect, Live};
 use super::metrics::{Refused, TurboMetrics};
 use crate::base::lifecycle::tasks::Tasks;
-use crate::dataplane::limits::places::{Place, Places, source_of};
+use crate::dataplane::limits::slots::{Slot, Slots, source_of};
 use crate::dataplane::networks::Networks;
 use crate::ingress::derp::frontend::Frontend;
 use crate::server::listener::gate::Gate;
@@ -79,7 +79,7 @@ type Table = HashMap<SessionName, Entry>;
 /// All sessions of a node.
 pub(super) struct Sessions {
     pub(super) table: Mutex<Table>,
-    places: Places<Holder>,
+    places: Slots<Holder>,
     memory: Memory,
     live: ArcSwap<Live>,
     metrics: TurboMetrics,
@@ -115,7 +115,7 @@ impl Sessions {
         let SessionsParts { dialect, live, buffer_bytes_total, derp, accepting, packet, tasks, fleet, networks } = parts;
         Arc::new(Self {
             table: Mutex::default(),
-            places: Places::default(),
+            places: Slots::default(),
             memory: Memory::new(buffer_bytes_total),
             live: ArcSwap::from_pointee(live),
             metrics: TurboMetrics::default(),
@@ -172,7 +172,7 @@ impl Sessions {
     }
 
     /// A place for another session.
-    pub(super) fn place(&self, table: &Table, hello: &Hello) -> Result<Place<Holder>, Refused> {
+    pub(super) fn place(&self, table: &Table, hello: &Hello) -> Result<Slot<Holder>, Refused> {
         let live = self.live.load();
         if !self.accepting.is_for_clients() {
             return Err(Refused::Ending);
@@ -191,7 +191,7 @@ impl Sessions {
         hello: &Hello,
         session: Session,
         driver: Driver,
-        place: Place<Holder>,
+        place: Slot<Holder>,
     ) -> Carriers {
         let (conversation, carriers) = (driver.conversation(), session.carriers());
         // Under the lock, so that the newest session has the newest claim; and before the client hears anything.
@@ -256,7 +256,7 @@ impl Sessions {
         config
     }
 
-    async fn run(self: Arc<Self>, driver: Driver, session: SessionName, conversation: u32, place: Place<Holder>) {
+    async fn run(self: Arc<Self>, driver: Driver, session: SessionName, conversation: u32, place: Slot<Holder>) {
         let end = self.tasks.cancel.run_until_cancelled(driver).await.unwrap_or(SessionEnd::Closed);
         let mut table = self.table.lock();
         // Another one may have its name by now.

@@ -12,7 +12,7 @@ use causeway_proto::tx3::opening::OPENING_LEN;
 use causeway_proto::tx3::{CertDigest, Notice, Opening, Token};
 use tokio_util::sync::CancellationToken;
 
-use crate::dataplane::limits::places::source_of;
+use crate::dataplane::limits::slots::source_of;
 use crate::dataplane::limits::shared_rate::SharedRate;
 
 /// Numbers of the rules; each is an option of `[tx3]`.

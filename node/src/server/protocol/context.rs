@@ -88,7 +88,7 @@ pub struct NodeContext {
     pub clients: Arc<Registry>,
     /// Where packets go.
     pub router: Arc<Router>,
-    /// The node's books.
+    /// The node's packet accounting.
     pub accounting: Arc<Accounting>,
     /// Starts what moves packets.
     pub spawner: PacketSpawner,

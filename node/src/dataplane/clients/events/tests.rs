@@ -14,7 +14,7 @@ use super::super::{ClientFacts, Registration};
 use super::*;
 use crate::dataplane::clients::Delivery;
 use crate::dataplane::forward::{PacketForwarder, PacketTaker};
-use crate::dataplane::pump::lanes::Batch;
+use crate::dataplane::pump::queues::Batch;
 use crate::testing::{LoneNode, connect};
 
 const OWN: NodeId = NodeId(1);

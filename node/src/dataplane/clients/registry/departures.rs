@@ -7,7 +7,7 @@ use causeway_proto::key::NodePublic;
 use tokio::time::{sleep, timeout};
 
 use super::Registry;
-use crate::dataplane::clients::departed::{Forgotten, KNOWN_AFTER, ON_THE_WAY};
+use crate::dataplane::clients::departed::{Expired, PROPAGATION_DELAY, RECONNECT_TIMEOUT};
 use crate::dataplane::clients::{ClientConnection, Delivery, NotKept};
 
 impl Registry {
@@ -26,7 +26,7 @@ impl Registry {
     }
 
     /// Whether this node has drained the client and is still responsible for its packets.
-    pub(crate) fn has_let_go(&self, key: &NodePublic) -> bool {
+    pub(crate) fn is_departing(&self, key: &NodePublic) -> bool {
         self.departed.contains(key)
     }
 
@@ -41,7 +41,7 @@ impl Registry {
     /// Reroutes the packets held for a client that has reconnected, here or to another node.
     pub(super) fn arrived(&self, key: &NodePublic) {
         if let Some(kept) = self.departed.arrived(key, now()) {
-            self.questions.send_elsewhere(&kept);
+            self.pending_checks.reroute(&kept);
             kept.close();
         }
     }
@@ -53,7 +53,7 @@ impl Registry {
 
     /// Removes the expired entries of drained clients, releases their claims and drops any packets still held.
     pub fn forget_departed(&self, now: Instant) {
-        for Forgotten { key, kept, has_left } in self.departed.forget(now) {
+        for Expired { key, kept, has_left } in self.departed.forget(now) {
             let shard = self.shard(&key).lock();
             // A client that reconnected to this node owns the claim now.
             if has_left
@@ -72,7 +72,7 @@ impl Registry {
     /// Waits until every drained client has reconnected or expired. After `patience`, expires the rest.
     pub async fn all_arrived(&self, patience: Duration) {
         if timeout(patience, self.departed.all_arrived()).await.is_err() {
-            self.forget_departed(now() + ON_THE_WAY);
+            self.forget_departed(now() + RECONNECT_TIMEOUT);
         }
     }
 
@@ -80,7 +80,7 @@ impl Registry {
     /// without loss.
     pub async fn all_known_elsewhere(&self) {
         self.departed.all_arrived().await;
-        sleep(KNOWN_AFTER).await;
+        sleep(PROPAGATION_DELAY).await;
     }
 }
 

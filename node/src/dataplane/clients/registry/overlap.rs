@@ -29,7 +29,7 @@ impl Registry {
             if connection.known_us.fetch_max(rank.clock_us, Ordering::Relaxed) >= rank.clock_us {
                 connection.challenge(now);
             } else if connection.doubt(now) {
-                self.questions.add(connection);
+                self.pending_checks.add(connection);
             }
         }
     }
@@ -56,28 +56,28 @@ impl Registry {
         let now = || tokio::time::Instant::now().into_std();
         let has_newer = connection.has_newer.load(Ordering::Relaxed);
         if connection.facts.can_ack_pings && connection.proof.must_ask(has_newer, now) && connection.ask(now()) {
-            self.questions.add(connection);
+            self.pending_checks.add(connection);
         }
     }
 
     /// Sets the router that reroutes the packets held for suspect connections and drained clients.
     pub fn send_on(&self, router: Weak<dyn PacketTaker<Delivery>>) {
-        self.questions.send_on(router);
+        self.pending_checks.send_on(router);
     }
 
     /// Waits for the next deadline of a liveness check. Cancel safe.
     pub async fn answer_due(&self) {
-        self.questions.due().await;
+        self.pending_checks.due().await;
     }
 
     /// Marks the connections that missed their deadline suspect, and reroutes their held packets.
     pub fn handle_timeout(&self, now: Instant) {
-        let left_behind = self.questions.handle_timeout(|connection| self.pass_over(connection), now);
+        let left_behind = self.pending_checks.handle_timeout(|connection| self.on_suspect(connection), now);
         self.metrics.left_behind.inc_by(left_behind);
     }
 
     /// If the suspect `connection` is active, activates another local connection of its key that is not suspect.
-    fn pass_over(&self, connection: &Arc<ClientConnection>) {
+    fn on_suspect(&self, connection: &Arc<ClientConnection>) {
         let mut shard = self.shard(&connection.facts.key).lock();
         let Some(state) = shard.get_mut(&connection.facts.key) else { return };
         if state.connections.active() != Some(connection) {

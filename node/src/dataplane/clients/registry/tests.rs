@@ -17,7 +17,7 @@ use super::*;
 use crate::dataplane::clients::Delivery;
 use crate::dataplane::forward::PacketTaker;
 use crate::dataplane::limits::bucket::Rate;
-use crate::dataplane::pump::lanes::Batch;
+use crate::dataplane::pump::queues::Batch;
 use crate::testing::LoneNode;
 
 fn key(n: u16) -> NodePublic {

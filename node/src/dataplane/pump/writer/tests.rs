@@ -14,7 +14,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::*;
 use crate::dataplane::forward::{Neighbour, PacketForwarder, Verdict};
-use crate::dataplane::pump::lanes::{LaneLimits, PumpShared};
+use crate::dataplane::pump::queues::{QueueLimits, PumpShared};
 use crate::dataplane::pump::reader::{self, FrameHandler, ReaderEnd};
 
 /// Frames of the test: u32 length, payload. Control frames are single bytes of length 1.
@@ -103,7 +103,7 @@ async fn tls_pair() -> (tokio_rustls::server::TlsStream<TcpStream>, tokio_rustls
 async fn packets_pass_the_pump_over_tls_in_order_and_the_books_balance() {
     let (server, client) = tls_pair().await;
     let shared = PumpShared::new();
-    let limits = LaneLimits { data: 10_000, bytes: 64 << 20, ..LaneLimits::LINK };
+    let limits = QueueLimits { data: 10_000, bytes: 64 << 20, ..QueueLimits::LINK };
     let outbox = Arc::new(Outbox::new(limits, Neighbour::Client, shared.clone()));
     let cancel = CancellationToken::new();
     let frames = Arc::new(AtomicUsize::new(0));
@@ -151,8 +151,8 @@ async fn packets_pass_the_pump_over_tls_in_order_and_the_books_balance() {
     assert!(matches!(reading.await.unwrap(), ReaderEnd::Eof { .. } | ReaderEnd::Io(_)));
     cancel.cancel();
     writing.await.unwrap();
-    let books = shared.accounting.books();
-    assert_eq!((books.imbalance(), books.queued, books.delivered[Neighbour::Client as usize]), (0, 0, u64::from(count)));
+    let totals = shared.accounting.totals();
+    assert_eq!((totals.imbalance(), totals.queued, totals.delivered[Neighbour::Client as usize]), (0, 0, u64::from(count)));
     assert_eq!(shared.budget.used(), 0);
 }
 
@@ -160,7 +160,7 @@ async fn packets_pass_the_pump_over_tls_in_order_and_the_books_balance() {
 #[tokio::test]
 async fn a_reader_whose_socket_is_full_leaves_the_writer_its_turns_and_nothing_is_dropped() {
     let shared = PumpShared::new();
-    let outbox = Arc::new(Outbox::new(LaneLimits::CLIENT, Neighbour::Client, shared.clone()));
+    let outbox = Arc::new(Outbox::new(QueueLimits::CLIENT, Neighbour::Client, shared.clone()));
     let (ours, _theirs) = duplex(4 << 20);
     let writing = tokio::spawn({
         let outbox = Arc::clone(&outbox);
@@ -179,15 +179,15 @@ async fn a_reader_whose_socket_is_full_leaves_the_writer_its_turns_and_nothing_i
     assert!(matches!(end, ReaderEnd::Eof { clean: true }));
     outbox.finish();
     writing.await.unwrap();
-    let books = shared.accounting.books();
-    assert_eq!((books.delivered[Neighbour::Client as usize], books.dropped_for(DropReason::QueueHead)), (6_000, 0));
+    let totals = shared.accounting.totals();
+    assert_eq!((totals.delivered[Neighbour::Client as usize], totals.dropped_for(DropReason::QueueHead)), (6_000, 0));
 }
 
 /// The writer must run to learn that its socket has room again.
 #[tokio::test]
 async fn a_reader_whose_socket_is_full_also_yields_while_its_destination_is_blocked() {
     let shared = PumpShared::new();
-    let outbox = Arc::new(Outbox::new(LaneLimits::CLIENT, Neighbour::Client, shared.clone()));
+    let outbox = Arc::new(Outbox::new(QueueLimits::CLIENT, Neighbour::Client, shared.clone()));
     outbox.set_blocked(true);
     let flood = [&2_044_u32.to_be_bytes()[..], &[0x5a; 2_044]].concat().repeat(1_000);
     let (frames, cancel) = (Arc::new(AtomicUsize::new(0)), CancellationToken::new());
@@ -202,7 +202,7 @@ async fn a_reader_whose_socket_is_full_also_yields_while_its_destination_is_bloc
 #[tokio::test(start_paused = true)]
 async fn a_write_without_progress_marks_a_stall_and_then_ends_with_counted_packets() {
     let shared = PumpShared::new();
-    let outbox = Arc::new(Outbox::new(LaneLimits::LINK, Neighbour::Node, shared.clone()));
+    let outbox = Arc::new(Outbox::new(QueueLimits::LINK, Neighbour::Node, shared.clone()));
     let (ours, _never_read) = duplex(1_000);
     for _ in 0..100 {
         let packet = data(Bytes::from(vec![0; 1_000]));
@@ -220,15 +220,15 @@ async fn a_write_without_progress_marks_a_stall_and_then_ends_with_counted_packe
     assert!(outbox.is_stalled() && !outbox.is_closed());
     assert!(matches!(writing.await.unwrap(), WriterEnd::Stalled));
     assert_eq!(started.elapsed().as_secs(), 5);
-    let books = shared.accounting.books();
-    assert!(books.dropped_for(DropReason::WriteError) > 0 && books.dropped_for(DropReason::GoneDisconnected) > 0);
-    assert_eq!((books.imbalance(), books.queued), (0, 0));
+    let totals = shared.accounting.totals();
+    assert!(totals.dropped_for(DropReason::WriteError) > 0 && totals.dropped_for(DropReason::GoneDisconnected) > 0);
+    assert_eq!((totals.imbalance(), totals.queued), (0, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stalled_reader_that_goes_on_is_not_cut() {
     let shared = PumpShared::new();
-    let outbox = Arc::new(Outbox::new(LaneLimits::LINK, Neighbour::Node, shared.clone()));
+    let outbox = Arc::new(Outbox::new(QueueLimits::LINK, Neighbour::Node, shared.clone()));
     let (ours, mut theirs) = duplex(1_000);
     assert_eq!(outbox.forward(data(Bytes::from(vec![0; 3_000]))), Verdict::Queued);
     let cancel = CancellationToken::new();
@@ -248,7 +248,7 @@ async fn a_stalled_reader_that_goes_on_is_not_cut() {
 
 #[tokio::test(start_paused = true)]
 async fn ticks_come_at_their_period_whatever_else_is_written() {
-    let outbox: Arc<Outbox<u8, ClientPacket>> = Arc::new(Outbox::new(LaneLimits::CLIENT, Neighbour::Client, PumpShared::new()));
+    let outbox: Arc<Outbox<u8, ClientPacket>> = Arc::new(Outbox::new(QueueLimits::CLIENT, Neighbour::Client, PumpShared::new()));
     let (ours, mut theirs) = duplex(1_000);
     let limits = WriterLimits::client(Duration::from_secs(62));
     tokio::spawn({
@@ -267,7 +267,7 @@ async fn ticks_come_at_their_period_whatever_else_is_written() {
 #[tokio::test]
 async fn a_refused_frame_ends_reading_and_a_cut_frame_is_no_clean_end() {
     let shared = PumpShared::new();
-    let outbox = Arc::new(Outbox::new(LaneLimits::CLIENT, Neighbour::Client, shared.clone()));
+    let outbox = Arc::new(Outbox::new(QueueLimits::CLIENT, Neighbour::Client, shared.clone()));
     let read = |bytes: &'static [u8]| {
         let mut handler = Forward { outbox: Arc::clone(&outbox), shared: shared.clone(), frames: Arc::default() };
         async move { reader::run(bytes, BytesMut::new(), &mut handler, &CancellationToken::new()).await }

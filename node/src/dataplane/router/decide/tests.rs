@@ -63,7 +63,7 @@ fn up(nodes: &[u64]) -> BTreeSet<NodeId> {
 }
 
 fn ask(tables: &Fake, arrival: &Arrival) -> Action {
-    decide(OWN, tables, &Question { src: &SRC, dst: &DST, arrival, ignore_local: false }).action
+    decide(OWN, tables, &RouteQuery { src: &SRC, dst: &DST, arrival, ignore_local: false }).action
 }
 
 fn at_origin(tables: &Fake) -> Action {
@@ -121,7 +121,7 @@ fn a_transit_is_used_when_the_direct_link_is_down_and_always_the_same_one_for_a_
     let used: BTreeSet<_> = (0..50)
         .map(|n| {
             let src = NodePublic::from_bytes([n; 32]);
-            decide(OWN, &tables, &Question { src: &src, dst: &DST, arrival: &Arrival::Client, ignore_local: false }).action
+            decide(OWN, &tables, &RouteQuery { src: &src, dst: &DST, arrival: &Arrival::Client, ignore_local: false }).action
         })
         .filter_map(|action| if let Action::Forward { next_hop, .. } = action { Some(next_hop) } else { None })
         .collect();
@@ -234,6 +234,6 @@ fn what_one_stock_derper_forwarded_goes_to_no_other_wherever_it_is() {
 #[test]
 fn a_connection_that_closed_just_now_is_as_good_as_none() {
     let tables = Fake { local: PROVEN, claims: vec![rank(2)], up: up(&[2]), ..Fake::default() };
-    let question = Question { src: &SRC, dst: &DST, arrival: &Arrival::Client, ignore_local: true };
-    assert_eq!(decide(OWN, &tables, &question).action, forward(2, 2, 0));
+    let query = RouteQuery { src: &SRC, dst: &DST, arrival: &Arrival::Client, ignore_local: true };
+    assert_eq!(decide(OWN, &tables, &query).action, forward(2, 2, 0));
 }

@@ -136,8 +136,8 @@ async fn a_flapping_connection_harms_neither_its_key_nor_its_peers() {
         assert_eq!(peer.next_but_keep_alive().await, gone, "each departure is told");
     }
     assert_eq!(node.registered(&key.public()), 0);
-    let books = node.books_at_rest().await;
-    assert_eq!(books.accepted[0], books.delivered[0], "nothing was lost");
+    let totals = node.totals_at_rest().await;
+    assert_eq!(totals.accepted[0], totals.delivered[0], "nothing was lost");
 }
 
 impl TestNode {
@@ -173,7 +173,7 @@ async fn a_forwarded_packet_without_a_source_is_dropped_and_counted() {
         mesh.send(&Frame::ForwardPacket { src, dst: client.key, payload: payload.into() }).await;
     }
     assert_eq!(client.next().await, Some(Frame::RecvPacket { src: far, payload: b"from afar"[..].into() }));
-    assert_eq!(node.books_at_rest().await.dropped_for(DropReason::BadHeader), 1);
+    assert_eq!(node.totals_at_rest().await.dropped_for(DropReason::BadHeader), 1);
 }
 
 /// `derp.md` section 3: stock servers skip an unknown frame however long it says it is.

@@ -48,8 +48,8 @@ async fn a_client_is_told_its_rate_and_one_that_sends_faster_waits_and_loses_not
     assert_eq!(from.info.token_bucket_bytes_burst, 65_573, "what a client takes off for the greatest packet");
     let took = send_all(&mut from, &mut to, 10).await;
     assert!((Duration::from_secs(8)..Duration::from_secs(9)).contains(&took), "a burst, then one per second: {took:?}");
-    let books = node.books_at_rest().await;
-    assert_eq!((books.accepted[0], books.delivered[0]), (10, 10));
+    let totals = node.totals_at_rest().await;
+    assert_eq!((totals.accepted[0], totals.delivered[0]), (10, 10));
     assert!(node.server.parts.registry.metrics().rate_pauses() >= 8);
 
     // Another client is not held up, and other limits hold without a restart.
@@ -75,8 +75,8 @@ async fn every_packet_of_a_burst_is_counted_and_costs_its_payload() {
     };
     futures::join!(from.io.write_all(&frames), receive).0.unwrap();
     assert!((1_950..2_050).contains(&started.elapsed().as_millis()), "{:?}", started.elapsed());
-    let books = node.books_at_rest().await;
-    assert_eq!((books.accepted[0], books.accepted_bytes[0], books.delivered[0]), (192, 192 * 992, 192));
+    let totals = node.totals_at_rest().await;
+    assert_eq!((totals.accepted[0], totals.accepted_bytes[0], totals.delivered[0]), (192, 192 * 992, 192));
     let counted = node.server.parts.registry.with_active(&src, |sender| {
         let traffic = sender.traffic();
         (traffic.packets_received.packets(), traffic.packets_received.bytes(), traffic.received())

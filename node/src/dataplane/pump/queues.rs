@@ -32,7 +32,7 @@ use waiting::Waiting;
 
 /// The limits of one connection's queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LaneLimits {
+pub struct QueueLimits {
     /// Control frames.
     pub control: usize,
     /// Packets in the liveness queue.
@@ -50,7 +50,7 @@ pub struct LaneLimits {
 /// The packets that a prober keeps in flight must fit.
 const _: () = assert!(32 * (PACKET_LEN_MAX + size_of::<Waiting<RoutedPacket>>()) <= CLIENT_QUEUE_BYTES);
 
-impl LaneLimits {
+impl QueueLimits {
     /// A client. Its control frames are answers and notices, which have their own rate limits.
     pub const CLIENT: Self =
         Self { control: 256, liveness: 256, data: 4_096, turn: 24, bytes: CLIENT_QUEUE_BYTES, shrinks: true };
@@ -100,12 +100,12 @@ pub enum ControlRefused {
     Closed,
 }
 
-struct Lanes<C, P> {
+struct Queues<C, P> {
     control: VecDeque<C>,
     pong: Option<[u8; 8]>,
     liveness: VecDeque<Waiting<P>>,
     data: Flows<P>,
-    /// The cost of both packet queues, which [`LaneLimits::bytes`] bounds.
+    /// The cost of both packet queues, which [`QueueLimits::bytes`] bounds.
     bytes: usize,
     /// The memory that their packets pin.
     held: usize,
@@ -124,7 +124,7 @@ struct Lanes<C, P> {
     closed: bool,
 }
 
-impl<C, P: Parcel> Lanes<C, P> {
+impl<C, P: Parcel> Queues<C, P> {
     fn push_back(&mut self, waiting: Waiting<P>, followers: usize) {
         self.bytes += waiting.cost();
         self.held += waiting.held();
@@ -182,7 +182,7 @@ impl<C, P: Parcel> Lanes<C, P> {
 
 /// The queues of one connection. `C` is its kind of control frame, `P` its kind of packet.
 pub struct Outbox<C, P: Parcel> {
-    lanes: Mutex<Lanes<C, P>>,
+    queues: Mutex<Queues<C, P>>,
     wakes: Arc<Notify>,
     /// The writer is waiting for the socket.
     blocked: AtomicBool,
@@ -190,7 +190,7 @@ pub struct Outbox<C, P: Parcel> {
     /// The RTT in microseconds, or 0 if unknown.
     round_trip_us: AtomicU32,
     drops: DropCounts,
-    limits: LaneLimits,
+    limits: QueueLimits,
     to: Neighbour,
     shared: PumpShared,
 }
@@ -261,8 +261,8 @@ const IDLE_CAPACITY: usize = 4;
 impl<C, P: Parcel> Outbox<C, P> {
     /// Empty queues of a connection to `to`.
     #[must_use]
-    pub fn new(limits: LaneLimits, to: Neighbour, shared: PumpShared) -> Self {
-        let lanes = Lanes {
+    pub fn new(limits: QueueLimits, to: Neighbour, shared: PumpShared) -> Self {
+        let queues = Queues {
             control: VecDeque::new(),
             pong: None,
             liveness: VecDeque::new(),
@@ -280,8 +280,8 @@ impl<C, P: Parcel> Outbox<C, P> {
             closed: false,
         };
         let (blocked, stalled) = (AtomicBool::new(false), AtomicBool::new(false));
-        let (lanes, wakes, round_trip_us) = (Mutex::new(lanes), Arc::default(), AtomicU32::new(0));
-        Self { lanes, wakes, blocked, stalled, round_trip_us, drops: DropCounts::default(), limits, to, shared }
+        let (queues, wakes, round_trip_us) = (Mutex::new(queues), Arc::default(), AtomicU32::new(0));
+        Self { queues, wakes, blocked, stalled, round_trip_us, drops: DropCounts::default(), limits, to, shared }
     }
 
     /// Queues a control frame. After [`Self::finish`], it is discarded.
@@ -289,55 +289,55 @@ impl<C, P: Parcel> Outbox<C, P> {
     /// # Errors
     /// [`ControlRefused`]. A full queue closes the connection.
     pub fn push_control(&self, frame: C) -> Result<(), ControlRefused> {
-        let mut lanes = self.lanes.lock();
-        if lanes.finishing {
+        let mut queues = self.queues.lock();
+        if queues.finishing {
             return Ok(());
         }
-        if lanes.closed {
+        if queues.closed {
             return Err(ControlRefused::Closed);
         }
-        if lanes.control.len() >= lanes.control_max {
-            self.close_locked(&mut lanes);
+        if queues.control.len() >= queues.control_max {
+            self.close_locked(&mut queues);
             return Err(ControlRefused::Full);
         }
-        lanes.control.push_back(frame);
-        self.wake(&mut lanes);
+        queues.control.push_back(frame);
+        self.wake(&mut queues);
         Ok(())
     }
 
     /// Queues the answer to a ping. Returns false if one is already queued, or the connection is closed.
     pub fn push_pong(&self, data: [u8; 8]) -> bool {
-        let mut lanes = self.lanes.lock();
-        if lanes.closed || lanes.pong.is_some() {
+        let mut queues = self.queues.lock();
+        if queues.closed || queues.pong.is_some() {
             return false;
         }
-        lanes.pong = Some(data);
-        self.wake(&mut lanes);
+        queues.pong = Some(data);
+        self.wake(&mut queues);
         true
     }
 
     /// Raises the limit of the control queue, because a watcher gets one frame per client.
     pub fn raise_control_limit(&self, control: usize) {
-        let mut lanes = self.lanes.lock();
-        lanes.control_max = lanes.control_max.max(control);
+        let mut queues = self.queues.lock();
+        queues.control_max = queues.control_max.max(control);
     }
 
     /// Stops accepting frames. The writer exits once it has flushed the queues.
     pub fn finish(&self) {
-        let mut lanes = self.lanes.lock();
-        (lanes.finishing, lanes.paused) = (true, false);
-        self.wake(&mut lanes);
+        let mut queues = self.queues.lock();
+        (queues.finishing, queues.paused) = (true, false);
+        self.wake(&mut queues);
     }
 
     /// Closes the queues: their contents are dropped, and the writer exits.
     pub fn close(&self) {
-        self.close_locked(&mut self.lanes.lock());
+        self.close_locked(&mut self.queues.lock());
     }
 
     /// Whether the queues are closed.
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        self.lanes.lock().closed
+        self.queues.lock().closed
     }
 
     /// Whether a write has made no progress for too long.
@@ -363,10 +363,10 @@ impl<C, P: Parcel> Outbox<C, P> {
     }
 
     pub(crate) fn queue(&self) -> Queue {
-        let lanes = self.lanes.lock();
-        let since = lanes.liveness.iter().chain(lanes.data.iter()).map(|waiting| waiting.since).min();
+        let queues = self.queues.lock();
+        let since = queues.liveness.iter().chain(queues.data.iter()).map(|waiting| waiting.since).min();
         let oldest = since.map_or(Duration::ZERO, |since| wake::clock().saturating_duration_since(since));
-        Queue { bytes: lanes.bytes, oldest, last_wait: lanes.last_wait }
+        Queue { bytes: queues.bytes, oldest, last_wait: queues.last_wait }
     }
 
     /// The packets that these queues have dropped or refused.
@@ -394,39 +394,39 @@ impl<C, P: Parcel> Outbox<C, P> {
     /// Fills `batch`, with up to about `max_bytes` of packets. If it stays empty, the next push wakes the writer. Returns false
     /// once the queues are closed, or finished and empty.
     pub fn pop(&self, batch: &mut Batch<C, P>, max_bytes: usize) -> bool {
-        let mut guard = self.lanes.lock();
-        let lanes = &mut *guard;
-        if lanes.closed {
+        let mut guard = self.queues.lock();
+        let queues = &mut *guard;
+        if queues.closed {
             return false;
         }
-        batch.pong = lanes.pong.take();
-        let control = lanes.control.len().min(BATCH_CONTROL);
-        batch.control.extend(lanes.control.drain(..control));
-        let held = lanes.held;
-        let max_bytes = match lanes.bytes {
-            _ if lanes.paused => 0,
+        batch.pong = queues.pong.take();
+        let control = queues.control.len().min(BATCH_CONTROL);
+        batch.control.extend(queues.control.drain(..control));
+        let held = queues.held;
+        let max_bytes = match queues.bytes {
+            _ if queues.paused => 0,
             // A small remainder is not worth a write of its own.
             all if all <= max_bytes.saturating_add(max_bytes / 4) => all.max(max_bytes),
             _ => max_bytes,
         };
         // Liveness packets go first, but leave a quarter of the batch to queued data.
-        let first_share = if lanes.data.is_empty() { max_bytes } else { max_bytes / 4 * 3 };
-        let taken = lanes.pop_liveness(first_share, batch);
-        lanes.paces = false;
+        let first_share = if queues.data.is_empty() { max_bytes } else { max_bytes / 4 * 3 };
+        let taken = queues.pop_liveness(first_share, batch);
+        queues.paces = false;
         // A finishing connection is flushed without pacing.
-        let round_trip_us = if lanes.finishing { 0 } else { self.round_trip_us.load(Ordering::Relaxed) };
+        let round_trip_us = if queues.finishing { 0 } else { self.round_trip_us.load(Ordering::Relaxed) };
         let (round_trip, mut dropped) = (Duration::from_micros(round_trip_us.into()), Tally::default());
-        lanes.pop_data(max_bytes.saturating_sub(taken), round_trip, batch, &mut dropped);
-        let freed = held - lanes.held;
+        queues.pop_data(max_bytes.saturating_sub(taken), round_trip, batch, &mut dropped);
+        let freed = held - queues.held;
         let waited = batch.waited.take();
-        lanes.last_wait = waited.unwrap_or(lanes.last_wait);
-        batch.paces = lanes.paces;
-        lanes.writer_sleeps = batch.is_empty();
-        if lanes.writer_sleeps && !lanes.paces {
-            lanes.control.shrink_to(IDLE_CAPACITY);
-            lanes.liveness.shrink_to(0);
+        queues.last_wait = waited.unwrap_or(queues.last_wait);
+        batch.paces = queues.paces;
+        queues.writer_sleeps = batch.is_empty();
+        if queues.writer_sleeps && !queues.paces {
+            queues.control.shrink_to(IDLE_CAPACITY);
+            queues.liveness.shrink_to(0);
         }
-        let goes_on = !(lanes.writer_sleeps && lanes.finishing);
+        let goes_on = !(queues.writer_sleeps && queues.finishing);
         drop(guard);
         if freed > 0 {
             self.shared.budget.give_back(freed);
@@ -445,49 +445,49 @@ impl<C, P: Parcel> Outbox<C, P> {
         }
     }
 
-    fn wake(&self, lanes: &mut Lanes<C, P>) {
-        if std::mem::take(&mut lanes.writer_sleeps) {
+    fn wake(&self, queues: &mut Queues<C, P>) {
+        if std::mem::take(&mut queues.writer_sleeps) {
             wake::wake(&self.wakes);
         }
     }
 
-    fn close_locked(&self, lanes: &mut Lanes<C, P>) {
-        if std::mem::replace(&mut lanes.closed, true) {
+    fn close_locked(&self, queues: &mut Queues<C, P>) {
+        if std::mem::replace(&mut queues.closed, true) {
             return;
         }
         let mut dropped = Tally::default();
-        lanes.liveness.iter().chain(lanes.data.iter()).for_each(|waiting| dropped.add(waiting.packet.payload()));
+        queues.liveness.iter().chain(queues.data.iter()).for_each(|waiting| dropped.add(waiting.packet.payload()));
         self.shared.accounting.dropped_from_queue(DropReason::GoneDisconnected, &dropped);
-        self.shared.budget.give_back(std::mem::take(&mut lanes.held));
-        (lanes.bytes, lanes.uncopied) = (0, 0);
-        lanes.control = VecDeque::new();
-        lanes.liveness = VecDeque::new();
-        lanes.data = Flows::new();
+        self.shared.budget.give_back(std::mem::take(&mut queues.held));
+        (queues.bytes, queues.uncopied) = (0, 0);
+        queues.control = VecDeque::new();
+        queues.liveness = VecDeque::new();
+        queues.data = Flows::new();
         self.wakes.notify_one();
     }
 
     /// Drops packets until one of `class` and `cost` fits. Returns false if it cannot fit.
-    fn make_room(&self, lanes: &mut Lanes<C, P>, class: Class, cost: usize) -> bool {
+    fn make_room(&self, queues: &mut Queues<C, P>, class: Class, cost: usize) -> bool {
         let cap = if self.limits.shrinks { self.shared.budget.cap(self.limits.bytes) } else { self.limits.bytes };
         let mut dropped = Tally::default();
         let fits = loop {
             let (len, max) = match class {
-                Class::Liveness => (lanes.liveness.len(), self.limits.liveness),
-                Class::Data => (lanes.data.len(), self.limits.data),
+                Class::Liveness => (queues.liveness.len(), self.limits.liveness),
+                Class::Data => (queues.data.len(), self.limits.data),
             };
-            if len < max && lanes.bytes + cost <= cap {
+            if len < max && queues.bytes + cost <= cap {
                 break true;
             }
             // A queue at its packet limit drops its own oldest. At the byte limit, data goes first because it matters least.
             let own_is_full = len >= max;
             let from =
-                if class == Class::Liveness && (own_is_full || lanes.data.is_empty()) { Class::Liveness } else { Class::Data };
+                if class == Class::Liveness && (own_is_full || queues.data.is_empty()) { Class::Liveness } else { Class::Data };
             let victim = match from {
-                Class::Liveness => lanes.liveness.pop_front(),
-                Class::Data => lanes.data.pop_of_the_fattest(),
+                Class::Liveness => queues.liveness.pop_front(),
+                Class::Data => queues.data.pop_from_largest(),
             };
             let Some(victim) = victim else { break false };
-            lanes.left(&victim);
+            queues.left(&victim);
             self.shared.budget.give_back(victim.held());
             dropped.add(victim.packet.payload());
         };
@@ -497,12 +497,12 @@ impl<C, P: Parcel> Outbox<C, P> {
 
     /// Charges the packet to the memory budget. It stays a slice of its chunk if it is large or likely to be written soon, and is
     /// copied otherwise. Returns whether it was copied, or `None` if the budget is exhausted.
-    fn hold(&self, lanes: &Lanes<C, P>, packet: &mut P) -> Option<bool> {
+    fn hold(&self, queues: &Queues<C, P>, packet: &mut P) -> Option<bool> {
         let budget = &self.shared.budget;
         if packet.payload().len() > buffers::CHUNK_MAX / 2 {
             return budget.take(Waiting::uncopied_cost(packet)).then_some(false);
         }
-        if lanes.uncopied < UNCOPIED_MAX && budget.take_spare(Waiting::uncopied_cost(packet)) {
+        if queues.uncopied < UNCOPIED_MAX && budget.take_spare(Waiting::uncopied_cost(packet)) {
             return Some(false);
         }
         if !budget.take(Waiting::cost_of(packet)) {
@@ -514,39 +514,39 @@ impl<C, P: Parcel> Outbox<C, P> {
 
     /// Whether the queues are about to overflow only because the writer has not run. Yielding does not help a writer that is
     /// blocked on its socket, and would delay the sender's packets to others.
-    fn fills(&self, lanes: &Lanes<C, P>) -> bool {
-        (lanes.data.len() >= self.limits.turn || 4 * lanes.bytes >= 3 * self.limits.bytes)
-            && !lanes.paused
-            && !lanes.paces
+    fn fills(&self, queues: &Queues<C, P>) -> bool {
+        (queues.data.len() >= self.limits.turn || 4 * queues.bytes >= 3 * self.limits.bytes)
+            && !queues.paused
+            && !queues.paces
             && !self.blocked.load(Ordering::Relaxed)
     }
 
     /// Queues `packet`, and then `followers` until one is refused or the queue fills. The verdict is that of the last packet
     /// taken. Returns `packet` as `NotHere` if the connection is closed or finishing.
     pub(crate) fn forward_burst(&self, mut packet: P, mut followers: impl ExactSizeIterator<Item = P>) -> Verdict<P> {
-        let mut guard = self.lanes.lock();
-        let lanes = &mut *guard;
-        if lanes.closed || lanes.finishing {
+        let mut guard = self.queues.lock();
+        let queues = &mut *guard;
+        if queues.closed || queues.finishing {
             return Verdict::NotHere(packet);
         }
         let (class, since, mut queued) = (packet.payload().class(), wake::now(), 0);
         let verdict = loop {
-            if !self.make_room(lanes, class, Waiting::cost_of(&packet)) {
+            if !self.make_room(queues, class, Waiting::cost_of(&packet)) {
                 break self.refuse(DropReason::QueueTail, &packet);
             }
-            let Some(copied) = self.hold(lanes, &mut packet) else { break self.refuse(DropReason::QueueMemory, &packet) };
-            lanes.push_back(Waiting { packet, copied, since }, followers.len());
+            let Some(copied) = self.hold(queues, &mut packet) else { break self.refuse(DropReason::QueueMemory, &packet) };
+            queues.push_back(Waiting { packet, copied, since }, followers.len());
             queued += 1;
-            if self.fills(lanes) {
-                wake::lane_fills();
+            if self.fills(queues) {
+                wake::queue_fills();
                 break Verdict::Queued;
             }
             let Some(follower) = followers.next() else { break Verdict::Queued };
             packet = follower;
         };
         self.shared.accounting.queued(queued);
-        if queued > 0 && !(class == Class::Data && lanes.paces) {
-            self.wake(lanes);
+        if queued > 0 && !(class == Class::Data && queues.paces) {
+            self.wake(queues);
         }
         verdict
     }

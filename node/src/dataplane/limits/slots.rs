@@ -25,42 +25,42 @@ pub(crate) fn network_of(address: IpAddr) -> IpAddr {
 
 /// The number of slots in use per key. Keys without any use no memory. Clones share the counts.
 #[derive(Clone, Debug)]
-pub struct Places<K>(Arc<Mutex<HashMap<K, usize>>>);
+pub struct Slots<K>(Arc<Mutex<HashMap<K, usize>>>);
 
-impl<K> Default for Places<K> {
+impl<K> Default for Slots<K> {
     fn default() -> Self {
         Self(Arc::default())
     }
 }
 
-impl<K: Copy + Eq + Hash> Places<K> {
+impl<K: Copy + Eq + Hash> Slots<K> {
     /// Takes a slot, unless `key` already has `max`.
     #[must_use]
-    pub fn enter(&self, key: K, max: usize) -> Option<Place<K>> {
-        let mut places = self.0.lock();
-        let inside = places.get(&key).copied().unwrap_or_default();
+    pub fn enter(&self, key: K, max: usize) -> Option<Slot<K>> {
+        let mut slots = self.0.lock();
+        let inside = slots.get(&key).copied().unwrap_or_default();
         if inside >= max {
             return None;
         }
-        places.insert(key, inside + 1);
-        Some(Place { places: self.clone(), key })
+        slots.insert(key, inside + 1);
+        Some(Slot { slots: self.clone(), key })
     }
 }
 
 /// A slot in use. Dropping it frees the slot.
 #[derive(Debug)]
-pub struct Place<K: Copy + Eq + Hash> {
-    places: Places<K>,
+pub struct Slot<K: Copy + Eq + Hash> {
+    slots: Slots<K>,
     key: K,
 }
 
-impl<K: Copy + Eq + Hash> Drop for Place<K> {
+impl<K: Copy + Eq + Hash> Drop for Slot<K> {
     fn drop(&mut self) {
-        let mut places = self.places.0.lock();
-        if let Some(inside) = places.get_mut(&self.key) {
+        let mut slots = self.slots.0.lock();
+        if let Some(inside) = slots.get_mut(&self.key) {
             *inside -= 1;
             if *inside == 0 {
-                places.remove(&self.key);
+                slots.remove(&self.key);
             }
         }
     }
@@ -83,14 +83,14 @@ mod tests {
 
     #[test]
     fn a_key_has_its_places_whoever_else_is_inside_and_leaves_nothing_behind() {
-        let places = Places::default();
-        let (first, second) = (places.enter("a", 2), places.enter("a", 2));
-        assert!(first.is_some() && second.is_some() && places.enter("a", 2).is_none());
-        let other = places.enter("b", 1);
+        let slots = Slots::default();
+        let (first, second) = (slots.enter("a", 2), slots.enter("a", 2));
+        assert!(first.is_some() && second.is_some() && slots.enter("a", 2).is_none());
+        let other = slots.enter("b", 1);
         assert!(other.is_some());
         drop(first);
-        assert!(places.enter("a", 2).is_some());
+        assert!(slots.enter("a", 2).is_some());
         drop((second, other));
-        assert!(places.0.lock().is_empty());
+        assert!(slots.0.lock().is_empty());
     }
 }

@@ -92,7 +92,7 @@ impl<P: Parcel> Flows<P> {
     }
 
     /// Pops the oldest packet of the flow with the most bytes.
-    pub(super) fn pop_of_the_fattest(&mut self) -> Option<Waiting<P>> {
+    pub(super) fn pop_from_largest(&mut self) -> Option<Waiting<P>> {
         // On a tie, the flow that is served first.
         let (at, _) = self.turns.iter().enumerate().rev().max_by_key(|(_, flow)| flow.bytes)?;
         self.take(at)

@@ -11,24 +11,24 @@ use tokio::sync::Notify;
 
 use super::connection::{ClientConnection, Delivery};
 use crate::dataplane::forward::PacketTaker;
-use crate::dataplane::pump::lanes::Outbox;
+use crate::dataplane::pump::queues::Outbox;
 
 /// Pending liveness checks, earliest deadline first.
 #[derive(Default)]
-pub(super) struct Questions {
+pub(super) struct PendingChecks {
     asked: Mutex<VecDeque<(Instant, Arc<ClientConnection>)>>,
     news: Notify,
     /// Reroutes the packets held for a connection that failed its check.
     elsewhere: OnceLock<Weak<dyn PacketTaker<Delivery>>>,
 }
 
-impl std::fmt::Debug for Questions {
+impl std::fmt::Debug for PendingChecks {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Questions").field("asked", &self.asked.lock().len()).finish_non_exhaustive()
+        f.debug_struct("PendingChecks").field("asked", &self.asked.lock().len()).finish_non_exhaustive()
     }
 }
 
-impl Questions {
+impl PendingChecks {
     /// Sets the router that reroutes held packets.
     pub(super) fn send_on(&self, router: Weak<dyn PacketTaker<Delivery>>) {
         // A node has only one router.
@@ -38,7 +38,7 @@ impl Questions {
     /// Tracks the check that was just started on `connection`.
     pub(super) fn add(&self, connection: &Arc<ClientConnection>) {
         // One entry per connection suffices: it is added again if a later check is pending when it expires.
-        if connection.is_questioned.swap(true, Ordering::AcqRel) {
+        if connection.has_pending_check.swap(true, Ordering::AcqRel) {
             return;
         }
         let due = connection.proof.answer_due();
@@ -67,15 +67,15 @@ impl Questions {
 
     /// Marks the connections that missed their deadline suspect, calls `on_suspect` for each, and reroutes their held packets.
     /// Returns their number.
-    pub(super) fn handle_timeout(&self, pass_over: impl Fn(&Arc<ClientConnection>), now: Instant) -> u64 {
+    pub(super) fn handle_timeout(&self, on_suspect: impl Fn(&Arc<ClientConnection>), now: Instant) -> u64 {
         let mut suspect = 0;
         while let Some(connection) = self.pop_due(now) {
-            connection.is_questioned.store(false, Ordering::Release);
+            connection.has_pending_check.store(false, Ordering::Release);
             // It may have become suspect for another reason while packets were held.
             if connection.proof.expire(now) || !connection.proof.is_proven() {
                 suspect += 1;
-                pass_over(&connection);
-                if !self.send_elsewhere(&connection.outbox) {
+                on_suspect(&connection);
+                if !self.reroute(&connection.outbox) {
                     connection.outbox.resume();
                 }
             } else if connection.proof.is_asked() {
@@ -94,7 +94,7 @@ impl Questions {
     }
 
     /// Reroutes the packets in `outbox`. Returns false if there is no router.
-    pub(super) fn send_elsewhere(&self, outbox: &Outbox<Frame, Delivery>) -> bool {
+    pub(super) fn reroute(&self, outbox: &Outbox<Frame, Delivery>) -> bool {
         let Some(router) = self.elsewhere.get().and_then(Weak::upgrade) else { return false };
         outbox.take_back().into_iter().for_each(|packet| router.take(packet));
         true

@@ -21,7 +21,7 @@ fn packet_of(flow: u8, tag: u8, len: usize) -> ClientPacket {
     ClientPacket { src: NodePublic::from_bytes([flow; 32]), ..packet(Class::Data, tag, len) }
 }
 
-fn outbox(limits: LaneLimits) -> (Outbox<u32, ClientPacket>, PumpShared) {
+fn outbox(limits: QueueLimits) -> (Outbox<u32, ClientPacket>, PumpShared) {
     let shared = PumpShared::new();
     (Outbox::new(limits, Neighbour::Client, shared.clone()), shared)
 }
@@ -44,23 +44,23 @@ fn pop(outbox: &Outbox<u32, ClientPacket>, max_bytes: usize) -> Batch<u32, Clien
 
 #[test]
 fn a_full_lane_drops_its_own_oldest_and_keeps_order() {
-    let (outbox, shared) = outbox(LaneLimits { liveness: 2, data: 3, ..LaneLimits::CLIENT });
+    let (outbox, shared) = outbox(QueueLimits { liveness: 2, data: 3, ..QueueLimits::CLIENT });
     for tag in 0..5 {
         assert_eq!(push(&outbox, &shared, packet(Class::Data, tag, 10)), Verdict::Queued);
         assert_eq!(push(&outbox, &shared, packet(Class::Liveness, 100 + tag, 10)), Verdict::Queued);
     }
     let batch = pop(&outbox, usize::MAX);
     assert_eq!(tags(&batch), [103, 104, 2, 3, 4], "liveness first, each lane in order, the oldest gone");
-    let books = shared.accounting.books();
-    assert_eq!((books.dropped_for(DropReason::QueueHead), books.queued), (5, 5));
+    let totals = shared.accounting.totals();
+    assert_eq!((totals.dropped_for(DropReason::QueueHead), totals.queued), (5, 5));
     shared.accounting.delivered(Neighbour::Client, 5, 50);
-    assert_eq!(shared.accounting.books().imbalance(), 0);
+    assert_eq!(shared.accounting.totals().imbalance(), 0);
     assert_eq!(shared.budget.used(), 0);
 }
 
 #[test]
 fn full_bytes_take_the_oldest_data_before_liveness() {
-    let (outbox, shared) = outbox(LaneLimits { bytes: 3 * (1_000 + Waiting::<ClientPacket>::OVERHEAD), ..LaneLimits::CLIENT });
+    let (outbox, shared) = outbox(QueueLimits { bytes: 3 * (1_000 + Waiting::<ClientPacket>::OVERHEAD), ..QueueLimits::CLIENT });
     for tag in 0..3 {
         assert_eq!(push(&outbox, &shared, packet(Class::Data, tag, 1_000)), Verdict::Queued);
     }
@@ -75,7 +75,7 @@ fn full_bytes_take_the_oldest_data_before_liveness() {
 
 #[test]
 fn liveness_leaves_a_quarter_of_a_batch_to_data() {
-    let (outbox, shared) = outbox(LaneLimits::CLIENT);
+    let (outbox, shared) = outbox(QueueLimits::CLIENT);
     let cost = 1_000 + Waiting::<ClientPacket>::OVERHEAD;
     for tag in 0..20 {
         assert_eq!(push(&outbox, &shared, packet(Class::Liveness, tag, 1_000)), Verdict::Queued);
@@ -86,7 +86,7 @@ fn liveness_leaves_a_quarter_of_a_batch_to_data() {
 
 #[test]
 fn a_batch_takes_a_small_remainder_along() {
-    let (outbox, shared) = outbox(LaneLimits::CLIENT);
+    let (outbox, shared) = outbox(QueueLimits::CLIENT);
     let cost = 1_000 + Waiting::<ClientPacket>::OVERHEAD;
     for tag in 0..18 {
         assert_eq!(push(&outbox, &shared, packet(Class::Data, tag, 1_000)), Verdict::Queued);
@@ -96,7 +96,7 @@ fn a_batch_takes_a_small_remainder_along() {
 
 #[test]
 fn a_full_control_lane_closes_and_closing_accounts_for_what_waits() {
-    let (outbox, shared) = outbox(LaneLimits { control: 2, ..LaneLimits::CLIENT });
+    let (outbox, shared) = outbox(QueueLimits { control: 2, ..QueueLimits::CLIENT });
     assert_eq!(push(&outbox, &shared, packet(Class::Data, 1, 10)), Verdict::Queued);
     assert_eq!((outbox.push_control(1), outbox.push_control(2)), (Ok(()), Ok(())));
     assert_eq!(outbox.push_control(3), Err(ControlRefused::Full));
@@ -105,14 +105,14 @@ fn a_full_control_lane_closes_and_closing_accounts_for_what_waits() {
     assert!(!outbox.pop(&mut Batch::default(), 1));
     let late = packet(Class::Data, 2, 10);
     assert_eq!(outbox.forward(late.clone()), Verdict::NotHere(late), "the packet comes back for the next alternative");
-    let books = shared.accounting.books();
-    assert_eq!((books.dropped_for(DropReason::GoneDisconnected), books.queued, books.imbalance()), (1, 0, 0));
+    let totals = shared.accounting.totals();
+    assert_eq!((totals.dropped_for(DropReason::GoneDisconnected), totals.queued, totals.imbalance()), (1, 0, 0));
     assert_eq!(shared.budget.used(), 0);
 }
 
 #[test]
 fn finishing_lanes_take_nothing_more_and_end_when_all_that_waits_is_taken() {
-    let (outbox, shared) = outbox(LaneLimits::CLIENT);
+    let (outbox, shared) = outbox(QueueLimits::CLIENT);
     assert_eq!(push(&outbox, &shared, packet(Class::Data, 1, 10)), Verdict::Queued);
     assert_eq!(outbox.push_control(1), Ok(()));
     outbox.finish();
@@ -126,7 +126,7 @@ fn finishing_lanes_take_nothing_more_and_end_when_all_that_waits_is_taken() {
 
 #[test]
 fn one_pong_waits_at_a_time() {
-    let (outbox, _) = outbox(LaneLimits::CLIENT);
+    let (outbox, _) = outbox(QueueLimits::CLIENT);
     assert!(outbox.push_pong([1; 8]));
     assert!(!outbox.push_pong([2; 8]));
     assert_eq!(pop(&outbox, 1).pong, Some([1; 8]));
@@ -137,13 +137,13 @@ fn one_pong_waits_at_a_time() {
 fn the_shared_budget_shrinks_every_client_before_it_refuses() {
     let shared = PumpShared { accounting: Arc::default(), budget: Arc::new(MemoryBudget::new(1_000_000)) };
     let full = |share: usize| {
-        let outbox: Outbox<u32, ClientPacket> = Outbox::new(LaneLimits::LINK, Neighbour::Node, shared.clone());
+        let outbox: Outbox<u32, ClientPacket> = Outbox::new(QueueLimits::LINK, Neighbour::Node, shared.clone());
         let len = share - Waiting::<ClientPacket>::OVERHEAD;
         assert_eq!(outbox.forward(packet(Class::Data, 1, len)), Verdict::Queued);
         outbox
     };
-    let client: Outbox<u32, ClientPacket> = Outbox::new(LaneLimits::CLIENT, Neighbour::Client, shared.clone());
-    let held = |outbox: &Outbox<u32, ClientPacket>| outbox.lanes.lock().bytes;
+    let client: Outbox<u32, ClientPacket> = Outbox::new(QueueLimits::CLIENT, Neighbour::Client, shared.clone());
+    let held = |outbox: &Outbox<u32, ClientPacket>| outbox.queues.lock().bytes;
     let fill = |outbox: &Outbox<u32, ClientPacket>| {
         for _ in 0..40 {
             let _verdict = outbox.forward(packet(Class::Data, 1, 10_000));
@@ -156,7 +156,7 @@ fn the_shared_budget_shrinks_every_client_before_it_refuses() {
     fill(&client);
     assert!(held(&client) <= BYTES_ABOVE_90_PERCENT && held(&client) > 0, "{}", held(&client));
     let huge: Outbox<u32, ClientPacket> = Outbox::new(
-        LaneLimits::LINK,
+        QueueLimits::LINK,
         Neighbour::Node,
         PumpShared { accounting: Arc::default(), budget: Arc::new(MemoryBudget::new(10)) },
     );
@@ -192,27 +192,27 @@ fn small_payloads_hold_no_more_memory_than_the_budget_counts() {
     let max = 16 << 20;
     let shared = PumpShared { accounting: Arc::default(), budget: Arc::new(MemoryBudget::new(max)) };
     let clients: Vec<Outbox<u32, ClientPacket>> =
-        (0..100).map(|_| Outbox::new(LaneLimits { data: 32, ..LaneLimits::CLIENT }, Neighbour::Client, shared.clone())).collect();
+        (0..100).map(|_| Outbox::new(QueueLimits { data: 32, ..QueueLimits::CLIENT }, Neighbour::Client, shared.clone())).collect();
     for round in 0..40 {
         for client in &clients {
             let payload = Payload::new(Bytes::from_owner(Chunk::new(&live)).slice(100..1_300));
             assert_eq!(client.forward(ClientPacket { payload, ..packet(Class::Data, round, 0) }), Verdict::Queued);
         }
         let copied = |client: &Outbox<u32, ClientPacket>| {
-            client.lanes.lock().data.iter().filter(|waiting| waiting.copied).map(Waiting::cost).sum::<usize>()
+            client.queues.lock().data.iter().filter(|waiting| waiting.copied).map(Waiting::cost).sum::<usize>()
         };
         let held = live.load(Ordering::Relaxed) + clients.iter().map(copied).sum::<usize>();
         assert!(held <= shared.budget.used() && shared.budget.used() <= max, "{held} held, {} counted", shared.budget.used());
     }
     assert!(live.load(Ordering::Relaxed) <= max / 2, "chunks are given up first");
-    assert_eq!(clients.iter().map(|client| client.lanes.lock().data.len()).sum::<usize>(), 3_200, "all lanes are full");
+    assert_eq!(clients.iter().map(|client| client.queues.lock().data.len()).sum::<usize>(), 3_200, "all lanes are full");
     drop(clients);
     assert_eq!((live.load(Ordering::Relaxed), shared.budget.used()), (0, 0));
 }
 
 #[test]
 fn a_writer_that_keeps_up_gets_payloads_where_they_were_read() {
-    let (outbox, _) = outbox(LaneLimits::CLIENT);
+    let (outbox, _) = outbox(QueueLimits::CLIENT);
     for _ in 0..100 {
         let sent = packet(Class::Data, 1, 1_200);
         let at = sent.payload.as_ptr() as usize;
@@ -222,7 +222,7 @@ fn a_writer_that_keeps_up_gets_payloads_where_they_were_read() {
     for _ in 0..2 * UNCOPIED_MAX {
         assert_eq!(outbox.forward(packet(Class::Data, 1, 1_200)), Verdict::Queued);
     }
-    assert_eq!(outbox.lanes.lock().uncopied, UNCOPIED_MAX);
+    assert_eq!(outbox.queues.lock().uncopied, UNCOPIED_MAX);
 }
 
 #[derive(Debug, Clone)]
@@ -239,7 +239,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #[test]
     fn bounds_order_and_books_hold_whatever_happens(steps in prop::collection::vec(step(), 1..200), ends_closed: bool) {
-        let limits = LaneLimits { liveness: 5, data: 7, ..LaneLimits::CLIENT };
+        let limits = QueueLimits { liveness: 5, data: 7, ..QueueLimits::CLIENT };
         let (outbox, shared) = outbox(limits);
         let mut next = 0u64;
         let mut last_seen = HashMap::new();
@@ -262,17 +262,17 @@ proptest! {
                     shared.accounting.delivered(Neighbour::Client, batch.packets.len() as u64, batch.payload_bytes as u64);
                 }
             }
-            let lanes = outbox.lanes.lock();
-            prop_assert!(lanes.liveness.len() <= limits.liveness && lanes.data.len() <= limits.data && lanes.bytes <= limits.bytes);
-            prop_assert_eq!(lanes.held, shared.budget.used());
-            prop_assert!(lanes.bytes <= lanes.held && lanes.uncopied <= limits.liveness + limits.data);
-            let queued = || lanes.liveness.iter().chain(lanes.data.iter());
-            prop_assert_eq!(lanes.bytes, queued().map(Waiting::cost).sum::<usize>());
-            prop_assert_eq!(lanes.held, queued().map(Waiting::held).sum::<usize>());
-            let waiting = (lanes.liveness.len() + lanes.data.len()) as i64;
-            drop(lanes);
-            let books = shared.accounting.books();
-            prop_assert_eq!((books.imbalance(), books.queued), (0, waiting));
+            let queues = outbox.queues.lock();
+            prop_assert!(queues.liveness.len() <= limits.liveness && queues.data.len() <= limits.data && queues.bytes <= limits.bytes);
+            prop_assert_eq!(queues.held, shared.budget.used());
+            prop_assert!(queues.bytes <= queues.held && queues.uncopied <= limits.liveness + limits.data);
+            let queued = || queues.liveness.iter().chain(queues.data.iter());
+            prop_assert_eq!(queues.bytes, queued().map(Waiting::cost).sum::<usize>());
+            prop_assert_eq!(queues.held, queued().map(Waiting::held).sum::<usize>());
+            let waiting = (queues.liveness.len() + queues.data.len()) as i64;
+            drop(queues);
+            let totals = shared.accounting.totals();
+            prop_assert_eq!((totals.imbalance(), totals.queued), (0, waiting));
         }
         if ends_closed {
             outbox.close();
@@ -284,7 +284,7 @@ proptest! {
 
 #[test]
 fn readers_give_way_to_a_writer_whose_lane_fills_and_not_to_one_that_waits_for_its_socket() {
-    let (outbox, shared) = outbox(LaneLimits::CLIENT);
+    let (outbox, shared) = outbox(QueueLimits::CLIENT);
     let asked = |count: usize| {
         for tag in 0..count {
             assert_eq!(push(&outbox, &shared, packet(Class::Data, tag as u8, 1_400)), Verdict::Queued);
@@ -307,24 +307,24 @@ fn a_burst_is_taken_until_the_lane_fills_or_a_packet_is_refused() {
         let mut followers = (1..40).map(|tag| packet(Class::Data, tag, 1_000));
         (outbox.forward_burst(packet(Class::Data, 0, 1_000), &mut followers), 39 - followers.len())
     };
-    let (roomy, shared) = outbox(LaneLimits::CLIENT);
+    let (roomy, shared) = outbox(QueueLimits::CLIENT);
     assert_eq!(burst(&roomy), (Verdict::Queued, 23));
-    assert!(wake::take_filling() && shared.accounting.books().queued == 24);
+    assert!(wake::take_filling() && shared.accounting.totals().queued == 24);
     assert_eq!(tags(&pop(&roomy, usize::MAX)), Vec::from_iter(0..24));
     roomy.finish();
     assert_eq!(burst(&roomy), (Verdict::NotHere(packet(Class::Data, 0, 1_000)), 0));
 
     let budget = MemoryBudget::new(3 * (1_000 + Waiting::<ClientPacket>::OVERHEAD));
     let shared = PumpShared { accounting: Arc::default(), budget: Arc::new(budget) };
-    let tight = Outbox::new(LaneLimits::LINK, Neighbour::Node, shared.clone());
+    let tight = Outbox::new(QueueLimits::LINK, Neighbour::Node, shared.clone());
     assert_eq!(burst(&tight), (Verdict::Dropped(DropReason::QueueMemory), 3));
-    let books = shared.accounting.books();
-    assert_eq!((books.queued, books.dropped_for(DropReason::QueueMemory)), (3, 1));
+    let totals = shared.accounting.totals();
+    assert_eq!((totals.queued, totals.dropped_for(DropReason::QueueMemory)), (3, 1));
 }
 
 #[test]
 fn packets_of_a_paused_connection_wait_in_order_and_can_be_taken_back() {
-    let (outbox, shared) = outbox(LaneLimits::CLIENT);
+    let (outbox, shared) = outbox(QueueLimits::CLIENT);
     let data = |tag| packet(Class::Data, tag, 100);
     assert_eq!(push(&outbox, &shared, data(1)), Verdict::Queued);
     outbox.pause();
@@ -344,8 +344,8 @@ fn packets_of_a_paused_connection_wait_in_order_and_can_be_taken_back() {
     assert_eq!(push(&outbox, &shared, packet(Class::Liveness, 2, 100)), Verdict::Queued);
     let back: Vec<u8> = outbox.take_back().iter().map(|packet| packet.payload[0]).collect();
     assert_eq!((back, shared.budget.used()), (vec![2, 1], 0));
-    let books = shared.accounting.books();
-    assert_eq!((books.queued, books.imbalance()), (0, 2), "whoever took them answers for them");
+    let totals = shared.accounting.totals();
+    assert_eq!((totals.queued, totals.imbalance()), (0, 2), "whoever took them answers for them");
     assert_eq!(push(&outbox, &shared, data(3)), Verdict::Queued);
     assert_eq!(tags(&pop(&outbox, 1_000_000)), [3], "it pauses no more");
     outbox.pause();
@@ -356,7 +356,7 @@ fn packets_of_a_paused_connection_wait_in_order_and_can_be_taken_back() {
 
 #[test]
 fn flows_take_turns_and_a_full_lane_drops_from_the_one_that_fills_it() {
-    let (outbox, shared) = outbox(LaneLimits { data: 20, ..LaneLimits::CLIENT });
+    let (outbox, shared) = outbox(QueueLimits { data: 20, ..QueueLimits::CLIENT });
     for tag in 0..25 {
         assert_eq!(push(&outbox, &shared, packet_of(1, tag, 1_300)), Verdict::Queued);
     }
@@ -374,7 +374,7 @@ fn flows_take_turns_and_a_full_lane_drops_from_the_one_that_fills_it() {
 
 #[test]
 fn packets_for_a_distant_client_are_spread_and_no_others() {
-    let (outbox, shared) = outbox(LaneLimits::CLIENT);
+    let (outbox, shared) = outbox(QueueLimits::CLIENT);
     let fill = |outbox: &Outbox<u32, ClientPacket>| {
         for tag in 0..100 {
             assert_eq!(push(outbox, &shared, packet(Class::Data, tag, 1_300)), Verdict::Queued);
@@ -390,7 +390,7 @@ fn packets_for_a_distant_client_are_spread_and_no_others() {
     assert!(pop(&outbox, usize::MAX).packets.len() < 20);
     outbox.finish();
     assert!(pop(&outbox, usize::MAX).packets.len() > 60, "who finishes has no time");
-    let node: Outbox<u32, ClientPacket> = Outbox::new(LaneLimits::LINK, Neighbour::Node, shared.clone());
+    let node: Outbox<u32, ClientPacket> = Outbox::new(QueueLimits::LINK, Neighbour::Node, shared.clone());
     node.set_round_trip(Duration::from_millis(50));
     assert_eq!(fill(&node), (101, 200, false), "the next node spreads them");
 }
