@@ -15,15 +15,15 @@ use tokio_util::sync::CancellationToken;
 
 /// What models of a fleet are made of.
 pub mod parts {
-    pub use crate::released::dataplane::pump::lanes::LaneLimits;
     pub use crate::dataplane::clients::proven::ANSWER_TIME;
     pub use crate::dataplane::clients::{ClientFacts, Delivery, Registration, Registry};
     pub use crate::dataplane::derp_mesh::{DerperLink, Derpers};
     pub use crate::dataplane::forward::links::NodeLinks;
     pub use crate::dataplane::forward::{Neighbour, PacketForwarder, PacketTaker, Verdict};
-    pub use crate::dataplane::pump::queues::{Batch, QueueLimits, Outbox, PumpShared};
+    pub use crate::dataplane::pump::queues::{Batch, Outbox, PumpShared, QueueLimits};
     pub use crate::dataplane::router::Router;
     pub use crate::dataplane::router::decide::Arrival;
+    pub use crate::released::dataplane::pump::lanes::LaneLimits;
 }
 
 use crate::dataplane::clients::{Announce, ClientFacts, Registration, Registry, RegistryParts};

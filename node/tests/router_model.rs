@@ -16,8 +16,8 @@ use bytes::Bytes;
 use causeway_control::presence::{OwnerLog, PresenceView, WatchInput};
 use causeway_node::testing::LoneNode;
 use causeway_node::testing::parts::{
-    ANSWER_TIME, Arrival, Batch, ClientFacts, Delivery, DerperLink, Derpers, QueueLimits, Neighbour, NodeLinks, Outbox,
-    PacketForwarder, PacketTaker, PumpShared, Registration, Registry, Router, Verdict,
+    ANSWER_TIME, Arrival, Batch, ClientFacts, Delivery, DerperLink, Derpers, Neighbour, NodeLinks, Outbox, PacketForwarder,
+    PacketTaker, PumpShared, QueueLimits, Registration, Registry, Router, Verdict,
 };
 use causeway_proto::id::{Epoch, NodeId, RegionId};
 use causeway_proto::key::NodePublic;

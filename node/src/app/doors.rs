@@ -169,7 +169,12 @@ fn bound<D: Door>(config: &Config, file: &FileConfig, part: Part<D>) -> Result<O
     bound_with(config, file, part, D::bind)
 }
 
-fn bound_with<D: Door>(config: &Config, file: &FileConfig, part: Part<D>, bind: fn(D::Settings) -> Result<D, BindError>) -> Result<Option<Box<dyn Bound>>, BindError> {
+fn bound_with<D: Door>(
+    config: &Config,
+    file: &FileConfig,
+    part: Part<D>,
+    bind: fn(D::Settings) -> Result<D, BindError>,
+) -> Result<Option<Box<dyn Bound>>, BindError> {
     let Some(settings) = part(config, file) else { return Ok(None) };
     Ok(Some(Box::new(Listed::<D, D> { state: bind(settings)?, part })))
 }

@@ -212,9 +212,10 @@ impl Startup<'_> {
         let record = record::node_record(config, bound, reach, &identity.server_key.public(), identity.pin.clone());
         let control = ControlPlane::start(record::control_config(config, record), record::control_deps(self.tasks)).await?;
         if bound.derp_listener == DerpListener::Node {
-        let proxied = reach::ends_tls_elsewhere(config);
-        let expected = Expected::new(config.region.id, &config.advertise, bound.derp.port(), proxied, control.derp_map.clone());
-        identity.certificate.expect(expected, wall_clock());
+            let proxied = reach::ends_tls_elsewhere(config);
+            let expected =
+                Expected::new(config.region.id, &config.advertise, bound.derp.port(), proxied, control.derp_map.clone());
+            identity.certificate.expect(expected, wall_clock());
         }
         Ok(control)
     }

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::Delivery;
 use crate::dataplane::forward::{Neighbour, PacketForwarder, Verdict};
-use crate::dataplane::pump::queues::{QueueLimits, Outbox, PumpShared};
+use crate::dataplane::pump::queues::{Outbox, PumpShared, QueueLimits};
 
 /// The longest time from a disconnect to the next login, which is the maximum backoff of upstream clients.
 pub(super) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -6,7 +6,7 @@ use causeway_proto::derp::frame::Frame;
 use causeway_proto::packet::ClientPacket;
 
 use crate::dataplane::forward::{Neighbour, PacketForwarder, Verdict};
-use crate::dataplane::pump::queues::{QueueLimits, Outbox, PumpShared};
+use crate::dataplane::pump::queues::{Outbox, PumpShared, QueueLimits};
 
 /// One logged-in link.
 #[derive(Debug)]

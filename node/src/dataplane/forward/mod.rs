@@ -15,7 +15,7 @@ pub mod links;
 use causeway_proto::key::NodePublic;
 use causeway_proto::packet::Packet;
 
-pub use accounting::{Accounting, PacketTotals, Neighbour};
+pub use accounting::{Accounting, Neighbour, PacketTotals};
 pub(crate) use drop_counts::DropCounts;
 pub use drop_reason::DropReason;
 pub(crate) use followers::Followers;

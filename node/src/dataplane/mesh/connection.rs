@@ -18,7 +18,7 @@ use super::Mesh;
 use super::link::{MeshLink, Stripe};
 use crate::dataplane::forward::{DropReason, Followers, Neighbour, PacketTaker};
 use crate::dataplane::pump::PacketSpawner;
-use crate::dataplane::pump::queues::{QueueLimits, Outbox};
+use crate::dataplane::pump::queues::{Outbox, QueueLimits};
 use crate::dataplane::pump::reader::{self, FrameHandler, ReaderEnd};
 use crate::dataplane::pump::writer::{self, Encode, WriterLimits};
 

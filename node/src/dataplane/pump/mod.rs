@@ -6,8 +6,8 @@
 
 mod buffers;
 pub(crate) mod distance;
-pub mod queues;
 mod pacer;
+pub mod queues;
 pub mod reader;
 pub(crate) mod tcp_info;
 pub(crate) mod wake;

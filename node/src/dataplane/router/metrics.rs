@@ -11,7 +11,7 @@ use prometheus_client::registry::{Registry, Unit};
 
 use super::decide::Role;
 use crate::dataplane::forward::DropReason;
-use crate::dataplane::forward::accounting::{Accounting, PacketTotals, Neighbour, PacketKind, WRITE_BOUNDS};
+use crate::dataplane::forward::accounting::{Accounting, Neighbour, PacketKind, PacketTotals, WRITE_BOUNDS};
 
 /// Counters of forwarding between nodes.
 #[derive(Debug, Default)]

@@ -27,7 +27,7 @@ use crate::dataplane::forward::links::NodeLinks;
 use crate::dataplane::forward::{Accounting, DropReason, Followers, PacketForwarder, PacketTaker, Verdict};
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::networks::Network;
-use decide::{Action, Arrival, Claimed, Decision, Local, RouteQuery, Role, Tables, decide};
+use decide::{Action, Arrival, Claimed, Decision, Local, Role, RouteQuery, Tables, decide};
 use metrics::RouterMetrics;
 pub use trace::Sampler;
 

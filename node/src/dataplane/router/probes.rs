@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::Router;
-use super::decide::{Action, Arrival, Decision, RouteQuery, Role};
+use super::decide::{Action, Arrival, Decision, Role, RouteQuery};
 use crate::dataplane::forward::{DropReason, Followers, Neighbour, Verdict};
 
 /// No network accepts packets of this one, so a probe cannot reach a client.

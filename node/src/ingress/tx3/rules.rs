@@ -12,8 +12,8 @@ use causeway_proto::tx3::opening::OPENING_LEN;
 use causeway_proto::tx3::{CertDigest, Notice, Opening, Token};
 use tokio_util::sync::CancellationToken;
 
-use crate::dataplane::limits::slots::source_of;
 use crate::dataplane::limits::shared_rate::SharedRate;
+use crate::dataplane::limits::slots::source_of;
 
 /// Numbers of the rules; each is an option of `[tx3]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -191,8 +191,9 @@ fn small_payloads_hold_no_more_memory_than_the_budget_counts() {
     let live = Arc::new(AtomicUsize::new(0));
     let max = 16 << 20;
     let shared = PumpShared { accounting: Arc::default(), budget: Arc::new(MemoryBudget::new(max)) };
-    let clients: Vec<Outbox<u32, ClientPacket>> =
-        (0..100).map(|_| Outbox::new(QueueLimits { data: 32, ..QueueLimits::CLIENT }, Neighbour::Client, shared.clone())).collect();
+    let clients: Vec<Outbox<u32, ClientPacket>> = (0..100)
+        .map(|_| Outbox::new(QueueLimits { data: 32, ..QueueLimits::CLIENT }, Neighbour::Client, shared.clone()))
+        .collect();
     for round in 0..40 {
         for client in &clients {
             let payload = Payload::new(Bytes::from_owner(Chunk::new(&live)).slice(100..1_300));

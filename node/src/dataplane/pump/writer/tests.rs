@@ -14,7 +14,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::*;
 use crate::dataplane::forward::{Neighbour, PacketForwarder, Verdict};
-use crate::dataplane::pump::queues::{QueueLimits, PumpShared};
+use crate::dataplane::pump::queues::{PumpShared, QueueLimits};
 use crate::dataplane::pump::reader::{self, FrameHandler, ReaderEnd};
 
 /// Frames of the test: u32 length, payload. Control frames are single bytes of length 1.
