@@ -110,7 +110,7 @@ mod tests {
         fn fields(scope: &str, message: &DescriptorProto) -> Vec<String> {
             let scope = format!("{scope}.{}", message.name());
             let own = message.field.iter().map(|field| {
-                let oneof = field.oneof_index.map(|index| message.oneof_decl[usize::try_from(index).unwrap()].name());
+                let oneof = field.oneof_index.map(|index| message.oneof_decl[usize::try_from(index).expect("an index")].name());
                 let kind = (field.label(), field.r#type(), field.type_name(), oneof);
                 format!("{scope}.{} = {} {kind:?}", field.name(), field.number())
             });
@@ -119,7 +119,7 @@ mod tests {
                 .collect()
         }
         let mut all = BTreeSet::new();
-        for file in FileDescriptorSet::decode(schema).unwrap().file {
+        for file in FileDescriptorSet::decode(schema).expect("a descriptor set").file {
             all.extend(file.message_type.iter().flat_map(|message| fields(file.package(), message)));
             all.extend(file.enum_type.iter().flat_map(|set| values(file.package(), set)));
             for service in &file.service {

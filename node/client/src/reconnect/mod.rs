@@ -6,6 +6,7 @@ mod home;
 mod retry;
 mod target;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
