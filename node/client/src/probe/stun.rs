@@ -46,19 +46,22 @@ pub async fn check_stun(addresses: &[IpAddr], port: Option<u16>) -> [Check; 2] {
     )
 }
 
-/// The address at which the server sees `socket`, and the RTT.
+/// The address at which the server sees `socket`, and the RTT. A late answer to an earlier attempt counts too.
 async fn ask(socket: &UdpSocket) -> Option<(SocketAddr, Duration)> {
     let mut datagram = [0; STUN_DATAGRAM_LEN_MAX];
+    let mut sent = Vec::with_capacity(ATTEMPTS);
     for _ in 0..ATTEMPTS {
-        let (mut transaction, started): (TransactionId, _) = (rand::random(), Instant::now());
+        let mut transaction: TransactionId = rand::random();
         transaction[..STUN_PREFIX.len()].copy_from_slice(&STUN_PREFIX);
+        sent.push((transaction, Instant::now()));
         let exchange = async {
             socket.send(&binding_request(&transaction)).await.ok()?;
             loop {
                 let len = socket.recv(&mut datagram).await.ok()?;
-                match parse_binding_response(&datagram[..len]) {
-                    Ok((answered, seen)) if answered == transaction => return Some((seen, started.elapsed())),
-                    _ => {}
+                if let Ok((answered, seen)) = parse_binding_response(&datagram[..len])
+                    && let Some((_, started)) = sent.iter().find(|(transaction, _)| *transaction == answered)
+                {
+                    return Some((seen, started.elapsed()));
                 }
             }
         };
@@ -67,4 +70,27 @@ async fn ask(socket: &UdpSocket) -> Option<(SocketAddr, Duration)> {
         }
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use causeway_proto::stun::message::{binding_response, parse_binding_request};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_answer_that_arrives_after_the_next_attempt_counts() {
+        let server = UdpSocket::bind("127.0.0.1:0").await.expect("a port");
+        let socket = udp_socket_to(server.local_addr().expect("an address")).await.expect("a route");
+        let answer_late = async {
+            let mut first = [0; STUN_DATAGRAM_LEN_MAX];
+            let (len, client) = server.recv_from(&mut first).await.expect("a request");
+            server.recv_from(&mut [0; STUN_DATAGRAM_LEN_MAX]).await.expect("a second request");
+            let transaction = parse_binding_request(&first[..len], true).expect("a binding request");
+            server.send_to(binding_response(&transaction, client).as_ref(), client).await.expect("a route");
+            client
+        };
+        let (answer, client) = tokio::join!(ask(&socket), answer_late);
+        assert_eq!(answer.map(|(seen, _)| seen), Some(client));
+    }
 }

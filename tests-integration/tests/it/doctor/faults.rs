@@ -71,10 +71,12 @@ impl Servers {
         let port = socket.local_addr()?.port();
         self.tasks.spawn(async move {
             let mut datagram = [0; 200];
-            let (len, client) = socket.recv_from(&mut datagram).await?;
-            let response =
-                binding_response(&parse_binding_request(&datagram[..len], true)?, SocketAddr::from(([172, 17, 0, 1], 4000)));
-            anyhow::Ok(socket.send_to(response.as_ref(), client).await?)
+            while let Ok((len, client)) = socket.recv_from(&mut datagram).await {
+                let transaction = parse_binding_request(&datagram[..len], true)?;
+                let response = binding_response(&transaction, SocketAddr::from(([172, 17, 0, 1], 4000)));
+                socket.send_to(response.as_ref(), client).await?;
+            }
+            anyhow::Ok(())
         });
         Ok(port)
     }
