@@ -10,6 +10,8 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 SCRIPTS := tests-integration/scripts
 # With an example among the targets, cargo selects the same features as for the tests, so both share every dependency build.
 BINARIES := build --workspace --bins --example echo
+# Beside `-p`, this keeps the features that the dependencies have in a build of the workspace.
+SAME_FEATURES := -p causeway-test-features
 TERRAFORM ?= $(shell command -v terraform || command -v tofu)
 # Those that need a provider are tested by `make cloud-test`.
 TERRAFORM_MODULES := $(patsubst %/versions.tf,%,$(shell grep -L required_providers $(sort $(wildcard terraform/modules/*/versions.tf terraform/modules/region/*/versions.tf terraform/modules/region/*/node/versions.tf terraform/fleets/*/versions.tf))))
@@ -27,8 +29,12 @@ demo: ## Brings up three regions of two nodes, sends packets across them, kills 
 	exec $(TARGET_DIR)/debug/causeway demo
 
 .PHONY: test
-test: ## Runs the test suite, with fleets of real processes (ONLY=failover:: selects tests by a regular expression)
-	@$(SCRIPTS)/test $(if $(ONLY),'test(/$(ONLY)/)')
+test: ## Runs the test suite, with fleets of real processes (ONLY=failover:: selects tests; IN=control or IN=it builds only those)
+	@CAUSEWAY_IN='$(IN)' $(SCRIPTS)/test $(if $(ONLY),'test(/$(ONLY)/)')
+
+.PHONY: gate
+gate: fmt-check clippy ## Checks a small change: formatting, clippy, and the tests of what has changed (SINCE=commit)
+	@$(SCRIPTS)/gate $(SINCE)
 
 FLEET_TESTS := package(causeway-tests-integration) & kind(test) - test(/^boundaries::/) | package(causeway-control) & test(/^fleet::tests::/)
 
@@ -82,8 +88,8 @@ advisories: ## Looks for known vulnerabilities of dependencies; fetches the advi
 fix: ## Formats Rust, the console and Terraform, applies clippy's fixes, regenerates the generated files
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
-	CAUSEWAY_WRITE_EXAMPLE=1 $(CARGO) test -q -p causeway-node --lib -- the_example_file_says
-	CAUSEWAY_WRITE_EXAMPLE=1 $(CARGO) test -q -p causeway-ops --lib -- the_reference_is_current
+	CAUSEWAY_WRITE_EXAMPLE=1 $(CARGO) test -q -p causeway-node $(SAME_FEATURES) --lib -- the_example_file_says
+	CAUSEWAY_WRITE_EXAMPLE=1 $(CARGO) test -q -p causeway-ops $(SAME_FEATURES) --lib -- the_reference_is_current
 	if command -v npm >/dev/null; then ops/web/install && npm --prefix ops/web run --silent fix; fi
 	terraform/tests/readme-tables --write terraform
 	if [ -n "$(TERRAFORM)" ]; then $(terraform_env) $(TERRAFORM) fmt -recursive terraform; fi
@@ -104,8 +110,8 @@ chaos: ## Applies random faults to real processes in network namespaces, under t
 .PHONY: model
 model: ## Replays one seed of the presence and router models (SEED=n)
 	@[ -n "$(SEED)" ] || { echo "usage: make model SEED=n" >&2; exit 2; }
-	SEED=$(SEED) $(CARGO) test -p causeway-control --test sim_presence -- --nocapture
-	SEED=$(SEED) $(CARGO) test -p causeway-node --test router_model -- --nocapture
+	SEED=$(SEED) $(CARGO) test --workspace --test sim_presence -- --nocapture
+	SEED=$(SEED) $(CARGO) test --workspace --test router_model -- --nocapture
 
 .PHONY: fuzz
 fuzz: ## Fuzzes every decoder for a minute, or as given (SECONDS=600 TARGET=link_frames); needs a C++ compiler
