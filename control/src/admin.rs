@@ -62,15 +62,17 @@ impl Admin {
     ///
     /// # Errors
     /// [`AdminError`], naming what is missing.
-    pub async fn init_cluster(&self, request: v1::InitClusterRequest) -> Result<v1::InitClusterResponse, AdminError> {
-        self.init_cluster_at_level(request, None).await
+    #[doc(hidden)]
+    pub async fn form_fleet(&self, request: v1::InitClusterRequest) -> Result<v1::InitClusterResponse, AdminError> {
+        self.form_fleet_at_level(request, None).await
     }
 
-    /// As [`Self::init_cluster`]. A new fleet starts at feature `level`, or at the highest that all its founders support.
+    /// As [`Self::form_fleet`]. A new fleet starts at feature `level`, or at the highest that all its founders support.
     ///
     /// # Errors
     /// [`AdminError`], naming what is missing.
-    pub async fn init_cluster_at_level(
+    #[doc(hidden)]
+    pub async fn form_fleet_at_level(
         &self,
         request: v1::InitClusterRequest,
         level: Option<u32>,
@@ -179,7 +181,8 @@ impl Admin {
     ///
     /// # Errors
     /// [`AdminError::NotFound`] for an unknown node, [`AdminError::Unavailable`] if it does not answer.
-    pub async fn ping(&self, node: &str) -> Result<v1::PingResponse, AdminError> {
+    #[doc(hidden)]
+    pub async fn ping_node(&self, node: &str) -> Result<v1::PingResponse, AdminError> {
         let id = self.find(node)?;
         if id == self.fleet.own.id() {
             return Ok(v1::PingResponse { node_id: id.0, rtt_us: 0 });

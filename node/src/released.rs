@@ -3,6 +3,7 @@
 //! Single items are type aliases because the compiler ignores `#[deprecated]` on a `pub use`.
 
 pub(crate) mod dataplane;
+mod reload;
 mod routing;
 
 use std::path::Path;

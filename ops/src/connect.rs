@@ -20,12 +20,12 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::Endpoint;
 
+use crate::api::{ANSWER_LEN_MAX, Operator as Client, identity};
 use crate::ca;
 use crate::cli::{Global, parse_duration};
 use crate::failure::{Failure, innermost};
-pub use crate::operator::Operator;
-use crate::operator::{ANSWER_LEN_MAX, identity};
 use crate::output::Format;
+pub use crate::released::operator::{Operator, connect};
 use crate::text;
 
 /// Where a node's packages put its operator socket.
@@ -148,9 +148,9 @@ impl Settings {
     ///
     /// # Errors
     /// [`Failure::Unreachable`] if nothing answers there, [`Failure::Usage`] for unusable credentials.
-    pub async fn connect(&self) -> Result<Operator, Failure> {
+    pub(crate) async fn open(&self) -> Result<Client, Failure> {
         let target = self.target.as_ref().map_err(|why| Failure::Usage(why.clone()))?;
-        let operator = connect(target, self.timeout).await?;
+        let operator = open(target, self.timeout).await?;
         match (target, &self.signing) {
             (Target::Socket(_), Some((cert, key))) => {
                 let identity = identity(cert, key).map_err(|error| Failure::Usage(with_causes(error.as_ref())))?;
@@ -227,13 +227,13 @@ fn read_file(environment: &dyn Fn(&str) -> Option<OsString>) -> Result<FileSetti
 ///
 /// # Errors
 /// [`Failure::Unreachable`] if nothing answers there, [`Failure::Usage`] for unusable credentials.
-pub async fn connect(target: &Target, timeout: Duration) -> Result<Operator, Failure> {
+pub(crate) async fn open(target: &Target, timeout: Duration) -> Result<Client, Failure> {
     connect_with(target, endpoint(timeout), usize::MAX).await
 }
 
-/// As [`connect`], but calls fail within seconds if the node hangs, and a lost connection stays lost: another fleet's node may
+/// As [`open`], but calls fail within seconds if the node hangs, and a lost connection stays lost: another fleet's node may
 /// have taken over the address.
-pub(crate) async fn connect_monitored(target: &Target, timeout: Duration) -> Result<Operator, Failure> {
+pub(crate) async fn open_monitored(target: &Target, timeout: Duration) -> Result<Client, Failure> {
     connect_with(target, endpoint(timeout).http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT), 1).await
 }
 
@@ -242,7 +242,7 @@ fn endpoint(timeout: Duration) -> Endpoint {
     Endpoint::from_static("http://operator.causeway.internal").timeout(timeout).connect_timeout(CONNECT_TIMEOUT.min(timeout))
 }
 
-async fn connect_with(target: &Target, endpoint: Endpoint, connections_max: usize) -> Result<Operator, Failure> {
+async fn connect_with(target: &Target, endpoint: Endpoint, connections_max: usize) -> Result<Client, Failure> {
     let mut connections = 0..connections_max;
     let mut permit = move || connections.next().ok_or(std::io::ErrorKind::NotConnected);
     let mut signs = None;
@@ -282,7 +282,7 @@ async fn connect_with(target: &Target, endpoint: Endpoint, connections_max: usiz
     match channel {
         Ok(channel) => {
             let client = OperatorClient::new(channel.clone()).max_decoding_message_size(ANSWER_LEN_MAX);
-            Ok(Operator::new(client, signs).with_channel(channel).signing_if_required(credentials_from_environment()))
+            Ok(Client::new(client, signs).with_channel(channel).signing_if_required(credentials_from_environment()))
         }
         Err(error) if is_untrusted(innermost(&error)) => Err(Failure::Unreachable(format!(
             "the certificate of {place} was not issued by the CA in --ca ({}): the fleet CA changes with the mesh key, so after a \

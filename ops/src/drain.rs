@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::maintenance::{self, ROLLOUT_LOCK_TTL, is_rollout_reason};
+use causeway_rpc::maintenance::{self, ROLLOUT_LOCK_TTL};
 use causeway_rpc::order::is_unauthorised;
+use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::maintenance_options::Action;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
+use crate::api::Operator;
 use crate::failure::Failure;
-use crate::operator::Operator;
 use crate::output::{News, count, note};
 
 /// Between questions how far the node is.
@@ -40,7 +41,9 @@ pub(crate) async fn begin(
     let (mut news, mut since) = (News::default(), Instant::now());
     loop {
         let refused = match operator.drain_node(request.clone()).await {
-            Ok(answer) if may_continue(&answer.get_ref().why, &why) => return Ok(answer.into_inner()),
+            Ok(answer) if may_continue(Reason::decode(&answer.get_ref().why), Reason::decode(&why)) => {
+                return Ok(answer.into_inner());
+            }
             Ok(answer) => owned_by_another(name, &answer),
             Err(refused) => refused,
         };
@@ -49,7 +52,7 @@ pub(crate) async fn begin(
         }
         if news.tell(format!("{name} is waiting: {}", refused.message())) {
             since = Instant::now();
-        } else if refused.message().contains(v1::Lease::IS_REPLACED) && since.elapsed() >= SUCCESSOR_OVERDUE {
+        } else if refused.message().contains(&Reason::Replace.encode()) && since.elapsed() >= SUCCESSOR_OVERDUE {
             return Err(refused);
         }
         sleep(TURN_INTERVAL).await;
@@ -59,11 +62,11 @@ pub(crate) async fn begin(
 /// Whether a command whose reason is `wanted` may continue a drain whose reason is `current`.
 ///
 /// The reason identifies a drain, so that a command can be rerun at any node. A rollout holds the rollout lock, so an earlier one has stopped.
-fn may_continue(current: &str, wanted: &str) -> bool {
-    current.is_empty()
+fn may_continue(current: Reason<'_>, wanted: Reason<'_>) -> bool {
+    current == Reason::Maintenance("")
         || current == wanted
-        || v1::Lease::is_for_good(wanted)
-        || (is_rollout_reason(current) && is_rollout_reason(wanted))
+        || wanted.is_permanent()
+        || (current.is_rollout() && wanted.is_rollout())
 }
 
 fn owned_by_another(name: &str, answer: &tonic::Response<v1::DrainStatus>) -> tonic::Status {

@@ -6,6 +6,7 @@
 
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "helpers of the commands that need Linux"))]
 
+mod api;
 pub mod ca;
 pub mod cli;
 pub mod command;
@@ -21,13 +22,19 @@ pub mod guard;
 mod headscale;
 pub mod machine;
 mod monitor;
-pub mod operator;
 pub mod output;
 mod platform;
+mod released;
 mod tailscale;
 pub mod text;
 mod ui;
 mod web;
+
+/// A client of the operator API, which signs changes to the fleet if it has an operator's certificate.
+pub mod operator {
+    pub use crate::api::identity;
+    pub use crate::released::operator::Operator;
+}
 
 /// The release, and the commit it was built from if that is known, such as `0.1.0+96b31bc`; `-dirty` behind it: with changes.
 pub const VERSION: &str = env!("CAUSEWAY_VERSION");

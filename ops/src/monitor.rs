@@ -16,8 +16,9 @@ use tonic::{Code, Response, Status};
 
 use self::candidates::Candidates;
 pub(crate) use self::drops::drop_cause;
+use crate::api::Operator;
 use crate::command::machines::receive;
-use crate::connect::{Operator, Settings, Target, connect_monitored};
+use crate::connect::{Settings, Target, open_monitored};
 use crate::failure::{Failure, innermost};
 
 /// How many connections one call may use.
@@ -174,7 +175,7 @@ impl FleetClient {
 
 /// A connection to a node that answers, and the ID of its fleet.
 async fn open(target: &Target, timeout: Duration) -> Result<(Operator, String), Failure> {
-    let operator = connect_monitored(target, timeout).await?;
+    let operator = open_monitored(target, timeout).await?;
     let health = answer(operator.monitor()?.get_health(monitor::GetHealthRequest {}).await)?;
     Ok((operator, health.fleet_id))
 }

@@ -69,7 +69,7 @@ fn generate_live(schema: FileDescriptorSet, out: &Path) -> Result<()> {
         // The console and `--output json` show these messages as they are.
         .message_attribute(".causeway.monitor", "#[derive(::serde::Serialize, ::serde::Deserialize)] #[serde(default)]")
         .compile_fds(schema)?;
-    Ok(())
+    expose_connections(&out.join("causeway.v1.rs"))
 }
 
 /// Also writes `adapters.rs`, which re-exports the shared types and converts all other messages to and from the live ones.
@@ -86,5 +86,12 @@ fn generate_released(schema: FileDescriptorSet, out: &Path) -> Result<()> {
         writeln!(adapters, "convertible!({name});")?;
     }
     fs::write(out.join("adapters.rs"), adapters)?;
-    Ok(generator.compile_fds(schema)?)
+    generator.compile_fds(schema)?;
+    expose_connections(&out.join("causeway.v1.rs"))
+}
+
+/// Makes the connection of each generated client visible in the crate, so that released and live clients can be converted.
+fn expose_connections(generated: &Path) -> Result<()> {
+    const FIELD: &str = "inner: tonic::client::Grpc<T>,";
+    Ok(fs::write(generated, fs::read_to_string(generated)?.replace(FIELD, &format!("pub(crate) {FIELD}")))?)
 }

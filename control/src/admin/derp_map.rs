@@ -15,7 +15,8 @@ use crate::raft::map_settings;
 impl Admin {
     /// How the DERP map is made.
     #[must_use]
-    pub fn derp_map_settings(&self) -> v1::DerpMapSettings {
+    #[doc(hidden)]
+    pub fn map_settings(&self) -> v1::DerpMapSettings {
         self.fleet.consensus.machine().read(|state| state.fleet.derp_map.settings.clone()).unwrap_or_default()
     }
 
@@ -23,7 +24,8 @@ impl Admin {
     ///
     /// # Errors
     /// [`AdminError::Invalid`] naming the field; [`AdminError::Unavailable`] names the voters if this node is none.
-    pub async fn set_derp_map(
+    #[doc(hidden)]
+    pub async fn set_map_settings(
         &self,
         new: v1::DerpMapSettings,
         dry_run: bool,

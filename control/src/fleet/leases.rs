@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use causeway_proto::id::NodeId;
+use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use tokio_util::sync::CancellationToken;
@@ -79,9 +80,9 @@ fn left(leases: &Leases, members: &[Member], aside: &BTreeSet<NodeId>, is_late: 
         // A vote passes on by itself.
         !old.votes && members.iter().any(|new| new.id != old.id && is_namesake(new, old) && serves(new))
     };
-    let has_left = |old: &&Member| match leases.get(&old.id).map(|lease| lease.why.as_str()) {
-        Some(v1::Lease::LEAVES) => true,
-        Some(v1::Lease::IS_REPLACED) => has_successor(old) || is_late(old.id),
+    let has_left = |old: &&Member| match leases.get(&old.id).map(|lease| Reason::decode(&lease.why)) {
+        Some(Reason::Leave) => true,
+        Some(Reason::Replace) => has_successor(old) || is_late(old.id),
         _ => false,
     };
     members.iter().filter(|old| !old.alive && !old.evicted).filter(has_left).map(|old| old.id).collect()
@@ -106,7 +107,7 @@ pub(crate) async fn keep_leases(fleet: Arc<Fleet>, cancel: CancellationToken) {
                 tracing::debug!(%error, "failed to commit the end of a lease; retrying");
             }
         }
-        if leases.values().any(|lease| v1::Lease::is_for_good(&lease.why)) {
+        if leases.values().any(|lease| Reason::decode(&lease.why).is_permanent()) {
             let is_late = |node| holders.silent.lasts(node, v1::Lease::SUCCESSOR_MAX, now());
             for node in left(leases, &fleet.look_at_members(), &aside, is_late) {
                 tracing::info!(%node, "removing a node that has left the fleet");
@@ -189,7 +190,7 @@ mod tests {
     #[test]
     fn who_has_left_is_removed_once_his_successor_is_there_or_does_not_come() {
         let held = |why: &str| Leases::from([(NodeId(1), v1::Lease { node_id: 1, since_us: 1, why: why.to_owned() })]);
-        let (leaves, successor) = (held(v1::Lease::IS_REPLACED), Member { name: "n1".to_owned(), ..node(9, 1, false) });
+        let (leaves, successor) = (held(&Reason::Replace.encode()), Member { name: "n1".to_owned(), ..node(9, 1, false) });
         let (gone, other) = (dead(node(1, 1, false)), node(2, 1, false));
         let removed =
             |leases: &Leases, members: &[Member], late: bool| !left(leases, members, &BTreeSet::new(), |_| late).is_empty();
@@ -201,7 +202,7 @@ mod tests {
         assert!(!removed(&leaves, &[node(1, 1, false), successor.clone()], true), "it has not ended yet");
         let without_certificate = BTreeSet::from([successor.id]);
         assert_eq!(left(&leaves, &[gone.clone(), successor.clone()], &without_certificate, |_| false), []);
-        assert!(removed(&held(v1::Lease::LEAVES), &[gone.clone(), other], false), "nobody follows it");
+        assert!(removed(&held(&Reason::Leave.encode()), &[gone.clone(), other], false), "nobody follows it");
         assert!(!removed(&held("a new disk"), &[gone, successor], true), "it comes back");
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::id::{NodeId, RegionId};
+use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -91,7 +92,7 @@ impl Fleet {
             may_vote: record.voter_eligible,
             evicted,
             leased: view.fleet.leases.contains_key(id),
-            leaves: view.fleet.leases.get(id).is_some_and(|lease| v1::Lease::is_for_good(&lease.why)),
+            leaves: view.fleet.leases.get(id).is_some_and(|lease| Reason::decode(&lease.why).is_permanent()),
             alive: !evicted && alive(*id),
             lost: lost.contains(id),
             gone: steadiness.is_gone(*id, now),

@@ -255,7 +255,7 @@ fn init(expected_nodes: u32) -> v1::InitClusterRequest {
 
 /// Forms a fleet at feature level 1, as earlier releases did.
 async fn form_at_first_level(node: &TestNode, request: v1::InitClusterRequest) {
-    node.handles.admin.init_cluster_at_level(request, Some(1)).await.unwrap();
+    node.handles.admin.form_fleet_at_level(request, Some(1)).await.unwrap();
 }
 
 fn key(byte: u8) -> ClaimKey {
@@ -265,7 +265,7 @@ fn key(byte: u8) -> ClaimKey {
 async fn set_derp_map(nodes: &[TestNode], settings: v1::DerpMapSettings) {
     eventually("a leader to take settings", async || {
         for node in nodes {
-            if node.handles.admin.set_derp_map(settings.clone(), false).await.is_ok() {
+            if node.handles.admin.set_map_settings(settings.clone(), false).await.is_ok() {
                 return true;
             }
         }

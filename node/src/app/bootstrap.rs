@@ -16,7 +16,7 @@ pub(super) fn form_fleet(control: &Handles, expected_nodes: u32) -> impl Future<
         let mut logged = String::new();
         while status.fleet_id().is_empty() {
             let request = v1::InitClusterRequest { expected_nodes, wait_ms: ATTEMPT_MS, ..Default::default() };
-            match admin.init_cluster(request).await.map_err(|error| error.to_string()) {
+            match admin.form_fleet(request).await.map_err(|error| error.to_string()) {
                 Ok(formed) => tracing::info!(fleet = formed.fleet_id, "the fleet is formed"),
                 Err(error) if error != logged => {
                     tracing::info!(expected_nodes, error, "waiting to form the fleet");

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_control::{Admin, AdminError, PeerChannels};
+use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::DrainStage;
 use causeway_rpc::wire::v1::drain_call::Wish;
@@ -71,7 +72,7 @@ impl Drainer {
     async fn drain(&self, drain: v1::Drain) -> Result<Option<BoxFuture<'static, usize>>, AdminError> {
         if self.orders.stage.borrow().0 != DrainStage::Serving {
             // The fleet must know that it shall not wait for this node any more.
-            if v1::Lease::is_for_good(&drain.why) && !drain.without_lease {
+            if Reason::decode(&drain.why).is_permanent() && !drain.without_lease {
                 self.admin.signed(drain.signed).take_lease(&drain.why).await?;
             }
             return Ok(None);

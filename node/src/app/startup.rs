@@ -400,7 +400,7 @@ fn mesh_routes(core: &Core, operator: &OperatorParts, monitor: MonitorService) -
         .routes
         .clone()
         .add_service(RoutingService::new(Arc::clone(&packets.router), control.peers.clone()).live_server())
-        .add_service(ConfigurationService::new(operator.reload.clone(), control.status.clone()).server())
+        .add_service(ConfigurationService::new(operator.reload.clone(), control.status.clone()).service())
         .add_service(MaintenanceService::new(operator.drain.clone(), control.status.clone()).server())
         .add_service(core.networks.mesh_server())
         .add_service(Tx3Service::new(operator.handles.clone(), control.status.clone()).server());

@@ -16,11 +16,12 @@ use tokio::time::Instant;
 
 use super::node::{NodeView, known_levels, node_table};
 use super::{Names, node_id_text, note};
+use crate::api::Operator;
 use crate::ca;
 use crate::cli::{Changes, ClusterCommand, JoinPolicy};
-use crate::connect::{Operator, Settings};
+use crate::connect::Settings;
 use crate::failure::Failure;
-use crate::fleet::{health, members};
+use crate::fleet::{formation, members};
 use crate::output::{Output, Table, count, milliseconds, yes_no};
 
 /// How often `cluster status --wait` asks.
@@ -225,7 +226,7 @@ pub(super) async fn run_at_level(
                 wait_ms: u64::try_from(settings.timeout.mul_f32(0.9).as_millis()).unwrap_or(u64::MAX),
                 ..joining(join)
             };
-            let mut operator = settings.connect().await?;
+            let mut operator = settings.open().await?;
             let response = OperatorClient::init_cluster(&mut operator, initial_level::attach(request, level)).await?.into_inner();
             let names = Names::fetch(&mut operator).await?;
             let voters = response.voters.iter().map(|&id| names.of(id)).collect();
@@ -238,10 +239,10 @@ pub(super) async fn run_at_level(
             Ok(())
         }
         ClusterCommand::Voters { voters } => {
-            let mut operator = settings.connect().await?;
+            let mut operator = settings.open().await?;
             let names = Names::fetch(&mut operator).await?;
             let ids = voters.iter().map(|voter| names.find(voter).map(node_id_of)).collect::<Result<BTreeSet<_>, _>>()?;
-            members::change_voters(&mut operator, &ids).await?;
+            members::set_voters(&mut operator, &ids).await?;
             let changed = Voters { voters: ids.iter().map(|id| names.of(id.0)).collect() };
             output.one(&changed, || format!("the voters are now {}", changed.voters.join(", ")))?;
             warn_of_one_voter(&changed.voters);
@@ -255,7 +256,7 @@ pub(super) async fn run_at_level(
                 signed_changes: wanted.map(|changes| changes == Changes::Signed),
                 ..joining(join)
             };
-            let mut operator = settings.connect().await?;
+            let mut operator = settings.open().await?;
             change_access(&mut operator, request).await?;
             let status = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
             let join_policy = v1::JoinPolicy::told(status.joining, &status.join_policy);
@@ -274,12 +275,12 @@ pub(super) async fn run_at_level(
         ClusterCommand::Restore { file } => backup::restore(&file, settings, output).await,
         ClusterCommand::Status { wait } => status(wait, settings, output).await,
         ClusterCommand::RaiseLevel => {
-            let response = settings.connect().await?.raise_feature_level(v1::RaiseFeatureLevelRequest {}).await?;
+            let response = settings.open().await?.raise_feature_level(v1::RaiseFeatureLevelRequest {}).await?;
             let raised = Raised { feature_level: response.get_ref().feature_level };
             Ok(output.one(&raised, || format!("the fleet uses feature level {}\n", raised.feature_level))?)
         }
         ClusterCommand::Ca => {
-            let pem = health::fleet_ca_pem(&mut settings.connect().await?).await?;
+            let pem = formation::fleet_ca_pem(&mut settings.open().await?).await?;
             Ok(output.raw(pem.as_bytes())?)
         }
     }
@@ -326,7 +327,7 @@ fn warn_of_one_voter(voters: &[String]) {
 
 async fn status(wait: Option<Duration>, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let deadline = Instant::now() + wait.unwrap_or_default();
-    let mut operator = settings.connect().await?;
+    let mut operator = settings.open().await?;
     let status = loop {
         let status = Status::ask(&mut operator).await?;
         if status.healthy || Instant::now() >= deadline {

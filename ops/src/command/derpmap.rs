@@ -34,7 +34,7 @@ pub async fn run(command: DerpmapCommand, settings: &Settings, output: &mut Outp
     match command {
         DerpmapCommand::Show { yaml } => show(yaml, settings, output).await,
         DerpmapCommand::Settings => {
-            let made = settings.connect().await?.get_derp_map_settings(v1::GetDerpMapSettingsRequest {}).await?.into_inner();
+            let made = settings.open().await?.get_derp_map_settings(v1::GetDerpMapSettingsRequest {}).await?.into_inner();
             let made = MapSettings::from_message(made);
             let text = toml::to_string(&made).context("failed to encode the settings as TOML")?;
             Ok(output.one(&made, || text)?)
@@ -45,7 +45,7 @@ pub async fn run(command: DerpmapCommand, settings: &Settings, output: &mut Outp
 }
 
 async fn show(yaml: bool, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let mut operator = settings.connect().await?;
+    let mut operator = settings.open().await?;
     let document = operator.get_derp_map(v1::GetDerpMapRequest {}).await?.into_inner();
     let map: serde_json::Value = serde_json::from_str(&document.json)
         .map_err(|error| Failure::Failed(anyhow::anyhow!("the node returned a DERP map that is not valid JSON: {error}")))?;
@@ -118,7 +118,7 @@ async fn apply(file: &Path, dry_run: bool, settings: &Settings, output: &mut Out
     };
     let wanted = MapSettings::parse(&text).map_err(|why| Failure::Usage(format!("{name}: {why}")))?;
     let request = v1::SetDerpMapSettingsRequest { settings: Some(wanted.to_message()), dry_run, signed: None };
-    let made = settings.connect().await?.set_derp_map_settings(request).await;
+    let made = settings.open().await?.set_derp_map_settings(request).await;
     let made = made.map_err(|status| match Failure::from(status) {
         Failure::Usage(why) => Failure::Usage(format!("{name}: {why}")),
         other => other,

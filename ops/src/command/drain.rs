@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::maintenance;
+use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::{Names, node_id_text};
+use crate::api::Operator;
 use crate::cli::{DrainArgs, GoArgs, LeaveArgs, Unreachable};
-use crate::connect::{DEFAULT_TIMEOUT, Operator, Settings, Target};
+use crate::connect::{DEFAULT_TIMEOUT, Settings, Target};
 use crate::drain::{ASK_INTERVAL, TURN_INTERVAL, begin, end_abandoned, follow, whole_ms};
 use crate::failure::Failure;
 use crate::fleet::members;
@@ -47,10 +49,11 @@ impl DrainView {
 pub(super) async fn drain(
     operator: &mut Operator,
     record: &v1::NodeRecord,
-    how: DrainArgs,
+    reason: Reason<'_>,
+    how: &DrainArgs,
 ) -> Result<(v1::DrainStatus, u64), Failure> {
     let drain = v1::Drain {
-        why: how.why,
+        why: reason.encode(),
         over_ms: how.over.map_or(0, whole_ms),
         without_lease: how.without_lease,
         even_if_crowded: how.even_if_crowded,
@@ -147,7 +150,7 @@ async fn try_to_leave(
     settings: &Settings,
     answered: &mut Instant,
 ) -> Result<Left, Failure> {
-    let mut operator = settings.connect().await?;
+    let mut operator = settings.open().await?;
     let asked = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner();
     *answered = Instant::now();
     if asked.fleet_id.is_empty() {
@@ -165,21 +168,21 @@ async fn try_to_leave(
         Err(other) => return Err(other),
     };
     let record = summary.node.clone().unwrap_or_default();
-    let why = match machine {
-        LeaveArgs { successor: true, .. } => v1::Lease::IS_REPLACED,
-        LeaveArgs { ends: true, .. } => v1::Lease::LEAVES,
-        _ => &how.why,
+    let reason = match machine {
+        LeaveArgs { successor: true, .. } => Reason::Replace,
+        LeaveArgs { ends: true, .. } => Reason::Leave,
+        _ => Reason::Maintenance(&how.why),
     };
     // The clients of the last node have nowhere to go, however long one waits.
-    let even_if_crowded = how.even_if_crowded || (v1::Lease::is_for_good(why) && names.0.len() == 1);
-    let how = DrainArgs { why: why.to_owned(), even_if_crowded, ..how.clone() };
+    let even_if_crowded = how.even_if_crowded || (reason.is_permanent() && names.0.len() == 1);
+    let how = DrainArgs { even_if_crowded, ..how.clone() };
     let fleet = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
     if machine.successor && members::is_closed(&fleet) {
         return Err(members::kept_out(&format!("the successor of {}", record.name)).into());
     }
     if summary.heard && (machine.successor || machine.ends) {
         end_abandoned(&mut operator).await;
-        let drained = drain(&mut operator, &record, how.clone()).await;
+        let drained = drain(&mut operator, &record, reason, &how).await;
         *answered = Instant::now();
         drained?;
         wait_dispensable(&mut operator, &record, how.wait.max(DEFAULT_TIMEOUT)).await?;
@@ -191,8 +194,8 @@ async fn try_to_leave(
         let before = operator.get_drain(v1::GetDrainRequest { node: node_id_text(record.node_id) }).await?.into_inner();
         started_drain = before.stage() == v1::DrainStage::Serving;
         // Draining a node and then letting it leave is one piece of work, whatever reason the drain was given.
-        let how = if started_drain { how } else { DrainArgs { why: before.why, ..how } };
-        let drained = drain(&mut operator, &record, how).await;
+        let reason = if started_drain { reason } else { Reason::decode(&before.why) };
+        let drained = drain(&mut operator, &record, reason, &how).await;
         *answered = Instant::now();
         drained?;
     }

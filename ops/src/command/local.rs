@@ -12,7 +12,7 @@ use crate::ca;
 use crate::cli::{Global, GoArgs, LocalCommand};
 use crate::connect::Settings;
 use crate::failure::Failure;
-use crate::fleet::health::{self, Init};
+use crate::fleet::formation::{self, Init};
 use crate::fleet::layout::{FleetDir, remove_file, write_atomically};
 use crate::fleet::local::{self, LocalNode, LocalStatus};
 use crate::fleet::members::{self, Members};
@@ -98,7 +98,7 @@ pub(super) async fn run_with(command: LocalCommand, settings: &Settings, output:
             let text = text_or_file("--settings", &settings)?;
             let settings = MapSettings::parse_json(&text).map_err(|why| Failure::Usage(format!("--settings: {why}")))?;
             let fleet = FleetDir::new(&state.state_dir)?;
-            let edited = health::set_derp_map(&local::asked(&fleet)?, settings.to_message(), wait).await?;
+            let edited = formation::set_derp_map(&local::asked(&fleet)?, settings.to_message(), wait).await?;
             Ok(output.one(&edited, || format!("settings applied; regions edited: {}", edited.regions.len()))?)
         }
         LocalCommand::Status { state, asked } => {
@@ -146,12 +146,12 @@ async fn init(
             return Err(Failure::NotFound(format!("--voters: there is no node {voter:?} in {}", fleet.path().display())));
         }
     }
-    let voters = if voters.is_empty() { health::default_voters(&specs) } else { voters };
+    let voters = if voters.is_empty() { formation::default_voters(&specs) } else { voters };
     let first = nodes.iter().find(|node| voters.iter().any(|voter| voter == node.name()));
     let first = first.ok_or_else(|| Failure::NotFound(format!("{}: no voter found", fleet.path().display())))?;
     let members = Members::of(fleet, &voters)?;
     members::form(&local::asked(fleet)?, &members, Init { voters, nodes: specs.len(), operator_ca_der, wait }).await?;
-    health::export_fleet_ca(fleet, first.socket()).await?;
+    formation::export_fleet_ca(fleet, first.socket()).await?;
     let status = local::status(fleet).await?;
     Ok(output.one(&status, || text(&status))?)
 }

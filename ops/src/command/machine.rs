@@ -19,7 +19,7 @@ use crate::cli::{GoArgs, MachineCommand};
 use crate::connect::Settings;
 use crate::drain::whole_ms;
 use crate::failure::Failure;
-use crate::fleet::health::{self, Init};
+use crate::fleet::formation::{self, Init};
 use crate::fleet::layout::make_private_dir;
 use crate::fleet::release::Release;
 use crate::fleet::{members, mesh_key};
@@ -82,7 +82,7 @@ pub async fn run(command: MachineCommand, settings: &Settings, output: &mut Outp
             let settings = MapSettings::parse_json(&text).map_err(|why| Failure::Usage(format!("--settings: {why}")))?;
             let machines: Vec<Machine> = parse("--machines", &machines.machines)?;
             let fleet = Fleet::reach(&machines).await?;
-            let edited = health::set_derp_map(&fleet.asked, settings.to_message(), wait).await?;
+            let edited = formation::set_derp_map(&fleet.asked, settings.to_message(), wait).await?;
             Ok(output.one(&edited, || format!("settings applied; regions edited: {}", edited.regions.len()))?)
         }
         MachineCommand::Rollout { machines, how } => {

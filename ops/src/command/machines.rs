@@ -11,8 +11,8 @@ use serde::Serialize;
 use tonic::{Code, Response, Status, Streaming};
 
 use super::key_text;
+use crate::api::Operator;
 use crate::cli::{AnyKeyArg, ClientArg, KeyArg};
-use crate::connect::Operator;
 use crate::failure::Failure;
 use crate::output::{Table, note, timestamp};
 

@@ -170,7 +170,7 @@ fn kind_text(kind: i32) -> &'static str {
 struct Names(Vec<causeway_rpc::wire::v1::NodeSummary>);
 
 impl Names {
-    async fn fetch(operator: &mut crate::connect::Operator) -> Result<Self, Failure> {
+    async fn fetch(operator: &mut crate::api::Operator) -> Result<Self, Failure> {
         let nodes = operator.list_nodes(causeway_rpc::wire::v1::ListNodesRequest {}).await?.into_inner().nodes;
         Ok(Self(nodes))
     }

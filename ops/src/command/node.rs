@@ -5,13 +5,15 @@ use std::io::{self, IsTerminal};
 
 use anyhow::Context;
 use causeway_proto::id::NodeId;
+use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use serde::Serialize;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::{Names, drain, node_id_text, note};
+use crate::api::Operator;
 use crate::cli::{DrainArgs, LeaveArgs, NodeCommand, RegionCommand};
-use crate::connect::{Operator, Settings};
+use crate::connect::Settings;
 use crate::failure::Failure;
 use crate::output::{Output, Table, count, milliseconds, yes_no};
 
@@ -313,7 +315,7 @@ pub async fn leave(
 /// # Errors
 /// See [`Failure`].
 pub async fn run(command: NodeCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let mut operator = settings.connect().await?;
+    let mut operator = settings.open().await?;
     let names = Names::fetch(&mut operator).await?;
     match command {
         NodeCommand::Ls => {
@@ -335,7 +337,7 @@ pub async fn run(command: NodeCommand, settings: &Settings, output: &mut Output<
         }
         NodeCommand::Drain { node, how } => {
             let record = record_of(&node, &names, &mut operator).await?;
-            let (status, cut_streams) = drain::drain(&mut operator, &record, how).await?;
+            let (status, cut_streams) = drain::drain(&mut operator, &record, Reason::Maintenance(&how.why), &how).await?;
             drain::print(&record.name, &status, cut_streams, output)
         }
         NodeCommand::Undrain { node } => {
@@ -410,7 +412,7 @@ struct RegionView {
 /// See [`Failure`].
 pub async fn run_region(command: RegionCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let RegionCommand::Ls = command;
-    let mut operator = settings.connect().await?;
+    let mut operator = settings.open().await?;
     let regions = operator.list_regions(v1::ListRegionsRequest {}).await?.into_inner().regions;
     let view = |summary: v1::RegionSummary| {
         let region = summary.region.unwrap_or_default();

@@ -11,8 +11,9 @@ use serde::Serialize;
 
 use super::machines::{self, History, Identity, LastSeen, Unanswered};
 use super::{Names, interrupted, key_text, kind_text, routing};
+use crate::api::Operator;
 use crate::cli::{ClientCommand, ClientFilter, KeyArg, PresenceCommand, Space};
-use crate::connect::{Operator, Settings};
+use crate::connect::Settings;
 use crate::failure::Failure;
 use crate::output::{Format, Output, Table, count, timestamp, yes_no};
 
@@ -63,7 +64,7 @@ impl Entry {
     ///
     /// # Errors
     /// [`Failure::NotFound`] if nobody does; others see [`Failure`].
-    pub async fn ask(operator: &mut Operator, key: KeyArg, space: Space, consistent: bool) -> Result<Self, Failure> {
+    pub(crate) async fn fetch(operator: &mut Operator, key: KeyArg, space: Space, consistent: bool) -> Result<Self, Failure> {
         let request = v1::GetPresenceRequest { key: bytes_of(key), consistent, space: number(space) };
         Self::new(operator.get_presence(request).await?.into_inner(), space)
     }
@@ -207,7 +208,7 @@ pub async fn run(command: PresenceCommand, settings: &Settings, output: &mut Out
 }
 
 pub(super) async fn run_for_clients(command: ClientCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let mut operator = settings.connect().await?;
+    let mut operator = settings.open().await?;
     match command {
         ClientCommand::Get { client, consistent, space } => {
             let key = machines::resolve(&operator, client).await?;
@@ -274,7 +275,7 @@ async fn get(
     consistent: bool,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let entry = match Entry::ask(operator, key, space, consistent).await {
+    let entry = match Entry::fetch(operator, key, space, consistent).await {
         Err(Failure::NotFound(why)) if space == Space::Derp => return explain_absence(operator, key, why, output).await,
         entry => entry?,
     };

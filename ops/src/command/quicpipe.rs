@@ -91,7 +91,7 @@ async fn get(registration: RegistrationId, settings: &Settings, output: &mut Out
     let place = one(settings, v1::KeySpace::ConnectionId, key).await?;
     let place = place.ok_or_else(|| Failure::NotFound(format!("no peer {registration} is registered")))?;
     let request = v1::GetQuicpipeStatusRequest { registration: registration.as_bytes().to_vec().into() };
-    let here = match settings.connect().await?.get_quicpipe_status(request).await {
+    let here = match settings.open().await?.get_quicpipe_status(request).await {
         Ok(status) => status.into_inner().peer.unwrap_or_default(),
         // The node asked has no relay, or is of an older release.
         Err(status) if matches!(status.code(), tonic::Code::NotFound | tonic::Code::Unimplemented) => v1::QuicpipePeer::default(),
@@ -113,7 +113,7 @@ async fn get(registration: RegistrationId, settings: &Settings, output: &mut Out
 
 async fn stats(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let request = v1::GetQuicpipeStatusRequest::default();
-    let status = settings.connect().await?.get_quicpipe_status(request).await?.into_inner();
+    let status = settings.open().await?.get_quicpipe_status(request).await?.into_inner();
     let v1::QuicpipeStatus { registrations, forwarded_bytes, datagrams, .. } = status;
     let stats = Stats { registrations, forwarded_bytes, datagrams: datagrams.into_iter().collect() };
     Ok(output.one(&stats, || {
@@ -128,7 +128,7 @@ async fn stats(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failu
 
 async fn xdp_status(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let request = v1::GetQuicpipeStatusRequest::default();
-    let status = settings.connect().await?.get_quicpipe_status(request).await?.into_inner();
+    let status = settings.open().await?.get_quicpipe_status(request).await?.into_inner();
     let xdp = status.xdp.ok_or_else(|| Failure::NotFound("this node runs a release without XDP support".to_owned()))?;
     let status = XdpStatus { state: xdp.state, ways: xdp.ways, counts: xdp.counts.into_iter().collect() };
     Ok(output.one(&status, || {

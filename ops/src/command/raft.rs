@@ -110,7 +110,7 @@ struct Recovery {
 /// # Errors
 /// See [`Failure`].
 pub async fn run(command: RaftCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let mut operator = settings.connect().await?;
+    let mut operator = settings.open().await?;
     let names = Names::fetch(&mut operator).await?;
     if let RaftCommand::Recover { accept_loss } = command {
         let lost = operator.recover_raft(v1::RecoverRaftRequest { accept_loss }).await?.into_inner().lost;

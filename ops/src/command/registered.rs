@@ -30,7 +30,7 @@ impl Place {
 /// All keys of a space that are claimed, and where.
 pub(super) async fn all(settings: &Settings, space: v1::KeySpace) -> Result<Vec<(Bytes, Place)>, Failure> {
     let request = v1::ListPresenceRequest { space: space.into(), ..v1::ListPresenceRequest::default() };
-    let mut entries = settings.connect().await?.list_presence(request).await?.into_inner();
+    let mut entries = settings.open().await?.list_presence(request).await?.into_inner();
     let mut registered = Vec::new();
     while let Some(entry) = entries.message().await? {
         registered.extend(Place::new(&entry, space).map(|place| (entry.key, place)));
@@ -41,7 +41,7 @@ pub(super) async fn all(settings: &Settings, space: v1::KeySpace) -> Result<Vec<
 /// Where one of them is.
 pub(super) async fn one(settings: &Settings, space: v1::KeySpace, key: Vec<u8>) -> Result<Option<Place>, Failure> {
     let request = v1::GetPresenceRequest { key: key.into(), space: space.into(), consistent: false };
-    match settings.connect().await?.get_presence(request).await {
+    match settings.open().await?.get_presence(request).await {
         Ok(entry) => Ok(Place::new(entry.get_ref(), space)),
         Err(status) if status.code() == tonic::Code::NotFound => Ok(None),
         Err(status) => Err(status.into()),

@@ -10,7 +10,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use causeway_rpc::maintenance::is_rollout_reason;
+use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -21,11 +21,12 @@ pub(super) use self::order::runs;
 use self::order::{Next, Rollout};
 use super::{Names, node_id_text, note};
 use crate::VERSION;
+use crate::api::Operator;
 use crate::cli::{ReleaseArgs, RolloutArgs};
-use crate::connect::{Operator, Settings, Target};
+use crate::connect::{Settings, Target};
 use crate::drain;
 use crate::failure::Failure;
-use crate::fleet::health::Asked;
+use crate::fleet::formation::Asked;
 use crate::fleet::members;
 use crate::fleet::release::Release;
 use crate::machine::spec::parse;
@@ -51,7 +52,7 @@ pub async fn run(args: RolloutArgs, settings: &Settings, output: &mut Output<'_>
     if !args.dry_run && !args.command.iter().any(|part| part.contains(PLACE)) {
         return Err(Failure::Usage(format!("COMMAND must contain {PLACE}, which is replaced by the name of each node")));
     }
-    let mut operator = settings.connect().await?;
+    let mut operator = settings.open().await?;
     let names = Names::fetch(&mut operator).await?;
     let only = args.only.iter().map(|node| names.find(node).map(|found| found.node.as_ref().map_or(0, |node| node.node_id)));
     let rollout = Rollout { to: args.to.clone().unwrap_or_else(|| VERSION.to_owned()), only: only.collect::<Result<_, _>>()? };
@@ -159,7 +160,7 @@ impl AtWork {
             // Whoever does not answer, or cannot be drained, was not.
             let Ok(told) = self.operator.get_drain(v1::GetDrainRequest { node: node.id.clone() }).await else { continue };
             let told = told.into_inner();
-            if told.stage() != v1::DrainStage::Serving && is_rollout_reason(&told.why) {
+            if told.stage() != v1::DrainStage::Serving && Reason::decode(&told.why).is_rollout() {
                 return Some(Next { is_away: true, ..node });
             }
         }

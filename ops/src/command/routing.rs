@@ -5,8 +5,9 @@ use serde::Serialize;
 
 use super::machines::{self, Identity};
 use super::{Names, key_text, node_id_text};
+use crate::api::Operator;
 use crate::cli::KeyArg;
-use crate::connect::{Operator, Settings};
+use crate::connect::Settings;
 use crate::failure::Failure;
 use crate::output::{Output, Table, microseconds};
 
@@ -63,7 +64,7 @@ impl Trace {
     ///
     /// # Errors
     /// See [`Failure`].
-    pub async fn ask(operator: &mut Operator, src: KeyArg, dst: KeyArg) -> Result<Self, Failure> {
+    pub(crate) async fn fetch(operator: &mut Operator, src: KeyArg, dst: KeyArg) -> Result<Self, Failure> {
         let names = Names::fetch(operator).await?;
         let key = |key: KeyArg| bytes::Bytes::copy_from_slice(key.0.as_bytes());
         let response = operator.trace(v1::TraceRequest { src: key(src), dst: key(dst) }).await?.into_inner();
@@ -123,7 +124,7 @@ impl Trace {
 /// # Errors
 /// See [`Failure`].
 pub async fn trace(src: KeyArg, dst: KeyArg, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    print_trace(&mut settings.connect().await?, [src, dst], output).await
+    print_trace(&mut settings.open().await?, [src, dst], output).await
 }
 
 /// A [`Trace`] with the names of its ends.
@@ -140,7 +141,7 @@ pub(super) async fn print_trace(
     [src, dst]: [KeyArg; 2],
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let trace = Trace::ask(operator, src, dst).await?;
+    let trace = Trace::fetch(operator, src, dst).await?;
     let keys = [src, dst].map(|key| bytes::Bytes::copy_from_slice(key.0.as_bytes()));
     let identities = machines::identify(operator, keys.to_vec()).await;
     let [src_machine, dst_machine] = keys.map(|key| identities.get(&key).cloned().unwrap_or_default());
@@ -161,7 +162,7 @@ struct Pong {
 /// # Errors
 /// See [`Failure`].
 pub async fn ping(node: &str, times: u32, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let mut operator = settings.connect().await?;
+    let mut operator = settings.open().await?;
     for _ in 0..times {
         let response = operator.ping(v1::PingRequest { node: node.to_owned() }).await?.into_inner();
         let pong = Pong { node: node.to_owned(), node_id: node_id_text(response.node_id), rtt_us: response.rtt_us };

@@ -117,7 +117,7 @@ async fn usage(args: &UsageArgs, settings: &Settings, output: &mut Output<'_>) -
         By::Protocol => Grouping::Protocol,
     };
     let request = GetUsageRequest { first_day, last_day, by: by.into(), network: args.network.clone().unwrap_or_default() };
-    let Report { usage, unanswered, .. } = receive(settings.connect().await?.networks()?.get_usage(request).await).await?;
+    let Report { usage, unanswered, .. } = receive(settings.open().await?.networks()?.get_usage(request).await).await?;
     let (rows, unanswered) = (usage.iter().map(|row| Row::new(row, args.by)).collect(), Unanswered::of(unanswered));
     let view = UsageView { since: date(first_day), until: date(last_day), by: args.by, rows, unanswered: &unanswered };
     match output.format() {
@@ -164,7 +164,7 @@ fn spreadsheet_text(text: &str) -> String {
 
 async fn budgets(settings: &Settings, output: &mut Output<'_>) -> Result<Vec<Unanswered>, Failure> {
     let Report { mut budgets, unanswered, .. } =
-        receive(settings.connect().await?.networks()?.get_budgets(GetBudgetsRequest {}).await).await?;
+        receive(settings.open().await?.networks()?.get_budgets(GetBudgetsRequest {}).await).await?;
     budgets.sort_by(|a, b| a.node.cmp(&b.node));
     let unanswered = Unanswered::of(unanswered);
     let view = BudgetsView { nodes: budgets.into_iter().map(BudgetView::new).collect(), unanswered: &unanswered };

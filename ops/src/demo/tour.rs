@@ -8,12 +8,13 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::bring_up::DemoFleet;
 use super::guests::{Guest, Guests, arrive};
 use super::traffic::Traffic;
+use crate::api::Operator;
 use crate::cli::{KeyArg, Space};
 use crate::command::presence::Entry;
 use crate::command::routing::Trace;
-use crate::connect::{DEFAULT_TIMEOUT, Operator, Target, connect};
+use crate::connect::{DEFAULT_TIMEOUT, Target, open};
 use crate::failure::Failure;
-use crate::fleet::health::{Asked, wait_healthy};
+use crate::fleet::formation::{Asked, wait_healthy};
 use crate::fleet::ready::{FleetNode, FleetReady};
 use crate::monitor::FleetClient;
 use crate::output::{Output, Table, microseconds};
@@ -98,7 +99,7 @@ impl Tour<'_, '_> {
         for (from, to) in pairs(guests.all.len()) {
             let mut operator = self.operator_of(&guests.all[from]).await?;
             let (src, dst) = two(&mut guests.all, from, to);
-            let trace = Trace::ask(&mut operator, KeyArg(src.key), KeyArg(dst.key)).await?;
+            let trace = Trace::fetch(&mut operator, KeyArg(src.key), KeyArg(dst.key)).await?;
             let mut latencies = Vec::new();
             for number in 0..PACKETS {
                 latencies.extend(src.send(dst, number).await?);
@@ -137,7 +138,7 @@ impl Tour<'_, '_> {
             node.listeners.operator_socket,
             last.key.to_text()
         ))?;
-        let entry = Entry::ask(&mut operator, KeyArg(last.key), Space::Derp, false).await?;
+        let entry = Entry::fetch(&mut operator, KeyArg(last.key), Space::Derp, false).await?;
         self.say(&indented(&entry.text()))?;
         let counts = operator.count_presence(v1::CountPresenceRequest::default()).await?.into_inner();
         self.say(&format!("   {} clients are connected to the fleet.\n", counts.keys))
@@ -205,7 +206,7 @@ impl Tour<'_, '_> {
                     );
                 }
             };
-            let trace = Trace::ask(&mut operator, KeyArg(src.key), KeyArg(dst.key)).await?;
+            let trace = Trace::fetch(&mut operator, KeyArg(src.key), KeyArg(dst.key)).await?;
             let line = format!("   {} -> {}: {} in {}.", src.region, dst.region, trace.path(), micros(latency));
             self.say(&line)?;
         }
@@ -242,7 +243,7 @@ impl Tour<'_, '_> {
 
     async fn serve_console(&mut self) -> Result<(), Failure> {
         let target = Target::Socket(self.ready.operator_socket.clone());
-        let traffic = Traffic::connect(self.ready, &connect(&target, DEFAULT_TIMEOUT).await?).await?;
+        let traffic = Traffic::connect(self.ready, &open(&target, DEFAULT_TIMEOUT).await?).await?;
         let console = Console::bind(FleetClient::connect_to(target, DEFAULT_TIMEOUT).await?, 0).await?;
         self.say(&format!("\nConsole   {}\n\nPress Ctrl-C to stop the demo and remove the fleet.", console.url()))?;
         tokio::select! {
@@ -275,14 +276,14 @@ impl Tour<'_, '_> {
 }
 
 async fn operator(node: &FleetNode) -> Result<Operator, Failure> {
-    connect(&Target::Socket(node.listeners.operator_socket.clone().into()), CALL_TIMEOUT).await
+    open(&Target::Socket(node.listeners.operator_socket.clone().into()), CALL_TIMEOUT).await
 }
 
 /// Waits until a node knows a valid place of the client.
 async fn until_known(operator: &mut Operator, guest: &Guest, node: &FleetNode) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
-        match Entry::ask(operator, KeyArg(guest.key), Space::Derp, false).await {
+        match Entry::fetch(operator, KeyArg(guest.key), Space::Derp, false).await {
             Ok(entry) if entry.claims.iter().any(|claim| claim.valid) => return Ok(()),
             Ok(_) | Err(Failure::NotFound(_)) if began.elapsed() < KNOWN_WAIT => {}
             Ok(_) | Err(Failure::NotFound(_)) => {

@@ -12,7 +12,7 @@ use causeway_rpc::wire::networks::{Machine, NameList};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::guests::{Guest, Guests, connect_to_each_region};
-use crate::connect::Operator;
+use crate::api::Operator;
 use crate::failure::Failure;
 use crate::fleet::ready::FleetReady;
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::health::{self, Asked, Init};
+use super::formation::{self, Asked, Init};
 use super::layout::{FileLock, FleetDir, NodeDir, remove_file, write_atomically};
 use super::process::{Identity, STOP_GRACE};
 use super::progress::Progress;
@@ -22,7 +22,7 @@ use super::ready::{FleetNode, FleetReady, NodeReady, VERSION};
 use super::spec::{NodeSpec, Ports, RegionSpec};
 use super::{leash, node, prepare, ready, sweeper};
 use crate::cli::DevRunArgs;
-use crate::connect::{Target, connect};
+use crate::connect::{Target, open};
 use crate::failure::Failure;
 
 /// Number of the first region in the DERP map; 900 to 999 are for private relays.
@@ -96,7 +96,7 @@ pub(crate) fn protocol_settings(bind: IpAddr, set: &[String]) -> Vec<String> {
 /// Runs `causeway tunnel enable` at the node behind `socket`.
 pub(crate) async fn enable_tunnels(socket: PathBuf) -> anyhow::Result<()> {
     if !is_derp_only() {
-        let mut operator = connect(&Target::Socket(socket), INIT_WAIT).await?;
+        let mut operator = open(&Target::Socket(socket), INIT_WAIT).await?;
         operator.change_tunnels(Action::Enabled(true)).await.map_err(Failure::from).context("failed to enable tunnels")?;
     }
     Ok(())
@@ -218,16 +218,16 @@ impl DevFleet {
 
         let specs: Vec<NodeSpec> = self.nodes.iter().map(|(_, spec)| spec.clone()).collect();
         let init =
-            Init { voters: health::default_voters(&specs), nodes: specs.len(), operator_ca_der: Vec::new(), wait: INIT_WAIT };
+            Init { voters: formation::default_voters(&specs), nodes: specs.len(), operator_ca_der: Vec::new(), wait: INIT_WAIT };
         let voters = init.voters.join(", ");
         let first = self.first()?.0.socket();
-        let formed = health::init(first.clone(), init).await?;
+        let formed = formation::init(first.clone(), init).await?;
         self.progress.say(&format!("fleet {} is formed, voters {voters}", formed.fleet_id));
         let asked: Vec<Asked> =
             self.nodes.iter().map(|(node, _)| Asked { name: node.name().to_owned(), socket: node.socket() }).collect();
-        health::wait_healthy(&asked, HEALTHY_WAIT).await?;
+        formation::wait_healthy(&asked, HEALTHY_WAIT).await?;
         enable_tunnels(first.clone()).await?;
-        health::export_fleet_ca(&self.dir, first).await?;
+        formation::export_fleet_ca(&self.dir, first).await?;
         for (node, _) in &self.nodes {
             await_addresses(node).await;
         }

@@ -14,7 +14,7 @@ use futures::future::try_join_all;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::health::{self, Asked};
+use super::formation::{self, Asked};
 use super::layout::{FleetDir, NodeDir, make_private_dir, remove_dir, remove_file, write_atomically};
 use super::process::{Identity, STOP_GRACE, detached};
 use super::ready::{FleetNode, NodeReady, VERSION};
@@ -22,7 +22,7 @@ use super::release::Release;
 use super::spec::NodeSpec;
 use super::supervisor::{Post, SUPERVISOR_GRACE};
 use super::{leash, mesh_key, node, prepare, supervisor};
-use crate::connect::{DEFAULT_TIMEOUT, Target, connect};
+use crate::connect::{DEFAULT_TIMEOUT, Target, open};
 use crate::failure::Failure;
 
 /// How often a start makes way for an earlier one that is still at it.
@@ -118,7 +118,7 @@ pub async fn change_mesh_key(fleet: &FleetDir, key: &MeshKey, wait: Duration) ->
     // In any case: an earlier attempt may have been killed here.
     try_join_all(nodes.iter().map(reload)).await?;
     if let Some(node) = nodes.first() {
-        health::export_fleet_ca(fleet, node.socket()).await?;
+        formation::export_fleet_ca(fleet, node.socket()).await?;
     }
     Ok(changes)
 }
@@ -232,7 +232,7 @@ async fn reload(dir: &NodeDir) -> anyhow::Result<()> {
     if node::running(dir).is_none() {
         return Ok(());
     }
-    let mut operator = connect(&Target::Socket(dir.socket()), DEFAULT_TIMEOUT).await?;
+    let mut operator = open(&Target::Socket(dir.socket()), DEFAULT_TIMEOUT).await?;
     let asked = v1::ReloadConfigurationRequest { node: String::new() };
     let outcome = operator.reload_configuration(asked).await.map_err(Failure::from)?.into_inner();
     match outcome.problems.first() {
@@ -318,7 +318,7 @@ pub fn asked(fleet: &FleetDir) -> anyhow::Result<Vec<Asked>> {
 /// If its files cannot be read.
 pub async fn status(fleet: &FleetDir) -> anyhow::Result<LocalStatus> {
     let nodes: Vec<LocalNode> = fleet.nodes()?.iter().map(describe).collect::<anyhow::Result<_>>()?;
-    let mut report = health::ask(&asked(fleet)?).await;
+    let mut report = formation::ask(&asked(fleet)?).await;
     if nodes.is_empty() {
         report.problems.push(format!("{}: no node in this directory", fleet.path().display()));
     }

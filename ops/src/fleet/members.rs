@@ -8,12 +8,14 @@ use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1;
 use tokio::time::Instant;
 
-use super::health::{self, ASK_INTERVAL, Asked, Init, QUESTION_TIMEOUT};
+use super::formation::{self, ASK_INTERVAL, Asked, Init, QUESTION_TIMEOUT};
 #[cfg(target_os = "linux")]
 use super::{layout::FleetDir, local};
-use crate::connect::{DEFAULT_TIMEOUT, Operator, Target, connect};
+use crate::api::Operator;
+use crate::connect::{DEFAULT_TIMEOUT, Target, open};
 use crate::drain;
 use crate::failure::Failure;
+pub use crate::released::operator::change_voters;
 
 /// A node that was removed may be heard for so long after its end; one that is heard longer runs elsewhere, and stays.
 const SILENCE_WAIT: Duration = Duration::from_secs(8);
@@ -35,7 +37,7 @@ pub async fn is_formed(nodes: &[Asked]) -> bool {
 /// The fleet as each node that answers sees it.
 async fn statuses(nodes: &[Asked]) -> Vec<(&Asked, v1::ClusterStatus)> {
     let ask = async |node: &Asked| {
-        let mut operator = connect(&Target::Socket(node.socket.clone()), QUESTION_TIMEOUT).await.ok()?;
+        let mut operator = open(&Target::Socket(node.socket.clone()), QUESTION_TIMEOUT).await.ok()?;
         Some(operator.get_cluster_status(v1::GetClusterStatusRequest {}).await.ok()?.into_inner())
     };
     let answers = futures::future::join_all(nodes.iter().map(ask)).await;
@@ -61,7 +63,7 @@ pub(crate) fn kept_out(nodes: &str) -> anyhow::Error {
 /// If a node does not answer, or none votes.
 pub async fn voter(nodes: &[Asked]) -> Result<&Asked, Failure> {
     for node in nodes {
-        let mut operator = connect(&Target::Socket(node.socket.clone()), DEFAULT_TIMEOUT).await?;
+        let mut operator = open(&Target::Socket(node.socket.clone()), DEFAULT_TIMEOUT).await?;
         let own = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().node.unwrap_or_default().node_id;
         if operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner().voters.contains(&own) {
             return Ok(node);
@@ -86,18 +88,18 @@ pub async fn form(nodes: &[Asked], members: &Members, request: Init) -> anyhow::
         if is_closed(fleet) && inside.len() > 1 && !outside.is_empty() {
             return Err(kept_out(&outside.iter().map(|(node, _)| &*node.name).collect::<Vec<_>>().join(", ")));
         }
-        drain::end_abandoned(&mut connect(&Target::Socket(member.socket.clone()), DEFAULT_TIMEOUT).await?).await;
+        drain::end_abandoned(&mut open(&Target::Socket(member.socket.clone()), DEFAULT_TIMEOUT).await?).await;
         members.settle(nodes, request.wait).await?;
     }
-    health::init(first.socket.clone(), request).await?;
-    health::wait_healthy(nodes, deadline.saturating_duration_since(Instant::now())).await.map(drop)
+    formation::init(first.socket.clone(), request).await?;
+    formation::wait_healthy(nodes, deadline.saturating_duration_since(Instant::now())).await.map(drop)
 }
 
 /// Lets these nodes vote, and no others.
 ///
 /// # Errors
 /// What keeps one of them from voting.
-pub async fn change_voters(operator: &mut Operator, voters: &BTreeSet<NodeId>) -> Result<(), Failure> {
+pub(crate) async fn set_voters(operator: &mut Operator, voters: &BTreeSet<NodeId>) -> Result<(), Failure> {
     let names = voters.iter().map(NodeId::to_string).collect();
     let request = v1::InitClusterRequest { voters: names, change_voters: true, ..Default::default() };
     let voting = operator.init_cluster(request).await?.into_inner().voters;
@@ -150,7 +152,7 @@ impl Members {
     }
 
     async fn settle_at(&self, node: &Asked, may_fall_silent: bool) -> Result<(), Failure> {
-        let mut operator = connect(&Target::Socket(node.socket.clone()), QUESTION_TIMEOUT * 4).await?;
+        let mut operator = open(&Target::Socket(node.socket.clone()), QUESTION_TIMEOUT * 4).await?;
         let cluster = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
         for summary in &cluster.nodes {
             let record = summary.node.clone().unwrap_or_default();
@@ -166,7 +168,7 @@ impl Members {
         }
         let voters: BTreeSet<NodeId> = cluster.voters.iter().copied().map(NodeId).collect();
         if voters != self.voters {
-            change_voters(&mut operator, &self.voters).await?;
+            set_voters(&mut operator, &self.voters).await?;
         }
         Ok(())
     }

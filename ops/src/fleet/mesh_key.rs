@@ -8,8 +8,8 @@ use causeway_proto::key::MeshKey;
 use causeway_rpc::wire::v1;
 use tokio::time::{Instant, sleep};
 
-use super::health::Asked;
-use crate::connect::{DEFAULT_TIMEOUT, Target, connect};
+use super::formation::Asked;
+use crate::connect::{DEFAULT_TIMEOUT, Target, open};
 use crate::failure::Failure;
 use crate::text;
 
@@ -38,7 +38,7 @@ pub async fn wait_next_in_use(mut behind: Vec<&Asked>, deadline: Instant) -> any
     loop {
         let mut why = Vec::new();
         for node in std::mem::take(&mut behind) {
-            let mut operator = connect(&Target::Socket(node.socket.clone()), DEFAULT_TIMEOUT).await?;
+            let mut operator = open(&Target::Socket(node.socket.clone()), DEFAULT_TIMEOUT).await?;
             let cluster = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await.map_err(Failure::from)?.into_inner();
             let told = cluster.warnings.iter().find(|warning| warning.contains("next mesh key"));
             if !cluster.fleet_id.is_empty() && !told.is_some_and(|told| told.starts_with(v1::ClusterStatus::NEXT_MESH_KEY_IN_USE))

@@ -7,7 +7,7 @@
 
 #[cfg(target_os = "linux")]
 pub mod dev;
-pub mod health;
+pub(crate) mod formation;
 pub mod layout;
 #[cfg(target_os = "linux")]
 pub mod leash;
@@ -29,3 +29,5 @@ pub mod spec;
 pub mod supervisor;
 #[cfg(target_os = "linux")]
 pub mod sweeper;
+
+pub use crate::released::health;

@@ -12,9 +12,10 @@ use tokio::time::Instant;
 
 use super::spec::{Machine, Wanted};
 use super::ssh::{Ssh, Tunnel};
-use crate::connect::{DEFAULT_TIMEOUT, Operator, Target, connect};
+use crate::api::Operator;
+use crate::connect::{DEFAULT_TIMEOUT, Target, open};
 use crate::failure::Failure;
-use crate::fleet::health::{self, Asked};
+use crate::fleet::formation::{self, Asked};
 use crate::fleet::members::Members;
 use crate::fleet::mesh_key;
 use crate::headscale::for_headscale;
@@ -60,8 +61,7 @@ impl<'a> Fleet<'a> {
     }
 
     async fn operators(&self) -> Result<Vec<Operator>, Failure> {
-        try_join_all(self.asked.iter().map(async |node| connect(&Target::Socket(node.socket.clone()), DEFAULT_TIMEOUT).await))
-            .await
+        try_join_all(self.asked.iter().map(async |node| open(&Target::Socket(node.socket.clone()), DEFAULT_TIMEOUT).await)).await
     }
 
     /// The nodes of these machines, of which those named vote.
@@ -83,13 +83,13 @@ impl<'a> Fleet<'a> {
 
     /// How the fleet is now.
     pub async fn status(&self) -> Status {
-        let report = health::ask(&self.asked).await;
+        let report = formation::ask(&self.asked).await;
         let cluster = report.cluster.unwrap_or_default();
         let records = cluster.nodes.into_iter().filter_map(|summary| summary.node);
         let leader = records.clone().find(|record| record.node_id == cluster.leader);
         let mut derp_map = Value::Null;
         if let Some(node) = self.asked.first()
-            && let Ok(mut operator) = connect(&Target::Socket(node.socket.clone()), DEFAULT_TIMEOUT).await
+            && let Ok(mut operator) = open(&Target::Socket(node.socket.clone()), DEFAULT_TIMEOUT).await
             && let Ok(map) = operator.get_derp_map(v1::GetDerpMapRequest::default()).await
         {
             derp_map = serde_json::from_str(&map.into_inner().json).unwrap_or_default();

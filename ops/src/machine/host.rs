@@ -13,7 +13,8 @@ pub use super::paths::{CONFIG, DATA, MESH_KEY, NONCE, PROGRAM, SEEDS};
 use super::service::Service;
 use super::spec::Wanted;
 use super::voucher::Voucher;
-use crate::connect::{DEFAULT_SOCKET, DEFAULT_TIMEOUT, Operator, Target, connect};
+use crate::api::Operator;
+use crate::connect::{DEFAULT_SOCKET, DEFAULT_TIMEOUT, Target, open};
 use crate::drain::{self, begin};
 use crate::failure::Failure;
 use crate::fleet::layout::{FileLock, make_private_dir, remove_dir, remove_file, write_atomically};
@@ -159,7 +160,7 @@ async fn wait_serving(service: Service, wait: Duration) -> anyhow::Result<Operat
     let why = loop {
         let runs = service.runs().await;
         // The socket is there before the doors are open; only then does the node tell this.
-        if let Ok(mut operator) = connect(&Target::Socket(DEFAULT_SOCKET.into()), DEFAULT_TIMEOUT).await
+        if let Ok(mut operator) = open(&Target::Socket(DEFAULT_SOCKET.into()), DEFAULT_TIMEOUT).await
             && operator.get_drain(v1::GetDrainRequest::default()).await.is_ok()
         {
             return Ok(operator);

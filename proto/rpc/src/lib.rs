@@ -16,6 +16,8 @@ pub mod naming;
 pub mod order;
 #[doc(hidden)]
 pub mod quorum;
+#[doc(hidden)]
+pub mod reason;
 mod released;
 #[doc(hidden)]
 pub mod report;

@@ -11,22 +11,9 @@ use crate::wire::v1::{MaintenanceDetails, MaintenanceOptions};
 
 const KEY: &str = "causeway-maintenance-bin";
 const CUT_STREAMS_KEY: &str = "causeway-cut-streams";
-const ROLLOUT_REASON: &str = "rollout of ";
 
 /// A rollout lock expires this long after its last renewal.
 pub const ROLLOUT_LOCK_TTL: Duration = Duration::from_secs(6);
-
-/// The reason that a rollout to `version` gives for its drains and leases.
-#[must_use]
-pub fn rollout_reason(version: &str) -> String {
-    format!("{ROLLOUT_REASON}{version}")
-}
-
-/// Whether a drain or lease with this reason belongs to a rollout.
-#[must_use]
-pub fn is_rollout_reason(why: &str) -> bool {
-    why.starts_with(ROLLOUT_REASON)
-}
 
 /// Wraps `message` in a request that carries `action`.
 pub fn request<T>(message: T, action: Option<Action>) -> Request<T> {

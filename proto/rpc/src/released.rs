@@ -7,6 +7,7 @@ use causeway_proto::presence::{ClaimKind, KeySpace, Rank};
 use prost::Message;
 
 use crate::naming::Named;
+use crate::reason::{self, Reason};
 use crate::wire;
 
 /// Implements `From` in both directions between a released message and the live one of the same name.
@@ -41,6 +42,20 @@ fn transcode<T: Message + Default>(message: &impl Message) -> T {
     T::decode(message.encode_to_vec().as_slice()).expect("the live schema only adds to the released one")
 }
 
+#[doc(hidden)]
+impl<T> From<v1::operator_client::OperatorClient<T>> for wire::v1::operator_client::OperatorClient<T> {
+    fn from(client: v1::operator_client::OperatorClient<T>) -> Self {
+        Self { inner: client.inner }
+    }
+}
+
+#[doc(hidden)]
+impl<T> From<wire::v1::operator_client::OperatorClient<T>> for v1::operator_client::OperatorClient<T> {
+    fn from(client: wire::v1::operator_client::OperatorClient<T>) -> Self {
+        Self { inner: client.inner }
+    }
+}
+
 impl<'a> Named<'a> {
     /// The node that `summary` describes, or `None` if it has no record.
     #[must_use]
@@ -51,17 +66,17 @@ impl<'a> Named<'a> {
 
 impl v1::Lease {
     /// The reason that a node gives when it leaves: the fleet evicts it once it has stopped.
-    pub const LEAVES: &str = "leaves the fleet";
+    pub const LEAVES: &str = reason::LEAVES;
     /// The reason that a node gives when its machine is replaced: the fleet evicts it once a new node of its name is serving, or
     /// after [`Self::SUCCESSOR_MAX`].
-    pub const IS_REPLACED: &str = "makes room for its successor";
+    pub const IS_REPLACED: &str = reason::IS_REPLACED;
     /// How long the fleet waits for the replacement: a cloud machine must be created, boot and get its certificate.
     pub const SUCCESSOR_MAX: Duration = wire::v1::Lease::SUCCESSOR_MAX;
 
     /// Whether a node that is away for this reason will not return.
     #[must_use]
     pub fn is_for_good(why: &str) -> bool {
-        [Self::LEAVES, Self::IS_REPLACED].contains(&why)
+        Reason::decode(why).is_permanent()
     }
 }
 

@@ -45,19 +45,8 @@ words! {
 }
 
 impl v1::Lease {
-    /// The lease reason of a node that is leaving permanently. The fleet evicts the node as soon as it has stopped.
-    pub const LEAVES: &str = "leaves the fleet";
-    /// The lease reason of a node whose machine is being replaced. The fleet evicts the node once a new node with the same name
-    /// is serving, or after [`Self::SUCCESSOR_MAX`].
-    pub const IS_REPLACED: &str = "makes room for its successor";
     /// How long the fleet waits for a replacement: a cloud machine must be created, boot and obtain its certificate.
     pub const SUCCESSOR_MAX: std::time::Duration = std::time::Duration::from_secs(540);
-
-    /// Returns whether a node with this lease reason is leaving permanently.
-    #[must_use]
-    pub fn is_for_good(why: &str) -> bool {
-        [Self::LEAVES, Self::IS_REPLACED].contains(&why)
-    }
 }
 
 impl v1::ClusterStatus {

@@ -169,6 +169,27 @@ fn the_modules_of_the_node_import_downwards_and_in_no_cycle() {
     }
 }
 
+#[test]
+fn working_code_only_re_exports_released_types() {
+    let Some(files) = files() else { return };
+    let is_working_code = |file: &&String| {
+        file.ends_with(".rs") && file.contains("/src/") && !["released", "test"].iter().any(|word| file.contains(word))
+    };
+    let mut read = 0;
+    for file in files.iter().filter(is_working_code) {
+        // A tracked file may just have been deleted.
+        let Ok(text) = std::fs::read_to_string(repository().join(file)) else { continue };
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        for line in code.lines().map(str::trim).filter(|line| !line.starts_with("//") && !line.starts_with("pub use ")) {
+            let is_frozen =
+                line.contains("causeway_rpc::v1") || (line.starts_with("use causeway_rpc::{") && line.contains(" v1"));
+            assert!(!is_frozen && !line.contains("released::"), "{file} uses a released type: {line}");
+        }
+        read += 1;
+    }
+    assert!(read > 100, "only {read} files were read");
+}
+
 /// The files of the repository; `None`, with a line that says so, where git does not tell them.
 fn files() -> Option<Vec<String>> {
     let Ok(output) = Command::new("git").args(["ls-files"]).current_dir(repository()).output() else {

@@ -37,13 +37,15 @@ async fn away(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
 
 /// Drains `a-1`, with an operator's program that is killed half way.
 async fn drain(cluster: &Cluster, clients: &[NodePublic]) -> anyhow::Result<()> {
-    let drain = ["node", "drain", "a-1", "--over", "2s", "--why", "a new disk"];
+    let drain = ["node", "drain", "a-1", "--over", "2s", "--why", "leaves the fleet"];
     let mut killed = tokio::process::Command::new(cluster.programs().causeway());
     killed.arg("--socket").arg(&cluster.node("a-2").listeners.operator_socket).args(drain);
     let mut killed = killed.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     wait_for("the drain to begin", DEADLINE, async || Ok((stage(cluster).await? == DrainStage::Draining).then_some(()))).await?;
     killed.kill().await?;
-    wait_for("the lease", DEADLINE, async || Ok((away(cluster).await? == ["a-1: a new disk"]).then_some(()))).await?;
+    // Without the prefix, the fleet would evict the node once it stops.
+    let lease = ["a-1: maintenance: leaves the fleet"];
+    wait_for("the lease", DEADLINE, async || Ok((away(cluster).await? == lease).then_some(()))).await?;
 
     let refused = cluster.causeway("a-2", &["node", "drain", "a-3"]).await?;
     let why = String::from_utf8_lossy(&refused.stderr).into_owned();

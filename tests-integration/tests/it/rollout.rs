@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use causeway_rpc::wire::v1;
 use causeway_tests_integration::cluster::{Cluster, wait_for};
 use causeway_tests_integration::logs::Expected;
 use causeway_tests_integration::programs::Programs;
@@ -106,12 +107,9 @@ pub(crate) async fn roll_out(old: Programs, new: &Path) -> anyhow::Result<()> {
 
     // Whoever repeats it later finds a fleet that is not whole, and goes on all the same. Older releases cannot be drained.
     let second = rollout.away.keys().find(|node| **node != first).context("a second node")?;
-    if cluster
-        .causeway(ASKED, &["node", "drain", second, "--without-lease", "--why", &format!("rollout of {to}")])
-        .await?
-        .status
-        .success()
-    {
+    let drain = v1::Drain { why: format!("rollout of {to}"), without_lease: true, ..Default::default() };
+    let request = v1::DrainNodeRequest { node: second.clone(), drain: Some(drain) };
+    if cluster.operator(ASKED).await?.drain_node(request).await.is_ok() {
         let is_told = async || {
             let status = cluster.causeway(ASKED, &["-o", "json", "cluster", "status"]).await?;
             let status: Value = serde_json::from_slice(&status.stdout)?;

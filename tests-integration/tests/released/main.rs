@@ -6,6 +6,7 @@
 #[expect(deprecated, dead_code, reason = "the `main.rs` of that release only has to compile")]
 mod causewayd;
 mod library;
+mod operator;
 mod paths;
 mod status;
 
@@ -65,6 +66,7 @@ async fn programs_written_against_the_first_release_go_on_working() -> anyhow::R
     Example::start("ping", &cluster, ["--address", address])?.says("ping 5: ").await?;
     let region = Example::start("pick_region", &cluster, ["--map", map])?.says("   901  ").await?;
     ensure!(region.starts_with("a ") && !region.contains("no answer"), "{region}");
+    operator::call(ready.nodes[0].listeners.operator_socket.as_ref()).await?;
     drop(echo);
     cluster.finish(&["a-1"], &Expected::default()).await
 }

@@ -47,7 +47,7 @@ fn settings(value: usize) -> v1::DerpMapSettings {
 }
 
 fn value_at(process: &Process) -> usize {
-    process.handles.admin.derp_map_settings().regions.first().and_then(|region| region.score).map_or(0, |score| score as usize)
+    process.handles.admin.map_settings().regions.first().and_then(|region| region.score).map_or(0, |score| score as usize)
 }
 
 fn secret(number: usize) -> Secret {
@@ -84,7 +84,7 @@ impl World {
         let (write, position) = (self.new_write(), self.history.writes.len());
         self.history.writes.push(write);
         let admin = self.process(machine).unwrap().handles.admin.clone();
-        self.request(machine, async move { admin.set_derp_map(settings(position + 1), false).await }, move |world, reply| {
+        self.request(machine, async move { admin.set_map_settings(settings(position + 1), false).await }, move |world, reply| {
             if reply.is_ok() {
                 world.history.writes[position] = world.acknowledged(write);
             }

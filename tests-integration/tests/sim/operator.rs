@@ -76,7 +76,7 @@ impl World {
     pub(crate) fn init(&mut self, machine: usize) {
         let admin = self.process(machine).unwrap().handles.admin.clone();
         let request = v1::InitClusterRequest { expected_nodes: self.size() as u32, wait_ms: 10_000, ..Default::default() };
-        self.command(machine, "cluster init".to_owned(), async move { admin.init_cluster(request).await }, |_| Ok(()));
+        self.command(machine, "cluster init".to_owned(), async move { admin.form_fleet(request).await }, |_| Ok(()));
     }
 
     /// Returns whether the node accepted.
@@ -150,7 +150,7 @@ impl World {
         let (admin, name) =
             (self.process(machine).unwrap().handles.admin.clone(), format!("cluster voters {}", voters.join(",")));
         let request = v1::InitClusterRequest { voters, change_voters: true, ..Default::default() };
-        self.command(machine, name, async move { admin.init_cluster(request).await }, |_| Ok(()));
+        self.command(machine, name, async move { admin.form_fleet(request).await }, |_| Ok(()));
     }
 
     /// Writes a machine's key files, and reloads its node.

@@ -6,7 +6,7 @@ use super::*;
 async fn two_of_three() -> (TestFleet, Vec<TestNode>, Killed) {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
-    nodes[0].handles.admin.init_cluster(init(3)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(3)).await.unwrap();
     all_healthy(&nodes).await;
     let leader = NodeId(nodes[0].cluster().leader);
     let follower = nodes.iter().position(|node| node.id() != leader).unwrap();

@@ -6,7 +6,7 @@ use super::*;
 async fn a_whole_fleet_restarts_from_its_disks_snapshots_included() {
     let mut fleet = TestFleet::new();
     let nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
-    let formed = nodes[0].handles.admin.init_cluster(init(3)).await.unwrap();
+    let formed = nodes[0].handles.admin.form_fleet(init(3)).await.unwrap();
     all_healthy(&nodes).await;
     nodes[2].claim(key(5));
     eventually("a committed claim", async || nodes[0].committed(key(5)).await.is_some_and(|claims| claims.len() == 1)).await;
@@ -72,7 +72,7 @@ async fn a_log_that_ends_early_is_repaired_by_the_leader() {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3), ("d1", 4)]).await;
     let voters = ["a1", "b1", "c1"].map(str::to_owned).to_vec();
-    nodes[0].handles.admin.init_cluster(v1::InitClusterRequest { voters, ..init(4) }).await.unwrap();
+    nodes[0].handles.admin.form_fleet(v1::InitClusterRequest { voters, ..init(4) }).await.unwrap();
     all_healthy(&nodes).await;
     // Of a learner: its votes are not at stake.
     let killed = nodes.pop().unwrap().kill();
@@ -149,7 +149,7 @@ async fn with_no_room_on_disk() {
 async fn a_panic_of_raft_shows_and_the_others_go_on() {
     let mut fleet = TestFleet::new();
     let nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
-    nodes[0].handles.admin.init_cluster(init(3)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(3)).await.unwrap();
     all_healthy(&nodes).await;
     let leader = NodeId(nodes[0].cluster().leader);
     let led = nodes.iter().find(|node| node.id() == leader).unwrap();

@@ -28,7 +28,7 @@ async fn faults_of_a_running_node_have_codes_at_its_peers() {
     let seconds = Arc::clone(&ahead);
     let clock = Arc::new(move || SystemTime::now() + Duration::from_secs(seconds.load(Ordering::Relaxed)));
     nodes.push(fleet.try_start_at(|addr| fleet.config("c1", 3, addr), None, clock).await.unwrap());
-    nodes[0].handles.admin.init_cluster(only_voter("a1", 3)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(only_voter("a1", 3)).await.unwrap();
     all_healthy(&nodes).await;
     let [a, b, c] = &nodes[..] else { panic!("three nodes") };
     assert!(a.finds(Code::VotersFragile).await.starts_with("`a1` is the only voter"));
@@ -53,7 +53,7 @@ async fn faults_of_a_running_node_have_codes_at_its_peers() {
 async fn a_dead_leader_and_a_cut_link_to_it_have_different_codes() {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
-    nodes[0].handles.admin.init_cluster(only_voter("a1", 3)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(only_voter("a1", 3)).await.unwrap();
     all_healthy(&nodes).await;
     let leader = nodes.remove(0).kill();
     assert!(nodes[1].finds(Code::NodeUnreachable).await.starts_with("node `a1`"));
@@ -76,7 +76,7 @@ async fn a_dead_leader_and_a_cut_link_to_it_have_different_codes() {
 async fn two_recoveries_that_evict_each_other_are_a_split() {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
-    nodes[0].handles.admin.init_cluster(init(3)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(3)).await.unwrap();
     all_healthy(&nodes).await;
     let recover_alone = async |nodes: &[TestNode]| {
         recovery::longest_log(nodes).await;
@@ -98,7 +98,7 @@ async fn two_recoveries_that_evict_each_other_are_a_split() {
 async fn a_secret_whose_mesh_key_is_lost_is_reported() {
     let mut fleet = TestFleet::new();
     let node = fleet.start("a1", 1).await;
-    node.handles.admin.init_cluster(init(1)).await.unwrap();
+    node.handles.admin.form_fleet(init(1)).await.unwrap();
     all_healthy(std::slice::from_ref(&node)).await;
     node.handles.tx3_identities.put_first(&secrets::secret("it")).await.unwrap();
     let killed = node.kill();

@@ -7,7 +7,7 @@ async fn a_fleet_forms_takes_claims_survives_its_leader_and_takes_it_back() {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("a2", 1), ("b1", 2), ("c1", 3)]).await;
     // Two operators at once, at different nodes: one fleet.
-    let (one, other) = tokio::join!(nodes[1].handles.admin.init_cluster(init(4)), nodes[3].handles.admin.init_cluster(init(4)));
+    let (one, other) = tokio::join!(nodes[1].handles.admin.form_fleet(init(4)), nodes[3].handles.admin.form_fleet(init(4)));
     let (formed, other) = (one.unwrap(), other.unwrap());
     assert!(formed.fleet_id == other.fleet_id && formed.already != other.already, "{formed:?} {other:?}");
     assert_eq!(if formed.already { &other } else { &formed }.voters.len(), 3);
@@ -16,14 +16,14 @@ async fn a_fleet_forms_takes_claims_survives_its_leader_and_takes_it_back() {
         eventually("the map", async || mapped(node) == ["a1", "a2", "b1", "c1"]).await;
         assert_eq!(node.handles.status.fleet_id(), formed.fleet_id);
     }
-    let again = nodes[3].handles.admin.init_cluster(init(4)).await.unwrap();
+    let again = nodes[3].handles.admin.form_fleet(init(4)).await.unwrap();
     assert!(again.already && again.fleet_id == formed.fleet_id);
 
     // Through a learner, and read through another node.
     nodes[1].claim(key(1));
     let a2 = (nodes[1].id(), Epoch(1));
     eventually("a committed claim", async || nodes[2].committed(key(1)).await == Some(vec![a2])).await;
-    assert!(nodes[1].handles.admin.ping("c1").await.unwrap().rtt_us > 0);
+    assert!(nodes[1].handles.admin.ping_node("c1").await.unwrap().rtt_us > 0);
 
     let leader = NodeId(nodes[0].cluster().leader);
     let position = nodes.iter().position(|node| node.id() == leader).unwrap();
@@ -61,7 +61,7 @@ async fn a_fleet_forms_takes_claims_survives_its_leader_and_takes_it_back() {
 async fn without_a_quorum_presence_flows_on_and_everything_heals() {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3), ("a2", 1)]).await;
-    nodes[0].handles.admin.init_cluster(init(4)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(4)).await.unwrap();
     all_healthy(&nodes).await;
     let learner = nodes.pop().unwrap();
     let (gone1, gone2) = (nodes.pop().unwrap().kill(), nodes.pop().unwrap().kill());
@@ -115,7 +115,7 @@ async fn init_waits_for_an_expected_node_that_misses_a_call() {
     let stopped = nodes.remove(2).kill();
     let voters = ["a1", "b1", "c1"].map(String::from).to_vec();
     let request = v1::InitClusterRequest { voters, wait_ms: 120_000, ..init(3) };
-    let (formed, restarted) = tokio::join!(nodes[0].handles.admin.init_cluster(request), fleet.restart(stopped));
+    let (formed, restarted) = tokio::join!(nodes[0].handles.admin.form_fleet(request), fleet.restart(stopped));
     assert_eq!(formed.unwrap().voters.len(), 3);
     nodes.push(restarted);
     nodes.into_iter().for_each(|node| drop(node.kill()));

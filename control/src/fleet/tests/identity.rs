@@ -24,7 +24,7 @@ async fn eviction_cuts_what_is_open_to_the_evicted_node() {
     let mut fleet = TestFleet::new();
     let nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3), ("d1", 4)]).await;
     let voters = ["a1", "b1", "d1"].map(str::to_owned).to_vec();
-    nodes[0].handles.admin.init_cluster(v1::InitClusterRequest { voters, ..init(4) }).await.unwrap();
+    nodes[0].handles.admin.form_fleet(v1::InitClusterRequest { voters, ..init(4) }).await.unwrap();
     all_healthy(&nodes).await;
     nodes[2].claim(key(7));
     eventually("a claim to end", async || nodes[1].handles.view.has_valid_claim(&key(7))).await;
@@ -44,14 +44,12 @@ async fn eviction_cuts_what_is_open_to_the_evicted_node() {
         let refused = crate::fleet::fleet_client(to_leader.clone()).change(change).await.unwrap_err();
         assert_eq!(refused.code(), tonic::Code::PermissionDenied);
     }
-    assert!(nodes[2].handles.admin.set_derp_map(settings.clone(), false).await.is_err(), "nor what clients are told");
-    nodes[2].handles.admin.set_derp_map(settings.clone(), true).await.unwrap();
+    assert!(nodes[2].handles.admin.set_map_settings(settings.clone(), false).await.is_err(), "nor what clients are told");
+    nodes[2].handles.admin.set_map_settings(settings.clone(), true).await.unwrap();
     let other_voter = nodes.iter().find(|node| ![leader, nodes[2].id()].contains(&node.id())).unwrap();
-    other_voter.handles.admin.set_derp_map(settings.clone(), false).await.unwrap();
-    eventually("the settings at every node", async || {
-        nodes.iter().all(|node| node.handles.admin.derp_map_settings() == settings)
-    })
-    .await;
+    other_voter.handles.admin.set_map_settings(settings.clone(), false).await.unwrap();
+    eventually("the settings at every node", async || nodes.iter().all(|node| node.handles.admin.map_settings() == settings))
+        .await;
     other_voter.handles.admin.evict("c1").await.unwrap();
     let ended = async { while let Ok(Some(_)) = open.message().await {} };
     tokio::time::timeout(Duration::from_secs(5), ended).await.expect("the open stream is cut within 5 s");
@@ -73,7 +71,7 @@ async fn eviction_cuts_what_is_open_to_the_evicted_node() {
 async fn a_copy_of_a_running_node_is_refused_and_two_never_run_on() {
     let mut fleet = TestFleet::new();
     let nodes = fleet.start_all(&[("a1", 1), ("b1", 2)]).await;
-    nodes[0].handles.admin.init_cluster(init(2)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(2)).await.unwrap();
     all_healthy(&nodes).await;
     let copy = fleet.dir.path().join("copy");
     copy_dir(&fleet.data_dir("b1").join("identity"), &copy.join("identity"));
@@ -99,7 +97,7 @@ async fn a_copy_of_a_running_node_is_refused_and_two_never_run_on() {
 async fn the_word_of_a_peer_that_does_not_lead_ends_no_process() {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
-    nodes[0].handles.admin.init_cluster(init(3)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(3)).await.unwrap();
     all_healthy(&nodes).await;
     let leader = NodeId(nodes[0].cluster().leader);
     let (told, liar) = {
@@ -131,7 +129,7 @@ async fn the_word_of_a_peer_that_does_not_lead_ends_no_process() {
 async fn a_restored_disk_takes_an_epoch_above_the_highest_seen() {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2)]).await;
-    nodes[0].handles.admin.init_cluster(init(2)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(2)).await.unwrap();
     all_healthy(&nodes).await;
     let killed = nodes.pop().unwrap().kill();
     // As a backup from before the first start would have it.

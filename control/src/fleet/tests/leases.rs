@@ -8,7 +8,7 @@ async fn one_node_at_a_time_may_be_away_until_it_serves_again() {
     let mut fleet = TestFleet::new();
     let nodes = fleet.start_all(&[("a1", 1), ("a2", 1), ("b1", 2), ("b2", 2)]).await;
     let asked = v1::InitClusterRequest { voters: ["a1", "a2", "b1"].map(str::to_owned).to_vec(), ..init(4) };
-    nodes[0].handles.admin.init_cluster(asked).await.unwrap();
+    nodes[0].handles.admin.form_fleet(asked).await.unwrap();
     all_healthy(&nodes).await;
     let ask = async |node: &TestNode| node.handles.admin.take_lease("a new disk").await;
     let holders = |node: &TestNode| node.cluster().leases.iter().map(|lease| NodeId(lease.node_id)).collect::<Vec<_>>();

@@ -6,7 +6,7 @@ use super::*;
 async fn the_mesh_key_changes_while_connections_stay_open_and_whoever_has_only_the_old_one_is_out() {
     let mut fleet = TestFleet::new();
     let nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3), ("d1", 4)]).await;
-    nodes[0].handles.admin.init_cluster(init(4)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(4)).await.unwrap();
     all_healthy(&nodes).await;
     let (old, new) = (fleet.mesh_key.clone(), MeshKey::generate());
     let [own @ .., _] = &nodes[..] else { panic!("four nodes") };
@@ -37,7 +37,7 @@ async fn the_mesh_key_changes_while_connections_stay_open_and_whoever_has_only_t
 async fn a_node_that_missed_a_rotation_names_the_key_and_cannot_recover() {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
-    nodes[0].handles.admin.init_cluster(init(3)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(3)).await.unwrap();
     all_healthy(&nodes).await;
     let (off, new) = (nodes.pop().unwrap().kill(), MeshKey::generate());
     nodes.iter().for_each(|node| assert!(node.handles.mesh_keys.take_up(&new, None)));

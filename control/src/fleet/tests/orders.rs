@@ -22,14 +22,14 @@ fn sign(node: &TestNode, operator: &Operator, wish: Wish, late: Duration) -> v1:
 }
 
 async fn set_map(node: &TestNode, signed: v1::SignedOrder, grace_s: u32) -> Result<(), AdminError> {
-    node.handles.admin.signed(Some(signed)).set_derp_map(settings(grace_s), false).await.map(drop)
+    node.handles.admin.signed(Some(signed)).set_map_settings(settings(grace_s), false).await.map(drop)
 }
 
 /// Changes access with a request that is signed before it is sent.
 async fn access(node: &TestNode, operator: &Operator, request: v1::InitClusterRequest) -> Result<(), AdminError> {
     let request = v1::InitClusterRequest { change_access: true, ..request };
     let signed = sign(node, operator, Wish::InitCluster(request.clone()), Duration::ZERO);
-    node.handles.admin.init_cluster(v1::InitClusterRequest { signed: Some(signed), ..request }).await.map(drop)
+    node.handles.admin.form_fleet(v1::InitClusterRequest { signed: Some(signed), ..request }).await.map(drop)
 }
 
 fn refused<T: std::fmt::Debug>(done: Result<T, AdminError>, why: &str) {
@@ -63,8 +63,8 @@ async fn any_node_passes_on_what_an_operator_signed_and_nothing_else_is_believed
     raise_level(&nodes).await;
     let signed = sign(b1, &alice, map_of(60), now);
     assert_eq!(set_map(b1, signed.clone(), 60).await, Ok(()));
-    assert_eq!(a1.handles.admin.derp_map_settings(), settings(60));
-    a1.handles.admin.set_derp_map(settings(70), false).await.unwrap();
+    assert_eq!(a1.handles.admin.map_settings(), settings(60));
+    a1.handles.admin.set_map_settings(settings(70), false).await.unwrap();
 
     // Straight to the leader, as whoever has the mesh key could.
     let mut leader = b1.handles.status.fleet.client(a1.id()).unwrap();
@@ -93,7 +93,7 @@ async fn any_node_passes_on_what_an_operator_signed_and_nothing_else_is_believed
         let said = refusal(signed, change).await;
         assert!(said.contains(why), "{why}: {said}");
     }
-    assert_eq!(a1.handles.admin.derp_map_settings(), settings(70), "nothing has changed");
+    assert_eq!(a1.handles.admin.map_settings(), settings(70), "nothing has changed");
 
     // By the name that was typed, whoever the node that passes it on takes for it.
     let evict =
@@ -114,11 +114,11 @@ async fn a_fleet_that_asks_for_signatures_takes_no_other_change_and_keeps_its_op
     let (alice, bob) = (old.issue("alice", &["operator"]), new.issue("bob", &["operator"]));
     let demand = v1::InitClusterRequest { signed_changes: Some(true), ..Default::default() };
     let unsigned = v1::InitClusterRequest { change_access: true, ..demand.clone() };
-    refused(a1.handles.admin.init_cluster(unsigned).await, "--cert FILE --key FILE");
+    refused(a1.handles.admin.form_fleet(unsigned).await, "--cert FILE --key FILE");
     // It raises the level by itself.
     eventually("signatures are asked for", async || access(a1, &alice, demand.clone()).await.is_ok()).await;
     eventually("it everywhere", async || nodes.iter().all(|node| node.cluster().signed_changes)).await;
-    refused(a1.handles.admin.set_derp_map(settings(60), false).await, "--cert FILE --key FILE");
+    refused(a1.handles.admin.set_map_settings(settings(60), false).await, "--cert FILE --key FILE");
     refused(a1.handles.admin.take_lease("a new disk").await, "--cert FILE --key FILE");
     let drain = v1::Drain { why: "a new disk".to_owned(), ..v1::Drain::default() };
     let wish = Wish::DrainNode(v1::DrainNodeRequest { node: "b1".to_owned(), drain: Some(drain.clone()) });

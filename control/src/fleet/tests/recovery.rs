@@ -16,7 +16,7 @@ pub(super) async fn longest_log(nodes: &[TestNode]) -> usize {
 }
 
 fn grace(node: &TestNode) -> u32 {
-    node.handles.admin.derp_map_settings().grace_s
+    node.handles.admin.map_settings().grace_s
 }
 
 /// Voters a1, b1 and c1 and the learner d1. Then b1 and c1 are lost, and a1 has missed a change that d1 has.
@@ -24,7 +24,7 @@ async fn with_a_stale_voter() -> (TestFleet, Vec<TestNode>) {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3), ("d1", 4)]).await;
     let voters = ["a1", "b1", "c1"].map(str::to_owned).to_vec();
-    nodes[0].handles.admin.init_cluster(v1::InitClusterRequest { voters, ..init(4) }).await.unwrap();
+    nodes[0].handles.admin.form_fleet(v1::InitClusterRequest { voters, ..init(4) }).await.unwrap();
     all_healthy(&nodes).await;
     let stale = nodes.remove(0).kill();
     set_derp_map(&nodes, v1::DerpMapSettings { grace_s: 77, ..Default::default() }).await;
@@ -66,7 +66,7 @@ async fn a_survivor_that_was_ahead_of_the_recovery_rebuilds_its_state() {
 async fn the_voters_that_a_recovery_gave_up_cannot_keep_its_survivor_from_starting() {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
-    nodes[0].handles.admin.init_cluster(init(3)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(3)).await.unwrap();
     all_healthy(&nodes).await;
     let lost: Vec<Killed> = nodes.drain(1..).map(TestNode::kill).collect();
     longest_log(&nodes).await;
@@ -91,7 +91,7 @@ async fn the_voters_that_a_recovery_gave_up_cannot_keep_its_survivor_from_starti
 async fn a_restart_neither_fires_an_old_recovery_nor_lets_a_voter_without_its_log_vote() {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
-    nodes[0].handles.admin.init_cluster(init(3)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(3)).await.unwrap();
     all_healthy(&nodes).await;
     let (killed, raft_dir) = (nodes.pop().unwrap().kill(), fleet.data_dir("c1").join("raft/0"));
     // As release 1405f52 leaves it.
@@ -113,7 +113,7 @@ async fn a_restart_neither_fires_an_old_recovery_nor_lets_a_voter_without_its_lo
 async fn every_node_reports_a_member_whose_state_differs() {
     let mut fleet = TestFleet::new();
     let nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
-    nodes[0].handles.admin.init_cluster(v1::InitClusterRequest { voters: vec!["a1".to_owned()], ..init(3) }).await.unwrap();
+    nodes[0].handles.admin.form_fleet(v1::InitClusterRequest { voters: vec!["a1".to_owned()], ..init(3) }).await.unwrap();
     all_healthy(&nodes).await;
     nodes[2].handles.status.fleet.consensus.machine().corrupt();
     for node in &nodes {

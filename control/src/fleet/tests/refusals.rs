@@ -45,7 +45,7 @@ async fn a_leader_whose_clock_went_wrong_is_named_and_keeps_nobody_out() {
     nodes.push(fleet.start("b1", 2).await);
     nodes.push(fleet.start("c1", 3).await);
     let voters = vec!["a1".to_owned()];
-    nodes[0].handles.admin.init_cluster(v1::InitClusterRequest { voters, ..init(3) }).await.unwrap();
+    nodes[0].handles.admin.form_fleet(v1::InitClusterRequest { voters, ..init(3) }).await.unwrap();
     all_healthy(&nodes).await;
     ahead.store(60, std::sync::atomic::Ordering::Relaxed);
     fleet.seeds = nodes.iter().map(|node| node.addr.to_string()).collect();
@@ -148,7 +148,7 @@ async fn a_node_speaks_only_for_itself() {
 async fn a_node_that_nobody_can_dial_is_not_admitted_and_its_address_is_named() {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1)]).await;
-    nodes[0].handles.admin.init_cluster(init(1)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(1)).await.unwrap();
     let closed = SocketAddr::from((causeway_test_support::own_loopback(), 1));
     nodes.push(fleet.try_start(|_| fleet.config("b1", 2, closed), None).await.unwrap());
     for node in &nodes {
@@ -167,9 +167,9 @@ async fn a_silent_seed_is_named_and_no_fleet_is_formed_without_it_unasked() {
     let named = format!("the seed {closed} is unreachable (Connection refused");
     eventually("the seed is named", async || node.cluster().problems.iter().any(|problem| problem.starts_with(&named))).await;
     assert!(!node.handles.status.not_ready_because().join(" ").contains("cluster init"));
-    let refusal = node.handles.admin.init_cluster(init(0)).await.unwrap_err().to_string();
+    let refusal = node.handles.admin.form_fleet(init(0)).await.unwrap_err().to_string();
     assert!(refusal.contains(&named) && refusal.ends_with("add --expect 1"), "{refusal}");
-    node.handles.admin.init_cluster(init(1)).await.unwrap();
+    node.handles.admin.form_fleet(init(1)).await.unwrap();
     all_healthy(std::slice::from_ref(&node)).await;
     node.kill();
 }

@@ -40,7 +40,7 @@ async fn the_first_secret_is_kept_whoever_offers_it_and_further_ones_by_voters()
     let mut fleet = TestFleet::new();
     let nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
     assert!(nodes[0].handles.tx3_identities.known().is_none());
-    nodes[0].handles.admin.init_cluster(v1::InitClusterRequest { voters: vec!["a1".to_owned()], ..init(3) }).await.unwrap();
+    nodes[0].handles.admin.form_fleet(v1::InitClusterRequest { voters: vec!["a1".to_owned()], ..init(3) }).await.unwrap();
     all_healthy(&nodes).await;
     join_all(nodes.iter().map(offer)).await;
     let names = known(&nodes[0]);

@@ -29,7 +29,7 @@ async fn rebuilt_machines_take_their_votes_back_and_no_eviction_freezes_the_flee
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
     fleet.seeds = nodes.iter().map(|node| node.addr.to_string()).collect();
-    nodes[0].handles.admin.init_cluster(init(3)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(3)).await.unwrap();
     all_healthy(&nodes).await;
     let (careful, nothing) = (|node: &TestNode| node.handles.admin.clone(), EvictionCost::default());
     let why = refused(careful(&nodes[0]).evict_accepting("b1", nothing).await);
@@ -88,7 +88,7 @@ async fn the_fleet_finds_its_voters_by_itself_and_replaces_those_that_are_lost()
     fleet.settle_time = Duration::from_secs(3);
     let mut nodes = vec![fleet.start("a1", 1).await];
     fleet.seeds = vec![nodes[0].addr.to_string()];
-    nodes[0].handles.admin.init_cluster(init(1)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(1)).await.unwrap();
     // Two more are worth two votes, and the next one waits for a loss.
     for (name, region) in [("b1", 2), ("c1", 3)] {
         nodes.push(fleet.start(name, region).await);
@@ -115,12 +115,12 @@ async fn one_node_takes_the_fleet_on_when_most_voters_are_lost_for_good() {
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3), ("d1", 4)]).await;
     fleet.seeds = nodes.iter().map(|node| node.addr.to_string()).collect();
     let asked = v1::InitClusterRequest { voters: ["a1", "b1", "c1"].map(str::to_owned).to_vec(), ..init(4) };
-    nodes[0].handles.admin.init_cluster(asked).await.unwrap();
+    nodes[0].handles.admin.form_fleet(asked).await.unwrap();
     all_healthy(&nodes).await;
     assert!(refused(nodes[0].handles.admin.recover(true)).contains("nothing to recover"));
     let fleet_id = nodes[0].handles.status.fleet_id();
     set_derp_map(&nodes, v1::DerpMapSettings { grace_s: 77, ..Default::default() }).await;
-    let has_settings = |node: &TestNode| node.handles.admin.derp_map_settings().grace_s == 77;
+    let has_settings = |node: &TestNode| node.handles.admin.map_settings().grace_s == 77;
     eventually("the settings everywhere", async || nodes.iter().all(has_settings)).await;
 
     let lost: Vec<Killed> = [2, 1].map(|position| nodes.remove(position).kill()).into();
@@ -158,7 +158,7 @@ async fn one_node_takes_the_fleet_on_when_most_voters_are_lost_for_good() {
 async fn a_leader_that_ends_in_good_order_lets_another_voter_lead_before() {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
-    nodes[0].handles.admin.init_cluster(init(3)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(3)).await.unwrap();
     all_healthy(&nodes).await;
     let leader = NodeId(nodes[0].cluster().leader);
     nodes.sort_by_key(|node| node.id() != leader);
@@ -183,7 +183,7 @@ async fn a_formed_fleet_says_how_it_differs_from_what_is_asked_for_and_takes_oth
         operator_ca_der: ca.into(),
         ..init(3)
     };
-    nodes[0].handles.admin.init_cluster(asked(&["a1"], "open", b"ca")).await.unwrap();
+    nodes[0].handles.admin.form_fleet(asked(&["a1"], "open", b"ca")).await.unwrap();
     all_healthy(&nodes).await;
     let warnings = nodes[2].cluster().warnings;
     assert!(warnings.len() == 1 && warnings[0].contains("`a1` is the only voter"), "{warnings:?}");
@@ -192,9 +192,9 @@ async fn a_formed_fleet_says_how_it_differs_from_what_is_asked_for_and_takes_oth
     assert!(only.contains("it is the only voter"), "{only}");
 
     for same in [asked(&[], "", b""), asked(&["a1"], "open", b"ca"), asked(&[&nodes[0].id().to_string()], "", b"")] {
-        assert!(admin.init_cluster(same).await.unwrap().already);
+        assert!(admin.form_fleet(same).await.unwrap().already);
     }
-    let why = refused(admin.init_cluster(asked(&["a1", "b1", "c1"], "closed", b"other")).await);
+    let why = refused(admin.form_fleet(asked(&["a1", "b1", "c1"], "closed", b"other")).await);
     for part in [
         "nothing was changed",
         "its voters are a1, not a1,b1,c1 (`causeway cluster voters a1,b1,c1` changes them)",
@@ -205,27 +205,25 @@ async fn a_formed_fleet_says_how_it_differs_from_what_is_asked_for_and_takes_oth
     }
     let change = |voters: &[&str]| v1::InitClusterRequest { change_voters: true, ..asked(voters, "", b"") };
     let three = ["a1", "b1", "c1"];
-    assert!(matches!(admin.init_cluster(change(&three[..2])).await, Err(AdminError::Invalid(_))));
+    assert!(matches!(admin.form_fleet(change(&three[..2])).await, Err(AdminError::Invalid(_))));
     // Only a voter passes it on; the leader waits until all are up to date.
-    assert!(
-        matches!(admin.init_cluster(change(&three)).await, Err(AdminError::Unavailable(why)) if why.contains("does not vote"))
-    );
-    eventually("three voters", async || nodes[0].handles.admin.init_cluster(change(&three)).await.is_ok()).await;
+    assert!(matches!(admin.form_fleet(change(&three)).await, Err(AdminError::Unavailable(why)) if why.contains("does not vote")));
+    eventually("three voters", async || nodes[0].handles.admin.form_fleet(change(&three)).await.is_ok()).await;
     eventually_vote(&nodes[2], &[&nodes[0], &nodes[1], &nodes[2]]).await;
-    assert!(admin.init_cluster(asked(&["c1", "b1", "a1"], "", b"")).await.unwrap().already);
+    assert!(admin.form_fleet(asked(&["c1", "b1", "a1"], "", b"")).await.unwrap().already);
 
     let access = |join_policy: &str, ca| v1::InitClusterRequest { change_access: true, ..asked(&[], join_policy, ca) };
     for (change, is) in [(access("closed", b""), ("closed", &b"ca"[..])), (access("", b"other"), ("closed", b"other"))] {
-        assert!(admin.init_cluster(change).await.unwrap().access_changed);
+        assert!(admin.form_fleet(change).await.unwrap().access_changed);
         let known = async || nodes.iter().all(|node| (&*node.cluster().join_policy, &node.cluster().operator_ca_der[..]) == is);
         eventually("the change at every node", known).await;
     }
-    assert!(admin.init_cluster(asked(&["c1", "b1", "a1"], "closed", b"other")).await.unwrap().already);
+    assert!(admin.form_fleet(asked(&["c1", "b1", "a1"], "closed", b"other")).await.unwrap().already);
     // The number counts as the word does, and one that is not known is not taken for none.
     let by_number = |joining| v1::InitClusterRequest { joining, ..asked(&[], "", b"") };
-    assert!(admin.init_cluster(by_number(v1::JoinPolicy::Closed.into())).await.unwrap().already);
-    assert!(refused(admin.init_cluster(by_number(v1::JoinPolicy::Open.into())).await).contains("joining is closed, not open"));
-    assert!(matches!(admin.init_cluster(by_number(9)).await, Err(AdminError::Invalid(why)) if why.contains("`9`")));
+    assert!(admin.form_fleet(by_number(v1::JoinPolicy::Closed.into())).await.unwrap().already);
+    assert!(refused(admin.form_fleet(by_number(v1::JoinPolicy::Open.into())).await).contains("joining is closed, not open"));
+    assert!(matches!(admin.form_fleet(by_number(9)).await, Err(AdminError::Invalid(why)) if why.contains("`9`")));
     assert_eq!(nodes[2].cluster().warnings, Vec::<String>::new());
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
@@ -234,7 +232,7 @@ async fn a_formed_fleet_says_how_it_differs_from_what_is_asked_for_and_takes_oth
 async fn of_two_evictions_at_once_that_together_cost_the_majority_one_is_refused() {
     let mut fleet = TestFleet::new();
     let nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
-    nodes[0].handles.admin.init_cluster(init(3)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(3)).await.unwrap();
     all_healthy(&nodes).await;
     let leader = NodeId(nodes[0].cluster().leader);
     let (leader, others): (Vec<&TestNode>, Vec<&TestNode>) = nodes.iter().partition(|node| node.id() == leader);
@@ -251,7 +249,7 @@ async fn of_two_evictions_at_once_that_together_cost_the_majority_one_is_refused
 async fn a_node_that_only_others_hear_is_not_taken_for_dead() {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2)]).await;
-    nodes[0].handles.admin.init_cluster(init(2)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(2)).await.unwrap();
     all_healthy(&nodes).await;
     let b1 = nodes.pop().unwrap();
     let (id, view, witness) = (b1.id(), &nodes[0].handles.view, NodeId(7));
@@ -271,7 +269,7 @@ async fn a_node_that_only_others_hear_is_not_taken_for_dead() {
 async fn whoever_has_the_leader_evicted_is_told_that_it_is_done() {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
-    nodes[0].handles.admin.init_cluster(init(3)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(3)).await.unwrap();
     all_healthy(&nodes).await;
     let leader = NodeId(nodes[0].cluster().leader);
     let leader = nodes.remove(nodes.iter().position(|node| node.id() == leader).unwrap());
@@ -292,7 +290,7 @@ async fn whoever_has_the_leader_evicted_is_told_that_it_is_done() {
 async fn a_node_that_was_evicted_while_it_was_off_says_so_and_ends() {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2)]).await;
-    nodes[0].handles.admin.init_cluster(init(2)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(2)).await.unwrap();
     all_healthy(&nodes).await;
     let killed = nodes.pop().unwrap().kill();
     eventually("its silence", async || !nodes[0].cluster().healthy).await;
@@ -331,7 +329,7 @@ async fn a_node_that_was_evicted_while_it_was_off_says_so_and_ends() {
 async fn a_copied_region_number_keeps_a_node_out_and_the_title_of_a_region_may_change() {
     let mut fleet = TestFleet::new();
     let nodes = fleet.start_all(&[("a1", 1), ("b1", 2)]).await;
-    nodes[0].handles.admin.init_cluster(init(2)).await.unwrap();
+    nodes[0].handles.admin.form_fleet(init(2)).await.unwrap();
     all_healthy(&nodes).await;
     let copied = |addr| {
         let mut config = fleet.config("c1", 1, addr);

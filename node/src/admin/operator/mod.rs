@@ -216,7 +216,7 @@ impl Operator for OperatorService {
     async fn init_cluster(&self, request: Request<v1::InitClusterRequest>) -> Result<Response<v1::InitClusterResponse>, Status> {
         let caller = asked_by(&self.parts, &request, request.get_ref().signed.as_ref());
         let (level, request) = (causeway_rpc::initial_level::of(&request)?, request.into_inner());
-        let formed = self.parts.admin.init_cluster_at_level(request.clone(), level);
+        let formed = self.parts.admin.form_fleet_at_level(request.clone(), level);
         let done = if self.parts.standalone { Err(standalone()) } else { formed.await };
         let (action, details) = audit::init_cluster(&request);
         Ok(Response::new(audit::record(&caller, action, &details, done)?))
@@ -333,7 +333,7 @@ impl Operator for OperatorService {
         &self,
         _: Request<v1::GetDerpMapSettingsRequest>,
     ) -> Result<Response<v1::DerpMapSettings>, Status> {
-        Ok(Response::new(self.parts.admin.derp_map_settings()))
+        Ok(Response::new(self.parts.admin.map_settings()))
     }
 
     async fn set_derp_map_settings(
@@ -344,7 +344,7 @@ impl Operator for OperatorService {
         let v1::SetDerpMapSettingsRequest { settings, dry_run, signed } = request.into_inner();
         let settings = settings.ok_or_else(|| Status::invalid_argument("field settings: must be set"))?;
         let details = causeway_rpc::audit::derp_map_settings(&settings);
-        let done = self.parts.admin.signed(signed).set_derp_map(settings, dry_run).await;
+        let done = self.parts.admin.signed(signed).set_map_settings(settings, dry_run).await;
         Ok(Response::new(if dry_run { done? } else { audit::record(&caller, "set_derp_map_settings", &details, done)? }))
     }
 
@@ -390,7 +390,7 @@ impl Operator for OperatorService {
     }
 
     async fn ping(&self, request: Request<v1::PingRequest>) -> Result<Response<v1::PingResponse>, Status> {
-        Ok(Response::new(self.parts.admin.ping(&request.get_ref().node).await?))
+        Ok(Response::new(self.parts.admin.ping_node(&request.get_ref().node).await?))
     }
 }
 

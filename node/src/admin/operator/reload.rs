@@ -122,7 +122,7 @@ impl ConfigurationService {
 
     /// The service, to be added to the routes of the mesh port.
     #[must_use]
-    pub fn server(self) -> ConfigurationServer<Self> {
+    pub(crate) fn service(self) -> ConfigurationServer<Self> {
         ConfigurationServer::new(self)
     }
 }

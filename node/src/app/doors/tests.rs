@@ -74,7 +74,7 @@ fn a_door_of_one_folder_and_one_line_reaches_a_client_on_another_node() {
         let (_second, other_door) =
             node(dir.path(), "a-2", std::slice::from_ref(&first.serving.ready.listeners.mesh), &runtimes, &tasks).await;
         let request = InitClusterRequest { expected_nodes: 2, wait_ms: 30_000, ..InitClusterRequest::default() };
-        first.control.admin.init_cluster(request).await.expect("a fleet of two");
+        first.control.admin.form_fleet(request).await.expect("a fleet of two");
 
         let [holder, sender] = [UdpSocket::bind("127.0.0.1:0").await, UdpSocket::bind("127.0.0.1:0").await].map(Result::unwrap);
         assert_eq!(until_answered(&holder, door, &KEY, &holder).await, KEY, "the key is claimed");

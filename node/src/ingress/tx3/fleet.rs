@@ -29,7 +29,7 @@ pub(super) type OnlyPort = Box<dyn Fn(NodeId) -> Option<Port> + Send + Sync>;
 /// Looks nodes up in the fleet's status.
 pub(super) fn only_port_by(status: Status) -> OnlyPort {
     Box::new(move |id| {
-        status.nodes().into_iter().find_map(|summary| {
+        status.node_summaries().into_iter().find_map(|summary| {
             let record = summary.node.as_ref().filter(|record| record.node_id == id.0)?;
             only_port(&record.version, summary.doors.contains_key(NAME))
         })

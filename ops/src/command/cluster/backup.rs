@@ -10,10 +10,11 @@ use rustls_pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
+use crate::api::Operator;
 use crate::ca::certificate_pem;
 use crate::cli::JoinPolicy;
 use crate::command::derpmap::settings::MapSettings;
-use crate::connect::{Operator, Settings};
+use crate::connect::Settings;
 use crate::failure::Failure;
 use crate::fleet::layout::write_atomically;
 use crate::fleet::members::is_closed;
@@ -63,7 +64,7 @@ struct Restored {
 }
 
 pub(super) async fn save(file: &Path, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let mut operator = settings.connect().await?;
+    let mut operator = settings.open().await?;
     let confirmed = timeout(CONFIRM_WAIT, catch_up(&mut operator)).await.unwrap_or(false);
     let status = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
     if status.fleet_id.is_empty() {
@@ -123,7 +124,7 @@ pub(super) async fn restore(file: &Path, settings: &Settings, output: &mut Outpu
         "" => Vec::new(),
         pem => CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| wrong(format!("operator_ca: {error}")))?.to_vec(),
     };
-    let mut operator = settings.connect().await?;
+    let mut operator = settings.open().await?;
     let fleet = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
     let map = v1::SetDerpMapSettingsRequest { settings: Some(backup.derp_map.to_message()), ..Default::default() };
     operator.set_derp_map_settings(v1::SetDerpMapSettingsRequest { dry_run: true, ..map.clone() }).await?;

@@ -25,8 +25,7 @@ impl NamePusher<'_> {
         let done = format!("pushed the names of {} machines to the network {}", machines.len(), self.network);
         let chunks: Vec<NameList> =
             NameList { network: self.network.to_owned(), machines, ..NameList::default() }.into_chunks().collect();
-        let report =
-            self.settings.connect().await?.networks()?.set_names(futures::stream::iter(chunks)).await.map_err(explain)?;
+        let report = self.settings.open().await?.networks()?.set_names(futures::stream::iter(chunks)).await.map_err(explain)?;
         match Unanswered::list(&Unanswered::of(report.into_inner().unanswered)) {
             Some(nodes) => Err(Failure::Unreachable(format!("{done}, except on {nodes}"))),
             None => Ok(done),

@@ -88,7 +88,7 @@ impl<'a> Sources<'a> {
     }
 
     async fn ask_connected(&self) -> Result<Vec<u8>, Failure> {
-        let mut operator = self.settings.connect().await?;
+        let mut operator = self.settings.open().await?;
         let status = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner();
         if !status.ready {
             return Err(Failure::Unreachable(format!(

@@ -13,8 +13,8 @@ use causeway_rpc::wire::v1::maintenance_options::Action;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
+use crate::api::Operator;
 use crate::failure::Failure;
-use crate::operator::Operator;
 use crate::output::News;
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);

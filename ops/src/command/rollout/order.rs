@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use causeway_rpc::maintenance::{is_rollout_reason, rollout_reason};
 use causeway_rpc::naming::Named;
+use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use serde::Serialize;
 
@@ -50,7 +50,7 @@ pub(in crate::command) fn runs(version: &str, wanted: &str) -> bool {
 impl Rollout {
     /// The reason of its drains and leases.
     pub(super) fn why(&self) -> String {
-        rollout_reason(&self.to)
+        Reason::Rollout(&self.to).encode()
     }
 
     /// The nodes that are left, in order. An unreachable node is always among them: the version that it last reported says nothing about
@@ -61,14 +61,15 @@ impl Rollout {
 
     /// All nodes that the rollout applies to, in order.
     pub(super) fn selected(&self, status: &v1::ClusterStatus) -> Vec<Next> {
-        let leases: BTreeMap<u64, &str> = status.leases.iter().map(|lease| (lease.node_id, &*lease.why)).collect();
+        let leases: BTreeMap<u64, Reason<'_>> =
+            status.leases.iter().map(|lease| (lease.node_id, Reason::decode(&lease.why))).collect();
         let mut left = Vec::new();
         for summary in &status.nodes {
             let Some(record) = summary.node.as_ref().filter(|record| self.selects(record)) else { continue };
             let lease = leases.get(&record.node_id).copied();
             let is_away = match lease {
-                Some(why) if summary.heard => why == self.why(),
-                Some(why) => is_rollout_reason(why),
+                Some(reason) if summary.heard => reason == Reason::Rollout(&self.to),
+                Some(reason) => reason.is_rollout(),
                 // A node that seems up to date is touched only if the leader cannot reach it either.
                 None => !summary.heard && (summary.fenced || !runs(&record.version, &self.to)),
             };
@@ -83,7 +84,7 @@ impl Rollout {
                 is_heard: summary.heard,
                 is_away,
                 takes_lease: status.feature_level >= LEASES_LEVEL,
-                may_be_drained: status.feature_level < LEASES_LEVEL || lease.is_some_and(is_rollout_reason),
+                may_be_drained: status.feature_level < LEASES_LEVEL || lease.is_some_and(Reason::is_rollout),
             };
             left.push((turn, next));
         }

@@ -311,7 +311,7 @@ async fn route(typed: Vec<Relay>, settings: &Settings) -> Result<(Vec<Relay>, Op
 }
 
 async fn relay_of_node(settings: &Settings) -> Result<Relay, Failure> {
-    let status = settings.connect().await?.get_node_status(GetNodeStatusRequest {}).await?.into_inner();
+    let status = settings.open().await?.get_node_status(GetNodeStatusRequest {}).await?.into_inner();
     let listener = status.listeners.unwrap_or_default().by_name.remove(LISTENER).unwrap_or_default();
     let relay = listener.parse::<Relay>();
     let relay = relay.map_err(|_| Failure::NotFound("the node has no quicpipe relay: quicpipe.listen is not set".to_owned()))?;

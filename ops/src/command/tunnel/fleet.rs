@@ -14,8 +14,9 @@ use futures::future::join_all;
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
+use crate::api::Operator;
 use crate::cli::FleetTunnelCommand;
-use crate::connect::{Operator, Settings};
+use crate::connect::Settings;
 use crate::failure::Failure;
 use crate::output::{Output, Table, note, yes_no};
 
@@ -35,7 +36,7 @@ struct Invited {
 }
 
 pub(super) async fn run(command: FleetTunnelCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let operator = &mut settings.connect().await?;
+    let operator = &mut settings.open().await?;
     let (status, done) = match command {
         FleetTunnelCommand::Invite { name, network, relay } => {
             let name = if network == DEFAULT_NETWORK { name } else { format!("{network}/{name}") };

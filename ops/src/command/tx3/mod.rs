@@ -55,7 +55,7 @@ pub async fn run(command: Tx3Command, settings: &Settings, output: &mut Output<'
         Tx3Command::Certificates { add, remove } => {
             let remove = remove.map(|digest| digest.as_bytes().to_vec().into()).unwrap_or_default();
             let request = ChangeTx3CertificatesRequest { add, remove, signed: None };
-            let digests = settings.connect().await?.change_tx3_certificates(request).await?.into_inner().digests;
+            let digests = settings.open().await?.change_tx3_certificates(request).await?.into_inner().digests;
             Ok(output.list(&digests, |digests| {
                 let mut table = Table::new(["CERTIFICATE"]);
                 for digest in digests {
@@ -107,7 +107,7 @@ fn identity_in(file: &Path) -> Result<Identity, Failure> {
 
 /// The relay of the node that the settings name, and at other nodes: one of them is enough.
 async fn relay_of_node(settings: &Settings, places_max: usize) -> Result<Address, Failure> {
-    let mut operator = settings.connect().await?;
+    let mut operator = settings.open().await?;
     let status = operator.get_node_status(GetNodeStatusRequest {}).await?.into_inner();
     let address = status.listeners.unwrap_or_default().by_name.remove(LISTENER).unwrap_or_default();
     if address.is_empty() {

@@ -53,7 +53,7 @@ struct Kicked {
 /// Sends one away.
 pub(super) async fn kick(digest: CertDigest, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let request = v1::KickTargetRequest { digest: digest.as_bytes().to_vec().into() };
-    let kicked = settings.connect().await?.kick_target(request).await?.into_inner();
+    let kicked = settings.open().await?.kick_target(request).await?.into_inner();
     let kicked = Kicked { digest: digest.to_string(), node_ids: kicked.node_ids.into_iter().map(node_id_text).collect() };
     Ok(output.one(&kicked, || format!("{digest} is disconnected"))?)
 }

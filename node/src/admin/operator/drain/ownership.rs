@@ -2,7 +2,8 @@
 
 use std::time::Instant;
 
-use causeway_rpc::maintenance::{ROLLOUT_LOCK_TTL, is_rollout_reason};
+use causeway_rpc::maintenance::ROLLOUT_LOCK_TTL;
+use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 
 #[derive(Debug)]
@@ -28,9 +29,9 @@ impl Ownership {
     /// Records that `who` asks for a drain. A drain that is under way keeps its owner.
     pub(super) fn drain_requested(&mut self, who: &str, why: &str, is_serving: bool, now: Instant) {
         if is_serving {
-            let by_rollout = is_rollout_reason(why) && self.holder(now).is_some();
+            let by_rollout = Reason::decode(why).is_rollout() && self.holder(now).is_some();
             *self = Self { why: why.to_owned(), who: who.to_owned(), by_rollout, lock: self.lock.take(), ..Self::new() };
-        } else if v1::Lease::is_for_good(why) {
+        } else if Reason::decode(why).is_permanent() {
             self.by_rollout = false;
         }
     }
@@ -69,8 +70,6 @@ impl Ownership {
 
 #[cfg(test)]
 mod tests {
-    use causeway_rpc::maintenance::rollout_reason;
-
     use super::*;
 
     fn lock(id: u64) -> v1::RolloutLock {
@@ -94,7 +93,7 @@ mod tests {
 
     #[test]
     fn only_the_drain_of_a_rollout_that_lost_the_lock_is_abandoned() {
-        let (mut state, start, why) = (Ownership::new(), Instant::now(), rollout_reason("2"));
+        let (mut state, start, why) = (Ownership::new(), Instant::now(), Reason::Rollout("2").encode());
         let later = start + ROLLOUT_LOCK_TTL;
         state.drain_requested("alice", &why, true, start);
         assert!(!state.is_abandoned(&why, later), "an older CLI takes no lock, and may still be running");
@@ -105,7 +104,7 @@ mod tests {
         assert_ne!(state.drain_id(), first);
         assert_eq!(state.details(&why, start).drained_by, "bob");
         assert!(!state.is_abandoned(&why, start) && state.is_abandoned(&why, later));
-        state.drain_requested("carol", v1::Lease::LEAVES, false, later);
+        state.drain_requested("carol", &Reason::Leave.encode(), false, later);
         assert!(!state.is_abandoned(&why, later), "the node is leaving");
     }
 }

@@ -10,8 +10,9 @@ use tokio::time::Instant;
 
 use super::layout::{FleetDir, write_atomically};
 use super::spec::NodeSpec;
+use crate::api::Operator;
 use crate::ca;
-use crate::connect::{Operator, Target, connect};
+use crate::connect::{Target, open};
 use crate::failure::Failure;
 
 /// Most voters a fleet may have.
@@ -54,8 +55,8 @@ pub struct Init {
 ///
 /// # Errors
 /// What the node said, or that it does not answer.
-pub async fn init(socket: PathBuf, init: Init) -> anyhow::Result<v1::InitClusterResponse> {
-    let mut operator = connect(&Target::Socket(socket), init.wait + QUESTION_TIMEOUT).await?;
+pub(crate) async fn init(socket: PathBuf, init: Init) -> anyhow::Result<v1::InitClusterResponse> {
+    let mut operator = open(&Target::Socket(socket), init.wait + QUESTION_TIMEOUT).await?;
     let request = v1::InitClusterRequest {
         voters: init.voters,
         operator_ca_der: init.operator_ca_der.into(),
@@ -81,15 +82,15 @@ pub struct Asked {
 
 /// What the nodes of a fleet say together.
 #[derive(Debug, Clone, Default)]
-pub struct Report {
+pub(crate) struct Report {
     /// What keeps the fleet from being healthy, a sentence each.
-    pub problems: Vec<String>,
+    pub(crate) problems: Vec<String>,
     /// The fleet as the first node that answered sees it.
-    pub cluster: Option<v1::ClusterStatus>,
+    pub(crate) cluster: Option<v1::ClusterStatus>,
 }
 
 /// Asks every node once: is it ready, does it see a leader and all `nodes`, has it a watch stream and a link to every other?
-pub async fn ask(nodes: &[Asked]) -> Report {
+pub(crate) async fn ask(nodes: &[Asked]) -> Report {
     let answers = futures::future::join_all(nodes.iter().map(|node| ask_one(node, nodes.len()))).await;
     let mut report = Report::default();
     for (node, answer) in nodes.iter().zip(answers) {
@@ -105,7 +106,7 @@ pub async fn ask(nodes: &[Asked]) -> Report {
 }
 
 async fn ask_one(node: &Asked, expected: usize) -> anyhow::Result<(v1::ClusterStatus, Vec<String>)> {
-    let mut operator = connect(&Target::Socket(node.socket.clone()), QUESTION_TIMEOUT).await?;
+    let mut operator = open(&Target::Socket(node.socket.clone()), QUESTION_TIMEOUT).await?;
     let cluster = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await.map_err(said)?.into_inner();
     let status = operator.get_node_status(v1::GetNodeStatusRequest {}).await.map_err(said)?.into_inner();
     Ok((cluster.clone(), problems(&cluster, &status, expected)))
@@ -143,7 +144,7 @@ fn problems(cluster: &v1::ClusterStatus, status: &v1::NodeStatus, expected: usiz
 ///
 /// # Errors
 /// With everything that is still wrong when `wait` is over.
-pub async fn wait_healthy(nodes: &[Asked], wait: Duration) -> anyhow::Result<v1::ClusterStatus> {
+pub(crate) async fn wait_healthy(nodes: &[Asked], wait: Duration) -> anyhow::Result<v1::ClusterStatus> {
     let deadline = Instant::now() + wait;
     loop {
         let report = ask(nodes).await;
@@ -170,7 +171,7 @@ pub struct MapEdited {
 ///
 /// # Errors
 /// The settings are refused, or nobody took them within `wait`.
-pub async fn set_derp_map(nodes: &[Asked], settings: v1::DerpMapSettings, wait: Duration) -> anyhow::Result<MapEdited> {
+pub(crate) async fn set_derp_map(nodes: &[Asked], settings: v1::DerpMapSettings, wait: Duration) -> anyhow::Result<MapEdited> {
     let deadline = Instant::now() + wait;
     loop {
         let mut problems = Vec::new();
@@ -190,7 +191,7 @@ pub async fn set_derp_map(nodes: &[Asked], settings: v1::DerpMapSettings, wait: 
 }
 
 async fn set_derp_map_at(node: &Asked, settings: v1::DerpMapSettings) -> Result<MapEdited, Failure> {
-    let mut operator = connect(&Target::Socket(node.socket.clone()), QUESTION_TIMEOUT).await?;
+    let mut operator = open(&Target::Socket(node.socket.clone()), QUESTION_TIMEOUT).await?;
     let request = v1::SetDerpMapSettingsRequest { settings: Some(settings), ..Default::default() };
     let made = operator.set_derp_map_settings(request).await?.into_inner();
     Ok(MapEdited { regions: [made.edited_regions, made.added_regions, made.retired_regions].concat() })
@@ -201,7 +202,7 @@ async fn set_derp_map_at(node: &Asked, settings: v1::DerpMapSettings) -> Result<
 /// # Errors
 /// If the node has none or the file cannot be written.
 pub async fn export_fleet_ca(fleet: &FleetDir, socket: PathBuf) -> anyhow::Result<()> {
-    let mut operator = connect(&Target::Socket(socket), QUESTION_TIMEOUT).await?;
+    let mut operator = open(&Target::Socket(socket), QUESTION_TIMEOUT).await?;
     let pem = fleet_ca_pem(&mut operator).await.context("failed to fetch the fleet CA certificate")?;
     write_atomically(&fleet.fleet_ca(), &pem, 0o644)
 }
@@ -210,7 +211,7 @@ pub async fn export_fleet_ca(fleet: &FleetDir, socket: PathBuf) -> anyhow::Resul
 ///
 /// # Errors
 /// If the node has none: it is standalone.
-pub async fn fleet_ca_pem(operator: &mut Operator) -> anyhow::Result<String> {
+pub(crate) async fn fleet_ca_pem(operator: &mut Operator) -> anyhow::Result<String> {
     let status = operator.get_node_status(v1::GetNodeStatusRequest {}).await.map_err(Failure::from)?.into_inner();
     if status.fleet_ca_der.is_empty() {
         bail!("the node has no fleet CA: it runs standalone, without a mesh key");

@@ -40,11 +40,11 @@ const SCHEMES: [SignatureScheme; 5] = [
     SignatureScheme::RSA_PSS_SHA256,
 ];
 
-type Answer<T> = Result<Response<T>, Status>;
+pub(crate) type Answer<T> = Result<Response<T>, Status>;
 
 /// The client. What it does not sign are the calls of [`OperatorClient`].
 #[derive(Clone)]
-pub struct Operator {
+pub(crate) struct Operator {
     client: OperatorClient<Channel>,
     /// The same connection. `None` if a program supplied only `client`.
     channel: Option<Channel>,
@@ -87,13 +87,13 @@ pub fn identity(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
 impl Operator {
     /// A client that signs if there is an `identity`.
     #[must_use]
-    pub const fn new(client: OperatorClient<Channel>, identity: Option<Arc<CertifiedKey>>) -> Self {
+    pub(crate) const fn new(client: OperatorClient<Channel>, identity: Option<Arc<CertifiedKey>>) -> Self {
         Self { client, channel: None, identity, if_required: None }
     }
 
     /// The same client, which signs from now on.
     #[must_use]
-    pub fn signing(self, identity: CertifiedKey) -> Self {
+    pub(crate) fn signing(self, identity: CertifiedKey) -> Self {
         Self { identity: Some(Arc::new(identity)), ..self }
     }
 
@@ -101,7 +101,7 @@ impl Operator {
     ///
     /// # Errors
     /// What the node says.
-    pub async fn evict_node(&mut self, request: v1::EvictNodeRequest) -> Answer<v1::EvictNodeResponse> {
+    pub(crate) async fn evict_node(&mut self, request: v1::EvictNodeRequest) -> Answer<v1::EvictNodeResponse> {
         let signed = self.sign(Wish::EvictNode(request.clone())).await?;
         self.client.evict_node(eviction::guarded(v1::EvictNodeRequest { signed, ..request })).await
     }
@@ -110,7 +110,7 @@ impl Operator {
     ///
     /// # Errors
     /// What the node says.
-    pub async fn set_derp_map_settings(
+    pub(crate) async fn set_derp_map_settings(
         &mut self,
         request: v1::SetDerpMapSettingsRequest,
     ) -> Answer<v1::SetDerpMapSettingsResponse> {
@@ -122,7 +122,7 @@ impl Operator {
     ///
     /// # Errors
     /// What the node says.
-    pub async fn init_cluster(&mut self, request: v1::InitClusterRequest) -> Answer<v1::InitClusterResponse> {
+    pub(crate) async fn init_cluster(&mut self, request: v1::InitClusterRequest) -> Answer<v1::InitClusterResponse> {
         let changes = request.change_access || request.change_voters;
         let signed = if changes { self.sign(Wish::InitCluster(request.clone())).await? } else { None };
         self.client.init_cluster(v1::InitClusterRequest { signed, ..request }).await
@@ -132,7 +132,7 @@ impl Operator {
     ///
     /// # Errors
     /// What the node says.
-    pub async fn drain_node(&mut self, request: v1::DrainNodeRequest) -> Answer<v1::DrainStatus> {
+    pub(crate) async fn drain_node(&mut self, request: v1::DrainNodeRequest) -> Answer<v1::DrainStatus> {
         let signed = self.sign(Wish::DrainNode(request.clone())).await?;
         let drain = Some(v1::Drain { signed, ..request.drain.unwrap_or_default() });
         self.client.drain_node(v1::DrainNodeRequest { drain, ..request }).await
@@ -142,7 +142,10 @@ impl Operator {
     ///
     /// # Errors
     /// What the node says.
-    pub async fn change_tx3_certificates(&mut self, request: v1::ChangeTx3CertificatesRequest) -> Answer<v1::Tx3Certificates> {
+    pub(crate) async fn change_tx3_certificates(
+        &mut self,
+        request: v1::ChangeTx3CertificatesRequest,
+    ) -> Answer<v1::Tx3Certificates> {
         let changes = request.add || !request.remove.is_empty();
         let signed = if changes { self.sign(Wish::ChangeTx3Certificates(request.clone())).await? } else { None };
         self.client.change_tx3_certificates(v1::ChangeTx3CertificatesRequest { signed, ..request }).await
@@ -163,6 +166,11 @@ impl Operator {
     pub(crate) async fn coordinate_rollout(&mut self, action: Action) -> Result<Option<v1::RolloutLock>, Status> {
         let answer = self.client.get_drain(maintenance::request(v1::GetDrainRequest::default(), Some(action))).await?;
         Ok(maintenance::details(answer.metadata()).rollout)
+    }
+
+    /// The same client, which sends its calls through `client`.
+    pub(crate) fn with_client(self, client: OperatorClient<Channel>) -> Self {
+        Self { client, ..self }
     }
 
     /// The same client, which also reaches the other services of the operator API over `channel`.
