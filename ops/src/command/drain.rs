@@ -257,8 +257,7 @@ fn is_needed(fleet: &v1::ClusterStatus, node: u64) -> bool {
         return fleet.leader == node;
     }
     let is_expected = |other: u64| fleet.leases.iter().any(|lease| lease.node_id == other);
-    let votes = others().filter(|(other, heard)| *heard && fleet.voters.contains(&other.node_id)).count();
-    votes * 2 <= fleet.voters.len()
+    fleet.needs_vote_of(NodeId(node))
         && others().any(|(other, heard)| other.voter_eligible && (heard || is_expected(other.node_id)))
 }
 
@@ -275,7 +274,11 @@ mod tests {
         };
         let leases = leased.iter().map(|node_id| v1::Lease { node_id: *node_id, ..Default::default() }).collect();
         let (nodes, leader) = ((1..=3).map(node).collect(), voters[voters.len() - 1]);
-        is_needed(&v1::ClusterStatus { nodes, leases, leader, voters: voters.to_vec(), ..Default::default() }, 1)
+        let voters_unreachable = voters.iter().copied().filter(|voter| !heard.contains(voter)).collect();
+        is_needed(
+            &v1::ClusterStatus { nodes, leases, leader, voters: voters.to_vec(), voters_unreachable, ..Default::default() },
+            1,
+        )
     }
 
     #[test]
