@@ -9,6 +9,7 @@ use anyhow::Context;
 use causeway_proto::id::NodeId;
 use causeway_rpc::order::signed_bytes;
 use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
+use causeway_rpc::wire::networks::Report;
 use causeway_rpc::wire::networks::networks_client::NetworksClient;
 use causeway_rpc::wire::tunnels::tunnels_client::TunnelsClient;
 use causeway_rpc::wire::tunnels::{
@@ -24,8 +25,9 @@ use rustls::SignatureScheme;
 use rustls::crypto::aws_lc_rs;
 use rustls::sign::CertifiedKey;
 use tonic::transport::Channel;
-use tonic::{Response, Status};
+use tonic::{Response, Status, Streaming};
 
+use crate::failure::Failure;
 use crate::{ca, text};
 
 /// The largest response that is accepted. It must hold the DERP map of a large fleet.
@@ -240,6 +242,21 @@ impl Operator {
         let fleet_id = self.client.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().fleet_id;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Ok((fleet_id, u64::try_from(now.as_micros()).unwrap_or(u64::MAX)))
+    }
+}
+
+/// Reads the answer to a call of the `Networks` service.
+pub(crate) async fn receive(answer: Answer<Streaming<Report>>) -> Result<Report, Failure> {
+    Ok(Report::receive(answer.map_err(explain)?.into_inner()).await?)
+}
+
+/// Explains the failure of a call of the `Networks` service.
+pub(crate) fn explain(status: Status) -> Failure {
+    match status.code() {
+        tonic::Code::Unimplemented => {
+            anyhow::anyhow!("this node runs a release without machine names and usage: upgrade the fleet").into()
+        }
+        _ => status.into(),
     }
 }
 

@@ -16,8 +16,7 @@ use tonic::{Code, Response, Status};
 
 use self::candidates::Candidates;
 pub(crate) use self::drops::drop_cause;
-use crate::api::Operator;
-use crate::command::machines::receive;
+use crate::api::{Operator, receive};
 use crate::connect::{Settings, Target, open_monitored};
 use crate::failure::{Failure, innermost};
 

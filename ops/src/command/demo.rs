@@ -1,9 +1,11 @@
 //! `causeway demo`: a fleet, a tour of it, and nothing left behind.
 
+pub(crate) mod tour;
+mod traffic;
+
 use crate::cli::DemoArgs;
 use crate::command::interrupted;
 use crate::demo::bring_up::DemoFleet;
-use crate::demo::tour;
 use crate::failure::Failure;
 use crate::fleet::progress::Progress;
 use crate::output::Output;

@@ -8,10 +8,9 @@ use causeway_proto::network::clean_name;
 use causeway_rpc::wire::monitor;
 use causeway_rpc::wire::networks::{self, Client, FindClientsRequest, Report};
 use serde::Serialize;
-use tonic::{Code, Response, Status, Streaming};
 
 use super::key_text;
-use crate::api::Operator;
+use crate::api::{Operator, receive};
 use crate::cli::{AnyKeyArg, ClientArg, KeyArg};
 use crate::failure::Failure;
 use crate::output::{Table, note, timestamp};
@@ -93,20 +92,6 @@ impl LastSeen {
             _ => "it violated the protocol",
         };
         format!("last seen on {} at {} UTC: {why} ({})", clean_name(&self.node), timestamp(self.at_us), clean_name(&self.reason))
-    }
-}
-
-/// Reads the answer to a call of the `Networks` service.
-pub(crate) async fn receive(answer: Result<Response<Streaming<Report>>, Status>) -> Result<Report, Failure> {
-    Ok(Report::receive(answer.map_err(explain)?.into_inner()).await?)
-}
-
-pub(super) fn explain(status: Status) -> Failure {
-    match status.code() {
-        Code::Unimplemented => {
-            anyhow::anyhow!("this node runs a release without machine names and usage: upgrade the fleet").into()
-        }
-        _ => status.into(),
     }
 }
 

@@ -7,7 +7,8 @@ use causeway_rpc::report::{DAY_SECONDS, day_of};
 use causeway_rpc::wire::networks::{Budget, GetBudgetsRequest, GetUsageRequest, Grouping, Report, UsageRow};
 use serde::Serialize;
 
-use super::machines::{Unanswered, receive};
+use super::machines::Unanswered;
+use crate::api::receive;
 use crate::cli::{By, UsageArgs, UsageCommand};
 use crate::connect::Settings;
 use crate::failure::Failure;

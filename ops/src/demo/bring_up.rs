@@ -110,7 +110,7 @@ impl DemoFleet {
     }
 
     /// Starts a crashed node again, and waits until it serves.
-    pub(super) async fn restart(&self, name: &str) -> anyhow::Result<()> {
+    pub(crate) async fn restart(&self, name: &str) -> anyhow::Result<()> {
         match self {
             Self::Dev(fleet) => dev::start_again(fleet.dir(), &fleet.dir().node(name)?).await.map(drop),
             Self::Terraform(fleet) => {

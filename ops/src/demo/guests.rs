@@ -74,7 +74,7 @@ pub async fn arrive(derpmap_url: &str, ca_file: &Path) -> anyhow::Result<(Arc<De
     Ok((map, guests))
 }
 
-pub(super) async fn connect_to_each_region(map: &Arc<DerpMap>, trust: &Trust) -> anyhow::Result<Guests> {
+pub(crate) async fn connect_to_each_region(map: &Arc<DerpMap>, trust: &Trust) -> anyhow::Result<Guests> {
     let (tasks, cancel) = (TaskTracker::new(), CancellationToken::new());
     let mut guests = Guests { all: Vec::new(), cancel: cancel.clone() };
     for (id, region) in &map.regions {
@@ -125,7 +125,7 @@ impl Guest {
     }
 
     /// Drops the packet if the client is disconnected or its queue is full.
-    pub(super) fn send_and_forget(&self, dst: &Self, payload: &[u8]) {
+    pub(crate) fn send_and_forget(&self, dst: &Self, payload: &[u8]) {
         drop(self.handle.sender().and_then(|sender| sender.try_send(&dst.key, payload)));
     }
 

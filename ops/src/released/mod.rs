@@ -2,3 +2,9 @@
 
 pub mod health;
 pub(crate) mod operator;
+
+/// The steps of the demo.
+#[cfg(target_os = "linux")]
+pub mod tour {
+    pub use crate::command::demo::tour::run;
+}

@@ -148,11 +148,8 @@ fn module_of(path: &str) -> Option<(usize, String)> {
 fn the_modules_of_the_node_import_downwards_and_in_no_cycle() {
     let Some(files) = files() else { return };
     let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for file in files.iter().filter(|file| file.ends_with(".rs") && !file.contains("test")) {
+    for (file, code) in working_code(&files) {
         let Some((layer, module)) = file.strip_prefix("node/src/").and_then(module_of) else { continue };
-        // A tracked file may just have been deleted.
-        let Ok(text) = std::fs::read_to_string(repository().join(file)) else { continue };
-        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
         let imported = imports.entry(module.clone()).or_default();
         for (its_layer, other) in code.split("crate::").skip(1).filter_map(module_of).filter(|(_, other)| *other != module) {
             assert!(its_layer <= layer, "{file} imports {other} from a higher layer");
@@ -161,7 +158,11 @@ fn the_modules_of_the_node_import_downwards_and_in_no_cycle() {
     }
     assert!(imports["base::config"].is_empty(), "the configuration tools import {:?}", imports["base::config"]);
     assert!(imports["app"].len() > 10, "the imports were found: {imports:?}");
-    // Modules that import nothing are removed until none is left.
+    assert_no_cycle(imports);
+}
+
+/// Removes the modules that import nothing, until none is left.
+fn assert_no_cycle(mut imports: BTreeMap<String, BTreeSet<String>>) {
     while !imports.is_empty() {
         let above = imports.clone();
         imports.retain(|_, named| named.iter().any(|name| above.contains_key(name)));
@@ -169,25 +170,48 @@ fn the_modules_of_the_node_import_downwards_and_in_no_cycle() {
     }
 }
 
-#[test]
-fn working_code_only_re_exports_released_types() {
-    let Some(files) = files() else { return };
+/// The path and code of each source file, without comments, tests and adapters to released types.
+fn working_code(files: &[String]) -> impl Iterator<Item = (&str, String)> {
     let is_working_code = |file: &&String| {
         file.ends_with(".rs") && file.contains("/src/") && !["released", "test"].iter().any(|word| file.contains(word))
     };
-    let mut read = 0;
-    for file in files.iter().filter(is_working_code) {
+    files.iter().filter(is_working_code).filter_map(|file| {
         // A tracked file may just have been deleted.
-        let Ok(text) = std::fs::read_to_string(repository().join(file)) else { continue };
-        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-        for line in code.lines().map(str::trim).filter(|line| !line.starts_with("//") && !line.starts_with("pub use ")) {
+        let text = std::fs::read_to_string(repository().join(file)).ok()?;
+        let lines = text.split("#[cfg(test)]\nmod tests {").next()?.lines().map(str::trim);
+        Some((file.as_str(), lines.filter(|line| !line.starts_with("//")).collect::<Vec<_>>().join("\n")))
+    })
+}
+
+#[test]
+fn the_top_level_modules_of_every_crate_import_in_no_cycle() {
+    let Some(files) = files() else { return };
+    let first_name = |path: &str| path.trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect::<String>();
+    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for (file, code) in working_code(&files) {
+        let (root, path) = file.split_once("/src/").expect("a source file");
+        let module = |path: &str| format!("{root}: {}", first_name(path));
+        let imported = code.split("crate::").skip(1).flat_map(|rest| match rest.strip_prefix('{') {
+            Some(group) => group.split('}').next().unwrap_or_default().split(',').collect(),
+            None => vec![rest],
+        });
+        imports.entry(module(path)).or_default().extend(imported.map(module).filter(|other| *other != module(path)));
+    }
+    assert!(imports["ops: command"].contains("ops: connect"), "the imports were found: {imports:?}");
+    assert_no_cycle(imports);
+}
+
+#[test]
+fn working_code_only_re_exports_released_types() {
+    let Some(files) = files() else { return };
+    assert!(working_code(&files).count() > 100, "the sources were found");
+    for (file, code) in working_code(&files) {
+        for line in code.lines().filter(|line| !line.starts_with("pub use ")) {
             let is_frozen =
                 line.contains("causeway_rpc::v1") || (line.starts_with("use causeway_rpc::{") && line.contains(" v1"));
             assert!(!is_frozen && !line.contains("released::"), "{file} uses a released type: {line}");
         }
-        read += 1;
     }
-    assert!(read > 100, "only {read} files were read");
 }
 
 /// The files of the repository; `None`, with a line that says so, where git does not tell them.

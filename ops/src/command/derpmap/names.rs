@@ -6,7 +6,8 @@ use causeway_proto::text::printable;
 use causeway_rpc::wire::networks::NameList;
 use tokio::time::sleep;
 
-use crate::command::machines::{Unanswered, explain};
+use crate::api::explain;
+use crate::command::machines::Unanswered;
 use crate::connect::Settings;
 use crate::failure::Failure;
 use crate::headscale::api::Api;

@@ -5,14 +5,14 @@ use std::time::Duration;
 use causeway_rpc::wire::v1;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::bring_up::DemoFleet;
-use super::guests::{Guest, Guests, arrive};
 use super::traffic::Traffic;
 use crate::api::Operator;
 use crate::cli::{KeyArg, Space};
 use crate::command::presence::Entry;
 use crate::command::routing::Trace;
 use crate::connect::{DEFAULT_TIMEOUT, Target, open};
+use crate::demo::bring_up::DemoFleet;
+use crate::demo::guests::{Guest, Guests, arrive};
 use crate::failure::Failure;
 use crate::fleet::formation::{Asked, wait_healthy};
 use crate::fleet::ready::{FleetNode, FleetReady};

@@ -11,8 +11,8 @@ use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_rpc::wire::networks::{Machine, NameList};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::guests::{Guest, Guests, connect_to_each_region};
 use crate::api::Operator;
+use crate::demo::guests::{Guest, Guests, connect_to_each_region};
 use crate::failure::Failure;
 use crate::fleet::ready::FleetReady;
 
