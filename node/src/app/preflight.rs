@@ -38,7 +38,7 @@ pub fn check(path: &Path, config: &Config) -> Result<Vec<Problem>, ConfigError> 
     found.listeners(config);
     found.lists(config);
     found.keys(config);
-    found.doubts.extend(reach::loopback_mesh_address(config));
+    found.doubts.extend(reach::undialable_mesh_address(config));
     let open_listener = config.tx3.as_ref().and_then(|tx3| tx3.warning(config.admission.is_open()));
     found.doubts.extend(open_listener.map(|warning| Problem::new("tx3.listen", warning)));
     found.doubts.extend(logs::fault(&config.log.filter).map(|fault| Problem::new("log.filter", fault)));

@@ -30,7 +30,7 @@ impl Reach {
             reach.check_ipv6(bound.derp);
         }
         reach.check_stun(config, bound);
-        reach.warnings.extend(loopback_mesh_address(config).map(|problem| problem.to_string()));
+        reach.warnings.extend(undialable_mesh_address(config).map(|problem| problem.to_string()));
         reach
     }
 
@@ -77,10 +77,14 @@ impl Reach {
     }
 }
 
-/// Warns if the node advertises a loopback mesh address although a static seed is on another machine.
-pub(super) fn loopback_mesh_address(config: &Config) -> Option<Problem> {
-    let mesh = config.advertise.mesh.as_ref().filter(|mesh| is_loopback(mesh))?;
-    let seed = config.discovery.static_list.iter().find(|seed| !is_loopback(seed))?;
+/// Warns if the node advertises a wildcard mesh address, or a loopback one although a static seed is on another machine.
+pub(super) fn undialable_mesh_address(config: &Config) -> Option<Problem> {
+    let mesh = config.advertise.mesh.as_ref()?;
+    if mesh.parse().is_ok_and(|address: SocketAddr| address.ip().to_canonical().is_unspecified()) {
+        let message = format!("other nodes cannot dial {mesh}: set this node's own address or DNS name");
+        return Some(Problem::new("advertise.mesh", message));
+    }
+    let seed = config.discovery.static_list.iter().find(|seed| is_loopback(mesh) && !is_loopback(seed))?;
     let message = format!("{mesh} is a loopback address, but the seed {seed} is not: set an address that other nodes can reach");
     Some(Problem::new("advertise.mesh", message))
 }

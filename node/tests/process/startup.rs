@@ -119,13 +119,15 @@ async fn an_empty_self_signed_certificate_fails_check_and_start_with_its_path() 
 }
 
 #[tokio::test]
-async fn a_loopback_mesh_address_is_reported_only_with_a_remote_seed() {
+async fn a_mesh_address_that_the_seeds_cannot_dial_is_reported() {
     let home = Home::new();
     // `--check` dials no seed.
     for (mesh, seed, is_reported) in [
         ("localhost:7443", "192.0.2.1:7443", true),
         ("127.0.0.1:7443", "b-1.example:7443", true),
         ("[::1]:7443", "[2001:db8::1]:7443", true),
+        ("0.0.0.0:7443", "127.0.0.2:7443", true),
+        ("[::]:7443", "192.0.2.1:7443", true),
         ("localhost:7443", "127.0.0.2:7443", false),
         ("127.0.0.1:7443", "b-1.localhost:7443", false),
         ("192.0.2.2:7443", "192.0.2.1:7443", false),

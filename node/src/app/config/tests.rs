@@ -118,8 +118,6 @@ fn each_mistake_names_file_field_and_what_would_be_right() {
         (vec!["http.home=https://".into()], "http.home", "no valid host"),
         (vec!["otlp.endpoint=http://a b:4317".into()], "otlp.endpoint", "http://"),
         (vec!["advertise.ipv4=::1".into()], "advertise.ipv4", "none"),
-        (vec!["advertise.mesh=0.0.0.0:7443".into()], "advertise.mesh", "other nodes cannot dial"),
-        (vec!["advertise.mesh='[::]:7443'".into()], "advertise.mesh", "other nodes cannot dial"),
         (vec!["advertise.mesh=host".into()], "advertise.mesh", "HOST:PORT"),
         (vec!["derp.listen=:443".into()], "derp.listen", "ADDRESS:PORT"),
         (vec!["http.home=example.com".into()], "http.home", "https://"),

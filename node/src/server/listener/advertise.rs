@@ -1,6 +1,6 @@
 //! `[advertise]`: the names, addresses and ports under which clients and other nodes reach the listeners.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use causeway_proto::derpmap::{is_cert_name, is_host_name};
 
@@ -78,10 +78,6 @@ impl Section for AdvertiseSection {
         family(check, "advertise.ipv6", &self.ipv6, IpAddr::is_ipv6);
         if !self.mesh.is_empty() {
             check.host_port("advertise.mesh", &self.mesh);
-            if self.mesh.parse().is_ok_and(|address: SocketAddr| address.ip().to_canonical().is_unspecified()) {
-                let message = format!("other nodes cannot dial `{}`: expected this node's own address or DNS name", self.mesh);
-                check.wrong("advertise.mesh", message);
-            }
         }
         Advertise {
             host_name: as_dialled(&self.host_name),
