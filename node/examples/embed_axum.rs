@@ -30,13 +30,14 @@ async fn main() -> anyhow::Result<()> {
     let node = Node::start_with(Config::standalone("localhost").external_listener(address)).await?;
     let app = Router::new().route("/", get("my application\n")).route("/derp", any(derp)).with_state(node.derp_handler());
 
-    let mut interrupt = signal(SignalKind::interrupt())?;
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     println!("listening on {address}");
     // Nagle's algorithm would delay small packets.
     let listener = listener.tap_io(|socket| drop(socket.set_nodelay(true)));
     tokio::select! {
         served = axum::serve(listener, app.into_make_service_with_connect_info::<SocketAddr>()) => served?,
         _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
     }
     node.shutdown().await
 }
