@@ -304,7 +304,7 @@ pub fn describe(dir: &NodeDir) -> anyhow::Result<LocalNode> {
     Ok(LocalNode { running: process.is_some() && served, supervised: supervisor_of(dir).is_some(), node })
 }
 
-/// The nodes there are, as [`health`] asks them.
+/// The nodes there are, as [`health`](super::health) takes them.
 ///
 /// # Errors
 /// If the directory cannot be read.

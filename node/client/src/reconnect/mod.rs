@@ -93,7 +93,7 @@ impl ClientHandle {
         self.current.borrow().as_ref().map(|current| current.generation)
     }
 
-    /// Returns the [local address](Connection::local_addr) of the current connection, or `None` if there is no connection.
+    /// Returns the [local address](crate::Connection::local_addr) of the current connection, or `None` if there is no connection.
     #[must_use]
     pub fn local_addr(&self) -> Option<SocketAddr> {
         self.current.borrow().as_ref().map(|current| current.sender.info().local_addr)
