@@ -33,7 +33,6 @@ pub mod pump {
     }
 }
 
-#[doc(hidden)]
 impl Accounting {
     #[deprecated(since = "0.3.0", note = "use `totals`")]
     #[must_use]

@@ -31,10 +31,8 @@ use crate::server::listener::round_trips;
 pub enum Opening {
     /// With a 101 response, written here in one flush with the first frame.
     Upgrade,
-    /// `Derp-Fast-Start: 1`: without a response.
+    /// Without a response: after `Derp-Fast-Start: 1`, or because the embedding program has sent it.
     FastStart,
-    /// After a response that the embedding program has sent.
-    Answered,
     /// Inside a WebSocket, whose handshake has been answered.
     WebSocket,
 }

@@ -180,8 +180,7 @@ impl Frontend {
         let ideal_node = request.and_then(RequestHead::ideal_node).map(ToOwned::to_owned);
         let opening = match request {
             Some(request) if request.upgrade() == Some(upgrade::Upgrade::WebSocket) => Opening::WebSocket,
-            Some(request) if request.fast_start() => Opening::FastStart,
-            _ => Opening::Answered,
+            _ => Opening::FastStart,
         };
         let FrontendParts { derp, accepting, metrics, .. } = self.parts.clone();
         let serve = move |permit: Permit| async move {

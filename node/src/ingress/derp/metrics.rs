@@ -84,7 +84,7 @@ impl DerpMetrics {
     pub(super) fn accepted(&self, opening: Opening) {
         self.accepts.inc();
         match opening {
-            Opening::Upgrade | Opening::Answered => {}
+            Opening::Upgrade => {}
             Opening::FastStart => {
                 self.fast_starts.inc();
             }
