@@ -14,7 +14,7 @@ use rcgen::{
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use time::{Duration, OffsetDateTime};
 
-use crate::cli::Role;
+use crate::args::Role;
 use crate::text;
 
 /// How far back certificates are valid, for machines whose clock is behind.

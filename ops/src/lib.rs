@@ -1,16 +1,20 @@
-//! The operator's side of Causeway: the `causeway` command line, and the fleets it runs on one machine.
+//! The operator's side of Causeway: the `causeway` command line, and the fleets that it runs.
 //!
-//! `cli` is what can be typed, `command` does it, `derper` knows how stock derpers are run, `connect` reaches a node's operator API, `text` reads files that people wrote, `guard` judges plans of Terraform, `output` prints, and `fleet`
-//! lays out, starts, watches and stops nodes as processes (shared by `causeway dev`, `causeway local` and `causeway demo`). `machine` does so on machines reached by SSH.
-//! `monitor` reads a whole fleet with failover, for the live commands and for the web console in `ui`.
+//! | module | job |
+//! | --- | --- |
+//! | `args`, `commands`, `output` | parse a command line, run it, and print the result |
+//! | `connection`, `api`, `monitor` | connect to a node, call it, and read a whole fleet with failover |
+//! | `fleet`, `machine` | run nodes as local processes, and on machines over SSH |
+//! | `derper`, `guard` | read a derper's flags, and check Terraform plans |
+//! | `released` | the adapters behind [`cli`], [`command`] and [`connect`] |
 
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "helpers of the commands that need Linux"))]
 
 mod api;
+mod args;
 pub mod ca;
-pub mod cli;
-pub mod command;
-pub mod connect;
+mod commands;
+mod connection;
 #[cfg(target_os = "linux")]
 pub mod demo;
 pub mod derper;
@@ -29,6 +33,8 @@ mod tailscale;
 pub mod text;
 mod ui;
 mod web;
+
+pub use released::{cli, command, connect};
 
 /// A client of the operator API, which signs changes to the fleet if it has an operator's certificate.
 pub mod operator {

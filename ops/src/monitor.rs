@@ -17,7 +17,7 @@ use tonic::{Code, Response, Status};
 use self::candidates::Candidates;
 pub(crate) use self::drops::drop_cause;
 use crate::api::{Operator, receive};
-use crate::connect::{Settings, Target, open_monitored};
+use crate::connection::{Settings, Target, open_monitored};
 use crate::failure::{Failure, innermost};
 
 /// How many connections one call may use.

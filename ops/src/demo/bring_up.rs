@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 
 use super::terraform::{self, Terraform};
-use crate::cli::{DemoArgs, DemoBy, DevRunArgs};
+use crate::args::{DemoArgs, DemoBy, DevRunArgs};
 use crate::failure::Failure;
 use crate::fleet::dev::{self, DevFleet};
 use crate::fleet::layout::{FileLock, FleetDir, NodeDir, remove_dir};
@@ -40,7 +40,7 @@ impl DemoFleet {
     ///
     /// # Errors
     /// If Terraform was asked for and is not there, or a file cannot be made.
-    pub fn prepare(args: &DemoArgs, progress: Progress) -> anyhow::Result<Self> {
+    pub(crate) fn new(args: &DemoArgs, progress: Progress) -> anyhow::Result<Self> {
         let source = args.terraform_dir.clone().or_else(terraform::source);
         match (args.by, terraform::program(), source) {
             (DemoBy::Terraform, None, _) => {
@@ -73,7 +73,7 @@ impl DemoFleet {
             derp_mesh_key_file: None,
             bind: vec![[127, 0, 0, 1].into()],
         };
-        let mut specs = dev::specs(&args)?;
+        let mut specs = dev::node_specs(&args)?;
         for (nodes, (code, name, latitude, longitude)) in specs.chunks_mut(NODES_PER_REGION as usize).zip(REGIONS) {
             for (spec, ordinal) in nodes.iter_mut().zip(1..) {
                 let (latitude, longitude) = (Some(latitude), Some(longitude));

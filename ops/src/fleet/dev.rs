@@ -21,9 +21,10 @@ use super::progress::Progress;
 use super::ready::{FleetNode, FleetReady, NodeReady, VERSION};
 use super::spec::{NodeSpec, Ports, RegionSpec};
 use super::{leash, node, prepare, ready, sweeper};
-use crate::cli::DevRunArgs;
-use crate::connect::{Target, open};
+use crate::args::DevRunArgs;
+use crate::connection::{Target, open};
 use crate::failure::Failure;
+pub use crate::released::dev::specs;
 
 /// Number of the first region in the DERP map; 900 to 999 are for private relays.
 const FIRST_REGION_ID: u64 = 901;
@@ -106,7 +107,7 @@ pub(crate) async fn enable_tunnels(socket: PathBuf) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If there are too many.
-pub fn specs(args: &DevRunArgs) -> anyhow::Result<Vec<NodeSpec>> {
+pub(crate) fn node_specs(args: &DevRunArgs) -> anyhow::Result<Vec<NodeSpec>> {
     let mut specs = Vec::new();
     for (index, code) in ('a'..='z').take(args.regions as usize).enumerate() {
         for ordinal in 1..=args.nodes_per_region {
@@ -151,11 +152,6 @@ impl DevFleet {
     ///
     /// # Errors
     /// If the directory is in use or not empty, or a file cannot be made.
-    pub fn lay_out(args: &DevRunArgs, progress: Progress) -> anyhow::Result<Self> {
-        Self::lay_out_nodes(args, specs(args)?, progress)
-    }
-
-    /// As [`Self::lay_out`], with these nodes.
     pub(crate) fn lay_out_nodes(args: &DevRunArgs, specs: Vec<NodeSpec>, progress: Progress) -> anyhow::Result<Self> {
         if let Some(file) = &args.derp_mesh_key_file
             && !file.is_file()
@@ -455,7 +451,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::cli::{Cli, Command, DevArgs};
+    use crate::args::{Cli, Command, DevArgs};
 
     fn args(more: &[&str]) -> DevRunArgs {
         let cli = Cli::try_parse_from(["causeway", "dev"].iter().chain(more)).expect("valid");
@@ -465,7 +461,7 @@ mod tests {
 
     #[test]
     fn nodes_are_named_by_region_and_addresses_given_in_order() {
-        let specs = specs(&args(&["--regions", "2", "--bind", "127.0.0.2,127.0.0.3"])).expect("specs");
+        let specs = node_specs(&args(&["--regions", "2", "--bind", "127.0.0.2,127.0.0.3"])).expect("specs");
         let told: Vec<(String, u64, String)> =
             specs.iter().map(|spec| (spec.name.clone(), spec.region.id, spec.bind.to_string())).collect();
         let expected =
@@ -477,9 +473,9 @@ mod tests {
     #[test]
     fn too_many_nodes_or_addresses_are_refused() {
         let code = |error: anyhow::Error| Failure::from(error).code();
-        assert_eq!(code(specs(&args(&["--regions", "26", "--nodes-per-region", "3"])).expect_err("78 nodes")), 2);
+        assert_eq!(code(node_specs(&args(&["--regions", "26", "--nodes-per-region", "3"])).expect_err("78 nodes")), 2);
         let five = "127.0.0.1,127.0.0.2,127.0.0.3,127.0.0.4,127.0.0.5";
-        assert_eq!(code(specs(&args(&["--regions", "2", "--bind", five])).expect_err("5 addresses")), 2);
+        assert_eq!(code(node_specs(&args(&["--regions", "2", "--bind", five])).expect_err("5 addresses")), 2);
     }
 
     #[test]

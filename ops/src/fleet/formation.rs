@@ -12,7 +12,7 @@ use super::layout::{FleetDir, write_atomically};
 use super::spec::NodeSpec;
 use crate::api::Operator;
 use crate::ca;
-use crate::connect::{Target, open};
+use crate::connection::{Target, open};
 use crate::failure::Failure;
 
 /// Most voters a fleet may have.

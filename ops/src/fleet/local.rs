@@ -22,7 +22,7 @@ use super::release::Release;
 use super::spec::NodeSpec;
 use super::supervisor::{Post, SUPERVISOR_GRACE};
 use super::{leash, mesh_key, node, prepare, supervisor};
-use crate::connect::{DEFAULT_TIMEOUT, Target, open};
+use crate::connection::{DEFAULT_TIMEOUT, Target, open};
 use crate::failure::Failure;
 
 /// How often a start makes way for an earlier one that is still at it.

@@ -12,7 +12,7 @@ use super::formation::{self, ASK_INTERVAL, Asked, Init, QUESTION_TIMEOUT};
 #[cfg(target_os = "linux")]
 use super::{layout::FleetDir, local};
 use crate::api::Operator;
-use crate::connect::{DEFAULT_TIMEOUT, Target, open};
+use crate::connection::{DEFAULT_TIMEOUT, Target, open};
 use crate::drain;
 use crate::failure::Failure;
 pub use crate::released::operator::change_voters;

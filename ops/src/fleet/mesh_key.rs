@@ -9,7 +9,7 @@ use causeway_rpc::wire::v1;
 use tokio::time::{Instant, sleep};
 
 use super::formation::Asked;
-use crate::connect::{DEFAULT_TIMEOUT, Target, open};
+use crate::connection::{DEFAULT_TIMEOUT, Target, open};
 use crate::failure::Failure;
 use crate::text;
 

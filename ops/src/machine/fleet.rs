@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::spec::{Machine, Wanted};
 use super::ssh::{Ssh, Tunnel};
 use crate::api::Operator;
-use crate::connect::{DEFAULT_TIMEOUT, Target, open};
+use crate::connection::{DEFAULT_TIMEOUT, Target, open};
 use crate::failure::Failure;
 use crate::fleet::formation::{self, Asked};
 use crate::fleet::members::Members;

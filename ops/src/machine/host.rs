@@ -14,7 +14,7 @@ use super::service::Service;
 use super::spec::Wanted;
 use super::voucher::Voucher;
 use crate::api::Operator;
-use crate::connect::{DEFAULT_SOCKET, DEFAULT_TIMEOUT, Target, open};
+use crate::connection::{DEFAULT_SOCKET, DEFAULT_TIMEOUT, Target, open};
 use crate::drain::{self, begin};
 use crate::failure::Failure;
 use crate::fleet::layout::{FileLock, make_private_dir, remove_dir, remove_file, write_atomically};

@@ -12,7 +12,7 @@ use tokio::process::{Child, Command};
 
 use super::spec::{HostKey, Machine, Settled, Wanted};
 use super::voucher::Voucher;
-use crate::connect::DEFAULT_SOCKET;
+use crate::connection::DEFAULT_SOCKET;
 use crate::failure::Failure;
 use crate::fleet::layout::{make_private_dir, write_atomically};
 use crate::fleet::mesh_key;

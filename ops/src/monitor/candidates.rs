@@ -5,7 +5,7 @@ use std::path::Path;
 
 use causeway_rpc::wire::monitor::Fleet;
 
-use crate::connect::Target;
+use crate::connection::Target;
 use crate::fleet::layout::{FleetDir, NodeDir};
 
 #[derive(Debug)]

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
-use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::v1;
@@ -12,10 +11,9 @@ use rustls::sign::CertifiedKey;
 use tonic::transport::Channel;
 
 use crate::api::{self, Answer};
-use crate::cli::{KeyArg, Space};
-use crate::command::presence::Entry;
-use crate::command::routing::Trace;
-use crate::connect::{Settings, Target, open};
+use crate::args::{KeyArg, Space};
+use crate::commands::presence::Entry;
+use crate::commands::routing::Trace;
 use crate::failure::Failure;
 use crate::fleet::members;
 
@@ -104,7 +102,7 @@ impl Operator {
         Ok(self.live().change_tx3_certificates(request.into()).await?.map(Into::into))
     }
 
-    fn wrap(live: api::Operator) -> Self {
+    pub(super) fn wrap(live: api::Operator) -> Self {
         Self { client: live.deref().clone().into(), identity: None, opened: Some(live) }
     }
 
@@ -119,32 +117,12 @@ impl Operator {
     }
 }
 
-/// Connects to the operator API at `target`. Each call may take `timeout`.
-///
-/// At a socket, `CAUSEWAY_CERT` and `CAUSEWAY_KEY` sign changes if the fleet requires signatures.
-///
-/// # Errors
-/// [`Failure::Unreachable`] if nothing answers there, [`Failure::Usage`] for unusable credentials.
-pub async fn connect(target: &Target, timeout: Duration) -> Result<Operator, Failure> {
-    open(target, timeout).await.map(Operator::wrap)
-}
-
 /// Makes these nodes the only voters.
 ///
 /// # Errors
 /// Says why one of them cannot vote.
 pub async fn change_voters(operator: &mut Operator, voters: &BTreeSet<NodeId>) -> Result<(), Failure> {
     members::set_voters(&mut operator.live(), voters).await
-}
-
-impl Settings {
-    /// Connects to the node.
-    ///
-    /// # Errors
-    /// [`Failure::Unreachable`] if nothing answers there, [`Failure::Usage`] for unusable credentials.
-    pub async fn connect(&self) -> Result<Operator, Failure> {
-        self.open().await.map(Operator::wrap)
-    }
 }
 
 impl Trace {

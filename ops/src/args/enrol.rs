@@ -1,0 +1,60 @@
+//! `causeway node`: enrolment and removal, and the other node commands.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use causeway_proto::enrolment::Incarnation;
+use clap::{Args, Subcommand};
+
+use super::fleet::{DrainArgs, LeaveArgs, NodeCommand};
+use super::values::parse_duration;
+
+/// Subcommands of `causeway node`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum AnyNodeCommand {
+    /// Deliver the mesh key to a new machine.
+    ///
+    /// The machine must be waiting for enrolment, and must prove that it knows its nonce. The command connects only to
+    /// that machine. Safe to interrupt and rerun.
+    #[command(display_order = 101)]
+    Enrol(EnrolArgs),
+    /// Drain a node and remove it from the fleet permanently.
+    ///
+    /// Connect to a voter other than NODE. Safe to rerun. With --timeout, waits for the maintenance lease and limits
+    /// the whole operation to that time. Does nothing if CAUSEWAY_TEARDOWN=1 is set in the environment.
+    #[command(display_order = 100)]
+    Leave {
+        /// Name or ID of the node.
+        node: String,
+        #[command(flatten)]
+        how: DrainArgs,
+        #[command(flatten)]
+        machine: LeaveArgs,
+    },
+    /// The other node commands.
+    #[command(flatten)]
+    OfFleet(NodeCommand),
+}
+
+/// Options of `causeway node enrol`.
+#[derive(Debug, Args)]
+pub(crate) struct EnrolArgs {
+    /// Node name from the machine's configuration.
+    pub(crate) name: String,
+    /// Address of the machine's mesh port.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) internal: String,
+    /// Incarnation of the machine: the first 16 hex digits of the SHA-256 of its nonce.
+    #[arg(long, value_name = "ID")]
+    pub(crate) incarnation: Incarnation,
+    /// File that contains the machine's nonce (64 hex digits).
+    #[arg(long, value_name = "FILE")]
+    pub(crate) nonce_file: PathBuf,
+    /// File that contains the mesh key; FILE.next is also delivered if it exists [default: the key in the variable
+    /// CAUSEWAY_MESH_KEY].
+    #[arg(long, value_name = "FILE")]
+    pub(crate) mesh_key_file: Option<PathBuf>,
+    /// Time to wait for the machine to boot.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "300s")]
+    pub(crate) wait: Duration,
+}

@@ -1,0 +1,393 @@
+//! Commands that call a node: `causeway cluster`, `node`, `region`, `presence`, `derpmap` and `raft`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use causeway_proto::presence::KeySpace;
+use causeway_rpc::wire::v1;
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand, ValueEnum};
+use serde::{Deserialize, Serialize};
+
+use super::sync::SyncArgs;
+use super::values::{AnyKeyArg, ClientArg, any_number, number, parse_duration, parse_wait_healthy};
+
+/// Subcommands of `causeway cluster`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClusterCommand {
+    /// Form a fleet from the running nodes.
+    ///
+    /// Safe to rerun: an existing fleet is not changed. Exits with code 1 if the existing fleet differs from the given
+    /// options.
+    Init {
+        /// Comma-separated names or IDs of an odd number of Raft voters [default: one eligible node per region].
+        #[arg(long, value_delimiter = ',')]
+        voters: Vec<String>,
+        /// Whether new nodes may join; with `open`, a stolen mesh key can add nodes until it is rotated
+        /// [default: open].
+        #[arg(long, value_enum, value_name = "POLICY")]
+        join: Option<JoinPolicy>,
+        /// Operator CA certificate (PEM) for the operator ports to trust.
+        #[arg(long, value_name = "FILE")]
+        operator_ca: Option<PathBuf>,
+        /// Wait until this many nodes are discovered before forming the fleet.
+        #[arg(long, value_name = "N", default_value_t = 0, value_parser = any_number::<u32>)]
+        expect: u32,
+        /// Start at this feature level, so that nodes of older releases can join [default: the highest that all nodes
+        /// support].
+        #[arg(long, value_name = "N", value_parser = number::<u32>(1..=1000))]
+        feature_level: Option<u32>,
+    },
+    /// Replace the set of Raft voters.
+    ///
+    /// Connect to a voter. Each new voter must be reachable and up to date.
+    Voters {
+        /// Names or IDs of 1, 3 or 5 nodes.
+        #[arg(value_delimiter = ',', required = true)]
+        voters: Vec<String>,
+    },
+    /// Change who may join and operate the fleet.
+    ///
+    /// Connect to a voter, or sign the change with --cert and --key.
+    #[command(group = clap::ArgGroup::new("access").required(true).multiple(true))]
+    Access {
+        /// Whether new nodes may join.
+        #[arg(long, value_enum, value_name = "POLICY", group = "access")]
+        join: Option<JoinPolicy>,
+        /// New operator CA certificate (PEM); certificates from the previous CA are then rejected.
+        #[arg(long, value_name = "FILE", group = "access")]
+        operator_ca: Option<PathBuf>,
+        /// Also trust the current CA, until --operator-ca is next used without this flag.
+        #[arg(long, requires = "operator_ca")]
+        keep_operator_ca: bool,
+        /// Which changes the fleet accepts; `signed` requires an operator's signature (--cert and --key).
+        #[arg(long, value_enum, group = "access")]
+        changes: Option<Changes>,
+    },
+    /// Save the fleet's settings to a file.
+    ///
+    /// The file contains the DERP map settings, the join policy and the operator CA. It contains no private keys.
+    Backup {
+        /// File to write; replaced if it exists.
+        file: PathBuf,
+    },
+    /// Restore the fleet's settings from a backup.
+    ///
+    /// Connect to a voter. A fleet that already has an operator CA keeps it. A backup that requires signed changes needs
+    /// --cert and --key.
+    Restore {
+        /// File from `causeway cluster backup`.
+        file: PathBuf,
+    },
+    /// Show the fleet's health, leader, voters and nodes.
+    ///
+    /// With --wait, exits with code 1 if the fleet is not healthy in time.
+    Status {
+        /// Wait until the fleet is healthy, such as `healthy=120s`.
+        #[arg(long, value_name = "healthy=TIME", value_parser = parse_wait_healthy)]
+        wait: Option<Duration>,
+    },
+    /// Raise the feature level after an upgrade.
+    ///
+    /// Raises the fleet to the highest feature level that all its nodes support. This enables the features of that
+    /// level. Releases that do not support it can no longer join.
+    RaiseLevel,
+    /// Print the fleet CA certificate (PEM), for --ca.
+    Ca,
+}
+
+/// Who may join a fleet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum JoinPolicy {
+    /// Any node that has the mesh key may join.
+    Open,
+    /// No new node may join.
+    Closed,
+}
+
+impl From<JoinPolicy> for v1::JoinPolicy {
+    fn from(join: JoinPolicy) -> Self {
+        match join {
+            JoinPolicy::Open => Self::Open,
+            JoinPolicy::Closed => Self::Closed,
+        }
+    }
+}
+
+/// Which changes a fleet accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Changes {
+    /// Signed changes, and unsigned changes from a voter's operator socket.
+    Any,
+    /// Only changes that an operator has signed.
+    Signed,
+}
+
+/// Subcommands of `causeway node` that act on members of the fleet.
+#[derive(Debug, Subcommand)]
+pub(crate) enum NodeCommand {
+    /// List all nodes.
+    Ls,
+    /// Show the details of a node.
+    ///
+    /// Without NODE, shows the connected node with its listeners and mesh links. With NODE, shows what the connected
+    /// node knows about that node.
+    Get {
+        /// Name or ID of the node [default: the connected node].
+        node: Option<String>,
+    },
+    /// Reload a node's configuration, as SIGHUP does.
+    ///
+    /// If the node rejects the new configuration, it keeps the current one and the command exits with code 1.
+    Reload {
+        /// Name or ID of the node; only voters forward the request to another node [default: the connected node].
+        node: Option<String>,
+    },
+    /// Move a node's clients to other nodes for maintenance.
+    ///
+    /// The node stops accepting clients and disconnects its own gradually. The command returns when none are left, and
+    /// is safe to interrupt and rerun. The drain lasts until `causeway node undrain` or a restart.
+    ///
+    /// A drain takes the fleet's maintenance lease, which allows at most one node per region, and one voter, to be out
+    /// of service at a time.
+    Drain {
+        /// Name or ID of the node, or `.` for the connected one; only voters forward an unsigned request to another node.
+        node: String,
+        #[command(flatten)]
+        how: DrainArgs,
+    },
+    /// Let a drained node accept clients again.
+    Undrain {
+        /// Name or ID of the node, or `.` for the connected one; only voters forward an unsigned request to another node.
+        node: String,
+    },
+    /// Remove a failed or compromised node permanently.
+    ///
+    /// Connect to a voter. The node is not drained: use `causeway node leave` for a running node. An evicted node can
+    /// rejoin only as a new node, with an empty data directory.
+    Evict {
+        /// Name or ID of the node.
+        node: String,
+        /// Evict a running node without asking for confirmation; its clients are disconnected.
+        #[arg(long)]
+        even_if_alive: bool,
+        /// Evict even if the remaining voters have no quorum; the fleet can then no longer be changed.
+        #[arg(long)]
+        lose_quorum: bool,
+    },
+}
+
+/// Options of a drain.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct DrainArgs {
+    /// Reason to show to other operators.
+    #[arg(long, value_name = "TEXT", default_value = "drained")]
+    pub(crate) why: String,
+    /// Spread the disconnections over this time [default: as fast as other nodes accept the clients].
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub(crate) over: Option<Duration>,
+    /// Time to wait for the maintenance lease while other nodes are out of service.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "0s")]
+    pub(crate) wait: Duration,
+    /// Drain without the maintenance lease; several nodes of a region, or several voters, may then be out of service.
+    #[arg(long)]
+    pub(crate) without_lease: bool,
+    /// Drain even if the other nodes lack the capacity for all clients.
+    #[arg(long)]
+    pub(crate) even_if_crowded: bool,
+}
+
+/// Options of `causeway node leave` for provisioning tools.
+#[derive(Debug, Default, Args)]
+pub(crate) struct LeaveArgs {
+    /// Only drain: the caller stops the node next, and the fleet then removes it. You may connect to the node itself.
+    #[arg(long)]
+    pub(crate) ends: bool,
+    /// Like --ends, but a machine with the same name replaces the node; the lease is held until it serves, for at most
+    /// nine minutes.
+    #[arg(long, conflicts_with = "ends")]
+    pub(crate) successor: bool,
+    /// Remove only the node with this ID (16 hex digits), not another node with the same name.
+    #[arg(long, value_name = "ID")]
+    pub(crate) id: Option<String>,
+    /// What to do if the fleet is unreachable for the time given by --after.
+    #[arg(long, value_enum, value_name = "ACTION")]
+    pub(crate) unreachable: Option<Unreachable>,
+    /// Time after which --unreachable applies.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "30s", requires = "unreachable")]
+    pub(crate) after: Duration,
+}
+
+/// What to do if the fleet is unreachable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Unreachable {
+    /// Assume that the fleet no longer exists, and succeed.
+    Continue,
+}
+
+/// Subcommands of `causeway region`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum RegionCommand {
+    /// List all regions.
+    Ls,
+}
+
+/// Subcommands of `causeway presence`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum PresenceCommand {
+    /// Show where a client is connected.
+    ///
+    /// Lists all claims on its key, and shows which one is preferred and why. For a client that has left, prints where and when
+    /// it was last seen and why it disconnected, and exits with 3.
+    Get {
+        /// A machine name, NETWORK/NAME, a client key (`nodekey:HEX` or 64 hex digits), a tx3 target's digest, or a Turbo Tunnel
+        /// session name.
+        // An id of its own: `key` is the global flag.
+        #[arg(id = "client_key", value_name = "NAME|KEY", allow_hyphen_values = true)]
+        key: ClientArg,
+        /// Read the state committed in Raft (a quorum round trip) instead of the node's local view.
+        #[arg(long)]
+        consistent: bool,
+        #[command(flatten)]
+        of: SpaceArg,
+    },
+    /// List keys and the nodes that claim them.
+    Ls {
+        /// List only claims of this node (name or ID).
+        #[arg(long, conflicts_with = "region")]
+        node: Option<String>,
+        /// List only claims in this region (code or ID).
+        #[arg(long)]
+        region: Option<String>,
+        /// Maximum number of keys; 0 means no limit.
+        #[arg(long, value_name = "N", default_value_t = 1000, value_parser = any_number::<u32>)]
+        limit: u32,
+        #[command(flatten)]
+        of: SpaceArg,
+        #[command(flatten)]
+        filter: ClientFilter,
+    },
+    /// Print presence changes as they happen, until Ctrl-C.
+    Watch {
+        /// Watch only this machine or key.
+        #[arg(id = "client_key", value_name = "NAME|KEY", allow_hyphen_values = true)]
+        key: Option<ClientArg>,
+        /// Omit the claims that exist at the start.
+        #[arg(long)]
+        changes_only: bool,
+        #[command(flatten)]
+        of: SpaceArg,
+    },
+    /// Count keys and claims.
+    Count {
+        #[command(flatten)]
+        of: SpaceArg,
+    },
+}
+
+/// Selects connected clients by their names.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
+pub(crate) struct ClientFilter {
+    /// List only the machines of this user.
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new(), conflicts_with = "space")]
+    pub(crate) user: Option<String>,
+    /// List only the clients of this network.
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new(), conflicts_with = "space")]
+    pub(crate) network: Option<String>,
+}
+
+/// Selects a key space.
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct SpaceArg {
+    /// Kind of key; IDs shorter than 32 bytes are padded with zeros.
+    #[arg(long, value_enum, default_value_t = Space::Derp)]
+    pub(crate) space: Space,
+}
+
+/// A key space.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Space {
+    /// Public keys of DERP clients.
+    Derp,
+    /// Certificate digests of tx3 targets.
+    Certificate,
+    /// IDs of Turbo Tunnel sessions.
+    Session,
+    /// QUIC connection IDs of quicpipe peers.
+    ConnectionId,
+}
+
+impl Space {
+    /// Returns the space that the syntax of `key` implies, or else `self`.
+    #[must_use]
+    pub const fn of(self, key: &AnyKeyArg) -> Self {
+        match key.space {
+            Some(KeySpace::Certificate) => Self::Certificate,
+            Some(KeySpace::Session) => Self::Session,
+            _ => self,
+        }
+    }
+
+    /// Returns the name used on the command line.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Derp => "derp",
+            Self::Certificate => "certificate",
+            Self::Session => "session",
+            Self::ConnectionId => "connection-id",
+        }
+    }
+}
+
+/// Subcommands of `causeway derpmap`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum DerpmapCommand {
+    /// Print the DERP map that the fleet serves.
+    Show {
+        /// Print YAML, for a file in Headscale's `derp.paths`.
+        #[arg(long)]
+        yaml: bool,
+    },
+    /// Print the map settings, in the format of `derpmap apply`.
+    Settings,
+    /// Change the map settings of the whole fleet.
+    ///
+    /// Connect to a voter. Reports which regions change, and checks the new map.
+    Apply {
+        /// Settings file (TOML), or `-` for standard input; omitted settings are reset to their defaults.
+        file: PathBuf,
+        /// Report the changes without applying them.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Check any DERP map for mistakes.
+    ///
+    /// Reports what would cause problems for clients, probers or Headscale. Exits with code 1 if the map has errors.
+    Check {
+        /// A JSON file, a YAML file from Headscale's `derp.paths`, an https URL, or `-` for standard input.
+        source: String,
+        /// CA certificate (PEM) to verify the URL's server with [default: the system's roots].
+        #[arg(long, value_name = "FILE")]
+        tls_ca: Option<PathBuf>,
+    },
+    Sync(SyncArgs),
+}
+
+/// Subcommands of `causeway raft`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum RaftCommand {
+    /// Show the Raft state of the connected node, and the members.
+    Status,
+    /// Recover a fleet that has permanently lost most of its voters.
+    ///
+    /// The connected node becomes the only voter at once, and the voters that are down are evicted. Refused if another
+    /// reachable node has a longer log.
+    Recover {
+        /// Perform the recovery; without this flag, the command only reports what would be lost.
+        #[arg(long)]
+        accept_loss: bool,
+    },
+}

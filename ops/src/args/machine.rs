@@ -1,0 +1,344 @@
+//! Commands that run nodes on this machine: `causeway dev`, `demo` and `local`.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand, ValueEnum};
+
+use super::values::{any_number, number, parse_duration, parse_ip_address, parse_set, parse_wait_healthy};
+
+/// Options of `causeway dev`.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct DevArgs {
+    /// Acts on one node of a running fleet instead of starting one.
+    #[command(subcommand)]
+    pub(crate) action: Option<DevAction>,
+    /// The fleet to run.
+    #[command(flatten)]
+    pub(crate) run: DevRunArgs,
+}
+
+/// The fleet `causeway dev` runs.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct DevRunArgs {
+    /// Number of regions.
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = number::<u32>(1..=26))]
+    pub(crate) regions: u32,
+    /// Number of nodes in each region.
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = number::<u32>(1..=64))]
+    pub(crate) nodes_per_region: u32,
+    /// Directory for the fleet's state; must be empty or absent [default: a temporary directory, removed on exit].
+    #[arg(long)]
+    pub(crate) dir: Option<PathBuf>,
+    /// Write the fleet's addresses and paths to this file (JSON) once it is healthy.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) ready_file: Option<PathBuf>,
+    /// Override a configuration field on every node, such as `limits.connections=100`; repeatable.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_set)]
+    pub(crate) set: Vec<String>,
+    /// File with the mesh key of derpers that may mesh with this fleet on the DERP port.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) derp_mesh_key_file: Option<PathBuf>,
+    /// Comma-separated IP addresses to bind, one per node; the last is used for all remaining nodes.
+    #[arg(long, value_name = "ADDR", value_delimiter = ',', default_value = "127.0.0.1", value_parser = parse_ip_address)]
+    pub(crate) bind: Vec<IpAddr>,
+}
+
+/// Actions on one node of a running `causeway dev`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum DevAction {
+    /// Stop a node gracefully (SIGTERM).
+    Stop(DevNode),
+    /// Restart a stopped or killed node with the same data and ports.
+    Start(DevNode),
+    /// Kill a node (SIGKILL).
+    Kill(DevNode),
+    /// Clean up after a `causeway dev` that crashed.
+    #[command(hide = true)]
+    Sweep {
+        /// File that is locked exclusively while the fleet should run.
+        #[arg(long)]
+        leash: PathBuf,
+        /// Directory of the fleet.
+        #[arg(long)]
+        fleet: PathBuf,
+        /// Directory to remove recursively.
+        #[arg(long)]
+        remove: Option<PathBuf>,
+    },
+}
+
+/// One node of a running `causeway dev`.
+#[derive(Debug, Args)]
+pub(crate) struct DevNode {
+    /// Node name, such as `a-1`.
+    pub(crate) node: String,
+    /// Directory of the fleet, as given to or printed by `causeway dev`.
+    #[arg(long)]
+    pub(crate) dir: PathBuf,
+}
+
+/// Options of `causeway demo`.
+#[derive(Debug, Args)]
+pub(crate) struct DemoArgs {
+    /// Exit after the demo instead of waiting for Ctrl-C.
+    #[arg(long)]
+    pub(crate) once: bool,
+    /// How to start the fleet.
+    #[arg(long, value_enum, default_value = "auto")]
+    pub(crate) by: DemoBy,
+    /// The repository's `terraform` directory [default: searched for from the current directory upwards].
+    #[arg(long, value_name = "DIR")]
+    pub(crate) terraform_dir: Option<PathBuf>,
+}
+
+/// How the demo starts its fleet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum DemoBy {
+    /// Terraform or OpenTofu if installed, otherwise `dev`.
+    Auto,
+    /// Apply `terraform/fleets/local` with Terraform or OpenTofu.
+    Terraform,
+    /// Start the nodes directly, as `causeway dev` does.
+    Dev,
+}
+
+/// The state directory of `causeway local`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct StateDir {
+    /// Directory for the fleet's state.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) state_dir: PathBuf,
+}
+
+/// Options of `local status` and `machine status`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct StatusArgs {
+    /// Same as `-o json`.
+    #[arg(long)]
+    pub(crate) json: bool,
+    /// Wait until the fleet is healthy, such as `healthy=120s`.
+    #[arg(long, value_name = "healthy=TIME", value_parser = parse_wait_healthy)]
+    pub(crate) wait: Option<Duration>,
+    /// Also write the JSON to this file, atomically.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) file: Option<PathBuf>,
+}
+
+/// Options of `local rollout` and `machine rollout`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ReleaseArgs {
+    /// The release as JSON: `version`, `source` (a local file or an https URL) and `sha256`.
+    #[arg(long, value_name = "JSON")]
+    pub(crate) release: String,
+    /// Time limit for each step of a node: getting the maintenance lease, draining, and the fleet becoming healthy.
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
+    pub(crate) wait: Duration,
+    /// Time that the fleet must stay healthy before the next node is upgraded.
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    pub(crate) watch: Duration,
+}
+
+/// Options of a mesh key rotation.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct MeshKeyArgs {
+    /// Local file with the new key, from `causeway mesh-key new`.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) file: PathBuf,
+    /// Time to wait for all nodes to load the key.
+    #[arg(long, value_name = "TIME", default_value = "120s", value_parser = parse_duration)]
+    pub(crate) wait: Duration,
+}
+
+/// Options for removing a node permanently.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct GoArgs {
+    /// A new node with the same name will replace this one and take over its vote.
+    #[arg(long)]
+    pub(crate) successor: bool,
+    /// Time to wait for the maintenance lease and the drain.
+    #[arg(long, value_name = "TIME", default_value = "30m", value_parser = parse_duration)]
+    pub(crate) wait: Duration,
+    /// Treat the machine as gone if it is unreachable for this long.
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
+    pub(crate) after: Duration,
+}
+
+/// First-boot options of a local node.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct BirthArgs {
+    /// Generation number; changing it replaces the node, and deletes its identity and data [default: unchanged,
+    /// initially 0].
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = any_number::<i64>)]
+    pub(crate) rebirth: Option<i64>,
+    /// Release for a new node, as in `local rollout` [default: the causewayd next to this program].
+    #[arg(long, value_name = "JSON")]
+    pub(crate) release: Option<String>,
+    /// File with the mesh key for a new fleet [default: a generated key].
+    #[arg(long, value_name = "FILE")]
+    pub(crate) mesh_key_file: Option<PathBuf>,
+}
+
+/// Subcommands of `causeway local`. All are idempotent.
+#[derive(Debug, Subcommand)]
+pub(crate) enum LocalCommand {
+    /// Start a node and wait until it serves.
+    ///
+    /// First stops any process left by an earlier attempt. Creates the fleet's mesh key and CA if they are missing.
+    Start {
+        /// The state directory.
+        #[command(flatten)]
+        state: StateDir,
+        /// The node as JSON, or `@FILE`; requires `name`, `region.id`, `region.code` and `bind`.
+        #[arg(long, value_name = "JSON")]
+        config: String,
+        /// Stop the node when no process holds an exclusive lock on FILE.
+        #[arg(long, value_name = "FILE")]
+        leash: Option<PathBuf>,
+        #[command(flatten)]
+        birth: BirthArgs,
+        /// Time to wait for the node to serve.
+        #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
+        wait: Duration,
+    },
+    /// Change the region name and location of a running node.
+    Region {
+        /// The state directory.
+        #[command(flatten)]
+        state: StateDir,
+        /// The node as in `local start`; only `region.name`, `region.latitude` and `region.longitude` are applied.
+        #[arg(long, value_name = "JSON")]
+        config: String,
+    },
+    /// Stop a node and wait for it to exit.
+    ///
+    /// Also succeeds if the node is not running.
+    Stop {
+        /// The state directory.
+        #[command(flatten)]
+        state: StateDir,
+        /// Node name.
+        #[arg(long)]
+        node: String,
+        /// Also delete the node's directory and, with the last node, the fleet's files.
+        #[arg(long)]
+        remove: bool,
+    },
+    /// Drain a node, remove it from the fleet and stop it.
+    ///
+    /// Waits for the maintenance lease. With CAUSEWAY_TEARDOWN=1 in the environment, or after `local teardown`, stops
+    /// the node immediately.
+    Leave {
+        /// The state directory.
+        #[command(flatten)]
+        state: StateDir,
+        /// Node name.
+        #[arg(long)]
+        node: String,
+        #[command(flatten)]
+        how: GoArgs,
+    },
+    /// Mark the fleet for destruction.
+    ///
+    /// Until the next `local init`, `local leave` stops nodes without waiting.
+    Teardown {
+        /// The state directory.
+        #[command(flatten)]
+        state: StateDir,
+    },
+    /// Upgrade the nodes one at a time, as `causeway rollout` does.
+    Rollout {
+        /// The state directory.
+        #[command(flatten)]
+        state: StateDir,
+        #[command(flatten)]
+        how: ReleaseArgs,
+    },
+    /// Restart one node with another release; `local rollout` runs this for each node.
+    #[command(hide = true)]
+    Upgrade {
+        /// The state directory.
+        #[command(flatten)]
+        state: StateDir,
+        /// Node name.
+        #[arg(long)]
+        node: String,
+        /// The release, as in `local rollout`.
+        #[arg(long, value_name = "JSON")]
+        release: String,
+    },
+    /// Rotate the mesh key without disconnecting clients.
+    MeshKey {
+        /// The state directory.
+        #[command(flatten)]
+        state: StateDir,
+        #[command(flatten)]
+        key: MeshKeyArgs,
+    },
+    /// List the nodes and whether they are running.
+    List {
+        /// The state directory.
+        #[command(flatten)]
+        state: StateDir,
+    },
+    /// Form a fleet from the started nodes and wait until it is healthy.
+    ///
+    /// If the fleet exists, sets its voters and evicts the nodes whose directories are gone.
+    Init {
+        /// The state directory.
+        #[command(flatten)]
+        state: StateDir,
+        /// Comma-separated names of the voters [default: one node per region, an odd number in total].
+        #[arg(long, value_delimiter = ',')]
+        voters: Vec<String>,
+        /// Operator CA certificate (PEM).
+        #[arg(long, value_name = "FILE")]
+        operator_ca: Option<PathBuf>,
+        /// Time to wait for the fleet to form and become healthy.
+        #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
+        wait: Duration,
+    },
+    /// Set the DERP map settings, as `causeway derpmap apply` does.
+    Derpmap {
+        /// The state directory.
+        #[command(flatten)]
+        state: StateDir,
+        /// All settings as JSON, or `@FILE`, with the fields of `causeway derpmap settings`.
+        #[arg(long, value_name = "JSON")]
+        settings: String,
+        /// Time to wait for a leader to accept the settings.
+        #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
+        wait: Duration,
+    },
+    /// Show the fleet's health, addresses and paths.
+    ///
+    /// With --wait, exits with code 1 if the fleet is not healthy in time.
+    Status {
+        /// The state directory.
+        #[command(flatten)]
+        state: StateDir,
+        #[command(flatten)]
+        asked: StatusArgs,
+    },
+    /// Stop all nodes and delete the fleet's files.
+    Clean {
+        /// The state directory.
+        #[command(flatten)]
+        state: StateDir,
+    },
+    /// Keep one node running; started by `local start`.
+    #[command(hide = true)]
+    Supervise {
+        /// The state directory.
+        #[command(flatten)]
+        state: StateDir,
+        /// Node name.
+        #[arg(long)]
+        node: String,
+        /// See `local start`.
+        #[arg(long)]
+        leash: Option<PathBuf>,
+    },
+}

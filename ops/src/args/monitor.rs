@@ -1,0 +1,33 @@
+//! `causeway events` and `client`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use super::values::number;
+use super::{ClientArg, parse_duration};
+
+#[derive(Debug, Args)]
+pub(crate) struct EventsArgs {
+    /// Also print new events until Ctrl-C; JSON is then one object per line.
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+    /// Show only events that are at most this old.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub(crate) since: Option<Duration>,
+    /// Show only the newest N past events; 0 shows all.
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = number::<u32>(0..=1_000_000))]
+    pub(crate) limit: u32,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum InspectCommand {
+    /// Show a client's node, latency, traffic and dropped packets.
+    ///
+    /// A client has one connection for each region that it uses. If it has none, shows where and when it was last seen.
+    Get {
+        /// A machine name, NETWORK/NAME, or a public key (`nodekey:HEX` or 64 hex digits).
+        #[arg(value_name = "NAME|KEY")]
+        client: ClientArg,
+    },
+}

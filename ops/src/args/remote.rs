@@ -1,0 +1,159 @@
+//! `causeway machine`: nodes on machines that are reached over SSH.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use super::machine::{GoArgs, MeshKeyArgs, ReleaseArgs, StatusArgs};
+use super::values::parse_duration;
+
+/// One machine.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct MachineArg {
+    /// The machine as JSON: the node's `name`, and `ssh` with `host`, `host_key` and optionally `port`, `user` and
+    /// `key_file`.
+    #[arg(long, value_name = "JSON")]
+    pub(crate) machine: String,
+}
+
+/// All machines of a fleet.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct MachinesArg {
+    /// All machines of the fleet as a JSON list; each has `name` and `ssh`, as in `machine install --machine`.
+    #[arg(long, value_name = "JSON")]
+    pub(crate) machines: String,
+}
+
+/// Subcommands of `causeway machine`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum MachineCommand {
+    /// Install a node on a machine and wait until it serves.
+    ///
+    /// Copies the release, the mesh key and the configuration. A node that already serves is not changed. For a cloud
+    /// machine, waits for it to boot and enrols it with the nonce in CAUSEWAY_NONCE.
+    Install {
+        #[command(flatten)]
+        machine: MachineArg,
+        /// The node as JSON: `generation`, `release`, `mesh_key_file`, `seeds` and `config`.
+        #[arg(long, value_name = "JSON")]
+        node: String,
+        /// Time to wait for the machine to boot, and then for the node to serve.
+        #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
+        wait: Duration,
+    },
+    /// Update a node's configuration without changing its release.
+    ///
+    /// If the change requires a restart, waits for the maintenance lease and drains the node first.
+    Configure {
+        #[command(flatten)]
+        machine: MachineArg,
+        /// The node, as in `machine install`.
+        #[arg(long, value_name = "JSON")]
+        node: String,
+        /// Time to wait for the maintenance lease, and then for the node to serve.
+        #[arg(long, value_name = "TIME", default_value = "30m", value_parser = parse_duration)]
+        wait: Duration,
+    },
+    /// Remove a node from the fleet and uninstall it.
+    ///
+    /// Waits for the maintenance lease and drains the node, unless CAUSEWAY_TEARDOWN=1 is set in the environment.
+    Remove {
+        #[command(flatten)]
+        machine: MachineArg,
+        #[command(flatten)]
+        how: GoArgs,
+    },
+    /// Form a fleet from the machines and wait until it is healthy.
+    ///
+    /// If the fleet exists, sets its voters and evicts the nodes that are not listed.
+    Init {
+        #[command(flatten)]
+        machines: MachinesArg,
+        /// Comma-separated names of the voters.
+        #[arg(long, value_delimiter = ',', required = true)]
+        voters: Vec<String>,
+        /// Time to wait for the fleet to form and become healthy.
+        #[arg(long, value_name = "TIME", default_value = "120s", value_parser = parse_duration)]
+        wait: Duration,
+    },
+    /// Set the DERP map settings, as `causeway derpmap apply` does.
+    Derpmap {
+        #[command(flatten)]
+        machines: MachinesArg,
+        /// All settings as JSON, or `@FILE`, with the fields of `causeway derpmap settings`.
+        #[arg(long, value_name = "JSON")]
+        settings: String,
+        /// Time to wait for a leader to accept the settings.
+        #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
+        wait: Duration,
+    },
+    /// Upgrade the machines one at a time, as `causeway rollout` does.
+    Rollout {
+        #[command(flatten)]
+        machines: MachinesArg,
+        #[command(flatten)]
+        how: ReleaseArgs,
+    },
+    /// Install a release on one machine and restart its node; `machine rollout` runs this for each machine.
+    #[command(hide = true)]
+    Upgrade {
+        #[command(flatten)]
+        machines: MachinesArg,
+        /// The release, as in `machine rollout`.
+        #[arg(long, value_name = "JSON")]
+        release: String,
+        /// Node name.
+        #[arg(long)]
+        name: String,
+    },
+    /// Rotate the mesh key without disconnecting clients.
+    MeshKey {
+        #[command(flatten)]
+        machines: MachinesArg,
+        #[command(flatten)]
+        key: MeshKeyArgs,
+    },
+    /// Show the fleet's health and its DERP map.
+    ///
+    /// With --wait, exits with code 1 if the fleet is not healthy in time.
+    Status {
+        #[command(flatten)]
+        machines: MachinesArg,
+        #[command(flatten)]
+        asked: StatusArgs,
+    },
+    /// Steps that the other subcommands run on the machine, over SSH.
+    #[command(subcommand, hide = true)]
+    Here(HereCommand),
+}
+
+/// Steps that `causeway machine` runs on the remote machine.
+#[derive(Debug, Subcommand)]
+pub(crate) enum HereCommand {
+    /// Apply the desired state (JSON, including the mesh key) from standard input.
+    Settle,
+    /// Print this machine's SSH host key, with proof that it belongs to this node.
+    Vouch {
+        /// Node name.
+        name: String,
+    },
+    /// Restart the node with the installed release.
+    Restart,
+    /// Wait until the node can be stopped permanently; abort when standard input closes.
+    Leave {
+        /// Node name.
+        name: String,
+        #[command(flatten)]
+        how: GoArgs,
+    },
+    /// Stop and uninstall the node.
+    Remove,
+    /// Keep the node running on a machine without systemd.
+    Supervise,
+    /// Give the user of sudo access to the operator socket, until standard input closes.
+    Forward {
+        /// Socket to create.
+        path: PathBuf,
+    },
+}

@@ -1,0 +1,60 @@
+//! `causeway send` and `causeway receive`: file transfer.
+
+use std::path::PathBuf;
+
+use causeway_proto::transfer::Relay;
+use clap::Args;
+
+/// Relay options of the sender and the receiver.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct EndArgs {
+    /// CA certificates (PEM) to verify the relay with, instead of the system's roots [env: CAUSEWAY_TLS_CA].
+    #[arg(long, value_name = "FILE")]
+    pub(crate) tls_ca: Option<PathBuf>,
+    /// File with the access token from `causeway quicpipe token`, if the relay requires one
+    /// [default: ~/.config/causeway/relay-token if it exists].
+    #[arg(long, value_name = "FILE")]
+    pub(crate) token_file: Option<PathBuf>,
+    /// Never use a direct path, so that the other side does not learn your IP address.
+    #[arg(long)]
+    pub(crate) relay_only: bool,
+}
+
+/// Options of `causeway send`.
+#[derive(Debug, Args)]
+pub(crate) struct SendArgs {
+    /// File or directory to send, or - for standard input.
+    pub(crate) file: PathBuf,
+    /// Further files and directories.
+    #[arg(id = "more-files", value_name = "MORE")]
+    pub(crate) more: Vec<PathBuf>,
+    /// Relay that both sides can reach, or a comma-separated list for failover. :PORT is the quicpipe port (7443) and
+    /// +PORT the DERP port (443) [env: CAUSEWAY_RELAY] [default: those of `causeway login`, else the node at --socket or
+    /// --endpoint].
+    #[arg(long, value_name = "HOST[:PORT][+PORT]", value_delimiter = ',')]
+    pub(crate) relay: Vec<Relay>,
+    /// Relay options.
+    #[command(flatten)]
+    pub(crate) end: EndArgs,
+}
+
+/// Options of `causeway receive`.
+#[derive(Debug, Args)]
+pub(crate) struct ReceiveArgs {
+    /// Code printed by `causeway send` [default: read from standard input, which hides it from other users of this
+    /// machine].
+    pub(crate) code: Option<String>,
+    /// Destination: a new name, an existing directory, a named pipe, or - for standard output [default: the current
+    /// directory].
+    #[arg(long, value_name = "PATH")]
+    pub(crate) to: Option<PathBuf>,
+    /// Another relay of the same fleet, such as a nearer one [default: the relays in the code].
+    #[arg(long, value_name = "HOST[:PORT][+PORT]", value_delimiter = ',')]
+    pub(crate) relay: Vec<Relay>,
+    /// Replace existing files, and merge into existing directories.
+    #[arg(long)]
+    pub(crate) overwrite: bool,
+    /// Relay options.
+    #[command(flatten)]
+    pub(crate) end: EndArgs,
+}

@@ -1,0 +1,173 @@
+//! `causeway cluster backup` and `restore`: what operators have decided about a fleet, in a file without keys.
+
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::Context as _;
+use causeway_rpc::wire::v1;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use crate::api::Operator;
+use crate::args::JoinPolicy;
+use crate::ca::certificate_pem;
+use crate::commands::derpmap::settings::MapSettings;
+use crate::connection::Settings;
+use crate::failure::Failure;
+use crate::fleet::layout::write_atomically;
+use crate::fleet::members::is_closed;
+use crate::output::{Output, note, timestamp};
+use crate::text;
+
+/// Of the file.
+const VERSION: u32 = 1;
+/// How long a backup waits for the node to catch up with the leader.
+const CONFIRM_WAIT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+const UNCONFIRMED: &str = "no quorum confirmed that this node is up to date, so the backup may lack recent changes";
+
+/// The file, TOML.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Backup {
+    version: u32,
+    /// Of the fleet that it is from; only for people.
+    #[serde(default)]
+    fleet_id: String,
+    join: JoinPolicy,
+    /// Certificate, PEM; left out: none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    operator_ca: String,
+    /// Whether changes need an operator's signature. Who restores it needs one, too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    signed_changes: bool,
+    derp_map: MapSettings,
+}
+
+#[derive(Serialize)]
+struct Saved<'a> {
+    file: &'a Path,
+    /// A quorum confirmed that the settings are current.
+    confirmed: bool,
+}
+
+#[derive(Serialize)]
+struct Restored {
+    join_policy: JoinPolicy,
+    /// The fleet trusts the backup's operator CA.
+    operator_ca: bool,
+    /// What was changed, a phrase each.
+    changed: Vec<String>,
+}
+
+pub(super) async fn save(file: &Path, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let mut operator = settings.open().await?;
+    let confirmed = timeout(CONFIRM_WAIT, catch_up(&mut operator)).await.unwrap_or(false);
+    let status = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
+    if status.fleet_id.is_empty() {
+        return Err(Failure::NotFound("this node is not in a fleet, so there is nothing to back up".to_owned()));
+    }
+    let map = operator.get_derp_map_settings(v1::GetDerpMapSettingsRequest {}).await?.into_inner();
+    let closed = is_closed(&status);
+    let backup = Backup {
+        version: VERSION,
+        fleet_id: status.fleet_id,
+        join: if closed { JoinPolicy::Closed } else { JoinPolicy::Open },
+        operator_ca: if status.operator_ca_der.is_empty() { String::new() } else { certificate_pem(&status.operator_ca_der) },
+        signed_changes: status.signed_changes,
+        derp_map: MapSettings::from_message(map),
+    };
+    let text = toml::to_string(&backup).context("failed to encode the settings as TOML")?;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = timestamp(u64::try_from(now.as_micros()).unwrap_or(u64::MAX));
+    let warning = if confirmed { String::new() } else { format!("# Warning: {UNCONFIRMED}.\n") };
+    let header =
+        format!("# Written by `causeway cluster backup` at {now} UTC, for `causeway cluster restore`. Contains no secrets.");
+    write_atomically(file, &format!("{header}\n{warning}{text}"), 0o644)?;
+    if !confirmed {
+        note(&format!("warning: {UNCONFIRMED}; if other nodes have a quorum, take the backup at one of them"));
+    }
+    Ok(output.one(&Saved { file, confirmed }, || format!("{}\n", file.display()))?)
+}
+
+/// Waits until the node has applied all that the fleet has committed. Returns false if no leader with a quorum answers.
+async fn catch_up(operator: &mut Operator) -> bool {
+    // A consistent read, of any key, succeeds only while a quorum follows the leader.
+    let read = v1::GetPresenceRequest { key: vec![1; 32].into(), consistent: true, ..Default::default() };
+    if operator.get_presence(read).await.is_err_and(|error| error.code() != tonic::Code::NotFound) {
+        return false;
+    }
+    let mut target = None;
+    while let Ok(raft) = operator.get_raft_status(v1::GetRaftStatusRequest {}).await.map(tonic::Response::into_inner) {
+        let longest_log = raft.members.iter().map(|member| member.matched_index).max();
+        target = target.or(longest_log.filter(|_| raft.leader_told));
+        if target.is_some_and(|target| raft.applied_index >= target) {
+            return true;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    false
+}
+
+pub(super) async fn restore(file: &Path, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let name = file.display();
+    let wrong = |why: String| Failure::Usage(format!("{name}: {why}"));
+    let text = text::read(file).map_err(|error| Failure::NotFound(format!("{name}: {error}")))?;
+    let backup: Backup = text::parse_toml(&text).map_err(wrong)?;
+    if backup.version != VERSION {
+        return Err(wrong(format!("unsupported backup version {}: this release reads version {VERSION}", backup.version)));
+    }
+    let ca = match backup.operator_ca.as_str() {
+        "" => Vec::new(),
+        pem => CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| wrong(format!("operator_ca: {error}")))?.to_vec(),
+    };
+    let mut operator = settings.open().await?;
+    let fleet = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
+    let map = v1::SetDerpMapSettingsRequest { settings: Some(backup.derp_map.to_message()), ..Default::default() };
+    operator.set_derp_map_settings(v1::SetDerpMapSettingsRequest { dry_run: true, ..map.clone() }).await?;
+    let map_differs = map.settings != Some(operator.get_derp_map_settings(v1::GetDerpMapSettingsRequest {}).await?.into_inner());
+
+    // The backup's CA may have been retired since, so it never replaces another.
+    let installs_ca = !ca.is_empty() && fleet.operator_ca_der.is_empty();
+    let has_other_ca = !ca.is_empty() && !installs_ca && fleet.operator_ca_der != ca;
+    let requires_signatures = backup.signed_changes && !fleet.signed_changes;
+    let closed = backup.join == JoinPolicy::Closed;
+    let access = v1::InitClusterRequest {
+        operator_ca_der: if installs_ca { ca.clone().into() } else { bytes::Bytes::new() },
+        signed_changes: backup.signed_changes.then_some(true),
+        ..super::joining(Some(backup.join))
+    };
+    // Access comes first, because it needs at least the authority that the map needs: if it is refused, nothing has changed.
+    super::change_access(&mut operator, access).await?;
+    let applied = if installs_ca && !backup.signed_changes {
+        // The access change counted as unsigned, and our certificate need not be from the CA that it installed.
+        (*operator).set_derp_map_settings(map).await
+    } else {
+        operator.set_derp_map_settings(map).await
+    };
+    let changes = [
+        (closed != is_closed(&fleet), if closed { "joining is closed" } else { "joining is open" }),
+        (installs_ca, "the operator CA is trusted"),
+        (requires_signatures, "changes must be signed"),
+        (map_differs && applied.is_ok(), "the DERP map settings are replaced"),
+    ];
+    let changed: Vec<String> = changes.into_iter().filter(|(is_made, _)| *is_made).map(|(_, what)| what.to_owned()).collect();
+    if applied.is_err() && !changed.is_empty() {
+        note(&format!("the restore is incomplete ({}); run it again to restore the DERP map settings", changed.join("; ")));
+    }
+    applied?;
+    if has_other_ca {
+        note(&format!(
+            "the fleet keeps its current operator CA, which differs from the backup's; to trust the backup's CA instead, run \
+             `causeway cluster access --operator-ca {name}`"
+        ));
+    }
+    let restored = Restored { join_policy: backup.join, operator_ca: !ca.is_empty() && !has_other_ca, changed };
+    Ok(output.one(&restored, || match restored.changed.as_slice() {
+        [] => "restored; no setting has changed".to_owned(),
+        changed => format!("restored: {}", changed.join("; ")),
+    })?)
+}

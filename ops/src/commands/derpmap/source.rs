@@ -1,0 +1,124 @@
+//! Fetches the fleet's current DERP map from any node that is ready.
+//!
+//! A node without a quorum serves the last map that it saw, which may be older than the published one.
+
+use anyhow::{Context, bail, ensure};
+use causeway_client::{Endpoint, Trust, http_get, load_map, parse_http_url};
+use causeway_proto::derpmap::DerpMap;
+use causeway_rpc::wire::v1;
+
+use super::not_loaded;
+use crate::connection::Settings;
+use crate::failure::Failure;
+
+const MAP_PATH: &str = "/derpmap";
+
+/// How many failed sources an error lists.
+const FAILURES_SHOWN: usize = 5;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Source {
+    /// The node at `--socket` or `--endpoint`.
+    Connected,
+    Http {
+        endpoint: Endpoint,
+        path: String,
+    },
+}
+
+/// The sources that the operator named, and the nodes of the last map.
+#[derive(Debug)]
+pub(super) struct Sources<'a> {
+    settings: &'a Settings,
+    trust: Option<Trust>,
+    named: Vec<Source>,
+    /// Starts with the source that answered last.
+    known: Vec<Source>,
+}
+
+impl<'a> Sources<'a> {
+    pub(super) async fn new(from: &[String], trust: Option<Trust>, settings: &'a Settings) -> Result<Self, Failure> {
+        let mut named = if from.is_empty() { vec![Source::Connected] } else { Vec::new() };
+        for source in from {
+            if source.contains("://") {
+                let invalid = || Failure::Usage(format!("--from {source}: expected a URL such as https://HOST{MAP_PATH}"));
+                let (endpoint, path) = parse_http_url(source).ok_or_else(invalid)?;
+                named.push(Source::Http { endpoint, path: if path == "/" { MAP_PATH.to_owned() } else { path } });
+            } else {
+                named.extend(nodes_of(&load_map(source, None).await.map_err(|error| not_loaded(&error))?));
+            }
+        }
+        if named.is_empty() {
+            return Err(Failure::Usage("--from: the map lists no node with a certificate that can be verified".to_owned()));
+        }
+        Ok(Self { settings, trust, known: named.clone(), named })
+    }
+
+    /// # Errors
+    /// [`Failure::Unreachable`] if no node is ready and has a usable map.
+    pub(super) async fn fetch(&mut self) -> Result<DerpMap, Failure> {
+        let mut failures = Vec::new();
+        for source in self.known.clone() {
+            match self.fetch_from(&source).await {
+                Ok(map) => {
+                    self.known = vec![source];
+                    for other in self.named.iter().cloned().chain(nodes_of(&map)) {
+                        if !self.known.contains(&other) {
+                            self.known.push(other);
+                        }
+                    }
+                    return Ok(map);
+                }
+                Err(error) => failures.push(format!("{error:#}")),
+            }
+        }
+        failures.truncate(FAILURES_SHOWN);
+        Err(Failure::Unreachable(format!("no node has a current DERP map, so nothing was published: {}", failures.join("; "))))
+    }
+
+    async fn fetch_from(&self, source: &Source) -> anyhow::Result<DerpMap> {
+        let (origin, json) = match source {
+            Source::Connected => ("the connected node".to_owned(), self.ask_connected().await?),
+            Source::Http { endpoint, path } => (endpoint.to_string(), self.get(endpoint, path).await?),
+        };
+        let map = DerpMap::from_json(&json).and_then(|map| map.validate().map(|()| map)).context(origin.clone())?;
+        // Any JSON object, such as a proxy's error, reads as an empty map.
+        ensure!(map.regions.values().any(|region| !region.nodes.is_empty()), "{origin}: the map has no nodes");
+        Ok(map)
+    }
+
+    async fn ask_connected(&self) -> Result<Vec<u8>, Failure> {
+        let mut operator = self.settings.open().await?;
+        let status = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner();
+        if !status.ready {
+            return Err(Failure::Unreachable(format!(
+                "the connected node is not ready: {}",
+                status.not_ready_because.join(", ")
+            )));
+        }
+        Ok(operator.get_derp_map(v1::GetDerpMapRequest {}).await?.into_inner().json.into_bytes())
+    }
+
+    async fn get(&self, endpoint: &Endpoint, path: &str) -> anyhow::Result<Vec<u8>> {
+        let name = endpoint.to_string();
+        let get = async |path| {
+            http_get(endpoint, path, &format!("of {name}"), self.trust.as_ref()).await.map_err(|error| not_loaded(&error))
+        };
+        if path == MAP_PATH && get("/readyz").await?.0 == 503 {
+            bail!("{name} is not ready");
+        }
+        let (status, body) = get(path).await?;
+        ensure!(status == 200, "{name}: HTTP status {status}");
+        Ok(body)
+    }
+}
+
+/// The nodes of `map` whose certificates can be verified, by a pin or by the trusted roots.
+fn nodes_of(map: &DerpMap) -> impl Iterator<Item = Source> {
+    let endpoints = map.regions.values().flat_map(|region| &region.nodes).filter_map(Endpoint::of_node);
+    endpoints.filter(|endpoint| !endpoint.insecure_for_tests).map(|endpoint| {
+        // A cross-listed node has several names.
+        let name = format!("{}:{}", endpoint.host_name, endpoint.port);
+        Source::Http { endpoint: Endpoint { name, ..endpoint }, path: MAP_PATH.to_owned() }
+    })
+}

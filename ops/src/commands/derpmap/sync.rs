@@ -1,0 +1,171 @@
+//! `causeway derpmap sync`: publishes the fleet's DERP map to Headscale's file or to a tailnet policy.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context;
+use causeway_client::Trust;
+use causeway_proto::derpmap::DerpMap;
+use causeway_secret_file::atomic_file::{self, Mode};
+use futures::future::OptionFuture;
+use serde::Serialize;
+use similar::TextDiff;
+use tokio::time::{Instant, sleep};
+
+use super::names::NamePusher;
+use super::source::Sources;
+use crate::args::SyncArgs;
+use crate::commands::interrupted;
+use crate::connection::Settings;
+use crate::failure::Failure;
+use crate::headscale::{self, HEADER, for_headscale};
+use crate::output::{News, Output, note};
+use crate::tailscale::api::Api;
+use crate::tailscale::policy::with_regions;
+use crate::text;
+
+/// How often a policy that somebody edits at the same time is read again.
+const POLICY_ATTEMPTS: usize = 3;
+
+/// How often `--watch` reads the policy while the map does not change, to restore regions that were edited by hand.
+const POLICY_RECHECK: Duration = Duration::from_secs(600);
+
+enum Destination<'a> {
+    Headscale(&'a Path),
+    Tailscale(Api),
+}
+
+#[derive(Debug, Serialize)]
+struct Published {
+    destination: String,
+    /// With `dry_run`: whether it would change.
+    changed: bool,
+    dry_run: bool,
+    regions: Vec<u64>,
+    /// A unified diff; empty if nothing changes.
+    diff: String,
+}
+
+pub(in crate::commands) async fn run(args: &SyncArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let trust = |flag: &str, file: &Option<PathBuf>| {
+        file.as_ref().map(Trust::ca_file).transpose().map_err(|error| Failure::Usage(format!("{flag}: {error}")))
+    };
+    let headscale = |url| headscale::api::Api::from_environment(url, trust("--names-ca", &args.names_ca)?, settings.timeout);
+    let names = args.names.as_deref().map(headscale).transpose()?;
+    let names = names.map(|headscale| NamePusher { headscale, network: &args.network, settings });
+    let destination = match &args.headscale {
+        Some(file) => Destination::Headscale(file),
+        None => Destination::Tailscale(Api::from_environment(settings.timeout)?),
+    };
+    let mut sources = Sources::new(&args.from, trust("--tls-ca", &args.tls_ca)?, settings).await?;
+    if args.watch {
+        // Side by side, so that an outage of Headscale's API does not hold up the map.
+        let stop = interrupted()?;
+        return tokio::select! {
+            () = stop.cancelled() => Ok(()),
+            ended = watch(args, sources, &destination, output) => ended,
+            Some(mistake) = OptionFuture::from(names.as_ref().map(|names| names.keep_pushing(args.interval))) => Err(mistake),
+        };
+    }
+    let published = destination.publish(&sources.fetch().await?, args).await?;
+    output.one(&published, || if args.dry_run { format!("{}{published}", published.diff) } else { published.to_string() })?;
+    if let Some(names) = names {
+        note(&names.push().await?);
+    }
+    Ok(())
+}
+
+/// Retries every failure, except a usage error before the first success.
+async fn watch(
+    args: &SyncArgs,
+    mut sources: Sources<'_>,
+    destination: &Destination<'_>,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let (mut last, mut failures): (Option<(DerpMap, Instant)>, _) = (None, News::default());
+    let recheck = if args.tailscale { POLICY_RECHECK } else { Duration::ZERO };
+    loop {
+        let round = async {
+            let map = sources.fetch().await?;
+            if last.as_ref().is_some_and(|(published, at)| *published == map && at.elapsed() < recheck) {
+                return Ok(None);
+            }
+            Ok(Some((destination.publish(&map, args).await?, map)))
+        };
+        match round.await {
+            Ok(None) => failures = News::default(),
+            Ok(Some((published, map))) => {
+                if published.changed || last.is_none() {
+                    output.event(&published, || published.to_string())?;
+                }
+                (last, failures) = (Some((map, Instant::now())), News::default());
+            }
+            Err(usage @ Failure::Usage(_)) if last.is_none() => return Err(usage),
+            Err(failure) => drop(failures.tell(format!("{}; retrying", causeway_proto::text::printable(&failure.to_string())))),
+        }
+        sleep(args.interval).await;
+    }
+}
+
+impl Destination<'_> {
+    async fn publish(&self, map: &DerpMap, args: &SyncArgs) -> Result<Published, Failure> {
+        let (destination, (old, new)) = match self {
+            Self::Headscale(file) => (file.display().to_string(), write_file(file, map, args.dry_run)?),
+            Self::Tailscale(api) => ("tailnet policy".to_owned(), update_policy(api, map, args).await?),
+        };
+        let diff = TextDiff::from_lines(&old, &new).unified_diff().header(&destination, &destination).to_string();
+        let regions = map.regions.keys().map(|id| id.0).collect();
+        Ok(Published { destination, changed: old != new, dry_run: args.dry_run, regions, diff })
+    }
+}
+
+/// Returns the old and the new content.
+fn write_file(file: &Path, map: &DerpMap, dry_run: bool) -> Result<(String, String), Failure> {
+    let unusable = |why: &dyn std::fmt::Display| Failure::Usage(format!("--headscale {}: {why}", file.display()));
+    let old = match text::read(file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+        read => read.map_err(|error| unusable(&error))?,
+    };
+    if !old.trim().is_empty() && !old.starts_with(HEADER) {
+        return Err(unusable(&"was not generated by causeway, and may list other relays: remove it, or choose another file"));
+    }
+    let new = for_headscale(&serde_json::to_value(map).context("failed to encode the DERP map")?);
+    if new != old && !dry_run {
+        // A symbolic link stays, and its target is replaced.
+        let target = file.canonicalize().unwrap_or_else(|_| file.to_owned());
+        // Another user reads the file.
+        let written = atomic_file::replace(&target, new.as_bytes(), Mode::Exact(0o644));
+        written.map_err(|error| unusable(&format_args!("{error}: its directory must exist and be writable")))?;
+    }
+    Ok((old, new))
+}
+
+/// Returns the old and the new policy.
+async fn update_policy(api: &Api, map: &DerpMap, args: &SyncArgs) -> Result<(String, String), Failure> {
+    let session = api.log_in().await?;
+    for _ in 0..POLICY_ATTEMPTS {
+        let policy = session.policy().await?;
+        let new = with_regions(&policy.text, &args.fleet, map).map_err(|why| Failure::Usage(format!("tailnet policy: {why}")))?;
+        if new != policy.text {
+            session.validate(&new).await?;
+            if !args.dry_run && !session.replace(&policy, &new).await? {
+                continue;
+            }
+        }
+        return Ok((policy.text, new));
+    }
+    Err(Failure::Failed(anyhow::anyhow!("the tailnet policy keeps changing, so nothing was published: try again later")))
+}
+
+impl std::fmt::Display for Published {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let state = match (self.changed, self.dry_run) {
+            (false, _) => "up to date",
+            (true, false) => "updated",
+            (true, true) => "not updated (dry run)",
+        };
+        let regions: Vec<String> = self.regions.iter().map(u64::to_string).collect();
+        write!(f, "{}: {state}, regions {}", self.destination, regions.join(", "))
+    }
+}

@@ -1,0 +1,66 @@
+//! `causeway login`, and the invitation that it stores.
+
+use std::io;
+use std::path::PathBuf;
+
+use anyhow::Context;
+use causeway_client::tx3::{Framing, Identity, Options, Peer};
+use causeway_proto::tunnel::ticket::{Kind, TICKET_LEN_MAX, Ticket};
+use causeway_secret_file::atomic_file::{self, Mode};
+use serde::Serialize;
+use zeroize::Zeroizing;
+
+use crate::commands::stdio::read_secret;
+use crate::commands::target::{failed, options};
+use crate::connection::Settings;
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::{platform, text};
+
+const FILE: &str = "invitation";
+
+#[derive(Serialize)]
+struct LoggedIn {
+    relays: Vec<String>,
+    file: PathBuf,
+}
+
+pub(crate) async fn login(typed: Option<String>, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let dir = settings.config_dir.as_ref();
+    let dir = dir.ok_or_else(|| Failure::Usage("no home directory in which to store the invitation: set HOME".to_owned()))?;
+    let typed = Zeroizing::new(typed.map_or_else(|| read_secret("invitation", 4 * TICKET_LEN_MAX), Ok)?);
+    let invitation = Ticket::parse(Kind::Invitation, &typed).map_err(|error| Failure::Usage(error.to_string()))?;
+    let peer = Peer::new(Identity::generate().map_err(anyhow::Error::new)?).map_err(|error| failed(&error))?;
+    peer.with_options(invited(&invitation)?).bind(invitation.address()).await.map_err(|error| failed(&error))?;
+
+    let file = dir.join(FILE);
+    let content = Zeroizing::new(invitation.expose_text() + "\n");
+    let saved =
+        platform::create_private_dir(dir).and_then(|()| atomic_file::replace(&file, content.as_bytes(), Mode::Masked(0o600)));
+    saved.with_context(|| file.display().to_string())?;
+    let relays = invitation.address().places().iter().map(ToString::to_string).collect();
+    Ok(output.one(&LoggedIn { relays, file }, || {
+        format!("logged in to {}: you can now run `causeway expose` and `causeway send`", invitation.relay_list())
+    })?)
+}
+
+/// The invitation that `causeway login` has stored, if any.
+pub(in crate::commands) fn stored(settings: &Settings) -> Result<Option<Ticket>, Failure> {
+    let Some(file) = settings.config_dir.as_ref().map(|dir| dir.join(FILE)) else { return Ok(None) };
+    let invalid = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
+    match text::read(&file).map(Zeroizing::new) {
+        Ok(text) => Ticket::parse(Kind::Invitation, &text).map(Some).map_err(|error| invalid(error.to_string())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(invalid(error.to_string())),
+    }
+}
+
+/// Options for a peer that reconnects by itself, and reaches relays on their DERP port.
+pub(in crate::commands) fn resumable() -> Result<Options, Failure> {
+    Ok(Options { is_resumable: true, ..options(Framing::WebSocket)? })
+}
+
+/// The same for a peer that registers with `invitation`.
+pub(in crate::commands) fn invited(invitation: &Ticket) -> Result<Options, Failure> {
+    Ok(Options { credential: Some(Zeroizing::new(invitation.secret().to_vec())), ..resumable()? })
+}

@@ -1,0 +1,6 @@
+//! Tunnels by invitation (`tunnels.md`): `causeway tunnel`, `login`, `expose` and `connect`.
+
+pub(super) mod connect;
+pub(super) mod expose;
+pub(super) mod fleet;
+pub(super) mod invitation;

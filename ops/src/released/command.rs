@@ -1,0 +1,337 @@
+//! Runs the commands of [`cli`].
+
+use std::io::Write;
+
+use super::cli::{self, IntoLive};
+use super::connect::Settings;
+use crate::commands;
+pub use crate::commands::invoke;
+use crate::failure::Failure;
+use crate::output::Output;
+
+/// Runs a command line. Results go to `out`.
+///
+/// # Errors
+/// See [`Failure`].
+pub async fn run(cli: cli::Cli, out: &mut dyn Write) -> Result<(), Failure> {
+    invoke(cli::Invocation(cli.into_live()), out).await
+}
+
+/// `causeway cluster`.
+pub mod cluster {
+    use super::*;
+
+    /// Runs `causeway cluster`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn run(command: cli::ClusterCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::cluster::run(command.into_live(), &settings.live(), output).await
+    }
+}
+
+/// `causeway completion` and `version`.
+pub mod completion {
+    use super::*;
+
+    /// Prints the version of this program.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub fn version(output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::completion::version(output)
+    }
+
+    /// Prints a completion script.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub fn print(shell: cli::Shell, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::completion::print(shell, output)
+    }
+}
+
+/// `causeway demo`.
+#[cfg(target_os = "linux")]
+pub mod demo {
+    use super::*;
+
+    /// Runs `causeway demo`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn run(args: &cli::DemoArgs, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::demo::run(&args.into_live(), output).await
+    }
+}
+
+/// `causeway derpmap`.
+pub mod derpmap {
+    use super::*;
+
+    /// Runs `causeway derpmap`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn run(command: cli::DerpmapCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::derpmap::run(command.into_live(), &settings.live(), output).await
+    }
+}
+
+/// `causeway dev`.
+#[cfg(target_os = "linux")]
+pub mod dev {
+    use super::*;
+
+    /// Runs `causeway dev`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn run(args: cli::DevArgs, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::dev::run(args.into_live(), output).await
+    }
+}
+
+/// `causeway node enrol`.
+pub mod enrol {
+    use super::*;
+
+    /// Runs `causeway node enrol`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn run(args: &cli::EnrolArgs, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::enrol::run(&args.into_live(), output).await
+    }
+}
+
+/// `causeway import`.
+pub mod import {
+    use super::*;
+
+    /// Runs `causeway import`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub fn run(command: cli::ImportCommand, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::import::run(command.into_live(), output)
+    }
+}
+
+/// `causeway mesh-key` and `operator-ca`.
+pub mod keys {
+    use super::*;
+
+    /// Runs `causeway mesh-key`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub fn mesh_key(command: cli::MeshKeyCommand, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::keys::mesh_key(command.into_live(), output)
+    }
+
+    /// Runs `causeway operator-ca`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub fn operator_ca(command: cli::OperatorCaCommand, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::keys::operator_ca(command.into_live(), output)
+    }
+}
+
+/// `causeway local`.
+#[cfg(target_os = "linux")]
+pub mod local {
+    use super::*;
+
+    /// Runs `causeway local`, without global options or environment variables.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn run(command: cli::LocalCommand, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::local::run(command.into_live(), &Settings::resolve(&cli::Global::default(), &|_| None)?.live(), output).await
+    }
+}
+
+/// `causeway machine`.
+pub mod machine {
+    use super::*;
+
+    /// Runs `causeway machine`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn run(command: cli::MachineCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::machine::run(command.into_live(), &settings.live(), output).await
+    }
+}
+
+/// `causeway node` and `region`.
+pub mod node {
+    use super::*;
+
+    /// Runs `causeway node`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn run(command: cli::NodeCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::node::run(command.into_live(), &settings.live(), output).await
+    }
+
+    /// Runs `causeway node leave`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn leave(
+        node: String,
+        how: cli::DrainArgs,
+        machine: &cli::LeaveArgs,
+        settings: &Settings,
+        output: &mut Output<'_>,
+    ) -> Result<(), Failure> {
+        commands::node::leave(node, how.into_live(), &machine.into_live(), &settings.live(), output).await
+    }
+
+    /// Runs `causeway region`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn run_region(command: cli::RegionCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::node::run_region(command.into_live(), &settings.live(), output).await
+    }
+}
+
+/// `causeway presence`.
+pub mod presence {
+    use super::*;
+    pub use crate::commands::presence::{Claim, Entry};
+
+    /// Runs `causeway presence`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn run(command: cli::PresenceCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::presence::run(command.into_live(), &settings.live(), output).await
+    }
+}
+
+/// `causeway quicpipe`.
+pub mod quicpipe {
+    use super::*;
+
+    /// Runs `causeway quicpipe`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn run(command: cli::QuicpipeCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::quicpipe::run(command.into_live(), &settings.live(), output).await
+    }
+}
+
+/// `causeway raft`.
+pub mod raft {
+    use super::*;
+
+    /// Runs `causeway raft`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn run(command: cli::RaftCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::raft::run(command.into_live(), &settings.live(), output).await
+    }
+}
+
+/// `causeway rollout`.
+pub mod rollout {
+    use super::*;
+
+    /// Runs `causeway rollout`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn run(args: cli::RolloutArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::rollout::run(args.into_live(), &settings.live(), output).await
+    }
+}
+
+/// `causeway trace` and `ping`.
+pub mod routing {
+    use super::*;
+    pub use crate::commands::routing::{Hop, Trace, Unanswered};
+
+    /// Runs `causeway trace`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn trace(src: cli::KeyArg, dst: cli::KeyArg, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::routing::trace(src.into_live(), dst.into_live(), &settings.live(), output).await
+    }
+
+    /// Runs `causeway ping`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn ping(node: &str, times: u32, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::routing::ping(node, times, &settings.live(), output).await
+    }
+}
+
+/// `causeway terraform`.
+pub mod terraform {
+    use super::*;
+
+    /// Runs `causeway terraform`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub fn run(command: cli::TerraformCommand, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::terraform::run(command.into_live(), output)
+    }
+}
+
+/// `causeway send` and `receive`.
+pub mod transfer {
+    use super::*;
+
+    /// Runs `causeway send`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn send(args: cli::SendArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::transfer::send(args.into_live(), &settings.live(), output).await
+    }
+
+    /// Runs `causeway receive`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn receive(args: cli::ReceiveArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::transfer::receive(args.into_live(), &settings.live(), output).await
+    }
+}
+
+/// `causeway turbo`.
+pub mod turbo {
+    use super::*;
+
+    /// Runs `causeway turbo`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn run(command: cli::TurboCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::turbo::run(command.into_live(), &settings.live(), output).await
+    }
+}
+
+/// `causeway tx3`.
+pub mod tx3 {
+    use super::*;
+
+    /// Runs `causeway tx3`.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn run(command: cli::Tx3Command, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+        commands::tx3::run(command.into_live(), &settings.live(), output).await
+    }
+}
