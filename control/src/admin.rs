@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use causeway_proto::id::{Epoch, NodeId};
 use causeway_proto::presence::{ClaimKey, ClaimKind, Rank};
+use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::change_request::Change;
 
@@ -64,20 +65,7 @@ impl Admin {
     /// [`AdminError`], naming what is missing.
     #[doc(hidden)]
     pub async fn form_fleet(&self, request: v1::InitClusterRequest) -> Result<v1::InitClusterResponse, AdminError> {
-        self.form_fleet_at_level(request, None).await
-    }
-
-    /// As [`Self::form_fleet`]. A new fleet starts at feature `level`, or at the highest that all its founders support.
-    ///
-    /// # Errors
-    /// [`AdminError`], naming what is missing.
-    #[doc(hidden)]
-    pub async fn form_fleet_at_level(
-        &self,
-        request: v1::InitClusterRequest,
-        level: Option<u32>,
-    ) -> Result<v1::InitClusterResponse, AdminError> {
-        init_cluster(&self.fleet, request, level).await
+        init_cluster(&self.fleet, request).await
     }
 
     /// All claims that Raft has committed on a key, by a quorum round trip, greatest rank first.
@@ -152,8 +140,7 @@ impl Admin {
     #[doc(hidden)]
     #[must_use]
     pub fn maintenance_elsewhere(&self) -> Vec<String> {
-        let leases = self.fleet.consensus.machine().read(|state| state.fleet.leases.clone());
-        let others = leases.into_iter().filter(|(holder, _)| *holder != self.fleet.own.id());
+        let others = self.fleet.leases().into_iter().filter(|(holder, _)| *holder != self.fleet.own.id());
         others.map(|(holder, lease)| format!("{} is in maintenance ({})", self.fleet.name_of(holder), lease.why)).collect()
     }
 
@@ -167,14 +154,14 @@ impl Admin {
         }
     }
 
-    /// Asks for this node's right to be away for maintenance, which it may have already; `why` is what operators are told. The fleet takes it
-    /// back by itself: once the node takes clients again, is gone for good, or has been silent for too long.
+    /// Takes a maintenance lease for this node, which may hold one already. The fleet ends it once the node accepts clients again, is
+    /// evicted, or has been unreachable for ten minutes.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] names who is away already, and what to do.
-    pub async fn take_lease(&self, why: &str) -> Result<(), AdminError> {
-        let (node_id, since_us) = (self.fleet.own.id().0, self.fleet.now_us());
-        self.change(Change::Lease(v1::Lease { node_id, since_us, why: why.to_owned() })).await
+    /// [`AdminError::Refused`] names the node that is already out of service, and what to do.
+    #[doc(hidden)]
+    pub async fn take_lease_for(&self, reason: Reason<'_>) -> Result<(), AdminError> {
+        self.fleet.take_lease(reason, self.signed.as_deref()).await
     }
 
     /// One round trip over the mesh to a node, by name or id.

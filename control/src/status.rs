@@ -108,9 +108,12 @@ impl Status {
             joining: joining.into(),
             operator_ca_der: state.operator_ca.clone(),
             held: self.held(),
-            leases: state.leases.values().cloned().collect(),
+            leases: self.fleet.leases().into_values().collect(),
             signed_changes: state.signed_changes,
             former_operator_ca_der: state.former_operator_ca.clone(),
+            mesh_key_rotation: self.fleet.rotation.progress(),
+            // The node adds it from the findings.
+            health: None,
         };
         (status, findings)
     }
@@ -293,7 +296,7 @@ impl Status {
             known => known.is_none_or(|known| known.condition.leads),
         };
         let quorum = tally.is_majority() && leader.is_some_and(is_acknowledged);
-        let leased = self.fleet.consensus.machine().read(|state| state.fleet.leases.keys().copied().collect());
+        let leased = self.fleet.leases().into_keys().collect();
         Seen { leader, quorum, unreachable, leased, group }
     }
 

@@ -1,139 +1,241 @@
-//! What each node is worth to clients at present, as it says itself with its heartbeats. One that says nothing can be used.
+//! What each node reports about itself in its heartbeats. Clients can use a node that reports no fault.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
+use causeway_proto::checks::{Code, Finding};
 use causeway_proto::id::NodeId;
+use causeway_rpc::legacy;
+use causeway_rpc::wire::v1;
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::presence::OWNERS_MAX;
 
-/// Sentences of each kind that are kept of a peer, and the longest one in characters.
-const SENTENCES_MAX: usize = 8;
-const SENTENCE_LEN_MAX: usize = 512;
-
-/// What clients type to reach a node's doors, by their names.
-pub type Published = BTreeMap<String, String>;
-
-/// Doors of a peer that are remembered.
+/// How many faults, and how many warnings, of a peer are kept.
+const FINDINGS_MAX: usize = 8;
+/// The longest text of a peer that is kept, in characters.
+const TEXT_LEN_MAX: usize = 512;
+/// How many connection strings of a peer are kept.
 const DOORS_MAX: usize = 16;
 
-/// What a node says of itself, in sentences.
+/// A node's client connection strings, by protocol.
+pub type Published = BTreeMap<String, String>;
+
+/// A node's report about itself, as text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usability {
-    /// Why clients cannot use it: it stands aside for others. Empty if they can.
+    /// Why clients cannot use the node. Empty if they can.
     pub aside_because: Vec<String>,
-    /// What clients could have better, and what to do.
+    /// How its service is degraded, with remedies.
     pub warnings: Vec<String>,
-    /// Where its doors are, if an address does not say it all.
+    /// Its connection strings, where a plain address is not enough.
     pub doors: Published,
 }
 
-impl Usability {
-    fn says_nothing(&self) -> bool {
-        *self == Self::default()
+/// A node's report about itself.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct SelfReport {
+    /// Why clients cannot use the node.
+    pub(crate) faults: Vec<Finding>,
+    pub(crate) warnings: Vec<Finding>,
+    pub(crate) doors: Published,
+    /// Its maintenance lease, if the fleet's feature level is too low to store it in Raft.
+    pub(crate) lease: Option<v1::Lease>,
+}
+
+impl SelfReport {
+    /// The report in a heartbeat of `peer`, cut to a bounded size.
+    pub(crate) fn from_heartbeat(peer: NodeId, heartbeat: v1::WatchHeartbeat) -> Self {
+        let findings = |typed: Vec<v1::ReportedFinding>, texts: Vec<String>, fallback: Code| {
+            let finding = |v1::ReportedFinding { code, message }| match Code::named(&code) {
+                Some(code) => code.of_node(peer, message),
+                None => fallback.of_node(peer, format!("{code}: {message}")),
+            };
+            let all = if typed.is_empty() {
+                legacy::findings_of_texts(peer, &texts, fallback)
+            } else {
+                typed.into_iter().map(finding).collect()
+            };
+            let shortened =
+                |finding: Finding| Finding { message: finding.message.chars().take(TEXT_LEN_MAX).collect(), ..finding };
+            all.into_iter().take(FINDINGS_MAX).map(shortened).collect()
+        };
+        let is_short = |one: &str, other: &str| one.len().max(other.len()) <= TEXT_LEN_MAX;
+        let lease = heartbeat.lease.filter(|lease| is_short(&lease.why, &lease.rollout_version));
+        Self {
+            faults: findings(heartbeat.fault_findings, heartbeat.aside_because, Code::NodeNotServing),
+            warnings: findings(heartbeat.warning_findings, heartbeat.warnings, Code::NodeWarning),
+            doors: heartbeat.doors.into_iter().filter(|(name, address)| is_short(name, address)).take(DOORS_MAX).collect(),
+            lease: lease.map(|lease| v1::Lease { node_id: peer.0, ..lease }),
+        }
     }
 
-    fn shortened(self) -> Self {
-        let short = |sentences: Vec<String>| {
-            let short = |sentence: String| sentence.chars().take(SENTENCE_LEN_MAX).collect();
-            sentences.into_iter().take(SENTENCES_MAX).map(short).collect()
+    /// A heartbeat with only this report.
+    pub(crate) fn to_heartbeat(&self) -> v1::WatchHeartbeat {
+        let typed = |finding: &Finding| v1::ReportedFinding {
+            code: finding.code.entry().name.to_owned(),
+            message: finding.message.clone(),
         };
-        let is_short = |(name, address): &(String, String)| name.len().max(address.len()) <= SENTENCE_LEN_MAX;
-        let doors = self.doors.into_iter().filter(is_short).take(DOORS_MAX).collect();
-        Self { aside_because: short(self.aside_because), warnings: short(self.warnings), doors }
+        v1::WatchHeartbeat {
+            fault_findings: self.faults.iter().map(typed).collect(),
+            warning_findings: self.warnings.iter().map(typed).collect(),
+            aside_because: legacy::finding_texts(&self.faults),
+            warnings: legacy::finding_texts(&self.warnings),
+            doors: self.doors.clone(),
+            lease: self.lease.clone(),
+            ..Default::default()
+        }
     }
 }
 
-/// What every node says of itself.
+/// The latest report of every node.
 #[derive(Debug)]
 pub struct UsabilityBoard {
     this: NodeId,
-    own: watch::Sender<Arc<Usability>>,
-    /// What was said last stands while a peer is not heard: its return shall not look as if it had been mended.
-    peers: Mutex<BTreeMap<NodeId, Arc<Usability>>>,
+    own: watch::Sender<Arc<SelfReport>>,
+    /// For [`Self::own`].
+    own_text: watch::Sender<Arc<Usability>>,
+    /// With the time of arrival. A report stays while its node is unreachable, so that silence does not look like recovery.
+    peers: Mutex<BTreeMap<NodeId, (Arc<SelfReport>, Instant)>>,
 }
 
 impl UsabilityBoard {
-    /// Everybody can be used.
+    /// A board on which no node has a fault.
     #[must_use]
     pub fn new(this: NodeId) -> Self {
-        Self { this, own: watch::Sender::default(), peers: Mutex::default() }
+        Self { this, own: watch::Sender::default(), own_text: watch::Sender::default(), peers: Mutex::default() }
     }
 
-    /// Says it of this node. Peers hear of a change at once.
+    /// Replaces this node's report. Peers learn of a change at once.
+    #[doc(hidden)]
+    pub fn report(&self, faults: Vec<Finding>, warnings: Vec<Finding>, doors: Published) {
+        let (aside_because, warning_texts) = (legacy::finding_texts(&faults), legacy::finding_texts(&warnings));
+        let text = Usability { aside_because, warnings: warning_texts, doors: doors.clone() };
+        self.publish(faults, warnings, text);
+    }
+
+    /// Replaces this node's report. Peers learn of a change at once.
     pub fn say(&self, own: Usability) {
-        self.own.send_if_modified(|said| {
-            let is_news = **said != own;
-            if is_news {
-                *said = Arc::new(own);
-            }
-            is_news
-        });
+        let faults = legacy::findings_of_texts(self.this, &own.aside_because, Code::NodeNotServing);
+        self.publish(faults, legacy::findings_of_texts(self.this, &own.warnings, Code::NodeWarning), own);
     }
 
-    /// What this node says, and each change of it.
+    fn publish(&self, faults: Vec<Finding>, warnings: Vec<Finding>, text: Usability) {
+        update(&self.own, |own| SelfReport { faults, warnings, doors: text.doors.clone(), lease: own.lease.clone() });
+        update(&self.own_text, |_| text);
+    }
+
+    pub(crate) fn set_lease(&self, lease: Option<v1::Lease>) {
+        update(&self.own, |own| SelfReport { lease, ..own.clone() });
+    }
+
+    /// This node's report, and each change of it.
     #[must_use]
     pub fn own(&self) -> watch::Receiver<Arc<Usability>> {
+        self.own_text.subscribe()
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<SelfReport>> {
         self.own.subscribe()
     }
 
-    /// A peer said it of itself.
-    pub(crate) fn heard(&self, peer: NodeId, said: Usability) {
+    /// Records the report of a peer.
+    pub(crate) fn heard(&self, peer: NodeId, report: SelfReport) {
         let mut peers = self.peers.lock();
-        if said.says_nothing() {
+        if report == SelfReport::default() {
             peers.remove(&peer);
         } else if peers.len() < OWNERS_MAX || peers.contains_key(&peer) {
-            peers.insert(peer, Arc::new(said.shortened()));
+            peers.insert(peer, (Arc::new(report), Instant::now()));
         }
     }
 
-    /// What a node said last.
-    pub(crate) fn of(&self, node: NodeId) -> Arc<Usability> {
+    /// A node's latest report.
+    pub(crate) fn of(&self, node: NodeId) -> Arc<SelfReport> {
         if node == self.this {
             return Arc::clone(&self.own.borrow());
         }
-        self.peers.lock().get(&node).cloned().unwrap_or_default()
+        self.peers.lock().get(&node).map(|(report, _)| Arc::clone(report)).unwrap_or_default()
     }
 
-    /// Everybody whom clients cannot use.
+    /// The nodes that clients cannot use.
     pub(crate) fn aside(&self) -> BTreeSet<NodeId> {
-        let peers = self.peers.lock();
-        let own = Arc::clone(&self.own.borrow());
-        let all = peers.iter().map(|(peer, said)| (*peer, said)).chain([(self.this, &own)]);
-        all.filter(|(_, said)| !said.aside_because.is_empty()).map(|(node, _)| node).collect()
+        let (own, peers) = (self.of(self.this), self.peers.lock());
+        let all = peers.iter().map(|(peer, (report, _))| (*peer, report)).chain([(self.this, &own)]);
+        all.filter(|(_, report)| !report.faults.is_empty()).map(|(node, _)| node).collect()
     }
+
+    /// The leases that nodes have reported within `age_max`.
+    pub(crate) fn leases(&self, age_max: Duration) -> Vec<v1::Lease> {
+        let (own, peers) = (self.of(self.this), self.peers.lock());
+        let recent = peers.values().filter(|(_, at)| at.elapsed() < age_max).map(|(report, _)| report);
+        recent.chain([&own]).filter_map(|report| report.lease.clone()).collect()
+    }
+}
+
+/// Replaces the value of `sender`, and notifies its receivers if that is a change.
+fn update<T: PartialEq>(sender: &watch::Sender<Arc<T>>, next: impl FnOnce(&T) -> T) {
+    sender.send_if_modified(|value| {
+        let next = next(value);
+        let is_change = **value != next;
+        *value = Arc::new(next);
+        is_change
+    });
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn aside(why: &str) -> Usability {
-        Usability { aside_because: vec![why.to_owned()], ..Usability::default() }
+    const PEER: NodeId = NodeId(2);
+
+    fn fault(message: &str) -> SelfReport {
+        SelfReport { faults: vec![Code::NodeMaintenance.of_node(PEER, message.to_owned())], ..SelfReport::default() }
     }
 
     #[test]
-    fn a_node_stands_aside_until_it_says_otherwise() {
-        let (this, peer, other) = (NodeId(1), NodeId(2), NodeId(3));
+    fn a_node_is_unusable_until_it_reports_otherwise() {
+        let this = NodeId(1);
         let board = UsabilityBoard::new(this);
-        assert!(board.aside().is_empty() && board.of(peer).says_nothing());
-        board.heard(peer, aside("expired"));
-        board.heard(other, Usability { warnings: vec!["slow".to_owned()], ..Usability::default() });
-        board.say(aside("no certificate"));
-        assert_eq!(board.aside(), BTreeSet::from([this, peer]));
-        assert_eq!((&*board.of(this), &*board.of(peer)), (&aside("no certificate"), &aside("expired")));
-        board.heard(peer, Usability::default());
+        assert!(board.aside().is_empty());
+        board.heard(PEER, fault("drained"));
+        board.heard(NodeId(3), SelfReport { warnings: fault("slow").faults, ..SelfReport::default() });
+        let own = Usability { aside_because: vec!["no certificate".to_owned()], ..Usability::default() };
+        board.say(own.clone());
+        assert_eq!(board.aside(), BTreeSet::from([this, PEER]));
+        assert_eq!((&**board.own().borrow(), &*board.of(PEER)), (&own, &fault("drained")));
+        board.heard(PEER, SelfReport::default());
         board.say(Usability::default());
-        assert!(board.aside().is_empty() && board.of(peer).says_nothing());
+        assert!(board.aside().is_empty() && *board.of(PEER) == SelfReport::default());
     }
 
     #[test]
-    fn what_a_peer_says_takes_little_room() {
-        let board = UsabilityBoard::new(NodeId(1));
-        board.heard(NodeId(2), Usability { aside_because: vec!["é".repeat(10_000); 100], ..Usability::default() });
-        let kept = &board.of(NodeId(2)).aside_because;
-        assert!(kept.len() == SENTENCES_MAX && kept.iter().all(|reason| reason.chars().count() == SENTENCE_LEN_MAX));
+    fn findings_arrive_from_older_and_newer_releases() {
+        let read = |heartbeat| SelfReport::from_heartbeat(PEER, heartbeat);
+        let sent = fault("drained").to_heartbeat();
+        assert_eq!(read(v1::WatchHeartbeat { aside_because: vec!["reworded".to_owned()], ..sent.clone() }), fault("drained"));
+        assert_eq!(read(causeway_rpc::v1::WatchHeartbeat::from(sent).into()), fault("drained"));
+        let fault_findings = vec![v1::ReportedFinding { code: "new_code".to_owned(), message: "broken".to_owned() }];
+        let unknown = read(v1::WatchHeartbeat { fault_findings, ..Default::default() });
+        assert_eq!(unknown.faults, [Code::NodeNotServing.of_node(PEER, "new_code: broken".to_owned())]);
+    }
+
+    #[test]
+    fn the_report_of_a_peer_is_bounded() {
+        let heartbeat = v1::WatchHeartbeat { aside_because: vec!["é".repeat(10_000); 100], ..Default::default() };
+        let kept = SelfReport::from_heartbeat(PEER, heartbeat).faults;
+        assert!(kept.len() == FINDINGS_MAX && kept.iter().all(|fault| fault.message.chars().count() == TEXT_LEN_MAX));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_peer_reports_only_its_own_lease_which_expires_with_its_silence() {
+        let (board, age_max) = (UsabilityBoard::new(NodeId(1)), Duration::from_secs(600));
+        let lease = Some(v1::Lease { node_id: 9, ..Default::default() });
+        board.heard(PEER, SelfReport::from_heartbeat(PEER, v1::WatchHeartbeat { lease, ..Default::default() }));
+        assert_eq!(board.leases(age_max), [v1::Lease { node_id: PEER.0, ..Default::default() }]);
+        tokio::time::advance(age_max).await;
+        assert_eq!(board.leases(age_max), []);
     }
 }

@@ -7,8 +7,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use causeway_proto::id::NodeId;
+use causeway_rpc::legacy;
 use causeway_rpc::order::signed_bytes;
 use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
+use causeway_rpc::wire::monitor::{GetHealthRequest, Health};
 use causeway_rpc::wire::networks::Report;
 use causeway_rpc::wire::networks::networks_client::NetworksClient;
 use causeway_rpc::wire::tunnels::tunnels_client::TunnelsClient;
@@ -19,7 +21,6 @@ use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::maintenance_options::Action;
 use causeway_rpc::wire::v1::operator_client::OperatorClient;
 use causeway_rpc::wire::v1::order::Wish;
-use causeway_rpc::{eviction, maintenance};
 use prost::Message;
 use rustls::SignatureScheme;
 use rustls::crypto::aws_lc_rs;
@@ -105,7 +106,7 @@ impl Operator {
     /// What the node says.
     pub(crate) async fn evict_node(&mut self, request: v1::EvictNodeRequest) -> Answer<v1::EvictNodeResponse> {
         let signed = self.sign(Wish::EvictNode(request.clone())).await?;
-        self.client.evict_node(eviction::guarded(v1::EvictNodeRequest { signed, ..request })).await
+        self.client.evict_node(legacy::request(v1::EvictNodeRequest { signed, only_if_down: true, ..request })).await
     }
 
     /// As the API has it, signed unless it is a dry run.
@@ -127,7 +128,7 @@ impl Operator {
     pub(crate) async fn init_cluster(&mut self, request: v1::InitClusterRequest) -> Answer<v1::InitClusterResponse> {
         let changes = request.change_access || request.change_voters;
         let signed = if changes { self.sign(Wish::InitCluster(request.clone())).await? } else { None };
-        self.client.init_cluster(v1::InitClusterRequest { signed, ..request }).await
+        self.client.init_cluster(legacy::request(v1::InitClusterRequest { signed, ..request })).await
     }
 
     /// As the API has it, signed.
@@ -137,7 +138,35 @@ impl Operator {
     pub(crate) async fn drain_node(&mut self, request: v1::DrainNodeRequest) -> Answer<v1::DrainStatus> {
         let signed = self.sign(Wish::DrainNode(request.clone())).await?;
         let drain = Some(v1::Drain { signed, ..request.drain.unwrap_or_default() });
-        self.client.drain_node(v1::DrainNodeRequest { drain, ..request }).await
+        legacy::from_response(self.client.drain_node(v1::DrainNodeRequest { drain, ..request }).await?)
+    }
+
+    /// The progress of the drain of `node`, or of the connected node if that is empty.
+    pub(crate) async fn drain_status(&mut self, node: &str) -> Result<v1::DrainStatus, Status> {
+        self.get_drain(v1::GetDrainRequest { node: node.to_owned(), options: None }).await
+    }
+
+    async fn get_drain(&mut self, request: v1::GetDrainRequest) -> Result<v1::DrainStatus, Status> {
+        legacy::from_response(self.client.get_drain(legacy::request(request)).await?).map(Response::into_inner)
+    }
+
+    /// The fleet as the connected node sees it.
+    pub(crate) async fn cluster_status(&mut self) -> Result<v1::ClusterStatus, Status> {
+        legacy::from_response(self.client.get_cluster_status(v1::GetClusterStatusRequest {}).await?).map(Response::into_inner)
+    }
+
+    /// The fleet's status and health. This is one call, except with a node before 0.3.0.
+    pub(crate) async fn cluster_health(&mut self) -> Result<(v1::ClusterStatus, Health), Status> {
+        let mut status = self.cluster_status().await?;
+        if let Some(health) = status.health.take() {
+            return Ok((status, health));
+        }
+        let node = self.client.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().node;
+        let health = self.monitor()?.get_health(GetHealthRequest {}).await.map(Response::into_inner);
+        // The fleet may have changed between the two answers.
+        let health = health.ok().filter(|health| (health.state == "healthy") == status.healthy);
+        let health = health.unwrap_or_else(|| Health { state: legacy::state_of(&status).to_owned(), ..Health::default() });
+        Ok((status, Health { view_of: node.unwrap_or_default().name, ..health }))
     }
 
     /// As the API has it, signed where it changes them.
@@ -155,19 +184,21 @@ impl Operator {
 
     /// Undrains a node. With a certificate the request is signed, so that any node may forward it.
     pub(crate) async fn undrain(&mut self, node: NodeId) -> Answer<v1::DrainStatus> {
-        let mut order = None;
+        let mut options = None;
         if let Some(identity) = self.signer(false).await? {
-            let drain = self.client.get_drain(v1::GetDrainRequest { node: node.to_string() }).await?;
-            let undrain = v1::UndrainOrder { node_id: node.0, drain_id: maintenance::details(drain.metadata()).drain_id };
-            order = Some(Action::UndrainOrder(signed(&identity, undrain.encode_to_vec())?));
+            let details = self.drain_status(&node.to_string()).await?.details.unwrap_or_default();
+            let undrain = v1::UndrainOrder { node_id: node.0, drain_id: details.drain_id };
+            options =
+                Some(v1::MaintenanceOptions { action: Some(Action::UndrainOrder(signed(&identity, undrain.encode_to_vec())?)) });
         }
-        self.client.undrain_node(maintenance::request(v1::UndrainNodeRequest { node: node.to_string() }, order)).await
+        self.client.undrain_node(legacy::request(v1::UndrainNodeRequest { node: node.to_string(), options })).await
     }
 
     /// Applies a rollout action on all nodes, and returns the rollout lock that is held afterwards.
     pub(crate) async fn coordinate_rollout(&mut self, action: Action) -> Result<Option<v1::RolloutLock>, Status> {
-        let answer = self.client.get_drain(maintenance::request(v1::GetDrainRequest::default(), Some(action))).await?;
-        Ok(maintenance::details(answer.metadata()).rollout)
+        let options = Some(v1::MaintenanceOptions { action: Some(action) });
+        let status = self.get_drain(v1::GetDrainRequest { node: String::new(), options }).await?;
+        Ok(status.details.and_then(|details| details.rollout))
     }
 
     /// The same client, which sends its calls through `client`.

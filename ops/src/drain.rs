@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::maintenance::{self, ROLLOUT_LOCK_TTL};
 use causeway_rpc::order::is_unauthorised;
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
@@ -36,15 +35,14 @@ pub(crate) async fn begin(
     drain: v1::Drain,
     deadline: Instant,
 ) -> Result<v1::DrainStatus, tonic::Status> {
-    let why = drain.why.clone();
-    let request = v1::DrainNodeRequest { node: node.to_owned(), drain: Some(drain) };
+    let request = v1::DrainNodeRequest { node: node.to_owned(), drain: Some(drain.clone()) };
     let (mut news, mut since) = (News::default(), Instant::now());
     loop {
         let refused = match operator.drain_node(request.clone()).await {
-            Ok(answer) if may_continue(Reason::decode(&answer.get_ref().why), Reason::decode(&why)) => {
+            Ok(answer) if may_continue(answer.get_ref().reason(), drain.reason()) => {
                 return Ok(answer.into_inner());
             }
-            Ok(answer) => owned_by_another(name, &answer),
+            Ok(answer) => owned_by_another(name, answer.get_ref()),
             Err(refused) => refused,
         };
         if refused.code() != Code::FailedPrecondition || is_unauthorised(refused.message()) || Instant::now() >= deadline {
@@ -52,11 +50,16 @@ pub(crate) async fn begin(
         }
         if news.tell(format!("{name} is waiting: {}", refused.message())) {
             since = Instant::now();
-        } else if refused.message().contains(&Reason::Replace.encode()) && since.elapsed() >= SUCCESSOR_OVERDUE {
+        } else if since.elapsed() >= SUCCESSOR_OVERDUE && awaits_successor(operator).await {
             return Err(refused);
         }
         sleep(TURN_INTERVAL).await;
     }
+}
+
+/// Whether the fleet holds a lease for a machine that is being replaced.
+async fn awaits_successor(operator: &mut Operator) -> bool {
+    operator.cluster_status().await.is_ok_and(|status| status.leases.iter().any(|lease| lease.reason() == Reason::Replace))
 }
 
 /// Whether a command whose reason is `wanted` may continue a drain whose reason is `current`.
@@ -69,13 +72,13 @@ fn may_continue(current: Reason<'_>, wanted: Reason<'_>) -> bool {
         || (current.is_rollout() && wanted.is_rollout())
 }
 
-fn owned_by_another(name: &str, answer: &tonic::Response<v1::DrainStatus>) -> tonic::Status {
-    let who = maintenance::details(answer.metadata()).drained_by;
-    let who = if who.is_empty() { "another operator" } else { &who };
+fn owned_by_another(name: &str, status: &v1::DrainStatus) -> tonic::Status {
+    let who = status.details.as_ref().map(|details| &*details.drained_by).filter(|who| !who.is_empty());
+    let who = who.unwrap_or("another operator");
     tonic::Status::failed_precondition(format!(
         "{name} is already in maintenance ({}), started by {who}: wait until that has ended, or end it with \
          `causeway node undrain {name}`",
-        answer.get_ref().why
+        status.why
     ))
 }
 
@@ -83,7 +86,7 @@ fn owned_by_another(name: &str, answer: &tonic::Response<v1::DrainStatus>) -> to
 /// and the rollout resumes only after them.
 pub(crate) async fn end_abandoned(operator: &mut Operator) {
     // The lock of a rollout that was interrupted a moment ago has yet to expire.
-    let deadline = Instant::now() + ROLLOUT_LOCK_TTL;
+    let deadline = Instant::now() + v1::RolloutLock::TTL;
     loop {
         let is_last_try = Instant::now() >= deadline;
         // After an error, the caller's own requests report what is wrong.
@@ -95,28 +98,22 @@ pub(crate) async fn end_abandoned(operator: &mut Operator) {
     }
 }
 
-/// Returns when all clients have left, with the number of tunnel streams that were cut.
-pub(crate) async fn follow(
-    operator: &mut Operator,
-    name: &str,
-    begun: v1::DrainStatus,
-) -> Result<(v1::DrainStatus, u64), Failure> {
-    let (mut status, mut news, mut cut_streams) = (begun, News::default(), 0);
+/// Returns the final status when all clients have left.
+pub(crate) async fn follow(operator: &mut Operator, name: &str, begun: v1::DrainStatus) -> Result<v1::DrainStatus, Failure> {
+    let (mut status, mut news) = (begun, News::default());
     while status.stage() != v1::DrainStage::Drained {
         if status.stage() == v1::DrainStage::Serving {
             return Err(Failure::Failed(anyhow::anyhow!("{name} accepts clients again: it was undrained or restarted")));
         }
         news.tell(format!("{name}: {} clients remaining", count(status.clients)));
         sleep(ASK_INTERVAL).await;
-        let answer = operator.get_drain(v1::GetDrainRequest { node: NodeId(status.node_id).to_string() }).await?;
-        cut_streams = maintenance::cut_streams(answer.metadata());
-        status = answer.into_inner();
+        status = operator.drain_status(&NodeId(status.node_id).to_string()).await?;
     }
-    if cut_streams > 0 {
+    if status.cut_streams > 0 {
         note(&format!(
             "{name}: cut {} tunnel streams that were still open at the deadline; --over extends it",
-            count(cut_streams)
+            count(status.cut_streams)
         ));
     }
-    Ok((status, cut_streams))
+    Ok(status)
 }

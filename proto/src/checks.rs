@@ -50,7 +50,7 @@ impl Code {
         Self::ALL.iter().copied().find(|code| code.entry().name == name)
     }
 
-    /// Puts the code before a message, for heartbeats, which carry only text. Older releases show both.
+    /// Puts the code before a message, for logs and for older releases, whose heartbeats carry only text.
     #[must_use]
     pub fn tag(self, message: &str) -> String {
         format!("{}: {message}", self.entry().name)

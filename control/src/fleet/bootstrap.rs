@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_proto::id::{NodeId, RegionId};
-use causeway_rpc::initial_level;
+use causeway_rpc::legacy;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::change_request::Change;
 use data_encoding::HEXLOWER;
@@ -63,13 +63,14 @@ impl News {
 }
 
 impl Fleet {
-    /// Makes this node the first member of a fleet at feature `level`, and states the fleet's id; on a formed fleet it only reports.
+    /// Makes this node the first member of a fleet, and states the fleet's id; on a formed fleet it only reports.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` for a request that names no voters or not this node; `UNAVAILABLE` if no leader is elected in time.
-    pub(crate) async fn form(&self, request: v1::FormRequest, level: u32) -> Result<v1::FormResponse, Status> {
+    pub(crate) async fn form(&self, request: v1::FormRequest) -> Result<v1::FormResponse, Status> {
         let _alone = self.formation.0.lock().await;
         let voters: BTreeSet<NodeId> = request.voters.iter().copied().map(NodeId).collect();
+        let level = request.feature_level.unwrap_or(LEVEL_FIRST);
         let mut already = !self.fleet_id().is_empty();
         if !already && self.consensus.is_pristine().await {
             if !voters.contains(&self.own.id()) || voters.len() > VOTERS_MAX || request.fleet_id.is_empty() {
@@ -137,10 +138,11 @@ pub(crate) async fn keep_standalone_formed(fleet: Arc<Fleet>, cancel: Cancellati
         join_closed: true,
         nodes: vec![fleet.own.record.clone()],
         voters: vec![fleet.own.id().0],
+        feature_level: Some(LEVEL_KNOWN),
         ..Default::default()
     };
     while fleet.fleet_id().is_empty() {
-        match cancel.run_until_cancelled(fleet.form(request.clone(), LEVEL_KNOWN)).await {
+        match cancel.run_until_cancelled(fleet.form(request.clone())).await {
             None | Some(Ok(_)) => return,
             Some(Err(status)) if cancel.is_cancelled() => {
                 tracing::debug!(reason = status.message(), "shutting down before the single-node fleet was formed");
@@ -164,8 +166,8 @@ fn new_fleet_id() -> String {
 pub(crate) async fn init_cluster(
     fleet: &Fleet,
     mut request: v1::InitClusterRequest,
-    level: Option<u32>,
 ) -> Result<v1::InitClusterResponse, AdminError> {
+    let level = request.feature_level;
     request.join_policy = v1::JoinPolicy::told(request.joining, &request.join_policy);
     let join_closed = match request.join_policy.as_str() {
         "" | "open" => false,
@@ -240,11 +242,12 @@ pub(crate) async fn init_cluster(
         operator_ca_der: request.operator_ca_der.clone(),
         nodes: nodes.iter().filter(|node| reachable(node.id())).map(|node| node.record.clone()).collect(),
         voters: voters.iter().map(|voter| voter.0).collect(),
+        feature_level: Some(level),
     };
     // A voter that has state already (a fleet half formed) goes on; otherwise the one with the lowest id begins, whoever asks.
     let begun = voters.iter().find(|voter| seen.get(voter).is_some_and(|answer| !answer.pristine));
     let first = begun.or_else(|| voters.first()).copied().unwrap_or(fleet.own.id());
-    let formed = ask_to_form(fleet, first, form, level).await?;
+    let formed = ask_to_form(fleet, first, form).await?;
     if formed.already { found_formed(fleet, &request, &formed.fleet_id).await } else { Ok(formed) }
 }
 
@@ -477,21 +480,14 @@ pub(super) fn named_voters(
 }
 
 /// Lets `first` form the fleet, going on where it says that another node leads.
-async fn ask_to_form(
-    fleet: &Fleet,
-    first: NodeId,
-    form: v1::FormRequest,
-    level: u32,
-) -> Result<v1::InitClusterResponse, AdminError> {
+async fn ask_to_form(fleet: &Fleet, first: NodeId, form: v1::FormRequest) -> Result<v1::InitClusterResponse, AdminError> {
     let mut node = first;
     for _ in 0..VOTERS_MAX {
         let answer = if node == fleet.own.id() {
-            fleet.form(form.clone(), level).await
+            fleet.form(form.clone()).await
         } else {
             match fleet.client(node) {
-                Ok(mut client) => {
-                    within(FORM_TIMEOUT + CALL_TIMEOUT, client.form(initial_level::attach(form.clone(), Some(level)))).await
-                }
+                Ok(mut client) => within(FORM_TIMEOUT + CALL_TIMEOUT, client.form(legacy::request(form.clone()))).await,
                 Err(status) => Err(status),
             }
         };

@@ -49,7 +49,7 @@ fn means(change: Change) -> Means {
         Change::FeatureLevel(feature_level) => Kind::RaiseLevel(v1::RaiseLevel { feature_level }),
         Change::Secret(secret) | Change::FirstSecret(secret) => Kind::PutSecret(v1::PutSecret { secret: Some(secret) }),
         Change::DropSecret(dropped) => Kind::DropSecret(dropped),
-        Change::Lease(lease) => Kind::GrantLease(v1::GrantLease { lease: Some(lease) }),
+        Change::Lease(lease) => Kind::GrantLease(v1::GrantLease { lease: Some(lease.for_raft()) }),
     }))
 }
 

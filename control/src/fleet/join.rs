@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use causeway_proto::id::NodeId;
+use causeway_rpc::legacy;
 use causeway_rpc::wire::v1;
 use futures::StreamExt;
 use parking_lot::Mutex;
@@ -255,7 +256,8 @@ impl Fleet {
         use v1::join_response::Outcome;
         let mut client = self.client(node)?;
         let request = v1::JoinRequest { caller: Some(self.introduction()) };
-        Ok(match within(super::PROPOSE_TIMEOUT, client.join(request)).await?.outcome {
+        let answer = async { legacy::from_response(client.join(request).await?) };
+        Ok(match within(super::PROPOSE_TIMEOUT, answer).await?.outcome {
             Some(Outcome::Admitted(admitted)) => {
                 self.incarnations.stop_if_superseded(node, admitted.caller_seen.as_ref(), false);
                 Asked::Admitted
@@ -264,7 +266,6 @@ impl Fleet {
                 let leader = self.directory.introduce(record, false, now()).map_err(Status::internal)?;
                 if leader == self.own.id() { Asked::NoLeader } else { Asked::Elsewhere(leader) }
             }
-            Some(Outcome::Refused(reason)) if reason.contains("not formed yet") => Asked::NoLeader,
             Some(Outcome::Refused(reason)) => Asked::Refused(reason),
             None => Asked::NoLeader,
         })

@@ -1,5 +1,7 @@
-//! The maintenance lease: at most one node of a region and one voter are away at a time. The leader grants it, and the fleet itself takes it
-//! back. Who only crashed is away as well, though without a lease.
+//! Maintenance leases: at most one node of a region, and one voter, may be out of service at a time. A crashed node counts too.
+//!
+//! The leader grants a lease and stores it in Raft. In a fleet below [`Feature::Leases`] that would raise the feature level and prevent a
+//! rollback, so there a node checks the rule itself and reports the lease in its heartbeats. Two nodes may then get one at the same moment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,11 +10,14 @@ use std::time::{Duration, Instant};
 use causeway_proto::id::NodeId;
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::change_request::Change;
 use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use tokio_util::sync::CancellationToken;
 
 use super::votes::{Member, Since, is_namesake};
 use super::{Fleet, now};
+use crate::error::AdminError;
+use crate::level::Feature;
 
 /// Longest reason, in bytes.
 const WHY_LEN_MAX: usize = 256;
@@ -80,7 +85,7 @@ fn left(leases: &Leases, members: &[Member], aside: &BTreeSet<NodeId>, is_late: 
         // A vote passes on by itself.
         !old.votes && members.iter().any(|new| new.id != old.id && is_namesake(new, old) && serves(new))
     };
-    let has_left = |old: &&Member| match leases.get(&old.id).map(|lease| Reason::decode(&lease.why)) {
+    let has_left = |old: &&Member| match leases.get(&old.id).map(v1::Lease::reason) {
         Some(Reason::Leave) => true,
         Some(Reason::Replace) => has_successor(old) || is_late(old.id),
         _ => false,
@@ -88,26 +93,33 @@ fn left(leases: &Leases, members: &[Member], aside: &BTreeSet<NodeId>, is_late: 
     members.iter().filter(|old| !old.alive && !old.evicted).filter(has_left).map(|old| old.id).collect()
 }
 
-/// While this node leads: takes back leases that are over, and removes who has left.
+/// Ends the lease that this node reports once it is over. On the leader, also ends stored leases and evicts nodes that have left.
 pub(crate) async fn keep_leases(fleet: Arc<Fleet>, cancel: CancellationToken) {
     let states = fleet.consensus.machine().subscribe();
-    let mut holders = Holders::default();
+    let (mut holders, mut own_holder) = (Holders::default(), Holders::default());
+    let own = fleet.own.id();
     while cancel.run_until_cancelled(fleet.ticker.tick(CHECK_INTERVAL)).await.is_some() {
+        let aside = fleet.usability.aside();
+        let reported = fleet.usability.of(own).lease.iter().map(|lease| (own, lease.clone())).collect();
+        if !own_holder.over(&reported, &BTreeSet::from([own]), &aside, now()).is_empty() {
+            fleet.usability.set_lease(None);
+        }
         if !fleet.consensus.is_leader() {
             holders = Holders::default();
             continue;
         }
         let view = Arc::clone(&states.borrow());
-        let leases = &view.fleet.leases;
+        let leases = &fleet.leases();
         let alive = leases.keys().filter(|holder| fleet.is_heard(**holder) && !view.fenced.contains(holder)).copied().collect();
-        let aside = fleet.usability.aside();
-        for holder in holders.over(leases, &alive, &aside, now()) {
+        for holder in
+            holders.over(leases, &alive, &aside, now()).into_iter().filter(|holder| view.fleet.leases.contains_key(holder))
+        {
             tracing::info!(%holder, "maintenance lease ended");
             if let Err(error) = fleet.propose(Kind::EndLease(v1::EndLease { node_id: holder.0 })).await {
                 tracing::debug!(%error, "failed to commit the end of a lease; retrying");
             }
         }
-        if leases.values().any(|lease| Reason::decode(&lease.why).is_permanent()) {
+        if leases.values().any(|lease| lease.reason().is_permanent()) {
             let is_late = |node| holders.silent.lasts(node, v1::Lease::SUCCESSOR_MAX, now());
             for node in left(leases, &fleet.look_at_members(), &aside, is_late) {
                 tracing::info!(%node, "removing a node that has left the fleet");
@@ -121,13 +133,40 @@ pub(crate) async fn keep_leases(fleet: Arc<Fleet>, cancel: CancellationToken) {
 }
 
 impl Fleet {
+    /// The leases in Raft, and those that members report.
+    pub(crate) fn leases(&self) -> Leases {
+        let reported = self.usability.leases(SILENCE_MAX);
+        self.consensus.machine().read(|state| {
+            let of_members = reported.into_iter().filter(|lease| state.fleet.nodes.contains_key(&NodeId(lease.node_id)));
+            let with_kind = |mut lease: v1::Lease| {
+                lease.normalise_reason();
+                (NodeId(lease.node_id), lease)
+            };
+            of_members.chain(state.fleet.leases.values().cloned()).map(with_kind).collect()
+        })
+    }
+
+    /// Takes a lease for this node, or changes the reason of the one that it holds.
+    pub(crate) async fn take_lease(&self, reason: Reason<'_>, signed: Option<&v1::SignedOrder>) -> Result<(), AdminError> {
+        let own = self.own.id();
+        let since_us = self.usability.of(own).lease.as_ref().map_or_else(|| self.now_us(), |held| held.since_us);
+        let lease = v1::Lease { node_id: own.0, since_us, ..reason.into() };
+        if self.may(Feature::Leases) || self.fleet_id().is_empty() {
+            return self.change(Change::Lease(lease), signed).await;
+        }
+        if let Some(refusal) = self.must_stay(&lease) {
+            return Err(AdminError::Refused(refusal));
+        }
+        self.usability.set_lease(Some(lease));
+        Ok(())
+    }
+
     /// Why this lease is not granted; `None` if it is.
     pub(super) fn must_stay(&self, lease: &v1::Lease) -> Option<String> {
-        if lease.why.len() > WHY_LEN_MAX {
+        if lease.for_raft().why.len() > WHY_LEN_MAX {
             return Some(format!("field why: at most {WHY_LEN_MAX} bytes"));
         }
-        let view = Arc::clone(&self.consensus.machine().subscribe().borrow());
-        must_stay(NodeId(lease.node_id), &self.look_at_members(), &view.fleet.leases)
+        must_stay(NodeId(lease.node_id), &self.look_at_members(), &self.leases())
     }
 }
 
@@ -150,7 +189,7 @@ mod tests {
 
     fn leases(holders: &[u64]) -> Leases {
         let lease =
-            |node_id: &u64| (NodeId(*node_id), v1::Lease { node_id: *node_id, since_us: 1, why: "a new disk".to_owned() });
+            |node_id: &u64| (NodeId(*node_id), v1::Lease { node_id: *node_id, ..Reason::Maintenance("a new disk").into() });
         holders.iter().map(lease).collect()
     }
 
@@ -189,8 +228,8 @@ mod tests {
 
     #[test]
     fn who_has_left_is_removed_once_his_successor_is_there_or_does_not_come() {
-        let held = |why: &str| Leases::from([(NodeId(1), v1::Lease { node_id: 1, since_us: 1, why: why.to_owned() })]);
-        let (leaves, successor) = (held(&Reason::Replace.encode()), Member { name: "n1".to_owned(), ..node(9, 1, false) });
+        let held = |reason: Reason<'_>| Leases::from([(NodeId(1), reason.into())]);
+        let (leaves, successor) = (held(Reason::Replace), Member { name: "n1".to_owned(), ..node(9, 1, false) });
         let (gone, other) = (dead(node(1, 1, false)), node(2, 1, false));
         let removed =
             |leases: &Leases, members: &[Member], late: bool| !left(leases, members, &BTreeSet::new(), |_| late).is_empty();
@@ -202,8 +241,8 @@ mod tests {
         assert!(!removed(&leaves, &[node(1, 1, false), successor.clone()], true), "it has not ended yet");
         let without_certificate = BTreeSet::from([successor.id]);
         assert_eq!(left(&leaves, &[gone.clone(), successor.clone()], &without_certificate, |_| false), []);
-        assert!(removed(&held(&Reason::Leave.encode()), &[gone.clone(), other], false), "nobody follows it");
-        assert!(!removed(&held("a new disk"), &[gone, successor], true), "it comes back");
+        assert!(removed(&held(Reason::Leave), &[gone.clone(), other], false), "nobody follows it");
+        assert!(!removed(&held(Reason::Maintenance("a new disk")), &[gone, successor], true), "it comes back");
     }
 
     #[test]

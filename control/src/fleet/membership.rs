@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::id::{NodeId, RegionId};
-use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -77,7 +76,7 @@ impl Fleet {
             .iter()
             .map(|member| (NodeId(member.node_id), alive(NodeId(member.node_id)), member.matched_index))
             .collect();
-        let undialable = self.undialable();
+        let (undialable, leases) = (self.undialable(), self.leases());
         let is_lost = |id: &NodeId| {
             (view.fenced.contains(id) && !self.is_reachable(*id)) || undialable.contains(id) || self.raft_fault(*id).is_some()
         };
@@ -91,8 +90,8 @@ impl Fleet {
             votes: group.voters.contains(id),
             may_vote: record.voter_eligible,
             evicted,
-            leased: view.fleet.leases.contains_key(id),
-            leaves: view.fleet.leases.get(id).is_some_and(|lease| Reason::decode(&lease.why).is_permanent()),
+            leased: leases.contains_key(id),
+            leaves: leases.get(id).is_some_and(|lease| lease.reason().is_permanent()),
             alive: !evicted && alive(*id),
             lost: lost.contains(id),
             gone: steadiness.is_gone(*id, now),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_proto::key::MeshKey;
+use causeway_rpc::legacy::NEXT_MESH_KEY_IN_USE;
 use causeway_rpc::wire::v1;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -78,7 +79,7 @@ impl MeshKeys {
 #[derive(Debug)]
 pub(crate) struct KeyRotation {
     keys: MeshKeys,
-    progress: Mutex<Option<String>>,
+    progress: Mutex<Option<v1::MeshKeyRotation>>,
     /// Records the switch to the next key, which a restart must not undo.
     dir: Arc<DataDir>,
 }
@@ -93,7 +94,7 @@ impl KeyRotation {
     }
 
     /// How far the rotation is, for operators; `None` if this node has no next key.
-    pub(crate) fn progress(&self) -> Option<String> {
+    pub(crate) fn progress(&self) -> Option<v1::MeshKeyRotation> {
         self.progress.lock().clone()
     }
 }
@@ -174,7 +175,7 @@ impl Fleet {
     }
 
     /// How far the rotation is. It asks for the last step only when nothing needs the old key any more.
-    fn rotation_progress(&self, tls: &MeshTls, next: &MeshKey, authority: &FleetCa, ignorant: &[NodeId]) -> String {
+    fn rotation_progress(&self, tls: &MeshTls, next: &MeshKey, authority: &FleetCa, ignorant: &[NodeId]) -> v1::MeshKeyRotation {
         let (fingerprint, nodes) = (authority.fingerprint(), self.directory.nodes());
         let uses_next = |node: NodeId| match self.report_of(node) {
             _ if node == self.own.id() => tls.fingerprint() == fingerprint,
@@ -183,7 +184,7 @@ impl Fleet {
         };
         let behind: Vec<NodeId> =
             nodes.iter().filter(|node| node.admitted && !uses_next(node.id())).map(|node| node.id()).collect();
-        if !ignorant.is_empty() {
+        let obstacle = if !ignorant.is_empty() {
             format!("the next mesh key ({fingerprint}) is not known to {} yet, or it does not answer", self.names_of(ignorant))
         } else if !behind.is_empty() || self.fleet_id().is_empty() {
             format!("the next mesh key ({fingerprint}) is known to all nodes, and not used yet by {}", self.names_of(&behind))
@@ -192,9 +193,11 @@ impl Fleet {
                 "the leader is resealing the fleet's secrets with the next mesh key ({fingerprint}): keep the old key until it has finished"
             )
         } else {
-            let in_use = v1::ClusterStatus::NEXT_MESH_KEY_IN_USE;
-            format!("{in_use} ({fingerprint}): replace the old key with it (docs/operations/rotation.md)")
-        }
+            let progress =
+                format!("{NEXT_MESH_KEY_IN_USE} ({fingerprint}): replace the old key with it (docs/operations/rotation.md)");
+            return v1::MeshKeyRotation { next_key_in_use: true, progress };
+        };
+        v1::MeshKeyRotation { next_key_in_use: false, progress: obstacle }
     }
 
     /// Names the nodes that still trust the old key, if this one has finished the rotation.

@@ -151,7 +151,11 @@ impl Fleet {
                 let wanted = named_voters(&nodes, &asked.voters, |node| self.is_heard(node));
                 asked.change_voters && wanted.is_ok_and(|wanted| wanted.iter().map(|id| id.0).eq(voters.node_ids.iter().copied()))
             }
-            (Wish::DrainNode(asked), Change::Lease(lease)) => is(&asked.node, lease.node_id),
+            (Wish::DrainNode(asked), Change::Lease(lease)) => {
+                // Otherwise a node could turn a signed drain into an eviction.
+                let is_signed_kind = asked.drain.as_ref().is_some_and(|drain| drain.reason() == lease.reason());
+                is(&asked.node, lease.node_id) && (is_signed_kind || !lease.reason().is_permanent())
+            }
             (Wish::ChangeTx3Certificates(asked), Change::Secret(secret)) => asked.add && secret.kind == secrets::TX3,
             (Wish::ChangeTx3Certificates(asked), Change::DropSecret(dropped)) => {
                 let wanted = <[u8; 32]>::try_from(asked.remove.as_ref()).map(CertDigest::from_bytes);
@@ -203,12 +207,17 @@ impl Fleet {
     pub(crate) fn is_ordered(&self, drain: &v1::Drain) -> bool {
         let state = Arc::clone(&self.consensus.machine().subscribe().borrow().fleet);
         let Some(signed) = drain.signed.as_ref().filter(|_| !drain.without_lease) else { return false };
-        let wanted = v1::Drain { signed: None, ..drain.clone() };
+        // An older node that forwards the drain drops its kind.
+        let comparable = |drain: &v1::Drain| {
+            let mut drain = v1::Drain { signed: None, ..drain.clone() };
+            drain.normalise_reason();
+            drain
+        };
         let lease = Change::Lease(v1::Lease { node_id: self.own.id().0, ..v1::Lease::default() });
         self.read_order(&state, signed).is_ok_and(|order| {
             let Request::Fleet(wish) = &order.request else { return false };
             self.wants(&state, &order.request, &lease)
-                && matches!(&**wish, Wish::DrainNode(asked) if asked.drain.as_ref() == Some(&wanted))
+                && matches!(&**wish, Wish::DrainNode(asked) if asked.drain.as_ref().map(comparable) == Some(comparable(drain)))
         })
     }
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::PACKED_OP_LEN;
-use causeway_rpc::convert;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::fleet_server::{Fleet as FleetApi, FleetServer};
+use causeway_rpc::{convert, legacy};
 use tonic::{Code, Request, Response, Status};
 
 use super::change::{Proposed, is_for_voters};
@@ -17,7 +17,7 @@ use super::{CALL_TIMEOUT, Fleet, Incarnation, clocks, now, within};
 use crate::AUDIT_TARGET;
 use crate::directory::Directory;
 use crate::identity::PeerIdentity;
-use crate::level::{Feature, LEVEL_FIRST};
+use crate::level::Feature;
 use crate::peers::MESSAGE_SIZE_MAX;
 use crate::presence::Command as PresenceCommand;
 use crate::raft::NotDone;
@@ -181,7 +181,10 @@ impl FleetApi for FleetService {
         if let Some(reason) = self.dial_back(&record).await {
             return Ok(Response::new(v1::JoinResponse { outcome: Some(Outcome::Refused(reason)) }));
         }
+        let was_formed = !self.fleet.fleet_id().is_empty();
         let outcome = match self.fleet.admit(record, known).await {
+            // The caller retries.
+            Ok(Reply::Refused(_)) if !was_formed => None,
             Ok(Reply::Refused(reason)) => Some(Outcome::Refused(reason)),
             Ok(_) => {
                 let fleet_id = self.fleet.fleet_id();
@@ -246,8 +249,7 @@ impl FleetApi for FleetService {
 
     async fn form(&self, request: Request<v1::FormRequest>) -> Result<Response<v1::FormResponse>, Status> {
         self.identity_of(&request)?;
-        let level = causeway_rpc::initial_level::of(&request)?.unwrap_or(LEVEL_FIRST);
-        self.fleet.form(request.into_inner(), level).await.map(Response::new)
+        self.fleet.form(legacy::from_request(request)?).await.map(Response::new)
     }
 
     async fn get_leader_status(&self, request: Request<v1::GetLeaderStatusRequest>) -> Result<Response<v1::RaftStatus>, Status> {

@@ -255,7 +255,7 @@ fn init(expected_nodes: u32) -> v1::InitClusterRequest {
 
 /// Forms a fleet at feature level 1, as earlier releases did.
 async fn form_at_first_level(node: &TestNode, request: v1::InitClusterRequest) {
-    node.handles.admin.form_fleet_at_level(request, Some(1)).await.unwrap();
+    node.handles.admin.form_fleet(v1::InitClusterRequest { feature_level: Some(1), ..request }).await.unwrap();
 }
 
 fn key(byte: u8) -> ClaimKey {

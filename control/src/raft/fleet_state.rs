@@ -373,14 +373,14 @@ mod tests {
         let mut state = formed(false);
         let id = NodeId(sample_record("a1", 1).node_id);
         let grant = |state: &mut FleetState, node_id, since_us, why: &str| {
-            let lease = Some(v1::Lease { node_id, since_us, why: why.to_owned() });
+            let lease = Some(v1::Lease { node_id, since_us, why: why.to_owned(), ..Default::default() });
             state.apply(Kind::GrantLease(v1::GrantLease { lease }), |_| false);
         };
         grant(&mut state, 9, 1, "a stranger");
         assert!(state.leases.is_empty());
         grant(&mut state, id.0, 5, "a new disk");
         grant(&mut state, id.0, 7, "a new kernel");
-        let held = v1::Lease { node_id: id.0, since_us: 5, why: "a new kernel".to_owned() };
+        let held = v1::Lease { node_id: id.0, since_us: 5, why: "a new kernel".to_owned(), ..Default::default() };
         assert_eq!(state.leases, BTreeMap::from([(id, held)]));
         assert_eq!(FleetState::from_snapshot(state.to_snapshot()), state);
         let mut ended = state.clone();

@@ -1,6 +1,7 @@
 //! The methods of [`Admin`] that use the types of `causeway_rpc::v1`.
 
-use causeway_rpc::v1;
+use causeway_rpc::reason::Reason;
+use causeway_rpc::{v1, wire};
 
 use crate::{Admin, AdminError};
 
@@ -22,7 +23,15 @@ impl Admin {
         request: v1::InitClusterRequest,
         level: Option<u32>,
     ) -> Result<v1::InitClusterResponse, AdminError> {
-        self.form_fleet_at_level(request.into(), level).await.map(Into::into)
+        self.form_fleet(wire::v1::InitClusterRequest { feature_level: level, ..request.into() }).await.map(Into::into)
+    }
+
+    /// Takes a maintenance lease for this node. `why` is shown to operators, and may be one of the constants of [`v1::Lease`].
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] names the node that is already out of service, and what to do.
+    pub async fn take_lease(&self, why: &str) -> Result<(), AdminError> {
+        self.take_lease_for(Reason::decode(why)).await
     }
 
     /// Measures one round trip over the mesh to a node, given by name or ID.

@@ -40,7 +40,7 @@ impl Status {
         let finding = |(target, mut observations): (NodeId, Vec<Observation>)| {
             observations.iter().find(|seen| !seen.probe.code.is_empty())?;
             let is_serving =
-                fleet.is_heard(target) && !seen.leased.contains(&target) && fleet.usability.of(target).aside_because.is_empty();
+                fleet.is_heard(target) && !seen.leased.contains(&target) && fleet.usability.of(target).faults.is_empty();
             let epoch = fleet.incarnations.epoch_of(target).0;
             observations.retain(|seen| is_serving && seen.probe.epoch >= epoch);
             let (code, severity, failed) = judge(&observations)?;

@@ -215,7 +215,7 @@ impl Status {
         }
         let usability = fleet.usability.of(id);
         let (codes, reasons): (Vec<Code>, Vec<&str>) =
-            usability.aside_because.iter().map(|reason| Code::untag(reason, Code::NodeNotServing)).unzip();
+            usability.faults.iter().map(|fault| (fault.code, fault.message.as_str())).unzip();
         if let Some(worst) = codes.into_iter().min_by_key(|code| code.entry().severity).filter(|_| fleet.is_heard(id)) {
             faults.push((worst, format!("takes no new clients: {}", reasons.join("; "))));
         }
@@ -228,15 +228,15 @@ impl Status {
         let conflicts = conflicts::among(alive.iter().map(|node| &node.record));
         let mut warnings: Vec<Finding> = conflicts.into_iter().map(|conflict| Code::NodesConflict.of_fleet(conflict)).collect();
         for node in &alive {
-            for reported in &self.fleet.usability.of(node.id()).warnings {
-                let (code, warning) = Code::untag(reported, Code::NodeWarning);
+            for Finding { code, message: warning, .. } in &self.fleet.usability.of(node.id()).warnings {
                 let finding = code.of_node(node.id(), format!("node `{}`: {warning}", node.record.name));
                 warnings.push(Finding { severity: Severity::Warning, ..finding });
             }
         }
         let waiting = self.fleet.doors_wait_because().map(|why| format!("a tunnel protocol refuses its clients: {why}"));
         warnings.extend(waiting.map(|why| Code::TunnelsWaiting.of_fleet(why)));
-        let rotation = self.fleet.rotation.progress().into_iter().chain(self.fleet.unfinished_rotation());
+        let rotation =
+            self.fleet.rotation.progress().map(|rotation| rotation.progress).into_iter().chain(self.fleet.unfinished_rotation());
         warnings.extend(rotation.map(|state| Code::MeshKeyRotating.of_fleet(state)));
         let name = |id: &NodeId| nodes.get(*id).map_or_else(|| id.to_string(), |node| node.record.name.clone());
         let voters: Vec<String> = group.voters.iter().map(name).collect();

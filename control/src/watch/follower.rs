@@ -26,7 +26,7 @@ use crate::config::WallClock;
 use crate::level::HeardLevels;
 use crate::peers::{ChannelError, ChannelUse, PeerChannel, PeerChannels};
 use crate::presence::{CLAIMS_PER_OWNER_MAX, IngestError, PeerClocks, PresenceView, WatchInput, unpack_claims, unpack_log};
-use crate::usability::{Usability, UsabilityBoard};
+use crate::usability::{SelfReport, UsabilityBoard};
 
 /// Timeout until the stream's hello arrives. Covers TCP, TLS and one round trip.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -159,7 +159,7 @@ impl Follower {
         // Cancel safe: each message is applied to the view before the next await.
         cancel.run_until_cancelled(task.follow(&wake)).await;
         task.mark_down();
-        self.usability.heard(peer, Usability::default());
+        self.usability.heard(peer, SelfReport::default());
         self.peer_clocks.lock().forget(peer);
     }
 
@@ -352,11 +352,9 @@ impl Task<'_> {
             }
             Some(Message::Heartbeat(heartbeat)) => {
                 self.follower.observe_clock(self.peer, heartbeat.clock_us);
-                let v1::WatchHeartbeat { hears, aside_because, warnings, doors, .. } = heartbeat;
-                let usability = Usability { aside_because, warnings, doors };
-                let hears = hears.into_iter().map(NodeId).collect();
+                let hears = heartbeat.hears.iter().copied().map(NodeId).collect();
                 self.ingest(stream.epoch, WatchInput::Heartbeat { hears })?;
-                self.follower.usability.heard(self.peer, usability);
+                self.follower.usability.heard(self.peer, SelfReport::from_heartbeat(self.peer, heartbeat));
                 Ok(0)
             }
             Some(Message::Snapshot(chunk)) => {

@@ -19,7 +19,7 @@ use crate::level::LEVEL_KNOWN;
 use crate::presence::view::Cursor;
 use crate::presence::{OwnerLog, OwnerSnapshot};
 use crate::ticker::Ticker;
-use crate::usability::Usability;
+use crate::usability::SelfReport;
 
 /// Maximum size of a delta's operations. Small enough not to delay a heartbeat for long on a slow path.
 const DELTA_BYTES_MAX: usize = 256 << 10;
@@ -37,7 +37,7 @@ pub(super) struct Publisher {
     log: OwnerLog,
     last_seq: watch::Receiver<u64>,
     live: watch::Receiver<Arc<[NodeId]>>,
-    usability: watch::Receiver<Arc<Usability>>,
+    usability: watch::Receiver<Arc<SelfReport>>,
     clock: WallClock,
     metrics: WatchMetrics,
     cancel: CancellationToken,
@@ -53,7 +53,7 @@ impl Publisher {
     pub(super) fn new(
         log: OwnerLog,
         live: watch::Receiver<Arc<[NodeId]>>,
-        usability: watch::Receiver<Arc<Usability>>,
+        usability: watch::Receiver<Arc<SelfReport>>,
         clock: WallClock,
         ticker: Ticker,
         metrics: WatchMetrics,
@@ -173,8 +173,8 @@ impl Publisher {
     fn heartbeat(&mut self) -> Message {
         self.heartbeat_due = self.ticker.next(WATCH_HEARTBEAT_INTERVAL);
         let hears = self.live.borrow_and_update().iter().map(|node| node.0).collect();
-        let Usability { aside_because, warnings, doors } = Usability::clone(&self.usability.borrow_and_update());
+        let report = self.usability.borrow_and_update().to_heartbeat();
         let (clock_us, seq) = (micros((self.clock)()), self.log.last_seq());
-        Message::Heartbeat(v1::WatchHeartbeat { clock_us, seq, hears, aside_because, warnings, doors })
+        Message::Heartbeat(v1::WatchHeartbeat { clock_us, seq, hears, ..report })
     }
 }

@@ -155,7 +155,7 @@ impl Watch for WatchService {
         let publisher = Publisher::new(
             inner.log.clone(),
             inner.view.live_nodes(),
-            inner.usability.own(),
+            inner.usability.subscribe(),
             Arc::clone(&inner.clock),
             inner.ticker,
             inner.metrics.clone(),

@@ -243,9 +243,10 @@ async fn a_node_that_clients_cannot_use_says_so_at_once_and_its_silence_takes_no
     let gate = b.follow(&a).await;
     b.until("A is followed", |view| view.hears(a.id)).await;
     a.usability.say(Usability { aside_because: vec!["expired".to_owned()], ..Usability::default() });
+    let faults = || b.usability.of(a.id).faults.iter().map(|fault| fault.message.clone()).collect::<Vec<_>>();
     let told = async |wanted: &[&str]| {
         let known = async {
-            while b.usability.of(a.id).aside_because != *wanted {
+            while faults() != *wanted {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
@@ -254,7 +255,7 @@ async fn a_node_that_clients_cannot_use_says_so_at_once_and_its_silence_takes_no
     told(&["expired"]).await;
     gate.send_replace(Mode::Cut);
     b.until("A is not heard", |view| !view.hears(a.id)).await;
-    assert_eq!(b.usability.of(a.id).aside_because, ["expired"]);
+    assert_eq!(faults(), ["expired"]);
     a.usability.say(Usability::default());
     gate.send_replace(Mode::Open);
     told(&[]).await;
@@ -437,7 +438,7 @@ fn publisher_of(log: &OwnerLog, view: &PresenceView, cursor: Cursor) -> publishe
     publisher::Publisher::new(
         log.clone(),
         view.live_nodes(),
-        USABILITY.own(),
+        USABILITY.subscribe(),
         clock,
         crate::ticker::Ticker::new(),
         WatchMetrics::default(),

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use causeway_control::{Published, Usability, UsabilityBoard};
+use causeway_control::{Published, UsabilityBoard};
 use causeway_proto::checks::{Code, Finding};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -23,7 +23,9 @@ pub(super) struct StepAside {
     board: Arc<UsabilityBoard>,
     gate: Arc<Gate>,
     published: watch::Receiver<Published>,
-    said: Usability,
+    /// As last reported.
+    faults: Vec<Finding>,
+    warnings: Vec<Finding>,
 }
 
 impl StepAside {
@@ -39,7 +41,7 @@ impl StepAside {
             let is_open = door.is_for_clients() && door.is_listening();
             if is_open { Vec::new() } else { vec!["the DERP listener is not open yet".to_owned()] }
         });
-        let mut this = Self { health, board, gate, published, said: Usability::default() };
+        let mut this = Self { health, board, gate, published, faults: Vec::new(), warnings: Vec::new() };
         this.look();
         this
     }
@@ -56,22 +58,14 @@ impl StepAside {
     }
 
     fn look(&mut self) {
-        let (warnings, doubts) = (tagged(&self.health.warning_findings()), tagged(&self.health.doubt_findings()));
-        let now = Usability {
-            aside_because: tagged(&self.health.fault_findings()),
-            warnings: [warnings.clone(), doubts].concat(),
-            doors: self.published.borrow().clone(),
-        };
+        let (faults, warnings) = (self.health.fault_findings(), self.health.warning_findings());
         self.gate.set_for_clients(self.health.lets_clients_in());
-        if now == self.said {
-            return;
-        }
-        let before = std::mem::replace(&mut self.said, now.clone());
-        if before.aside_because != now.aside_because {
-            if now.aside_because.is_empty() {
+        let text = |finding: &Finding| finding.code.tag(&finding.message);
+        if faults != self.faults {
+            if faults.is_empty() {
                 tracing::info!("clients can use this node again");
             } else {
-                let why = now.aside_because.join("; ");
+                let why = faults.iter().map(text).collect::<Vec<_>>().join("; ");
                 tracing::info!(
                     why,
                     "clients cannot use this node; it refuses new connections and ignores STUN requests until the cause is \
@@ -80,16 +74,12 @@ impl StepAside {
             }
         }
         // Doubts are logged where they arise.
-        for warning in warnings.iter().filter(|warning| !before.warnings.contains(warning)) {
-            tracing::warn!("{warning}");
+        for warning in warnings.iter().filter(|warning| !self.warnings.contains(warning)) {
+            tracing::warn!("{}", text(warning));
         }
-        self.board.say(now);
+        (self.faults, self.warnings) = (faults, [warnings, self.health.doubt_findings()].concat());
+        self.board.report(self.faults.clone(), self.warnings.clone(), self.published.borrow().clone());
     }
-}
-
-/// Findings as the sentences that heartbeats carry.
-fn tagged(findings: &[Finding]) -> Vec<String> {
-    findings.iter().map(|finding| finding.code.tag(&finding.message)).collect()
 }
 
 /// Makes what is wrong with the certificate count by what it means for clients.

@@ -72,8 +72,8 @@ impl Drainer {
     async fn drain(&self, drain: v1::Drain) -> Result<Option<BoxFuture<'static, usize>>, AdminError> {
         if self.orders.stage.borrow().0 != DrainStage::Serving {
             // The fleet must know that it shall not wait for this node any more.
-            if Reason::decode(&drain.why).is_permanent() && !drain.without_lease {
-                self.admin.signed(drain.signed).take_lease(&drain.why).await?;
+            if drain.reason().is_permanent() && !drain.without_lease {
+                self.admin.signed(drain.signed.clone()).take_lease_for(drain.reason()).await?;
             }
             return Ok(None);
         }
@@ -82,8 +82,8 @@ impl Drainer {
             self.check_room(clients).await?;
         }
         if !drain.without_lease {
-            let why = if drain.why.is_empty() { "drained" } else { &drain.why };
-            self.admin.signed(drain.signed).take_lease(why).await?;
+            let reason = if drain.why.is_empty() { Reason::Maintenance("drained") } else { drain.reason() };
+            self.admin.signed(drain.signed.clone()).take_lease_for(reason).await?;
         }
         let at_others_pace = Duration::from_millis(clients * 1000 / LOGINS_PER_SECOND);
         let over = if drain.over_ms == 0 { at_others_pace } else { Duration::from_millis(drain.over_ms) };

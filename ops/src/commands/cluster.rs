@@ -8,8 +8,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use causeway_proto::checks::Severity;
 use causeway_proto::id::NodeId;
-use causeway_rpc::initial_level;
-use causeway_rpc::wire::v1::operator_client::OperatorClient;
 use causeway_rpc::wire::{monitor, v1};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -57,6 +55,8 @@ struct Lease {
     name: String,
     node_id: String,
     for_ms: u64,
+    /// `maintenance`, `leave`, `replace` or `rollout`.
+    kind: String,
     why: String,
 }
 
@@ -68,6 +68,7 @@ impl Lease {
             name: names.of(lease.node_id),
             node_id: node_id_text(lease.node_id),
             for_ms: u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX),
+            kind: lease.kind().word(),
             why: lease.why,
         }
     }
@@ -90,6 +91,8 @@ struct Status {
     term: u64,
     quorum: bool,
     voters: Vec<String>,
+    /// Two during a change of voters: the old, then the new. Empty if the node runs a release before 0.3.0.
+    voter_sets: Vec<Vec<String>>,
     voters_unreachable: Vec<String>,
     /// How many more voters may fail before quorum is lost.
     failure_tolerance: usize,
@@ -105,16 +108,11 @@ struct Status {
 
 impl Status {
     async fn ask(operator: &mut Operator) -> Result<Self, Failure> {
-        let status = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
-        let asked = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().node;
-        let health = operator.monitor()?.get_health(monitor::GetHealthRequest {}).await.map(tonic::Response::into_inner);
-        // The fleet may have changed between the two answers.
-        let health = health.ok().filter(|health| (health.state == "healthy") == status.healthy);
-        let health = health.unwrap_or_else(|| monitor::Health { state: state_of(&status).to_owned(), ..Default::default() });
+        let (status, health) = operator.cluster_health().await?;
         let (failure_tolerance, names) = (status.failure_tolerance(), Names(status.nodes));
         Ok(Self {
             fleet_id: status.fleet_id,
-            view_of: asked.map(|node| node.name).unwrap_or_default(),
+            view_of: health.view_of,
             failure_tolerance,
             state: health.state,
             findings: health.findings,
@@ -126,6 +124,7 @@ impl Status {
             term: status.term,
             quorum: status.quorum,
             voters: status.voters.iter().map(|&id| names.of(id)).collect(),
+            voter_sets: status.voter_sets.iter().map(|set| set.voters.iter().map(|&id| names.of(id)).collect()).collect(),
             voters_unreachable: status.voters_unreachable.iter().map(|&id| names.of(id)).collect(),
             join_policy: v1::JoinPolicy::told(status.joining, &status.join_policy),
             changes: changes(status.signed_changes),
@@ -189,32 +188,21 @@ impl Status {
     }
 }
 
-/// `monitor::Health::state`, from a status alone. Problems that all concern holders of a lease count as maintenance.
-fn state_of(status: &v1::ClusterStatus) -> &'static str {
-    let records = status.nodes.iter().filter_map(|summary| summary.node.as_ref());
-    let leased = records.filter(|record| status.leases.iter().any(|lease| lease.node_id == record.node_id));
-    let is_planned = |problem: &String| leased.clone().any(|record| problem.starts_with(&format!("node `{}` ", record.name)));
-    match status.healthy {
-        true => "healthy",
-        false if !status.problems.is_empty() && status.problems.iter().all(is_planned) => "maintenance",
-        false => "failing",
-    }
-}
-
 /// Runs `causeway cluster ...`.
 pub(crate) async fn run(command: ClusterCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     match command {
-        ClusterCommand::Init { voters, join, operator_ca, expect, feature_level: level } => {
+        ClusterCommand::Init { voters, join, operator_ca, expect, feature_level } => {
             let request = v1::InitClusterRequest {
                 voters,
                 operator_ca_der: operators_ca(operator_ca)?,
                 expected_nodes: expect,
+                feature_level,
                 // The node gives up a little before the call does, so that its reason arrives.
                 wait_ms: u64::try_from(settings.timeout.mul_f32(0.9).as_millis()).unwrap_or(u64::MAX),
                 ..joining(join)
             };
             let mut operator = settings.open().await?;
-            let response = OperatorClient::init_cluster(&mut operator, initial_level::attach(request, level)).await?.into_inner();
+            let response = operator.init_cluster(request).await?.into_inner();
             let names = Names::fetch(&mut operator).await?;
             let voters = response.voters.iter().map(|&id| names.of(id)).collect();
             let formed = Formed { fleet_id: response.fleet_id, already: response.already, voters };
@@ -245,7 +233,7 @@ pub(crate) async fn run(command: ClusterCommand, settings: &Settings, output: &m
             };
             let mut operator = settings.open().await?;
             change_access(&mut operator, request).await?;
-            let status = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
+            let status = operator.cluster_status().await?;
             let join_policy = v1::JoinPolicy::told(status.joining, &status.join_policy);
             let access = Access { join_policy, operator_ca_changed: ca_given, changes: changes(status.signed_changes) };
             Ok(output.one(&access, || {
@@ -327,25 +315,4 @@ async fn status(wait: Option<Duration>, settings: &Settings, output: &mut Output
         return Err(Failure::Failed(anyhow::anyhow!("the fleet is not healthy: {}", status.problems.join("; "))));
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_without_findings_still_shows_planned_maintenance() {
-        let record = v1::NodeRecord { node_id: 7, name: "a-1".to_owned(), ..Default::default() };
-        let state = |problems: &[&str]| {
-            state_of(&v1::ClusterStatus {
-                nodes: vec![v1::NodeSummary { node: Some(record.clone()), ..Default::default() }],
-                leases: vec![v1::Lease { node_id: 7, ..Default::default() }],
-                problems: problems.iter().map(ToString::to_string).collect(),
-                ..Default::default()
-            })
-        };
-        assert_eq!(state(&["node `a-1` takes no new clients"]), "maintenance");
-        assert_eq!(state(&["node `a-1` takes no new clients", "node `a-10` is unreachable"]), "failing");
-        assert_eq!(state(&[]), "failing");
-    }
 }

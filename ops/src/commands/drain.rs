@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::maintenance;
+use causeway_rpc::legacy;
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use serde::Serialize;
@@ -39,33 +39,38 @@ struct DrainView {
 }
 
 impl DrainView {
-    fn new(name: &str, status: &v1::DrainStatus, cut_streams: u64) -> Self {
+    fn new(name: &str, status: &v1::DrainStatus) -> Self {
         let stage = status.stage().as_str_name().trim_start_matches("DRAIN_STAGE_").to_ascii_lowercase();
-        Self { name: name.to_owned(), node_id: node_id_text(status.node_id), stage, clients: status.clients, cut_streams }
+        Self {
+            name: name.to_owned(),
+            node_id: node_id_text(status.node_id),
+            stage,
+            clients: status.clients,
+            cut_streams: status.cut_streams,
+        }
     }
 }
 
-/// Empties a node, and returns when nobody is left.
+/// Drains a node for `reason`, which replaces `how.why`. Returns when no client is left.
 pub(super) async fn drain(
     operator: &mut Operator,
     record: &v1::NodeRecord,
     reason: Reason<'_>,
     how: &DrainArgs,
-) -> Result<(v1::DrainStatus, u64), Failure> {
+) -> Result<v1::DrainStatus, Failure> {
     let drain = v1::Drain {
-        why: reason.encode(),
         over_ms: how.over.map_or(0, whole_ms),
         without_lease: how.without_lease,
         even_if_crowded: how.even_if_crowded,
-        signed: None,
+        ..reason.into()
     };
     let begun = begin(operator, &record.name, &node_id_text(record.node_id), drain, Instant::now() + how.wait).await?;
     follow(operator, &record.name, begun).await
 }
 
 /// Tells how far a node is.
-pub(super) fn print(name: &str, status: &v1::DrainStatus, cut_streams: u64, output: &mut Output<'_>) -> Result<(), Failure> {
-    let view = DrainView::new(name, status, cut_streams);
+pub(super) fn print(name: &str, status: &v1::DrainStatus, output: &mut Output<'_>) -> Result<(), Failure> {
+    let view = DrainView::new(name, status);
     Ok(output.one(&view, || match status.stage() {
         v1::DrainStage::Drained => {
             format!("{name} is drained: stop it, or return it to service with `causeway node undrain {name}`")
@@ -176,7 +181,7 @@ async fn try_to_leave(
     // The clients of the last node have nowhere to go, however long one waits.
     let even_if_crowded = how.even_if_crowded || (reason.is_permanent() && names.0.len() == 1);
     let how = DrainArgs { even_if_crowded, ..how.clone() };
-    let fleet = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
+    let fleet = operator.cluster_status().await?;
     if machine.successor && members::is_closed(&fleet) {
         return Err(members::kept_out(&format!("the successor of {}", record.name)).into());
     }
@@ -191,10 +196,10 @@ async fn try_to_leave(
     check_may_evict(&mut operator, &fleet, asked.node.unwrap_or_default().node_id, &names).await?;
     let mut started_drain = false;
     if summary.heard {
-        let before = operator.get_drain(v1::GetDrainRequest { node: node_id_text(record.node_id) }).await?.into_inner();
+        let before = operator.drain_status(&node_id_text(record.node_id)).await?;
         started_drain = before.stage() == v1::DrainStage::Serving;
         // Draining a node and then letting it leave is one piece of work, whatever reason the drain was given.
-        let reason = if started_drain { reason } else { Reason::decode(&before.why) };
+        let reason = if started_drain { reason } else { before.reason() };
         let drained = drain(&mut operator, &record, reason, &how).await;
         *answered = Instant::now();
         drained?;
@@ -212,8 +217,7 @@ async fn try_to_leave(
 
 /// Whether the fleet says that no node ever had this name or id. Older releases do not say.
 async fn was_never_member(operator: &mut Operator, node: &str) -> bool {
-    let answer = operator.get_drain(v1::GetDrainRequest { node: node.to_owned() }).await;
-    answer.is_err_and(|unknown| maintenance::details(unknown.metadata()).never_member)
+    operator.drain_status(node).await.is_err_and(|unknown| legacy::is_never_member(&unknown))
 }
 
 /// Fails if the node `asked` would not forward an eviction.
@@ -237,7 +241,7 @@ async fn wait_dispensable(operator: &mut Operator, record: &v1::NodeRecord, wait
     let (deadline, mut news) = (Instant::now() + wait, News::default());
     let needed =
         format!("{} is waiting: the fleet needs its vote for a quorum, and no other node has taken it over yet", record.name);
-    while is_needed(&operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner(), record.node_id) {
+    while is_needed(&operator.cluster_status().await?, record.node_id) {
         if Instant::now() >= deadline {
             return Err(Failure::Late(needed));
         }

@@ -331,12 +331,12 @@ pub(crate) async fn run(command: NodeCommand, settings: &Settings, output: &mut 
         }
         NodeCommand::Drain { node, how } => {
             let record = record_of(&node, &names, &mut operator).await?;
-            let (status, cut_streams) = drain::drain(&mut operator, &record, Reason::Maintenance(&how.why), &how).await?;
-            drain::print(&record.name, &status, cut_streams, output)
+            let status = drain::drain(&mut operator, &record, Reason::Maintenance(&how.why), &how).await?;
+            drain::print(&record.name, &status, output)
         }
         NodeCommand::Undrain { node } => {
             let record = record_of(&node, &names, &mut operator).await?;
-            drain::print(&record.name, operator.undrain(NodeId(record.node_id)).await?.get_ref(), 0, output)
+            drain::print(&record.name, operator.undrain(NodeId(record.node_id)).await?.get_ref(), output)
         }
         NodeCommand::Evict { node, even_if_alive, lose_quorum } => {
             let summary = names.find(&node)?;
@@ -348,7 +348,7 @@ pub(crate) async fn run(command: NodeCommand, settings: &Settings, output: &mut 
             // An operator who saw no question is refused if another member still reaches the node.
             let even_if_alive = !must_ask || summary.heard;
             // As it was typed, for the leader knows best whom that means.
-            let asked = v1::EvictNodeRequest { node, even_if_alive, lose_quorum, signed: None };
+            let asked = v1::EvictNodeRequest { node, even_if_alive, lose_quorum, ..Default::default() };
             let evicted =
                 Evicted { name: record.name, node_id: node_id_text(operator.evict_node(asked).await?.get_ref().node_id) };
             Ok(output.one(&evicted, || format!("{} ({}) is evicted\n", evicted.name, evicted.node_id))?)

@@ -10,7 +10,6 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -57,7 +56,7 @@ pub(crate) async fn run(args: RolloutArgs, settings: &Settings, output: &mut Out
     let only = args.only.iter().map(|node| names.find(node).map(|found| found.node.as_ref().map_or(0, |node| node.node_id)));
     let rollout = Rollout { to: args.to.clone().unwrap_or_else(|| VERSION.to_owned()), only: only.collect::<Result<_, _>>()? };
     if args.dry_run {
-        let status = status(&mut operator).await?;
+        let status = operator.cluster_status().await?;
         rollout.check_names(&status)?;
         return Ok(output.list(&rollout.order(&status), |nodes| {
             let mut table = Table::new(["NODE", "REGION", "RAFT", "VERSION"]);
@@ -103,10 +102,6 @@ pub(super) async fn run_own(
     run(args, &Settings { target: Ok(voter), ..settings.clone() }, output).await
 }
 
-async fn status(operator: &mut Operator) -> Result<v1::ClusterStatus, Failure> {
-    Ok(operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner())
-}
-
 struct AtWork {
     operator: Operator,
     rollout: Rollout,
@@ -136,7 +131,7 @@ impl AtWork {
     async fn next(&mut self) -> Result<Option<Next>, Failure> {
         let deadline = Instant::now() + self.args.wait;
         loop {
-            let status = status(&mut self.operator).await?;
+            let status = self.operator.cluster_status().await?;
             self.rollout.check_names(&status)?;
             let emptied = if status.healthy { None } else { self.emptied(&status).await };
             match emptied.or_else(|| self.rollout.order(&status).into_iter().next()) {
@@ -158,9 +153,8 @@ impl AtWork {
     async fn emptied(&mut self, status: &v1::ClusterStatus) -> Option<Next> {
         for node in self.rollout.selected(status).into_iter().filter(|node| node.is_heard && node.may_be_drained) {
             // Whoever does not answer, or cannot be drained, was not.
-            let Ok(told) = self.operator.get_drain(v1::GetDrainRequest { node: node.id.clone() }).await else { continue };
-            let told = told.into_inner();
-            if told.stage() != v1::DrainStage::Serving && Reason::decode(&told.why).is_rollout() {
+            let Ok(told) = self.operator.drain_status(&node.id).await else { continue };
+            if told.stage() != v1::DrainStage::Serving && told.reason().is_rollout() {
                 return Some(Next { is_away: true, ..node });
             }
         }
@@ -183,11 +177,10 @@ impl AtWork {
     async fn empty(&mut self, node: &Next) -> Result<(), Failure> {
         let deadline = Instant::now() + self.args.wait;
         let drain = v1::Drain {
-            why: self.rollout.why(),
             over_ms: self.args.over.map_or(0, drain::whole_ms),
             without_lease: !node.takes_lease,
             even_if_crowded: self.args.even_if_crowded,
-            signed: None,
+            ..self.rollout.reason().into()
         };
         let begun = drain::begin(&mut self.operator, &node.name, &node.id, drain, deadline).await;
         match begun {
@@ -219,9 +212,9 @@ impl AtWork {
         let (mut whole_since, mut news) = (None, News::default());
         loop {
             // The node asked may be the one that restarts.
-            let missing = match status(&mut self.operator).await {
+            let missing = match self.operator.cluster_status().await {
                 Ok(status) => self.missing(&status, node),
-                Err(failure) => Some(failure.to_string()),
+                Err(error) => Some(Failure::from(error).to_string()),
             };
             match missing {
                 None if whole_since.get_or_insert_with(Instant::now).elapsed() >= self.args.watch => {

@@ -65,7 +65,7 @@ pub async fn voter(nodes: &[Asked]) -> Result<&Asked, Failure> {
     for node in nodes {
         let mut operator = open(&Target::Socket(node.socket.clone()), DEFAULT_TIMEOUT).await?;
         let own = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().node.unwrap_or_default().node_id;
-        if operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner().voters.contains(&own) {
+        if operator.cluster_status().await?.voters.contains(&own) {
             return Ok(node);
         }
     }
@@ -153,7 +153,7 @@ impl Members {
 
     async fn settle_at(&self, node: &Asked, may_fall_silent: bool) -> Result<(), Failure> {
         let mut operator = open(&Target::Socket(node.socket.clone()), QUESTION_TIMEOUT * 4).await?;
-        let cluster = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
+        let cluster = operator.cluster_status().await?;
         for summary in &cluster.nodes {
             let record = summary.node.clone().unwrap_or_default();
             let id = NodeId(record.node_id);

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use causeway_proto::key::MeshKey;
-use causeway_rpc::wire::v1;
 use tokio::time::{Instant, sleep};
 
 use super::formation::Asked;
@@ -39,11 +38,12 @@ pub async fn wait_next_in_use(mut behind: Vec<&Asked>, deadline: Instant) -> any
         let mut why = Vec::new();
         for node in std::mem::take(&mut behind) {
             let mut operator = open(&Target::Socket(node.socket.clone()), DEFAULT_TIMEOUT).await?;
-            let cluster = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await.map_err(Failure::from)?.into_inner();
-            let told = cluster.warnings.iter().find(|warning| warning.contains("next mesh key"));
-            if !cluster.fleet_id.is_empty() && !told.is_some_and(|told| told.starts_with(v1::ClusterStatus::NEXT_MESH_KEY_IN_USE))
+            let cluster = operator.cluster_status().await.map_err(Failure::from)?;
+            if !cluster.fleet_id.is_empty()
+                && !cluster.mesh_key_rotation.as_ref().is_some_and(|rotation| rotation.next_key_in_use)
             {
-                why.push(format!("{}: {}", node.name, told.map_or("has only just loaded the next key", String::as_str)));
+                let progress = cluster.mesh_key_rotation.map(|rotation| rotation.progress);
+                why.push(format!("{}: {}", node.name, progress.as_deref().unwrap_or("has only just loaded the next key")));
                 behind.push(node);
             }
         }

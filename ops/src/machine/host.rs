@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use tokio::time::{Instant, sleep};
 
@@ -136,7 +137,7 @@ async fn take_up(service: Service, wait: Duration) -> anyhow::Result<()> {
     if !status.fleet_id.is_empty() {
         let name = status.node.map(|record| record.name).unwrap_or_default();
         drain::end_abandoned(&mut operator).await;
-        let begun = begin(&mut operator, &name, "", v1::Drain { why: WHY.to_owned(), ..Default::default() }, deadline).await;
+        let begun = begin(&mut operator, &name, "", Reason::Maintenance(WHY).into(), deadline).await;
         drain::follow(&mut operator, &name, begun.map_err(Failure::from)?).await?;
     }
     service.restart().await?;
@@ -161,7 +162,7 @@ async fn wait_serving(service: Service, wait: Duration) -> anyhow::Result<Operat
         let runs = service.runs().await;
         // The socket is there before the doors are open; only then does the node tell this.
         if let Ok(mut operator) = open(&Target::Socket(DEFAULT_SOCKET.into()), DEFAULT_TIMEOUT).await
-            && operator.get_drain(v1::GetDrainRequest::default()).await.is_ok()
+            && operator.drain_status("").await.is_ok()
         {
             return Ok(operator);
         }

@@ -6,12 +6,8 @@
 pub mod audit;
 pub mod convert;
 #[doc(hidden)]
-pub mod eviction;
-#[doc(hidden)]
-pub mod initial_level;
+pub mod legacy;
 mod listeners;
-#[doc(hidden)]
-pub mod maintenance;
 pub mod naming;
 pub mod order;
 #[doc(hidden)]

@@ -1,13 +1,13 @@
 //! Why a node is drained or holds a maintenance lease.
 //!
-//! Nodes of every release derive this from the text `why`, on the wire and in Raft. Only this module reads or writes that text.
+//! Older releases and the Raft log have only the text `why`, so it always implies the kind. Only this module interprets that text.
+
+use crate::wire::v1::{self, LeaseKind};
 
 pub(crate) const LEAVES: &str = "leaves the fleet";
 pub(crate) const IS_REPLACED: &str = "makes room for its successor";
 /// Followed by the version.
 const ROLLOUT: &str = "rollout of ";
-/// Precedes an operator's text that would otherwise select another kind.
-const ESCAPE: &str = "maintenance: ";
 
 /// The kind of a drain or lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +38,8 @@ impl<'a> Reason<'a> {
     pub fn encode(self) -> String {
         match self {
             Self::Maintenance(text) if Self::decode(text) == self => text.to_owned(),
-            Self::Maintenance(text) => format!("{ESCAPE}{text}"),
+            // The reserved texts begin with a lowercase ASCII letter.
+            Self::Maintenance(text) => text[..1].to_ascii_uppercase() + &text[1..],
             Self::Leave => LEAVES.to_owned(),
             Self::Replace => IS_REPLACED.to_owned(),
             Self::Rollout(version) => format!("{ROLLOUT}{version}"),
@@ -55,6 +56,52 @@ impl<'a> Reason<'a> {
     #[must_use]
     pub const fn is_rollout(self) -> bool {
         matches!(self, Self::Rollout(_))
+    }
+}
+
+macro_rules! has_reason {
+    ($($message:ident),*) => {$(
+        impl v1::$message {
+            /// The kind, which is derived from the text if the sender did not state one that this release knows.
+            #[must_use]
+            pub fn reason(&self) -> Reason<'_> {
+                match self.kind() {
+                    LeaseKind::Unspecified => Reason::decode(&self.why),
+                    LeaseKind::Maintenance => Reason::Maintenance(&self.why),
+                    LeaseKind::Leave => Reason::Leave,
+                    LeaseKind::Replace => Reason::Replace,
+                    LeaseKind::Rollout => Reason::Rollout(&self.rollout_version),
+                }
+            }
+
+            /// Makes the kind and the text both state [`Self::reason`].
+            pub fn normalise_reason(&mut self) {
+                let Self { why, kind, rollout_version, .. } = self.reason().into();
+                (self.why, self.kind, self.rollout_version) = (why, kind, rollout_version);
+            }
+        }
+
+        impl From<Reason<'_>> for v1::$message {
+            fn from(reason: Reason<'_>) -> Self {
+                let (kind, version) = match reason {
+                    Reason::Maintenance(_) => (LeaseKind::Maintenance, ""),
+                    Reason::Leave => (LeaseKind::Leave, ""),
+                    Reason::Replace => (LeaseKind::Replace, ""),
+                    Reason::Rollout(version) => (LeaseKind::Rollout, version),
+                };
+                Self { why: reason.encode(), kind: kind.into(), rollout_version: version.to_owned(), ..Self::default() }
+            }
+        }
+    )*};
+}
+
+has_reason!(Drain, DrainStatus, Lease);
+
+impl v1::Lease {
+    /// The lease as Raft stores it. Nodes compare checksums of their state, so it has no field that older nodes drop.
+    #[must_use]
+    pub fn for_raft(&self) -> Self {
+        Self { node_id: self.node_id, since_us: self.since_us, why: self.reason().encode(), ..Self::default() }
     }
 }
 
@@ -78,10 +125,20 @@ mod tests {
 
     #[test]
     fn an_operators_text_never_selects_a_kind() {
-        for text in [LEAVES, IS_REPLACED, "rollout of new kernel", "maintenance: leaves the fleet"] {
+        for text in [LEAVES, IS_REPLACED, "rollout of new kernel", "Leaves the fleet"] {
             let why = Reason::Maintenance(text).encode();
-            assert!(matches!(Reason::decode(&why), Reason::Maintenance(shown) if shown.ends_with(text)), "{why}");
+            assert!(matches!(Reason::decode(&why), Reason::Maintenance(shown) if shown.eq_ignore_ascii_case(text)), "{why}");
             assert_eq!(Reason::decode(&why).encode(), why, "a command that continues the drain repeats its text");
         }
+    }
+
+    #[test]
+    fn a_stated_kind_overrides_the_text_and_survives_raft() {
+        let lease = |kind: i32, why: &str| v1::Lease { kind, why: why.to_owned(), ..Default::default() };
+        let stored = |kind: LeaseKind, why| lease(kind.into(), why).for_raft();
+        assert_eq!(stored(LeaseKind::Maintenance, LEAVES), lease(0, "Leaves the fleet"));
+        assert_eq!(stored(LeaseKind::Leave, "a new disk").reason(), Reason::Leave);
+        assert_eq!(v1::Lease::from(Reason::Rollout("2")).for_raft().reason(), Reason::Rollout("2"));
+        assert_eq!(lease(99, IS_REPLACED).reason(), Reason::Replace, "a kind of a later release");
     }
 }

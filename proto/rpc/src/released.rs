@@ -8,7 +8,7 @@ use prost::Message;
 
 use crate::naming::Named;
 use crate::reason::{self, Reason};
-use crate::wire;
+use crate::{legacy, wire};
 
 /// Implements `From` in both directions between a released message and the live one of the same name.
 macro_rules! convertible {
@@ -82,7 +82,7 @@ impl v1::Lease {
 
 impl v1::ClusterStatus {
     /// The start of the warning that a mesh key rotation can be completed.
-    pub const NEXT_MESH_KEY_IN_USE: &str = "every node uses the next mesh key";
+    pub const NEXT_MESH_KEY_IN_USE: &str = legacy::NEXT_MESH_KEY_IN_USE;
 }
 
 impl From<Rank> for v1::Rank {

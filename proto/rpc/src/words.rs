@@ -35,6 +35,7 @@ macro_rules! words {
 }
 
 words! {
+    LeaseKind: "LEASE_KIND_",
     JoinPolicy: "JOIN_POLICY_",
     RaftRole: "RAFT_ROLE_",
     RaftState: "RAFT_STATE_",
@@ -49,9 +50,9 @@ impl v1::Lease {
     pub const SUCCESSOR_MAX: std::time::Duration = std::time::Duration::from_secs(540);
 }
 
-impl v1::ClusterStatus {
-    /// The prefix of the warning that a mesh key rotation can be completed.
-    pub const NEXT_MESH_KEY_IN_USE: &str = "every node uses the next mesh key";
+impl v1::RolloutLock {
+    /// The lock expires this long after its last renewal.
+    pub const TTL: std::time::Duration = std::time::Duration::from_secs(6);
 }
 
 #[cfg(test)]

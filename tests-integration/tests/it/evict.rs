@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::process::Command;
 
-use causeway_rpc::eviction;
 use causeway_rpc::wire::v1::EvictNodeRequest;
 use causeway_tests_integration::cluster::Cluster;
 use causeway_tests_integration::logs::Expected;
@@ -37,7 +36,7 @@ async fn a_running_node_is_evicted_unless_the_operator_declines_or_quorum_is_los
 
     let only_voter = cluster.causeway("a-1", &["node", "evict", "a-1"]).await?;
     assert!(!only_voter.status.success() && String::from_utf8(only_voter.stderr)?.contains("--lose-quorum"));
-    let refused = operator.evict_node(eviction::guarded(request.clone())).await.unwrap_err();
+    let refused = operator.evict_node(EvictNodeRequest { only_if_down: true, ..request.clone() }).await.unwrap_err();
     assert!(refused.message().contains("is running"), "{refused}");
     for answer in ["n\n", "\n", "\x04"] {
         assert_eq!(evict_on_terminal(&cluster, &["a-3"], answer)?, (Some(1), true), "{answer:?}");

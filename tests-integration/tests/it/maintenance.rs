@@ -24,7 +24,7 @@ const PAIRS: usize = 8;
 const DEADLINE: Duration = Duration::from_secs(30);
 
 async fn stage(cluster: &Cluster) -> anyhow::Result<DrainStage> {
-    let request = GetDrainRequest { node: "a-1".to_owned() };
+    let request = GetDrainRequest { node: "a-1".to_owned(), options: None };
     Ok(cluster.operator("a-2").await?.get_drain(request).await?.into_inner().stage())
 }
 
@@ -43,8 +43,8 @@ async fn drain(cluster: &Cluster, clients: &[NodePublic]) -> anyhow::Result<()> 
     let mut killed = killed.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     wait_for("the drain to begin", DEADLINE, async || Ok((stage(cluster).await? == DrainStage::Draining).then_some(()))).await?;
     killed.kill().await?;
-    // Without the prefix, the fleet would evict the node once it stops.
-    let lease = ["a-1: maintenance: leaves the fleet"];
+    // Without the capital letter, the fleet would evict the node once it stops.
+    let lease = ["a-1: Leaves the fleet"];
     wait_for("the lease", DEADLINE, async || Ok((away(cluster).await? == lease).then_some(()))).await?;
 
     let refused = cluster.causeway("a-2", &["node", "drain", "a-3"]).await?;

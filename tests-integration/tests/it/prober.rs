@@ -62,7 +62,7 @@ async fn rotate_halfway(cluster: &Cluster) -> anyhow::Result<()> {
         set(node, "mesh_key_next_file").await?;
     }
     wait_for("all nodes to use the next key", DEADLINE, async || {
-        Ok(status(cluster).await?.warnings.iter().any(|text| text.contains(ClusterStatus::NEXT_MESH_KEY_IN_USE)).then_some(()))
+        Ok(status(cluster).await?.mesh_key_rotation.filter(|rotation| rotation.next_key_in_use).map(drop))
     })
     .await?;
     set("a-1", "mesh_key_file").await.map(drop)

@@ -181,8 +181,7 @@ impl World {
         if self.operator.rotation.is_none() || !self.now().as_millis().is_multiple_of(50) {
             return;
         }
-        let asks =
-            |status: v1::ClusterStatus| status.warnings.iter().any(|line| line.contains(v1::ClusterStatus::NEXT_MESH_KEY_IN_USE));
+        let asks = |status: v1::ClusterStatus| status.mesh_key_rotation.is_some_and(|rotation| rotation.next_key_in_use);
         if self.running().iter().any(|(_, process)| asks(process.status())) {
             let (next, forgotten) = self.operator.rotation.take().unwrap();
             self.log(format_args!("replace the old mesh key everywhere, except on {forgotten:?}"));

@@ -1,5 +1,7 @@
 //! Who may be away for maintenance.
 
+use causeway_rpc::reason::Reason;
+
 use super::*;
 use crate::{AdminError, Usability};
 
@@ -41,5 +43,32 @@ async fn one_node_at_a_time_may_be_away_until_it_serves_again() {
     assert_eq!(ask(b2).await, Ok(()));
     a1.handles.admin.evict(&b2.id().to_string()).await.unwrap();
     eventually("the end with its node", async || holders(a2) == [a1.id()]).await;
+    nodes.into_iter().for_each(|node| drop(node.kill()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn leases_work_below_their_feature_level_and_do_not_raise_it() {
+    let mut fleet = TestFleet::new();
+    let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("b2", 2)]).await;
+    form_at_first_level(&nodes[0], v1::InitClusterRequest { voters: vec!["a1".to_owned()], ..init(3) }).await;
+    all_healthy(&nodes).await;
+    let leaving = nodes.remove(2);
+    let [a1, b1] = &nodes[..] else { panic!("two nodes") };
+    let leases = |node: &TestNode| node.cluster().leases.iter().map(|lease| (lease.node_id, lease.kind())).collect::<Vec<_>>();
+    let drained = || Usability { aside_because: vec!["drained".to_owned()], ..Usability::default() };
+
+    b1.handles.usability.say(drained());
+    eventually("a lease", async || b1.handles.admin.take_lease_for(Reason::Maintenance("a new disk")).await.is_ok()).await;
+    eventually("its report", async || leases(&leaving) == [(b1.id().0, v1::LeaseKind::Maintenance)]).await;
+    let refused = leaving.handles.admin.take_lease_for(Reason::Leave).await;
+    assert!(matches!(&refused, Err(AdminError::Refused(why)) if why.contains("`b1` is in maintenance")), "{refused:?}");
+    b1.handles.usability.say(Usability::default());
+
+    leaving.handles.usability.say(drained());
+    eventually("the next lease", async || leaving.handles.admin.take_lease_for(Reason::Leave).await.is_ok()).await;
+    eventually("its report", async || leases(a1) == [(leaving.id().0, v1::LeaseKind::Leave)]).await;
+    drop(leaving.kill());
+    eventually("the eviction", async || a1.handles.admin.was_evicted("b2")).await;
+    assert_eq!((a1.cluster().feature_level, leases(a1)), (1, Vec::new()));
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }

@@ -136,7 +136,7 @@ async fn a_new_fleet_starts_at_the_highest_level_that_its_founders_share() {
     let mut fleet = TestFleet::new();
     let nodes = fleet.start_all(&[("a1", 1), ("b1", 2)]).await;
     // At the node that will not lead, so that the level has to travel.
-    let form = async |level| nodes[1].handles.admin.form_fleet_at_level(init(2), level).await;
+    let form = async |feature_level| nodes[1].handles.admin.form_fleet(v1::InitClusterRequest { feature_level, ..init(2) }).await;
     for unsupported in [0, LEVEL_KNOWN + 1] {
         let refusal = form(Some(unsupported)).await.unwrap_err().to_string();
         assert!(refusal.contains(&format!("these nodes support 1 to {LEVEL_KNOWN}")), "{refusal}");

@@ -1,5 +1,6 @@
 //! What operators have signed, passed on by a node that does not vote.
 
+use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1::change_request::Change;
 use causeway_rpc::wire::v1::order::Wish;
 
@@ -128,6 +129,7 @@ async fn a_fleet_that_asks_for_signatures_takes_no_other_change_and_keeps_its_op
         !b1.handles.status.is_drain_ordered(&v1::Drain { signed: signed.clone(), over_ms: 1, ..drain }),
         "it was changed on the way"
     );
+    refused(b1.handles.admin.signed(signed.clone()).take_lease_for(Reason::Leave).await, "for a different change");
     b1.handles.admin.signed(signed).take_lease("a new disk").await.unwrap();
 
     // The operators' CA, with nobody locked out at any time.

@@ -5,6 +5,12 @@ use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::{monitor, v1};
 
+/// The fleet's status, with the findings behind it.
+pub(crate) fn cluster_status(status: &Status) -> v1::ClusterStatus {
+    let snapshot = Snapshot::take(status);
+    v1::ClusterStatus { health: Some(snapshot.health()), ..snapshot.cluster }
+}
+
 /// The status and its findings at one moment.
 pub(super) struct Snapshot {
     pub(super) own: NodeId,

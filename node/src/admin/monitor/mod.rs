@@ -26,6 +26,7 @@ use crate::server::certificates::ServerCertificate;
 use crate::server::listener::addresses::Listing;
 use crate::server::protocol::context::NodeContext;
 pub(crate) use events::EventLog;
+pub(crate) use health::cluster_status;
 pub(crate) use service::MonitorService;
 
 /// The monitored parts of this node, and what is recorded about them.

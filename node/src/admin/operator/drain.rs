@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use causeway_control::identity::Role;
 use causeway_control::{AdminError, ChannelUse, PeerChannels, Status as ControlStatus};
 use causeway_proto::id::NodeId;
-use causeway_rpc::maintenance;
+use causeway_rpc::legacy;
+use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::drain_call::Wish;
 use causeway_rpc::wire::v1::maintenance_client::MaintenanceClient;
@@ -35,14 +36,7 @@ const CHANGE_DEADLINE: Duration = Duration::from_secs(20);
 /// How long another node may take to report its state. A drain makes such calls, so this is far below [`CHANGE_DEADLINE`].
 const QUERY_DEADLINE: Duration = Duration::from_secs(3);
 
-type Answer = Result<State, Status>;
-
-/// A node's state after a drain call.
-struct State {
-    status: v1::DrainStatus,
-    details: v1::MaintenanceDetails,
-    cut_streams: u64,
-}
+type Answer = Result<v1::DrainStatus, Status>;
 
 /// A wish, and where to say what came of it.
 pub type Asked = (Wish, oneshot::Sender<Result<(), AdminError>>);
@@ -100,9 +94,9 @@ impl DrainDesk {
     }
 
     /// Carries out a call on this node, and reports the node's state.
-    async fn ask(&self, own: NodeId, call: v1::DrainCall, action: Option<Action>) -> Answer {
+    async fn ask(&self, own: NodeId, call: v1::DrainCall) -> Answer {
         let owner = self.owner()?;
-        if let Some(wish) = owner.prepare(call, action) {
+        if let Some(wish) = owner.prepare(call) {
             let (done, answer) = oneshot::channel();
             let busy = |_| Status::unavailable("the node is busy with other drain requests: try again");
             owner.asked.try_send((wish, done)).map_err(busy)?;
@@ -111,24 +105,29 @@ impl DrainDesk {
         let (stage, why) = owner.stage.borrow().clone();
         let details = owner.ownership.lock().details(&why, Instant::now());
         let cut_streams = if stage == v1::DrainStage::Drained { owner.cut_streams.load(Ordering::Relaxed) as u64 } else { 0 };
-        let status = v1::DrainStatus {
+        let reason = if stage == v1::DrainStage::Serving { v1::DrainStatus::default() } else { Reason::decode(&why).into() };
+        Ok(v1::DrainStatus {
             node_id: own.0,
             stage: stage.into(),
-            why,
             clients: owner.clients.key_count() as u64,
             room: owner.front.as_ref().map_or(0, |front| front.room() as u64),
-        };
-        Ok(State { status, details, cut_streams })
+            details: Some(details),
+            cut_streams,
+            ..reason
+        })
     }
 }
 
 impl Owner {
     /// Updates the ownership, and returns what is left for the drainer to do.
-    fn prepare(&self, call: v1::DrainCall, action: Option<Action>) -> Option<Wish> {
+    fn prepare(&self, mut call: v1::DrainCall) -> Option<Wish> {
         let (stage, why) = self.stage.borrow().clone();
         let (mut ownership, is_serving, now) = (self.ownership.lock(), stage == v1::DrainStage::Serving, Instant::now());
-        match (&call.wish, action) {
-            (Some(Wish::Drain(drain)), _) => ownership.drain_requested(&call.who, &drain.why, is_serving, now),
+        match (&mut call.wish, call.options.and_then(|options| options.action)) {
+            (Some(Wish::Drain(drain)), _) => {
+                drain.normalise_reason();
+                ownership.drain_requested(&call.who, drain.reason(), is_serving, now);
+            }
             (None, Some(Action::LockRollout(lock))) => ownership.lock(lock, now),
             (None, Some(Action::UnlockRollout(id))) => ownership.unlock(id),
             (None, Some(Action::EndAbandonedDrain(true))) if !is_serving && ownership.is_abandoned(&why, now) => {
@@ -146,11 +145,11 @@ impl Owner {
 /// # Errors
 /// Its own, or that it does not answer.
 pub async fn ask_other(peers: &PeerChannels, node: NodeId, call: v1::DrainCall) -> Result<v1::DrainStatus, Status> {
-    forward(peers, node, &node.to_string(), call, None).await.map(|state| state.status)
+    forward(peers, node, &node.to_string(), call).await
 }
 
 /// Sends a call to another node, which errors call `name`.
-async fn forward(peers: &PeerChannels, node: NodeId, name: &str, call: v1::DrainCall, action: Option<Action>) -> Answer {
+async fn forward(peers: &PeerChannels, node: NodeId, name: &str, call: v1::DrainCall) -> Answer {
     let unreachable = |why: &str| {
         Status::unavailable(format!(
             "node {name} is unreachable ({why}): check that it is running; a node that restarts is no longer drained"
@@ -159,11 +158,8 @@ async fn forward(peers: &PeerChannels, node: NodeId, name: &str, call: v1::Drain
     let channel = peers.channel(node, ChannelUse::Fleet).map_err(|error| unreachable(&error.to_string()))?;
     let deadline = if call.wish.is_some() { CHANGE_DEADLINE } else { QUERY_DEADLINE };
     let mut other = MaintenanceClient::new(channel);
-    match tokio::time::timeout(deadline, other.drain(maintenance::request(call, action))).await {
-        Ok(Ok(answer)) => {
-            let (details, cut_streams) = (maintenance::details(answer.metadata()), maintenance::cut_streams(answer.metadata()));
-            Ok(State { status: answer.into_inner(), details, cut_streams })
-        }
+    match tokio::time::timeout(deadline, other.drain(legacy::request(call))).await {
+        Ok(Ok(answer)) => legacy::from_response(answer).map(Response::into_inner),
         // Only a transport error has a source.
         Ok(Err(status)) if std::error::Error::source(&status).is_some() => Err(unreachable(status.message())),
         Ok(Err(status)) => Err(Status::new(status.code(), status.message())),
@@ -176,32 +172,37 @@ pub(super) async fn ask(
     parts: &OperatorParts,
     caller: &Caller,
     node: &str,
-    wish: Option<Wish>,
-    action: Option<Action>,
+    mut wish: Option<Wish>,
+    options: Option<v1::MaintenanceOptions>,
 ) -> Result<Response<v1::DrainStatus>, Status> {
-    let call = v1::DrainCall { who: caller.who.to_string(), wish: wish.clone() };
-    let answer = match action {
+    if let Some(Wish::Drain(drain)) = &mut wish {
+        // The target may run an older release.
+        drain.normalise_reason();
+    }
+    let answer = match options.clone().and_then(|options| options.action) {
         Some(action) if wish.is_none() => ask_all(parts, caller, action).await,
-        action => ask_one(parts, node, call, action).await,
+        _ => ask_one(parts, node, v1::DrainCall { who: caller.who.to_string(), wish: wish.clone(), options }).await,
     };
     recorded(&parts.name_of(node), caller, &format!("node={node:?} "), wish.as_ref(), answer)
 }
 
-async fn ask_one(parts: &OperatorParts, node: &str, call: v1::DrainCall, action: Option<Action>) -> Answer {
+async fn ask_one(parts: &OperatorParts, node: &str, call: v1::DrainCall) -> Answer {
     let own = parts.status.own();
     let wanted = if node.is_empty() { own } else { find(parts, node)? };
     if wanted == own {
-        return parts.drain.ask(own, call, action).await;
+        return parts.drain.ask(own, call).await;
     }
     let name = parts.nodes.borrow().get(wanted).map_or_else(|| wanted.to_string(), |node| format!("`{}`", node.record.name));
-    forward(&parts.peers, wanted, &name, call, action).await
+    forward(&parts.peers, wanted, &name, call).await
 }
 
 fn find(parts: &OperatorParts, node: &str) -> Result<NodeId, Status> {
     parts.admin.find(node).map_err(|error| {
         let never_member = matches!(error, AdminError::NotFound(_)) && !parts.admin.was_evicted(node);
         let mut status = Status::from(error);
-        maintenance::set_details(status.metadata_mut(), &v1::MaintenanceDetails { never_member, ..Default::default() });
+        if never_member {
+            legacy::set_never_member(&mut status);
+        }
         status
     })
 }
@@ -217,11 +218,13 @@ async fn ask_all(parts: &OperatorParts, caller: &Caller, mut action: Action) -> 
         lock.operator = caller.who.to_string();
         own_lock = Some(lock.id);
     }
-    let mut own = parts.drain.ask(parts.status.own(), v1::DrainCall::default(), Some(action.clone())).await?;
+    let call = v1::DrainCall { options: Some(v1::MaintenanceOptions { action: Some(action) }), ..Default::default() };
+    let mut own = parts.drain.ask(parts.status.own(), call.clone()).await?;
     let others: Vec<NodeId> = parts.nodes.borrow().others().map(|node| node.id()).collect();
-    let ask = |node: NodeId| forward(&parts.peers, node, "", v1::DrainCall::default(), Some(action.clone()));
-    let locks = join_all(others.into_iter().map(ask)).await.into_iter().flatten().filter_map(|other| other.details.rollout);
-    own.details.rollout = own.details.rollout.take().into_iter().chain(locks).max_by_key(|lock| Some(lock.id) != own_lock);
+    let ask = |node: NodeId| forward(&parts.peers, node, "", call.clone());
+    let locks = join_all(others.into_iter().map(ask)).await.into_iter().flatten().filter_map(|other| other.details?.rollout);
+    let details = own.details.get_or_insert_default();
+    details.rollout = details.rollout.take().into_iter().chain(locks).max_by_key(|lock| Some(lock.id) != own_lock);
     Ok(own)
 }
 
@@ -235,18 +238,14 @@ fn recorded(
     let outcome = answer.as_ref().map(drop).map_err(|status| status.message().to_owned());
     match wish {
         None => {}
-        Some(Wish::Drain(v1::Drain { why, over_ms, without_lease, even_if_crowded, signed: _ })) => {
+        Some(Wish::Drain(v1::Drain { why, over_ms, without_lease, even_if_crowded, .. })) => {
             let details =
                 format!("{target}why={why:?} over_ms={over_ms} without_lease={without_lease} even_if_crowded={even_if_crowded}");
             drop(audit::record_for(name, caller, "drain_node", &details, outcome));
         }
         Some(Wish::Undrain(_)) => drop(audit::record_for(name, caller, "undrain_node", target, outcome)),
     }
-    let State { status, details, cut_streams } = answer?;
-    let mut response = Response::new(status);
-    maintenance::set_details(response.metadata_mut(), &details);
-    maintenance::set_cut_streams(response.metadata_mut(), cut_streams);
-    Ok(response)
+    answer.map(legacy::response)
 }
 
 /// Takes the wishes of operators that other nodes pass on.
@@ -274,9 +273,9 @@ impl MaintenanceService {
 impl Maintenance for MaintenanceService {
     async fn drain(&self, request: Request<v1::DrainCall>) -> Result<Response<v1::DrainStatus>, Status> {
         let (caller, allowed) = passed_on(&self.status, &request, &request.get_ref().who)?;
-        let action = maintenance::action(request.metadata());
-        let call = v1::DrainCall { who: request.get_ref().who.chars().take(WHO_LEN_MAX).collect(), ..request.into_inner() };
-        let is_signed = || match (&call.wish, &action) {
+        let call =
+            v1::DrainCall { who: request.get_ref().who.chars().take(WHO_LEN_MAX).collect(), ..legacy::from_request(request)? };
+        let is_signed = || match (&call.wish, call.options.as_ref().and_then(|options| options.action.as_ref())) {
             (Some(Wish::Drain(drain)), _) => self.status.is_drain_ordered(drain),
             (Some(Wish::Undrain(_)), Some(Action::UndrainOrder(signed))) => {
                 let drain_id = self.desk.owner().map(|owner| owner.ownership.lock().drain_id());
@@ -286,7 +285,7 @@ impl Maintenance for MaintenanceService {
         };
         let answer = match allowed {
             Err(refused) if call.wish.is_some() && !is_signed() => Err(refused),
-            Ok(()) | Err(_) => self.desk.ask(self.status.own(), call.clone(), action).await,
+            Ok(()) | Err(_) => self.desk.ask(self.status.own(), call.clone()).await,
         };
         recorded("", &caller, "", call.wish.as_ref(), answer)
     }

@@ -19,6 +19,7 @@ use causeway_control::{Admin, AdminError, EvictionCost};
 use causeway_control::{Handles, MeshTls, NodeSet, PeerChannels, PeerIdentity, Secrets, Status as ControlStatus};
 use causeway_proto::quicpipe::RegistrationId;
 use causeway_rpc::convert::{claim_key, key_space};
+use causeway_rpc::legacy;
 use causeway_rpc::wire::tunnels::tunnels_server::TunnelsServer;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::drain_call::Wish;
@@ -31,7 +32,7 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 use tonic_health::ServingStatus;
 
-use crate::admin::monitor::MonitorService;
+use crate::admin::monitor::{self, MonitorService};
 use crate::admin::operator::server::{Caller, Role};
 use crate::base::lifecycle::clock::wall_clock_us;
 use crate::dataplane::clients::Registry;
@@ -215,8 +216,8 @@ impl Operator for OperatorService {
 
     async fn init_cluster(&self, request: Request<v1::InitClusterRequest>) -> Result<Response<v1::InitClusterResponse>, Status> {
         let caller = asked_by(&self.parts, &request, request.get_ref().signed.as_ref());
-        let (level, request) = (causeway_rpc::initial_level::of(&request)?, request.into_inner());
-        let formed = self.parts.admin.form_fleet_at_level(request.clone(), level);
+        let request = legacy::from_request(request)?;
+        let formed = self.parts.admin.form_fleet(request.clone());
         let done = if self.parts.standalone { Err(standalone()) } else { formed.await };
         let (action, details) = audit::init_cluster(&request);
         Ok(Response::new(audit::record(&caller, action, &details, done)?))
@@ -224,8 +225,9 @@ impl Operator for OperatorService {
 
     async fn evict_node(&self, request: Request<v1::EvictNodeRequest>) -> Result<Response<v1::EvictNodeResponse>, Status> {
         let caller = asked_by(&self.parts, &request, request.get_ref().signed.as_ref());
-        let even_if_alive = causeway_rpc::eviction::allows_running(&request);
-        let v1::EvictNodeRequest { node, lose_quorum, signed, .. } = request.into_inner();
+        let v1::EvictNodeRequest { node, even_if_alive, lose_quorum, signed, only_if_down } = legacy::from_request(request)?;
+        // Clients of the first release evict running nodes without `even_if_alive`. A signed request must set it.
+        let even_if_alive = even_if_alive || (signed.is_none() && !only_if_down);
         let accepted = EvictionCost { alive: even_if_alive, lose_quorum };
         let name = self.parts.name_of(&node);
         let done = self.parts.admin.signed(signed).evict_accepting(&node, accepted).await;
@@ -242,13 +244,13 @@ impl Operator for OperatorService {
     }
 
     async fn undrain_node(&self, request: Request<v1::UndrainNodeRequest>) -> Result<Response<v1::DrainStatus>, Status> {
-        let (wish, action) = (Wish::Undrain(v1::Undrain {}), causeway_rpc::maintenance::action(request.metadata()));
-        drain::ask(&self.parts, &Caller::of(&request), &request.get_ref().node, Some(wish), action).await
+        let (caller, v1::UndrainNodeRequest { node, options }) = (Caller::of(&request), legacy::from_request(request)?);
+        drain::ask(&self.parts, &caller, &node, Some(Wish::Undrain(v1::Undrain {})), options).await
     }
 
     async fn get_drain(&self, request: Request<v1::GetDrainRequest>) -> Result<Response<v1::DrainStatus>, Status> {
-        let action = causeway_rpc::maintenance::action(request.metadata());
-        drain::ask(&self.parts, &Caller::of(&request), &request.get_ref().node, None, action).await
+        let (caller, v1::GetDrainRequest { node, options }) = (Caller::of(&request), legacy::from_request(request)?);
+        drain::ask(&self.parts, &caller, &node, None, options).await
     }
 
     async fn recover_raft(&self, request: Request<v1::RecoverRaftRequest>) -> Result<Response<v1::RecoverRaftResponse>, Status> {
@@ -271,7 +273,7 @@ impl Operator for OperatorService {
     }
 
     async fn get_cluster_status(&self, _: Request<v1::GetClusterStatusRequest>) -> Result<Response<v1::ClusterStatus>, Status> {
-        Ok(Response::new(self.parts.status.cluster_status()))
+        Ok(Response::new(monitor::cluster_status(&self.parts.status)))
     }
 
     async fn list_nodes(&self, _: Request<v1::ListNodesRequest>) -> Result<Response<v1::ListNodesResponse>, Status> {

@@ -66,7 +66,7 @@ struct Restored {
 pub(super) async fn save(file: &Path, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let mut operator = settings.open().await?;
     let confirmed = timeout(CONFIRM_WAIT, catch_up(&mut operator)).await.unwrap_or(false);
-    let status = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
+    let status = operator.cluster_status().await?;
     if status.fleet_id.is_empty() {
         return Err(Failure::NotFound("this node is not in a fleet, so there is nothing to back up".to_owned()));
     }
@@ -125,7 +125,7 @@ pub(super) async fn restore(file: &Path, settings: &Settings, output: &mut Outpu
         pem => CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| wrong(format!("operator_ca: {error}")))?.to_vec(),
     };
     let mut operator = settings.open().await?;
-    let fleet = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
+    let fleet = operator.cluster_status().await?;
     let map = v1::SetDerpMapSettingsRequest { settings: Some(backup.derp_map.to_message()), ..Default::default() };
     operator.set_derp_map_settings(v1::SetDerpMapSettingsRequest { dry_run: true, ..map.clone() }).await?;
     let map_differs = map.settings != Some(operator.get_derp_map_settings(v1::GetDerpMapSettingsRequest {}).await?.into_inner());

@@ -219,7 +219,7 @@ impl Tour<'_, '_> {
         let mut operator = operator(&alive).await?;
         let began = Instant::now();
         let status = loop {
-            let status = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
+            let status = operator.cluster_status().await?;
             if !status.problems.is_empty() || began.elapsed() > NOTICED_WAIT {
                 break status;
             }

@@ -7,7 +7,6 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use causeway_rpc::maintenance::ROLLOUT_LOCK_TTL;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::maintenance_options::Action;
 use tokio::time::{Instant, sleep};
@@ -19,7 +18,7 @@ use crate::output::News;
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// Long enough for the lock of a killed rollout to expire.
-const ACQUIRE_WAIT: Duration = ROLLOUT_LOCK_TTL.saturating_add(Duration::from_secs(3));
+const ACQUIRE_WAIT: Duration = v1::RolloutLock::TTL.saturating_add(Duration::from_secs(3));
 
 #[derive(Clone)]
 pub(super) struct Lock {

@@ -34,7 +34,7 @@ pub(super) struct Next {
     /// It is down, or a rollout has emptied it.
     #[serde(skip)]
     pub(super) is_away: bool,
-    /// The fleet gives leases. Asking for the first one would raise its level, and with that end the way back to an older release.
+    /// The fleet stores leases. Otherwise a node before 0.3.0 would raise the feature level to get one, which prevents a rollback.
     #[serde(skip)]
     pub(super) takes_lease: bool,
     /// The leases do not rule out that a rollout has left it drained.
@@ -49,8 +49,8 @@ pub(in crate::commands) fn runs(version: &str, wanted: &str) -> bool {
 
 impl Rollout {
     /// The reason of its drains and leases.
-    pub(super) fn why(&self) -> String {
-        Reason::Rollout(&self.to).encode()
+    pub(super) fn reason(&self) -> Reason<'_> {
+        Reason::Rollout(&self.to)
     }
 
     /// The nodes that are left, in order. An unreachable node is always among them: the version that it last reported says nothing about
@@ -61,14 +61,13 @@ impl Rollout {
 
     /// All nodes that the rollout applies to, in order.
     pub(super) fn selected(&self, status: &v1::ClusterStatus) -> Vec<Next> {
-        let leases: BTreeMap<u64, Reason<'_>> =
-            status.leases.iter().map(|lease| (lease.node_id, Reason::decode(&lease.why))).collect();
+        let leases: BTreeMap<u64, Reason<'_>> = status.leases.iter().map(|lease| (lease.node_id, lease.reason())).collect();
         let mut left = Vec::new();
         for summary in &status.nodes {
             let Some(record) = summary.node.as_ref().filter(|record| self.selects(record)) else { continue };
             let lease = leases.get(&record.node_id).copied();
             let is_away = match lease {
-                Some(reason) if summary.heard => reason == Reason::Rollout(&self.to),
+                Some(reason) if summary.heard => reason == self.reason(),
                 Some(reason) => reason.is_rollout(),
                 // A node that seems up to date is touched only if the leader cannot reach it either.
                 None => !summary.heard && (summary.fenced || !runs(&record.version, &self.to)),
@@ -164,7 +163,7 @@ mod tests {
     fn what_was_begun_is_ended_first_and_the_work_of_others_is_waited_for() {
         let (mut fleet, rollout) = (fleet(), rollout(&[]));
         let lease = |node_id, why: &str| v1::Lease { node_id, why: why.to_owned(), ..Default::default() };
-        fleet.leases = vec![lease(2, &rollout.why()), lease(4, "a new disk")];
+        fleet.leases = vec![lease(2, &rollout.reason().encode()), lease(4, "a new disk")];
         let order = rollout.order(&fleet);
         assert_eq!(names(&order), ["n2", "n5", "n1", "n3", "n4"]);
         assert!(order[0].is_away && !order[4].is_away);
@@ -183,7 +182,7 @@ mod tests {
         let lease = |why: &str| vec![v1::Lease { node_id: 4, why: why.to_owned(), ..Default::default() }];
         fleet.nodes[3].heard = false;
         assert_eq!(turn(&fleet), [false], "only this node may have lost contact with it");
-        fleet.leases = lease(&rollout(&[]).why());
+        fleet.leases = lease(&rollout(&[]).reason().encode());
         assert_eq!(turn(&fleet), [true]);
         fleet.nodes[3].fenced = true;
         fleet.leases = lease("a new disk");

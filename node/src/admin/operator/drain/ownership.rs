@@ -2,7 +2,6 @@
 
 use std::time::Instant;
 
-use causeway_rpc::maintenance::ROLLOUT_LOCK_TTL;
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 
@@ -27,11 +26,11 @@ impl Ownership {
     }
 
     /// Records that `who` asks for a drain. A drain that is under way keeps its owner.
-    pub(super) fn drain_requested(&mut self, who: &str, why: &str, is_serving: bool, now: Instant) {
+    pub(super) fn drain_requested(&mut self, who: &str, reason: Reason<'_>, is_serving: bool, now: Instant) {
         if is_serving {
-            let by_rollout = Reason::decode(why).is_rollout() && self.holder(now).is_some();
-            *self = Self { why: why.to_owned(), who: who.to_owned(), by_rollout, lock: self.lock.take(), ..Self::new() };
-        } else if Reason::decode(why).is_permanent() {
+            let by_rollout = reason.is_rollout() && self.holder(now).is_some();
+            *self = Self { why: reason.encode(), who: who.to_owned(), by_rollout, lock: self.lock.take(), ..Self::new() };
+        } else if reason.is_permanent() {
             self.by_rollout = false;
         }
     }
@@ -64,7 +63,7 @@ impl Ownership {
     }
 
     fn holder(&self, now: Instant) -> Option<&v1::RolloutLock> {
-        self.lock.as_ref().filter(|(_, renewed)| now < *renewed + ROLLOUT_LOCK_TTL).map(|(lock, _)| lock)
+        self.lock.as_ref().filter(|(_, renewed)| now < *renewed + v1::RolloutLock::TTL).map(|(lock, _)| lock)
     }
 }
 
@@ -79,12 +78,12 @@ mod tests {
     #[test]
     fn the_lock_has_one_holder_until_it_is_released_or_expires() {
         let (mut state, start) = (Ownership::new(), Instant::now());
-        let (renewed, expired) = (start + ROLLOUT_LOCK_TTL / 2, start + ROLLOUT_LOCK_TTL * 3 / 2);
+        let (renewed, expired) = (start + v1::RolloutLock::TTL / 2, start + v1::RolloutLock::TTL * 3 / 2);
         state.lock(lock(1), start);
         state.lock(lock(1), renewed);
         state.unlock(2);
-        state.lock(lock(2), start + ROLLOUT_LOCK_TTL);
-        assert_eq!(state.holder(start + ROLLOUT_LOCK_TTL), Some(&lock(1)));
+        state.lock(lock(2), start + v1::RolloutLock::TTL);
+        assert_eq!(state.holder(start + v1::RolloutLock::TTL), Some(&lock(1)));
         state.lock(lock(2), expired);
         assert_eq!(state.holder(expired), Some(&lock(2)));
         state.unlock(2);
@@ -94,17 +93,18 @@ mod tests {
     #[test]
     fn only_the_drain_of_a_rollout_that_lost_the_lock_is_abandoned() {
         let (mut state, start, why) = (Ownership::new(), Instant::now(), Reason::Rollout("2").encode());
-        let later = start + ROLLOUT_LOCK_TTL;
-        state.drain_requested("alice", &why, true, start);
+        let rollout = Reason::Rollout("2");
+        let later = start + v1::RolloutLock::TTL;
+        state.drain_requested("alice", rollout, true, start);
         assert!(!state.is_abandoned(&why, later), "an older CLI takes no lock, and may still be running");
         let first = state.drain_id();
         state.lock(lock(1), start);
-        state.drain_requested("bob", &why, true, start);
-        state.drain_requested("carol", "a new disk", false, start);
+        state.drain_requested("bob", rollout, true, start);
+        state.drain_requested("carol", Reason::Maintenance("a new disk"), false, start);
         assert_ne!(state.drain_id(), first);
         assert_eq!(state.details(&why, start).drained_by, "bob");
         assert!(!state.is_abandoned(&why, start) && state.is_abandoned(&why, later));
-        state.drain_requested("carol", &Reason::Leave.encode(), false, later);
+        state.drain_requested("carol", Reason::Leave, false, later);
         assert!(!state.is_abandoned(&why, later), "the node is leaving");
     }
 }
