@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use causeway_proto::id::{Epoch, NodeId};
 use causeway_proto::presence::{ClaimKey, ClaimKind, Rank};
+use causeway_proto::time::whole_us;
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::change_request::Change;
@@ -178,7 +179,7 @@ impl Admin {
         self.ping_once(node, id).await?;
         let sent = tokio::time::Instant::now();
         self.ping_once(node, id).await?;
-        Ok(v1::PingResponse { node_id: id.0, rtt_us: u64::try_from(sent.elapsed().as_micros()).unwrap_or(u64::MAX) })
+        Ok(v1::PingResponse { node_id: id.0, rtt_us: whole_us(sent.elapsed()) })
     }
 
     async fn ping_once(&self, name: &str, id: NodeId) -> Result<(), AdminError> {

@@ -5,11 +5,11 @@ mod problems;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use causeway_proto::checks::{Finding, Severity};
 use causeway_proto::id::{NodeId, RegionId};
 use causeway_proto::presence::KeySpace;
+use causeway_proto::time::whole_ms;
 use causeway_rpc::wire::v1;
 
 use crate::discovery::NodeEntry;
@@ -249,6 +249,13 @@ impl Status {
         self.fleet.may(feature)
     }
 
+    /// The fingerprints of this node's mesh key and next mesh key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn mesh_key_fingerprints(&self) -> (String, Option<String>) {
+        self.fleet.rotation.keys().fingerprints()
+    }
+
     /// This node.
     #[must_use]
     pub fn own(&self) -> NodeId {
@@ -314,8 +321,4 @@ impl Status {
 
 fn voter_set(voters: &BTreeSet<NodeId>) -> v1::RaftVoterSet {
     v1::RaftVoterSet { voters: voters.iter().map(|voter| voter.0).collect() }
-}
-
-fn whole_ms(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

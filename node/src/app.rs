@@ -18,6 +18,7 @@ pub mod preflight;
 mod reach;
 pub(crate) mod record;
 pub(crate) mod reload;
+pub(crate) mod sections;
 mod startup;
 
 use std::path::PathBuf;

@@ -134,7 +134,7 @@ pub(crate) mod config {
     pub type Otlp = telemetry::config::Otlp;
     pub type ProxyProtocol = ingress::derp::balancers::Balancers;
     pub type RaftProfile = causeway_control::RaftProfile;
-    pub type Region = app::record::config::Region;
+    pub type Region = app::sections::Region;
     pub type Reloaded = operator::Reloaded;
     pub type Source = app::config::Source;
     pub type Stun = ingress::stun::config::Stun;
@@ -157,7 +157,7 @@ pub(crate) mod config {
         pub type BootstrapDns = http::bootstrap_dns::config::BootstrapDnsSection;
         pub type Derp = ingress::derp::config::DerpSection;
         pub type DerpMesh = derp_mesh::config::DerpMeshSection;
-        pub type Discovery = app::record::config::DiscoverySection;
+        pub type Discovery = app::sections::DiscoverySection;
         pub type Http = http::config::HttpSection;
         pub type Log = telemetry::config::Log;
         pub type Mesh = mesh::config::MeshSection;
@@ -165,8 +165,8 @@ pub(crate) mod config {
         pub type Operator = operator::config::OperatorSection;
         pub type Otlp = telemetry::config::OtlpSection;
         pub type ProxyProtocol = ingress::derp::balancers::ProxyProtocolSection;
-        pub type Raft = app::record::config::Raft;
-        pub type Region = app::record::config::RegionSection;
+        pub type Raft = app::sections::Raft;
+        pub type Region = app::sections::RegionSection;
         pub type Runtime = lifecycle::config::RuntimeSection;
         pub type Stun = ingress::stun::config::StunSection;
         pub type Tls = certificates::config::TlsSection;

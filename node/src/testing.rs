@@ -139,3 +139,15 @@ pub fn connect(registry: &Arc<Registry>, key: NodePublic) -> Registration {
     let now = tokio::time::Instant::now().into_std();
     registry.register(facts, CancellationToken::new(), now).expect("the client is taken")
 }
+
+/// Polls until `is_reached`, and fails the test if that takes too long.
+#[cfg(test)]
+pub(crate) async fn until(what: &str, mut is_reached: impl FnMut() -> bool) {
+    use tokio::time::{Duration, sleep, timeout};
+    let polling = async {
+        while !is_reached() {
+            sleep(Duration::from_millis(2)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), polling).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"));
+}

@@ -7,6 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use causeway_proto::id::NodeId;
+use causeway_proto::time::whole_us;
 use causeway_rpc::legacy;
 use causeway_rpc::order::signed_bytes;
 use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
@@ -272,7 +273,7 @@ impl Operator {
     async fn order_context(&mut self) -> Result<(String, u64), Status> {
         let fleet_id = self.client.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().fleet_id;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Ok((fleet_id, u64::try_from(now.as_micros()).unwrap_or(u64::MAX)))
+        Ok((fleet_id, whole_us(now)))
     }
 }
 

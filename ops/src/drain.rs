@@ -22,11 +22,6 @@ pub(crate) const TURN_INTERVAL: Duration = Duration::from_secs(2);
 /// would take one after the other away.
 const SUCCESSOR_OVERDUE: Duration = v1::Lease::SUCCESSOR_MAX.saturating_sub(Duration::from_secs(60));
 
-/// In milliseconds, as requests have it.
-pub(crate) fn whole_ms(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
 /// Starts to drain the node with that name and id. Until `deadline`, waits for the lease and for another operator's drain of the node to end.
 pub(crate) async fn begin(
     operator: &mut Operator,

@@ -50,6 +50,8 @@ pub mod stun;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod text;
+#[doc(hidden)]
+pub mod time;
 pub mod token_bucket;
 pub mod transfer;
 #[doc(hidden)]

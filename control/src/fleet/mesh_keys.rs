@@ -57,7 +57,7 @@ impl MeshKeys {
         Self(watch::Sender::new(Configured::new((key, next))))
     }
 
-    pub(super) fn fingerprints(&self) -> Fingerprints {
+    pub(crate) fn fingerprints(&self) -> Fingerprints {
         self.0.borrow().fingerprints.clone()
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_proto::id::NodeId;
+use causeway_proto::time::whole_us;
 use causeway_proto::tx3::CertDigest;
 use causeway_rpc::order::NOT_AUTHORISED;
 use causeway_rpc::wire::tunnels::{TunnelOrder, tunnel_change};
@@ -60,10 +61,6 @@ fn unauthorised(why: impl std::fmt::Display) -> AdminError {
     AdminError::Refused(format!("{NOT_AUTHORISED}: {why}"))
 }
 
-fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
-}
-
 /// Whether a change needs a signature. What raises the level or fills a gap is the fleet's own wish.
 fn needs_signature(state: &FleetState, change: &Change) -> bool {
     match change {
@@ -114,7 +111,7 @@ impl Fleet {
             return Err(unauthorised("the request was signed for another fleet"));
         }
         let (now, signed_at_us) = (self.now_us(), order.signed_at_us);
-        if signed_at_us.abs_diff(now) > micros(AGE_MAX) {
+        if signed_at_us.abs_diff(now) > whole_us(AGE_MAX) {
             let when = if signed_at_us < now { "ago" } else { "in the future" };
             return Err(unauthorised(format!(
                 "by the clock of node `{}` the request was signed {} s {when}, and the limit is {} s: correct the clock of \
@@ -186,7 +183,7 @@ impl Fleet {
     }
 
     fn forget_before_us(&self) -> u64 {
-        self.now_us().saturating_sub(micros(REMEMBERED))
+        self.now_us().saturating_sub(whole_us(REMEMBERED))
     }
 
     /// The operator who signed something a moment ago.

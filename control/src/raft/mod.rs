@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::{ClaimKind, KeySpace};
+use causeway_proto::time::whole_ms;
 use causeway_rpc::quorum::Tally;
 use causeway_rpc::wire::peer::{self, History};
 use causeway_rpc::wire::v1;
@@ -480,10 +481,6 @@ impl Consensus {
             }
         }
     }
-}
-
-fn whole_ms(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn not_leader(forward: &ForwardToLeader<TypeConfig>) -> NotDone {

@@ -31,6 +31,5 @@ pub const WATCH_MESSAGE_SIZE_MAX: usize = WATCH_OPS_BYTES_MAX + (64 << 10);
 /// Converts wall time to the unit of ranks: microseconds since the Unix epoch.
 #[must_use]
 pub fn micros(time: SystemTime) -> u64 {
-    let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX)
+    causeway_proto::time::unix_us(time)
 }

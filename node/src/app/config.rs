@@ -89,7 +89,7 @@ sections! {
         standalone: bool = false;
     }
     enrolment: ingress::enrolment::config::EnrolmentSection,
-    region: super::record::config::RegionSection,
+    region: super::sections::RegionSection,
     advertise: listener::advertise::AdvertiseSection,
     derp: ingress::derp::config::DerpSection,
     admission: admission::config::AdmissionSection,
@@ -103,8 +103,8 @@ sections! {
     quicpipe: ingress::quicpipe::config::QuicpipeSection,
     mesh: mesh::config::MeshSection,
     derp_mesh: derp_mesh::config::DerpMeshSection,
-    discovery: super::record::config::DiscoverySection,
-    raft: super::record::config::Raft,
+    discovery: super::sections::DiscoverySection,
+    raft: super::sections::Raft,
     operator: operator::config::OperatorSection,
     prober: prober::config::ProberSection,
     metrics: telemetry::config::MetricsSection,

@@ -1,7 +1,5 @@
 //! What this node says of itself to its peers and, through the DERP map, to clients; and the control plane's part of the configuration.
 
-pub(crate) mod config;
-
 use std::net::{Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;

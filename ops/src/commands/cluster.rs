@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use causeway_proto::checks::Severity;
 use causeway_proto::id::NodeId;
+use causeway_proto::time::whole_ms;
 use causeway_rpc::wire::{monitor, v1};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -67,7 +68,7 @@ impl Lease {
         Self {
             name: names.of(lease.node_id),
             node_id: node_id_text(lease.node_id),
-            for_ms: u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX),
+            for_ms: whole_ms(lasts),
             kind: lease.kind().word(),
             why: lease.why,
         }
@@ -198,7 +199,7 @@ pub(crate) async fn run(command: ClusterCommand, settings: &Settings, output: &m
                 expected_nodes: expect,
                 feature_level,
                 // The node gives up a little before the call does, so that its reason arrives.
-                wait_ms: u64::try_from(settings.timeout.mul_f32(0.9).as_millis()).unwrap_or(u64::MAX),
+                wait_ms: whole_ms(settings.timeout.mul_f32(0.9)),
                 ..joining(join)
             };
             let mut operator = settings.open().await?;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
+use causeway_proto::time::whole_ms;
 use causeway_rpc::legacy;
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
@@ -15,7 +16,7 @@ use super::{Names, node_id_text};
 use crate::api::Operator;
 use crate::args::{DrainArgs, GoArgs, LeaveArgs, Unreachable};
 use crate::connection::{DEFAULT_TIMEOUT, Settings, Target};
-use crate::drain::{ASK_INTERVAL, TURN_INTERVAL, begin, end_abandoned, follow, whole_ms};
+use crate::drain::{ASK_INTERVAL, TURN_INTERVAL, begin, end_abandoned, follow};
 use crate::failure::Failure;
 use crate::fleet::members;
 use crate::output::{News, Output, note};

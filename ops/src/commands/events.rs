@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use causeway_proto::time::whole_us;
 use causeway_rpc::wire::monitor::{Event, EventPage, ListEventsRequest};
 use tokio::time::sleep;
 
@@ -21,7 +22,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub(super) async fn run(args: &EventsArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let client = FleetClient::connect(settings).await?;
     let since = args.since.and_then(|age| SystemTime::now().duration_since(UNIX_EPOCH).ok()?.checked_sub(age));
-    let since_us = u64::try_from(since.unwrap_or_default().as_micros()).unwrap_or(u64::MAX);
+    let since_us = whole_us(since.unwrap_or_default());
     let request = ListEventsRequest { since_us, limit: args.limit, ..ListEventsRequest::default() };
     if !args.follow {
         return list(&client, request, output).await;

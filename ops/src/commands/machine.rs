@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use causeway_proto::enrolment::Nonce;
+use causeway_proto::time::whole_ms;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::derpmap::settings::MapSettings;
@@ -17,7 +18,6 @@ use super::provisioning::{Named, tell_mesh_key, text_or_file};
 use super::{drain, note, rollout};
 use crate::args::{GoArgs, MachineCommand};
 use crate::connection::Settings;
-use crate::drain::whole_ms;
 use crate::failure::Failure;
 use crate::fleet::formation::{self, Init};
 use crate::fleet::layout::make_private_dir;

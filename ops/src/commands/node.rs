@@ -254,6 +254,9 @@ struct ReloadView {
     /// Why nothing was.
     problems: Vec<ProblemView>,
     file: String,
+    /// Fingerprints; empty if there is no such key, or the node runs a release before 0.3.0.
+    mesh_key: String,
+    next_mesh_key: String,
 }
 
 #[derive(Serialize)]
@@ -271,6 +274,8 @@ impl ReloadView {
             changed: outcome.changed,
             problems: outcome.problems.into_iter().map(problem).collect(),
             file: outcome.file,
+            mesh_key: outcome.mesh_key,
+            next_mesh_key: outcome.next_mesh_key,
         }
     }
 
@@ -278,10 +283,15 @@ impl ReloadView {
         let name = &self.name;
         match (self.problems.as_slice(), self.changed.as_slice()) {
             ([], []) => format!("{name}: the configuration has not changed\n"),
-            ([], changed) if changed.iter().any(|field| field == "mesh_key_file") => format!(
-                "{name} reloaded {}\n`causeway cluster status` shows the progress of the mesh key rotation\n",
-                changed.join(", ")
-            ),
+            ([], changed) if changed.iter().any(|field| field == "mesh_key_file") => {
+                let keys = [("mesh key", &self.mesh_key), ("next mesh key", &self.next_mesh_key)].into_iter();
+                let keys: String =
+                    keys.filter(|(_, key)| !key.is_empty()).map(|(label, key)| format!("{label}: {key}\n")).collect();
+                format!(
+                    "{name} reloaded {}\n{keys}`causeway cluster status` shows the progress of the mesh key rotation\n",
+                    changed.join(", ")
+                )
+            }
             ([], changed) => format!("{name} reloaded {}\n", changed.join(", ")),
             (problems, _) => {
                 let lines = problems.iter().map(|problem| match problem.field.as_str() {

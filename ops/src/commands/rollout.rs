@@ -10,6 +10,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use causeway_proto::time::whole_ms;
 use causeway_rpc::wire::v1;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -177,7 +178,7 @@ impl AtWork {
     async fn empty(&mut self, node: &Next) -> Result<(), Failure> {
         let deadline = Instant::now() + self.args.wait;
         let drain = v1::Drain {
-            over_ms: self.args.over.map_or(0, drain::whole_ms),
+            over_ms: self.args.over.map_or(0, whole_ms),
             without_lease: !node.takes_lease,
             even_if_crowded: self.args.even_if_crowded,
             ..self.rollout.reason().into()

@@ -9,6 +9,7 @@ use std::time::Duration;
 use causeway_client::tx3::{Address, Caller, ConnectError, Event, Framing, Inbound, LostReason, Options, Peer, Stream};
 use causeway_client::{Proxy, Trust};
 use causeway_proto::text::{printable, with_causes};
+use causeway_proto::time::whole_ms;
 use causeway_proto::tx3::RefusalCode;
 use sha2::{Digest, Sha256};
 use tokio::net::TcpStream;
@@ -160,7 +161,7 @@ impl Target {
                 Event::Lost { why, .. } if is_revoked(&why) => return Err(Failure::Failed(anyhow::anyhow!(with_causes(&why)))),
                 // Reported once for each outage, not for each attempt.
                 Event::Lost { why, retry_in } if !is_reported => {
-                    let pause = milliseconds(u64::try_from(retry_in.as_millis()).unwrap_or(u64::MAX));
+                    let pause = milliseconds(whole_ms(retry_in));
                     note(&format!("the address is unreachable: {}; retrying in {pause}", with_causes(&why)));
                     is_reported = true;
                 }

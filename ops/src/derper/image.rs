@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::VARIABLES;
-use super::flags::known_flags;
+use super::known::{VARIABLES, known_flags};
 
 type Variables = BTreeMap<String, String>;
 

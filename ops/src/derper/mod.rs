@@ -7,7 +7,9 @@ pub mod command_line;
 pub mod convert;
 pub mod flags;
 pub(crate) mod image;
+mod known;
 mod mappings;
 
 pub use convert::{Fate, Imported, Note, Options, Secret};
-pub use flags::{FLAGS, Flags, VARIABLES};
+pub use flags::Flags;
+pub use known::{FLAGS, VARIABLES};

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
+use causeway_proto::time::whole_ms;
 use causeway_rpc::wire::v1;
 use futures::future::try_join_all;
 use serde::Serialize;
@@ -116,7 +117,7 @@ impl<'a> Fleet<'a> {
         let tell = async |wanted: &Wanted| {
             try_join_all(self.machines.iter().map(async |machine| Ssh::to(machine).await?.settle(wanted).await)).await
         };
-        let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+        let wait_ms = whole_ms(wait);
         let settled = tell(&Wanted { next_mesh_key: Some(key.clone()), wait_ms, ..Wanted::default() }).await?;
         let with_next = self.asked.iter().zip(settled).filter(|(_, settled)| settled.has_next_mesh_key);
         let behind: Vec<&Asked> = with_next.map(|(node, _)| node).collect();

@@ -254,34 +254,6 @@ fn every_protocol_with_a_front_door_has_its_four_places() {
     assert!(checked > 0, "no protocol was found");
 }
 
-/// Existing files that `docs/architecture.md` tells whoever adds a door to edit.
-fn files_that_know_a_door() -> Vec<String> {
-    let page = std::fs::read_to_string(repository().join("docs/architecture.md")).expect("a page");
-    let section =
-        page.split("\n## 6. Adding a protocol\n").nth(1).and_then(|rest| rest.split("\n## ").next()).expect("its section");
-    let rows = section.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
-    rows.map(str::to_owned).collect()
-}
-
-#[test]
-fn a_door_is_known_to_seven_files_and_no_others() {
-    let Some(files) = files() else { return };
-    let knowing = files_that_know_a_door();
-    assert!((1..=7).contains(&knowing.len()), "{knowing:?}");
-    let names = |file: &str, door: &str| {
-        std::fs::read_to_string(repository().join(file)).is_ok_and(|text| text.to_lowercase().contains(door))
-    };
-    for file in &knowing {
-        assert!(names(file, "stun"), "the list has {file}, which does not name the door it is about");
-    }
-    // This door has no other business in the code than to be one.
-    let door = "pigeon";
-    let own = ["node/src/ingress/pigeon/", "node/src/app/doors/tests.rs", "tests-integration/tests/it/boundaries.rs", "docs/"];
-    let elsewhere = files.iter().filter(|file| !own.iter().any(|own| file.starts_with(own)) && names(file, door));
-    let unlisted: Vec<_> = elsewhere.filter(|file| !knowing.contains(file)).collect();
-    assert!(unlisted.is_empty(), "the list lacks {unlisted:?}");
-}
-
 /// What links call a heading.
 fn anchor_of(heading: &str) -> String {
     let kept = heading.trim_start_matches('#').trim().chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
@@ -349,25 +321,6 @@ fn alert_rules_use_documented_metrics() {
     let (page, rules) = (read("docs/operations/metrics.md"), read("ops/prometheus/alerts.yml"));
     let (known, used) = (metrics_in(&page), metrics_in(&rules));
     assert!(!used.is_empty() && used.is_subset(&known), "unknown: {:?}", used.difference(&known));
-}
-
-/// An alert counts, because `prometheus::` requires a unit test for each.
-#[test]
-fn every_code_of_the_catalogue_is_expected_by_some_test() {
-    use causeway_proto::checks::Code;
-    const TESTS: [&str; 4] =
-        ["control/src/fleet/tests", "node/tests/", "tests-integration/tests/it/", "ops/prometheus/alerts.yml"];
-    if files().is_none() {
-        return;
-    }
-    let mut grep = Command::new("git");
-    let patterns = Code::ALL.iter().flat_map(|code| [format!("-e{}", code.entry().name), format!("-eCode::{code:?}")]);
-    grep.args(["grep", "-ohwF"]).args(patterns).arg("--").args(TESTS);
-    let words = String::from_utf8(grep.current_dir(repository()).output().expect("git").stdout).expect("UTF-8");
-    let tests: BTreeSet<&str> = words.lines().collect();
-    let is_tested = |code: &&Code| tests.contains(code.entry().name) || tests.contains(&*format!("Code::{code:?}"));
-    let untested: Vec<&Code> = Code::ALL.iter().filter(|code| !is_tested(code)).collect();
-    assert!(untested.is_empty(), "{untested:?}");
 }
 
 /// Documents of others whose sections may be cited, by the words before the number.

@@ -13,6 +13,7 @@ use causeway_proto::id::NodeId;
 use causeway_proto::key::NodePublic;
 use causeway_proto::key_hash::KeyHash;
 use causeway_proto::presence::ClaimKey;
+use causeway_proto::time::whole_ms;
 
 /// How long an entry is used. A claim that has not arrived by then is not in transit.
 pub const RETURN_ROUTE_TTL: Duration = Duration::from_secs(10);
@@ -89,6 +90,6 @@ impl ReturnRoutes {
 
     fn age_ms(&self, now: Instant) -> u64 {
         let since = *self.since.get_or_init(|| now);
-        u64::try_from(now.saturating_duration_since(since).as_millis()).unwrap_or(u64::MAX)
+        whole_ms(now.saturating_duration_since(since))
     }
 }

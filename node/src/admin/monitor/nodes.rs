@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::UNIX_EPOCH;
 
 use causeway_proto::id::NodeId;
+use causeway_proto::time::whole_ms;
 use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
 use causeway_rpc::wire::monitor::{Certificate, Fleet, GetFleetRequest, Lease, Link, Node, NodeStats, Region, TrafficSample};
 use causeway_rpc::wire::v1;
@@ -51,7 +52,7 @@ impl Monitor {
         };
         let expires = self.certificate.expires().and_then(|expires| expires.duration_since(UNIX_EPOCH).ok());
         NodeStats {
-            uptime_ms: u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX),
+            uptime_ms: whole_ms(self.started.elapsed()),
             traffic: Some(TrafficSample { clients: self.registry.key_count() as u64, ..self.traffic.latest() }),
             certificate: Some(Certificate {
                 expires_us: expires.map_or(0, |expires| expires.as_secs().saturating_mul(1_000_000)),

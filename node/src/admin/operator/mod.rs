@@ -18,6 +18,7 @@ use causeway_control::presence::{OwnerStatus, PresenceView};
 use causeway_control::{Admin, AdminError, EvictionCost};
 use causeway_control::{Handles, MeshTls, NodeSet, PeerChannels, PeerIdentity, Secrets, Status as ControlStatus};
 use causeway_proto::quicpipe::RegistrationId;
+use causeway_proto::time::whole_ms;
 use causeway_rpc::convert::{claim_key, key_space};
 use causeway_rpc::legacy;
 use causeway_rpc::wire::tunnels::tunnels_server::TunnelsServer;
@@ -181,10 +182,6 @@ fn peer_status(record: &v1::NodeRecord, owner: Option<&OwnerStatus>, link: Optio
         known_seq: owner.map_or(0, |owner| owner.seq),
         last_error: link.map(|link| link.last_error.clone()).unwrap_or_default(),
     }
-}
-
-fn whole_ms(duration: std::time::Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[tonic::async_trait]

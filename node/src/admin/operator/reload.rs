@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use causeway_control::{ChannelUse, Status as ControlStatus};
-use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::configuration_client::ConfigurationClient;
 use causeway_rpc::wire::v1::configuration_server::{Configuration, ConfigurationServer};
@@ -35,26 +34,28 @@ impl ReloadHandle {
         (Self(asked), asks)
     }
 
-    async fn reload(&self, own: NodeId) -> Result<v1::ReloadOutcome, Status> {
+    async fn reload(&self, status: &ControlStatus) -> Result<v1::ReloadOutcome, Status> {
         let (asked, answer) = oneshot::channel();
         self.0.try_send(asked).map_err(|_| Status::unavailable("other reloads are in progress: try again"))?;
         let reloaded = answer.await.map_err(|_| Status::unavailable("the node is shutting down"))?;
-        Ok(outcome(own, reloaded))
+        Ok(outcome(status, reloaded))
     }
 }
 
-fn outcome(own: NodeId, reloaded: Reloaded) -> v1::ReloadOutcome {
+fn outcome(status: &ControlStatus, reloaded: Reloaded) -> v1::ReloadOutcome {
+    let (mesh_key, next_mesh_key) = status.mesh_key_fingerprints();
+    let next_mesh_key = next_mesh_key.unwrap_or_default();
+    let own = v1::ReloadOutcome { node_id: status.own().0, mesh_key, next_mesh_key, ..v1::ReloadOutcome::default() };
     match reloaded {
-        Ok(changed) => v1::ReloadOutcome { node_id: own.0, changed, ..v1::ReloadOutcome::default() },
+        Ok(changed) => v1::ReloadOutcome { changed, ..own },
         Err(error) => v1::ReloadOutcome {
-            node_id: own.0,
             file: error.file.display().to_string(),
-            changed: Vec::new(),
             problems: error
                 .problems
                 .into_iter()
                 .map(|problem| v1::ConfigurationProblem { field: problem.field, message: problem.message })
                 .collect(),
+            ..own
         },
     }
 }
@@ -71,7 +72,7 @@ async fn reload_node(parts: &OperatorParts, caller: &Caller, node: &str) -> Resu
         name => parts.admin.find(name)?,
     };
     if wanted == own {
-        return parts.reload.reload(wanted).await;
+        return parts.reload.reload(&parts.status).await;
     }
     let channel = parts.peers.channel(wanted, ChannelUse::Fleet).map_err(|error| Status::unavailable(error.to_string()))?;
     let mut other = ConfigurationClient::new(channel);
@@ -132,7 +133,7 @@ impl Configuration for ConfigurationService {
     async fn reload(&self, request: Request<v1::ReloadRequest>) -> Result<Response<v1::ReloadOutcome>, Status> {
         let (caller, allowed) = passed_on(&self.status, &request, &request.get_ref().who)?;
         let done = match allowed {
-            Ok(()) => self.reload.reload(self.status.own()).await,
+            Ok(()) => self.reload.reload(&self.status).await,
             Err(refused) => Err(refused),
         };
         recorded("", &caller, "", done).map(Response::new)

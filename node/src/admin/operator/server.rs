@@ -34,6 +34,7 @@ use tonic::transport::Server;
 use tonic::transport::server::Connected;
 use tower::{Layer, Service};
 
+use crate::base::lifecycle::clock::now;
 use crate::base::lifecycle::runtimes::adopt;
 use crate::base::lifecycle::tasks::Tasks;
 use crate::base::telemetry::grpc::TraceLayer;
@@ -383,10 +384,6 @@ fn who_by_socket(stream: &UnixStream) -> String {
 
 fn role_of(stream: &TlsStream<TcpStream>) -> Option<(Role, String)> {
     Role::in_certificate(stream.get_ref().1.peer_certificates()?.first()?)
-}
-
-fn now() -> Instant {
-    tokio::time::Instant::now().into_std()
 }
 
 /// Who calls, as every request's extensions tell.

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use causeway_proto::key::NodePublic;
 use sha2::{Digest, Sha256};
 
-use super::LastSeen;
-use crate::dataplane::networks::{Client, Meter, Reading};
+use crate::dataplane::networks::{Client, Machine, Meter, Reading};
 
 /// Entries kept while the database cannot be written. Further clients are added up as one for each network.
 const ENTRIES_MAX: usize = 500_000;
@@ -17,6 +16,15 @@ pub(super) type ClientId = (u64, u32);
 
 /// Stands for the clients that there is no room to record singly.
 pub(super) const OTHERS: u64 = 0;
+
+/// A DERP client's last disconnect from this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LastSeen {
+    pub(crate) at_us: u64,
+    pub(crate) reason: String,
+    pub(crate) network: String,
+    pub(crate) machine: Machine,
+}
 
 pub(super) fn hash_of(client: &Client) -> u64 {
     let hasher = Sha256::new().chain_update(client.protocol()).chain_update("\n");

@@ -28,8 +28,8 @@ use crate::dataplane::forward::Accounting;
 use crate::dataplane::limits::config::Limits;
 use crate::dataplane::networks::{Networks, Roster};
 use batch::Batch;
+pub(crate) use batch::LastSeen;
 pub(crate) use budget::Budget;
-pub(crate) use store::LastSeen;
 use store::{Store, StoreError};
 
 /// How often the budget is checked, and so how far the node can overshoot it.

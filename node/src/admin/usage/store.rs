@@ -14,7 +14,7 @@ use causeway_rpc::wire::networks::UsageRow;
 use prost::Message;
 use redb::{Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, Table, TableDefinition, WriteTransaction};
 
-use super::batch::{Batch, ClientId, Entry, OTHERS, hash_of};
+use super::batch::{Batch, ClientId, Entry, LastSeen, OTHERS, hash_of};
 use crate::dataplane::networks::{Client, Machine, Networks};
 
 /// In the data directory.
@@ -96,15 +96,6 @@ impl Record {
             (self.machine_id, self.machine, self.user) = (id.into(), name.into(), user.into());
         }
     }
-}
-
-/// A DERP client's last disconnect from this node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LastSeen {
-    pub(crate) at_us: u64,
-    pub(crate) reason: String,
-    pub(crate) network: String,
-    pub(crate) machine: Machine,
 }
 
 /// What the budget needs of earlier runs.

@@ -1,6 +1,13 @@
-//! The only wall clock: everybody else is handed a time, or this function.
+//! The clocks of the node.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime};
+
+use causeway_proto::time::unix_us;
+
+/// The monotonic time. It follows Tokio's clock, which tests can pause.
+pub(crate) fn now() -> Instant {
+    tokio::time::Instant::now().into_std()
+}
 
 /// The wall clock's time.
 #[must_use]
@@ -11,5 +18,5 @@ pub fn wall_clock() -> SystemTime {
 /// Microseconds since the Unix epoch; 0 before it.
 #[must_use]
 pub fn wall_clock_us() -> u64 {
-    wall_clock().duration_since(UNIX_EPOCH).map_or(0, |since| u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
+    unix_us(wall_clock())
 }

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::clones::CloneWatch;
 use super::registry::Registry;
+use crate::base::lifecycle::clock::now;
 
 /// Processes the events of `view` from the time of this call until cancelled.
 pub fn follow(
@@ -135,10 +136,6 @@ async fn sleep_until(due: Option<Instant>) {
         Some(due) => tokio::time::sleep_until(due.into()).await,
         None => std::future::pending().await,
     }
-}
-
-fn now() -> Instant {
-    tokio::time::Instant::now().into_std()
 }
 
 #[cfg(test)]

@@ -8,6 +8,8 @@
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use causeway_proto::time::whole_ms;
+
 /// A connection that has been idle for longer becomes suspect as soon as another claim appears.
 pub const PROOF_AGE_MAX: Duration = Duration::from_secs(3);
 
@@ -179,7 +181,7 @@ impl Proof {
     }
 
     fn age_ms(&self, now: Instant) -> u64 {
-        u64::try_from(now.saturating_duration_since(self.since).as_millis()).unwrap_or(u64::MAX)
+        whole_ms(now.saturating_duration_since(self.since))
     }
 }
 

@@ -24,6 +24,7 @@ use causeway_proto::derp::frame::Frame;
 use causeway_proto::key::NodePublic;
 use causeway_proto::key_hash::KeyHash;
 use causeway_proto::presence::Rank;
+use causeway_proto::time::whole_us;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -529,7 +530,7 @@ impl Registry {
 
     fn wall_us(&self) -> u64 {
         let since_epoch = (self.parts.clock)().duration_since(UNIX_EPOCH).unwrap_or_default();
-        u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX)
+        whole_us(since_epoch)
     }
 }
 

@@ -17,6 +17,7 @@ use tokio::time::sleep_until;
 
 use super::table::Derpers;
 use super::{DerpMeshParts, DerperLink};
+use crate::base::lifecycle::clock::now;
 use crate::dataplane::pump::reader::{self, FrameHandler, ReaderEnd};
 use crate::dataplane::pump::writer::{self, Encode, WriterEnd, WriterLimits};
 
@@ -197,8 +198,4 @@ impl Encode for LinkEncode {
     fn tick(&mut self, _: &mut BytesMut) {
         // The derper sends the keepalives.
     }
-}
-
-fn now() -> Instant {
-    tokio::time::Instant::now().into_std()
 }

@@ -27,6 +27,7 @@ use super::*;
 use crate::dataplane::clients::{Registration, Registry};
 use crate::dataplane::forward::{DropReason, Neighbour, PacketForwarder, Verdict};
 use crate::dataplane::pump::queues::Batch;
+use crate::testing::until;
 use crate::testing::{LoneNode, connect};
 
 const OWN: NodeId = NodeId(1);
@@ -253,15 +254,6 @@ impl Accepted {
 
 fn present(key: NodePublic, flags: PresentFlags) -> Frame {
     Frame::PeerPresent { peer: key, addr: None, flags }
-}
-
-async fn until(what: &str, condition: impl Fn() -> bool) {
-    let wait = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(10), wait).await.unwrap_or_else(|_| panic!("waited for: {what}"));
 }
 
 fn nobody() -> watch::Receiver<Arc<NodeSet>> {

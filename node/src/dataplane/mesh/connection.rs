@@ -9,6 +9,7 @@ use causeway_proto::id::NodeId;
 use causeway_proto::key::NodePublic;
 use causeway_proto::link::frame::{self, ControlFrame, Hello, LinkDecoder, LinkError, Received};
 use causeway_proto::packet::{Route, RoutedPacket};
+use causeway_proto::time::whole_us;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::MissedTickBehavior;
@@ -16,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Mesh;
 use super::link::{MeshLink, Stripe};
+use crate::base::lifecycle::clock::now;
 use crate::dataplane::forward::{DropReason, Followers, Neighbour, PacketTaker};
 use crate::dataplane::pump::PacketSpawner;
 use crate::dataplane::pump::queues::{Outbox, QueueLimits};
@@ -381,9 +383,5 @@ fn is_consistent(route: &Route, sender: NodeId) -> bool {
 }
 
 fn micros(now: Instant, since: Instant) -> u64 {
-    u64::try_from(now.saturating_duration_since(since).as_micros()).unwrap_or(u64::MAX)
-}
-
-fn now() -> Instant {
-    tokio::time::Instant::now().into_std()
+    whole_us(now.saturating_duration_since(since))
 }

@@ -20,6 +20,7 @@ use crate::dataplane::forward::{DropReason, Followers, Neighbour};
 use crate::dataplane::pump::queues::Batch;
 use crate::dataplane::router::decide::Arrival;
 use crate::dataplane::router::explain::RoutingService;
+use crate::testing::until;
 use crate::testing::{EPOCH, LinkedNode as TestNode, connect};
 
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -59,15 +60,6 @@ impl TestNode {
         })
         .await;
     }
-}
-
-async fn until(what: &str, mut reached: impl FnMut() -> bool) {
-    let waiting = async {
-        while !reached() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    tokio::time::timeout(DEADLINE, waiting).await.unwrap_or_else(|_| panic!("never came: {what}"));
 }
 
 fn key() -> NodePublic {

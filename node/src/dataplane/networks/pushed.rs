@@ -1,5 +1,6 @@
 //! The names that `causeway derpmap sync --names` pushes. Each network's are kept in a file, as an encoded `NameList`.
 
+use std::collections::HashMap;
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -21,22 +22,26 @@ pub(crate) const MACHINES_MAX: usize = 250_000;
 #[derive(Debug)]
 pub(crate) struct PushedNames {
     dir: PathBuf,
-    /// Keeps each file and its roster in step.
-    writing: Mutex<()>,
+    /// The digest of each network's list. The lock also keeps each file and its roster in step.
+    digests: Mutex<HashMap<String, Bytes>>,
 }
 
 impl PushedNames {
     pub(crate) fn new(data_dir: &Path) -> Self {
-        Self { dir: data_dir.join("names"), writing: Mutex::default() }
+        Self { dir: data_dir.join("names"), digests: Mutex::default() }
     }
 
     /// Loads the stored names of all networks. Blocks.
     pub(crate) fn load(&self, networks: &Networks) {
-        let _writing = self.writing.lock();
+        let mut digests = self.digests.lock();
+        digests.clear();
         for network in networks.all() {
             let file = self.file(&network);
-            match std::fs::read(&file).and_then(|bytes| Ok(NameList::decode(&bytes[..])?)) {
-                Ok(list) => drop(network.pushed.replace(roster(&list))),
+            match std::fs::read(&file).and_then(|bytes| Ok((NameList::decode(&bytes[..])?, digest_of(&bytes)))) {
+                Ok((list, digest)) => {
+                    network.pushed.replace(roster(&list));
+                    digests.insert(network.name.clone(), digest);
+                }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => {
                     tracing::warn!(file = %file.display(), %error, "failed to load machine names; they are missing until the next push");
@@ -47,19 +52,20 @@ impl PushedNames {
 
     /// Stores `list`, and applies it. Returns its digest. Blocks.
     pub(crate) fn replace(&self, network: &Network, list: &NameList) -> io::Result<Bytes> {
-        let (_writing, encoded) = (self.writing.lock(), list.encode_to_vec());
+        let (mut digests, encoded) = (self.digests.lock(), list.encode_to_vec());
         let digest = digest_of(&encoded);
-        if digest != self.digest(network) {
+        if digests.get(&network.name) != Some(&digest) {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
             atomic_file::replace(&self.file(network), &encoded, Mode::Masked(0o600))?;
+            network.pushed.replace(roster(list));
+            digests.insert(network.name.clone(), digest.clone());
         }
-        network.pushed.replace(roster(list));
         Ok(digest)
     }
 
     /// Identifies the stored list; empty if there is none. Blocks.
     pub(crate) fn digest(&self, network: &Network) -> Bytes {
-        std::fs::read(self.file(network)).map(|encoded| digest_of(&encoded)).unwrap_or_default()
+        self.digests.lock().get(&network.name).cloned().unwrap_or_default()
     }
 
     fn file(&self, network: &Network) -> PathBuf {

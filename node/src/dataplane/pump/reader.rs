@@ -11,6 +11,7 @@ use tokio_util::io::poll_read_buf;
 use tokio_util::sync::CancellationToken;
 
 use super::{buffers, wake};
+use crate::base::lifecycle::clock::now;
 
 /// Decodes and handles the frames of one connection. It is synchronous, so it can only queue its output.
 pub trait FrameHandler: Send {
@@ -170,9 +171,4 @@ fn fill(
         }
         read
     })
-}
-
-/// Tokio's clock, so that paused time reaches the handlers.
-fn now() -> Instant {
-    tokio::time::Instant::now().into_std()
 }

@@ -21,6 +21,7 @@ use causeway_proto::packet::{ClientPacket, Path, Route, RoutedPacket, TraceConte
 use causeway_proto::presence::{PresenceKey, Rank};
 use parking_lot::Mutex;
 
+use crate::base::lifecycle::clock::now;
 use crate::dataplane::clients::{ClientConnection, Delivery, NotKept, Registry};
 use crate::dataplane::derp_mesh::Derpers;
 use crate::dataplane::forward::links::NodeLinks;
@@ -341,8 +342,4 @@ impl Tables for LiveTables<'_> {
     fn transits(&self, target: NodeId) -> Vec<NodeId> {
         self.parts.view.transits(target)
     }
-}
-
-fn now() -> Instant {
-    tokio::time::Instant::now().into_std()
 }

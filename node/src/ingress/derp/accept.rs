@@ -16,7 +16,9 @@ use causeway_proto::network::NetworkId;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use super::upgraded::{Opening, UpgradedStream};
 use super::{DerpServer, connection, probe_session};
+use crate::base::lifecycle::clock::now;
 use crate::dataplane::clients::{ClientFacts, RegisterError, Registration, Software};
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::limits::connections::{Permit, Refusal};
@@ -25,36 +27,6 @@ use crate::dataplane::pump::distance;
 use crate::dataplane::transport::Transport;
 use crate::server::admission::Applicant;
 use crate::server::listener::round_trips;
-
-/// How DERP begins on a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Opening {
-    /// With a 101 response, written here in one flush with the first frame.
-    Upgrade,
-    /// Without a response: after `Derp-Fast-Start: 1`, or because the embedding program has sent it.
-    FastStart,
-    /// Inside a WebSocket, whose handshake has been answered.
-    WebSocket,
-}
-
-/// A connection whose HTTP request asked for DERP.
-///
-/// After the login, the socket below `io` moves to the reactor of the packet runtime.
-#[derive(Debug)]
-pub struct UpgradedStream {
-    /// Its bytes, TCP_NODELAY set.
-    pub io: Transport,
-    /// Bytes read beyond the blank line that ends the request's head.
-    pub buffered: BytesMut,
-    /// The client's address.
-    pub remote: SocketAddr,
-    /// What has been answered, and what will be.
-    pub opening: Opening,
-    /// Value of a non-empty `Ideal-Node` header.
-    pub ideal_node: Option<String>,
-    /// The connection's place inside the limits.
-    pub permit: Permit,
-}
 
 /// Why a connection was closed before its login was answered.
 #[derive(Debug, thiserror::Error)]
@@ -272,8 +244,4 @@ impl MeshTries {
         }
         tries.entry(source).or_insert_with(|| TokenBucket::new(MESH_TRIES, now)).take(1, now)
     }
-}
-
-fn now() -> Instant {
-    tokio::time::Instant::now().into_std()
 }

@@ -11,6 +11,7 @@ mod probe_session;
 pub(crate) mod prober_keys;
 mod replay;
 pub(crate) mod server_key;
+mod upgraded;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +20,10 @@ use causeway_proto::derp::handshake::server::ServerIdentity;
 use causeway_proto::key::NodePublic;
 use tokio_util::sync::CancellationToken;
 
-pub use accept::{Opening, UpgradedStream};
 pub use door::{DerpDoor, DerpSettings};
 pub use metrics::DerpMetrics;
 use prober_keys::ProberKeys;
+pub use upgraded::{Opening, UpgradedStream};
 
 use crate::base::config::Cidr;
 use crate::dataplane::clients::Registry;

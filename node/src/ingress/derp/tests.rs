@@ -157,13 +157,7 @@ impl TestNode {
 
     /// Waits for a counter that other tasks move.
     async fn until(&self, what: &str, reached: impl Fn(&Self) -> bool) {
-        timeout(DEADLINE, async {
-            while !reached(self) {
-                tokio::time::sleep(Duration::from_millis(2)).await;
-            }
-        })
-        .await
-        .unwrap_or_else(|_| panic!("never came: {what}"));
+        crate::testing::until(what, || reached(self)).await;
     }
 }
 

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use causeway_proto::quicpipe::mesh::{NameId, Party, Record};
 use causeway_proto::quicpipe::registration::Registration;
 use causeway_proto::quicpipe::{ConnectionId, PeerKey, RegistrationId};
+use causeway_proto::time::whole_ms;
 use causeway_rpc::wire::v1;
 use parking_lot::{Mutex, RwLock};
 
@@ -362,7 +363,7 @@ impl Registrations {
     }
 
     fn ms(&self, at: Instant) -> u64 {
-        u64::try_from(at.saturating_duration_since(self.start).as_millis()).unwrap_or(u64::MAX)
+        whole_ms(at.saturating_duration_since(self.start))
     }
 }
 

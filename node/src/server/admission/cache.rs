@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::metrics::{AdmissionMetrics, Came};
 use super::{Applicant, Decision, Denial};
+use crate::base::lifecycle::clock::now;
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 
 /// Decisions remembered of each kind.
@@ -299,11 +300,6 @@ impl<K: Hash + Eq + Copy, V: Copy> Generations<K, V> {
         self.recent.remove(key);
         self.older.remove(key);
     }
-}
-
-/// Tokio's clock, so that paused time reaches it.
-fn now() -> Instant {
-    tokio::time::Instant::now().into_std()
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use super::metrics::AdmissionMetrics;
 use super::placement::place;
 use super::rules::{NetworkRules, RuleParts};
 use super::{Admission, Applicant, Decision, Denial};
+use crate::base::lifecycle::clock::now;
 use crate::base::lifecycle::tasks::Tasks;
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::networks::Networks;
@@ -221,10 +222,6 @@ impl Admission for Policy {
     fn generation(&self) -> u64 {
         *self.generation.borrow()
     }
-}
-
-fn now() -> Instant {
-    tokio::time::Instant::now().into_std()
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
+use causeway_proto::time::whole_us;
 use causeway_rpc::wire::v1;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
@@ -82,7 +83,7 @@ pub(super) async fn save(file: &Path, settings: &Settings, output: &mut Output<'
     };
     let text = toml::to_string(&backup).context("failed to encode the settings as TOML")?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let now = timestamp(u64::try_from(now.as_micros()).unwrap_or(u64::MAX));
+    let now = timestamp(whole_us(now));
     let warning = if confirmed { String::new() } else { format!("# Warning: {UNCONFIRMED}.\n") };
     let header =
         format!("# Written by `causeway cluster backup` at {now} UTC, for `causeway cluster restore`. Contains no secrets.");

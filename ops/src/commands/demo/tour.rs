@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use causeway_proto::time::whole_us;
 use causeway_rpc::wire::v1;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -88,7 +89,7 @@ impl Tour<'_, '_> {
                 until_known(&mut operator, guest, node).await?;
             }
         }
-        let took = microseconds(u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX));
+        let took = microseconds(whole_us(began.elapsed()));
         self.say(&format!("   Every node can locate every client: querying all {} took {took}.\n", self.ready.nodes.len()))?;
         Ok(guests)
     }
@@ -324,7 +325,7 @@ fn two(guests: &mut [Guest], from: usize, to: usize) -> (&Guest, &mut Guest) {
 }
 
 fn micros(duration: Duration) -> String {
-    microseconds(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX))
+    microseconds(whole_us(duration))
 }
 
 fn indented(text: &str) -> String {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use causeway_proto::time::whole_ms;
 use causeway_rpc::wire::monitor::{Health, TrafficSample};
 use ratatui::Frame;
 use ratatui::layout::Rect;
@@ -27,7 +28,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, latest: &Latest, age: Duration) {
 
     frame.render_widget(title(&health, is_stale), take(&mut rest, 1));
     if is_stale {
-        let age = milliseconds(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        let age = milliseconds(whole_ms(age));
         let why = one_line(latest.error.as_deref().unwrap_or("waiting for an answer"));
         frame.render_widget(Line::from(format!("Last updated {age} ago: {why}")).yellow().bold(), take(&mut rest, 1));
     }

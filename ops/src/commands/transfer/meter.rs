@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use causeway_proto::text::printable;
+use causeway_proto::time::whole_ms;
 use causeway_proto::transfer::Offer;
 use serde::Serialize;
 
@@ -153,7 +154,7 @@ impl<'a, 'out> Meter<'a, 'out> {
         let (took, before) = self.counted.began.get().map_or((Duration::ZERO, 0), |(began, before)| (began.elapsed(), *before));
         let ((of, _), (path, by)) = (self.counted.now(), self.counted.path());
         let transport = *self.counted.transport.lock().unwrap_or_else(PoisonError::into_inner);
-        let ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+        let ms = whole_ms(took);
         let sha256 = data_encoding::HEXLOWER.encode(&hash);
         self.output.event(&Said::Done { file, bytes: of, sha256: &sha256, ms, path, transport }, || {
             let kept = if before > 0 { format!(", resumed at {}", bytes(before)) } else { String::new() };

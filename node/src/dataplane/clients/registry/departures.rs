@@ -7,6 +7,7 @@ use causeway_proto::key::NodePublic;
 use tokio::time::{sleep, timeout};
 
 use super::Registry;
+use crate::base::lifecycle::clock::now;
 use crate::dataplane::clients::departed::{Expired, PROPAGATION_DELAY, RECONNECT_TIMEOUT};
 use crate::dataplane::clients::{ClientConnection, Delivery, NotKept};
 
@@ -82,8 +83,4 @@ impl Registry {
         self.departed.all_arrived().await;
         sleep(PROPAGATION_DELAY).await;
     }
-}
-
-fn now() -> Instant {
-    tokio::time::Instant::now().into_std()
 }

@@ -346,7 +346,7 @@ fn packets_of_a_paused_connection_wait_in_order_and_can_be_taken_back() {
     let back: Vec<u8> = outbox.take_back().iter().map(|packet| packet.payload[0]).collect();
     assert_eq!((back, shared.budget.used()), (vec![2, 1], 0));
     let totals = shared.accounting.totals();
-    assert_eq!((totals.queued, totals.imbalance()), (0, 2), "whoever took them answers for them");
+    assert_eq!((totals.queued, totals.imbalance()), (0, 2), "the receiver of a batch accounts for its packets");
     assert_eq!(push(&outbox, &shared, data(3)), Verdict::Queued);
     assert_eq!(tags(&pop(&outbox, 1_000_000)), [3], "it pauses no more");
     outbox.pause();

@@ -1,0 +1,38 @@
+//! A connection between its HTTP upgrade and its login.
+
+use std::net::SocketAddr;
+
+use bytes::BytesMut;
+
+use crate::dataplane::limits::connections::Permit;
+use crate::dataplane::transport::Transport;
+
+/// How DERP begins on a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Opening {
+    /// With a 101 response, written here in one flush with the first frame.
+    Upgrade,
+    /// Without a response: after `Derp-Fast-Start: 1`, or because the embedding program has sent it.
+    FastStart,
+    /// Inside a WebSocket, whose handshake has been answered.
+    WebSocket,
+}
+
+/// A connection whose HTTP request asked for DERP.
+///
+/// After the login, the socket below `io` moves to the reactor of the packet runtime.
+#[derive(Debug)]
+pub struct UpgradedStream {
+    /// Its bytes, TCP_NODELAY set.
+    pub io: Transport,
+    /// Bytes read beyond the blank line that ends the request's head.
+    pub buffered: BytesMut,
+    /// The client's address.
+    pub remote: SocketAddr,
+    /// What has been answered, and what will be.
+    pub opening: Opening,
+    /// Value of a non-empty `Ideal-Node` header.
+    pub ideal_node: Option<String>,
+    /// The connection's place inside the limits.
+    pub permit: Permit,
+}
