@@ -172,16 +172,17 @@ PACKAGE_TARGET ?= $(shell uname -m)-unknown-linux-musl
 package_flags = --remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)=/cargo --remap-path-prefix=$(CURDIR)=/causeway
 # Unpacked relocations would take a megabyte of memory.
 package_flags += -Clink-arg=-Wl,-z,pack-relative-relocs
-STATIC_DIR := $(TARGET_DIR)/$(PACKAGE_TARGET)/dist
+PROFILE := dist
+STATIC_DIR := $(TARGET_DIR)/$(PACKAGE_TARGET)/$(PROFILE)
 
 .PHONY: static
 static: ## Builds the static programs that we ship; needs musl-gcc (musl-tools)
 	rustup target add $(PACKAGE_TARGET)
 	# mimalloc writes down when it was compiled.
-	SOURCE_DATE_EPOCH=0 RUSTFLAGS="$(package_flags)" $(CARGO) build --locked --profile dist --target $(PACKAGE_TARGET) -p causeway-node -p causeway-ops --bins
+	SOURCE_DATE_EPOCH=0 RUSTFLAGS="$(package_flags)" $(CARGO) build --locked --profile $(PROFILE) --target $(PACKAGE_TARGET) -p causeway-node -p causeway-ops --bins
 
 .PHONY: package
-package: static ## Builds the Debian package and the static archive in target/package; needs Debian's tools
+package: static ## Builds the Debian package and the static archive in target/package; needs Debian's tools (PROFILE=quick compiles faster)
 	rm -rf $(TARGET_DIR)/package
 	ops/package/build $(STATIC_DIR) $(TARGET_DIR)/package
 
