@@ -149,5 +149,5 @@ pub(crate) async fn until(what: &str, mut is_reached: impl FnMut() -> bool) {
             sleep(Duration::from_millis(2)).await;
         }
     };
-    timeout(Duration::from_secs(60), polling).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"));
+    timeout(Duration::from_secs(20), polling).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"));
 }

@@ -65,7 +65,8 @@ impl DerpHandler {
         if handshake.as_ref().is_some_and(|handshake| !handshake.speaks_derp) {
             return Err(NodeResponse::error(400, "invalid WebSocket subprotocol: expected `derp`"));
         }
-        let upgraded = upgraded.ok_or_else(|| NodeResponse::error(400, "this connection cannot be upgraded: expected HTTP/1.1"))?;
+        let upgraded =
+            upgraded.ok_or_else(|| NodeResponse::error(400, "this connection cannot be upgraded: expected HTTP/1.1"))?;
         let io = upgraded.map_ok(|stream| Transport::external(TokioIo::new(stream))).map_err(std::io::Error::other);
         self.running()
             .and_then(|frontend| frontend.adopt(io, remote, Some(head)).map_err(|_| Error::NotAccepting))

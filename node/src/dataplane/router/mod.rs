@@ -10,7 +10,6 @@ pub(crate) mod probes;
 mod trace;
 
 use std::sync::{Arc, Weak};
-use std::time::Instant;
 
 use causeway_control::presence::PresenceView;
 use causeway_proto::id::NodeId;

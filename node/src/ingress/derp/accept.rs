@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -21,7 +21,7 @@ use super::{DerpServer, connection, probe_session};
 use crate::base::lifecycle::clock::now;
 use crate::dataplane::clients::{ClientFacts, RegisterError, Registration, Software};
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
-use crate::dataplane::limits::connections::{Permit, Refusal};
+use crate::dataplane::limits::connections::Refusal;
 use crate::dataplane::networks::{Client, Membership, NetworkFull};
 use crate::dataplane::pump::distance;
 use crate::dataplane::transport::Transport;

@@ -34,7 +34,6 @@ use crate::server::listener::metrics::IngressMetrics;
 use crate::server::listener::tcp::Listener;
 use crate::server::protocol::claims::Fleet;
 use crate::server::protocol::contract::DrainPlan;
-use crate::testing::until;
 
 const PIPE_LEN: usize = 64 * 1024;
 
@@ -155,6 +154,15 @@ impl Drop for Open {
     }
 }
 
+async fn until(is_so: impl Fn() -> bool) {
+    let looking = async {
+        while !is_so() {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    timeout(DEADLINE, looking).await.expect("it becomes so in time");
+}
+
 /// Asks for a service that is not there, and is told so: the session works.
 async fn works(session: &Session) {
     assert_eq!(ask(session, "nothing").await, Some(Answer::Unknown));
@@ -190,7 +198,7 @@ async fn a_session_is_its_clients_alone() {
         works(&other).await;
         assert_eq!(door.sessions.count(), 2, "the stranger has a session of his own");
         drop(other);
-        until("the expected state", || door.sessions.count() == 1).await;
+        until(|| door.sessions.count() == 1).await;
     }
     works(&session).await;
 }
@@ -210,7 +218,7 @@ async fn a_client_may_begin_anew_under_its_old_name() {
 
     let (new, _carried) = door.session(id, owner);
     works(&new).await;
-    until("the expected state", || door.sessions.metrics().ends("replaced") == 1).await;
+    until(|| door.sessions.metrics().ends("replaced") == 1).await;
     assert_eq!(door.sessions.count(), 1);
 }
 
@@ -282,7 +290,7 @@ async fn sessions_are_counted_by_client_and_all_together() {
 
     // A client that has ended its session has its place again.
     drop(held);
-    until("the expected state", || door.sessions.count() == 1).await;
+    until(|| door.sessions.count() == 1).await;
     let (again, _carried) = door.session(SessionId::generate(), many);
     works(&again).await;
 }
@@ -298,9 +306,9 @@ async fn a_session_without_a_frame_ends_after_10_s() {
     assert_eq!(kcp.send(&[2, 0, 0, 0]), 4);
     assert!(encode(&mut packet, |out| kcp.poll_transmit(now, out)));
     near.write_all(&packet).await.expect("taken");
-    until("the expected state", || door.sessions.count() == 1).await;
+    until(|| door.sessions.count() == 1).await;
     let began = Instant::now();
-    until("the expected state", || door.sessions.count() == 0).await;
+    until(|| door.sessions.count() == 0).await;
     assert!((9..=11).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
     assert_eq!(door.sessions.metrics().ends("no_answer"), 1);
 }
@@ -323,11 +331,11 @@ async fn connections_of_a_source_are_counted_and_must_say_whose_they_are() {
     let mut silent = TcpStream::connect(place).await.expect("connected");
     silent.write_all(&[0; 7]).await.expect("written");
     assert_eq!(within(silent.read(&mut [0])).await.unwrap_or(0), 0);
-    until("the expected state", || metrics.refusals(Refused::Silent) == 1).await;
+    until(|| metrics.refusals(Refused::Silent) == 1).await;
 
     let place = door.stock_door(|limits| limits.per_source = Rate { per_second: 1, burst: 1 });
     let _pair = (TcpStream::connect(place).await.expect("connected"), TcpStream::connect(place).await.expect("connected"));
-    until("the expected state", || metrics.refusals(Refused::Limit(Refusal::SourceRate)) == 1).await;
+    until(|| metrics.refusals(Refused::Limit(Refusal::SourceRate)) == 1).await;
 
     let place = door.stock_door(|limits| limits.authenticated_per_ipv4 = 1);
     let mut held = Vec::new();
@@ -340,7 +348,7 @@ async fn connections_of_a_source_are_counted_and_must_say_whose_they_are() {
         let stream = session.open().expect("room");
         held.push((session, stream));
     }
-    until("the expected state", || metrics.refusals(Refused::Limit(Refusal::SourceAuthenticated)) == 1).await;
+    until(|| metrics.refusals(Refused::Limit(Refusal::SourceAuthenticated)) == 1).await;
 }
 
 #[tokio::test]

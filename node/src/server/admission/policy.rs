@@ -1,7 +1,7 @@
 //! The configured networks, and their sources.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use causeway_proto::key::NodePublic;
 use causeway_proto::network::{DEFAULT_NETWORK, NetworkId};

@@ -113,7 +113,7 @@ async fn connections_to_the_admission_url_are_used_again_and_nobody_there_is_an_
 async fn a_silent_admission_url_is_given_five_seconds() {
     let (_server, address) = Server::tcp(Behaviour::Silence).await;
     let (closed, open) = (policy(vec![url(address)], false, FORGETFUL), policy(vec![url(address)], true, FORGETFUL));
-    let started = Instant::now();
+    let started = now();
     let decisions = futures::join!(closed.decide(applicant()), open.decide(applicant()));
     assert_eq!(decisions, (Decision::Deny(Denial::UrlUnreachable), Decision::Allow));
     let waited = started.elapsed();
