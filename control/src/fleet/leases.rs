@@ -137,12 +137,14 @@ impl Fleet {
     pub(crate) fn leases(&self) -> Leases {
         let reported = self.usability.leases(SILENCE_MAX);
         self.consensus.machine().read(|state| {
-            let of_members = reported.into_iter().filter(|lease| state.fleet.nodes.contains_key(&NodeId(lease.node_id)));
+            // A report has no signature.
+            let counts =
+                |lease: &v1::Lease| !state.fleet.signed_changes && state.fleet.nodes.contains_key(&NodeId(lease.node_id));
             let with_kind = |mut lease: v1::Lease| {
                 lease.normalise_reason();
                 (NodeId(lease.node_id), lease)
             };
-            of_members.chain(state.fleet.leases.values().cloned()).map(with_kind).collect()
+            reported.into_iter().filter(counts).chain(state.fleet.leases.values().cloned()).map(with_kind).collect()
         })
     }
 

@@ -24,7 +24,7 @@ impl Reach {
     pub(super) fn new(config: &Config, bound: &Bound) -> Self {
         let mut reach =
             Self { listed: config.advertise.clone(), lists_stun: bound.get(stun::NAME).is_some(), warnings: Vec::new() };
-        // What clients dial on another port is passed on by somebody, and he may take what the node does not.
+        // Another port belongs to a proxy, which may accept IPv6 although the node does not.
         let is_dialled = config.advertise.derp_port.is_none_or(|port| port == bound.derp.port());
         if is_dialled && !has_proxies(config) {
             reach.check_ipv6(bound.derp);
@@ -34,23 +34,23 @@ impl Reach {
         reach
     }
 
-    /// A fixed IPv6 address leads nowhere if the door takes IPv4 alone.
-    fn check_ipv6(&mut self, door: SocketAddr) {
+    /// A fixed IPv6 address is unreachable if the listener accepts only IPv4.
+    fn check_ipv6(&mut self, listener: SocketAddr) {
         let Ok(address) = self.listed.ipv6.parse::<Ipv6Addr>() else { return };
-        if door.is_ipv6() {
+        if listener.is_ipv6() {
             return;
         }
-        let mend =
-            format!("set derp.listen to [::]:{} to accept both IPv4 and IPv6, or set advertise.ipv6 = \"none\"", door.port());
-        if nobody_listens(address, door.port()) {
+        let remedy =
+            format!("set derp.listen to [::]:{} to accept both IPv4 and IPv6, or set advertise.ipv6 = \"none\"", listener.port());
+        if nobody_listens(address, listener.port()) {
             "none".clone_into(&mut self.listed.ipv6);
             self.warnings.push(format!(
                 "advertise.ipv6: {address} is omitted from the DERP map because nothing listens on it: derp.listen is \
-                 {door}; {mend}"
+                 {listener}; {remedy}"
             ));
         } else {
             self.warnings.push(format!(
-                "advertise.ipv6: the DERP map lists {address}, but derp.listen is {door} and does not accept IPv6: {mend}"
+                "advertise.ipv6: the DERP map lists {address}, but derp.listen is {listener} and does not accept IPv6: {remedy}"
             ));
         }
     }

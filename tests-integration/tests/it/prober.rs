@@ -10,6 +10,9 @@ use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
 use causeway_tests_integration::logs::Expected;
 use causeway_tests_integration::ports;
+use futures::StreamExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy, sink};
+use tokio::net::{TcpListener, TcpStream};
 
 const NODES: [&str; 3] = ["a-1", "b-1", "c-1"];
 
@@ -78,8 +81,36 @@ async fn balance_c_to_a(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.causeway_json("a-1", &["derpmap", "apply", &file.to_string_lossy()]).await.map(drop)
 }
 
+/// Forwards TLS connections to `node` until the client sends a large data record, like a path with a too small MTU. Logins are smaller.
+async fn forward_without_packets(listener: TcpListener, node: SocketAddrV4) {
+    const APPLICATION_DATA: u8 = 23;
+    let forward = async |mut client: TcpStream| -> std::io::Result<()> {
+        let mut node = TcpStream::connect(node).await?;
+        let ((mut from_client, mut to_client), (mut from_node, mut to_node)) = (client.split(), node.split());
+        let upstream = async {
+            loop {
+                let mut record = vec![0; 5];
+                from_client.read_exact(&mut record).await?;
+                let len = usize::from(u16::from_be_bytes([record[3], record[4]]));
+                if record[0] == APPLICATION_DATA && len > 1_000 {
+                    return copy(&mut from_client, &mut sink()).await;
+                }
+                record.resize(5 + len, 0);
+                from_client.read_exact(&mut record[5..]).await?;
+                to_node.write_all(&record).await?;
+            }
+        };
+        tokio::select! {
+            done = upstream => done.map(drop),
+            done = copy(&mut from_node, &mut to_client) => done.map(drop),
+        }
+    };
+    let clients = futures::stream::unfold(listener, async |listener| Some((listener.accept().await.ok()?.0, listener)));
+    clients.for_each_concurrent(None, async |client| drop(forward(client).await)).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn probes_pass_closed_admission_uncounted_and_find_a_wrong_port() -> anyhow::Result<()> {
+async fn probes_pass_closed_admission_uncounted_and_find_a_wrong_port_and_lost_packets() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let list = dir.path().join("allow");
     std::fs::write(&list, NodePrivate::generate().public().to_text())?;
@@ -109,7 +140,8 @@ async fn probes_pass_closed_admission_uncounted_and_find_a_wrong_port() -> anyho
     wait_for("the stranger's refusal", DEADLINE, async || Ok((refused().await? > 0.0).then_some(()))).await?;
 
     let derp: SocketAddrV4 = cluster.node("c-1").listeners.derp.parse()?;
-    restart_with(&cluster, "c-1", &format!("advertise.derp_port={}", ports::spare(*derp.ip())?.port())).await?;
+    let wrong = ports::spare(*derp.ip())?;
+    restart_with(&cluster, "c-1", &format!("advertise.derp_port={}", wrong.port())).await?;
     wait_for("a failure of c-1", DEADLINE, async || {
         let seen = status(&cluster).await?;
         let is_cause =
@@ -117,6 +149,16 @@ async fn probes_pass_closed_admission_uncounted_and_find_a_wrong_port() -> anyho
         Ok((!seen.healthy && seen.problems.iter().any(is_cause)).then_some(()))
     })
     .await?;
+    let listener = TcpListener::bind(wrong).await?;
+    let loss = wait_for("the loss of packets at c-1", DEADLINE, async || {
+        let findings = status(&cluster).await?.health.unwrap_or_default().findings;
+        Ok(findings.into_iter().find(|finding| (&*finding.code, &*finding.node) == ("packet_lost", "c-1")))
+    });
+    let loss = tokio::select! {
+        loss = loss => loss?,
+        () = forward_without_packets(listener, derp) => anyhow::bail!("the proxy has stopped"),
+    };
+    ensure!(loss.message.contains("from the target to the prober"), "{loss:?}");
     restart_with(&cluster, "c-1", &format!("advertise.derp_port={}", derp.port())).await?;
     wait_two_rounds(&cluster).await?;
     cluster.wait_healthy("a-1", DEADLINE).await?;
