@@ -133,10 +133,10 @@ async fn roles_decide_on_the_tls_port_and_strangers_get_nothing() {
 
     let reload = v1::ReloadConfigurationRequest::default();
     assert_eq!(viewer.reload_configuration(reload.clone()).await.unwrap_err().code(), Code::PermissionDenied);
-    assert_eq!(
-        operator.reload_configuration(reload).await.unwrap().into_inner(),
-        v1::ReloadOutcome { node_id: cluster.leader, ..v1::ReloadOutcome::default() }
-    );
+    let reloaded = operator.reload_configuration(reload).await.unwrap().into_inner();
+    let mesh_key = reloaded.mesh_key.clone();
+    assert_eq!(mesh_key.len(), 16, "a fingerprint");
+    assert_eq!(reloaded, v1::ReloadOutcome { node_id: cluster.leader, mesh_key, ..v1::ReloadOutcome::default() });
 
     let mut roleless = over_tls(&node, ca.client("visitor", &fleet_ca));
     assert!(roleless.list_nodes(v1::ListNodesRequest {}).await.is_err());

@@ -197,7 +197,7 @@ fn the_top_level_modules_of_every_crate_import_in_no_cycle() {
         });
         imports.entry(module(path)).or_default().extend(imported.map(module).filter(|other| *other != module(path)));
     }
-    assert!(imports["ops: command"].contains("ops: connect"), "the imports were found: {imports:?}");
+    assert!(imports["ops: commands"].contains("ops: connection"), "the imports were found: {imports:?}");
     assert_no_cycle(imports);
 }
 
@@ -209,7 +209,9 @@ fn working_code_only_re_exports_released_types() {
         for line in code.lines().filter(|line| !line.starts_with("pub use ")) {
             let is_frozen =
                 line.contains("causeway_rpc::v1") || (line.starts_with("use causeway_rpc::{") && line.contains(" v1"));
-            assert!(!is_frozen && !line.contains("released::"), "{file} uses a released type: {line}");
+            let is_adapter = file.starts_with("ops/")
+                && ["cli", "command", "connect"].iter().any(|name| line.contains(&format!("crate::{name}::")));
+            assert!(!is_frozen && !is_adapter && !line.contains("released::"), "{file} uses a released type: {line}");
         }
     }
 }
