@@ -375,6 +375,7 @@ mod tests {
     #[test]
     fn the_definition_is_consistent() {
         Cli::command().debug_assert();
+        help::lay_out(crate::cli::Cli::command()).debug_assert();
         definition().debug_assert();
     }
 
@@ -444,7 +445,7 @@ mod tests {
             &["causeway", "dev", "--regions", "27"],
             &["causeway", "dev", "--set", "novalue"],
             &["causeway", "dev", "kill", "b-1"],
-            &["causeway", "presence", "get", "abc"],
+            &["causeway", "presence", "get", "nodekey:abc"],
             &["causeway", "--socket", "/x", "--endpoint", "h:1", "node", "ls"],
             &["causeway", "local", "status", "--state-dir", "/x", "--wait", "120s"],
             &["causeway", "--timeout", "10", "node", "ls"],
