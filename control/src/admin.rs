@@ -165,6 +165,15 @@ impl Admin {
         self.fleet.take_lease(reason, self.signed.as_deref()).await
     }
 
+    /// Gives up this node's maintenance lease, and cancels the eviction that it may entail.
+    ///
+    /// # Errors
+    /// [`AdminError`] if the eviction could not be cancelled. It then is once the node has served for some seconds.
+    #[doc(hidden)]
+    pub async fn release_lease(&self) -> Result<(), AdminError> {
+        self.fleet.release_lease().await
+    }
+
     /// One round trip over the mesh to a node, by name or id.
     ///
     /// # Errors

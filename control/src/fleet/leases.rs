@@ -163,6 +163,15 @@ impl Fleet {
         Ok(())
     }
 
+    /// Gives up this node's lease. The leader ends a stored one by itself, seconds later, but it must not evict the node meanwhile.
+    pub(crate) async fn release_lease(&self) -> Result<(), AdminError> {
+        self.usability.set_lease(None);
+        if self.leases().get(&self.own.id()).is_some_and(|lease| lease.reason().is_permanent()) {
+            self.take_lease(Reason::Maintenance("undrained"), None).await?;
+        }
+        Ok(())
+    }
+
     /// Why this lease is not granted; `None` if it is.
     pub(super) fn must_stay(&self, lease: &v1::Lease) -> Option<String> {
         if lease.for_raft().why.len() > WHY_LEN_MAX {

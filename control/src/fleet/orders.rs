@@ -67,8 +67,14 @@ fn needs_signature(state: &FleetState, change: &Change) -> bool {
         Change::FirstSecret(_) | Change::FeatureLevel(_) => false,
         // Whoever asks for signatures shows that he can sign.
         Change::Access(access) => access.signed_changes == Some(true) || state.signed_changes,
+        // Cancelling an eviction is part of an undrain.
+        Change::Lease(lease) if cancels_eviction(state, lease) => false,
         _ => state.signed_changes,
     }
+}
+
+fn cancels_eviction(state: &FleetState, lease: &v1::Lease) -> bool {
+    !lease.reason().is_permanent() && state.leases.get(&NodeId(lease.node_id)).is_some_and(|held| held.reason().is_permanent())
 }
 
 impl Fleet {

@@ -52,7 +52,7 @@ impl Drainer {
                         },
                         Wish::Undrain(v1::Undrain {}) => {
                             leaving = Fuse::terminated();
-                            self.undrain();
+                            self.undrain().await;
                             Ok(())
                         }
                     };
@@ -95,11 +95,13 @@ impl Drainer {
         Ok(Some(leaving.boxed()))
     }
 
-    /// The fleet takes the lease back once it sees that the node serves.
-    fn undrain(&self) {
+    async fn undrain(&self) {
         if self.orders.stage.send_replace((DrainStage::Serving, String::new())).0 != DrainStage::Serving {
             tracing::info!("the node accepts clients again");
             self.doors.take_again();
+            if let Err(error) = self.admin.release_lease().await {
+                tracing::warn!(%error, "failed to cancel the removal of this node; keep it running until its maintenance lease has ended");
+            }
         }
     }
 

@@ -92,7 +92,7 @@ struct Status {
     term: u64,
     quorum: bool,
     voters: Vec<String>,
-    /// Two during a change of voters: the old, then the new. Empty if the node runs a release before 0.3.0.
+    /// Two during a change of voters: the old, then the new.
     voter_sets: Vec<Vec<String>>,
     voters_unreachable: Vec<String>,
     /// How many more voters may fail before quorum is lost.

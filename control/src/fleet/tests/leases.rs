@@ -66,6 +66,9 @@ async fn leases_work_below_their_feature_level_and_do_not_raise_it() {
 
     leaving.handles.usability.say(drained());
     eventually("the next lease", async || leaving.handles.admin.take_lease_for(Reason::Leave).await.is_ok()).await;
+    leaving.handles.admin.release_lease().await.unwrap();
+    assert_eq!(leases(&leaving), []);
+    leaving.handles.admin.take_lease_for(Reason::Leave).await.unwrap();
     eventually("its report", async || leases(a1) == [(leaving.id().0, v1::LeaseKind::Leave)]).await;
     drop(leaving.kill());
     eventually("the eviction", async || a1.handles.admin.was_evicted("b2")).await;

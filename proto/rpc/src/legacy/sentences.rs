@@ -41,6 +41,7 @@ impl Legacy for v1::ClusterStatus {
     fn read_legacy(&mut self, _: &MetadataMap) -> Result<(), Status> {
         self.leases.iter_mut().for_each(v1::Lease::normalise_reason);
         if self.health.is_none() {
+            self.voter_sets = Vec::from_iter((!self.voters.is_empty()).then(|| v1::RaftVoterSet { voters: self.voters.clone() }));
             let progress = self.warnings.iter().find(|warning| warning.contains("next mesh key")).cloned();
             self.mesh_key_rotation = progress
                 .map(|progress| v1::MeshKeyRotation { next_key_in_use: progress.starts_with(NEXT_MESH_KEY_IN_USE), progress });
@@ -72,13 +73,14 @@ mod tests {
     fn the_status_of_an_older_node_gets_its_typed_fields() {
         let old = |warning: &str| {
             let leases = vec![v1::Lease { why: "leaves the fleet".to_owned(), ..Default::default() }];
-            read(v1::ClusterStatus { warnings: vec![warning.to_owned()], leases, ..Default::default() })
+            read(v1::ClusterStatus { warnings: vec![warning.to_owned()], leases, voters: vec![1], ..Default::default() })
         };
         let in_use = |warning| old(warning).mesh_key_rotation.map(|rotation| rotation.next_key_in_use);
         assert_eq!(in_use("every node uses the next mesh key (ab12): replace the old key"), Some(true));
         assert_eq!(in_use("the next mesh key (ab12) is not known to `a-1` yet"), Some(false));
         assert_eq!(in_use("`a-1` is the only voter"), None);
         assert_eq!(old("").leases[0].kind(), v1::LeaseKind::Leave);
+        assert_eq!(old("").voter_sets, [v1::RaftVoterSet { voters: vec![1] }]);
     }
 
     #[test]
