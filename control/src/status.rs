@@ -2,6 +2,7 @@
 
 mod probes;
 mod problems;
+mod quorum;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
