@@ -7,6 +7,7 @@ mod node_key;
 mod operator;
 mod peer_stream;
 mod sealing;
+mod sources;
 mod tls;
 
 use causeway_proto::id::NodeId;

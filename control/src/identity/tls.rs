@@ -24,6 +24,7 @@ use tokio_rustls::{LazyConfigAcceptor, StartHandshake, TlsConnector, TlsStream};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::certificate::{MESH_SERVER_NAME, MintedCertificate};
+use super::sources::Sources;
 use super::{FleetCa, FleetTrust, NodeKey, PeerIdentity};
 use crate::platform::{self, ByteStream};
 use crate::presence::OWNERS_MAX;
@@ -103,6 +104,7 @@ pub struct MeshTls {
     provider: Arc<CryptoProvider>,
     in_force: ArcSwap<InForce>,
     members: watch::Sender<Members>,
+    sources: Sources,
 }
 
 /// What follows from the mesh keys in force.
@@ -164,7 +166,7 @@ impl MeshTls {
         let in_force = ArcSwap::from_pointee(InForce::new(trust, &key, &provider));
         let signer =
             provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.pkcs8())).expect("a node key is an Ed25519 key");
-        Self { key, signer, provider, in_force, members: watch::Sender::default() }
+        Self { key, signer, provider, in_force, members: watch::Sender::default(), sources: Sources::default() }
     }
 
     /// Takes other mesh keys from now on. Connections stay open, but those of nodes that have proven themselves by none of these.
@@ -264,7 +266,26 @@ impl MeshTls {
         begun: StartHandshake<TcpStream>,
         spoken: &[Alpn],
     ) -> Result<(MeshStream, PeerIdentity, Alpn), MeshTlsError> {
-        self.answer_on(begun, spoken).await
+        let (stream, peer, alpn) = self.answer_on(begun, spoken).await?;
+        if let Ok(source) = stream.get_ref().0.peer_addr() {
+            self.sources.record(peer.node_id, source.ip());
+        }
+        Ok((stream, peer, alpn))
+    }
+
+    /// Calls `connect`, which must authenticate `node`, with `addr`. If that is a name and fails, also tries the address from which
+    /// `node` last connected.
+    ///
+    /// # Errors
+    /// That of `addr`.
+    #[doc(hidden)]
+    pub async fn dial<T, F: Future<Output = Result<T, MeshTlsError>>>(
+        &self,
+        node: Option<NodeId>,
+        addr: &str,
+        connect: impl Fn(String) -> F,
+    ) -> Result<T, MeshTlsError> {
+        self.sources.dial(node, addr, connect).await
     }
 
     pub(crate) async fn answer_on<S: ByteStream>(
@@ -319,9 +340,12 @@ impl MeshTls {
         addr: &str,
         expected: Option<NodeId>,
     ) -> Result<(TlsStream<Box<dyn ByteStream>>, PeerIdentity), MeshTlsError> {
-        let socket = within_deadline(platform::connect(addr)).await??;
-        let certificate = self.in_force.load().certificate(&self.key);
-        self.shake(socket, expected, Alpn::GRPC, certificate).await
+        let connect = |addr: String| async move {
+            let socket = within_deadline(platform::connect(&addr)).await??;
+            let certificate = self.in_force.load().certificate(&self.key);
+            self.shake(socket, expected, Alpn::GRPC, certificate).await
+        };
+        self.dial(expected, addr, connect).await
     }
 
     async fn shake<S: ByteStream>(

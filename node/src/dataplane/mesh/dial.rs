@@ -30,10 +30,13 @@ pub(super) async fn dial(
     addr: &str,
     alpn: Alpn,
 ) -> Result<(MeshStream, PeerIdentity), MeshTlsError> {
-    let socket =
-        timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-    tune(&socket)?;
-    tls.connect_over(socket, Some(node), alpn).await
+    let connect = |addr: String| async move {
+        let socket =
+            timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+        tune(&socket)?;
+        tls.connect_over(socket, Some(node), alpn).await
+    };
+    tls.dial(Some(node), addr, connect).await
 }
 
 fn tune(socket: &TcpStream) -> io::Result<()> {

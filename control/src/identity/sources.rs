@@ -1,0 +1,83 @@
+//! The address from which each peer last connected. A node that restarts at a new address, as a pod does, is reached there until
+//! DNS caches have expired.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
+use std::time::Duration;
+
+use causeway_proto::id::NodeId;
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use crate::presence::OWNERS_MAX;
+
+/// The head start of the advertised address. It covers the TCP and TLS handshakes at an RTT of 400 ms.
+const HEAD_START: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Sources(Mutex<BTreeMap<NodeId, IpAddr>>);
+
+impl Sources {
+    /// `node` has authenticated a connection from `source`.
+    pub(super) fn record(&self, node: NodeId, source: IpAddr) {
+        let mut sources = self.0.lock();
+        if sources.len() >= OWNERS_MAX && !sources.contains_key(&node) {
+            sources.pop_first();
+        }
+        sources.insert(node, source.to_canonical());
+    }
+
+    fn fallback(&self, node: NodeId, addr: &str) -> Option<SocketAddr> {
+        let (_, port) = addr.rsplit_once(':').filter(|_| addr.parse::<SocketAddr>().is_err())?;
+        Some(SocketAddr::new(*self.0.lock().get(&node)?, port.parse().ok()?))
+    }
+
+    pub(super) async fn dial<T, E, F: Future<Output = Result<T, E>>>(
+        &self,
+        node: Option<NodeId>,
+        addr: &str,
+        connect: impl Fn(String) -> F,
+    ) -> Result<T, E> {
+        let mut advertised = pin!(connect(addr.to_owned()));
+        let fallback = async { connect(self.fallback(node?, addr)?.to_string()).await.ok() };
+        match timeout(HEAD_START, &mut advertised).await {
+            Ok(Ok(connected)) => Ok(connected),
+            // The error of a dead node must not wait for an address that does not answer.
+            Ok(Err(error)) => timeout(HEAD_START, fallback).await.ok().flatten().ok_or(error),
+            Err(_) => tokio::select! {
+                biased;
+                result = advertised => result,
+                Some(connected) = fallback => Ok(connected),
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_source_address_stands_in_for_a_name_that_fails_or_hangs() {
+        let sources = Sources::default();
+        sources.record(NodeId(1), "::ffff:127.0.0.9".parse().expect("an address"));
+        let connect = |addr: String| async move {
+            match &*addr {
+                "current:7443" | "127.0.0.9:7443" => Ok(addr),
+                "silent:7443" => std::future::pending().await,
+                _ => Err(addr),
+            }
+        };
+        for (node, addr, expected) in [
+            (1, "current:7443", Ok("current:7443")),
+            (1, "stale:7443", Ok("127.0.0.9:7443")),
+            (1, "silent:7443", Ok("127.0.0.9:7443")),
+            (1, "stale:1", Err("stale:1")),
+            (1, "127.0.0.8:7443", Err("127.0.0.8:7443")),
+            (2, "stale:7443", Err("stale:7443")),
+        ] {
+            assert_eq!(sources.dial(Some(NodeId(node)), addr, connect).await.as_deref().map_err(String::as_str), expected);
+        }
+    }
+}
