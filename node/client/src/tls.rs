@@ -147,19 +147,25 @@ impl Trust {
 
     /// The configuration for one server: `cert_name` is the map's `CertName` (empty: none), `node` names it in errors.
     pub(crate) fn config_for(&self, node: &str, cert_name: &str, insecure: bool) -> Result<Arc<ClientConfig>, ConfigError> {
-        let rule = if let Some(hex) = cert_name.strip_prefix(PIN_PREFIX) {
-            Rule::Pinned(parse_pin(hex).ok_or_else(|| ConfigError::Pin { node: node.to_owned() })?)
-        } else if insecure {
-            Rule::Anybody
-        } else {
-            match &self.anchor {
-                Anchor::Roots(roots) if !cert_name.is_empty() => {
-                    Rule::Roots { roots: roots.clone(), name: Some(server_name(cert_name)?) }
-                }
-                Anchor::Roots(_) | Anchor::Nobody => return Ok(Arc::clone(&self.config)),
+        if cert_name.is_empty() && !insecure {
+            return Ok(Arc::clone(&self.config));
+        }
+        client_config(&self.provider, self.rule_for(node, cert_name, insecure)?)
+    }
+
+    /// The verifier of [`Self::config_for`], for use after a handshake.
+    pub(crate) fn verifier_for(&self, node: &str, cert_name: &str) -> Result<impl ServerCertVerifier + use<>, ConfigError> {
+        Ok(Verifier { rule: self.rule_for(node, cert_name, false)?, algorithms: self.provider.signature_verification_algorithms })
+    }
+
+    fn rule_for(&self, node: &str, cert_name: &str, insecure: bool) -> Result<Rule, ConfigError> {
+        Ok(match (cert_name.strip_prefix(PIN_PREFIX), &self.anchor) {
+            (Some(hex), _) => Rule::Pinned(parse_pin(hex).ok_or_else(|| ConfigError::Pin { node: node.to_owned() })?),
+            (None, Anchor::Roots(roots)) if !insecure => {
+                Rule::Roots { roots: roots.clone(), name: (!cert_name.is_empty()).then(|| server_name(cert_name)).transpose()? }
             }
-        };
-        client_config(&self.provider, rule)
+            (None, _) => Rule::Anybody,
+        })
     }
 }
 

@@ -29,7 +29,7 @@ pub async fn resolve(node: &Node) -> (Check, Vec<IpAddr>) {
 }
 
 /// A socket that is connected to `server`, or `None` if this machine has no route there. Sends nothing.
-pub(super) async fn udp_socket_to(server: SocketAddr) -> Option<UdpSocket> {
+pub async fn udp_socket_to(server: SocketAddr) -> Option<UdpSocket> {
     let any = if server.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await.ok()?;
     socket.connect(server).await.ok().map(|()| socket)

@@ -8,15 +8,18 @@ use causeway_proto::checks::Code;
 use causeway_proto::derp::upgrade::{ResponseHead, UpgradeRequest};
 use humantime::{format_duration, format_rfc3339_seconds};
 use rustls::CertificateError;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
+use tokio_rustls::client::TlsStream;
 use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
 
 use super::addresses::{self, within_time};
 use super::{Check, STEP_TIMEOUT, Step, proxy_for};
-use crate::tls::PIN_PREFIX;
+use crate::tls::{PIN_PREFIX, server_name};
 use crate::transport::secure;
-use crate::{ClientBuilder, ConfigError, ConnectError, Endpoint, Phase, http};
+use crate::{ClientBuilder, ConfigError, ConnectError, Endpoint, Phase, Trust, http};
 
 /// The `Date` header has whole seconds, and a response takes time.
 const SKEW_MAX: Duration = Duration::from_secs(10);
@@ -72,15 +75,50 @@ pub async fn check_https(client: &ClientBuilder, endpoint: &Endpoint) -> Vec<Che
     checks
 }
 
-/// Checks the port and the certificate with one complete request, which a server counts as no failure.
+/// Checks the port and the certificate with one complete request. The certificate is verified afterwards, so that the server does not
+/// count a rejection as a client's.
 pub async fn check_certificate(client: &ClientBuilder, endpoint: &Endpoint) -> Check {
-    match open(client, endpoint).await {
+    let (lenient, unverified) = without_verification(client, endpoint);
+    let checked = async {
+        let (stream, certificate) = open(&lenient, &unverified).await?;
+        let verified = verify(client, endpoint, stream.get_ref().1.peer_certificates().unwrap_or_default());
+        drop(request_probe(stream, endpoint).await);
+        verified.map(|()| check_validity(certificate, endpoint))
+    };
+    match checked.await {
+        Ok(check) => check,
         Err(error) => explain(client, endpoint, &error).await,
-        Ok((stream, certificate)) => {
-            drop(request_probe(stream, endpoint).await);
-            check_validity(certificate, endpoint)
-        }
     }
+}
+
+/// The same client and server, with any certificate accepted.
+#[must_use]
+pub fn without_verification(client: &ClientBuilder, endpoint: &Endpoint) -> (ClientBuilder, Endpoint) {
+    let mut client = client.clone();
+    client.login.route.trust = Trust::insecure_for_tests().ok();
+    (client, Endpoint { cert_name: String::new(), ..endpoint.clone() })
+}
+
+/// Whether clients verify the server's certificate against their root certificates.
+#[must_use]
+pub fn needs_trusted_ca(endpoint: &Endpoint) -> bool {
+    !endpoint.insecure_for_tests && !endpoint.cert_name.starts_with(PIN_PREFIX)
+}
+
+/// Fails as the handshake of `client` would.
+fn verify(client: &ClientBuilder, endpoint: &Endpoint, chain: &[CertificateDer<'_>]) -> Result<(), ConnectError> {
+    let trust = match &client.login.route.trust {
+        // A pin is checked with any trust.
+        _ if !needs_trusted_ca(endpoint) => Trust::insecure_for_tests()?,
+        Some(trust) => trust.clone(),
+        None => Trust::system()?,
+    };
+    let (verifier, name) = (trust.verifier_for(&endpoint.name, &endpoint.cert_name)?, server_name(&endpoint.host_name)?);
+    let chain = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented);
+    let verified = chain.and_then(|(leaf, rest)| verifier.verify_server_cert(leaf, rest, &name, &[], UnixTime::now()));
+    verified
+        .map(drop)
+        .map_err(|error| ConnectError::Tls { server_name: endpoint.host_name.clone(), source: io::Error::other(error) })
 }
 
 fn check_validity(certificate: Option<Certificate>, endpoint: &Endpoint) -> Check {
@@ -94,7 +132,7 @@ fn check_validity(certificate: Option<Certificate>, endpoint: &Endpoint) -> Chec
 async fn open(
     client: &ClientBuilder,
     endpoint: &Endpoint,
-) -> Result<(impl AsyncRead + AsyncWrite + Unpin + use<>, Option<Certificate>), ConnectError> {
+) -> Result<(TlsStream<impl AsyncRead + AsyncWrite + Unpin + use<>>, Option<Certificate>), ConnectError> {
     let late = ConnectError::Timeout { limit: STEP_TIMEOUT, phase: Phase::Tls };
     let route = &client.login.route;
     let connect = async { secure(route.reach(endpoint).await?.socket, endpoint, route.trust.as_ref()).await };
@@ -122,9 +160,9 @@ async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &[u8
 /// Looks at a rejected certificate without verifying it, to describe it, and to tell its expiry from a wrong clock.
 async fn explain(client: &ClientBuilder, endpoint: &Endpoint, error: &ConnectError) -> Check {
     let code = classify(error, endpoint);
-    let unverified = Endpoint { insecure_for_tests: true, cert_name: String::new(), ..endpoint.clone() };
+    let (lenient, unverified) = without_verification(client, endpoint);
     let is_described = matches!(code, Code::CertificateExpired | Code::CertificateUntrusted | Code::CertificateNotPinned);
-    let visited = if is_described { visit(client, &unverified).await } else { None };
+    let visited = if is_described { visit(&lenient, &unverified).await } else { None };
     match visited {
         Some((Some(certificate), Some(date))) if code == Code::CertificateExpired && certificate.valid.contains(&date) => {
             Step::Certificate.found(Code::ClockWrong, skew(date).1)
