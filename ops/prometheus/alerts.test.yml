@@ -6,6 +6,7 @@ tests:
     input_series:
       - { series: 'up{job="causeway", instance="bad"}', values: 0x5 }
       - { series: 'up{job="causeway", instance="good"}', values: 1 1 1 0 0 1 }
+      - { series: 'up{job="causeway", instance="peer"}', values: 1x5 }
       - { series: 'up{job="other", instance="good"}', values: 0x5 }
     promql_expr_test:
       - &firing
@@ -85,14 +86,38 @@ tests:
     interval: 1m
     input_series:
       - &scraped { series: 'up{job="causeway"}', values: 1x300 }
-      - { series: 'causeway_fleet_nodes{instance="bad"}', values: 3x15 }
-      - { series: 'causeway_fleet_nodes{instance="good"}', values: 3x15 }
-      - { series: 'causeway_fleet_nodes_heard{instance="bad"}', values: 2x15 }
-      - { series: 'causeway_fleet_nodes_heard{instance="good"}', values: 3x7 2x7 }
+      - { series: 'causeway_health_finding{instance="a", code="link_down", severity="failure", node_name="bad"}', values: 1x4 }
+      - { series: 'causeway_health_finding{instance="b", code="link_down", severity="failure", node_name="bad"}', values: 1x4 }
+      - { series: 'causeway_health_finding{instance="a", code="link_down", severity="failure", node_name="good"}', values: _x4 1 }
     promql_expr_test:
       - <<: *firing
-        eval_time: 12m
-        exp_samples: [{ labels: '{alertname="CausewayPeerUnreachable", instance="bad"}', value: 1 }]
+        exp_samples: [{ labels: '{alertname="CausewayPeerUnreachable"}', value: 1 }]
+
+  - name: a dead node raises one alert
+    interval: 1m
+    input_series:
+      - *scraped
+      - { series: 'up{job="causeway", instance="bad"}', values: 1 0x4 }
+      - { series: 'causeway_health_node{instance="bad", node_name="a-1"}', values: 1 stale }
+      - { series: 'causeway_health_finding{instance="peer", code="node_unreachable", severity="failure", node_name="a-1"}', values: _ 1x4 }
+    promql_expr_test: [*firing]
+
+  - name: all nodes are down
+    interval: 1m
+    input_series:
+      - { series: 'up{job="causeway", instance="bad"}', values: 0x4 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="critical"})
+        eval_time: 4m
+        exp_samples: [{ labels: '{alertname="CausewayFleetDown"}', value: 1 }]
+
+  - name: a closed STUN port is not critical
+    interval: 1m
+    input_series:
+      - { series: 'causeway_health_finding{instance="a", code="stun_unanswered", severity="failure", node_name="bad"}', values: 1x4 }
+    promql_expr_test:
+      - <<: *firing
+        exp_samples: [{ labels: '{alertname="CausewayStunFailing"}', value: 1 }]
 
   - name: a certificate expires soon, and 0 means that there is none
     interval: 1m

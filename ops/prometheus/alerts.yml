@@ -13,6 +13,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped"
           description: Start the node, or check metrics.listen and the firewall.
+      - alert: CausewayFleetDown
+        # The other critical alerts need a running node.
+        expr: max(up{job="causeway"}) == 0
+        for: 1m
+        labels: { severity: critical, code: node_unreachable }
+        annotations:
+          summary: No node can be scraped
+          description: Start the nodes, or check the network between them and Prometheus.
       - alert: CausewayNotScraped
         expr: absent(max(up{job="causeway"}))
         for: 10m
@@ -34,16 +42,28 @@ groups:
           summary: "{{ $labels.instance }} left Raft after a failure"
           description: Check its disk and its log. It rejoins when there is space.
       - alert: CausewayPeerUnreachable
-        expr: causeway_fleet_nodes_heard < causeway_fleet_nodes
-        for: 10m
-        labels: { severity: warning, code: link_down }
+        # CausewayNodeDown reports a node that cannot be scraped either.
+        expr: >-
+          max by (code, node_name) (causeway_health_finding{severity="failure", code=~"link_down|node_unreachable"})
+          unless on (node_name) (last_over_time(causeway_health_node[1d]) and on (instance) up{job="causeway"} == 0)
+        for: 1m
+        labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} cannot reach every node"
-          description: Run causeway cluster status there, which names the node and the cause.
+          summary: "Some nodes cannot reach {{ $labels.node_name }}"
+          description: Run causeway cluster status, which names the nodes and the cause.
+      - alert: CausewayStunFailing
+        expr: max by (node_name) (causeway_health_finding{severity="failure", code="stun_unanswered"})
+        for: 1m
+        labels: { severity: warning, code: stun_unanswered }
+        annotations:
+          summary: "{{ $labels.node_name }} no longer answers STUN"
+          description: It keeps relaying. Allow its UDP port in all firewalls.
       - alert: CausewayCheckFailing
         # Every failure in causeway cluster status that no rule above reports, failed probes among them.
-        expr: max by (code, node_name) (causeway_health_finding{severity="failure", code!~"node_unreachable|no_quorum|link_down"})
-        for: 5m
+        expr: >-
+          max by (code, node_name)
+          (causeway_health_finding{severity="failure", code!~"node_unreachable|no_quorum|link_down|stun_unanswered"})
+        for: 1m
         labels: { severity: critical }
         annotations:
           summary: "The health check {{ $labels.code }} fails for {{ or $labels.node_name \"the fleet\" }}"

@@ -171,11 +171,11 @@ fn each_rule_passes_its_unit_test() -> anyhow::Result<()> {
     let mut alerts = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
     ensure!(alerts.all(|alert| tests.contains(&format!("alertname=\"{alert}\""))), "an alert has no test");
     for labels in rules.lines().filter(|line| line.trim().starts_with("labels: ")) {
-        // Only CausewayCheckFailing takes its code from the metric.
+        // Only CausewayCheckFailing and CausewayPeerUnreachable take their code from the metric.
         let code = labels.split_once("code: ").map(|(_, code)| code.trim_end_matches(" }"));
         ensure!(code.is_none_or(|code| Code::named(code).is_some()), "not in the catalogue: {labels}");
     }
-    ensure!(rules.matches("- alert: ").count() == rules.matches(", code: ").count() + 1, "an alert has no code");
+    ensure!(rules.matches("- alert: ").count() == rules.matches(", code: ").count() + 2, "an alert has no code");
     Ok(())
 }
 
