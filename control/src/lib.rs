@@ -48,6 +48,7 @@ pub mod status;
 pub mod testing;
 mod ticker;
 mod usability;
+mod verdict;
 #[doc(hidden)]
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use the items at the crate root"))]
 pub mod watch;

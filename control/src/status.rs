@@ -1,6 +1,6 @@
 //! What operators see of the control plane: from what this node knows, without waiting for anybody.
 
-mod probes;
+mod observations;
 mod problems;
 mod quorum;
 
@@ -19,6 +19,9 @@ use crate::level::Feature;
 use crate::presence::view::OwnerStatus;
 use crate::raft::Group;
 use crate::usability::Published;
+use crate::verdict::{Evidence, Service, Verdict, judge};
+#[doc(hidden)]
+pub use observations::ProbeTarget;
 
 /// Answers operators' questions about fleet and Raft from what this node knows; never waits.
 #[derive(Debug, Clone)]
@@ -33,7 +36,6 @@ struct Seen {
     leader: Option<NodeId>,
     /// The voters that this node cannot reach, or that do not follow the log.
     unreachable: Vec<NodeId>,
-    leased: Vec<NodeId>,
     quorum: bool,
 }
 
@@ -82,8 +84,8 @@ impl Status {
     #[must_use]
     pub fn cluster_with_findings(&self) -> (v1::ClusterStatus, Vec<Finding>) {
         let seen = self.group();
-        let nodes = self.node_summaries();
-        let findings = [self.problems(&seen, &nodes), self.failed_probes(&seen), self.warnings(&seen.group)].concat();
+        let (nodes, mut findings) = self.judge_nodes(&seen);
+        findings.extend(self.warnings(&seen.group));
         // Maintenance is among the problems, because rollouts and scripts wait for `healthy` before they take the next node.
         let (warnings, problems): (Vec<_>, Vec<_>) = findings.iter().partition(|finding| finding.severity == Severity::Warning);
         let [problems, warnings]: [Vec<String>; 2] =
@@ -123,18 +125,34 @@ impl Status {
     #[doc(hidden)]
     #[must_use]
     pub fn node_summaries(&self) -> Vec<v1::NodeSummary> {
-        let seen = self.group();
-        let owners: BTreeMap<NodeId, OwnerStatus> =
-            self.fleet.view.owners().into_iter().map(|owner| (owner.node, owner)).collect();
-        let nodes = self.fleet.directory.nodes();
-        let mut summaries: Vec<v1::NodeSummary> =
-            nodes.iter().map(|node| self.summary(node, &seen, owners.get(&node.id()))).collect();
-        let name = |summary: &v1::NodeSummary| summary.node.as_ref().map(|node| (node.name.clone(), node.node_id));
-        summaries.sort_by_key(name);
-        summaries
+        self.judge_nodes(&self.group()).0
     }
 
-    fn summary(&self, node: &NodeEntry, seen: &Seen, owner: Option<&OwnerStatus>) -> v1::NodeSummary {
+    /// Every node's summary in the order of their names, and the fleet's failures followed by the nodes' findings.
+    fn judge_nodes(&self, seen: &Seen) -> (Vec<v1::NodeSummary>, Vec<Finding>) {
+        let owners: BTreeMap<NodeId, OwnerStatus> =
+            self.fleet.view.owners().into_iter().map(|owner| (owner.node, owner)).collect();
+        let (nodes, mut findings, mut summaries) = (self.fleet.directory.nodes(), self.problems(seen), Vec::new());
+        let mut all = self.fleet.evidence();
+        all.sort_by(|one, other| (&one.name, one.node).cmp(&(&other.name, other.node)));
+        for mut evidence in all {
+            let Some(node) = nodes.get(evidence.node) else { continue };
+            evidence.faults.extend(findings.extract_if(.., |finding| finding.node == Some(node.id())));
+            let verdict = judge(&evidence);
+            summaries.push(self.summary(node, seen, owners.get(&node.id()), &verdict));
+            findings.extend(verdict.findings);
+        }
+        (summaries, findings)
+    }
+
+    /// The nodes that new clients cannot be expected to use.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unusable_nodes(&self) -> Vec<NodeId> {
+        self.fleet.verdicts().filter(|(_, verdict)| verdict.service < Service::Usable).map(|(node, _)| node).collect()
+    }
+
+    fn summary(&self, node: &NodeEntry, seen: &Seen, owner: Option<&OwnerStatus>, verdict: &Verdict) -> v1::NodeSummary {
         let id = node.id();
         let role = match id {
             _ if seen.leader == Some(id) => v1::RaftRole::Leader,
@@ -153,6 +171,8 @@ impl Status {
             feature_level: self.fleet.level_of_node(id).unwrap_or_default(),
             role: role.into(),
             doors: self.fleet.usability.of(id).doors.clone(),
+            verdict: verdict.state.into(),
+            proofs: verdict.proofs.iter().copied().map(i32::from).collect(),
         }
     }
 
@@ -287,9 +307,12 @@ impl Status {
                 reasons.push("this node is fenced: the leader has had no heartbeat from it".to_owned());
             }
         }
-        reasons.extend(
-            self.fleet.raft_fault(self.own()).filter(|_| !self.fleet_id().is_empty()).map(|fault| format!("this node {fault}")),
-        );
+        if let Some(own) = self.fleet.evidence().into_iter().find(|evidence| evidence.node == self.own()) {
+            // Probes and peers may connect through a load balancer that follows readiness, so their failure would be permanent.
+            // The caller adds the refusals, of which it learns first.
+            let findings = judge(&Evidence { probes: Vec::new(), absence: None, refusals: Vec::new(), ..own }).findings;
+            reasons.extend(findings.into_iter().filter(|found| found.severity == Severity::Failure).map(|found| found.message));
+        }
         reasons.extend(self.quorum_problem(&seen).map(|finding| finding.message));
         reasons
     }
@@ -304,8 +327,7 @@ impl Status {
             known => known.is_none_or(|known| known.condition.leads),
         };
         let quorum = tally.is_majority() && leader.is_some_and(is_acknowledged);
-        let leased = self.fleet.leases().into_keys().collect();
-        Seen { leader, quorum, unreachable, leased, group }
+        Seen { leader, quorum, unreachable, group }
     }
 
     /// What there is of doors whose clients have no DERP keys.

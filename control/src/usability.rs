@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use causeway_proto::checks::{Code, Finding};
+use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::NodeId;
 use causeway_rpc::legacy;
 use causeway_rpc::wire::v1;
@@ -40,6 +40,7 @@ pub struct Usability {
 pub(crate) struct SelfReport {
     /// Why clients cannot use the node.
     pub(crate) faults: Vec<Finding>,
+    /// How its service is degraded although it accepts connections. Failures come first.
     pub(crate) warnings: Vec<Finding>,
     pub(crate) doors: Published,
     /// Its maintenance lease, if the fleet's feature level is too low to store it in Raft.
@@ -49,25 +50,30 @@ pub(crate) struct SelfReport {
 impl SelfReport {
     /// The report in a heartbeat of `peer`, cut to a bounded size.
     pub(crate) fn from_heartbeat(peer: NodeId, heartbeat: v1::WatchHeartbeat) -> Self {
-        let findings = |typed: Vec<v1::ReportedFinding>, texts: Vec<String>, fallback: Code| {
-            let finding = |v1::ReportedFinding { code, message }| match Code::named(&code) {
-                Some(code) => code.of_node(peer, message),
+        let findings = |typed: &[v1::ReportedFinding], texts: &[String], fallback: Code| -> Vec<Finding> {
+            let finding = |v1::ReportedFinding { code, message, .. }: &v1::ReportedFinding| match Code::named(code) {
+                Some(code) => code.of_node(peer, message.clone()),
                 None => fallback.of_node(peer, format!("{code}: {message}")),
             };
             let all = if typed.is_empty() {
-                legacy::findings_of_texts(peer, &texts, fallback)
+                legacy::findings_of_texts(peer, texts, fallback)
             } else {
-                typed.into_iter().map(finding).collect()
+                typed.iter().map(finding).collect()
             };
             let shortened =
                 |finding: Finding| Finding { message: finding.message.chars().take(TEXT_LEN_MAX).collect(), ..finding };
             all.into_iter().take(FINDINGS_MAX).map(shortened).collect()
         };
+        let mut warnings = findings(&heartbeat.warning_findings, &heartbeat.warnings, Code::NodeWarning);
+        for (index, warning) in warnings.iter_mut().enumerate() {
+            let is_failure = heartbeat.warning_findings.get(index).is_some_and(|typed| typed.is_failure);
+            warning.severity = if is_failure { Severity::Failure } else { Severity::Warning };
+        }
         let is_short = |one: &str, other: &str| one.len().max(other.len()) <= TEXT_LEN_MAX;
         let lease = heartbeat.lease.filter(|lease| is_short(&lease.why, &lease.rollout_version));
         Self {
-            faults: findings(heartbeat.fault_findings, heartbeat.aside_because, Code::NodeNotServing),
-            warnings: findings(heartbeat.warning_findings, heartbeat.warnings, Code::NodeWarning),
+            faults: findings(&heartbeat.fault_findings, &heartbeat.aside_because, Code::NodeNotServing),
+            warnings,
             doors: heartbeat.doors.into_iter().filter(|(name, address)| is_short(name, address)).take(DOORS_MAX).collect(),
             lease: lease.map(|lease| v1::Lease { node_id: peer.0, ..lease }),
         }
@@ -78,6 +84,7 @@ impl SelfReport {
         let typed = |finding: &Finding| v1::ReportedFinding {
             code: finding.code.entry().name.to_owned(),
             message: finding.message.clone(),
+            is_failure: finding.severity == Severity::Failure,
         };
         v1::WatchHeartbeat {
             fault_findings: self.faults.iter().map(typed).collect(),
@@ -120,10 +127,12 @@ impl UsabilityBoard {
     /// Replaces this node's report. Peers learn of a change at once.
     pub fn say(&self, own: Usability) {
         let faults = legacy::findings_of_texts(self.this, &own.aside_because, Code::NodeNotServing);
-        self.publish(faults, legacy::findings_of_texts(self.this, &own.warnings, Code::NodeWarning), own);
+        let warnings = legacy::findings_of_texts(self.this, &own.warnings, Code::NodeWarning).into_iter();
+        self.publish(faults, warnings.map(|warning| Finding { severity: Severity::Warning, ..warning }).collect(), own);
     }
 
-    fn publish(&self, faults: Vec<Finding>, warnings: Vec<Finding>, text: Usability) {
+    fn publish(&self, faults: Vec<Finding>, mut warnings: Vec<Finding>, text: Usability) {
+        warnings.sort_by_key(|warning| warning.severity);
         update(&self.own, |own| SelfReport { faults, warnings, doors: text.doors.clone(), lease: own.lease.clone() });
         update(&self.own_text, |_| text);
     }
@@ -217,7 +226,8 @@ mod tests {
         let sent = fault("drained").to_heartbeat();
         assert_eq!(read(v1::WatchHeartbeat { aside_because: vec!["reworded".to_owned()], ..sent.clone() }), fault("drained"));
         assert_eq!(read(causeway_rpc::v1::WatchHeartbeat::from(sent).into()), fault("drained"));
-        let fault_findings = vec![v1::ReportedFinding { code: "new_code".to_owned(), message: "broken".to_owned() }];
+        let fault_findings =
+            vec![v1::ReportedFinding { code: "new_code".to_owned(), message: "broken".to_owned(), is_failure: true }];
         let unknown = read(v1::WatchHeartbeat { fault_findings, ..Default::default() });
         assert_eq!(unknown.faults, [Code::NodeNotServing.of_node(PEER, "new_code: broken".to_owned())]);
     }

@@ -8,7 +8,7 @@ use causeway_rpc::wire::v1;
 
 use crate::level::Feature;
 use crate::raft::fleet_state::FleetState;
-use crate::raft::map_state::{MapState, Nodes, region_id};
+use crate::raft::map_state::{MapState, Nodes, is_relay, region_id};
 
 /// Nodes of other regions that a region lists at most. A client gives up after 10 s, which is six nodes that do not answer at all.
 const SUBSTITUTES_MAX: usize = 32;
@@ -55,6 +55,17 @@ pub fn entry(record: &v1::NodeRecord) -> Option<Node> {
 pub fn balancer_entry(map: &DerpMap, region: RegionId) -> Option<&Node> {
     let name = balancer_name(region);
     map.regions.get(&region)?.nodes.iter().find(|node| node.name == name)
+}
+
+/// The entry by which clients reach a node whenever it is listed: that of its balancer, or its own.
+pub(crate) fn published_entry(state: &MapState, record: &v1::NodeRecord) -> Option<Node> {
+    let settings = state.settings.as_ref().filter(|_| state.mode() == v1::DerpMapMode::SingleRegion);
+    let region =
+        settings.and_then(|settings| settings.single_region.as_ref()).map_or(region_id(record), |single| RegionId(single.id));
+    match balancer(state, region) {
+        Some(balancer) => is_relay(record).then(|| new_node(balancer_name(region), region, balancer)),
+        None => entry(record),
+    }
 }
 
 fn balancer_name(region: RegionId) -> String {

@@ -10,10 +10,12 @@ use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use tokio_util::sync::CancellationToken;
 
+use super::quarantine::Quarantine;
 use crate::fleet::Fleet;
 use crate::raft::fleet_state::FleetState;
 use crate::raft::map_settings::GRACE_DEFAULT_S;
-use crate::raft::map_state::region_id;
+use crate::raft::map_state::{is_relay, region_id};
+use crate::verdict::Service;
 use crate::watch::WATCH_SILENCE_MAX;
 
 /// How often the leader looks.
@@ -26,6 +28,12 @@ const SETTLE_TIME: Duration = WATCH_SILENCE_MAX;
 pub(crate) struct MapKeeper {
     away_since: BTreeMap<NodeId, Instant>,
     retired_since: BTreeMap<RegionId, Instant>,
+    quarantine: Quarantine,
+}
+
+fn grace(fleet: &FleetState) -> Duration {
+    let grace_s = fleet.derp_map.settings.as_ref().map_or(0, |settings| settings.grace_s);
+    Duration::from_secs(if grace_s == 0 { GRACE_DEFAULT_S } else { grace_s }.into())
 }
 
 impl MapKeeper {
@@ -40,9 +48,7 @@ impl MapKeeper {
         for region in map.retired.keys() {
             self.retired_since.entry(*region).or_insert(now);
         }
-        let grace_s = map.settings.as_ref().map_or(0, |settings| settings.grace_s);
-        let grace = Duration::from_secs(if grace_s == 0 { GRACE_DEFAULT_S } else { grace_s }.into());
-        let over = |since: &Instant| now.saturating_duration_since(*since) >= grace;
+        let over = |since: &Instant| now.saturating_duration_since(*since) >= grace(fleet);
 
         let list = |node: NodeId, listed: bool| Kind::ListNode(v1::ListNode { node_id: node.0, listed });
         let back = map.unlisted.iter().filter(|node| !away.contains(node) && map.may_list(**node, nodes));
@@ -50,7 +56,10 @@ impl MapKeeper {
         let listed: BTreeSet<NodeId> = map.listed(nodes).iter().map(|record| NodeId(record.node_id)).collect();
         // A map of nodes that are all away is still better than none.
         if listed.iter().any(|node| !away.contains(node)) {
-            let gone = self.away_since.iter().filter(|(node, since)| !map.unlisted.contains(node) && over(since));
+            let gone = self
+                .away_since
+                .iter()
+                .filter(|(node, since)| !map.unlisted.contains(node) && (over(since) || self.quarantine.holds(**node)));
             due.extend(gone.map(|(node, _)| list(*node, false)));
         }
         let ended = self.retired_since.iter().filter(|(_, since)| over(since));
@@ -71,9 +80,9 @@ fn away(fleet: &FleetState, fenced: &BTreeSet<NodeId>, aside: &BTreeSet<NodeId>)
         // One that was taken out comes back for want of any other node, not of a better one: that would only edit the region once more.
         let is_out = map.unlisted.contains(*node);
         listed.iter().any(|other| {
-            let (id, is_relay) = (NodeId(other.node_id), !other.relay.as_ref().is_some_and(|relay| relay.stun_only));
+            let id = NodeId(other.node_id);
             let serves = !fenced.contains(&id) && !aside.contains(&id);
-            id != **node && region(other) == region(record) && is_relay && (serves || is_out)
+            id != **node && region(other) == region(record) && is_relay(other) && (serves || is_out)
         })
     };
     fenced.iter().chain(aside.iter().filter(replaced)).copied().collect()
@@ -94,7 +103,12 @@ pub(crate) async fn keep_map_listing(fleet: Arc<Fleet>, cancel: CancellationToke
             continue;
         }
         let view = Arc::clone(&states.borrow());
-        let away = away(&view.fleet, &view.fenced, &(&fleet.usability.aside() | &fleet.undialable()));
+        let services: BTreeMap<NodeId, Service> = fleet.verdicts().map(|(node, verdict)| (node, verdict.service)).collect();
+        let relays = view.fleet.derp_map.listed(&view.fleet.nodes).into_iter().filter(|record| is_relay(record));
+        let held =
+            keeper.quarantine.update(&services, &relays.map(|record| NodeId(record.node_id)).collect(), grace(&view.fleet), now);
+        let unusable = services.iter().filter(|(_, service)| **service <= Service::Withdrawn).map(|(node, _)| *node).collect();
+        let away = away(&view.fleet, &(&view.fenced | &held), &unusable);
         for command in keeper.due(&view.fleet, &away, now) {
             tracing::info!(?command, "changing the DERP map");
             if let Err(error) = fleet.propose(command).await {

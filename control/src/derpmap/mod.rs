@@ -6,4 +6,5 @@
 
 pub(crate) mod build;
 pub(crate) mod keeper;
+mod quarantine;
 pub(crate) mod serve;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::id::{Epoch, NodeId};
-use causeway_rpc::wire::peer::{self, Condition, DialFailure, Probe};
+use causeway_rpc::wire::peer::{self, Condition, DialFailure};
 use futures::StreamExt;
 use futures::future::{AbortHandle, abortable};
 use futures::stream::FuturesUnordered;
@@ -24,6 +24,7 @@ use crate::error::Fatal;
 use crate::peers::ChannelUse;
 use crate::reports::routes::{Links, distant_nodes};
 use crate::reports::{Contact, DialError, Known};
+use crate::verdict::Log;
 
 /// Between updates of this node's report and routes.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
@@ -78,26 +79,26 @@ impl Fleet {
         }
         let (group, progress, keys) = (self.consensus.group(), self.consensus.progress(), self.rotation.keys().fingerprints());
         let nodes = self.directory.nodes();
-        let failure =
-            |node: NodeId| Some(DialFailure { node_id: node.0, error: shortened(&self.dial_failure(node)?.0.to_string()) });
+        let failure = |node: NodeId| Some(DialFailure { node_id: node.0, error: shortened(&self.link_failure(node)?) });
+        let mut probes = self.reports.own_probes.lock().clone();
+        let own_probe = probes.extract_if(.., |probe| probe.node_id == self.own.id().0).last();
         let condition = Condition {
             fleet_id: self.fleet_id(),
             history: Some(self.consensus.history()),
             reaches: self.live_nodes().iter().map(|node| node.0).collect(),
             failures: nodes.others().filter_map(|node| failure(node.id())).collect(),
-            leads: group.leads && group.is_acknowledged(),
-            can_vote: group.stopped.is_none() && progress.last_log.is_some(),
+            leads: group.leads
+                && group.is_acknowledged()
+                && group.tally(|voter| self.log_of(voter) > Log::Unusable).is_majority(),
+            can_vote: group.stopped.is_none() && !self.consensus.is_disk_stalled() && progress.last_log.is_some(),
             raft_fault: shortened(&check.raft_fault(self, &group, &progress).unwrap_or_default()),
             clock_fault: clocks::fault(&self.clock_offsets()).unwrap_or_default(),
             mesh_key: keys.0,
             next_mesh_key: keys.1.unwrap_or_default(),
             presented_key: self.peers.fingerprint(),
-            probes: self
-                .reports
-                .own_probes()
-                .into_iter()
-                .map(|probe| Probe { detail: shortened(&probe.detail), ..probe })
-                .collect(),
+            probes,
+            own_probe,
+            checks_admission: true,
         };
         let (node_id, epoch) = (self.own.id().0, self.own.epoch.0);
         let report =

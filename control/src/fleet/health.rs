@@ -1,6 +1,5 @@
-//! Whether a node works, as opposed to merely running. Status, leases, evictions, votes, recovery and the DERP map all go by these facts.
+//! Whether each node is connected and follows the log: the control plane's part of the [evidence](super::evidence).
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,6 +10,7 @@ use super::{Fleet, now};
 use crate::raft::Group;
 use crate::raft::history::{Branch, HistoryId};
 use crate::reports::{Contact, DialError, Known, have_diverged};
+use crate::verdict::{Liveness, Log, Reach};
 
 /// A node lags if it has not applied an entry this long after it learned that the entry is committed.
 const LAG_MAX: Duration = Duration::from_secs(10);
@@ -51,7 +51,10 @@ impl SelfCheck {
                 LAG_MAX.as_secs()
             )
         });
-        group.stopped.as_deref().map(stopped_fault).or_else(|| self.diverged.clone()).or(lag)
+        let stall = fleet.consensus.is_disk_stalled().then(|| {
+            "cannot store Raft entries, because a sync of its disk does not finish. It keeps relaying: check the disk".to_owned()
+        });
+        group.stopped.as_deref().map(stopped_fault).or(stall).or_else(|| self.diverged.clone()).or(lag)
     }
 }
 
@@ -74,42 +77,68 @@ impl Fleet {
         reports.filter(|known| known.condition.history.as_ref().is_some_and(|theirs| theirs.id() == history)).collect()
     }
 
-    /// Whether this node can connect to `node` directly.
-    pub(crate) fn is_heard(&self, node: NodeId) -> bool {
-        node == self.own.id() || self.view.hears(node)
+    pub(crate) fn liveness(&self, node: NodeId) -> Liveness {
+        Liveness { reach: self.reach(node), log: self.log_of(node) }
     }
 
-    /// Whether packets get from here to `node`, directly or through others.
-    pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
-        self.is_heard(node) || !self.view.transits(node).is_empty()
-    }
-
-    /// Whether `node` is known to run, even if nobody can connect to it.
-    pub(crate) fn is_running(&self, node: NodeId) -> bool {
+    pub(crate) fn reach(&self, node: NodeId) -> Reach {
         // The last report of a node that has just died is still recent, but was made before its connections failed.
         let since_failure = |known: Arc<Known>| self.dial_failure(node).is_some_and(|(_, since)| known.made_at > since);
-        self.is_reachable(node) || self.report_of(node).is_some_and(since_failure)
+        if node == self.own.id() || self.view.hears(node) {
+            Reach::Direct
+        } else if !self.view.transits(node).is_empty() {
+            Reach::Indirect
+        } else if self.report_of(node).is_some_and(since_failure) {
+            Reach::Undialable
+        } else {
+            Reach::Down
+        }
+    }
+
+    /// Releases without reports are assumed to follow the log.
+    pub(super) fn log_of(&self, node: NodeId) -> Log {
+        match (self.raft_fault(node), self.report_of(node).is_none_or(|known| known.condition.can_vote)) {
+            (Some(_), false) => Log::Unusable,
+            (Some(_), true) => Log::Faulty,
+            (None, false) => Log::Empty,
+            (None, true) => Log::Current,
+        }
+    }
+
+    pub(crate) fn is_heard(&self, node: NodeId) -> bool {
+        self.reach(node) == Reach::Direct
+    }
+
+    pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
+        self.reach(node) >= Reach::Indirect
+    }
+
+    pub(crate) fn is_running(&self, node: NodeId) -> bool {
+        self.reach(node) > Reach::Down
+    }
+
+    pub(crate) fn is_available(&self, node: NodeId) -> bool {
+        self.liveness(node).is_available()
+    }
+
+    pub(crate) fn can_vote(&self, node: NodeId) -> bool {
+        self.liveness(node).can_vote()
     }
 
     /// Why this node cannot connect to `node`, and since when.
     pub(crate) fn dial_failure(&self, node: NodeId) -> Option<(DialError, Instant)> {
         match self.reports.contact(node) {
-            Some(Contact::Failed { error, since }) if !self.is_heard(node) => Some((error, since)),
+            Some(Contact::Failed { error, since }) if !self.view.hears(node) => Some((error, since)),
             _ => None,
         }
     }
 
-    /// The other members that cannot connect to `node`, each with its error.
-    pub(crate) fn dial_failures_at_peers(&self, node: NodeId) -> Vec<(NodeId, String)> {
-        let nodes = self.directory.nodes();
-        let peers = nodes
-            .others()
-            .filter(|peer| peer.admitted && self.is_running(peer.id()))
-            .filter_map(|peer| self.report_of(peer.id()));
-        let failure = |peer: Arc<Known>| {
-            Some((peer.node, peer.condition.failures.iter().find(|failure| failure.node_id == node.0)?.error.clone()))
+    /// Why this node cannot send packets directly to `node`.
+    pub(super) fn link_failure(&self, node: NodeId) -> Option<String> {
+        let dead_link = || {
+            Some(format!("control messages pass, but the packet link is down: {}", self.reports.dead_links.lock().get(&node)?))
         };
-        peers.filter_map(failure).collect()
+        self.dial_failure(node).map(|(error, _)| error.to_string()).or_else(dead_link)
     }
 
     /// Whether this node has what there is to know of `node`: its report, or the certainty that none can be had.
@@ -131,22 +160,6 @@ impl Fleet {
         let stopped = (node == self.own.id()).then(|| self.consensus.group().stopped).flatten();
         let reported = || Some(self.report_of(node)?.condition.raft_fault.clone()).filter(|fault| !fault.is_empty());
         stopped.as_deref().map(stopped_fault).or_else(reported)
-    }
-
-    /// Whether the fleet can count on `node`: this node reaches it, and it follows the log.
-    pub(crate) fn is_available(&self, node: NodeId) -> bool {
-        self.is_heard(node) && self.raft_fault(node).is_none()
-    }
-
-    /// Whether Raft runs on `node`, so that it could take part in an election. Releases without reports are assumed to.
-    pub(crate) fn can_vote(&self, node: NodeId) -> bool {
-        self.is_running(node) && self.report_of(node).is_none_or(|known| known.condition.can_vote)
-    }
-
-    /// Members that run, but whose clients get no packets from here.
-    pub(crate) fn undialable(&self) -> BTreeSet<NodeId> {
-        let nodes = self.directory.nodes();
-        nodes.others().map(|node| node.id()).filter(|node| !self.is_reachable(*node) && self.is_running(*node)).collect()
     }
 
     /// The members that refuse this node, or that it refuses, because of the mesh key.

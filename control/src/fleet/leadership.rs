@@ -25,7 +25,7 @@ pub(crate) async fn keep_leader_connected(fleet: Arc<Fleet>, cancel: Cancellatio
             let better = if fleet.consensus.is_leader() { fleet.better_connected_voters() } else { Vec::new() };
             better_since.keep(&better.iter().copied().collect(), now());
             if let Some(heir) = better.into_iter().find(|voter| better_since.lasts(*voter, ADVANTAGE_MIN, now())) {
-                tracing::info!(%heir, "transferring leadership to a voter that is connected with more members");
+                tracing::info!(%heir, "transferring leadership to a voter with better connections or a working disk");
                 drop(tokio::time::timeout(HANDOVER_TIMEOUT, fleet.consensus.hand_over_to(heir)).await);
                 better_since = Since::default();
             }
@@ -43,7 +43,8 @@ impl Fleet {
             let dials = |peer: NodeId| links.get(&voter).is_some_and(|dialled| dialled.contains(&peer));
             self.is_available(voter) && group.tally(|peer| peer == voter || (dials(peer) && self.can_vote(peer))).is_majority()
         };
-        let own_score = score(self.own.id());
+        // A leader whose disk has stalled keeps its term, because heartbeats need no sync.
+        let own_score = if self.consensus.is_disk_stalled() { 0 } else { score(self.own.id()) };
         let mut better: Vec<NodeId> =
             group.voters.iter().copied().filter(|voter| score(*voter) > own_score && could_win(*voter)).collect();
         better.sort_by_key(|voter| std::cmp::Reverse(score(*voter)));

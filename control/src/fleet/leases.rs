@@ -1,4 +1,4 @@
-//! Maintenance leases: at most one node of a region, and one voter, may be out of service at a time. A crashed node counts too.
+//! Maintenance leases: at most one node of a region, and one voter, may be out of service at a time. A failing node counts too.
 //!
 //! The leader grants a lease and stores it in Raft. In a fleet below [`Feature::Leases`] that would raise the feature level and prevent a
 //! rollback, so there a node checks the rule itself and reports the lease in its heartbeats. Two nodes may then get one at the same moment.
@@ -177,7 +177,14 @@ impl Fleet {
         if lease.for_raft().why.len() > WHY_LEN_MAX {
             return Some(format!("field why: at most {WHY_LEN_MAX} bytes"));
         }
-        must_stay(NodeId(lease.node_id), &self.look_at_members(), &self.leases())
+        let (node, mut members) = (NodeId(lease.node_id), self.look_at_members());
+        let failing = self.verdicts().filter(|(_, verdict)| verdict.state == v1::Verdict::Failing);
+        let failing: BTreeSet<NodeId> = failing.map(|(node, _)| node).collect();
+        // Otherwise two failing nodes would block each other's repair.
+        if !failing.contains(&node) {
+            members.iter_mut().for_each(|member| member.alive &= !failing.contains(&member.id));
+        }
+        must_stay(node, &members, &self.leases())
     }
 }
 

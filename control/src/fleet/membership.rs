@@ -16,6 +16,7 @@ use super::votes::{Member, Steadiness, next_voters};
 use super::{Fleet, now};
 use crate::error::AdminError;
 use crate::raft::{Group, NotDone};
+use crate::verdict::{Liveness, Log, Reach};
 
 /// Between looks at who is a member but should not be, or the reverse.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -76,9 +77,10 @@ impl Fleet {
             .iter()
             .map(|member| (NodeId(member.node_id), alive(NodeId(member.node_id)), member.matched_index))
             .collect();
-        let (undialable, leases) = (self.undialable(), self.leases());
+        let leases = self.leases();
         let is_lost = |id: &NodeId| {
-            (view.fenced.contains(id) && !self.is_reachable(*id)) || undialable.contains(id) || self.raft_fault(*id).is_some()
+            let Liveness { reach, log } = self.liveness(*id);
+            (reach == Reach::Down && view.fenced.contains(id)) || reach == Reach::Undialable || log < Log::Empty
         };
         let lost = group.members.iter().copied().filter(is_lost).collect();
         let mut steadiness = self.membership.steadiness.lock();
@@ -166,18 +168,18 @@ impl Fleet {
         other_region(record, nodes.iter().filter(|(id, _)| !view.fenced.contains(id)).map(|(_, known)| known))
     }
 
-    /// What an operator is told who takes a living node for dead; `None` if nobody hears it. Others may name one that died a moment ago for
-    /// some seconds more.
+    /// Says how `node` is known to run; `None` if it is down. Peers may list a node for some seconds after its death.
     pub(crate) async fn sign_of_life(&self, node: NodeId) -> Option<String> {
         let deadline = Instant::now() + SILENCE_AGREED;
         loop {
-            match self.view.transits(node).first() {
-                _ if self.is_heard(node) => return Some("is running".to_owned()),
-                None => return None,
-                Some(witness) if Instant::now() >= deadline => {
-                    return Some(format!("is running (reachable through {}, but not directly)", self.name_of(*witness)));
+            match (self.reach(node), self.view.transits(node).first()) {
+                (Reach::Direct, _) => return Some("is running".to_owned()),
+                (Reach::Down, _) => return None,
+                _ if Instant::now() < deadline => tokio::time::sleep(CHECK_INTERVAL).await,
+                (_, Some(transit)) => {
+                    return Some(format!("is running (reachable through {}, but not directly)", self.name_of(*transit)));
                 }
-                Some(_) => tokio::time::sleep(CHECK_INTERVAL).await,
+                (_, None) => return Some("is running (its reports arrive, but no node can connect to it)".to_owned()),
             }
         }
     }

@@ -6,6 +6,7 @@ pub(crate) mod change;
 mod checked;
 mod clocks;
 pub(crate) mod conflicts;
+mod evidence;
 mod fatal;
 mod first_contact;
 mod gossip;

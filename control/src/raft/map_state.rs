@@ -99,3 +99,8 @@ impl MapState {
 pub(crate) fn region_id(record: &v1::NodeRecord) -> RegionId {
     RegionId(record.region.as_ref().map_or(0, |region| region.id))
 }
+
+/// Whether the node serves DERP, and not only STUN.
+pub(crate) fn is_relay(record: &v1::NodeRecord) -> bool {
+    !record.relay.as_ref().is_some_and(|relay| relay.stun_only)
+}

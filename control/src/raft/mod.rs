@@ -59,6 +59,8 @@ pub(crate) type Raft = openraft::Raft<TypeConfig, Replica>;
 const SNAPSHOT_LOG_BYTES_MIN: u64 = 256 << 20;
 /// How often the log's size is looked at.
 const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often an idle log is synced.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A proposal that is not committed by then has an unknown outcome.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long new voters get to answer a heartbeat before a change of voters.
@@ -129,7 +131,19 @@ impl Consensus {
         let consensus = Self { supervisor: Arc::new(Supervisor::new(launcher, first)) };
         tracker.spawn(Arc::clone(&consensus.supervisor).run(cancel.clone()));
         tracker.spawn(consensus.clone().take_snapshots(SNAPSHOT_LOG_BYTES_MIN, SNAPSHOT_CHECK_INTERVAL, cancel.clone()));
+        tracker.spawn(consensus.clone().check_disk(cancel.clone()));
         Ok(consensus)
+    }
+
+    async fn check_disk(self, cancel: CancellationToken) {
+        while cancel.run_until_cancelled(tokio::time::sleep(DISK_CHECK_INTERVAL)).await.is_some() {
+            self.instance().log.check_disk();
+        }
+    }
+
+    /// Whether entries no longer become durable here. They may still be applied, once other voters have committed them.
+    pub(crate) fn is_disk_stalled(&self) -> bool {
+        self.instance().log.syncs.is_stalled()
     }
 
     /// Answers peers' Raft calls.

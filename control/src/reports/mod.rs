@@ -78,8 +78,10 @@ impl Known {
 pub(crate) struct Reports {
     reports: Mutex<BTreeMap<NodeId, Arc<Known>>>,
     contacts: Mutex<BTreeMap<NodeId, Contact>>,
-    /// This node's latest probes of other nodes, for its next report.
-    own_probes: Mutex<Vec<Probe>>,
+    /// This node's latest probes, for its next report.
+    pub(crate) own_probes: Mutex<Vec<Probe>>,
+    /// The nodes to which this node's packet link is down, each with the last error.
+    pub(crate) dead_links: Mutex<BTreeMap<NodeId, String>>,
 }
 
 impl Reports {
@@ -114,14 +116,6 @@ impl Reports {
     /// All recent reports, this node's included.
     pub(crate) fn all(&self, now: Instant) -> Vec<Arc<Known>> {
         self.reports.lock().values().filter(|known| known.is_fresh(now)).cloned().collect()
-    }
-
-    pub(crate) fn own_probes(&self) -> Vec<Probe> {
-        self.own_probes.lock().clone()
-    }
-
-    pub(crate) fn set_own_probes(&self, probes: Vec<Probe>) {
-        *self.own_probes.lock() = probes;
     }
 
     pub(crate) fn contact(&self, node: NodeId) -> Option<Contact> {

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use causeway_control::{Admin, AdminError, PeerChannels};
+use causeway_control::{Admin, AdminError, PeerChannels, Status};
+use causeway_proto::id::NodeId;
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::DrainStage;
@@ -13,6 +14,7 @@ use futures::future::{BoxFuture, Fuse, join_all};
 
 use super::doors::OpenDoors;
 use crate::admin::operator::{DrainDesk, DrainOrders, ask_other};
+use crate::admin::prober::Probes;
 use crate::dataplane::clients::Registry;
 use crate::server::protocol::claims::Fleet;
 use crate::server::protocol::contract::DrainPlan;
@@ -32,6 +34,8 @@ pub(super) struct Drainer {
     pub(super) peers: PeerChannels,
     pub(super) orders: DrainOrders,
     pub(super) desk: DrainDesk,
+    pub(super) status: Status,
+    pub(super) probes: Probes,
 }
 
 impl Drainer {
@@ -78,7 +82,7 @@ impl Drainer {
             return Ok(None);
         }
         let clients = self.clients.key_count() as u64;
-        if !drain.even_if_crowded {
+        if !drain.even_if_crowded && clients > 0 {
             self.check_room(clients).await?;
         }
         if !drain.without_lease {
@@ -105,16 +109,23 @@ impl Drainer {
         }
     }
 
-    /// Whether there is room where clients go: at the other nodes of this region, or, if there are none, anywhere.
+    /// Checks that working nodes have room where clients go: in this region or, if it has no other node, anywhere.
     async fn check_room(&self, clients: u64) -> Result<(), AdminError> {
         let [near, far] = self.fleet.others();
-        let others = if near.is_empty() { far } else { near };
-        let told = join_all(others.iter().map(|node| ask_other(&self.peers, *node, v1::DrainCall::default()))).await;
-        let room: u64 = told.iter().flatten().map(|other| other.room).sum();
+        let unusable = self.status.unusable_nodes();
+        // The last probe may be half a minute old.
+        let room_at = async |node: NodeId| {
+            let asked = ask_other(&self.peers, node, v1::DrainCall::default());
+            let (answer, works) = tokio::join!(asked, async { !unusable.contains(&node) && !self.probes.fails_now(node).await });
+            works.then(|| answer.map_or(0, |answer| answer.room))
+        };
+        let rooms = join_all(if near.is_empty() { far } else { near }.into_iter().map(room_at)).await;
+        let room: u64 = rooms.iter().flatten().sum();
         if room >= clients {
             return Ok(());
         }
         let remedy = match self.admin.maintenance_elsewhere().as_slice() {
+            [] if rooms.contains(&None) => "repair those that clients cannot use (see `causeway cluster status`)".to_owned(),
             [] => "add a node, raise `limits.connections` on the others".to_owned(),
             others => format!("{}; wait until that has ended", others.join(", and ")),
         };

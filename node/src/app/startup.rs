@@ -33,8 +33,8 @@ use crate::admin::operator::server::{OperatorPort, OperatorServer, OperatorSocke
 use crate::admin::operator::{
     ConfigurationService, MaintenanceService, NetworksService, OperatorParts, OperatorService, ReloadHandle, Tx3Service,
 };
-use crate::admin::prober;
 use crate::admin::usage::Usage;
+use crate::admin::{dead_links, prober};
 use crate::app::mesh_port::{MeshPort, MeshPortParts};
 use crate::base::lifecycle::clock::wall_clock;
 use crate::base::lifecycle::health::{Cause, Health};
@@ -116,9 +116,10 @@ impl Startup<'_> {
 
         // The operator socket can fail to bind, so it comes before the first client.
         let (packets, standalone) = (core.packets.for_operators(), self.config.node.standalone);
-        let probes = prober::start(self.config.prober.as_ref(), &core.control, &context);
+        let probes = prober::start(self.config.prober.as_ref(), &self.config.node.data_dir, &core.control, &context);
+        dead_links::start(Arc::clone(&packets.mesh), &context);
         let events = EventLog::open(&self.config.node.data_dir, &self.config.node.name);
-        let monitor = Monitor::start(&core.control, Arc::clone(&packets.mesh), &context, listing.clone(), probes, events);
+        let monitor = Monitor::start(&core.control, Arc::clone(&packets.mesh), &context, listing.clone(), probes.clone(), events);
         let operator_parts = OperatorParts::new(&core.control, packets, &context, listing.clone(), reload, standalone);
         let routes = mesh_routes(&core, &operator_parts, monitor);
         let drain = operator_parts.drain.clone();
@@ -133,6 +134,8 @@ impl Startup<'_> {
             peers: core.control.peers.clone(),
             orders: drain.open(context.handles.get(), Arc::clone(&context.clients)),
             desk: drain,
+            status: core.control.status.clone(),
+            probes,
         };
         let runtime = self.runtimes.control();
         let metrics = MetricsPort::new(context.site, runtime.clone(), self.tasks.clone());

@@ -40,6 +40,9 @@ pub(super) struct NodeView {
     claims: u64,
     /// 0: not told.
     pub(super) feature_level: u32,
+    /// Empty if the node asked runs a release before 0.3.0.
+    verdict: String,
+    proofs: Vec<String>,
 }
 
 impl NodeView {
@@ -67,6 +70,8 @@ impl NodeView {
             fenced: summary.fenced,
             claims: summary.claims,
             feature_level: summary.feature_level,
+            verdict: v1::Verdict::told(summary.verdict, ""),
+            proofs: summary.proofs.iter().map(|proof| v1::Proof::told(*proof, "")).collect(),
         }
     }
 
@@ -76,6 +81,8 @@ impl NodeView {
             .property("name", &*self.name)
             .property("id", &*self.node_id)
             .property("region", format!("{} ({})", self.region, self.region_id))
+            .property("verdict", &*self.verdict)
+            .property("proofs", self.proofs.join(", "))
             .property("Raft", &*self.raft_role)
             .property("reachable", yes_no(self.heard))
             .property("fenced", yes_no(self.fenced))
@@ -113,7 +120,8 @@ pub(super) fn known_levels(nodes: &[NodeView]) -> String {
 }
 
 pub(super) fn node_table(nodes: &[NodeView]) -> Table {
-    let mut table = Table::new(["NODE", "ID", "REGION", "RAFT", "REACHABLE", "FENCED", "EPOCH", "CLAIMS", "MESH", "VERSION"]);
+    let mut table =
+        Table::new(["NODE", "ID", "REGION", "RAFT", "REACHABLE", "FENCED", "EPOCH", "CLAIMS", "MESH", "VERSION", "VERDICT"]);
     for node in nodes {
         table.row([
             node.name.clone(),
@@ -126,6 +134,7 @@ pub(super) fn node_table(nodes: &[NodeView]) -> Table {
             count(node.claims),
             node.mesh_addr.clone(),
             node.version.clone(),
+            node.verdict.clone(),
         ]);
     }
     table

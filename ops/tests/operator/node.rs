@@ -43,6 +43,8 @@ fn record(node_id: u64, name: &str, region: u64, code: &str) -> v1::NodeRecord {
 
 fn summaries() -> Vec<v1::NodeSummary> {
     let summary = |record, role: v1::RaftRole, claims| v1::NodeSummary {
+        verdict: v1::Verdict::Verified.into(),
+        proofs: vec![v1::Proof::Relay.into()],
         node: Some(record),
         raft_role: role.word(),
         role: role.into(),

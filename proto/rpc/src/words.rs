@@ -39,10 +39,20 @@ words! {
     JoinPolicy: "JOIN_POLICY_",
     RaftRole: "RAFT_ROLE_",
     RaftState: "RAFT_STATE_",
+    Verdict: "VERDICT_",
+    Proof: "PROOF_",
     PresenceChangeKind: "PRESENCE_CHANGE_KIND_",
     HopRole: "HOP_ROLE_",
     HopAction: "HOP_ACTION_",
     DropReason: "DROP_REASON_",
+}
+
+impl v1::Proof {
+    /// Whether no client can use a node that fails this check.
+    #[must_use]
+    pub const fn is_essential(self) -> bool {
+        matches!(self, Self::Dns | Self::Port | Self::Tls | Self::Login | Self::Relay)
+    }
 }
 
 impl v1::Lease {

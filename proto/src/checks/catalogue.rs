@@ -48,7 +48,7 @@ catalogue! {
         "start it, or check its firewall and `advertise.mesh`; evict it if it is gone permanently";
     LinkDown, "link_down", Failure,
         "a node is unreachable from some others; packets take another route if there is one",
-        "check the network between the nodes, their firewalls and `advertise.mesh`";
+        "check the network between the nodes, their firewalls, `advertise.mesh` and the path's MTU";
     NodeNotSynced, "node_not_synced", Failure,
         "a node has started or changed, and it and the fleet have not caught up with each other",
         "wait a few seconds; then check its log, the join policy and its connection to the leader";
@@ -143,7 +143,7 @@ catalogue! {
         "check that the server has a certificate for this name, and that it and its load balancer agree on TLS and the PROXY protocol";
     CertificateUntrusted, "certificate_untrusted", Failure,
         "the certificate is not from a trusted CA",
-        "serve the full chain; for a private CA pass `--tls-ca`; for a self-signed certificate check the map that pins it";
+        "serve the full chain; for a private CA set `prober.ca_file` on the nodes (for the doctor, `--tls-ca`); for a self-signed certificate check the map that pins it";
     CertificateWrongName, "certificate_wrong_name", Failure,
         "the certificate is for another name",
         "issue one for the name that clients use, or correct that name";

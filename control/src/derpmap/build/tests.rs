@@ -230,3 +230,24 @@ fn nodes_and_regions_keep_their_places_whatever_order_they_came_in() {
         assert_eq!((map(&fleet), map(&restored)), (expected.clone(), expected.clone()), "turn {turn}");
     }
 }
+
+#[test]
+fn a_node_is_probed_by_its_own_entry_or_its_balancer_even_while_it_is_not_listed() {
+    let (mut fleet, mut record) = (fleet(&THREE), sample_record("b1", 2));
+    unlist(&mut fleet, "b1");
+    let mut entry = |record: &v1::NodeRecord, settings| {
+        fleet.derp_map.settings = Some(settings);
+        published_entry(&fleet.derp_map, record).unwrap_or_default().name
+    };
+    let balanced = |id| v1::DerpMapSettings {
+        regions: vec![v1::DerpRegionSettings { mode: Some(Balanced.into()), ..balancer(id, "lb.example") }],
+        ..Default::default()
+    };
+    assert_eq!(entry(&record, of_mode(CrossListed)), "b1");
+    assert_eq!(entry(&record, balanced(1)), "b1");
+    assert_eq!(entry(&record, balanced(2)), "balanced@2");
+    let single_region = Some(v1::Region { id: 9, ..Default::default() });
+    assert_eq!(entry(&record, v1::DerpMapSettings { mode: SingleRegion.into(), single_region, ..balanced(9) }), "balanced@9");
+    record.relay.get_or_insert_default().stun_only = true;
+    assert_eq!(entry(&record, balanced(2)), "", "it serves only STUN, and is not behind the balancer");
+}

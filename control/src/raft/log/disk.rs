@@ -21,6 +21,7 @@ use raft_log::api::raft_log_writer::RaftLogWriter;
 use raft_log::codeq::{Decode, Encode};
 use tokio::sync::oneshot;
 
+use super::syncs::{PendingSync, Syncs};
 use crate::durable::make_dir;
 use crate::platform;
 use crate::raft::codec::{payload_from, payload_to};
@@ -77,6 +78,7 @@ pub(crate) struct DiskLog {
     /// `None` once it is closed.
     log: Arc<RwLock<Option<raft_log::RaftLog<LogTypes>>>>,
     appended_bytes: Arc<AtomicU64>,
+    pub(crate) syncs: Syncs,
 }
 
 impl DiskLog {
@@ -95,7 +97,7 @@ impl DiskLog {
         let log = raft_log::RaftLog::open(Arc::new(config)).map_err(|source| explain(dir, source))?;
         sync_dir(dir).map_err(io_error)?;
         let appended_bytes = Arc::new(AtomicU64::new(files_bytes(dir).map_err(io_error)?));
-        Ok(Self { log: Arc::new(RwLock::new(Some(log))), appended_bytes })
+        Ok(Self { log: Arc::new(RwLock::new(Some(log))), appended_bytes, syncs: Syncs::default() })
     }
 
     /// Whether `dir` holds a log.
@@ -147,9 +149,17 @@ impl DiskLog {
         let (done, flushed) = oneshot::channel();
         self.write(|log| {
             log.append(entries.iter().map(|entry| (StoredLogId::from(entry.log_id), StoredPayload::encode(&entry.payload))))?;
-            log.flush(true, Some(Flushed::Alone(done)))
+            log.flush(true, Some(Flushed(self.syncs.begin(), Waiter::Alone(done))))
         })?;
         self.flushed(flushed).await
+    }
+
+    /// Starts a sync unless one is pending, so that an idle node notices a stalled disk too.
+    pub(crate) fn check_disk(&self) {
+        if self.syncs.is_idle() {
+            // The next write reports a failure.
+            drop(self.write(|log| log.flush(true, Some(Flushed(self.syncs.begin(), Waiter::Nobody)))));
+        }
     }
 
     async fn flushed(&self, flushed: oneshot::Receiver<Result<(), io::Error>>) -> Result<(), io::Error> {
@@ -273,7 +283,7 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
         let (done, flushed) = oneshot::channel();
         self.write(|log| {
             log.save_vote((*vote).into())?;
-            log.flush(true, Some(Flushed::Alone(done)))
+            log.flush(true, Some(Flushed(self.syncs.begin(), Waiter::Alone(done))))
         })?;
         self.flushed(flushed).await
     }
@@ -301,6 +311,7 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        self.syncs.wait_for_room().await;
         let mut bytes = 0;
         let stored: Vec<_> = entries
             .into_iter()
@@ -313,7 +324,7 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
         self.write(|log| {
             log.append(stored)?;
             self.appended_bytes.fetch_add(bytes, Ordering::Relaxed);
-            log.flush(true, Some(Flushed::Entries(callback)))
+            log.flush(true, Some(Flushed(self.syncs.begin(), Waiter::Entries(callback))))
         })
     }
 
@@ -339,8 +350,11 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
     }
 }
 
-/// Told when bytes are on disk, or not.
-enum Flushed {
+/// The callback for a sync.
+struct Flushed(PendingSync, Waiter);
+
+enum Waiter {
+    Nobody,
     /// A vote, or an entry that Raft has not asked for.
     Alone(oneshot::Sender<Result<(), io::Error>>),
     Entries(IOFlushed<TypeConfig>),
@@ -348,10 +362,14 @@ enum Flushed {
 
 impl raft_log::Callback for Flushed {
     fn send(self, result: Result<(), io::Error>) {
-        let acknowledge = move || match self {
-            // A receiver that is gone no longer wants to know.
-            Self::Alone(done) => drop(done.send(result)),
-            Self::Entries(callback) => callback.io_completed(result),
+        let Self(pending, waiter) = self;
+        let acknowledge = move || {
+            drop(pending);
+            match waiter {
+                Waiter::Nobody => {}
+                Waiter::Alone(done) => drop(done.send(result)),
+                Waiter::Entries(callback) => callback.io_completed(result),
+            }
         };
         match platform::simulator() {
             Some(simulator) => simulator.after_sync(Box::new(acknowledge)),

@@ -1,6 +1,7 @@
 //! The durable Raft log.
 
 mod disk;
+mod syncs;
 
 pub use disk::LogError;
 pub(crate) use disk::{Appended, DiskLog};

@@ -7,11 +7,11 @@ use causeway_client::Trust;
 use crate::base::config::{Check, Section, optional_path, section};
 
 section! {
-    /// Checks of other nodes, made as a client would make them (docs/operations/prober.md).
+    /// Checks of this node and others, made as a client would make them (docs/operations/prober.md).
     pub struct ProberSection {
-        /// Whether this node probes others. It answers their probes either way.
+        /// Whether this node makes probes. It answers other nodes' probes either way.
         enabled: bool = true;
-        /// Time between rounds of at most three probes, {range}.
+        /// Longest time between probes of one node, {range}.
         interval_seconds: u64 = 30, range: 1..=3_600;
         /// PEM file with the root certificates that verify other nodes' DERP ports. Empty: the system's.
         ca_file: String;

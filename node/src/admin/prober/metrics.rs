@@ -1,5 +1,6 @@
 //! What is counted about probes.
 
+use causeway_proto::checks::Code;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -31,13 +32,18 @@ impl Default for ProbeMetrics {
 
 impl ProbeMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register("causeway_probe_results", "Probes of other nodes, by their first failed check", self.results.clone());
+        registry.register(
+            "causeway_probe_results",
+            "Probes made by this node, by their first failed check",
+            self.results.clone(),
+        );
         let help = "Time of a packet each way between clients of this node and of a probed one";
         registry.register_with_unit("causeway_probe_round_trip", help, Unit::Seconds, self.round_trip.clone());
     }
 
     pub(super) fn count(&self, outcome: &Outcome) {
-        self.results.get_or_create(&outcome.code.map_or(PASSED, |code| Label { code: code.entry().name })).inc();
+        let code = outcome.failed.first().and_then(|check| Code::named(&check.code));
+        self.results.get_or_create(&code.map_or(PASSED, |code| Label { code: code.entry().name })).inc();
         if let Some(rtt) = outcome.rtt {
             self.round_trip.observe(rtt.as_secs_f64());
         }

@@ -1,5 +1,6 @@
 //! One probe of one node. While all is well, it does nothing that the target counts as a refusal.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,19 +8,50 @@ use std::time::Duration;
 use causeway_client::probe::{self, Check, Status, Step, Visitor};
 use causeway_client::{ClientBuilder, Endpoint};
 use causeway_proto::checks::Code;
-use causeway_proto::derpmap::Node;
+use causeway_proto::derpmap::{Node, NodeAddress};
+use causeway_rpc::wire::peer::FailedCheck;
+use causeway_rpc::wire::v1::Proof;
 
 use crate::dataplane::router::Router;
 use crate::dataplane::router::probes::Mailbox;
 use crate::ingress::derp::prober_keys::{ProberKeys, mailbox_key};
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The checks that were made. Those that depend on a failed one are absent.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Outcome {
-    /// Of the first check that failed or, without one, that warned.
-    pub(super) code: Option<Code>,
-    pub(super) detail: String,
+    pub(super) passed: BTreeSet<Proof>,
+    /// The most fundamental first.
+    pub(super) failed: Vec<FailedCheck>,
     /// Of the packet.
     pub(super) rtt: Option<Duration>,
+}
+
+impl Outcome {
+    /// Records `check` as the result for `proof`, and returns whether it passed.
+    fn add(&mut self, proof: Proof, check: &Check) -> bool {
+        match check.code {
+            Some(code) => self.fail(proof, code, check),
+            None => self.passed.extend([proof]),
+        }
+        check.code.is_none()
+    }
+
+    fn fail(&mut self, proof: Proof, code: Code, check: &Check) {
+        let (code, detail) = (code.entry().name.to_owned(), check.detail.clone());
+        self.failed.push(FailedCheck { proof: proof.into(), code, detail, ..FailedCheck::default() });
+        self.failed.sort_by_key(|check| (check.proof() == Proof::Unspecified, check.proof()));
+    }
+}
+
+/// What the result of [`probe::check_certificate`] disproves.
+fn disproved(check: &Check) -> Option<Proof> {
+    Some(match check.code? {
+        Code::DnsNoAddress | Code::PortRefused | Code::PortUnreachable => Proof::Port,
+        Code::CertificateUntrusted => Proof::TrustedCa,
+        // The clock is the prober's.
+        Code::CertificateExpiring | Code::ClockWrong => Proof::Unspecified,
+        _ => Proof::Tls,
+    })
 }
 
 #[derive(Debug)]
@@ -35,38 +67,81 @@ impl Steps {
     pub(super) async fn run(&self, entry: &Node, may_log_in: bool) -> Outcome {
         let entry = without_needless_lookup(entry);
         let (dns, addresses) = probe::resolve(&entry).await;
-        let mut checks = vec![dns];
-        if !addresses.is_empty() {
-            let (derp, stun) =
-                tokio::join!(self.check_derp(&entry, may_log_in), probe::check_stun(&addresses, entry.stun_port()));
-            // Nodes may reach each other through a NAT that clients do not pass.
-            checks.extend(derp.into_iter().chain(stun).filter(|check| check.code != Some(Code::StunAddressPrivate)));
+        let mut outcome = Outcome::default();
+        if !outcome.add(Proof::Dns, &dns) {
+            return outcome;
         }
-        let relayed = checks.iter().find(|check| check.step == Step::Relay).and_then(|check| check.rtt_us);
-        let rtt = relayed.and_then(|us| us.try_into().ok()).map(Duration::from_micros);
-        let findings = checks.iter().filter(|check| check.code.is_some());
-        let Some(check) = findings.min_by_key(|check| (check.status != Status::Failed, check.step)) else {
-            return Outcome { rtt, ..Outcome::default() };
+        let derp = async {
+            let (client, endpoint) = self.check_tls(&Endpoint::of_node(&entry)?, &addresses, &mut outcome).await?;
+            if may_log_in {
+                self.check_login(client, endpoint, &mut outcome).await;
+            }
+            Some(())
         };
-        let hint = if check.code == Some(Code::CertificateUntrusted) { "not trusted by `prober.ca_file`: " } else { "" };
-        Outcome { code: check.code, detail: format!("{hint}{}", check.detail), rtt }
+        let (_, stun) = tokio::join!(derp, probe::check_stun(&addresses, entry.stun_port()));
+        for (proof, check) in
+            [Proof::StunIpv4, Proof::StunIpv6].into_iter().zip(stun).filter(|(_, check)| check.status != Status::Skipped)
+        {
+            // Nodes may reach each other through a NAT that clients do not pass.
+            let code = check.code.filter(|code| *code != Code::StunAddressPrivate).map(|_| Code::StunUnanswered);
+            outcome.add(proof, &Check { code, ..check });
+        }
+        outcome
     }
 
-    async fn check_derp(&self, entry: &Node, may_log_in: bool) -> Vec<Check> {
-        let Some(endpoint) = Endpoint::of_node(entry) else { return Vec::new() };
-        let certificate = probe::check_certificate(&self.client, &endpoint).await;
-        if certificate.has_failed() || !may_log_in {
-            return vec![certificate];
-        }
-        let (app_name, key) = self.keys.generate();
-        let relay = match Visitor::log_in(&self.client.clone().key(key).app_name(&app_name).endpoint(endpoint.clone())).await {
-            Ok(visitor) => self.check_relaying(visitor).await,
-            Err(error) => {
-                let earlier = probe::check_https(&self.client, &endpoint).await.into_iter().find(Check::has_failed);
-                earlier.unwrap_or_else(|| Step::Login.found(probe::classify_login(&error), error))
-            }
+    /// Checks the port and the certificate in each address family that this node has a route for. Returns how to log in, if one works.
+    async fn check_tls(
+        &self,
+        endpoint: &Endpoint,
+        addresses: &[IpAddr],
+        outcome: &mut Outcome,
+    ) -> Option<(ClientBuilder, Endpoint)> {
+        let in_family = async |family: Proof, endpoint: Endpoint| {
+            let address = addresses.iter().find(|address| address.is_ipv4() == (family == Proof::Ipv4)).copied()?;
+            probe::udp_socket_to((address, endpoint.port).into()).await?;
+            Some((family, probe::check_certificate(&self.client, &endpoint).await, endpoint))
         };
-        vec![certificate, relay]
+        let (ipv4, ipv6) = tokio::join!(
+            in_family(Proof::Ipv4, Endpoint { ipv6: NodeAddress::Disabled, ..endpoint.clone() }),
+            in_family(Proof::Ipv6, Endpoint { ipv4: NodeAddress::Disabled, ..endpoint.clone() }),
+        );
+        let (broken, working): (Vec<_>, Vec<_>) =
+            ipv4.into_iter().chain(ipv6).partition(|(_, check, _)| disproved(check).is_some_and(Proof::is_essential));
+        let Some((_, check, endpoint)) = working.first().or(broken.first()) else {
+            outcome.add(Proof::Port, &Step::Port.found(Code::PortUnreachable, "the prober has no route to any of its addresses"));
+            return None;
+        };
+        let fault = disproved(check);
+        outcome.passed.extend((fault != Some(Proof::Port)).then_some(Proof::Port));
+        if let Some(proof) = fault {
+            outcome.add(proof, check);
+        }
+        working.first()?;
+        outcome.passed.extend(working.iter().map(|(family, ..)| *family).chain([Proof::Tls]));
+        broken.iter().for_each(|(family, check, _)| outcome.fail(*family, Code::AddressUnreachable, check));
+        if check.has_failed() {
+            // Clients may accept the certificate, and a prober's login reveals no secret.
+            return Some(probe::without_verification(&self.client, endpoint));
+        }
+        outcome.passed.extend(probe::needs_trusted_ca(endpoint).then_some(Proof::TrustedCa));
+        Some((self.client.clone(), endpoint.clone()))
+    }
+
+    async fn check_login(&self, client: ClientBuilder, endpoint: Endpoint, outcome: &mut Outcome) {
+        let (app_name, key) = self.keys.generate();
+        let client = client.key(key).app_name(&app_name).endpoint(endpoint.clone());
+        match Visitor::log_in(&client).await {
+            Ok(visitor) => {
+                let relay = self.check_relaying(visitor).await;
+                outcome.passed.insert(Proof::Login);
+                outcome.add(Proof::Relay, &relay);
+                outcome.rtt = relay.rtt_us.and_then(|us| us.try_into().ok()).map(Duration::from_micros);
+            }
+            Err(error) => {
+                let earlier = probe::check_https(&client, &endpoint).await.into_iter().find(Check::has_failed);
+                outcome.add(Proof::Login, &earlier.unwrap_or_else(|| Step::Login.found(probe::classify_login(&error), error)));
+            }
+        }
     }
 
     /// Sends a packet from `visitor`, a client of the target, to a mailbox at this node, which sends it back.

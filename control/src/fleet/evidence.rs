@@ -1,0 +1,178 @@
+//! Collects what this node knows about each node, for the [verdict](crate::verdict).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use causeway_proto::checks::Code;
+use causeway_proto::id::NodeId;
+use causeway_proto::presence::KeySpace;
+
+use super::{Fleet, now};
+use crate::discovery::{NodeEntry, NodeSet};
+use crate::raft::Group;
+use crate::raft::history::Branch;
+use crate::raft::map_state::is_relay;
+use crate::verdict::{Evidence, Observation, Reach, Verdict, has_admission_fault, judge};
+
+/// A code, and the end of a sentence that begins with the node's name.
+type Fault = (Code, String);
+
+/// What the running nodes report about one node.
+#[derive(Default)]
+struct Testimony {
+    probes: Vec<Observation>,
+    /// The members that cannot send packets to it, each with its error.
+    link_failures: Vec<(NodeId, String)>,
+}
+
+impl Fleet {
+    pub(crate) fn verdicts(&self) -> impl Iterator<Item = (NodeId, Verdict)> + use<> {
+        self.evidence().into_iter().map(|evidence| (evidence.node, judge(&evidence)))
+    }
+
+    /// The evidence about every known node.
+    pub(crate) fn evidence(&self) -> Vec<Evidence> {
+        let (nodes, group, leases) = (self.directory.nodes(), self.consensus.group(), self.leases());
+        let owners = self.view.owners().into_iter();
+        let with_clients: BTreeSet<NodeId> =
+            owners.filter(|owner| owner.claims[KeySpace::Derp] > 0).map(|owner| owner.node).collect();
+        let admits = |node: &NodeId| {
+            self.report_of(*node).is_some_and(|known| known.condition.checks_admission)
+                && !has_admission_fault(&self.usability.of(*node).warnings)
+        };
+        let is_admission_fault_shared = 2 * nodes.iter().map(NodeEntry::id).filter(admits).count() < nodes.len();
+        let mut testimonies = self.testimonies(&nodes);
+
+        let evidence = |entry: &NodeEntry| {
+            let (node, name) = (entry.id(), &entry.record.name);
+            let (reach, is_leased, report) = (self.reach(node), leases.contains_key(&node), self.usability.of(node));
+            let Testimony { probes, link_failures } = testimonies.remove(&node).unwrap_or_default();
+            let absence = match reach {
+                Reach::Direct => self.unreachable_from(entry, &link_failures).or_else(|| self.not_synced(entry, &group)),
+                _ => Some(self.unreachable(entry, reach, &group, is_leased)),
+            };
+            let faults = if reach > Reach::Down { self.control_faults(entry) } else { Vec::new() };
+            let finding = |(code, fault): Fault| code.of_node(node, format!("node `{name}` {fault}"));
+            Evidence {
+                node,
+                name: name.clone(),
+                reach,
+                is_leased,
+                is_alone: nodes.len() == 1,
+                is_stun_only: !is_relay(&entry.record),
+                has_clients: with_clients.contains(&node),
+                is_admission_fault_shared,
+                absence: absence.map(finding),
+                faults: faults.into_iter().map(finding).collect(),
+                refusals: report.faults.clone(),
+                degradations: report.warnings.clone(),
+                probes,
+            }
+        };
+        nodes.iter().map(evidence).collect()
+    }
+
+    /// The epoch of the newest known process of `node`.
+    pub(crate) fn epoch_of(&self, node: NodeId) -> u64 {
+        self.incarnations.epoch_of(node).max(self.view.cursor(node).epoch).0
+    }
+
+    fn testimonies(&self, nodes: &NodeSet) -> BTreeMap<NodeId, Testimony> {
+        let mut all: BTreeMap<NodeId, Testimony> = BTreeMap::new();
+        let own_probes = self.reports.own_probes.lock().clone();
+        for witness in nodes.iter().filter(|node| self.reach(node.id()) > Reach::Down) {
+            let Some(report) = self.report_of(witness.id()) else { continue };
+            let (by, condition) = (report.node, &report.condition);
+            // This node's report trails its probes, which matters right after its start.
+            let (probes, own_probe) =
+                if by == self.own.id() { (&own_probes, &None) } else { (&condition.probes, &condition.own_probe) };
+            for probe in probes.iter().chain(own_probe) {
+                let target = NodeId(probe.node_id);
+                all.entry(target).or_default().probes.extend(Observation::new(
+                    by,
+                    &witness.record.name,
+                    probe,
+                    self.epoch_of(target),
+                ));
+            }
+            for failure in condition.failures.iter().filter(|_| witness.admitted) {
+                all.entry(NodeId(failure.node_id)).or_default().link_failures.push((by, failure.error.clone()));
+            }
+        }
+        all
+    }
+
+    fn unreachable(&self, node: &NodeEntry, reach: Reach, group: &Group, is_leased: bool) -> Fault {
+        let (id, address, nodes) = (node.id(), &node.record.mesh_addr, self.directory.nodes());
+        let role = if group.voters.contains(&id) { "(a voter) " } else { "" };
+        let cause = self
+            .dial_failure(id)
+            .map(|(error, since)| format!(" for {} ({error})", rounded(now().saturating_duration_since(since))));
+        let has_successor =
+            nodes.iter().any(|other| other.record.name == node.record.name && self.reach(other.id()) == Reach::Direct);
+        let remedy = match self.view.transits(id).first() {
+            _ if has_successor => {
+                format!("another node has its name. If its machine was rebuilt, evict the old one (`causeway node evict {id}`)")
+            }
+            Some(transit) => format!("packets to it go through {}. Check the network between the two", self.name_of(*transit)),
+            None if reach == Reach::Undialable => {
+                "it is running, but its clients get no packets from here. Check its firewall and `advertise.mesh`".to_owned()
+            }
+            None if is_leased => "it is in maintenance".to_owned(),
+            None if !node.admitted => "it is not in the fleet yet".to_owned(),
+            None => format!("start it, or if it is gone permanently, evict it (`causeway node evict {id}`)"),
+        };
+        let code = if reach == Reach::Indirect { Code::LinkDown } else { Code::NodeUnreachable };
+        (code, format!("{role}is unreachable at {address}{}: {remedy}", cause.unwrap_or_default()))
+    }
+
+    fn unreachable_from(&self, node: &NodeEntry, failures: &[(NodeId, String)]) -> Option<Fault> {
+        let ((_, error), address) = (failures.first()?, &node.record.mesh_addr);
+        let peers = self.names_of(&failures.iter().map(|(peer, _)| *peer).collect::<Vec<_>>());
+        let remedy = "check firewalls, `advertise.mesh` and the path's MTU";
+        Some((Code::LinkDown, format!("is unreachable from {peers} at {address} ({error}): {remedy}")))
+    }
+
+    fn not_synced(&self, node: &NodeEntry, group: &Group) -> Option<Fault> {
+        let id = node.id();
+        let fault = if node.fenced {
+            "is running but fenced: the leader has had no heartbeat from it"
+        } else if !group.voters.is_empty() && !group.voters.contains(&id) && !group.members.contains(&id) {
+            "is not in the fleet yet"
+        } else if !self.has_been_tried(id) {
+            "has not reported its health yet"
+        } else {
+            return None;
+        };
+        Some((Code::NodeNotSynced, fault.to_owned()))
+    }
+
+    fn control_faults(&self, node: &NodeEntry) -> Vec<Fault> {
+        let id = node.id();
+        let mut faults = Vec::from_iter(self.raft_fault(id).filter(|_| node.admitted).map(|fault| (Code::RaftFault, fault)));
+        if self.level_of_node(id).is_some_and(|level| (1..self.level()).contains(&level)) {
+            let fault = format!("runs a release that is too old for this fleet ({}): upgrade it", node.record.version);
+            faults.push((Code::ReleaseTooOld, fault));
+        }
+        if let Some(known) = self.report_of(id) {
+            let clock_fault = &known.condition.clock_fault;
+            faults.extend((!clock_fault.is_empty()).then(|| (Code::NodeClockWrong, clock_fault.clone())));
+            let history = known.condition.history.as_ref().map(Branch::id);
+            if node.admitted
+                && id != self.own.id()
+                && (history != Some(self.consensus.history().id()) || !known.progress.in_history)
+            {
+                faults.push((Code::NodeNotSynced, "has not caught up with the latest recovery yet".to_owned()));
+            }
+        }
+        faults
+    }
+}
+
+fn rounded(time: Duration) -> String {
+    match time.as_secs() {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7200 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3600),
+    }
+}

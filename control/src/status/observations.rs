@@ -1,0 +1,73 @@
+//! What the rest of the node contributes to the verdicts: its probes, and the state of its packet links.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use causeway_proto::derpmap::Node;
+use causeway_proto::id::{NodeId, RegionId};
+use causeway_rpc::wire::peer::Probe;
+
+use super::Status;
+use crate::derpmap::build::published_entry;
+use crate::discovery::NodeEntry;
+use crate::raft::map_state::region_id;
+use crate::reports::Contact;
+use crate::verdict::{Reach, is_closed};
+
+/// A node as the prober needs to know it.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct ProbeTarget {
+    pub node: NodeId,
+    pub epoch: u64,
+    pub region: RegionId,
+    /// How clients reach it. It has an entry even while it is not listed, so that its repair is noticed.
+    pub entry: Node,
+    /// This node is directly connected with it.
+    pub is_connected: bool,
+    /// It is connected, and claims to accept clients.
+    pub is_open: bool,
+    /// A release before 0.2.0 would refuse a prober's login, or take it for a client's.
+    pub recognises_probers: bool,
+}
+
+#[doc(hidden)]
+impl Status {
+    /// Every node that clients may be sent to, including this one.
+    #[must_use]
+    pub fn probe_targets(&self) -> Vec<ProbeTarget> {
+        let fleet = &self.fleet;
+        let state = Arc::clone(&fleet.consensus.machine().subscribe().borrow().fleet);
+        let target = |known: &NodeEntry| {
+            let node = known.id();
+            let (record, report) = (state.nodes.get(&node).unwrap_or(&known.record), fleet.usability.of(node));
+            let is_connected = fleet.reach(node) == Reach::Direct;
+            Some(ProbeTarget {
+                node,
+                epoch: fleet.epoch_of(node),
+                region: region_id(record),
+                entry: published_entry(&state.derp_map, record)?,
+                is_connected,
+                is_open: is_connected && fleet.has_been_tried(node) && !is_closed(&report.faults, &report.warnings),
+                recognises_probers: fleet.reports.contact(node) != Some(Contact::Legacy),
+            })
+        };
+        fleet.directory.nodes().iter().filter_map(target).collect()
+    }
+
+    /// Waits for the next multiple of `period` on the control plane's timer, which saves an idle node a wakeup.
+    pub fn tick(&self, period: Duration) -> tokio::time::Sleep {
+        self.fleet.ticker.tick(period)
+    }
+
+    /// Replaces this node's probes in its health reports.
+    pub fn set_probes(&self, probes: Vec<Probe>) {
+        *self.fleet.reports.own_probes.lock() = probes;
+    }
+
+    /// Replaces the packet links that this node reports as down, each with its last error.
+    pub fn set_dead_links(&self, links: BTreeMap<NodeId, String>) {
+        *self.fleet.reports.dead_links.lock() = links;
+    }
+}

@@ -1,0 +1,122 @@
+//! What the probes of one node amount to. A failed probe may be the prober's fault, so it counts only with corroboration.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use causeway_proto::checks::{Code, Finding, Severity};
+use causeway_proto::id::NodeId;
+use causeway_rpc::wire::peer::{FailedCheck, Probe};
+use causeway_rpc::wire::v1::Proof;
+
+use super::{Evidence, Service};
+
+/// So many probers must agree to fail a check that never passed, or to take a node out of the DERP map.
+const WITNESSES_MIN: usize = 2;
+
+/// One prober's latest probe of a node.
+#[derive(Debug, Clone)]
+pub(crate) struct Observation {
+    pub(super) by: NodeId,
+    pub(super) by_name: String,
+    /// It is of the node's current process. Otherwise only its failures count: a restart repairs nothing until a probe says so.
+    pub(super) is_current: bool,
+    pub(super) passed: BTreeSet<Proof>,
+    pub(super) failed: Vec<FailedCheck>,
+}
+
+impl Observation {
+    /// `epoch` is that of the target's current process. `None` if the probe says nothing about it.
+    pub(crate) fn new(by: NodeId, by_name: &str, probe: &Probe, epoch: u64) -> Option<Self> {
+        let is_current = probe.epoch >= epoch.max(1);
+        let (mut passed, mut failed): (BTreeSet<Proof>, _) = (probe.passed().collect(), probe.failed.clone());
+        // 0.2.0 reports only a code, and does not probe a new process before its next round.
+        if passed.is_empty() && failed.is_empty() {
+            if !is_current {
+                return None;
+            } else if probe.code.is_empty() {
+                passed.extend([Proof::Dns, Proof::Port, Proof::Tls, Proof::Login, Proof::Relay]);
+            } else {
+                failed.push(FailedCheck { code: probe.code.clone(), detail: probe.detail.clone(), ..FailedCheck::default() });
+            }
+        }
+        Some(Self { by, by_name: by_name.to_owned(), is_current, passed, failed })
+    }
+
+    /// Whether the current process passes every essential check that applies to it.
+    fn is_usable(&self) -> bool {
+        self.is_current && !self.passed.is_empty() && !self.failed.iter().any(|check| check.proof().is_essential())
+    }
+}
+
+pub(super) struct Probed {
+    pub(super) proofs: BTreeSet<Proof>,
+    pub(super) findings: Vec<Finding>,
+    pub(super) service: Service,
+    /// The node used to accept probes, and its current process has not been probed.
+    pub(super) is_pending: bool,
+}
+
+type Failures<'a> = Vec<(&'a Observation, &'a FailedCheck)>;
+
+pub(super) fn judge(evidence: &Evidence) -> Probed {
+    // A node's probe of itself bypasses the firewalls in front of its host, so its success counts only if no other is possible.
+    let outside = || evidence.probes.iter().filter(|seen| seen.by != evidence.node || evidence.is_alone);
+    let proofs: BTreeSet<Proof> = outside().filter(|seen| seen.is_current).flat_map(|seen| &seen.passed).copied().collect();
+    let used_to_pass = outside().any(|seen| !seen.is_current && seen.passed.contains(&Proof::Port));
+    let is_pending = used_to_pass && !proofs.contains(&Proof::Port);
+
+    // Each essential check needs the one before it, so they are judged as one.
+    let mut by_proof: BTreeMap<Proof, Failures<'_>> = BTreeMap::new();
+    for (seen, check) in evidence.probes.iter().flat_map(|seen| seen.failed.iter().map(move |check| (seen, check))) {
+        by_proof.entry(if check.proof().is_essential() { Proof::Relay } else { check.proof() }).or_default().push((seen, check));
+    }
+    let (mut findings, mut service) = (Vec::new(), Service::Usable);
+    for (proof, failures) in by_proof {
+        let passes_at_another =
+            if proof.is_essential() { outside().any(Observation::is_usable) } else { proofs.contains(&proof) };
+        let Some(severity) = severity(evidence, proof, &failures, passes_at_another) else { continue };
+        findings.extend(finding(evidence, severity, &failures));
+        if severity == Severity::Failure && proof.is_essential() {
+            let witnesses = failures.iter().filter(|(_, check)| check.passed_before).count();
+            service = if witnesses >= WITNESSES_MIN { Service::Broken } else { Service::Doubtful };
+        }
+    }
+    findings.sort_by_key(|finding| (finding.code, finding.severity));
+    findings.dedup_by_key(|finding| finding.code);
+    Probed { proofs, findings, service, is_pending }
+}
+
+/// How much the failures of one check matter. `None` if they only show that those probers cannot verify the node.
+fn severity(evidence: &Evidence, proof: Proof, failures: &Failures<'_>, passes_at_another: bool) -> Option<Severity> {
+    if failures.iter().any(|(_, check)| check.passed_before) {
+        return Some(if passes_at_another { Severity::Warning } else { Severity::Failure });
+    }
+    let of_peers = || failures.iter().filter(|(seen, _)| seen.by != evidence.node);
+    // Behind a NAT without hairpinning, a node never reaches its own address.
+    let is_only_own = of_peers().next().is_none() && proof != Proof::Unspecified;
+    if passes_at_another || (is_only_own && (evidence.has_clients || !evidence.is_alone)) {
+        return None;
+    }
+    // Clients may trust other CAs than the nodes do, or be the only ones that a firewall admits.
+    let is_conclusive = proof.is_essential()
+        && !evidence.has_clients
+        && of_peers().filter(|(_, check)| check.passed_elsewhere).count() >= WITNESSES_MIN;
+    Some(if is_conclusive { Severity::Failure } else { Severity::Warning })
+}
+
+fn finding(evidence: &Evidence, severity: Severity, failures: &Failures<'_>) -> Option<Finding> {
+    let (_, check) = failures.iter().min_by_key(|(seen, check)| (!check.passed_before, seen.by == evidence.node))?;
+    let code = Code::named(&check.code).unwrap_or(Code::NodeWarning);
+    let probers: BTreeSet<String> = failures.iter().map(|(seen, _)| format!("node `{}`", seen.by_name)).collect();
+    let is_unverified = severity == Severity::Warning && !check.passed_before && check.proof() != Proof::Unspecified;
+    let message = format!(
+        "node `{}` {} {}: {} ({}); {}{}",
+        evidence.name,
+        if is_unverified { "cannot be verified from" } else { "fails the probes of" },
+        Vec::from_iter(probers).join(", "),
+        code.entry().cause,
+        check.detail,
+        if is_unverified { "if clients have the same problem, " } else { "" },
+        code.entry().remedy
+    );
+    Some(Finding { severity, ..code.of_node(evidence.node, message) })
+}

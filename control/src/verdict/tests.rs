@@ -1,0 +1,196 @@
+use causeway_rpc::wire::peer::{FailedCheck, Probe};
+use proptest::prelude::*;
+use proptest::sample::select;
+use v1::Verdict::{Failing, Maintenance, Unverified, Verified};
+
+use super::*;
+
+const TARGET: u64 = 0;
+const PROOFS: [Proof; 8] =
+    [Proof::Dns, Proof::Port, Proof::Tls, Proof::Login, Proof::Relay, Proof::TrustedCa, Proof::Ipv6, Proof::StunIpv4];
+
+/// Where a check that fails has passed before.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Passed {
+    Never,
+    Elsewhere,
+    Here,
+}
+
+fn passes(by: u64) -> Observation {
+    Observation { by: NodeId(by), by_name: format!("n{by}"), is_current: true, passed: PROOFS.into(), failed: Vec::new() }
+}
+
+/// As in the prober, the essential checks after a failed one are not tried.
+fn fail(seen: &mut Observation, proof: Proof, before: Passed) {
+    let is_skipped = |later: Proof| proof.is_essential() && later.is_essential() && later > proof;
+    if seen.passed.remove(&proof) {
+        seen.passed.retain(|later| !is_skipped(*later));
+        seen.failed.retain(|later| !is_skipped(later.proof()));
+        let (passed_before, passed_elsewhere) = (before == Passed::Here, before != Passed::Never);
+        let (code, detail) = ("port_refused".to_owned(), String::new());
+        seen.failed.push(FailedCheck { proof: proof.into(), code, detail, passed_before, passed_elsewhere });
+    }
+}
+
+fn fails(by: u64, proof: Proof, before: Passed) -> Observation {
+    let mut seen = passes(by);
+    fail(&mut seen, proof, before);
+    seen
+}
+
+fn probed(probes: impl Into<Vec<Observation>>) -> Evidence {
+    let probes = probes.into();
+    Evidence {
+        node: NodeId(TARGET),
+        name: "n0".to_owned(),
+        reach: Reach::Direct,
+        is_leased: false,
+        is_alone: probes.iter().all(|seen| seen.by.0 == TARGET),
+        is_stun_only: false,
+        has_clients: false,
+        is_admission_fault_shared: false,
+        absence: None,
+        faults: Vec::new(),
+        refusals: Vec::new(),
+        degradations: Vec::new(),
+        probes,
+    }
+}
+
+fn failure(code: Code) -> Finding {
+    Finding { severity: Severity::Failure, ..code.of_node(NodeId(TARGET), String::new()) }
+}
+
+/// The state, the service and the number of findings.
+fn outcome(evidence: &Evidence) -> (v1::Verdict, Service, usize) {
+    let verdict = judge(evidence);
+    (verdict.state, verdict.service, verdict.findings.len())
+}
+
+#[test]
+fn a_check_that_used_to_pass_fails_the_node_but_one_prober_does_not_change_the_map() {
+    let closed = |by| fails(by, Proof::Port, Passed::Here);
+    assert_eq!(outcome(&probed([passes(1), passes(2)])), (Verified, Service::Usable, 0));
+    assert_eq!(outcome(&probed([closed(1), passes(2)])), (Verified, Service::Usable, 1));
+    assert_eq!(outcome(&probed([closed(1), passes(TARGET)])), (Failing, Service::Doubtful, 1));
+    assert_eq!(outcome(&probed([closed(TARGET)])), (Failing, Service::Doubtful, 1));
+    assert_eq!(outcome(&probed([closed(1), closed(TARGET)])), (Failing, Service::Broken, 1));
+    assert_eq!(outcome(&Evidence { has_clients: true, ..probed([closed(1), closed(2)]) }), (Failing, Service::Broken, 1));
+    for partial in [Proof::Ipv6, Proof::StunIpv4, Proof::TrustedCa] {
+        assert_eq!(outcome(&probed([1, 2].map(|by| fails(by, partial, Passed::Here)))), (Failing, Service::Usable, 1));
+    }
+}
+
+#[test]
+fn a_check_that_never_passed_fails_the_node_only_with_two_witnesses_and_no_clients() {
+    let no_hairpin = probed([fails(TARGET, Proof::Port, Passed::Never)]);
+    assert_eq!(outcome(&no_hairpin), (Unverified, Service::Usable, 1));
+    assert_eq!(outcome(&Evidence { has_clients: true, ..no_hairpin }), (Verified, Service::Usable, 0));
+    assert_eq!(outcome(&probed([1, 2].map(|by| fails(by, Proof::Port, Passed::Never)))), (Unverified, Service::Usable, 1));
+
+    let witness = |by| fails(by, Proof::Port, Passed::Elsewhere);
+    assert_eq!(outcome(&probed([witness(1), witness(2)])), (Failing, Service::Doubtful, 1));
+    assert_eq!(outcome(&probed([witness(1), witness(2), passes(3)])), (Verified, Service::Usable, 0));
+    assert_eq!(outcome(&Evidence { has_clients: true, ..probed([witness(1), witness(2)]) }), (Verified, Service::Usable, 1));
+    let private_ca = [1, 2].map(|by| fails(by, Proof::TrustedCa, Passed::Elsewhere));
+    assert_eq!(outcome(&probed(private_ca)), (Verified, Service::Usable, 1));
+}
+
+#[test]
+fn a_restart_keeps_failures_and_voids_proofs() {
+    let restarted = |seen| probed([Observation { is_current: false, ..seen }, passes(TARGET)]);
+    let verdict = judge(&restarted(passes(1)));
+    assert_eq!((verdict.findings[0].code, verdict.proofs.len()), (Code::NodeNotSynced, 0));
+    assert_eq!(judge(&Evidence { is_leased: true, ..restarted(passes(1)) }).state, Maintenance);
+    assert_eq!(judge(&Evidence { is_leased: true, ..restarted(fails(1, Proof::Port, Passed::Here)) }).state, Failing);
+}
+
+#[test]
+fn a_shared_admission_fault_fails_the_node_and_leaves_the_map() {
+    let own = Evidence { degradations: vec![failure(Code::AdmissionUnavailable)], ..probed([passes(1)]) };
+    assert_eq!(outcome(&own), (Failing, Service::Broken, 1));
+    assert_eq!(outcome(&Evidence { is_admission_fault_shared: true, ..own }), (Failing, Service::Doubtful, 1));
+}
+
+#[test]
+fn probes_of_release_0_2_0_verify_or_warn() {
+    let old = |code: &str, epoch| {
+        let probe = Probe { epoch, code: code.to_owned(), ..Probe::default() };
+        outcome(&probed(Vec::from_iter(Observation::new(NodeId(1), "n1", &probe, 2))))
+    };
+    assert_eq!(old("", 2), (Verified, Service::Usable, 0));
+    assert_eq!(old("", 1), (Unverified, Service::Usable, 0));
+    assert_eq!(old("certificate_untrusted", 2), (Unverified, Service::Usable, 1));
+}
+
+#[derive(Debug, Clone)]
+enum Fault {
+    /// A check stops passing at one prober.
+    Check(usize, Proof),
+    Reach(Reach),
+    Link,
+    Log,
+    Certificate,
+    Admission,
+    ClientsLeave,
+    Restart,
+}
+
+impl Fault {
+    fn any() -> impl Strategy<Value = Self> {
+        prop_oneof![
+            8 => (0..4_usize, select(&PROOFS[..])).prop_map(|(by, proof)| Self::Check(by, proof)),
+            1 => select(vec![Reach::Down, Reach::Undialable, Reach::Indirect]).prop_map(Self::Reach),
+            2 => select(vec![Self::Link, Self::Log, Self::Certificate, Self::Admission, Self::ClientsLeave, Self::Restart]),
+        ]
+    }
+
+    fn apply(&self, evidence: &mut Evidence) {
+        match *self {
+            Self::Check(by, proof) => {
+                evidence.probes.iter_mut().skip(by).take(1).for_each(|seen| fail(seen, proof, Passed::Here))
+            }
+            // Stopping a node is what a lease is for, so it is no fault.
+            Self::Reach(Reach::Down) if evidence.is_leased => {}
+            Self::Reach(reach) => {
+                (evidence.reach, evidence.absence) = (evidence.reach.min(reach), Some(failure(Code::NodeUnreachable)))
+            }
+            Self::Link => evidence.absence = Some(failure(Code::LinkDown)),
+            Self::Log => evidence.faults.push(failure(Code::RaftFault)),
+            Self::Certificate => evidence.refusals.push(failure(Code::CertificateUnusable)),
+            Self::Admission => evidence.degradations.push(failure(Code::AdmissionUnavailable)),
+            Self::ClientsLeave => evidence.has_clients = false,
+            Self::Restart => evidence.probes.iter_mut().for_each(|seen| seen.is_current = false),
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(4_000))]
+
+    #[test]
+    fn a_further_fault_never_improves_the_verdict(
+        never_passed in prop::collection::vec(
+            prop::option::of((select(&PROOFS[..]), select(vec![Passed::Never, Passed::Elsewhere]))),
+            1..=4,
+        ),
+        [is_leased, has_clients, is_stun_only, is_admission_fault_shared] in any::<[bool; 4]>(),
+        faults in prop::collection::vec(Fault::any(), 1..10),
+    ) {
+        let probes = never_passed.into_iter().zip(TARGET..).map(|(failed, by)| match failed {
+            Some((proof, before)) => fails(by, proof, before),
+            None => passes(by),
+        });
+        let mut evidence = Evidence { is_leased, has_clients, is_stun_only, is_admission_fault_shared, ..probed(Vec::from_iter(probes)) };
+        for fault in faults {
+            let before = judge(&evidence);
+            fault.apply(&mut evidence);
+            let after = judge(&evidence);
+            prop_assert!(
+                after.state <= before.state && after.service <= before.service && after.proofs.is_subset(&before.proofs),
+                "{fault:?} turns {before:#?} into {after:#?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Reports packet links that stay down, or keep failing, although the peer's control messages arrive. A path that drops large packets
+//! has that effect.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use causeway_proto::id::NodeId;
+
+use crate::dataplane::mesh::Mesh;
+use crate::server::protocol::context::NodeContext;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A link is dead from the sample at which its penalty reaches the limit until the penalty is zero again.
+#[derive(Debug, Default)]
+struct Damping {
+    penalty: u8,
+    is_dead: bool,
+    /// Kept while the link is up between two failures.
+    error: String,
+}
+
+impl Damping {
+    /// Six seconds down, which is longer than a redial takes.
+    const LIMIT: u8 = 6 * Self::DOWN;
+    const DOWN: u8 = 3;
+    const UP: u8 = 2;
+
+    fn sample(&mut self, is_up: bool) {
+        self.penalty = if is_up { self.penalty.saturating_sub(Self::UP) } else { Self::LIMIT.min(self.penalty + Self::DOWN) };
+        self.is_dead = self.penalty == Self::LIMIT || (self.is_dead && self.penalty > 0);
+    }
+}
+
+pub(crate) fn start(mesh: Arc<Mesh>, node: &NodeContext) {
+    let (view, status, cancel) = (Arc::clone(&node.view), node.status.clone(), node.tasks.cancel.clone());
+    node.tasks.spawn_on(&node.control, async move {
+        let mut links: BTreeMap<NodeId, Damping> = BTreeMap::new();
+        while cancel.run_until_cancelled(status.tick(SAMPLE_INTERVAL)).await.is_some() {
+            let mut before = std::mem::take(&mut links);
+            for link in mesh.status().into_iter().filter(|link| view.hears(link.node)) {
+                let damping = links.entry(link.node).or_insert(before.remove(&link.node).unwrap_or_default());
+                damping.sample(link.up);
+                if !link.up {
+                    damping.error = if link.last_error.is_empty() { "it is stalled".to_owned() } else { link.last_error };
+                }
+            }
+            status.set_dead_links(
+                links.iter().filter(|(_, link)| link.is_dead).map(|(node, link)| (*node, link.error.clone())).collect(),
+            );
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One character per sample: `_` is down in the input, and `x` is dead in the output.
+    fn judged(samples: &str) -> String {
+        let mut link = Damping::default();
+        let judge = |sample| {
+            link.sample(sample != '_');
+            if link.is_dead { 'x' } else { '.' }
+        };
+        samples.chars().map(judge).collect()
+    }
+
+    #[test]
+    fn a_redial_is_not_reported_and_a_flapping_link_is_reported_once() {
+        assert_eq!(judged("_____^^^"), "........");
+        assert_eq!(judged("______^^^^^^^^^"), ".....xxxxxxxxx.");
+        assert_eq!(judged("____^^^____^^^____^^^"), "..........xxxxxxxxxxx");
+    }
+}

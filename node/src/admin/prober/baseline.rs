@@ -1,0 +1,126 @@
+//! The checks that each node has ever passed from here. They tell an outage from a node that this one could never reach, and are
+//! stored, so that a restart does not turn the first into the second.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use causeway_proto::derpmap::Node;
+use causeway_proto::id::NodeId;
+use causeway_rpc::wire::v1::Proof;
+use causeway_secret_file::atomic_file::{self, Mode};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::steps::Outcome;
+
+pub(super) const FILE: &str = "probes.json";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Baseline {
+    version: Version,
+    nodes: BTreeMap<u64, Passed>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+enum Version {
+    #[default]
+    #[serde(rename = "1")]
+    One,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Passed {
+    addresses: [String; 3],
+    proofs: Vec<String>,
+}
+
+impl Passed {
+    fn proofs(&self) -> BTreeSet<Proof> {
+        self.proofs.iter().map(|word| Proof::of_word(word)).filter(|proof| *proof != Proof::Unspecified).collect()
+    }
+}
+
+/// A node that moves may be out of this one's reach without being broken. Another port or certificate has no such excuse.
+fn addresses(entry: &Node) -> [String; 3] {
+    [&entry.host_name, &entry.ipv4, &entry.ipv6].map(Clone::clone)
+}
+
+impl Baseline {
+    /// Empty if the file is missing or unusable.
+    pub(super) fn load(file: &Path) -> Self {
+        std::fs::read(file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error: io::Error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!(file = %file.display(), %error, "failed to read earlier probe results; starting without them");
+            }
+            Self::default()
+        })
+    }
+
+    pub(super) fn of(&self, node: NodeId, entry: &Node) -> BTreeSet<Proof> {
+        self.nodes.get(&node.0).filter(|passed| passed.addresses == addresses(entry)).map(Passed::proofs).unwrap_or_default()
+    }
+
+    /// Marks the failed checks of `node` that have passed before, there or at a node other than `own`.
+    pub(super) fn annotate(&self, own: NodeId, node: NodeId, entry: &Node, outcome: &mut Outcome) {
+        for check in &mut outcome.failed {
+            let mut others = self.nodes.iter().filter(|(other, _)| ![own.0, node.0].contains(other));
+            check.passed_before = self.of(node, entry).contains(&check.proof());
+            check.passed_elsewhere = others.any(|(_, passed)| passed.proofs().contains(&check.proof()));
+        }
+    }
+
+    /// Adds what `node` has passed. If that is new, also forgets the nodes that have left, and returns true.
+    pub(super) fn learn(
+        &mut self,
+        node: NodeId,
+        entry: &Node,
+        passed: &BTreeSet<Proof>,
+        is_known: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let known = self.of(node, entry);
+        if passed.is_subset(&known) {
+            return false;
+        }
+        self.nodes.retain(|node, _| is_known(NodeId(*node)));
+        self.nodes.insert(
+            node.0,
+            Passed { addresses: addresses(entry), proofs: known.union(passed).map(|proof| proof.word()).collect() },
+        );
+        true
+    }
+
+    fn store(&self, file: &Path) -> io::Result<()> {
+        atomic_file::replace(file, &serde_json::to_vec(self)?, Mode::Exact(0o600))
+    }
+}
+
+/// Stores each change. Probes do not wait for this, because the disk may be stalled.
+pub(super) async fn keep_stored(file: PathBuf, mut changes: watch::Receiver<Baseline>) {
+    while changes.changed().await.is_ok() {
+        let (baseline, file) = (changes.borrow_and_update().clone(), file.clone());
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || baseline.store(&file)).await {
+            tracing::info!(%error, "failed to store the probe results; a restart will forget the latest");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn proofs_outlast_a_restart_and_a_changed_port_but_not_a_move() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let (file, node, proofs) = (dir.path().join(FILE), NodeId(u64::MAX), BTreeSet::from([Proof::Port, Proof::StunIpv6]));
+        let mut baseline = Baseline::load(&file);
+        assert!(baseline.learn(node, &Node::default(), &proofs, |_| true));
+        assert!(!baseline.learn(node, &Node::default(), &BTreeSet::from([Proof::Port]), |_| true));
+        baseline.store(&file)?;
+        assert_eq!(Baseline::load(&file).of(node, &Node { derp_port: 8443, ..Node::default() }), proofs);
+        assert_eq!(Baseline::load(&file).of(node, &Node { ipv4: "127.0.0.2".to_owned(), ..Node::default() }), BTreeSet::new());
+        std::fs::write(&file, std::fs::read_to_string(&file)?.replace("\"1\"", "\"2\""))?;
+        assert_eq!(Baseline::load(&file), Baseline::default());
+        Ok(())
+    }
+}
