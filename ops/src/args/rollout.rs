@@ -31,6 +31,9 @@ pub(crate) struct RolloutArgs {
     /// Drain a node even if the others lack the capacity for all its clients.
     #[arg(long)]
     pub(crate) even_if_crowded: bool,
+    /// Continue while the fleet is unhealthy, as a rollback to a lower version does. A new failure still stops the rollout.
+    #[arg(long)]
+    pub(crate) even_if_unhealthy: bool,
     /// Command to run for each node, with `{node}` replaced by its name. It must install the release, restart the node
     /// and be idempotent.
     #[arg(last = true, value_name = "COMMAND", required_unless_present = "dry_run")]

@@ -3,6 +3,7 @@
 //! What is done is seen in the fleet itself: each node says which release it runs, and its lease says why it is away. So a rollout that was
 //! killed goes on where it stopped.
 
+mod gate;
 mod lock;
 mod order;
 
@@ -16,10 +17,11 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
+use self::gate::{Before, Turn};
 use self::lock::Lock;
 pub(super) use self::order::runs;
 use self::order::{Next, Rollout};
-use super::{Names, node_id_text, note};
+use super::{Names, note};
 use crate::VERSION;
 use crate::api::Operator;
 use crate::args::{ReleaseArgs, RolloutArgs};
@@ -36,6 +38,8 @@ use crate::output::{News, Output, Table};
 const PLACE: &str = "{node}";
 /// Between looks at the fleet.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a node without proofs gets for its first probe, as in a fleet that has just formed.
+const FIRST_PROBE_WAIT: Duration = Duration::from_secs(3);
 
 #[derive(Serialize)]
 struct Rolled {
@@ -69,7 +73,7 @@ pub(crate) async fn run(args: RolloutArgs, settings: &Settings, output: &mut Out
     }
     let mut lock = Lock::new(operator.clone(), &rollout.to);
     lock.acquire().await?;
-    let mut at_work = AtWork { operator, rollout, args, lock: lock.clone(), replaced: Vec::new() };
+    let mut at_work = AtWork { operator, rollout, args, lock: lock.clone(), replaced: Vec::new(), is_rollback: false };
     let done = tokio::select! {
         done = at_work.replace_all() => done,
         never = lock.clone().keep() => match never {},
@@ -110,13 +114,15 @@ struct AtWork {
     lock: Lock,
     /// Names of the nodes that are done, in order.
     replaced: Vec<String>,
+    /// Some node has been seen with a higher version than the target.
+    is_rollback: bool,
 }
 
 impl AtWork {
     async fn replace_all(&mut self) -> Result<(), Failure> {
-        while let Some(next) = self.next().await? {
+        while let Some((next, turn)) = self.next().await? {
             self.lock.acquire().await?;
-            self.replace(&next).await.map_err(|failure| {
+            self.replace(&next, turn).await.map_err(|failure| {
                 Failure::Failed(anyhow!(
                     "the rollout stopped at {}, and the remaining nodes are unchanged: {failure}; fix the cause and run the \
                      command again to resume, or roll back with --to",
@@ -128,25 +134,37 @@ impl AtWork {
         Ok(())
     }
 
-    /// The node whose turn it is, once nobody else is away.
-    async fn next(&mut self) -> Result<Option<Next>, Failure> {
-        let deadline = Instant::now() + self.args.wait;
+    /// The status with its findings, which release 0.2.0 serves separately.
+    async fn status(&mut self) -> Result<v1::ClusterStatus, Failure> {
+        let (status, health) = self.operator.cluster_health().await?;
+        Ok(v1::ClusterStatus { health: Some(health), ..status })
+    }
+
+    /// The next node, once it may be taken out of service.
+    async fn next(&mut self) -> Result<Option<(Next, Turn)>, Failure> {
+        let (deadline, mut news) = (Instant::now() + self.args.wait, News::default());
         loop {
-            let status = self.operator.cluster_status().await?;
+            let status = self.status().await?;
             self.rollout.check_names(&status)?;
+            self.is_rollback |= gate::is_rollback(&status, &self.rollout.to);
+            let tolerates_faults = self.is_rollback || self.args.even_if_unhealthy;
             let emptied = if status.healthy { None } else { self.emptied(&status).await };
-            match emptied.or_else(|| self.rollout.order(&status).into_iter().next()) {
+            let obstacle = match emptied.or_else(|| self.rollout.order(&status).into_iter().next()) {
                 // A node that fails after its upgrade stops the rollout, and is not upgraded over and over.
-                Some(next) if status.healthy || (next.is_away && !self.replaced.contains(&next.name)) => return Ok(Some(next)),
-                None if status.healthy || !self.rollout.only.is_empty() => return Ok(None),
-                _ if Instant::now() < deadline => sleep(LOOK_INTERVAL).await,
-                _ => {
-                    return Err(Failure::Failed(anyhow!(
-                        "the rollout cannot continue while the fleet is unhealthy: {}",
-                        status.problems.join("; ")
-                    )));
+                Some(next) if status.healthy || !self.replaced.contains(&next.name) => {
+                    match gate::turn(&status, &next, &self.rollout.to, tolerates_faults) {
+                        Ok(turn) => return Ok(Some((next, turn))),
+                        Err(obstacle) => obstacle,
+                    }
                 }
+                None if status.healthy || tolerates_faults || !self.rollout.only.is_empty() => return Ok(None),
+                _ => gate::unhealthy(&status.problems),
+            };
+            if Instant::now() >= deadline {
+                return Err(Failure::Failed(anyhow!("the rollout cannot continue while {obstacle}")));
             }
+            news.tell(format!("waiting while {obstacle}"));
+            sleep(LOOK_INTERVAL).await;
         }
     }
 
@@ -162,25 +180,38 @@ impl AtWork {
         None
     }
 
-    async fn replace(&mut self, node: &Next) -> Result<(), Failure> {
+    async fn replace(&mut self, node: &Next, turn: Turn) -> Result<(), Failure> {
         note(&format!("{}: installing {} (last reported version: {})", node.name, self.rollout.to, node.version));
+        let before = self.before(node).await?;
         if node.is_heard {
-            self.empty(node).await?;
+            self.empty(node, turn).await?;
         }
         let ended = self.install(&node.name).await?;
         if !ended.success() {
             return Err(Failure::Failed(anyhow!("COMMAND failed ({ended})")));
         }
-        self.wait_whole(node).await
+        self.wait_restored(node, &before).await
     }
 
-    /// Lets the node's clients go, as far as its release can.
-    async fn empty(&mut self, node: &Next) -> Result<(), Failure> {
+    async fn before(&mut self, node: &Next) -> Result<Before, Failure> {
+        let deadline = Instant::now() + FIRST_PROBE_WAIT;
+        loop {
+            let before = Before::new(&self.status().await?, node, &self.rollout.to);
+            if !before.proofs.is_empty() || node.is_away || node.verdict == v1::Verdict::Unspecified || Instant::now() >= deadline
+            {
+                return Ok(before);
+            }
+            sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    /// Drains the node, if its release supports that.
+    async fn empty(&mut self, node: &Next, turn: Turn) -> Result<(), Failure> {
         let deadline = Instant::now() + self.args.wait;
         let drain = v1::Drain {
             over_ms: self.args.over.map_or(0, whole_ms),
-            without_lease: !node.takes_lease,
-            even_if_crowded: self.args.even_if_crowded,
+            without_lease: !node.takes_lease || turn != Turn::Regular,
+            even_if_crowded: self.args.even_if_crowded || turn == Turn::Repair,
             ..self.rollout.reason().into()
         };
         let begun = drain::begin(&mut self.operator, &node.name, &node.id, drain, deadline).await;
@@ -207,42 +238,26 @@ impl AtWork {
         ended.with_context(|| format!("failed to run {program}"))
     }
 
-    /// Until the node runs the release, and the fleet has been whole for long enough.
-    async fn wait_whole(&mut self, node: &Next) -> Result<(), Failure> {
+    /// Waits until the node has run the release for long enough, with nothing worse than `before`.
+    async fn wait_restored(&mut self, node: &Next, before: &Before) -> Result<(), Failure> {
         let deadline = Instant::now() + self.args.wait + self.args.watch;
-        let (mut whole_since, mut news) = (None, News::default());
+        let (mut restored_since, mut news) = (None, News::default());
         loop {
             // The node asked may be the one that restarts.
-            let missing = match self.operator.cluster_status().await {
-                Ok(status) => self.missing(&status, node),
-                Err(error) => Some(Failure::from(error).to_string()),
-            };
-            match missing {
-                None if whole_since.get_or_insert_with(Instant::now).elapsed() >= self.args.watch => {
-                    note(&format!("{} runs {}, and the fleet is healthy", node.name, self.rollout.to));
+            let status = self.status().await.map_err(|failure| failure.to_string());
+            match status.and_then(|status| before.compare(&status, node, &self.rollout.to)) {
+                Ok(notes) if restored_since.get_or_insert_with(Instant::now).elapsed() >= self.args.watch => {
+                    notes.iter().for_each(|line| note(line));
                     return Ok(());
                 }
-                None => {}
-                Some(why) if Instant::now() >= deadline => return Err(Failure::Failed(anyhow!("{why}"))),
-                Some(why) => {
-                    whole_since = None;
+                Ok(_) => {}
+                Err(why) if Instant::now() >= deadline => return Err(Failure::Failed(anyhow!("{why}"))),
+                Err(why) => {
+                    restored_since = None;
                     news.tell(format!("{} is waiting: {why}", node.name));
                 }
             }
             sleep(LOOK_INTERVAL).await;
-        }
-    }
-
-    /// What is still to come; `None` if the node runs the release and the fleet is whole.
-    fn missing(&self, status: &v1::ClusterStatus, node: &Next) -> Option<String> {
-        let mut records = status.nodes.iter().filter_map(|summary| summary.node.as_ref());
-        let version = records.find(|record| node_id_text(record.node_id) == node.id).map_or("", |record| &record.version);
-        if !status.healthy {
-            Some(format!("the fleet is unhealthy: {}", status.problems.join("; ")))
-        } else if !runs(version, &self.rollout.to) {
-            Some(format!("the node still runs {version}: check that COMMAND installs {} and restarts causewayd", self.rollout.to))
-        } else {
-            None
         }
     }
 }

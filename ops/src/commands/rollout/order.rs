@@ -1,7 +1,8 @@
-//! Whose turn it is: what was begun is ended first, then come nodes that do not vote, those that do, and the leader.
+//! The order of a rollout: a node that is already out of service, failing nodes, learners, voters, and the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use causeway_proto::id::NodeId;
 use causeway_rpc::naming::Named;
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
@@ -29,6 +30,10 @@ pub(super) struct Next {
     pub(super) region: String,
     pub(super) raft_role: String,
     pub(super) version: String,
+    #[serde(skip)]
+    pub(super) node: NodeId,
+    #[serde(skip)]
+    pub(super) verdict: v1::Verdict,
     #[serde(skip)]
     pub(super) is_heard: bool,
     /// It is down, or a rollout has emptied it.
@@ -72,14 +77,18 @@ impl Rollout {
                 // A node that seems up to date is touched only if the leader cannot reach it either.
                 None => !summary.heard && (summary.fenced || !runs(&record.version, &self.to)),
             };
-            // Whoever is away for somebody else's work comes when that is done, or last.
-            let turn = (!is_away, lease.is_some(), status.voters.contains(&record.node_id), record.node_id == status.leader);
+            // A node in another operator's maintenance comes when that has ended, or last.
+            let works = !summary.heard || summary.verdict() != v1::Verdict::Failing;
+            let turn =
+                (!is_away, lease.is_some(), works, status.voters.contains(&record.node_id), record.node_id == status.leader);
             let next = Next {
                 name: record.name.clone(),
                 id: node_id_text(record.node_id),
                 region: record.region.as_ref().map_or_else(String::new, |region| region.code.clone()),
                 raft_role: v1::RaftRole::told(summary.role, &summary.raft_role),
                 version: record.version.clone(),
+                node: NodeId(record.node_id),
+                verdict: summary.verdict(),
                 is_heard: summary.heard,
                 is_away,
                 takes_lease: status.feature_level >= LEASES_LEVEL,

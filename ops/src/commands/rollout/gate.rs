@@ -1,0 +1,201 @@
+//! When a rollout may take a node out of service, and when the new process is as good as the old one. Pure.
+
+use std::collections::BTreeSet;
+
+use causeway_proto::checks::{Code, Severity};
+use causeway_rpc::wire::monitor::Finding;
+use causeway_rpc::wire::v1::{self, Proof, Verdict};
+use semver::Version;
+
+use super::order::{Next, runs};
+
+/// On what terms a node is replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Turn {
+    Regular,
+    /// The fleet is unhealthy and might refuse a lease, so [`turn`] has checked the quorum instead.
+    DespiteFaults,
+    /// In addition, the node has no working service to lose, so its clients need no room elsewhere.
+    Repair,
+}
+
+fn version(summary: &v1::NodeSummary) -> &str {
+    summary.node.as_ref().map_or("", |record| &record.version)
+}
+
+fn summary_of<'a>(status: &'a v1::ClusterStatus, node: &Next) -> Option<&'a v1::NodeSummary> {
+    status.nodes.iter().find(|summary| summary.node.as_ref().is_some_and(|record| record.node_id == node.node.0))
+}
+
+fn problems(status: &v1::ClusterStatus) -> impl Iterator<Item = &Finding> {
+    status.health.iter().flat_map(|health| &health.findings).filter(|finding| finding.severity != Severity::Warning.name())
+}
+
+fn is_maintenance(finding: &Finding) -> bool {
+    finding.severity == Severity::Maintenance.name()
+}
+
+pub(super) fn unhealthy(problems: &[String]) -> String {
+    format!("the fleet is unhealthy: {}", problems.join("; "))
+}
+
+/// Whether `to` is below the version of some node. Builds of one release have no order.
+pub(super) fn is_rollback(status: &v1::ClusterStatus, to: &str) -> bool {
+    let mut versions = status.nodes.iter().filter_map(|summary| Version::parse(version(summary)).ok());
+    Version::parse(to).is_ok_and(|to| versions.any(|version| version.cmp_precedence(&to).is_gt()))
+}
+
+/// Decides whether `node` may be replaced now. The error completes the sentence "the rollout cannot continue while".
+pub(super) fn turn(status: &v1::ClusterStatus, node: &Next, to: &str, tolerates_faults: bool) -> Result<Turn, String> {
+    if status.healthy || node.is_away {
+        return Ok(Turn::Regular);
+    }
+    let is_failing = node.verdict == Verdict::Failing;
+    let worst_of_release = status.nodes.iter().filter(|other| runs(version(other), to)).map(v1::NodeSummary::verdict).min();
+    // A failing node may get a release that works on the others.
+    let may_cure = is_failing && worst_of_release >= Some(Verdict::Unverified);
+    if !node.is_heard || !status.leases.is_empty() || problems(status).any(is_maintenance) {
+        return Err(unhealthy(&status.problems));
+    }
+    if !tolerates_faults && !may_cure {
+        return Err(format!("{} (to continue regardless, pass --even-if-unhealthy)", unhealthy(&status.problems)));
+    }
+    if status.quorum && status.voters_unreachable.iter().any(|voter| *voter != node.node.0) && status.needs_vote_of(node.node) {
+        return Err(format!("the quorum needs {}, because {}", node.name, unhealthy(&status.problems)));
+    }
+    let relays = summary_of(status, node).is_some_and(|summary| summary.proofs().any(|proof| proof == Proof::Relay));
+    Ok(if is_failing && !relays { Turn::Repair } else { Turn::DespiteFaults })
+}
+
+/// The state of the fleet before a node is replaced.
+#[derive(Debug)]
+pub(super) struct Before {
+    /// What the new process must prove.
+    pub(super) proofs: BTreeSet<Proof>,
+    failures: Vec<Finding>,
+}
+
+impl Before {
+    pub(super) fn new(status: &v1::ClusterStatus, node: &Next, to: &str) -> Self {
+        // Release 0.1.0 does not recognise a prober's login.
+        let can_give = |proof: &Proof| !(runs(to, "0.1.0") && matches!(proof, Proof::Login | Proof::Relay));
+        let proofs = summary_of(status, node).into_iter().flat_map(v1::NodeSummary::proofs).filter(can_give).collect();
+        // The node itself must come back and catch up.
+        let must_end = |finding: &Finding| finding.node == node.name && finding.code == Code::NodeNotSynced.entry().name;
+        Self { proofs, failures: problems(status).filter(|found| !is_maintenance(found) && !must_end(found)).cloned().collect() }
+    }
+
+    /// Returns what to tell the operator if `node` runs `to` and nothing is worse than before, and otherwise what is missing.
+    pub(super) fn compare(&self, status: &v1::ClusterStatus, node: &Next, to: &str) -> Result<Vec<String>, String> {
+        // A node that was down could not report a fault that it shares with the others.
+        let is_known = |now: &Finding| {
+            self.failures
+                .iter()
+                .any(|old| old.code == now.code && (old.node == now.node || (!node.is_heard && now.node == node.name)))
+        };
+        // Release 0.1.0 reports no findings.
+        let is_no_worse = status.healthy || (problems(status).next().is_some() && problems(status).all(is_known));
+        let summary = summary_of(status, node).filter(|summary| summary.heard && is_no_worse);
+        let summary = summary.ok_or_else(|| unhealthy(&status.problems))?;
+        if !runs(version(summary), to) {
+            return Err(format!(
+                "the node still runs {}: check that COMMAND installs {to} and restarts causewayd",
+                version(summary)
+            ));
+        }
+
+        let (name, proofs) = (&node.name, summary.proofs().collect::<BTreeSet<_>>());
+        let words = |proofs: &BTreeSet<Proof>| proofs.iter().map(|proof| proof.word()).collect::<Vec<_>>().join(", ");
+        let unverified =
+            |why: &str| format!("there is no proof that clients can use {name}, because {why}; check it with `causeway doctor`");
+        let proof = if summary.verdict() == Verdict::Unspecified {
+            unverified("the connected node runs a release before 0.3.0")
+        } else if !self.proofs.is_subset(&proofs) {
+            return Err(format!(
+                "the new process has not passed these probes, which the old one did: {}",
+                words(&(&self.proofs - &proofs))
+            ));
+        } else if proofs.contains(&Proof::Relay) {
+            format!("{name} passes these probes: {}", words(&proofs))
+        } else {
+            unverified("no probe has sent a packet through it")
+        };
+        let fleet = if status.healthy {
+            "the fleet is healthy".to_owned()
+        } else {
+            format!("as before, {}", unhealthy(&status.problems))
+        };
+        Ok(vec![proof, format!("{name} runs {to}, and {fleet}")])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::order::Rollout;
+    use super::*;
+
+    /// Three voters with these versions, of which those in `failing` have a closed port.
+    fn fleet(versions: [&str; 3], failing: &[u64]) -> v1::ClusterStatus {
+        let mut status = v1::ClusterStatus {
+            voters: vec![0, 1, 2],
+            leader: 2,
+            quorum: true,
+            healthy: failing.is_empty(),
+            ..Default::default()
+        };
+        for (node_id, version) in (0..).zip(versions) {
+            let (name, fails) = (format!("n{node_id}"), failing.contains(&node_id));
+            let finding = Finding { code: "port_refused".to_owned(), node: name.clone(), ..Default::default() };
+            status.health.get_or_insert_default().findings.extend(fails.then_some(finding));
+            status.nodes.push(v1::NodeSummary {
+                node: Some(v1::NodeRecord { node_id, name, version: version.to_owned(), ..Default::default() }),
+                heard: true,
+                verdict: if fails { Verdict::Failing } else { Verdict::Verified }.into(),
+                proofs: if fails { Vec::new() } else { vec![Proof::Relay.into(), Proof::Ipv6.into()] },
+                ..Default::default()
+            });
+        }
+        status
+    }
+
+    fn next(status: &v1::ClusterStatus, to: &str) -> Next {
+        Rollout { to: to.to_owned(), only: BTreeSet::new() }.order(status).remove(0)
+    }
+
+    fn decision(status: &v1::ClusterStatus, to: &str) -> Option<(u64, Turn)> {
+        let node = next(status, to);
+        turn(status, &node, to, is_rollback(status, to)).ok().map(|turn| (node.node.0, turn))
+    }
+
+    #[test]
+    fn an_unhealthy_fleet_stops_an_upgrade_but_not_a_rollback() {
+        let stopped = fleet(["1.10.0", "1.10.0", "1.9.0"], &[1]);
+        assert_eq!(decision(&stopped, "1.10.0"), None);
+        assert_eq!(decision(&stopped, "1.9.0"), Some((1, Turn::Repair)));
+        assert_eq!(decision(&fleet(["2.0.0"; 3], &[0, 1, 2]), "1.0.0"), Some((0, Turn::Repair)));
+        assert_eq!(decision(&fleet(["1.0.0+b", "1.0.0+a", "1.0.0+a"], &[0]), "1.0.0+a"), Some((0, Turn::Repair)));
+        assert_eq!(decision(&fleet(["1.0.0+b", "1.0.0+a", "1.0.0+a"], &[0, 1]), "1.0.0+b"), None);
+
+        let mut unrelated = fleet(["2.0.0", "1.0.0", "1.0.0"], &[1]);
+        assert_eq!(decision(&unrelated, "1.0.0"), Some((0, Turn::DespiteFaults)));
+        unrelated.voters_unreachable = vec![1];
+        assert_eq!(decision(&unrelated, "1.0.0"), None, "the quorum needs it");
+    }
+
+    #[test]
+    fn the_new_process_needs_every_proof_of_the_old_one_and_adds_no_failure() {
+        let old = fleet(["2.0.0", "1.0.0", "1.0.0"], &[1]);
+        let node = next(&old, "1.0.0");
+        let compare = |new: &v1::ClusterStatus| Before::new(&old, &node, "1.0.0").compare(new, &node, "1.0.0");
+        assert!(compare(&old).is_err_and(|why| why.contains("still runs 2.0.0")));
+        assert!(compare(&fleet(["1.0.0"; 3], &[1, 2])).is_err());
+
+        let mut new = fleet(["1.0.0"; 3], &[1]);
+        assert!(compare(&new).is_ok_and(|notes| notes[0] == "n0 passes these probes: relay, ipv6"));
+        new.nodes[0].proofs.pop();
+        assert!(compare(&new).is_err_and(|why| why.ends_with(": ipv6")));
+        new.nodes[0].proofs.clear();
+        let unprobed = Before::new(&new, &node, "1.0.0").compare(&new, &node, "1.0.0");
+        assert!(unprobed.is_ok_and(|notes| notes[0].starts_with("there is no proof")));
+    }
+}
