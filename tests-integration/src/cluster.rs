@@ -34,8 +34,8 @@ const POLL_MAX: Duration = Duration::from_millis(200);
 /// How many lines of output an error shows.
 const TAIL_LINES: usize = 30;
 
-/// Probes would show in the counters that tests compare. A test that needs them sets `prober.enabled=true`.
-pub(crate) const NO_PROBES: (&str, &str) = ("CAUSEWAYD_PROBER_ENABLED", "false");
+/// The shipped defaults, in place of those of `causeway dev` and the test script. A test that sets `prober.enabled=false` says why.
+pub const PROBES: [(&str, &str); 2] = [("CAUSEWAYD_PROBER_ENABLED", "true"), ("CAUSEWAYD_PROBER_INTERVAL_SECONDS", "30")];
 
 /// The same fleet at a loopback address of its own, if it has none: a node that was stopped finds its ports free again, whatever else the machine
 /// does meanwhile.
@@ -105,7 +105,7 @@ impl Cluster {
             .arg("dev")
             // Tests enable the protocols that they use.
             .env(DERP_ONLY_VARIABLE, "1")
-            .envs([NO_PROBES])
+            .envs(PROBES)
             .envs(stand_in.map(|program| (CAUSEWAYD_VARIABLE, program)))
             .args(&arguments)
             .arg("--dir")
@@ -198,7 +198,7 @@ impl Cluster {
     async fn dev_action(&self, action: &str, node: &str) -> anyhow::Result<()> {
         let output = tokio::process::Command::new(self.programs.causeway())
             .envs(self.stand_in.as_ref().map(|program| (CAUSEWAYD_VARIABLE, program)))
-            .envs([NO_PROBES])
+            .envs(PROBES)
             .args(["dev", action, node, "--dir"])
             .arg(self.fleet_dir())
             .stdin(Stdio::null())

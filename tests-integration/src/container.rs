@@ -10,7 +10,7 @@ use causeway_test_support::skip;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::cluster::{DEADLINE, NO_PROBES, wait_for};
+use crate::cluster::{DEADLINE, wait_for};
 use crate::netns::{self, Host};
 use crate::programs::{Programs, repository};
 
@@ -132,7 +132,6 @@ impl Image {
         mounts.extend(OF_THE_HOST.iter().filter(|path| Path::new(path).exists()).map(|path| bind(Path::new(path), path, true)));
         mounts.extend(spec.mounts.iter().map(|(target, (source, is_read_only))| bind(source, target, *is_read_only)));
         let mut environment = strings(&self.config["Env"]);
-        environment.push(format!("{}={}", NO_PROBES.0, NO_PROBES.1));
         environment.extend(spec.environment.iter().map(|(name, value)| format!("{name}={value}")));
         let capabilities: Vec<String> = spec.capabilities.iter().map(|name| format!("CAP_{name}")).collect();
         let entrypoint = spec.entrypoint.clone().unwrap_or_else(|| strings(&self.config["Entrypoint"]));

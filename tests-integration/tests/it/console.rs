@@ -81,7 +81,8 @@ async fn the_console_is_guarded_and_shows_the_fleet_in_chromium() -> anyhow::Res
     let networks = format!("admission.networks=[{{ name = 'acme', allow_file = '{}' }}]", list.path().display());
     let budget = "limits.egress_bytes_per_month=100000000000";
     let cluster =
-        Cluster::start(3, 1, &[&networks, budget, "prober.enabled=true", "region.latitude=50.1", "region.longitude=8.7"]).await?;
+        Cluster::start(3, 1, &[&networks, budget, "prober.interval_seconds=5", "region.latitude=50.1", "region.longitude=8.7"])
+            .await?;
 
     let laptop = TestClient::connect_as(&cluster, "b-1", laptop).await?;
     let mut hostile = TestClient::connect_as(&cluster, "c-1", hostile).await?;

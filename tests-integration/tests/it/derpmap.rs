@@ -161,7 +161,8 @@ async fn a_client_that_stays_with_a_substitute_is_reached() -> anyhow::Result<()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn behind_a_balancer_clients_land_anywhere_and_are_reached() -> anyhow::Result<()> {
-    let cluster = Cluster::start(2, 2, &[]).await?;
+    // Probes would take turns of the round-robin balancer.
+    let cluster = Cluster::start(2, 2, &["prober.enabled=false"]).await?;
     let balancer =
         Balancer::start(vec![cluster.node("a-1").listeners.derp.clone(), cluster.node("a-2").listeners.derp.clone()]).await?;
     // `localhost` stands in every node's certificate.

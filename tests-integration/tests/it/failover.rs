@@ -136,7 +136,7 @@ async fn a_killed_leader_is_replaced_and_presence_flows_meanwhile() -> anyhow::R
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_quorum_packets_flow_and_clients_are_admitted() -> anyhow::Result<()> {
-    let cluster = Cluster::start(3, 2, &[]).await?;
+    let cluster = Cluster::start(3, 2, &["raft.profile=wan"]).await?;
     let all = ["a-1", "a-2", "b-1", "b-2", "c-1", "c-2"];
     let status = cluster.operator("a-1").await?.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner();
     let name = |id: u64| {

@@ -66,5 +66,6 @@ mod tunnel;
 mod turbo;
 mod tx3;
 mod upgrade;
+mod verdict;
 mod version;
 mod websocket;

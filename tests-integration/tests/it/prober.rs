@@ -24,14 +24,14 @@ async fn total(cluster: &Cluster, metric: &str, labels: &[(&str, &str)]) -> anyh
     Ok(total)
 }
 
-/// Waits until every node has had a packet back from each of the others, twice.
+/// Waits until every node has had a packet back from each node, twice.
 async fn wait_two_rounds(cluster: &Cluster) -> anyhow::Result<()> {
     let round_trips = async |node| {
         anyhow::Ok(cluster.metrics(node).await?.sum("causeway_probe_round_trip_seconds_count", &[]).unwrap_or_default())
     };
     let mut wanted = Vec::new();
     for node in NODES {
-        wanted.push(round_trips(node).await? + 4.0);
+        wanted.push(round_trips(node).await? + 6.0);
     }
     for (node, wanted) in NODES.into_iter().zip(wanted) {
         wait_for(&format!("probes by {node}"), DEADLINE, async || Ok((round_trips(node).await? >= wanted).then_some(()))).await?;
@@ -39,11 +39,11 @@ async fn wait_two_rounds(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn status(cluster: &Cluster) -> anyhow::Result<ClusterStatus> {
+pub(crate) async fn status(cluster: &Cluster) -> anyhow::Result<ClusterStatus> {
     Ok(cluster.operator("a-1").await?.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner())
 }
 
-async fn restart_with(cluster: &Cluster, node: &str, set: &str) -> anyhow::Result<()> {
+pub(crate) async fn restart_with(cluster: &Cluster, node: &str, set: &str) -> anyhow::Result<()> {
     cluster.stop(node).await?;
     cluster.reconfigure(node, &[set])?;
     cluster.start_node(node).await
@@ -115,7 +115,7 @@ async fn probes_pass_closed_admission_uncounted_and_find_a_wrong_port_and_lost_p
     let list = dir.path().join("allow");
     std::fs::write(&list, NodePrivate::generate().public().to_text())?;
     let file = format!("admission.allow_file={}", list.display());
-    let sets = ["prober.enabled=true", "prober.interval_seconds=1", "admission.sources=allow_file", &file];
+    let sets = ["prober.interval_seconds=1", "admission.sources=allow_file", &file];
     let cluster = Cluster::start(3, 1, &sets).await?;
 
     wait_two_rounds(&cluster).await?;

@@ -88,7 +88,7 @@ impl Rollout<'_> {
 pub(crate) async fn roll_out(old: Programs, new: &Path) -> anyhow::Result<()> {
     let said = String::from_utf8(Command::new(new).arg("--version").output()?.stdout)?;
     let to = said.trim().strip_prefix("causewayd ").context("a version")?.to_owned();
-    let arguments = ["--regions", "2", "--nodes-per-region", "2"].map(str::to_owned);
+    let arguments = ["--regions", "2", "--nodes-per-region", "2", "--set", "raft.profile=wan"].map(str::to_owned);
     let cluster = Cluster::start_by(old, None, &arguments).await?;
     let traffic = Traffic::start(&cluster, &NODES).await?;
     let mut rollout = Rollout { cluster: &cluster, new, to: to.clone(), away: BTreeMap::new() };

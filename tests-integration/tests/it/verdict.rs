@@ -1,0 +1,119 @@
+//! What the status, the guards, rollouts and the DERP map make of a node that clients cannot use.
+
+use std::net::SocketAddrV4;
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use causeway_rpc::wire::v1::{ClusterStatus, NodeSummary, Verdict};
+use causeway_tests_integration::client::TestClient;
+use causeway_tests_integration::cluster::{Cluster, DEADLINE, PROBES, wait_for};
+use causeway_tests_integration::logs::Expected;
+use causeway_tests_integration::ports;
+use tokio::process::Command;
+
+use crate::derpmap::{apply, wait_shown};
+use crate::prober::{restart_with, status};
+use crate::rollout::other_build;
+
+/// The setting that publishes the node's DERP port, or one on which nothing listens.
+fn published_port(cluster: &Cluster, node: &str, is_right: bool) -> anyhow::Result<String> {
+    let derp: SocketAddrV4 = cluster.node(node).listeners.derp.parse()?;
+    Ok(format!("advertise.derp_port={}", if is_right { derp.port() } else { ports::spare(*derp.ip())?.port() }))
+}
+
+/// Waits for these verdicts, in the order of the nodes' names, and for exactly these codes of findings about nodes.
+async fn wait_verdicts(cluster: &Cluster, verdicts: &[Verdict], codes: &[&str]) -> anyhow::Result<ClusterStatus> {
+    let mut last = None;
+    let waited = wait_for(&format!("{verdicts:?} with {codes:?}"), DEADLINE, async || {
+        let seen = last.insert(status(cluster).await?);
+        let findings = seen.health.iter().flat_map(|health| &health.findings).filter(|finding| !finding.node.is_empty());
+        let is_met = seen.nodes.iter().map(NodeSummary::verdict).eq(verdicts.iter().copied())
+            && findings.map(|found| &found.code).eq(codes);
+        Ok(is_met.then(|| seen.clone()))
+    });
+    waited.await.with_context(|| format!("{last:#?}"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_single_node_checks_its_own_entry_and_remembers_that_it_passed() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, 1, &[]).await?;
+    wait_verdicts(&cluster, &[Verdict::Verified], &[]).await?;
+    restart_with(&cluster, "a-1", &published_port(&cluster, "a-1", false)?).await?;
+    ensure!(!wait_verdicts(&cluster, &[Verdict::Failing], &["port_refused"]).await?.healthy);
+
+    // Without that memory it is like a node behind a NAT without hairpinning, which only its clients can verify.
+    cluster.stop("a-1").await?;
+    std::fs::remove_file(cluster.node_dir("a-1").join("data/probes.json"))?;
+    cluster.start_node("a-1").await?;
+    ensure!(wait_verdicts(&cluster, &[Verdict::Unverified], &["port_refused"]).await?.healthy);
+    let client = TestClient::connect(&cluster, "a-1").await?;
+    wait_verdicts(&cluster, &[Verdict::Verified], &[]).await?;
+    drop(client);
+    cluster.finish(&["a-1"], &Expected::default()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_private_ca_only_warns_and_two_closed_ports_fail_both_nodes() -> anyhow::Result<()> {
+    let cluster = Cluster::start(2, 1, &["prober.ca_file=\"\"", "prober.interval_seconds=1"]).await?;
+    ensure!(wait_verdicts(&cluster, &[Verdict::Verified; 2], &["certificate_untrusted"; 2]).await?.healthy);
+
+    // Its client would have nowhere to go.
+    let client = TestClient::connect(&cluster, "a-1").await?;
+    restart_with(&cluster, "b-1", &published_port(&cluster, "b-1", false)?).await?;
+    wait_verdicts(&cluster, &[Verdict::Verified, Verdict::Failing], &["port_refused", "certificate_untrusted"]).await?;
+    let drain = cluster.causeway("a-1", &["node", "drain", "a-1"]).await?;
+    ensure!(!drain.status.success() && String::from_utf8_lossy(&drain.stderr).contains("clients cannot use"), "{drain:?}");
+    drop(client);
+
+    restart_with(&cluster, "a-1", &published_port(&cluster, "a-1", false)?).await?;
+    ensure!(!wait_verdicts(&cluster, &[Verdict::Failing; 2], &["port_refused"; 2]).await?.healthy);
+    cluster.finish(&["a-1", "b-1"], &Expected::default()).await
+}
+
+/// Rolls out `program`, and returns whether that succeeded, with the messages.
+async fn roll_out(cluster: &Cluster, program: &Path, wait: &str) -> anyhow::Result<(bool, String)> {
+    let version = String::from_utf8(Command::new(program).arg("--version").output().await?.stdout)?;
+    let restart = r#""$0" dev stop {node} --dir "$1" && "$0" dev start {node} --dir "$1""#;
+    let mut rollout = Command::new(cluster.programs().causeway());
+    rollout.args(["--socket", &cluster.node("a-1").listeners.operator_socket, "rollout", "--watch=1s", "--wait", wait]);
+    rollout.args(["--to", version.trim().trim_start_matches("causewayd "), "--", "sh", "-c", restart]);
+    rollout.arg(cluster.programs().causeway()).arg(cluster.dir().join("fleet")).env("CAUSEWAYD", program).envs(PROBES);
+    let output = rollout.output().await?;
+    Ok((output.status.success(), String::from_utf8(output.stderr)?))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bad_rollout_stops_at_the_first_node_which_leaves_the_map_until_it_is_rolled_back() -> anyhow::Result<()> {
+    let nodes = ["a-1", "a-2", "a-3"];
+    let cluster = Cluster::start(1, 3, &["raft.profile=wan"]).await?;
+    let (old, new) = (cluster.programs().causewayd(), cluster.dir().join("causewayd"));
+    other_build(&old, &new)?;
+    wait_verdicts(&cluster, &[Verdict::Verified; 3], &[]).await?;
+    for node in nodes {
+        cluster.reconfigure(node, &[&published_port(&cluster, node, false)?])?;
+    }
+    let (succeeded, said) = roll_out(&cluster, &new, "10s").await?;
+    let (broken, working): (Vec<&str>, Vec<&str>) = nodes.iter().partition(|node| said.contains(&format!("{node}: installing")));
+    ensure!(!succeeded && broken.len() == 1, "{said}");
+    wait_verdicts(
+        &cluster,
+        &nodes.map(|node| if node == broken[0] { Verdict::Failing } else { Verdict::Verified }),
+        &["port_refused"],
+    )
+    .await?;
+    wait_for("the end of the lease", DEADLINE, async || Ok(status(&cluster).await?.leases.is_empty().then_some(()))).await?;
+
+    let (succeeded, said) = roll_out(&cluster, &new, "1s").await?;
+    ensure!(!succeeded && !said.contains("installing"), "{said}");
+    let drain = cluster.causeway("a-1", &["node", "drain", working[0]]).await?;
+    ensure!(String::from_utf8_lossy(&drain.stderr).contains(&format!("`{}` is unavailable", broken[0])), "{drain:?}");
+    apply(&cluster, "grace_seconds = 2").await?;
+    wait_shown(&cluster, &working, &format!("901: {}", working.join(" "))).await?;
+
+    cluster.reconfigure(broken[0], &[&published_port(&cluster, broken[0], true)?])?;
+    let (succeeded, said) = roll_out(&cluster, &old, "60s").await?;
+    ensure!(succeeded && said.matches("installing").count() == 1, "{said}");
+    wait_verdicts(&cluster, &[Verdict::Verified; 3], &[]).await?;
+    wait_shown(&cluster, &nodes, "901: a-1 a-2 a-3").await?;
+    cluster.finish(&nodes, &Expected::default()).await
+}
