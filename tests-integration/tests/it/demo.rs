@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use causeway_test_support::skip;
-use causeway_tests_integration::cluster::wait_for;
+use causeway_tests_integration::cluster::{PROBES, wait_for};
 use causeway_tests_integration::metrics::http_get;
 use causeway_tests_integration::programs::{Programs, repository};
 use rustix::process::{Pid, Signal, kill_process};
@@ -19,6 +19,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 /// Starts the demo with its files in `temporary`, so that what it leaves is seen.
 fn start(arguments: &[&str], temporary: &Path) -> anyhow::Result<Child> {
     let mut demo = Command::new(Programs::get()?.causeway());
+    demo.envs(PROBES);
     demo.arg("demo").args(arguments).env("TMPDIR", temporary).current_dir(repository());
     Ok(demo.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?)
 }

@@ -5,7 +5,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use causeway_tests_integration::cluster::wait_for;
+use causeway_tests_integration::cluster::{PROBES, wait_for};
 use causeway_tests_integration::programs::Programs;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -29,6 +29,7 @@ impl Local {
 
     fn command(&self, action: &str, arguments: &[&str]) -> Command {
         let mut command = Command::new(self.programs.causeway());
+        command.envs(PROBES);
         command.args(["-o", "json", "local", action, "--state-dir"]).arg(self.dir()).args(arguments).stdin(Stdio::null());
         command
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use causeway_ops::fleet::leash;
 use causeway_test_support::fixture;
-use causeway_tests_integration::cluster::wait_for;
+use causeway_tests_integration::cluster::{PROBES, wait_for};
 use causeway_tests_integration::files::write_program;
 use causeway_tests_integration::netns::{self, Host, Network};
 use causeway_tests_integration::programs::{Programs, repository};
@@ -150,7 +150,7 @@ impl Site {
         let mut typed = self.hosts[host].command("unshare");
         typed.args(["--mount", "sh", "-c", &script, command]).env("SITE", site).env("HOME", "/root").stdin(Stdio::null());
         typed.env("UNIT", repository().join("ops/systemd/causeway.service"));
-        typed.env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
+        typed.env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin").envs(PROBES);
         let output = tokio::process::Command::from(typed).kill_on_drop(true).output();
         tokio::time::timeout(DEADLINE, output)
             .await

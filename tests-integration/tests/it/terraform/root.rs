@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, ensure};
 use causeway_proto::derpmap::DerpMap;
 use causeway_test_support::skip;
+use causeway_tests_integration::cluster::PROBES;
 use causeway_tests_integration::files::{copy_files, files_below};
 use causeway_tests_integration::programs::{Programs, repository};
 use serde_json::Value;
@@ -72,6 +73,7 @@ impl Root {
             .env("CHECKPOINT_DISABLE", "1")
             .env("TF_IN_AUTOMATION", "1")
             .env("TF_CLI_CONFIG_FILE", "/dev/null")
+            .envs(PROBES)
             .envs(&self.variables)
             .stdin(Stdio::null());
         command
@@ -90,6 +92,7 @@ impl Root {
         let output = command
             .args(["-c", &typed])
             .current_dir(self.path())
+            .envs(PROBES)
             .envs(&self.variables)
             .env("PATH", path)
             .env("TF_CLI_ARGS", "-no-color")
