@@ -215,13 +215,11 @@ impl Admin {
     /// # Errors
     /// [`AdminError::Refused`] with the numbers and the flags that accept them; others as [`Self::evict`].
     pub async fn evict_accepting(&self, node: &str, accepted: EvictionCost) -> Result<NodeId, AdminError> {
-        let id = self.find(node)?;
+        let id = self.find(node).or_else(|error| self.fleet.find_given_up(node).ok_or(error))?;
         let sign_of_life = if accepted.alive { None } else { self.fleet.sign_of_life(id).await };
         let alive = sign_of_life.map(|is_alive| {
             let name = self.fleet.name_of(id);
-            format!(
-                "{name} ({id}) {is_alive}: its clients would be disconnected, and it could return only with an empty data directory"
-            )
+            format!("{name} ({id}) {is_alive}: its clients would be disconnected, and it could return only as a new node")
         });
         let frozen = self.fleet.majority_without(id).filter(|_| !accepted.lose_quorum);
         let flags = [alive.as_ref().map(|_| "--even-if-alive"), frozen.as_ref().map(|_| "--lose-quorum")];
@@ -242,6 +240,16 @@ impl Admin {
     /// [`AdminError::Refused`] if that is not needed, or says what it costs unless that is `accepted`.
     pub fn recover(&self, accepted: bool) -> Result<Vec<NodeId>, AdminError> {
         self.fleet.recover(accepted)
+    }
+
+    /// Makes this node discard its copy of the fleet's state and join the other side of a split, or its leader if its own log is
+    /// unusable. Raises [`Fatal::Rejoining`](crate::Fatal::Rejoining); the caller then starts the control plane again.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] if there is nothing to join, or with the cost unless that is `accepted`.
+    #[doc(hidden)]
+    pub fn rejoin(&self, accepted: bool) -> Result<(), AdminError> {
+        self.fleet.rejoin(accepted)
     }
 
     /// Waits until the recovery that [`Self::recover`] began has given the fleet a leader.

@@ -9,6 +9,7 @@
 //! DATA_DIR/identity/incarnation  of the nonce that the machine was enrolled by, if it was
 //! DATA_DIR/identity/voter       exists once the node has voted in a fleet with other nodes
 //! DATA_DIR/identity/evicted     exists once the node has learned that it is evicted
+//! DATA_DIR/identity/rejoin      makes the next start discard the fleet's state and join again
 //! DATA_DIR/identity/sealing-keys  keys for secrets that earlier mesh keys sealed, themselves sealed with the current one
 //! DATA_DIR/identity/next-key-in-use  fingerprint of the next mesh key, from when the node presents it until the rotation ends
 //! DATA_DIR/mesh.key             the mesh key, if the machine was enrolled; mesh.key.next as well while it is being changed
@@ -30,7 +31,9 @@ use crate::raft::types::GROUP_ID;
 /// Files below the directory.
 const VERSION_FILE: &str = "version";
 const NAME_FILE: &str = "identity/name";
-const EVICTED_FILE: &str = "identity/evicted";
+pub(crate) const EVICTED_FILE: &str = "identity/evicted";
+pub(crate) const REJOIN_FILE: &str = "identity/rejoin";
+pub(crate) const VOTER_FILE: &str = "identity/voter";
 const NEXT_KEY_IN_USE_FILE: &str = "identity/next-key-in-use";
 pub(crate) const NODE_KEY_FILE: &str = "identity/node.key";
 pub(crate) const EPOCH_FILE: &str = "identity/epoch";
@@ -226,7 +229,7 @@ pub(crate) fn is_marked_evicted(path: &Path) -> bool {
 
 /// The Raft files of the data directory at `path`.
 pub(crate) fn raft_storage(path: &Path) -> Storage {
-    Storage::new(raft_dir(path, GROUP_ID), path.join("identity/voter"))
+    Storage::new(raft_dir(path, GROUP_ID), path.join(VOTER_FILE))
 }
 
 /// The version of a data directory, if it has one; at most `known`.

@@ -43,6 +43,11 @@ struct Introduced {
     hearsay: bool,
 }
 
+/// A voter that a recovery gave up is listed only after it has answered or called, because most are gone.
+fn is_barred(view: &FleetView, id: NodeId, hearsay: bool) -> bool {
+    view.fleet.is_evicted_by_name(id) || (hearsay && view.fleet.given_up.contains(&id))
+}
+
 impl Directory {
     pub(crate) fn new(own: v1::NodeRecord) -> Self {
         let entry = NodeEntry { record: own.clone(), admitted: false, fenced: false };
@@ -88,7 +93,7 @@ impl Directory {
         }
         let admitted = state.fleet.fleet.nodes.get(&id);
         let known = state.introduced.get(&id).map(|node| &node.record).or(admitted);
-        if known == Some(&record) || (known.is_some() && !by_itself) || state.fleet.fleet.evicted.contains_key(&id) {
+        if known == Some(&record) || (known.is_some() && !by_itself) || is_barred(&state.fleet, id, !by_itself) {
             return Ok(id);
         }
         if known.is_none() && state.introduced.len() + state.fleet.fleet.nodes.len() >= OWNERS_MAX {
@@ -127,7 +132,7 @@ impl Directory {
         nodes.others().filter(|node| !hearsay(node)).take(max).map(|node| node.record.clone()).collect()
     }
 
-    /// Forgets a node that turned out to belong to another fleet.
+    /// Forgets a node that is gone, or belongs to another fleet.
     pub(crate) fn forget(&self, id: NodeId) {
         let mut state = self.state.lock();
         if state.introduced.remove(&id).is_some() {
@@ -140,9 +145,9 @@ impl Directory {
         let mut state = self.state.lock();
         let before = std::mem::replace(&mut state.fleet, fleet);
         let State { introduced, fleet, .. } = &mut *state;
-        introduced.retain(|id, _| {
+        introduced.retain(|id, node| {
             let changed = fleet.fleet.nodes.get(id) != before.fleet.nodes.get(id);
-            !changed && !fleet.fleet.evicted.contains_key(id)
+            !changed && !is_barred(fleet, *id, node.hearsay)
         });
         self.publish(&state);
     }

@@ -77,11 +77,16 @@ pub enum Fatal {
         theirs: Epoch,
     },
     /// The fleet has evicted this node.
-    #[error("this node was evicted from the fleet: it can return only with an empty data directory, as a new node")]
+    #[error(
+        "this node was evicted from the fleet: to return as a new node that keeps its certificate and usage records, create the empty file `identity/rejoin` in its data directory and start it"
+    )]
     Evicted,
     /// The fleet uses what this release does not know.
     #[error(transparent)]
     TooNew(#[from] TooNew),
+    /// An operator has run `causeway node rejoin`, which the next start completes.
+    #[error("this node must restart to rejoin the fleet")]
+    Rejoining,
 }
 
 /// Why an operator's request was not done.

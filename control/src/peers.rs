@@ -148,25 +148,24 @@ impl PeerChannels {
 
     /// Finds out why a call to `addr` failed. Takes one more handshake if the peer may have refused our certificate.
     pub(crate) async fn diagnose(&self, addr: &str, expected: Option<NodeId>, status: &Status) -> DialError {
-        let classify = |error: &MeshTlsError| match error {
-            MeshTlsError::WrongMeshKey { theirs, .. } => DialError::MeshKey(theirs.clone()),
-            MeshTlsError::NotAllowed(node) if *node == self.inner.tls.identity().node_id => DialError::Evicted,
-            error => DialError::Other(error.to_string()),
+        let classify = |error: &MeshTlsError| match *error {
+            MeshTlsError::WrongMeshKey { ref theirs, .. } => DialError::MeshKey(theirs.clone()),
+            MeshTlsError::NotAllowed(node) if node != self.inner.tls.identity().node_id => DialError::Evicted(node),
+            MeshTlsError::WrongNode { expected, found } => DialError::WrongNode { expected, found },
+            _ => DialError::Other(error.to_string()),
         };
         let cause = std::iter::successors(status.source(), |error| (*error).source()).find_map(|error| error.downcast_ref());
-        if let Some(error) = cause {
-            let is_evicted_here = matches!(error, MeshTlsError::NotAllowed(_)) && classify(error) != DialError::Evicted;
-            let refusal = if is_evicted_here { self.inner.tls.refusal_at(addr, expected).await } else { None };
-            return match refusal.as_ref().map(classify) {
-                Some(DialError::Evicted) => DialError::MutualEviction,
-                _ => classify(error),
-            };
+        match cause {
+            None if status.code() == Code::DeadlineExceeded => DialError::Other("no answer".to_owned()),
+            None | Some(MeshTlsError::NotAllowed(_)) => match self.inner.tls.refusal_at(addr, expected).await {
+                Some((peer, MeshTlsError::NotAllowed(_))) => DialError::EvictedBy(peer),
+                refusal => {
+                    let error = cause.or(refusal.as_ref().map(|(_, error)| error));
+                    error.map_or_else(|| DialError::Other(status.message().to_owned()), classify)
+                }
+            },
+            Some(error) => classify(error),
         }
-        if status.code() == Code::DeadlineExceeded {
-            return DialError::Other("no answer".to_owned());
-        }
-        let refusal = self.inner.tls.refusal_at(addr, expected).await;
-        refusal.as_ref().map_or_else(|| DialError::Other(status.message().to_owned()), classify)
     }
 
     /// Fingerprint of the mesh key that this node mints its certificate from.

@@ -37,7 +37,7 @@ use crate::{Admin, ControlMetrics, Handles, PeerChannels, Status};
 /// # Errors
 /// As its start would have.
 pub fn check_data_dir(path: &Path, name: &str) -> Result<(), StartError> {
-    if is_of(path, name)? {
+    if is_of(path, name)? && fleet::rejoin::requested(path)?.is_none() {
         refuse_evicted(path)?;
         let key = path.join(NODE_KEY_FILE);
         if key.exists() {
@@ -82,6 +82,7 @@ impl ControlPlane {
 
     async fn start_parts(config: Config, deps: Deps) -> Result<Handles, StartError> {
         let dir = DataDir::open(&config.data_dir, &config.name)?;
+        let rejoin_through = fleet::rejoin::prepare(&dir)?;
         refuse_evicted(dir.path())?;
         let key = NodeKey::load_or_create(&dir.node_key_file())?;
         let mut counter = EpochCounter::raise(dir.epoch_file())?;
@@ -102,8 +103,6 @@ impl ControlPlane {
         let mut seeds: BTreeSet<String> = sources.iter_mut().flat_map(|source| source.seeds()).collect();
         seeds.remove(&own.record.mesh_addr);
         let storage = raft_storage(dir.path());
-        // Until Raft has loaded the evictions. The voters that a recovery gave up must not be able to evict this node in turn.
-        mesh_tls.set_evicted(storage.lost_voters()?);
         let starting = Starting {
             seeds: &seeds,
             own: &own,
@@ -117,10 +116,6 @@ impl ControlPlane {
         if let Some(next) = config.mesh_key_next.as_ref().filter(|_| answers.refuse_our_key()) {
             mesh_tls.set_trust(FleetTrust::new(next, Some(&config.mesh_key)));
             answers = starting.ask_seeds().await?;
-        }
-        if answers.show_eviction() {
-            dir.mark_evicted();
-            return Err(StartError::Evicted);
         }
         starting.judge(&answers)?;
         if let Some(seen) = answers.highest.filter(|seen| seen.boot_id != own.boot_id) {
@@ -137,6 +132,10 @@ impl ControlPlane {
             Consensus::open(storage, id, sender, config.profile, Arc::clone(&view), peers.clone(), tracker, cancel).await?;
         let served_map = ServedMap::new(MapFile::new(dir.derp_map_file()), &own.record, config.standalone);
         let fleet = Arc::new(Fleet::new(own, &deps, dir, consensus, Arc::clone(&directory), peers, view, owner_log, &config));
+        if answers.show_eviction(&fleet) {
+            return Err(StartError::Evicted);
+        }
+        fleet.joining.restrict_to(rejoin_through);
 
         let metrics = ControlMetrics {
             watch: WatchMetrics::default(),
@@ -255,9 +254,10 @@ async fn follow_state(fleet: Arc<Fleet>, mesh_tls: Arc<MeshTls>, cancel: tokio_u
     changes.mark_changed();
     while let Some(Ok(())) = cancel.run_until_cancelled(changes.changed()).await {
         let view = Arc::clone(&changes.borrow_and_update());
-        let evicted: BTreeSet<NodeId> = view.fleet.evicted.keys().copied().collect();
+        let evicted: BTreeSet<NodeId> =
+            view.fleet.evicted.keys().copied().filter(|node| view.fleet.is_evicted_by_name(*node)).collect();
         if evicted.contains(&fleet.own.id()) {
-            fleet.fatal.raise(Fatal::Evicted);
+            fleet.encounter(fleet.own.id(), fleet::Presented::Eviction);
         }
         if let Err(too_new) = TooNew::check(view.fleet.level()) {
             fleet.fatal.raise(too_new.into());

@@ -25,7 +25,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context;
-use causeway_control::Handles;
+use causeway_control::{Fatal, Handles};
 
 use crate::admin::operator::ReloadHandle;
 use crate::base::lifecycle::runtimes::Runtimes;
@@ -81,35 +81,38 @@ async fn supervise(config: Config, source: Source, options: &Options, runtimes: 
 
 /// Runs a node until `host` stops it, and joins its tasks.
 pub(crate) async fn run_in(
-    host: impl Host,
-    config: Config,
-    reloadable: (Source, Option<LogFilter>),
+    mut host: impl Host,
+    mut config: Config,
+    (mut source, log_filter): (Source, Option<LogFilter>),
     runtimes: &Runtimes,
 ) -> anyhow::Result<()> {
     crate::dataplane::pump::distance::log_congestion_control();
-    let tasks = Tasks::default();
-    let ended = live(host, config, reloadable, runtimes, &tasks).await;
-    if let Err(left) = tasks.end(SHUTDOWN_DEADLINE).await {
-        tracing::warn!(%left, "graceful shutdown timed out");
+    loop {
+        let tasks = Tasks::default();
+        let ended = live(&mut host, config, (source, log_filter.clone()), runtimes, &tasks).await;
+        if let Err(left) = tasks.end(SHUTDOWN_DEADLINE).await {
+            tracing::warn!(%left, "graceful shutdown timed out");
+        }
+        let Some(current) = ended? else { return Ok(()) };
+        (config, source) = (Config::validate(&current.path, &current.file)?, current);
     }
-    ended
 }
 
-/// From the first listener to the signal that ends it all.
+/// Runs the node from its first listener to shutdown. Returns the current configuration if the node is to start again.
 async fn live<H: Host>(
-    mut host: H,
+    host: &mut H,
     config: Config,
     (source, log_filter): (Source, Option<LogFilter>),
     runtimes: &Runtimes,
     tasks: &Tasks,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Option<Source>> {
     let metrics = IngressMetrics::default();
     let (config, mesh_port) = tokio::select! {
         biased;
         completed = enrol::with_mesh_key(config, &source, &metrics, runtimes, tasks, H::awaiting_enrolment) => completed?,
         signal = host.stop_requested() => {
             tracing::info!(signal, "exiting before enrolment");
-            return Ok(());
+            return Ok(None);
         }
     };
     let listeners = Listeners::bind(&config, &source.file, mesh_port, host.derp_listener())?;
@@ -131,13 +134,14 @@ async fn live<H: Host>(
     };
 
     let mut drainer = std::pin::pin!(node.drainer.run());
-    loop {
+    let restart = loop {
         tokio::select! {
             wanted = host.next_request() => match wanted {
                 Wanted::Reload => drop(reloader.reload()),
                 Wanted::End(signal) => {
                     tracing::info!(signal, "shutting down");
-                    break;
+                    host.stopping();
+                    break None;
                 }
             },
             // An operator who does not wait for the answer finds it in the log.
@@ -147,17 +151,22 @@ async fn live<H: Host>(
                 host.listeners_changed(&node.serving.ready)?;
             }
             () = &mut drainer => {}
-            fatal = fatal(&mut node.control) => return Err(fatal.into()),
+            fatal = fatal(&mut node.control) => {
+                if fatal != Fatal::Rejoining || !host.restarting() {
+                    return Err(fatal.into());
+                }
+                tracing::info!("restarting to rejoin the fleet");
+                break Some(reloader.source.clone());
+            }
         }
-    }
-    host.stopping();
+    };
     // Nobody shall wait for a leader while clients find their way.
     tokio::join!(node.control.admin.hand_over_leadership(), node.doors.drain(DrainPlan::default()));
-    Ok(())
+    Ok(restart)
 }
 
 /// Waits until the control plane says that the process must stop.
-async fn fatal(control: &mut Handles) -> causeway_control::Fatal {
+async fn fatal(control: &mut Handles) -> Fatal {
     loop {
         if let Some(fatal) = control.fatal.borrow_and_update().clone() {
             return fatal;

@@ -208,7 +208,7 @@ mod tests {
         let away = BTreeSet::from([id("a1")]);
         keeper.due(&fleet, &away, start);
         assert_eq!(keeper.due(&fleet, &away, start + SECOND).len(), 1);
-        fleet.apply(Kind::EvictNode(v1::EvictNode { node_id: id("a1").0 }), |_| false);
+        fleet.apply(Kind::EvictNode(v1::EvictNode { node_id: id("a1").0, given_up: false }), |_| false);
         assert_eq!(keeper.due(&fleet, &away, start + SECOND), []);
     }
 }

@@ -12,7 +12,7 @@ use causeway_rpc::wire::v1::change_request::Change;
 use data_encoding::HEXLOWER;
 use rand::RngCore;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
@@ -72,6 +72,9 @@ impl Fleet {
         let voters: BTreeSet<NodeId> = request.voters.iter().copied().map(NodeId).collect();
         let level = request.feature_level.unwrap_or(LEVEL_FIRST);
         let mut already = !self.fleet_id().is_empty();
+        if !already && self.joining.is_restricted() {
+            return Err(Status::unavailable("it is rejoining an existing fleet: restart it to form a new one"));
+        }
         if !already && self.consensus.is_pristine().await {
             if !voters.contains(&self.own.id()) || voters.len() > VOTERS_MAX || request.fleet_id.is_empty() {
                 return Err(Status::invalid_argument(
@@ -141,7 +144,7 @@ pub(crate) async fn keep_standalone_formed(fleet: Arc<Fleet>, cancel: Cancellati
         feature_level: Some(LEVEL_KNOWN),
         ..Default::default()
     };
-    while fleet.fleet_id().is_empty() {
+    while fleet.fleet_id().is_empty() && !fleet.joining.is_restricted() {
         match cancel.run_until_cancelled(fleet.form(request.clone())).await {
             None | Some(Ok(_)) => return,
             Some(Err(status)) if cancel.is_cancelled() => {
@@ -207,8 +210,8 @@ pub(crate) async fn init_cluster(
         && let Some(silent) = fleet.seed_failures().first()
     {
         return Err(AdminError::Refused(format!(
-            "no fleet is formed: {silent}. To form a fleet without it, add --expect {}",
-            nodes.len()
+            "no fleet is formed: {silent}. If it is in a fleet, start it instead: a new fleet would be split from it. To form a fleet without it, add --expect {}",
+            seen.len() + 1
         )));
     }
     let shared = seen
@@ -379,38 +382,40 @@ fn other_operator_ca(is: &[u8], wanted: &[u8]) -> Option<String> {
     (!wanted.is_empty() && wanted != is).then(|| format!("{has} (`causeway cluster access --operator-ca FILE` changes it)"))
 }
 
-async fn wait_for_nodes(fleet: &Fleet, expected: u32, wait: Duration) -> Result<Arc<NodeSet>, AdminError> {
-    let mut nodes = fleet.directory.subscribe();
-    let enough = nodes.wait_for(|nodes| nodes.len() >= expected as usize);
-    if expected > 0 && tokio::time::timeout(wait, enough).await.is_err() {
-        let seen = fleet.directory.nodes();
-        let names: Vec<&str> = seen.iter().map(|node| node.record.name.as_str()).collect();
-        let message = format!(
-            "{} of {expected} nodes seen ({}): are the others running, and do their seeds reach this one?",
-            seen.len(),
-            names.join(", ")
-        );
-        return Err(AdminError::TimedOut(message));
-    }
-    Ok(fleet.directory.nodes())
-}
-
-/// Waits for the `expected` nodes and asks them. A busy node can miss a call, so they are asked again while too few answer.
-/// Retries end after half of `wait`, which leaves the caller time to form a fleet of those that did answer.
+/// Asks the known nodes until `expected` of them answer, this one included, or one is in a fleet. A node that is known but silent does
+/// not count: it may be a discarded identity, or hold the state of an existing fleet.
 async fn describe_expected(
     fleet: &Fleet,
     expected: u32,
     wait: Duration,
 ) -> Result<(Arc<NodeSet>, BTreeMap<NodeId, v1::DescribeResponse>), AdminError> {
-    let retry_until = Instant::now() + wait / 2;
+    let (deadline, mut known) = (Instant::now() + wait, fleet.directory.subscribe());
     loop {
-        let (nodes, seen) = describe_everybody(fleet, wait_for_nodes(fleet, expected, wait).await?).await?;
-        let fleet_exists = seen.values().any(|answer| !answer.fleet_id.is_empty());
-        if seen.len() + 1 >= expected as usize || fleet_exists || Instant::now() >= retry_until {
+        // The guard is dropped at once, because it would freeze the directory.
+        let are_known = timeout_at(deadline, known.wait_for(|nodes| nodes.len() >= expected as usize)).await.is_ok();
+        if !are_known {
+            return Err(too_few(fleet.directory.nodes().iter(), expected));
+        }
+        let began = Instant::now();
+        let (nodes, seen) = describe_everybody(fleet, fleet.directory.nodes()).await?;
+        let fleet_exists = !fleet.fleet_id().is_empty() || seen.values().any(|answer| !answer.fleet_id.is_empty());
+        if seen.len() + 1 >= expected as usize || fleet_exists {
             return Ok((nodes, seen));
+        }
+        if Instant::now() + DESCRIBE_RETRY_INTERVAL + began.elapsed() >= deadline {
+            return Err(too_few(nodes.iter().filter(|node| node.id() == nodes.own() || seen.contains_key(&node.id())), expected));
         }
         sleep(DESCRIBE_RETRY_INTERVAL).await;
     }
+}
+
+fn too_few<'a>(seen: impl Iterator<Item = &'a NodeEntry>, expected: u32) -> AdminError {
+    let names: Vec<&str> = seen.map(|node| node.record.name.as_str()).collect();
+    AdminError::TimedOut(format!(
+        "{} of {expected} nodes seen ({}): are the others running, and do their seeds reach this one?",
+        names.len(),
+        names.join(", ")
+    ))
 }
 
 /// Asks all known nodes, and those that they name, until nobody names a node that was not asked: two operators who each know a part

@@ -43,7 +43,9 @@ enum Means {
 fn means(change: Change) -> Means {
     Means::Command(Box::new(match change {
         Change::Voters(voters) => return Means::Members(voters.node_ids.into_iter().map(NodeId).collect()),
-        Change::EvictNode(node_id) | Change::EvictAtAnyCost(node_id) => Kind::EvictNode(v1::EvictNode { node_id }),
+        Change::EvictNode(node_id) | Change::EvictAtAnyCost(node_id) => {
+            Kind::EvictNode(v1::EvictNode { node_id, given_up: false })
+        }
         Change::DerpMap(settings) => set_derp_map(settings),
         Change::Access(access) => Kind::GrowFleet(access),
         Change::FeatureLevel(feature_level) => Kind::RaiseLevel(v1::RaiseLevel { feature_level }),
@@ -172,6 +174,11 @@ impl Fleet {
 
     /// Makes a change if this node leads. An operator's order for it is done with that.
     pub(super) async fn propose_change(&self, change: Change, order: Option<Order>) -> Result<Proposed, AdminError> {
+        // An eviction remains possible, so that a node which falsely reports a split can be removed.
+        let is_eviction = matches!(change, Change::EvictNode(_) | Change::EvictAtAnyCost(_));
+        if let Some(split) = self.frozen_by_split().filter(|_| !is_eviction || self.consensus.given_up_by().is_some()) {
+            return Err(AdminError::Refused(split));
+        }
         if !self.consensus.is_leader() {
             return Ok(Proposed::NotLeader(self.consensus.leader().filter(|leader| *leader != self.own.id())));
         }

@@ -31,7 +31,9 @@ impl FatalSignal {
         self.reason.send_if_modified(|fatal| {
             let first = fatal.is_none();
             if first {
-                tracing::error!(%reason, "this node must stop");
+                if reason != Fatal::Rejoining {
+                    tracing::error!(%reason, "this node must stop");
+                }
                 *fatal = Some(reason);
             }
             first

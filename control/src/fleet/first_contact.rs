@@ -7,8 +7,9 @@ use causeway_rpc::wire::peer::{FindPredecessorRequest, Predecessor};
 use futures::StreamExt;
 use tokio::time::Instant;
 
+use super::encounter::{Action, Presented};
 use super::join::{INTRODUCTIONS_MAX, Met, introduce, remember, wrong_mesh_key};
-use super::{CALL_TIMEOUT, Incarnation, Own, clocks, peer_client, within};
+use super::{CALL_TIMEOUT, Fleet, Incarnation, Own, clocks, peer_client, within};
 use crate::config::WallClock;
 use crate::directory::Directory;
 use crate::error::StartError;
@@ -50,11 +51,10 @@ impl Answers {
         self.clock_offsets_us.is_empty() && self.refusals.contains(&DialError::MeshKey(None))
     }
 
-    /// Whether the seeds have evicted this node. If it has evicted one of them too, the fleet has split, which it reports once it runs.
-    pub(crate) fn show_eviction(&self) -> bool {
-        self.is_refused_by_all()
-            && self.refusals.contains(&DialError::Evicted)
-            && !self.refusals.contains(&DialError::MutualEviction)
+    /// Whether a member of `fleet` has refused this node as evicted, which is then recorded.
+    pub(crate) fn show_eviction(&self, fleet: &Fleet) -> bool {
+        let is_final = |seed| fleet.encounter(seed, Presented::Eviction) == Action::Exit;
+        self.refusals.iter().any(|refusal| matches!(refusal, DialError::EvictedBy(seed) if is_final(*seed)))
     }
 
     /// A silent seed may be a node of this fleet that is starting too.

@@ -18,9 +18,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
 use super::health::SelfCheck;
-use super::{CALL_TIMEOUT, Fleet, clocks, now, peer_client, relay, within};
+use super::{CALL_TIMEOUT, Fleet, Presented, clocks, now, peer_client, relay, within};
 use crate::discovery::NodeEntry;
-use crate::error::Fatal;
 use crate::peers::ChannelUse;
 use crate::reports::routes::{Links, distant_nodes};
 use crate::reports::{Contact, DialError, Known};
@@ -74,9 +73,6 @@ fn shortened(text: &str) -> String {
 
 impl Fleet {
     fn update_report(&self, sequence: u64, check: &mut SelfCheck, published: &watch::Sender<Condition>) {
-        if self.consensus.was_given_up(self.own.id()) {
-            self.fatal.raise(Fatal::Evicted);
-        }
         let (group, progress, keys) = (self.consensus.group(), self.consensus.progress(), self.rotation.keys().fingerprints());
         let nodes = self.directory.nodes();
         let failure = |node: NodeId| Some(DialFailure { node_id: node.0, error: shortened(&self.link_failure(node)?) });
@@ -85,6 +81,8 @@ impl Fleet {
         let condition = Condition {
             fleet_id: self.fleet_id(),
             history: Some(self.consensus.history()),
+            ahead_of_leader: self.consensus.leader_behind().is_some(),
+            given_up: self.consensus.given_up_by().is_some(),
             reaches: self.live_nodes().iter().map(|node| node.0).collect(),
             failures: nodes.others().filter_map(|node| failure(node.id())).collect(),
             leads: group.leads
@@ -132,12 +130,6 @@ impl Fleet {
         loop {
             condition.mark_unchanged();
             let contact = self.exchange_with(peer).await;
-            // A node that has discarded its log for a recovery no longer knows who is a member.
-            let is_member = self.fleet_id().is_empty() || self.directory.nodes().get(peer).is_some_and(|node| node.admitted);
-            // Nobody replicates to an evicted node, so its own log never says so. After a recovery, any member may be the only one to know.
-            if is_member && matches!(contact, Contact::Failed { error: DialError::Evicted, .. }) {
-                self.fatal.raise(Fatal::Evicted);
-            }
             self.reports.set_contact(peer, Some(contact));
             drop(tokio::time::timeout_at(self.ticker.next(EXCHANGE_INTERVAL), condition.changed()).await);
         }
@@ -158,7 +150,12 @@ impl Fleet {
                 Contact::Answered { clock_offset_us }
             }
             Err(status) if status.code() == Code::Unimplemented => Contact::Legacy,
-            Err(status) => failed(self.peers.diagnose(&node.record.mesh_addr, Some(peer), &status).await),
+            Err(status) => {
+                let error = self.peers.diagnose(&node.record.mesh_addr, Some(peer), &status).await;
+                // The leader stops replicating to an evicted node, so a refusal is usually how it finds out.
+                self.sight_refusal(&node.record.mesh_addr, &error);
+                failed(error)
+            }
         }
     }
 
@@ -183,10 +180,8 @@ impl Fleet {
             if Epoch(known.epoch) >= epoch {
                 self.fences.heartbeat(known.node, epoch, known.made_at);
             }
-            if let Some(history) =
-                known.condition.history.as_ref().filter(|history| history.id.is_some() && history.fleet_id == self.fleet_id())
-            {
-                self.consensus.meet_history(history);
+            if let Some(history) = known.condition.history.as_ref().filter(|history| history.id.is_some()) {
+                self.encounter(known.node, Presented::History(history));
             }
         }
     }

@@ -39,7 +39,7 @@ impl SelfCheck {
         if let Some((leader, diverged)) = leader.and_then(|leader| Some((leader.node, have_diverged(own, &leader.progress)?))) {
             self.diverged = diverged.then(|| {
                 format!(
-                    "has different state from the leader, {}, at the same log index. Evict whichever differs from the other nodes, and start it with an empty data directory",
+                    "has different state from the leader, {}, at the same log index. Run `causeway node rejoin` on it, or evict the leader if all other nodes report this",
                     fleet.name_of(leader)
                 )
             });

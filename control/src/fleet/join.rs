@@ -12,13 +12,14 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
+use super::encounter::Standing;
 use super::{CALL_TIMEOUT, Fleet, clocks, fleet_client, now, within};
 use crate::config::WallClock;
 use crate::directory::Directory;
 use crate::discovery::{Discovery, NodeEntry};
-use crate::error::{Fatal, StartError};
+use crate::error::StartError;
 use crate::peers::{ChannelUse, PeerChannels};
-use crate::reports::DialError;
+use crate::reports::{Contact, DialError};
 use crate::watch::micros;
 
 /// A node that cannot join for this long logs why. Seeds that were merely starting have answered by then.
@@ -38,6 +39,8 @@ pub(crate) struct Joining {
     problem: Mutex<Option<String>>,
     /// The seeds that did not answer, and why.
     failed_seeds: Mutex<BTreeMap<String, DialError>>,
+    /// During a rejoin: the addresses of the side to join, and the node that answered at each.
+    sponsors: Mutex<BTreeMap<String, Option<NodeId>>>,
 }
 
 impl Joining {
@@ -46,11 +49,17 @@ impl Joining {
         self.problem.lock().clone()
     }
 
-    /// Seeds that are not members, and have evicted this node.
-    pub(crate) fn rivals(&self) -> Vec<String> {
-        let failed = self.failed_seeds.lock();
-        let rivals = failed.iter().filter(|(_, error)| matches!(error, DialError::Evicted | DialError::MutualEviction));
-        rivals.map(|(seed, _)| seed.clone()).collect()
+    /// Until it is in a fleet, the node asks for admission only at these mesh addresses, if there are any.
+    pub(crate) fn restrict_to(&self, addresses: Vec<String>) {
+        *self.sponsors.lock() = addresses.into_iter().map(|address| (address, None)).collect();
+    }
+
+    pub(super) fn is_restricted(&self) -> bool {
+        !self.sponsors.lock().is_empty()
+    }
+
+    fn may_ask(&self, node: NodeId) -> bool {
+        !self.is_restricted() || self.sponsors.lock().values().any(|sponsor| *sponsor == Some(node))
     }
 }
 
@@ -93,6 +102,9 @@ pub(crate) async fn meet_and_join(fleet: Arc<Fleet>, mut sources: Vec<Box<dyn Di
         let mut obstacles = Obstacles::default();
         loop {
             let settled = fleet.is_settled();
+            if !fleet.fleet_id().is_empty() {
+                fleet.joining.restrict_to(Vec::new());
+            }
             fleet.directory.forget_silent(now());
             let stranger = fleet.meet(&mut sources, settled).await;
             let problem = if settled { None } else { fleet.join().await };
@@ -137,8 +149,17 @@ impl Fleet {
         let holders = nodes.iter().filter(|node| !is_in_fleet || self.dial_failure(node.id()).is_none());
         let known: BTreeSet<&str> = holders.map(|node| node.record.mesh_addr.as_str()).collect();
         let seeds = sources.iter_mut().flat_map(|source| source.seeds()).filter(|seed| !known.contains(seed.as_str()));
-        let strangers = seeds.map(|seed| (Whom::Seed(seed.clone()), self.peers.seed_channel(&seed)));
-        let ids = nodes.others().filter(|node| !settled || !node.admitted).map(NodeEntry::id);
+        let is_replaced = |node: &&NodeEntry| matches!(self.dial_failure(node.id()), Some((DialError::WrongNode { .. }, _)));
+        let taken_over = nodes.others().filter(is_replaced).map(|node| node.record.mesh_addr.clone());
+        let mut seeds: BTreeSet<String> = seeds.chain(taken_over.filter(|addr| !known.contains(addr.as_str()))).collect();
+        seeds.extend(self.joining.sponsors.lock().keys().cloned());
+        let strangers = seeds.into_iter().map(|seed| (Whom::Seed(seed.clone()), self.peers.seed_channel(&seed)));
+        // The recovered side lists a voter that it gave up only while that voter introduces itself.
+        let meets_all = !settled || self.consensus.given_up_by().is_some();
+        // The reports of a member that has moved to another fleet are discarded.
+        let may_have_moved =
+            |id| matches!(self.reports.contact(id), Some(Contact::Answered { .. })) && self.report_of(id).is_none();
+        let ids = nodes.others().filter(|node| meets_all || !node.admitted || may_have_moved(node.id())).map(NodeEntry::id);
         let acquaintances = ids.filter_map(|id| Some((Whom::Node(id), self.peers.channel(id, ChannelUse::Fleet).ok()?)));
         let channels: Vec<_> = strangers.chain(acquaintances).collect();
         let met = futures::stream::iter(channels).map(async |(whom, channel)| {
@@ -154,20 +175,30 @@ impl Fleet {
             match met {
                 Ok((whom, met)) => {
                     answered = true;
-                    self.met(whom.proven(), met);
+                    self.met(&whom, met);
                 }
                 Err(failure) => failed.extend(failure.map(|(error, seed)| (seed, error))),
             }
         }
-        // A node without a log may know no member that would refuse its reports.
-        if (self.fleet_id().is_empty() || self.consensus.is_rebuilding())
-            && failed.values().any(|error| *error == DialError::Evicted)
-        {
-            self.fatal.raise(Fatal::Evicted);
+        failed.iter().for_each(|(seed, error)| self.sight_refusal(seed, error));
+        if settled {
+            self.forget_departed();
         }
         let stranger = failed.values().find_map(|error| wrong_mesh_key(&self.peers, error)).filter(|_| !answered && !settled);
         *self.joining.failed_seeds.lock() = failed;
         stranger
+    }
+
+    /// Forgets nodes outside the fleet that are not expected back: another node has their address, or a recovery gave them up.
+    fn forget_departed(&self) {
+        for node in
+            self.directory.nodes().others().filter(|node| !node.admitted && !self.is_running(node.id())).map(NodeEntry::id)
+        {
+            let Some((error, _)) = self.dial_failure(node) else { continue };
+            if matches!(error, DialError::WrongNode { .. }) || self.standing_of(node) == Standing::GivenUp {
+                self.directory.forget(node);
+            }
+        }
     }
 
     /// Each seed that does not answer while this node is in no fleet, and why.
@@ -178,23 +209,27 @@ impl Fleet {
         if self.fleet_id().is_empty() { self.joining.failed_seeds.lock().iter().map(describe).collect() } else { Vec::new() }
     }
 
-    /// `proven`: the node that the connection proved, if it was not one to a seed.
-    fn met(&self, proven: Option<NodeId>, Met { mut answer, clock_offset_us }: Met) {
+    fn met(&self, whom: &Whom, Met { mut answer, clock_offset_us }: Met) {
         let record = answer.node.as_ref().and_then(|node| node.record.as_ref());
         if record.is_some_and(|record| record.node_id == self.own.id().0) {
             return;
         }
-        if !self.is_of_ours(&answer.fleet_id) {
-            if let Some(record) = record {
-                self.directory.forget(NodeId(record.node_id));
-                tracing::warn!(name = record.name, fleet_id = answer.fleet_id, "ignoring a node of another fleet");
-            }
+        if !answer.node.as_ref().is_some_and(|theirs| self.sight(theirs)) {
             return;
+        }
+        if let (Whom::Seed(seed), Some(record)) = (whom, record) {
+            let id = NodeId(record.node_id);
+            self.sightings.record(seed, None, now());
+            self.joining.sponsors.lock().entry(seed.clone()).and_modify(|sponsor| *sponsor = Some(id));
+            // It learns of the recovery from this node's reports, even if it cannot dial this node.
+            if self.standing_of(id) == Standing::GivenUp {
+                self.directory.introduce(record.clone(), true, now()).ok();
+            }
         }
         if self.now_us().saturating_add_signed(clock_offset_us).abs_diff(self.fleet_time_us()) > clocks::OFFSET_MAX_US {
             tracing::debug!(clock_offset_us, "ignoring a node whose clock is off");
             answer.node = None;
-        } else if let Some(id) = proven {
+        } else if let Some(id) = whom.proven() {
             self.directory.heard(id, now());
         }
         remember(&self.directory, &answer);
@@ -209,6 +244,7 @@ impl Fleet {
         };
         let nodes = self.directory.nodes();
         let mut candidates: Vec<NodeId> = ask.into_iter().chain(nodes.others().map(NodeEntry::id)).collect();
+        candidates.retain(|node| self.joining.may_ask(*node));
         candidates.dedup();
         let mut asked = BTreeSet::new();
         let (mut problem, mut refused) = (None, false);

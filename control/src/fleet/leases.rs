@@ -26,7 +26,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Who has taken clients for so long is back. Who was just granted a lease has begun to refuse them by then.
 const BACK_TIME: Duration = Duration::from_secs(5);
 /// A holder that is silent for longer holds up nobody any more.
-const SILENCE_MAX: Duration = Duration::from_secs(600);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(600);
 
 type Leases = BTreeMap<NodeId, v1::Lease>;
 
@@ -123,7 +123,7 @@ pub(crate) async fn keep_leases(fleet: Arc<Fleet>, cancel: CancellationToken) {
             let is_late = |node| holders.silent.lasts(node, v1::Lease::SUCCESSOR_MAX, now());
             for node in left(leases, &fleet.look_at_members(), &aside, is_late) {
                 tracing::info!(%node, "removing a node that has left the fleet");
-                let evict = Kind::EvictNode(v1::EvictNode { node_id: node.0 });
+                let evict = Kind::EvictNode(v1::EvictNode { node_id: node.0, given_up: false });
                 if let Err(error) = fleet.commit(|| fleet.majority_without(node), evict).await {
                     tracing::debug!(%error, "failed to remove a node that has left; retrying");
                 }

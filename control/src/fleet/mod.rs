@@ -6,6 +6,7 @@ pub(crate) mod change;
 mod checked;
 mod clocks;
 pub(crate) mod conflicts;
+mod encounter;
 mod evidence;
 mod fatal;
 mod first_contact;
@@ -24,9 +25,11 @@ mod peer_service;
 mod proposal_rates;
 mod proposer;
 mod recovery;
+pub(crate) mod rejoin;
 mod relay;
 mod secrets;
 mod service;
+mod splits;
 pub(crate) mod tunnels;
 mod votes;
 
@@ -40,6 +43,7 @@ use causeway_rpc::wire::v1::fleet_client::FleetClient;
 use tonic::Status;
 
 pub(crate) use bootstrap::{choose_voters, init_cluster, keep_standalone_formed};
+pub(crate) use encounter::Presented;
 pub(crate) use first_contact::Starting;
 pub(crate) use gossip::exchange_reports;
 pub(crate) use heartbeat::{drive_fences, send_heartbeats};
@@ -66,6 +70,7 @@ use crate::level::{HeardLevels, LEVEL_KNOWN};
 use crate::peers::{ChannelUse, MESSAGE_SIZE_MAX, PeerChannel, PeerChannels};
 use crate::presence::{OwnerLog, PresenceView};
 use crate::raft::Consensus;
+use crate::raft::history::Branch;
 use crate::reports::Reports;
 use crate::ticker::Ticker;
 use crate::usability::UsabilityBoard;
@@ -80,6 +85,7 @@ use key_spaces::KeySpaceRequests;
 use membership::Membership;
 use mesh_keys::KeyRotation;
 use secrets::SecretStore;
+use splits::Sightings;
 
 /// One question to a peer takes at most this.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -113,6 +119,7 @@ impl Own {
             boot_id: self.boot_id.0.to_vec().into(),
             clock_us: micros(clock()),
             feature_level: LEVEL_KNOWN,
+            ..v1::Introduction::default()
         }
     }
 }
@@ -138,6 +145,8 @@ pub(crate) struct Fleet {
     pub(crate) reports: Reports,
     pub(crate) incarnations: Incarnations,
     pub(crate) joining: Joining,
+    sightings: Sightings,
+    dir: Arc<DataDir>,
     formation: Formation,
     membership: Membership,
     changes: ChangeLock,
@@ -181,6 +190,8 @@ impl Fleet {
             reports: Reports::default(),
             incarnations: Incarnations::new(own.id(), own.incarnation(), consensus.clone(), fatal.clone()),
             joining: Joining::default(),
+            sightings: Sightings::default(),
+            dir: Arc::clone(&dir),
             formation: Formation::default(),
             membership: Membership::new(config.settle_time),
             changes: ChangeLock::default(),
@@ -207,7 +218,9 @@ impl Fleet {
 
     pub(crate) fn introduction(&self) -> v1::Introduction {
         let introduction = self.own.introduction(&self.clock.0, self.fleet_id());
-        v1::Introduction { record: Some(self.directory.own_record()), ..introduction }
+        let (generation, members) =
+            (self.consensus.history().id().0, self.consensus.machine().read(|state| state.fleet.nodes.len() as u64));
+        v1::Introduction { record: Some(self.directory.own_record()), generation, members, ..introduction }
     }
 
     pub(crate) fn now_us(&self) -> u64 {

@@ -142,7 +142,8 @@ impl Fleet {
             Request::Tunnels(action) => return tunnels::change_for(action) == *change,
         };
         let nodes = self.directory.nodes();
-        let is = |name: &str, id: u64| nodes.only(name, |node| self.is_heard(node)).is_ok_and(|node| node.id().0 == id);
+        let listed = |name: &str| nodes.only(name, |node| self.is_heard(node)).ok().map(|node| node.id());
+        let is = |name: &str, id: u64| listed(name).or_else(|| self.find_given_up(name)) == Some(NodeId(id));
         let may_go =
             |evict: &v1::EvictNodeRequest, id: u64| is(&evict.node, id) && (evict.even_if_alive || !self.is_heard(NodeId(id)));
         match (wish, change) {

@@ -4,10 +4,14 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::Progress;
+use causeway_rpc::wire::v1;
 
-use super::Fleet;
+use super::leases::SILENCE_MAX;
+use super::{Fleet, now};
 use crate::error::AdminError;
+use crate::raft::Group;
 use crate::raft::history::log_id;
+use crate::reports::DialError;
 
 /// A recovery reads the log once, and commits a few entries alone.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(8);
@@ -26,13 +30,20 @@ impl Fleet {
         }
         let voters = self.consensus.group().voters;
         let lost: Vec<NodeId> = voters.iter().copied().filter(|voter| !self.is_running(*voter)).collect();
+        if !accepted && self.is_stranded() {
+            return Err(AdminError::Refused(
+                "the fleet has split. This node can continue as the only voter, and the nodes of the other side then follow it. Changes that \
+                 only they have stored are lost, and voters that are down are removed. To proceed, add --accept-loss"
+                    .to_owned(),
+            ));
+        }
         if !accepted {
             let unable: Vec<NodeId> = voters.into_iter().filter(|voter| !self.can_vote(*voter)).collect();
             return Err(AdminError::Refused(format!(
                 "quorum is lost: {} cannot vote. If you can start or repair them, do that instead, and nothing is lost. Otherwise this node, \
                  which has the longest log of those that it reaches, can continue as the only voter. Changes that only the others had stored \
-                 are then lost, and voters that are down are evicted: they can return only with empty data directories. To proceed, add \
-                 --accept-loss",
+                 are then lost, and voters that are down are removed. If they are only cut off from this node, the fleet splits. To proceed, \
+                 add --accept-loss",
                 self.names_of(&unable)
             )));
         }
@@ -42,21 +53,61 @@ impl Fleet {
         Ok(lost)
     }
 
+    /// A voter that a recovery gave up, which may still connect until it is evicted by name.
+    pub(crate) fn find_given_up(&self, name_or_id: &str) -> Option<NodeId> {
+        self.consensus.machine().read(|state| {
+            let has_name = |record: &v1::NodeRecord| record.name == name_or_id;
+            let is_meant = |id: &NodeId| {
+                id.to_string() == name_or_id
+                    || (state.fleet.evicted.get(id).is_some_and(has_name) && !state.fleet.nodes.values().any(has_name))
+            };
+            state.fleet.given_up.iter().copied().find(is_meant)
+        })
+    }
+
+    /// Whether the leader continues a log other than this node's. A recovery here chooses this node's.
+    fn is_stranded(&self) -> bool {
+        self.consensus.given_up_by().is_some() || self.consensus.leader_behind().is_some()
+    }
+
+    /// The voters that are down for maintenance, if their return would restore quorum. There is no leader to end their leases, so each
+    /// node applies the time limit itself.
+    pub(crate) fn awaited_voters(&self, group: &Group) -> Vec<NodeId> {
+        let leases = self.leases();
+        let is_awaited = |voter: NodeId| {
+            leases.get(&voter).is_some_and(|lease| !lease.reason().is_permanent())
+                && !self.is_running(voter)
+                // If another node answers at its address, the machine was rebuilt.
+                && self.dial_failure(voter).is_none_or(|(error, since)| now() - since < SILENCE_MAX && !matches!(error, DialError::WrongNode { .. }))
+        };
+        let suffice = group.tally(|voter| self.can_vote(voter) || is_awaited(voter)).is_majority();
+        group.voters.iter().copied().filter(|voter| suffice && is_awaited(*voter)).collect()
+    }
+
     fn objection_to_recovery(&self) -> Option<String> {
         let (group, peers) = (self.consensus.group(), self.peers_in_history());
+        let (is_given_up, is_stranded) = (self.consensus.given_up_by().is_some(), self.is_stranded());
         if self.fleet_id().is_empty() {
             return Some("this node is in no fleet yet: `causeway cluster init` forms one".to_owned());
         }
-        if self.consensus.is_changing_history() {
+        if self.consensus.is_changing_history() && !is_given_up {
             return Some("there is nothing to recover: a recovery is in progress".to_owned());
         }
-        if group.tally(|voter| self.can_vote(voter)).is_majority() || self.leader_elsewhere().is_some() {
+        if !is_stranded && (group.tally(|voter| self.can_vote(voter)).is_majority() || self.leader_elsewhere().is_some()) {
             return Some(format!(
                 "there is nothing to recover: a majority of the voters ({}) is running. If they have no leader, `causeway cluster status` shows which links fail",
                 self.names_of(&group.voters.into_iter().collect::<Vec<_>>())
             ));
         }
-        if let Some(reason) = group.stopped {
+        let awaited = self.awaited_voters(&group);
+        if !awaited.is_empty() && !is_stranded {
+            return Some(format!(
+                "{} is in maintenance, and quorum returns with it: start it. If it is gone permanently, its lease ends once it has been unreachable for {} min",
+                self.names_of(&awaited),
+                SILENCE_MAX.as_secs() / 60
+            ));
+        }
+        if let Some(reason) = group.stopped.filter(|_| !is_given_up) {
             return Some(format!("Raft is not running on this node ({reason}): repair it, or recover on another node"));
         }
         if self.consensus.is_rebuilding() {
@@ -77,8 +128,17 @@ impl Fleet {
         if let Some(node) = nodes.others().find(|node| node.admitted && !is_known(node.id())) {
             return Some(format!("the state of {} is not known yet: try again in a few seconds", self.name_of(node.id())));
         }
-        let extent = |progress: &Progress| (progress.in_history, progress.last_log.map(log_id));
-        let able = peers.iter().filter(|peer| self.can_vote(peer.node));
+        // A voter that was given up has closed its log, and reports only what it has committed.
+        let extent = |progress: &Progress| {
+            (progress.in_history, progress.last_log.map(log_id), is_given_up.then_some(progress.committed_index))
+        };
+        let able = peers.iter().filter(|peer| {
+            if is_stranded {
+                (peer.condition.given_up || peer.condition.ahead_of_leader) && self.is_running(peer.node)
+            } else {
+                self.can_vote(peer.node)
+            }
+        });
         let best = able
             .max_by_key(|peer| extent(&peer.progress))
             .filter(|best| extent(&best.progress) > extent(&self.consensus.progress()))?;

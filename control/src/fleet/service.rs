@@ -53,14 +53,13 @@ impl FleetService {
         let malformed = |status| self.refused.count(CallRefused::Malformed, status);
         let caller = caller.ok_or_else(|| malformed(Status::invalid_argument("field caller: must be set")))?;
         let process = Incarnation::from_message(caller.epoch, &caller.boot_id).map_err(malformed)?;
-        if !self.fleet.is_of_ours(&caller.fleet_id) {
-            self.fleet.directory.forget(peer.node_id);
-            let status = Status::failed_precondition("this node belongs to another fleet: give each fleet a mesh key of its own");
-            return Err(self.refused.count(CallRefused::OtherFleet, status));
-        }
-        let record = caller.record.unwrap_or_default();
+        let record = caller.record.clone().unwrap_or_default();
         if record.node_id != peer.node_id.0 || record.public_key.as_ref() != peer.public_key.as_slice() {
             return Err(self.not_itself("a node may introduce only itself"));
+        }
+        if !self.fleet.sight(&caller) {
+            let status = Status::failed_precondition("this node belongs to another fleet: give each fleet a mesh key of its own");
+            return Err(self.refused.count(CallRefused::OtherFleet, status));
         }
         check_record(&record).map_err(|reason| malformed(Status::invalid_argument(format!("field record: {reason}"))))?;
         let clock_off = clocks::refusal(&record.name, caller.clock_us, self.fleet.fleet_time_us());

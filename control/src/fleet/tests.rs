@@ -14,6 +14,7 @@ mod recovery;
 mod refusals;
 mod released;
 mod secrets;
+mod splits;
 mod voters;
 
 use std::fs;

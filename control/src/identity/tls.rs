@@ -380,9 +380,9 @@ impl MeshTls {
         Ok(stream)
     }
 
-    /// Why `expected`, or whoever answers at `addr`, refuses our certificate, if it does. Under TLS 1.3 that is heard only after the
+    /// The node at `addr` and its reason, if it is the `expected` one and refuses our certificate. Under TLS 1.3 that arrives only after the
     /// handshake, where gRPC loses it.
-    pub(crate) async fn refusal_at(&self, addr: &str, expected: Option<NodeId>) -> Option<MeshTlsError> {
+    pub(crate) async fn refusal_at(&self, addr: &str, expected: Option<NodeId>) -> Option<(NodeId, MeshTlsError)> {
         let socket = within_deadline(platform::connect(addr)).await.ok()?.ok()?;
         let certificate = self.in_force.load().certificate(&self.key);
         // Nothing is sent, so the peer may be one that this node has evicted.
@@ -392,7 +392,7 @@ impl MeshTls {
             return None;
         }
         let error = within_deadline(stream.read_u8()).await.ok()?.err()?;
-        Some(self.explain(error, &SeenIssuer::default()))
+        Some((peer.node_id, self.explain(error, &SeenIssuer::default())))
     }
 
     fn presenting(&self, certificate: CertificateDer<'static>) -> Arc<SingleCertAndKey> {

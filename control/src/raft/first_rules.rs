@@ -20,7 +20,7 @@ impl FleetState {
             Kind::FormFleet(_) if !self.fleet_id.is_empty() => Err(format!("the fleet {} is formed already", self.fleet_id)),
             Kind::PutNode(put) => self.check_node(&put.record.clone().unwrap_or_default(), is_fenced),
             Kind::GrowFleet(grow) if !self.can_grow(grow) => Err("only a fleet of one takes other settings".to_owned()),
-            Kind::EvictNode(v1::EvictNode { node_id }) => {
+            Kind::EvictNode(v1::EvictNode { node_id, .. }) => {
                 let id = NodeId(*node_id);
                 let known = self.nodes.contains_key(&id) || self.evicted.contains_key(&id);
                 if known { Ok(()) } else { Err(format!("node {id} is not in the fleet")) }

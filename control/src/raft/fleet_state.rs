@@ -1,6 +1,6 @@
 //! Who belongs to the fleet: the part of the replicated state that is not presence. Pure and deterministic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use causeway_proto::id::{NodeId, RegionId};
@@ -34,6 +34,8 @@ pub(crate) struct FleetState {
     pub(crate) nodes: BTreeMap<NodeId, v1::NodeRecord>,
     /// Nodes that may never return.
     pub(crate) evicted: BTreeMap<NodeId, v1::NodeRecord>,
+    /// Those of `evicted` that only a recovery gave up. They may still connect and relay.
+    pub(crate) given_up: BTreeSet<NodeId>,
     /// What the DERP map is made of beside the nodes.
     pub(crate) derp_map: MapState,
     /// As [`FleetState::level`]; 0 if it was never raised.
@@ -102,7 +104,7 @@ impl FleetState {
             Kind::FormFleet(form) => self.form(&form),
             Kind::PutNode(put) => self.put_node(put.record.unwrap_or_default()),
             Kind::GrowFleet(grow) => self.grow(&grow),
-            Kind::EvictNode(evict) => self.evict(NodeId(evict.node_id)),
+            Kind::EvictNode(evict) => self.evict(NodeId(evict.node_id), evict.given_up),
             Kind::SetDerpMap(set) => self.derp_map.settings = Some(set.settings.unwrap_or_default()),
             Kind::ListNode(list) => self.list_node(NodeId(list.node_id), list.listed),
             Kind::DropRegion(dropped) => {
@@ -191,12 +193,21 @@ impl FleetState {
         self.nodes.insert(NodeId(record.node_id), record);
     }
 
-    /// Removes a node for good.
-    fn evict(&mut self, id: NodeId) {
+    /// Removes a node permanently. An eviction by name overrides that of a recovery, in either order.
+    fn evict(&mut self, id: NodeId, given_up: bool) {
         self.leases.remove(&id);
         if let Some(record) = self.nodes.remove(&id) {
             self.evicted.insert(id, record);
+            self.given_up.insert(id);
         }
+        if !given_up {
+            self.given_up.remove(&id);
+        }
+    }
+
+    /// Whether the node's connections are refused.
+    pub(crate) fn is_evicted_by_name(&self, id: NodeId) -> bool {
+        self.evicted.contains_key(&id) && !self.given_up.contains(&id)
     }
 
     pub(crate) fn to_snapshot(&self) -> v1::FleetSnapshot {
@@ -206,6 +217,7 @@ impl FleetState {
             operator_ca_der: self.operator_ca.clone(),
             nodes: self.nodes.values().cloned().collect(),
             evicted: self.evicted.values().cloned().collect(),
+            given_up: self.given_up.iter().map(|node| node.0).collect(),
             derp_map: Some(self.derp_map.to_snapshot()),
             feature_level: self.feature_level,
             secrets: self.secrets.clone(),
@@ -228,6 +240,7 @@ impl FleetState {
             operator_ca: snapshot.operator_ca_der,
             nodes: by_id(snapshot.nodes),
             evicted: by_id(snapshot.evicted),
+            given_up: snapshot.given_up.into_iter().map(NodeId).collect(),
             derp_map: MapState::from_snapshot(snapshot.derp_map.unwrap_or_default()),
             feature_level: snapshot.feature_level,
             secrets: snapshot.secrets,
@@ -281,7 +294,7 @@ mod tests {
     }
 
     fn evict(state: &mut FleetState, node_id: u64) -> Reply {
-        state.apply(Kind::EvictNode(v1::EvictNode { node_id }), |_| false)
+        state.apply(Kind::EvictNode(v1::EvictNode { node_id, given_up: false }), |_| false)
     }
 
     fn refused(reply: &Reply, with: &str) -> bool {
@@ -344,7 +357,7 @@ mod tests {
         let settings = v1::DerpMapSettings { grace_s: 1_000_000, ..Default::default() };
         let commands = [
             (Kind::PutNode(v1::PutNode { record: Some(namesake) }), "the name `a1` is taken by node"),
-            (Kind::EvictNode(v1::EvictNode { node_id: stranger }), "is not in the fleet"),
+            (Kind::EvictNode(v1::EvictNode { node_id: stranger, given_up: false }), "is not in the fleet"),
             (Kind::SetDerpMap(v1::SetDerpMap { settings: Some(settings.clone()) }), "grace_seconds: 1000000"),
             (Kind::GrowFleet(v1::GrowFleet::default()), "only a fleet of one"),
             (Kind::FormFleet(v1::FormFleet { fleet_id: "g".to_owned(), ..Default::default() }), "the fleet f is formed already"),

@@ -2,7 +2,7 @@
 //!
 //! A recovery ends the log of one node with entries that make it the only voter and evict the lost ones. That forks the log, because the lost
 //! voters may still run. Each fork is a [`History`]. Nodes speak Raft only within one history, and a node that meets a newer one adopts it,
-//! or exits if it is among the lost.
+//! or leaves Raft and keeps relaying if it is among the lost.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -44,7 +44,9 @@ impl Branch for History {
     fn entries(&self) -> Vec<Entry> {
         let (Some(id), Some(base)) = (self.id, self.base) else { return Vec::new() };
         let alone = Membership::new_with_defaults(vec![BTreeSet::from([id.origin])], [id.origin]);
-        let evict = |node_id: &u64| Command::new(v1::raft_command::Command::EvictNode(v1::EvictNode { node_id: *node_id }));
+        let evict = |node_id: &u64| {
+            Command::new(v1::raft_command::Command::EvictNode(v1::EvictNode { node_id: *node_id, given_up: true }))
+        };
         let payloads =
             std::iter::once(EntryPayload::Membership(alone)).chain(self.lost.iter().map(evict).map(EntryPayload::Normal));
         let leader_id = LeaderId { term: self.term, node_id: id.origin };
@@ -150,7 +152,7 @@ mod tests {
         #[test]
         fn a_damaged_file_is_refused(position: prop::sample::Index, flip in 1_u8..) {
             let dir = tempfile::tempdir().expect("temporary directory");
-            let (file, stored) = (HistoryFile::in_dir(dir.path()), StoredHistory { history: Some(recovered()), requested: None });
+            let (file, stored) = (HistoryFile::in_dir(dir.path()), StoredHistory { history: Some(recovered()), ..StoredHistory::default() });
             file.write(&stored).expect("written");
             prop_assert_eq!(file.read().expect("intact"), stored);
             let mut bytes = std::fs::read(&file.0).expect("it exists");

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::history::Branch;
 use super::log::DiskLog;
 use super::network::Network;
+use super::reversion::Reversion;
 use super::snapshot::SnapshotStore;
 use super::state_machine::{Replica, StateMachine};
 use super::storage::{LastState, Opened, Storage};
@@ -31,6 +32,7 @@ pub(crate) struct Instance {
     pub(super) log: DiskLog,
     pub(super) snapshots: SnapshotStore,
     pub(super) history: History,
+    pub(super) reversion: Reversion,
     /// Raft's main task has ended. A panic leaves its metrics as they were, so they cannot be relied on for that.
     ended: AtomicBool,
     /// Why no successor runs yet.
@@ -104,6 +106,7 @@ impl Launcher {
             log,
             snapshots,
             history,
+            reversion: Reversion::default(),
             ended: AtomicBool::new(false),
             replaced_because: Mutex::default(),
         }))
@@ -122,7 +125,7 @@ pub(super) struct Supervisor {
 
 impl Supervisor {
     pub(super) fn new(launcher: Launcher, first: Arc<Instance>) -> Self {
-        let (current, newest_seen) = (watch::Sender::new(first), Mutex::default());
+        let (current, newest_seen) = (watch::Sender::new(first), Mutex::new(launcher.storage.given_up_by().unwrap_or_default()));
         Self { launcher, current, newest_seen, restart: Notify::new(), recovering: AtomicBool::new(false) }
     }
 
@@ -147,6 +150,26 @@ impl Supervisor {
         self.newest_seen.lock().clone()
     }
 
+    /// The newest history that this node has met, if that has lost it.
+    pub(super) fn given_up_by(&self) -> Option<History> {
+        let newest = self.newest_seen.lock();
+        (newest.has_lost(self.launcher.own) && newest.id() > self.instance().history.id()).then(|| newest.clone())
+    }
+
+    /// Keeps Raft stopped while this node is given up, until it meets a history that includes it or begins one.
+    async fn stand_down(&self, instance: &Instance) {
+        let mut stored = None;
+        while let Some(recovery) = self.given_up_by().filter(|_| !self.recovering.load(Ordering::Relaxed)) {
+            *instance.replaced_because.lock() = Some("a recovery gave it up".to_owned());
+            let id = recovery.id();
+            if stored != Some(id) && self.launcher.storage.mark_given_up(recovery).is_ok() {
+                tracing::error!(origin = %NodeId(id.1), "a recovery gave up this node, which keeps relaying; see `causeway cluster status`");
+                stored = Some(id);
+            }
+            drop(tokio::time::timeout(REOPEN_INTERVAL, self.restart.notified()).await);
+        }
+    }
+
     /// Whether the running instance is about to be replaced by one of another history.
     pub(super) fn is_changing_history(&self) -> bool {
         self.recovering.load(Ordering::Relaxed) || self.newest_seen.lock().id() > self.instance().history.id()
@@ -154,7 +177,9 @@ impl Supervisor {
 
     /// The request is on disk when this returns.
     pub(super) fn recover(&self, lost: Vec<u64>) -> std::io::Result<()> {
-        self.launcher.storage.request_recovery(&self.instance().history, &self.machine().read(LastState::of), lost)?;
+        let (instance, state) = (self.instance(), self.machine().read(LastState::of));
+        let (generation, has_forked) = (self.newest_seen().id().0, instance.reversion.leader().is_some());
+        self.launcher.storage.request_recovery(&instance.history, &state, lost, generation, has_forked)?;
         self.recovering.store(true, Ordering::Relaxed);
         self.restart.notify_one();
         Ok(())
@@ -165,8 +190,7 @@ impl Supervisor {
             let instance = self.instance();
             let failure = instance.stopped_because();
             instance.stop(failure.unwrap_or_else(|| "it is switching to a recovered log".to_owned())).await;
-            // A lost voter stays stopped until its process exits.
-            if self.newest_seen().has_lost(self.launcher.own) {
+            if cancel.run_until_cancelled(self.stand_down(&instance)).await.is_none() {
                 return;
             }
             let mut rebuilt_at = self.machine().read(|state| state.last_applied.map_or(0, |id| id.index));
@@ -233,7 +257,9 @@ impl Supervisor {
 
     async fn restart(&self, rebuilt_at: &mut u64) -> Result<(), OpenError> {
         let newest = self.newest_seen();
-        if self.launcher.storage.adopt(&newest, &self.machine().read(LastState::of)).await? {
+        if !newest.has_lost(self.launcher.own)
+            && self.launcher.storage.adopt(&newest, &self.machine().read(LastState::of)).await?
+        {
             tracing::warn!(
                 origin = %NodeId(newest.id().1),
                 "the fleet was recovered from a log that lacks some of this node's entries; discarding them and rebuilding the state"

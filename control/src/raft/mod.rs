@@ -10,6 +10,7 @@ mod log;
 pub(crate) mod map_settings;
 pub(crate) mod map_state;
 mod network;
+mod reversion;
 mod service;
 mod snapshot;
 mod snapshot_due;
@@ -196,9 +197,19 @@ impl Consensus {
         }
     }
 
-    /// Whether a recovery that this node has met gave up on `node`.
-    pub(crate) fn was_given_up(&self, node: NodeId) -> bool {
-        self.supervisor.newest_seen().has_lost(node)
+    /// The newest history that this node has met, its own included.
+    pub(crate) fn newest_history(&self) -> history::HistoryId {
+        self.supervisor.newest_seen().id().max(self.instance().history.id())
+    }
+
+    /// The recovery that gave up this node, unless a later one has overruled it.
+    pub(crate) fn given_up_by(&self) -> Option<History> {
+        self.supervisor.given_up_by()
+    }
+
+    /// The leader, if it lacks entries that this node has committed.
+    pub(crate) fn leader_behind(&self) -> Option<NodeId> {
+        self.instance().reversion.leader()
     }
 
     /// Begins a history in which this node is the only voter and `lost` are evicted. A crash after this returns does not undo that.

@@ -142,6 +142,9 @@ impl RaftApi for RaftService {
         // A malformed request ends the stream: what came before it is answered.
         let gate = self.gate.clone();
         let requests = request.into_inner().scan((), move |(), message| append_request(&gate, message, peer));
+        let checked = Arc::clone(&instance);
+        let requests = requests
+            .take_while(move |request| std::future::ready(checked.reversion.admits(&checked.raft, &checked.log, request)));
         let replies = instance.raft.stream_append(requests).map(|result| match result {
             Ok(result) => Ok(append_reply(result)),
             Err(fatal) => Err(stopped(fatal)),

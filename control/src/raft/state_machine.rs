@@ -39,7 +39,9 @@ pub(crate) struct Replicated {
 
 impl Replicated {
     fn update_checksum(&mut self) {
-        self.checksum = (crc32c::crc32c(&self.fleet.to_snapshot().encode_to_vec()), self.applied_index());
+        // Nodes of release 0.2.0 compare checksums too, and do not know this field.
+        let compared = v1::FleetSnapshot { given_up: Vec::new(), ..self.fleet.to_snapshot() };
+        self.checksum = (crc32c::crc32c(&compared.encode_to_vec()), self.applied_index());
     }
 
     pub(crate) fn applied_index(&self) -> u64 {
@@ -156,6 +158,9 @@ impl StateMachine {
             let history = history.is_reached(state.last_applied).then(|| history.id());
             FleetView { fleet: Arc::new(state.fleet.clone()), fenced, owners, applied_index: state.applied_index(), history }
         });
+        if !view.fleet.given_up.is_empty() {
+            self.inner.view.readmit(|node| view.fleet.given_up.contains(&node));
+        }
         self.inner.changed.send_replace(Arc::new(view));
     }
 }
@@ -176,7 +181,9 @@ fn apply_command(state: &mut Replicated, command: &Command, events: &mut Vec<Tab
     let Replicated { fleet, table, .. } = state;
     let reply = fleet.apply(command, |node| table.owner(node).is_some_and(TableOwner::is_fenced));
     if let (Some(node), false) = (evicts, matches!(reply, Reply::Refused(_))) {
-        apply_presence(table, &presence::Command::Evict { node }, events);
+        table.apply(&presence::Command::Evict { node });
+        // Also if the table is unchanged: the view follows a node that a recovery gave up until it is evicted by name.
+        events.push(TableEvent::Evicted { node });
     }
     reply
 }

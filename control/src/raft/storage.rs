@@ -1,6 +1,5 @@
 //! A group's files as a whole: opening them, and moving them to another [`History`] while Raft is stopped.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -38,12 +37,14 @@ pub(super) struct LastState {
     pub(super) applied: Option<super::types::LogId>,
     fleet_id: String,
     evicted: Vec<u64>,
+    given_up: Vec<u64>,
 }
 
 impl LastState {
     pub(super) fn of(state: &Replicated) -> Self {
         let evicted = state.fleet.evicted.keys().map(|node| node.0).collect();
-        Self { applied: state.last_applied, fleet_id: state.fleet.fleet_id.clone(), evicted }
+        let given_up = state.fleet.given_up.iter().map(|node| node.0).collect();
+        Self { applied: state.last_applied, fleet_id: state.fleet.fleet_id.clone(), evicted, given_up }
     }
 }
 
@@ -94,9 +95,14 @@ impl Storage {
         })
     }
 
-    /// The voters that the latest recovery gave up.
-    pub(crate) fn lost_voters(&self) -> Result<BTreeSet<NodeId>, OpenError> {
-        Ok(self.read_history()?.history.unwrap_or_default().lost.into_iter().map(NodeId).collect())
+    /// The recovery that gave up this node, if it has met one. A damaged file is reported when the log is opened.
+    pub(super) fn given_up_by(&self) -> Option<History> {
+        self.read_history().ok()?.given_up_by
+    }
+
+    pub(super) fn mark_given_up(&self, by: History) -> Result<(), LogError> {
+        let stored = StoredHistory { given_up_by: Some(by), requested: None, ..self.read_history()? };
+        self.history_file().write(&stored).map_err(self.failed())
     }
 
     /// Finds what would make [`Self::open`] fail, without changing anything.
@@ -116,14 +122,14 @@ impl Storage {
         self.refuse_deleted_log()?;
         make_dir(&self.dir).map_err(self.failed())?;
         discard_deferred_recovery(&self.dir).map_err(self.failed())?;
-        let StoredHistory { history, requested } = self.read_history()?;
+        let StoredHistory { history, requested, .. } = self.read_history()?;
         let mut history = history.unwrap_or_default();
         let mut log = DiskLog::open(&self.log_dir())?;
         let snapshots = SnapshotStore::open(self.snapshot_dir())?;
         if let Some(requested) = requested {
             history = fork(&mut log, own, requested, &history).await.map_err(self.failed())?;
             self.history_file()
-                .write(&StoredHistory { history: Some(history.clone()), requested: None })
+                .write(&StoredHistory { history: Some(history.clone()), ..StoredHistory::default() })
                 .map_err(self.failed())?;
             let lost: Vec<NodeId> = history.lost.iter().copied().map(NodeId).collect();
             tracing::warn!(?lost, generation = history.id().0, "recovering the fleet: this node continues as the only voter");
@@ -134,14 +140,32 @@ impl Storage {
         Ok(Opened { log, snapshots, history })
     }
 
-    /// Records that the next [`Self::open`] begins a recovery.
-    pub(super) fn request_recovery(&self, history: &History, state: &LastState, mut lost: Vec<u64>) -> io::Result<()> {
+    /// Records that the next [`Self::open`] begins a recovery. If the log `has_forked`, its IDs say nothing about the logs of other nodes.
+    pub(super) fn request_recovery(
+        &self,
+        history: &History,
+        state: &LastState,
+        mut lost: Vec<u64>,
+        after_generation: u64,
+        has_forked: bool,
+    ) -> io::Result<()> {
         // An earlier recovery may not have got as far as evicting its lost voters.
         lost.extend(history.lost.iter().filter(|node| !state.evicted.contains(node)));
+        // Those may still run, and must not mistake this history for one that they can follow.
+        lost.extend(&state.given_up);
         lost.sort_unstable();
         lost.dedup();
-        let requested = peer::Recovery { lost, fleet_id: state.fleet_id.clone(), in_history: history.is_reached(state.applied) };
-        self.history_file().write(&StoredHistory { history: Some(history.clone()), requested: Some(requested) })
+        let requested = peer::Recovery {
+            lost,
+            fleet_id: state.fleet_id.clone(),
+            in_history: history.is_reached(state.applied) && !has_forked,
+            after_generation,
+        };
+        self.history_file().write(&StoredHistory {
+            history: Some(history.clone()),
+            requested: Some(requested),
+            given_up_by: None,
+        })
     }
 
     /// Moves to `newer`, if it is newer. Returns whether log and snapshot had to be deleted, because they hold entries that it does not have.
@@ -163,7 +187,9 @@ impl Storage {
                 remove_durably(path).map_err(self.failed())?;
             }
         }
-        self.history_file().write(&StoredHistory { history: Some(newer.clone()), requested: None }).map_err(self.failed())?;
+        self.history_file()
+            .write(&StoredHistory { history: Some(newer.clone()), ..StoredHistory::default() })
+            .map_err(self.failed())?;
         Ok(conflicts)
     }
 
@@ -177,7 +203,7 @@ async fn fork(log: &mut DiskLog, own: NodeId, requested: peer::Recovery, parent:
     let base = log.get_log_state().await?.last_log_id.ok_or_else(|| io::Error::other("there is no log to recover from"))?;
     let voted_term = log.read_vote().await?.map_or(0, |vote| vote.leader_id.term);
     Ok(History {
-        id: Some(peer::HistoryId { generation: parent.id().0 + 1, origin: own.0 }),
+        id: Some(peer::HistoryId { generation: parent.id().0.max(requested.after_generation).saturating_add(1), origin: own.0 }),
         fleet_id: requested.fleet_id,
         parent: requested.in_history.then(|| parent.id.unwrap_or_default()),
         base: Some(log_id_message(base)),

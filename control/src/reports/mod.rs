@@ -37,10 +37,11 @@ pub(crate) enum DialError {
     #[error("wrong mesh key: {}", .0.as_ref().map_or_else(|| "it refuses our certificate".to_owned(), |theirs| format!("it uses the key {theirs}")))]
     MeshKey(Option<String>),
     #[error("it has evicted this node")]
-    Evicted,
-    /// Unlike [`Self::Evicted`], no reason to exit: a node that was evicted for being compromised could claim it.
-    #[error("it and this node have evicted each other")]
-    MutualEviction,
+    EvictedBy(NodeId),
+    #[error("node {0} is evicted from the fleet")]
+    Evicted(NodeId),
+    #[error("node {found} answered instead of node {expected}")]
+    WrongNode { expected: NodeId, found: NodeId },
     #[error("{0}")]
     Other(String),
 }

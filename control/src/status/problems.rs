@@ -17,7 +17,7 @@ impl Status {
             problems.extend(self.why_in_no_fleet().into_iter().map(of_this_node(Code::NoFleet)));
         }
         problems.extend(self.wrong_mesh_key().map(of_this_node(Code::MeshKeyWrong)));
-        problems.extend(self.split_fleet().into_iter().chain(self.replaced_fleet()).map(|why| Code::FleetSplit.of_fleet(why)));
+        problems.extend(self.fleet.splits().into_iter().map(|why| Code::FleetSplit.of_fleet(why)));
         problems.extend(self.quorum_problem(seen));
         problems.extend(self.stale_record().map(of_this_node(Code::NodeNotSynced)));
         problems.extend(self.fleet.secrets.unreadable().into_iter().map(of_this_node(Code::SecretUnreadable)));

@@ -66,6 +66,11 @@ pub(crate) trait Host {
 
     /// Graceful shutdown has begun.
     fn stopping(&self) {}
+
+    /// The node is about to stop in order to rejoin its fleet. Returns whether it may start again under this host.
+    fn restarting(&mut self) -> bool {
+        false
+    }
 }
 
 /// A process dedicated to one node: signals, `--leash`, `--ready-file` and systemd.
@@ -110,5 +115,10 @@ impl Host for Process {
 
     fn stopping(&self) {
         service_manager::stopping();
+    }
+
+    fn restarting(&mut self) -> bool {
+        self.ready_file = None;
+        true
     }
 }

@@ -18,6 +18,17 @@ pub(crate) enum AnyNodeCommand {
     /// that machine. Safe to interrupt and rerun.
     #[command(display_order = 101)]
     Enrol(EnrolArgs),
+    /// Move the connected node to the other side of a split fleet.
+    ///
+    /// The node discards its copy of the fleet's state, restarts and joins again, usually with a new ID. It keeps its
+    /// certificate, usage records and other data. This also repairs a node whose Raft log is unusable, provided that
+    /// another node leads. Waits a minute for the node to join, or as long as --timeout says.
+    #[command(display_order = 102)]
+    Rejoin {
+        /// Perform the rejoin; without this flag, the command only reports what would be lost.
+        #[arg(long)]
+        accept_loss: bool,
+    },
     /// Drain a node and remove it from the fleet permanently.
     ///
     /// Connect to a voter other than NODE. Safe to rerun. With --timeout, waits for the maintenance lease and limits

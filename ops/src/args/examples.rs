@@ -61,6 +61,7 @@ causeway node drain fra-1 --wait 1h30m --over 5m"
         "node undrain" => "causeway node undrain fra-1",
         "node leave" => "causeway node leave fra-1 --timeout 30m",
         "node evict" => "causeway node evict fra-1",
+        "node rejoin" => "causeway node rejoin --accept-loss",
         "node enrol" => {
             r"
 causeway node enrol fra-1 --internal 192.0.2.10:7443 \

@@ -166,7 +166,7 @@ pub(crate) enum NodeCommand {
     /// Remove a failed or compromised node permanently.
     ///
     /// Connect to a voter. The node is not drained: use `causeway node leave` for a running node. An evicted node can
-    /// rejoin only as a new node, with an empty data directory.
+    /// rejoin only as a new node.
     Evict {
         /// Name or ID of the node.
         node: String,
@@ -384,7 +384,8 @@ pub(crate) enum RaftCommand {
     /// Recover a fleet that has permanently lost most of its voters.
     ///
     /// The connected node becomes the only voter at once, and the voters that are down are evicted. Refused if another
-    /// reachable node has a longer log.
+    /// reachable node has a longer log, or if the missing voter is in maintenance. On the frozen side of a split, it
+    /// makes the other side follow this one.
     Recover {
         /// Perform the recovery; without this flag, the command only reports what would be lost.
         #[arg(long)]

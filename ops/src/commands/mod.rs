@@ -28,6 +28,7 @@ mod provisioning;
 pub(crate) mod quicpipe;
 pub(crate) mod raft;
 mod registered;
+mod rejoin;
 pub(crate) mod rollout;
 pub(crate) mod routing;
 mod signals;
@@ -75,6 +76,7 @@ pub async fn invoke(Invocation(Cli { global, command }): Invocation, out: &mut d
         Command::Cluster(command) => cluster::run(command, &settings, output).await,
         Command::Node(AnyNodeCommand::Enrol(args)) => enrol::run(&args, output).await,
         Command::Node(AnyNodeCommand::Leave { node, how, machine }) => node::leave(node, how, &machine, &settings, output).await,
+        Command::Node(AnyNodeCommand::Rejoin { accept_loss }) => rejoin::run(accept_loss, &settings, output).await,
         Command::Node(AnyNodeCommand::OfFleet(command)) => node::run(command, &settings, output).await,
         Command::Rollout(args) => rollout::run(args, &settings, output).await,
         Command::Region(command) => node::run_region(command, &settings, output).await,

@@ -233,7 +233,7 @@ fn last_seen(ms: u64) -> String {
 /// Explains the TLS alert with which a peer refuses an evicted node.
 fn link_error(error: &str) -> String {
     if error.ends_with("received fatal alert: CertificateRevoked") {
-        "the peer has evicted this node, which can rejoin only with an empty data directory".to_owned()
+        "the peer has evicted this node, which can rejoin only as a new node".to_owned()
     } else {
         error.to_owned()
     }
@@ -358,18 +358,21 @@ pub(crate) async fn run(command: NodeCommand, settings: &Settings, output: &mut 
             drain::print(&record.name, operator.undrain(NodeId(record.node_id)).await?.get_ref(), output)
         }
         NodeCommand::Evict { node, even_if_alive, lose_quorum } => {
-            let summary = names.find(&node)?;
-            let record = summary.node.clone().unwrap_or_default();
+            // A voter that a recovery gave up is listed only while it runs, but can always be evicted by name.
+            let summary = match names.find(&node) {
+                Err(Failure::NotFound(_)) => &v1::NodeSummary::default(),
+                listed => listed?,
+            };
+            let name = summary.node.as_ref().map_or(&node, |record| &record.name).clone();
             let must_ask = !even_if_alive && io::stdin().is_terminal() && io::stderr().is_terminal();
             if must_ask && summary.heard {
-                confirm_eviction(&record.name).await?;
+                confirm_eviction(&name).await?;
             }
             // An operator who saw no question is refused if another member still reaches the node.
             let even_if_alive = !must_ask || summary.heard;
             // As it was typed, for the leader knows best whom that means.
             let asked = v1::EvictNodeRequest { node, even_if_alive, lose_quorum, ..Default::default() };
-            let evicted =
-                Evicted { name: record.name, node_id: node_id_text(operator.evict_node(asked).await?.get_ref().node_id) };
+            let evicted = Evicted { name, node_id: node_id_text(operator.evict_node(asked).await?.get_ref().node_id) };
             Ok(output.one(&evicted, || format!("{} ({}) is evicted\n", evicted.name, evicted.node_id))?)
         }
         NodeCommand::Get { node: None } => {
@@ -394,7 +397,7 @@ async fn record_of(node: &str, names: &Names, operator: &mut Operator) -> Result
 
 /// Asks on the terminal whether to evict a running node. Any answer but yes fails.
 async fn confirm_eviction(name: &str) -> anyhow::Result<()> {
-    note(&format!("{name} is running. Eviction disconnects its clients, and it can rejoin only with an empty data directory."));
+    note(&format!("{name} is running. Eviction disconnects its clients, and it can rejoin only as a new node."));
     note(&format!("Evict {name}? [y/N]"));
     let mut answer = String::new();
     BufReader::new(tokio::io::stdin()).read_line(&mut answer).await.context("failed to read the answer")?;

@@ -143,9 +143,14 @@ impl Operator for Node {
         Err(Status::failed_precondition("there is nothing to recover"))
     }
 
+    async fn rejoin_node(&self, _: Request<v1::RejoinNodeRequest>) -> Result<Response<v1::RejoinNodeResponse>, Status> {
+        Err(Status::failed_precondition("there is nothing to rejoin"))
+    }
+
     async fn evict_node(&self, request: Request<v1::EvictNodeRequest>) -> Result<Response<v1::EvictNodeResponse>, Status> {
         match request.into_inner().node.as_str() {
             "b-1" | "0000000000000b01" => Ok(Response::new(v1::EvictNodeResponse { node_id: B_1 })),
+            "c-1" => Err(Status::not_found("no node `c-1`: there are a-1, b-1")),
             _ => Err(Status::unavailable("only the leader evicts: ask node `b-1`")),
         }
     }

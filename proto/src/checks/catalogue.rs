@@ -38,8 +38,8 @@ catalogue! {
         "the node is not connected with the leader, so its settings and DERP map may be stale",
         "check the network between the two";
     FleetSplit, "fleet_split", Failure,
-        "the nodes belong to two fleets",
-        "keep one side, and restart the nodes of the other with empty data directories";
+        "nodes with one mesh key belong to two fleets, or to two histories of one",
+        "run the command that the finding names, usually `causeway node rejoin` on each node of one side";
     MeshKeyWrong, "mesh_key_wrong", Failure,
         "the node has another mesh key than the fleet, and refuses clients",
         "put the fleet's key into `mesh_key_file`, and reload";

@@ -1,5 +1,6 @@
 //! Nodes that die, leaders that die, quorums that are lost; and how all of it heals.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -239,11 +240,34 @@ async fn an_operator_recovers_a_fleet_that_has_lost_most_voters_for_good() -> an
     for number in 0_u32..100 {
         to.expect(from.key(), &number.to_be_bytes()).await.context("a packet between survivors")?;
     }
-    // Whoever comes back is told that he is out.
-    let back = cluster.start_node("a-1").await;
-    ensure!(back.as_ref().is_err_and(|error| format!("{error:#}").contains("evicted")), "{back:?}");
     drop((from, to));
-    cluster
-        .finish(&["a-2", "b-2", "c-1", "c-2"], &lost_peers().line("is evicted from the fleet").line("recovering the fleet"))
-        .await
+
+    // A voter that returns relays with the survivors, both before and after it rejoins.
+    cluster.start_node("a-1").await?;
+    let relays = async || {
+        let from = TestClient::connect(&cluster, "a-1").await?;
+        let mut to = TestClient::connect(&cluster, "b-2").await?;
+        cluster.wait_held(&["a-1"], to.key(), "b-2", HEALED).await?;
+        cluster.wait_route("a-1", to.key()).await?;
+        from.send(to.key(), b"across").await?;
+        to.expect(from.key(), b"across").await
+    };
+    for node in ["a-1", "b-2"] {
+        wait_for("the split to be reported", HEALED, async || {
+            let status = cluster.operator(node).await?.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner();
+            Ok(status.problems.concat().contains("run `causeway node rejoin --accept-loss` on node `a-1`").then_some(()))
+        })
+        .await?;
+    }
+    relays().await?;
+    let usage = cluster.node_dir("a-1").join("data/usage.redb");
+    let (usage, process) = (std::fs::File::open(usage)?, cluster.node_process("a-1")?);
+    ensure!(!cluster.causeway("a-1", &["node", "rejoin"]).await?.status.success(), "a dry run fails");
+    cluster.causeway_json("a-1", &["node", "rejoin", "--accept-loss"]).await?;
+    ensure!(usage.metadata()?.nlink() == 1 && cluster.node_process("a-1")? == process);
+    cluster.wait_healthy("b-2", HEALED).await?;
+    relays().await?;
+    cluster.wait_healthy("a-1", HEALED).await?;
+    let expected = lost_peers().line("a recovery gave up this node").line("recovering the fleet").line("state to rejoin");
+    cluster.finish(&["a-2", "b-2", "c-1", "c-2"], &expected).await
 }

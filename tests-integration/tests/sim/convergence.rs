@@ -73,7 +73,7 @@ impl World {
             self.accept_loss(0);
             return true;
         }
-        if let Some((machine, _)) = naming("restart it with an empty data directory").next() {
+        if let Some((machine, _)) = naming("had begun to join the fleet").next() {
             self.delete(*machine, "");
             return true;
         }

@@ -296,6 +296,6 @@ pub(crate) fn simulate(seed: u64, plan: &Plan) -> Checked {
 impl Machine {
     /// Whether its node refuses to start until it is given an empty data directory.
     pub(crate) fn is_out_of_fleet(&self) -> bool {
-        self.last_exit.as_ref().is_some_and(|exit| exit.contains("empty data directory"))
+        self.last_exit.as_ref().is_some_and(|exit| exit.contains("empty data directory") || exit.contains("identity/rejoin"))
     }
 }

@@ -158,7 +158,7 @@ fn a_region_whose_nodes_are_all_gone_is_kept_with_substitutes_and_without_being_
     apply(&mut fleet, Kind::ListNode(v1::ListNode { node_id: id("c1").0, listed: true }));
     assert_eq!(map(&fleet), before);
     // For good.
-    apply(&mut fleet, Kind::EvictNode(v1::EvictNode { node_id: id("c1").0 }));
+    apply(&mut fleet, Kind::EvictNode(v1::EvictNode { node_id: id("c1").0, given_up: false }));
     assert_eq!(shown(&map(&fleet)), "1: a1 a2 | 2: b1 b2 | 3: a1@3- b1@3-");
     apply(&mut fleet, Kind::DropRegion(v1::DropRegion { region_id: 3 }));
     assert_eq!(shown(&map(&fleet)), "1: a1 a2 | 2: b1 b2");

@@ -73,7 +73,7 @@ async fn a_dead_leader_and_a_cut_link_to_it_have_different_codes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn two_recoveries_that_evict_each_other_are_a_split() {
+async fn two_recoveries_that_give_up_each_other_are_a_split() {
     let mut fleet = TestFleet::new();
     let mut nodes = fleet.start_all(&[("a1", 1), ("b1", 2), ("c1", 3)]).await;
     nodes[0].handles.admin.form_fleet(init(3)).await.unwrap();
@@ -90,7 +90,10 @@ async fn two_recoveries_that_evict_each_other_are_a_split() {
     nodes.push(fleet.restart(b).await);
     recover_alone(&nodes).await;
     nodes.push(fleet.restart(a).await);
-    assert!(nodes[0].finds(Code::FleetSplit).await.contains(&nodes[1].addr.to_string()));
+    let loser = &nodes.iter().min_by_key(|node| node.id()).unwrap().name;
+    for node in &nodes {
+        eventually("one loser", async || node.finds(Code::FleetSplit).await.contains(&format!("gave up node `{loser}`"))).await;
+    }
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
 

@@ -15,7 +15,7 @@ pub(super) async fn longest_log(nodes: &[TestNode]) -> usize {
     position.unwrap()
 }
 
-fn grace(node: &TestNode) -> u32 {
+pub(super) fn grace(node: &TestNode) -> u32 {
     node.handles.admin.map_settings().grace_s
 }
 
@@ -84,6 +84,10 @@ async fn the_voters_that_a_recovery_gave_up_cannot_keep_its_survivor_from_starti
     fleet.seeds = nodes.iter().map(|node| node.addr.to_string()).collect();
     nodes.push(fleet.restart(survivor).await);
     nodes[2].finds(Code::FleetSplit).await;
+    splits::assert_frozen(&nodes[2]).await;
+    let rejoined = splits::rejoin(&fleet, nodes.remove(2)).await;
+    nodes.push(rejoined);
+    all_healthy(&nodes).await;
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
 

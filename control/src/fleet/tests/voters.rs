@@ -123,7 +123,7 @@ async fn one_node_takes_the_fleet_on_when_most_voters_are_lost_for_good() {
     let has_settings = |node: &TestNode| node.handles.admin.map_settings().grace_s == 77;
     eventually("the settings everywhere", async || nodes.iter().all(has_settings)).await;
 
-    let lost: Vec<Killed> = [2, 1].map(|position| nodes.remove(position).kill()).into();
+    nodes.drain(1..3).for_each(|node| drop(node.kill()));
     let best = longest_log(&nodes).await;
     nodes.swap(0, best);
     let why = refused(nodes[0].handles.admin.recover(false));
@@ -136,18 +136,6 @@ async fn one_node_takes_the_fleet_on_when_most_voters_are_lost_for_good() {
     assert!(has_settings(&nodes[1]));
     assert_eq!(voters(&nodes[1]), [nodes[0].id()]);
 
-    // One after the other: both at once would be a majority of what they remember.
-    for killed in lost {
-        match fleet.try_start(|addr| fleet.config(&killed.name, killed.region, addr), Some(killed.addr)).await {
-            Ok(node) => {
-                let mut fatal = node.handles.fatal.clone();
-                let told = fatal.wait_for(|fatal| *fatal == Some(Fatal::Evicted));
-                drop(tokio::time::timeout(PATIENCE, told).await.unwrap().unwrap());
-                node.kill();
-            }
-            Err(error) => assert!(error.to_string().contains("evicted"), "{error}"),
-        }
-    }
     fs::remove_dir_all(fleet.data_dir("b1")).unwrap();
     nodes.push(fleet.start("b1", 2).await);
     all_healthy(&nodes).await;

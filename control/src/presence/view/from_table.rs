@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use causeway_proto::id::{BootId, Epoch};
+use causeway_proto::id::{BootId, Epoch, NodeId};
 use causeway_proto::presence::LogOp;
 
 use super::PresenceView;
@@ -20,16 +20,20 @@ impl PresenceView {
         }
     }
 
-    /// Applies a whole table, at startup or after a Raft snapshot is installed.
-    pub fn ingest_table_snapshot(&self, snapshot: &TableSnapshot) {
-        // A recovery may have undone an eviction.
+    /// Accepts watch streams again from those evicted nodes that are `wanted`.
+    pub(crate) fn readmit(&self, wanted: impl Fn(NodeId) -> bool) {
         self.write_and_yield(|writer, pending| {
-            let is_evicted = |node| snapshot.table().owner(node).is_some_and(|owner| owner.evicted);
-            for owner in writer.owners.iter_mut().filter(|owner| owner.evicted && !is_evicted(owner.node)) {
+            for owner in writer.owners.iter_mut().filter(|owner| owner.evicted && wanted(owner.node)) {
                 (owner.evicted, owner.incomplete) = (false, true);
             }
             self.publish(writer, pending);
         });
+    }
+
+    /// Applies a whole table, at startup or after a Raft snapshot is installed.
+    pub fn ingest_table_snapshot(&self, snapshot: &TableSnapshot) {
+        // A recovery may have undone an eviction.
+        self.readmit(|node| !snapshot.table().owner(node).is_some_and(|owner| owner.evicted));
         let mut claims = snapshot.claims_by_owner();
         for (node, owner) in snapshot.table().owners() {
             let mut events = Vec::new();

@@ -181,6 +181,11 @@ impl DiskLog {
         Ok(done)
     }
 
+    /// The entry at `index`, if the log holds it.
+    pub(crate) fn entry(&self, index: u64) -> Option<Entry> {
+        self.read_entries(index, index.checked_add(1)?, 0).ok()?.pop()
+    }
+
     fn read_entries(&self, start: u64, end: u64, bytes_max: u64) -> Result<Vec<Entry>, io::Error> {
         let log = self.read()?;
         let mut entries = Vec::new();

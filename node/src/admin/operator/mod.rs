@@ -260,6 +260,12 @@ impl Operator for OperatorService {
         Ok(Response::new(v1::RecoverRaftResponse { lost: lost.into_iter().map(|node| node.0).collect() }))
     }
 
+    async fn rejoin_node(&self, request: Request<v1::RejoinNodeRequest>) -> Result<Response<v1::RejoinNodeResponse>, Status> {
+        let (caller, accepted) = (Caller::of(&request), request.into_inner().accept_loss);
+        audit::record(&caller, "rejoin_node", &format!("accept_loss={accepted}"), self.parts.admin.rejoin(accepted))?;
+        Ok(Response::new(v1::RejoinNodeResponse {}))
+    }
+
     async fn raise_feature_level(
         &self,
         request: Request<v1::RaiseFeatureLevelRequest>,

@@ -104,6 +104,7 @@ fn role_needed(method: &str) -> Option<Role> {
             | "UndrainNode"
             | "RaiseFeatureLevel"
             | "RecoverRaft"
+            | "RejoinNode"
             | "SetDerpMapSettings"
             | "ReloadConfiguration"
             | "KickTarget"
@@ -545,6 +546,7 @@ mod tests {
                 "UndrainNode",
                 "RaiseFeatureLevel",
                 "RecoverRaft",
+                "RejoinNode",
                 "SetDerpMapSettings",
                 "ReloadConfiguration",
                 "KickTarget",

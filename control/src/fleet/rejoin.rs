@@ -1,0 +1,122 @@
+//! `node rejoin`: a node discards its copy of the fleet's state, keeps all other data, and joins again.
+//!
+//! The request is stored, and carried out by the next start. A node that has voted or changes sides gets a new identity: a voter must not
+//! forget its votes, an eviction is permanent, and the side that it leaves must not replicate to it.
+
+use std::path::Path;
+use std::{fs, io};
+
+use causeway_rpc::wire::peer::Rejoin;
+use prost::Message;
+
+use super::splits::Rift;
+use super::{Fleet, now};
+use crate::data_dir::{DataDir, DataDirError, EVICTED_FILE, REJOIN_FILE, VOTER_FILE};
+use crate::durable::{remove_durably, write_durably};
+use crate::error::{AdminError, Fatal};
+use crate::raft::history::Branch;
+use crate::raft::types::GROUP_ID;
+use crate::reports::Known;
+
+const FORMAT_VERSION: u32 = 1;
+
+impl Fleet {
+    /// Stores a request to rejoin, and asks the node to restart.
+    ///
+    /// # Errors
+    /// [`AdminError::Refused`] if there is no side to join, or the loss is not `accepted`.
+    pub(crate) fn rejoin(&self, accepted: bool) -> Result<(), AdminError> {
+        let request = self.plan_rejoin().map_err(|reason| AdminError::Refused(reason.to_owned()))?;
+        if !accepted {
+            return Err(AdminError::Refused(format!(
+                "this node would discard its copy of the fleet's membership, settings and secrets, restart, and join the fleet at {}. \
+                 It keeps its certificate, usage records and other data, and its clients reconnect. To proceed, add --accept-loss",
+                request.through.join(", ")
+            )));
+        }
+        let file = self.dir.path().join(REJOIN_FILE);
+        write_durably(&file, &request.encode_to_vec())
+            .map_err(|error| AdminError::Unavailable(format!("failed to write {}: {error}", file.display())))?;
+        self.fatal.raise(Fatal::Rejoining);
+        Ok(())
+    }
+
+    fn plan_rejoin(&self) -> Result<Rejoin, &'static str> {
+        let plan = |through: Vec<String>, keep_identity| {
+            (!through.is_empty()).then_some(Rejoin { version: FORMAT_VERSION, through, keep_identity })
+        };
+        let sighted = |wanted: fn(Rift) -> bool| {
+            let rivals = self.sightings.current(now()).into_iter().filter(|(_, rival)| wanted(rival.rift));
+            plan(rivals.map(|(addr, _)| addr).collect(), false)
+        };
+        if let Some(plan) = sighted(|rift| matches!(rift, Rift::OtherFleet { prevails: true } | Rift::EvictedThere { .. })) {
+            return Ok(plan);
+        }
+        if let Some(recovery) = self.consensus.given_up_by() {
+            let follows = |known: &Known| known.condition.history.as_ref().is_some_and(|history| history.id() == recovery.id());
+            return plan(self.addresses_of(follows), false).ok_or(
+                "no node of the recovered side is reachable: start one, or if they are gone permanently, run `causeway raft recover` here",
+            );
+        }
+        if self.consensus.leader_behind().is_some() || self.is_fleet_replaced() || self.raft_fault(self.own.id()).is_some() {
+            return plan(self.addresses_of(|known| known.condition.leads), true).ok_or(
+                "no other node leads the fleet, so this node may have the last copy of its state: restore quorum first (`causeway cluster status`)",
+            );
+        }
+        sighted(|_| true).ok_or("there is nothing to rejoin from this node: if `causeway cluster status` reports a split, it names the node and the command")
+    }
+
+    /// The mesh addresses of the running peers whose report is `wanted`.
+    fn addresses_of(&self, wanted: impl Fn(&Known) -> bool) -> Vec<String> {
+        let nodes = self.directory.nodes();
+        let is_wanted = |node| self.is_running(node) && self.report_of(node).is_some_and(|known| wanted(&known));
+        nodes.others().filter(|node| is_wanted(node.id())).map(|node| node.record.mesh_addr.clone()).collect()
+    }
+}
+
+/// The request to rejoin that is stored in a data directory. An operator makes one for a stopped node by creating an empty file.
+pub(crate) fn requested(data_dir: &Path) -> Result<Option<Rejoin>, DataDirError> {
+    let file = data_dir.join(REJOIN_FILE);
+    let bytes = match fs::read(&file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read.map_err(DataDirError::io(&file))?,
+    };
+    let request = Rejoin::decode(bytes.as_slice()).ok().filter(|request| bytes.is_empty() || request.version == FORMAT_VERSION);
+    let invalid = || io::Error::new(io::ErrorKind::InvalidData, "invalid request: truncate the file to rejoin, or delete it");
+    request.map(Some).ok_or_else(|| DataDirError::io(&file)(invalid()))
+}
+
+/// Carries out a stored request, if there is one, and returns the mesh addresses to join through. Safe to rerun after a crash.
+pub(crate) fn prepare(dir: &DataDir) -> Result<Vec<String>, DataDirError> {
+    let Some(request) = requested(dir.path())? else { return Ok(Vec::new()) };
+    let [voter, evicted, stored_request] = [VOTER_FILE, EVICTED_FILE, REJOIN_FILE].map(|file| dir.path().join(file));
+    let new_identity = !request.keep_identity || voter.exists() || evicted.exists();
+    tracing::warn!(new_identity, through = ?request.through, "discarding this node's copy of the fleet's state to rejoin");
+    // The key goes before the markers that condemn it, and the request goes last.
+    let key = new_identity.then(|| dir.node_key_file());
+    for path in key.into_iter().chain([dir.raft_dir(GROUP_ID), dir.derp_map_file(), voter, evicted, stored_request]) {
+        remove_durably(&path).map_err(DataDirError::io(&path))?;
+    }
+    Ok(request.through)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_request_deletes_nothing_and_a_voter_never_keeps_its_key() {
+        let temporary = tempfile::tempdir().expect("temporary directory");
+        let dir = DataDir::open(temporary.path(), "a1").expect("a new directory");
+        let keeps_key = |request: &[u8]| {
+            fs::write(dir.node_key_file(), "key").expect("written");
+            fs::write(dir.path().join(REJOIN_FILE), request).expect("written");
+            (prepare(&dir).is_ok(), dir.node_key_file().exists())
+        };
+        let request = |version| Rejoin { version, through: Vec::new(), keep_identity: true }.encode_to_vec();
+        assert_eq!([keeps_key(b"yes\n"), keeps_key(&request(2))], [(false, true); 2]);
+        assert_eq!([keeps_key(&request(1)), keeps_key(b"")], [(true, true), (true, false)]);
+        fs::write(dir.path().join(VOTER_FILE), "").expect("written");
+        assert_eq!(keeps_key(&request(1)), (true, false));
+    }
+}

@@ -1,0 +1,216 @@
+//! The ways in which nodes with one mesh key come to have different logs, and the remedy for each (`docs/operations/recovery.md`).
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use causeway_proto::id::NodeId;
+use causeway_rpc::wire::v1;
+use parking_lot::Mutex;
+
+use super::encounter::{Action, Presented, Standing};
+use super::{Fleet, now};
+use crate::presence::OWNERS_MAX;
+use crate::raft::history::Branch;
+use crate::reports::DialError;
+
+/// A sighting outlasts two rounds of introductions.
+const SIGHTING_AGE_MAX: Duration = Duration::from_secs(15);
+/// An evicted node has exited by then, unless it is on another side.
+const EXIT_TIME: Duration = Duration::from_secs(8);
+
+pub(crate) const REJOIN: &str = "`causeway node rejoin --accept-loss`";
+const RECOVER: &str = "`causeway raft recover --accept-loss`";
+
+/// How another node differs from this one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rift {
+    /// It has another fleet ID. `prevails`: its fleet was recovered more often, or else is the larger.
+    OtherFleet {
+        prevails: bool,
+    },
+    /// It has evicted this node, without being a member here.
+    EvictedThere {
+        yields: bool,
+    },
+    EvictedMutually,
+    /// It is evicted by name, and keeps running.
+    EvictedHere,
+    /// It has begun a recovery that gave up this node.
+    Recovered,
+    /// A recovery gave it up, and it still runs.
+    GivenUp,
+    /// It leads without entries that this node has committed.
+    LeaderBehind,
+    /// It has committed entries that the leader lacks.
+    MemberAhead,
+}
+
+/// A node on another side of a split.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Rival {
+    pub(super) rift: Rift,
+    /// As messages call it.
+    pub(super) name: String,
+}
+
+impl Rival {
+    /// The cause and the remedies, the recommended one first. `own` names this node.
+    fn describe(&self, own: &str) -> String {
+        let name = &self.name;
+        let given_up = |node: &str| {
+            format!(
+                "a recovery gave up {node}, which keeps relaying but accepts no changes. To keep the recovery, run {REJOIN} on {node}. To undo it, run {RECOVER} there instead"
+            )
+        };
+        let ahead = |node: &str| {
+            format!(
+                "the leader lacks entries that {node} has committed, probably because a voter's disk was restored, so the fleet accepts no changes. To keep those entries, run {RECOVER} on {node}. To discard them, run {REJOIN} there instead"
+            )
+        };
+        let rejoin = |cause: &str, node: &str| {
+            format!("{name} {cause}. To unite the sides, run {REJOIN} on {node}, and on any other node of its side")
+        };
+        let description = match self.rift {
+            Rift::OtherFleet { prevails } => format!(
+                "{}. If two fleets are intended, give each its own mesh key and seeds",
+                rejoin("has the same mesh key, but another fleet ID", if prevails { own } else { name })
+            ),
+            Rift::EvictedThere { .. } => rejoin("has evicted this node", own),
+            Rift::EvictedHere => rejoin("is evicted, but still runs", name),
+            Rift::EvictedMutually => {
+                format!("{name} and this node have evicted each other. Choose a side, and run {REJOIN} on each node of the other")
+            }
+            Rift::Recovered => given_up(own),
+            Rift::GivenUp => given_up(name),
+            Rift::LeaderBehind => ahead(own),
+            Rift::MemberAhead => ahead(name),
+        };
+        format!("the fleet has split in two: {description}")
+    }
+}
+
+/// The rivals that exchange no reports with this node, by mesh address.
+#[derive(Debug, Default)]
+pub(super) struct Sightings(Mutex<BTreeMap<String, Sighting>>);
+
+#[derive(Debug)]
+struct Sighting {
+    rival: Rival,
+    first: Instant,
+    last: Instant,
+}
+
+impl Sightings {
+    /// `None`: the node at `addr` is not a rival.
+    pub(super) fn record(&self, addr: &str, rival: Option<Rival>, now: Instant) {
+        let mut sightings = self.0.lock();
+        sightings.retain(|_, seen| now - seen.last < SIGHTING_AGE_MAX);
+        let before = sightings.remove(addr);
+        if let Some(rival) = rival.filter(|_| sightings.len() < OWNERS_MAX) {
+            let first = before.filter(|seen| seen.rival == rival).map_or(now, |seen| seen.first);
+            sightings.insert(addr.to_owned(), Sighting { rival, first, last: now });
+        }
+    }
+
+    pub(super) fn current(&self, now: Instant) -> Vec<(String, Rival)> {
+        let counts = |seen: &Sighting| {
+            now - seen.last < SIGHTING_AGE_MAX && (seen.rival.rift != Rift::EvictedHere || seen.last - seen.first >= EXIT_TIME)
+        };
+        self.0.lock().iter().filter(|(_, seen)| counts(seen)).map(|(addr, seen)| (addr.clone(), seen.rival.clone())).collect()
+    }
+}
+
+impl Fleet {
+    /// Records which side an introduction comes from. Returns whether this node may deal with its sender.
+    pub(super) fn sight(&self, theirs: &v1::Introduction) -> bool {
+        let Some(record) = &theirs.record else { return self.is_of_ours(&theirs.fleet_id) };
+        let node = NodeId(record.node_id);
+        if self.encounter(node, Presented::Fleet(&theirs.fleet_id)) == Action::None {
+            self.sightings.record(&record.mesh_addr, None, now());
+            return true;
+        }
+        self.directory.forget(node);
+        if !self.is_of_ours(&theirs.fleet_id) && crate::raft::fleet_state::check_record(record).is_ok() {
+            let rank = |side: &v1::Introduction| (side.generation, side.members, side.fleet_id.clone());
+            let rift = Rift::OtherFleet { prevails: rank(theirs) > rank(&self.introduction()) };
+            self.sightings.record(&record.mesh_addr, Some(Rival { rift, name: format!("node `{}`", record.name) }), now());
+        }
+        false
+    }
+
+    /// Acts on a connection to `addr` that failed, if an eviction is the cause.
+    pub(super) fn sight_refusal(&self, addr: &str, error: &DialError) {
+        let (node, rift) = match *error {
+            DialError::EvictedBy(node) => match self.encounter(node, Presented::Eviction) {
+                Action::Exit => return,
+                _ if self.standing_of(node) == Standing::Evicted => (node, Rift::EvictedMutually),
+                action => (node, Rift::EvictedThere { yields: action == Action::Yield }),
+            },
+            DialError::Evicted(node) => (node, Rift::EvictedHere),
+            _ => return,
+        };
+        let evicted = self.consensus.machine().read(|state| Some(format!("node `{}`", state.fleet.evicted.get(&node)?.name)));
+        let name = format!("{} at {addr}", evicted.unwrap_or_else(|| self.name_of(node)));
+        self.sightings.record(addr, Some(Rival { rift, name }), now());
+    }
+
+    fn rivals(&self) -> Vec<Rival> {
+        let recovered = self.consensus.given_up_by().map(|recovery| (NodeId(recovery.id().1), Rift::Recovered));
+        let behind = self.consensus.leader_behind().map(|leader| (leader, Rift::LeaderBehind));
+        let nodes = self.directory.nodes();
+        let others = nodes.others().map(|node| node.id()).filter(|node| self.is_running(*node)).filter_map(|node| {
+            let is_ahead = || self.report_of(node).is_some_and(|known| known.condition.ahead_of_leader);
+            match self.standing_of(node) {
+                Standing::GivenUp if recovered.is_none() => Some((node, Rift::GivenUp)),
+                Standing::Member if is_ahead() => Some((node, Rift::MemberAhead)),
+                _ => None,
+            }
+        });
+        let reporting =
+            recovered.into_iter().chain(behind).chain(others).map(|(node, rift)| Rival { rift, name: self.name_of(node) });
+        reporting.chain(self.sightings.current(now()).into_iter().map(|(_, rival)| rival)).collect()
+    }
+
+    /// Describes each split that this node knows of.
+    pub(crate) fn splits(&self) -> Vec<String> {
+        let own = self.name_of(self.own.id());
+        let replaced = self.is_fleet_replaced().then(|| {
+            let fleet_id = self.consensus.history().fleet_id;
+            format!("this node had begun to join the fleet {fleet_id}, but its peers are in another: run {REJOIN} on {own}")
+        });
+        self.rivals().iter().map(|rival| rival.describe(&own)).chain(replaced).collect()
+    }
+
+    /// The split because of which this side must not accept changes, if there is one.
+    pub(super) fn frozen_by_split(&self) -> Option<String> {
+        let freezes = |rival: &Rival| {
+            matches!(rival.rift, Rift::Recovered | Rift::LeaderBehind | Rift::MemberAhead | Rift::EvictedThere { yields: true })
+        };
+        self.rivals().into_iter().find(freezes).map(|rival| rival.describe(&self.name_of(self.own.id())))
+    }
+
+    /// A node that has stored a fleet's recovery, but none of its state, cannot follow the log of another fleet.
+    pub(super) fn is_fleet_replaced(&self) -> bool {
+        let (history, nodes) = (self.consensus.history(), self.directory.nodes());
+        let mut reports = nodes.others().filter_map(|node| self.report_of(node.id()));
+        history.id.is_some()
+            && self.fleet_id().is_empty()
+            && reports.any(|known| !known.condition.fleet_id.is_empty() && known.condition.fleet_id != history.fleet_id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_evicted_node_gets_time_to_exit_and_a_sighting_expires() {
+        let (sightings, start) = (Sightings::default(), Instant::now());
+        let rival = Rival { rift: Rift::EvictedHere, name: "node `a1`".to_owned() };
+        sightings.record("a1:7443", Some(rival.clone()), start);
+        assert_eq!(sightings.current(start + EXIT_TIME), []);
+        sightings.record("a1:7443", Some(rival.clone()), start + EXIT_TIME);
+        assert_eq!(sightings.current(start + EXIT_TIME), [("a1:7443".to_owned(), rival)]);
+        assert_eq!(sightings.current(start + EXIT_TIME + SIGHTING_AGE_MAX), []);
+    }
+}
