@@ -160,6 +160,7 @@ impl Fleet {
             let history = known.condition.history.as_ref().map(Branch::id);
             if node.admitted
                 && id != self.own.id()
+                && self.consensus.given_up_by().is_none()
                 && (history != Some(self.consensus.history().id()) || !known.progress.in_history)
             {
                 faults.push((Code::NodeNotSynced, "has not caught up with the latest recovery yet".to_owned()));

@@ -130,7 +130,8 @@ async fn two_fleets_of_one_mesh_key_keep_apart() {
     fleet.seeds = vec![first.addr.to_string()];
     let second = fleet.try_start(|addr| standalone(&fleet, "b1", 2, addr), None).await.unwrap();
     for node in [&first, &second] {
-        eventually("a fleet of one each", async || node.cluster().healthy && node.cluster().nodes.len() == 1).await;
+        node.finds(Code::FleetSplit).await;
+        eventually("a fleet of one each", async || node.cluster().quorum && node.cluster().nodes.len() == 1).await;
     }
     assert_ne!(first.handles.status.fleet_id(), second.handles.status.fleet_id());
     [first, second].into_iter().for_each(|node| drop(node.kill()));
