@@ -10,6 +10,7 @@
 //! DATA_DIR/identity/voter       exists once the node has voted in a fleet with other nodes
 //! DATA_DIR/identity/evicted     exists once the node has learned that it is evicted
 //! DATA_DIR/identity/rejoin      makes the next start discard the fleet's state and join again
+//! DATA_DIR/identity/checkpoint/  the last members, evictions and settings, for a start without Raft
 //! DATA_DIR/identity/sealing-keys  keys for secrets that earlier mesh keys sealed, themselves sealed with the current one
 //! DATA_DIR/identity/next-key-in-use  fingerprint of the next mesh key, from when the node presents it until the rotation ends
 //! DATA_DIR/mesh.key             the mesh key, if the machine was enrolled; mesh.key.next as well while it is being changed
@@ -34,6 +35,7 @@ const NAME_FILE: &str = "identity/name";
 pub(crate) const EVICTED_FILE: &str = "identity/evicted";
 pub(crate) const REJOIN_FILE: &str = "identity/rejoin";
 pub(crate) const VOTER_FILE: &str = "identity/voter";
+pub(crate) const CHECKPOINT_DIR: &str = "identity/checkpoint";
 const NEXT_KEY_IN_USE_FILE: &str = "identity/next-key-in-use";
 pub(crate) const NODE_KEY_FILE: &str = "identity/node.key";
 pub(crate) const EPOCH_FILE: &str = "identity/epoch";
@@ -120,7 +122,12 @@ impl DataDir {
     /// [`DataDirError`], naming the directory.
     pub fn open(path: &Path, name: &str) -> Result<Self, DataDirError> {
         for dir in [path.to_owned(), path.join("identity"), path.join("raft")] {
-            make_dir(&dir).map_err(DataDirError::io(&dir))?;
+            // A node that has an identity also starts on a disk that refuses writes.
+            if let Err(error) = make_dir(&dir)
+                && !path.join(NODE_KEY_FILE).exists()
+            {
+                return Err(DataDirError::io(&dir)(error));
+            }
         }
         let lock_path = path.join("lock");
         let lock = OpenOptions::new()
@@ -129,6 +136,7 @@ impl DataDir {
             .truncate(false)
             .mode(0o600)
             .open(&lock_path)
+            .or_else(|error| File::open(&lock_path).map_err(|_| error))
             .map_err(DataDirError::io(&lock_path))?;
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
@@ -151,7 +159,8 @@ impl DataDir {
         let found = match version(&self.path, known)? {
             Some(found) => found,
             None => {
-                store(1)?;
+                // A missing file means the same.
+                drop(store(1));
                 1
             }
         };
@@ -229,7 +238,7 @@ pub(crate) fn is_marked_evicted(path: &Path) -> bool {
 
 /// The Raft files of the data directory at `path`.
 pub(crate) fn raft_storage(path: &Path) -> Storage {
-    Storage::new(raft_dir(path, GROUP_ID), path.join(VOTER_FILE))
+    Storage::new(raft_dir(path, GROUP_ID), path.join(VOTER_FILE), path.join(CHECKPOINT_DIR))
 }
 
 /// The version of a data directory, if it has one; at most `known`.

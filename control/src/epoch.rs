@@ -1,7 +1,7 @@
 //! The epoch counter: raised and synced at each start, so that peers can tell this process's claims from its predecessor's.
 
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use causeway_proto::id::Epoch;
@@ -37,6 +37,7 @@ pub enum EpochError {
 pub struct EpochCounter {
     path: PathBuf,
     epoch: Epoch,
+    is_stored: bool,
 }
 
 impl EpochCounter {
@@ -45,10 +46,31 @@ impl EpochCounter {
     /// # Errors
     /// [`EpochError`], naming the file.
     pub fn raise(path: PathBuf) -> Result<Self, EpochError> {
-        let last = Self::last(&path)?;
-        let mut counter = Self { path, epoch: last };
-        counter.store(Epoch(last.0 + 1))?;
+        let mut counter = Self::next(path)?;
+        counter.store(counter.epoch)?;
         Ok(counter)
+    }
+
+    /// Raises the counter in memory only.
+    pub(crate) fn next(path: PathBuf) -> Result<Self, EpochError> {
+        Ok(Self { epoch: Epoch(Self::last(&path)?.0 + 1), path, is_stored: false })
+    }
+
+    /// Stores this process's epoch, unless that is done.
+    pub(crate) fn ensure_stored(&mut self) -> io::Result<()> {
+        if self.is_stored {
+            return Ok(());
+        }
+        let text = format!("{}\n", self.epoch);
+        let stored = write_durably(&self.path, text.as_bytes());
+        // Most full file systems still overwrite a block in place, which keeps the next process from reusing this epoch.
+        if stored.as_ref().is_err_and(|error| matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)) {
+            let mut file = fs::File::options().write(true).open(&self.path)?;
+            file.write_all(text.as_bytes())?;
+            file.sync_data()?;
+        }
+        self.is_stored = stored.is_ok();
+        stored
     }
 
     /// The epoch of the last start; 0 if there was none.
@@ -76,7 +98,7 @@ impl EpochCounter {
     /// theirs is further ahead than [`EPOCH_AHEAD_MAX`], because no backup is so old.
     ///
     /// # Errors
-    /// [`EpochError::Io`], naming the file.
+    /// [`EpochError::Io`], naming the file. The epoch is then raised in memory only.
     pub fn pass(&mut self, highest_seen: Epoch) -> Result<(), EpochError> {
         if highest_seen < self.epoch {
             return Ok(());
@@ -89,10 +111,8 @@ impl EpochCounter {
     }
 
     fn store(&mut self, epoch: Epoch) -> Result<(), EpochError> {
-        write_durably(&self.path, format!("{epoch}\n").as_bytes())
-            .map_err(|source| EpochError::Io { path: self.path.clone(), source })?;
-        self.epoch = epoch;
-        Ok(())
+        (self.epoch, self.is_stored) = (epoch, false);
+        self.ensure_stored().map_err(|source| EpochError::Io { path: self.path.clone(), source })
     }
 }
 

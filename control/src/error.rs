@@ -21,10 +21,10 @@ pub enum StartError {
     /// The epoch counter is unusable.
     #[error(transparent)]
     Epoch(#[from] EpochError),
-    /// Raft's log or snapshot is damaged or unusable.
+    /// A newer release wrote Raft's log or snapshot.
     #[error(transparent)]
     Raft(#[from] crate::raft::OpenError),
-    /// This node's clock differs from its peers'.
+    /// This node's clock differs from its peers'. No longer returned: the node starts, and reports its clock.
     #[error(
         "this node's clock is {by_ms} ms {direction} its peers' (the limit is 5000 ms): check time synchronisation (NTP), and start again"
     )]

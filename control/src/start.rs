@@ -13,12 +13,11 @@ use tokio::sync::watch;
 use tonic::service::Routes;
 
 use crate::config::{Config, Deps};
-use crate::data_dir::{DataDir, DataDirError, EPOCH_FILE, NODE_KEY_FILE, is_marked_evicted, is_of, raft_storage};
+use crate::data_dir::{DataDir, EPOCH_FILE, NODE_KEY_FILE, is_marked_evicted, is_of, raft_storage};
 use crate::derpmap::keeper::keep_map_listing;
 use crate::derpmap::serve::{MapFile, ServedMap};
 use crate::directory::Directory;
 use crate::discovery::{DiscoveryMetrics, sources};
-use crate::durable::check_space;
 use crate::epoch::EpochCounter;
 use crate::error::{Fatal, StartError};
 use crate::fleet::{self, Fleet, FleetService, Incarnation, Own, PeerService, Secrets, Starting};
@@ -44,15 +43,19 @@ pub fn check_data_dir(path: &Path, name: &str) -> Result<(), StartError> {
             NodeKey::load_or_create(&key)?;
         }
         EpochCounter::last(&path.join(EPOCH_FILE))?;
-        raft_storage(path).check()?;
-        // A start must store its epoch. Whether this user may write there is the caller's question.
-        if let Err(source) = check_space(path)
-            && source.kind() != std::io::ErrorKind::PermissionDenied
-        {
-            return Err(DataDirError::io(path)(source).into());
-        }
+        raft_storage(path).refuse_newer()?;
     }
     Ok(())
+}
+
+/// Why the node of this data directory would start without Raft, and the remedy. Changes nothing.
+#[doc(hidden)]
+#[must_use]
+pub fn check_raft_files(path: &Path) -> Option<String> {
+    let key = Some(path.join(NODE_KEY_FILE)).filter(|key| key.exists())?;
+    let (own, storage) = (NodeKey::load_or_create(&key).ok()?.identity().node_id, raft_storage(path));
+    let error = storage.check().and_then(|()| Ok(storage.check_space()?)).err()?;
+    Some(format!("once started, this node {}", storage.diagnose(own, &error)))
 }
 
 fn refuse_evicted(data_dir: &Path) -> Result<(), StartError> {
@@ -85,7 +88,9 @@ impl ControlPlane {
         let rejoin_through = fleet::rejoin::prepare(&dir)?;
         refuse_evicted(dir.path())?;
         let key = NodeKey::load_or_create(&dir.node_key_file())?;
-        let mut counter = EpochCounter::raise(dir.epoch_file())?;
+        let mut counter = EpochCounter::next(dir.epoch_file())?;
+        // If the disk refuses the epoch, Raft reports that, and does not start until it is stored.
+        let is_epoch_stored = counter.ensure_stored().is_ok();
         let mut own = describe_ourselves(&config, &key, &counter)?;
         // A restart does not undo the switch to the next key: peers that have finished the rotation refuse the old one.
         let trust = match &config.mesh_key_next {
@@ -118,18 +123,39 @@ impl ControlPlane {
             answers = starting.ask_seeds().await?;
         }
         starting.judge(&answers)?;
+        // The members may know an epoch that this disk does not, or outvote this clock.
+        if !is_epoch_stored || !answers.are_conclusive() {
+            let members = storage.checkpoint(own.id()).unwrap_or_default().fleet.nodes;
+            let others = members.into_values().filter(|node| node.node_id != own.id().0).map(|node| node.mesh_addr);
+            let unasked = others.filter(|address| !seeds.contains(address) && *address != own.record.mesh_addr).collect();
+            answers.extend(Starting { seeds: &unasked, ..starting }.ask_seeds().await?);
+        }
         if let Some(seen) = answers.highest.filter(|seen| seen.boot_id != own.boot_id) {
-            counter.pass(seen.epoch)?;
+            drop(counter.pass(seen.epoch));
             own.epoch = counter.epoch();
         }
 
         let (id, region) = (own.id(), own.record.region.as_ref().map_or(0, |region| region.id));
         let view = Arc::new(PresenceView::new(id, causeway_proto::id::RegionId(region)));
+        // Before the first client: a claim with a timestamp far ahead would be refused by every peer.
+        let clocks = answers.peer_clocks();
+        view.clock().set_correction_us(clocks.correction_us());
         let owner_log = OwnerLog::new(id, own.epoch, own.boot_id, Arc::clone(&view));
         let (tracker, cancel) = (&deps.tracker, &deps.cancel);
         let sender = v1::RaftSender { epoch: own.epoch.0, boot_id: own.boot_id.0.to_vec().into() };
-        let consensus =
-            Consensus::open(storage, id, sender, config.profile, Arc::clone(&view), peers.clone(), tracker, cancel).await?;
+        let consensus = Consensus::open(
+            storage,
+            counter,
+            !seeds.is_empty(),
+            id,
+            sender,
+            config.profile,
+            Arc::clone(&view),
+            peers.clone(),
+            tracker,
+            cancel,
+        )
+        .await?;
         let served_map = ServedMap::new(MapFile::new(dir.derp_map_file()), &own.record, config.standalone);
         let fleet = Arc::new(Fleet::new(own, &deps, dir, consensus, Arc::clone(&directory), peers, view, owner_log, &config));
         if answers.show_eviction(&fleet) {
@@ -143,7 +169,8 @@ impl ControlPlane {
             discovery,
             fleet: Arc::clone(&fleet),
         };
-        let derp_map = start_tasks(&fleet, &config, sources, &mesh_tls, &metrics.watch, served_map, &deps);
+        let follower = follower(&fleet, &metrics.watch, &deps).with_clocks(clocks);
+        let derp_map = start_tasks(&fleet, &config, sources, &mesh_tls, follower, served_map, &deps);
         Ok(handles(fleet, mesh_tls, metrics, derp_map, &deps))
     }
 }
@@ -161,24 +188,22 @@ fn describe_ourselves(config: &Config, key: &NodeKey, counter: &EpochCounter) ->
     Ok(Own { identity, record, epoch: counter.epoch(), boot_id })
 }
 
+fn follower(fleet: &Fleet, metrics: &WatchMetrics, deps: &Deps) -> Follower {
+    let (view, usability) = (Arc::clone(&fleet.view), Arc::clone(&fleet.usability));
+    Follower::new(view, usability, Arc::new(fleet.peers.clone()), Arc::clone(&deps.clock), metrics.clone())
+        .with_levels(Arc::clone(&fleet.levels))
+}
+
 fn start_tasks(
     fleet: &Arc<Fleet>,
     config: &Config,
     sources: Vec<Box<dyn crate::discovery::Discovery>>,
     mesh_tls: &Arc<MeshTls>,
-    watch_metrics: &WatchMetrics,
+    follower: Follower,
     served_map: ServedMap,
     deps: &Deps,
 ) -> watch::Receiver<Option<Arc<DerpMap>>> {
     let (tracker, cancel) = (&deps.tracker, &deps.cancel);
-    let follower = Follower::new(
-        Arc::clone(&fleet.view),
-        Arc::clone(&fleet.usability),
-        Arc::new(fleet.peers.clone()),
-        Arc::clone(&deps.clock),
-        watch_metrics.clone(),
-    )
-    .with_levels(Arc::clone(&fleet.levels));
     let nodes = fleet.directory.subscribe();
     tracker.spawn(follow_all(Arc::new(follower), Arc::clone(&fleet.view), nodes, tracker.clone(), cancel.clone()));
     tracker.spawn(follow_state(Arc::clone(fleet), Arc::clone(mesh_tls), cancel.clone()));

@@ -4,6 +4,7 @@ mod aside;
 mod bootstrap;
 pub mod cli;
 pub mod config;
+mod disk;
 mod doors;
 mod drain;
 mod dual_stack;
@@ -72,7 +73,7 @@ async fn supervise(config: Config, source: Source, options: &Options, runtimes: 
     process::count_panics();
     tracing::info!(version = crate::VERSION, node = %config.node.name, config = %options.effective, "starting");
 
-    let ended = run_in(Process::new(options)?, config, (source, Some(log_filter)), runtimes).await;
+    let ended = run_in(Process::new(options, &config.node.data_dir)?, config, (source, Some(log_filter)), runtimes).await;
     if let Some(Err(error)) = traces.map(|traces| traces.flush()) {
         tracing::warn!(%error, "failed to export the remaining traces");
     }

@@ -223,7 +223,7 @@ impl Host for Program {
         Ok(())
     }
 
-    fn listeners_changed(&self, ready: &Ready) -> anyhow::Result<()> {
+    fn listeners_changed(&mut self, ready: &Ready) -> anyhow::Result<()> {
         if let Some(sender) = &self.ready {
             sender.send_replace(ready.clone());
         }

@@ -1,7 +1,5 @@
 //! Whose clock is wrong when clocks differ: the one that most others disagree with.
 
-use crate::error::StartError;
-
 /// Clocks that differ by more than this disagree.
 pub(super) const OFFSET_MAX_US: u64 = 5_000_000;
 
@@ -21,16 +19,6 @@ fn dissent(offsets_us: &[i64]) -> Option<(usize, u64, &'static str)> {
     [(-1, "ahead of"), (1, "behind")].into_iter().filter_map(group).max()
 }
 
-/// A member refuses to start only if it is outvoted, counting itself. A new node that has asked every seed also if all of them disagree.
-pub(super) fn check_at_start(offsets_us: &[i64], is_new: bool) -> Result<(), StartError> {
-    match dissent(offsets_us) {
-        Some((peers, by_ms, direction)) if peers * 2 > offsets_us.len() + 1 || (is_new && peers == offsets_us.len()) => {
-            Err(StartError::ClockOff { by_ms, direction })
-        }
-        _ => Ok(()),
-    }
-}
-
 /// What a running node reports if most of its peers disagree with it.
 pub(super) fn fault(offsets_us: &[i64]) -> Option<String> {
     let (_, by_ms, direction) = dissent(offsets_us).filter(|(peers, ..)| peers * 2 > offsets_us.len())?;
@@ -40,7 +28,7 @@ pub(super) fn fault(offsets_us: &[i64]) -> Option<String> {
     ))
 }
 
-/// Why a node whose clock reads `theirs_us` is not admitted, if the fleet's clocks read `fleet_us`.
+/// Why a new node whose clock reads `theirs_us` is not admitted, if the fleet's clocks read `fleet_us`.
 pub(super) fn refusal(name: &str, theirs_us: u64, fleet_us: u64) -> Option<String> {
     let by_us = theirs_us.abs_diff(fleet_us);
     let direction = if theirs_us > fleet_us { "ahead of" } else { "behind" };
@@ -53,25 +41,6 @@ pub(super) fn refusal(name: &str, theirs_us: u64, fleet_us: u64) -> Option<Strin
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const HOURS: i64 = 7_200_000_000;
-
-    #[test]
-    fn a_clock_that_is_off_is_named_with_its_direction() {
-        assert!(check_at_start(&[], true).is_ok());
-        assert!(check_at_start(&[4_900_000, -HOURS, 100], true).is_ok());
-        let error = check_at_start(&[-HOURS, -HOURS, -HOURS, 0], false).expect_err("two hours ahead");
-        assert!(error.to_string().contains("7200000 ms ahead of its peers"), "{error}");
-        assert!(check_at_start(&[5_000_001], true).is_err());
-    }
-
-    #[test]
-    fn a_member_starts_unless_it_is_outvoted() {
-        for offsets in [&[-HOURS][..], &[-HOURS, 0], &[-HOURS, HOURS], &[-HOURS, -HOURS, 0]] {
-            assert!(check_at_start(offsets, false).is_ok(), "{offsets:?}");
-        }
-        assert!(check_at_start(&[HOURS, HOURS], false).is_err());
-    }
 
     #[test]
     fn the_odd_one_out_reports_its_clock() {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::{FindPredecessorRequest, Predecessor};
 use futures::StreamExt;
 use tokio::time::Instant;
@@ -14,6 +15,7 @@ use crate::config::WallClock;
 use crate::directory::Directory;
 use crate::error::StartError;
 use crate::peers::{PeerChannel, PeerChannels};
+use crate::presence::clock::PeerClocks;
 use crate::reports::DialError;
 use crate::watch::WATCH_SILENCE_MAX;
 
@@ -40,12 +42,33 @@ pub(crate) struct Starting<'a> {
 pub(crate) struct Answers {
     /// The newest process that they have seen of this node.
     pub(crate) highest: Option<Incarnation>,
-    clock_offsets_us: Vec<i64>,
+    clock_offsets_us: Vec<(NodeId, i64)>,
     refusals: Vec<DialError>,
     all_answered: bool,
 }
 
 impl Answers {
+    fn note_process(&mut self, seen: Option<Incarnation>) {
+        self.highest = self.highest.into_iter().chain(seen).max_by_key(|seen| (seen.epoch, seen.boot_id));
+    }
+
+    /// Adds the epochs and clocks of further nodes.
+    pub(crate) fn extend(&mut self, more: Self) {
+        self.note_process(more.highest);
+        self.clock_offsets_us.extend(more.clock_offsets_us);
+    }
+
+    /// Whether a seed knows this node, and all agree with its clock.
+    pub(crate) fn are_conclusive(&self) -> bool {
+        self.highest.is_some() && self.clock_offsets_us.iter().all(|(_, offset)| offset.unsigned_abs() <= clocks::OFFSET_MAX_US)
+    }
+
+    pub(crate) fn peer_clocks(&self) -> PeerClocks {
+        let mut clocks = PeerClocks::default();
+        self.clock_offsets_us.iter().for_each(|(peer, offset)| clocks.set_offset(*peer, *offset));
+        clocks
+    }
+
     /// Whether seeds are there, with a key that this node trusts, but none accepts the key that it presents.
     pub(crate) fn refuse_our_key(&self) -> bool {
         self.clock_offsets_us.is_empty() && self.refusals.contains(&DialError::MeshKey(None))
@@ -85,9 +108,10 @@ impl Starting<'_> {
         let gather = async {
             while let Some(met) = asked.next().await {
                 let Ok(Met { answer, clock_offset_us }) = met.map_err(|error| answers.refusals.push(error)) else { continue };
-                answers.clock_offsets_us.push(clock_offset_us);
+                let peer = answer.node.as_ref().and_then(|node| node.record.as_ref()).map_or(0, |record| record.node_id);
+                answers.clock_offsets_us.push((NodeId(peer), clock_offset_us));
                 let seen = answer.caller_seen.as_ref().and_then(|seen| Incarnation::from_message(seen.epoch, &seen.boot_id).ok());
-                answers.highest = answers.highest.into_iter().chain(seen).max_by_key(|seen| (seen.epoch, seen.boot_id));
+                answers.note_process(seen);
                 remember(self.directory, &answer);
             }
         };
@@ -98,7 +122,7 @@ impl Starting<'_> {
     /// Decides whether the node may start.
     ///
     /// # Errors
-    /// [`StartError::ClockOff`], [`StartError::WrongMeshKey`].
+    /// [`StartError::WrongMeshKey`].
     pub(crate) fn judge(&self, answers: &Answers) -> Result<(), StartError> {
         match answers.refusals.iter().find_map(|refusal| wrong_mesh_key(self.peers, refusal)) {
             // A member cannot tell its fleet from an evicted node that kept an old key. It reports the key once it knows who has it.
@@ -106,8 +130,7 @@ impl Starting<'_> {
             Some(_) => tracing::warn!("ignoring a seed that has another mesh key"),
             None => {}
         }
-        // A seed that gave no time might side with this node.
-        clocks::check_at_start(&answers.clock_offsets_us, self.is_new && answers.clock_offsets_us.len() == self.seeds.len())
+        Ok(())
     }
 }
 

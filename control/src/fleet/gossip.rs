@@ -30,7 +30,7 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 /// Between calls to a peer while this node's condition is unchanged.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest text in a report, in characters.
-const TEXT_LEN_MAX: usize = 400;
+const TEXT_LEN_MAX: usize = 1000;
 
 /// Keeps this node's report current, and runs one task per peer that exchanges reports and fetches its claims if they need relaying.
 pub(crate) async fn exchange_reports(fleet: Arc<Fleet>, cancel: CancellationToken) {

@@ -54,14 +54,8 @@ impl SelfCheck {
         let stall = fleet.consensus.is_disk_stalled().then(|| {
             "cannot store Raft entries, because a sync of its disk does not finish. It keeps relaying: check the disk".to_owned()
         });
-        group.stopped.as_deref().map(stopped_fault).or(stall).or_else(|| self.diverged.clone()).or(lag)
+        fleet.consensus.outage().or(stall).or_else(|| self.diverged.clone()).or(lag)
     }
-}
-
-fn stopped_fault(reason: &str) -> String {
-    format!(
-        "has left Raft ({reason}) and keeps relaying. It rejoins by itself once its disk accepts writes; for any other cause, restart it"
-    )
 }
 
 impl Fleet {
@@ -157,9 +151,9 @@ impl Fleet {
 
     /// Why `node` does not follow the log, as the end of a sentence that begins with its name.
     pub(crate) fn raft_fault(&self, node: NodeId) -> Option<String> {
-        let stopped = (node == self.own.id()).then(|| self.consensus.group().stopped).flatten();
+        let stopped = (node == self.own.id()).then(|| self.consensus.outage()).flatten();
         let reported = || Some(self.report_of(node)?.condition.raft_fault.clone()).filter(|fault| !fault.is_empty());
-        stopped.as_deref().map(stopped_fault).or_else(reported)
+        stopped.or_else(reported)
     }
 
     /// The members that refuse this node, or that it refuses, because of the mesh key.

@@ -209,7 +209,7 @@ impl Fleet {
         if self.fleet_id().is_empty() { self.joining.failed_seeds.lock().iter().map(describe).collect() } else { Vec::new() }
     }
 
-    fn met(&self, whom: &Whom, Met { mut answer, clock_offset_us }: Met) {
+    fn met(&self, whom: &Whom, Met { answer, .. }: Met) {
         let record = answer.node.as_ref().and_then(|node| node.record.as_ref());
         if record.is_some_and(|record| record.node_id == self.own.id().0) {
             return;
@@ -226,10 +226,7 @@ impl Fleet {
                 self.directory.introduce(record.clone(), true, now()).ok();
             }
         }
-        if self.now_us().saturating_add_signed(clock_offset_us).abs_diff(self.fleet_time_us()) > clocks::OFFSET_MAX_US {
-            tracing::debug!(clock_offset_us, "ignoring a node whose clock is off");
-            answer.node = None;
-        } else if let Some(id) = whom.proven() {
+        if let Some(id) = whom.proven() {
             self.directory.heard(id, now());
         }
         remember(&self.directory, &answer);

@@ -11,7 +11,7 @@ use prost::Message;
 
 use super::splits::Rift;
 use super::{Fleet, now};
-use crate::data_dir::{DataDir, DataDirError, EVICTED_FILE, REJOIN_FILE, VOTER_FILE};
+use crate::data_dir::{CHECKPOINT_DIR, DataDir, DataDirError, EVICTED_FILE, REJOIN_FILE, VOTER_FILE};
 use crate::durable::{remove_durably, write_durably};
 use crate::error::{AdminError, Fatal};
 use crate::raft::history::Branch;
@@ -94,7 +94,14 @@ pub(crate) fn prepare(dir: &DataDir) -> Result<Vec<String>, DataDirError> {
     tracing::warn!(new_identity, through = ?request.through, "discarding this node's copy of the fleet's state to rejoin");
     // The key goes before the markers that condemn it, and the request goes last.
     let key = new_identity.then(|| dir.node_key_file());
-    for path in key.into_iter().chain([dir.raft_dir(GROUP_ID), dir.derp_map_file(), voter, evicted, stored_request]) {
+    for path in key.into_iter().chain([
+        dir.path().join(CHECKPOINT_DIR),
+        dir.raft_dir(GROUP_ID),
+        dir.derp_map_file(),
+        voter,
+        evicted,
+        stored_request,
+    ]) {
         remove_durably(&path).map_err(DataDirError::io(&path))?;
     }
     Ok(request.through)

@@ -47,8 +47,6 @@ impl FleetService {
     }
 
     /// Checks an introduction against the connection, takes note of it, and answers what was known of the caller before.
-    ///
-    /// A node whose clock is off is not taken note of: it is about to end, and would be listed as a node that is missing.
     fn meet(&self, peer: PeerIdentity, caller: Option<v1::Introduction>) -> Result<Caller, Status> {
         let malformed = |status| self.refused.count(CallRefused::Malformed, status);
         let caller = caller.ok_or_else(|| malformed(Status::invalid_argument("field caller: must be set")))?;
@@ -62,13 +60,16 @@ impl FleetService {
             return Err(self.refused.count(CallRefused::OtherFleet, status));
         }
         check_record(&record).map_err(|reason| malformed(Status::invalid_argument(format!("field record: {reason}"))))?;
-        let clock_off = clocks::refusal(&record.name, caller.clock_us, self.fleet.fleet_time_us());
-        if clock_off.is_none() {
-            introduce(&self.fleet.directory, record.clone()).map_err(malformed)?;
-        }
+        // A member must be able to update its record, whatever its clock says.
+        let is_member = self.fleet.consensus.machine().read(|state| state.fleet.nodes.contains_key(&peer.node_id));
+        let clock_off = clocks::refusal(&record.name, caller.clock_us, self.fleet.fleet_time_us()).filter(|_| !is_member);
+        introduce(&self.fleet.directory, record.clone()).map_err(malformed)?;
         let before = if peer.node_id == self.fleet.own.id() {
             self.fleet.own.incarnation()
         } else {
+            // A process that ran without Raft may be known from its watch stream only.
+            let watched = self.fleet.view.cursor(peer.node_id);
+            self.fleet.incarnations.observe(peer.node_id, Incarnation { epoch: watched.epoch, boot_id: watched.boot_id });
             self.fleet.incarnations.observe(peer.node_id, process)
         };
         Ok(Caller { record, before, clock_off })

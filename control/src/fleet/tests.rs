@@ -16,6 +16,7 @@ mod released;
 mod secrets;
 mod splits;
 mod voters;
+mod without_raft;
 
 use std::fs;
 use std::net::SocketAddr;

@@ -70,6 +70,11 @@ impl PeerClocks {
     /// Records that `peer` reported the time `peer_us` when the local wall clock read `local_us`.
     pub fn observe(&mut self, peer: NodeId, peer_us: u64, local_us: u64) {
         let offset = i64::try_from(i128::from(peer_us) - i128::from(local_us)).unwrap_or(i64::MAX);
+        self.set_offset(peer, offset);
+    }
+
+    /// Records the clock of `peer` less the local one.
+    pub(crate) fn set_offset(&mut self, peer: NodeId, offset: i64) {
         if self.offsets_us.len() < PEERS_MAX || self.offsets_us.contains_key(&peer) {
             self.offsets_us.insert(peer, offset);
         }

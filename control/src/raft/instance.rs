@@ -1,4 +1,4 @@
-//! One run of openraft, and the task that replaces it: for a recovery, for a newer history, or when a full disk has space again.
+//! One run of openraft, and the task that replaces it: for a recovery, for a newer history, or when its files are usable again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,46 +8,88 @@ use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::History;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;
+use openraft::type_config::TypeConfigExt as _;
+use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{RaftMetrics, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::checkpoint::Checkpoint;
 use super::history::Branch;
 use super::log::DiskLog;
 use super::network::Network;
+use super::outage::{Outage, Remedy};
 use super::reversion::Reversion;
-use super::snapshot::SnapshotStore;
+use super::snapshot::{SnapshotContent, SnapshotStore};
 use super::state_machine::{Replica, StateMachine};
 use super::storage::{LastState, Opened, Storage};
 use super::types::{self, TypeConfig};
-use super::{OpenError, Raft};
+use super::{LogError, NotDone, OpenError, Raft};
 use crate::config::RaftProfile;
+use crate::epoch::EpochCounter;
+use crate::level::TooNew;
+use crate::presence::Table;
 
 /// Between attempts to reopen the log after a failure.
-const REOPEN_INTERVAL: Duration = Duration::from_secs(3);
+pub(super) const REOPEN_INTERVAL: Duration = Duration::from_secs(3);
+/// Damaged files that have not changed are tried again after this many intervals.
+const DAMAGED_INTERVALS: usize = 100;
 
 pub(crate) struct Instance {
-    pub(super) raft: Raft,
+    /// `None` if Raft could not start with the process.
+    started: Option<(Raft, SnapshotStore)>,
+    pub(super) watched: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     pub(super) log: DiskLog,
-    pub(super) snapshots: SnapshotStore,
     pub(super) history: History,
     pub(super) reversion: Reversion,
     /// Raft's main task has ended. A panic leaves its metrics as they were, so they cannot be relied on for that.
     ended: AtomicBool,
     /// Why no successor runs yet.
-    replaced_because: Mutex<Option<String>>,
+    replaced_because: Mutex<Option<Outage>>,
 }
 
 impl Instance {
+    /// Stands in for a run that could not start. It shows the members of `checkpoint`, and refuses every call.
+    fn offline(own: NodeId, checkpoint: &Checkpoint, outage: Outage) -> Self {
+        let mut metrics = RaftMetrics::new_initial(own.0);
+        metrics.last_applied = checkpoint.meta.last_log_id;
+        metrics.membership_config = Arc::new(checkpoint.meta.last_membership.clone());
+        Self {
+            started: None,
+            watched: TypeConfig::watch_channel(metrics).1,
+            log: DiskLog::default(),
+            history: checkpoint.history.clone(),
+            reversion: Reversion::default(),
+            ended: AtomicBool::new(true),
+            replaced_because: Mutex::new(Some(outage)),
+        }
+    }
+
+    fn started(&self) -> Result<&(Raft, SnapshotStore), NotDone> {
+        self.started.as_ref().ok_or_else(|| NotDone::Stopped(self.stopped_because().unwrap_or_default()))
+    }
+
+    pub(super) fn raft(&self) -> Result<&Raft, NotDone> {
+        Ok(&self.started()?.0)
+    }
+
+    pub(super) fn snapshots(&self) -> Result<&SnapshotStore, NotDone> {
+        Ok(&self.started()?.1)
+    }
+
     /// Cloned out at once: holding the guard would block Raft.
     pub(super) fn metrics(&self) -> RaftMetrics<TypeConfig> {
-        let mut metrics = self.raft.metrics().borrow_watched().clone();
+        let mut metrics = self.watched.borrow_watched().clone();
         if self.has_ended() {
             metrics.state = ServerState::Shutdown;
             metrics.running_state = metrics.running_state.and(Err(Fatal::Panicked));
         }
         metrics
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.outage().is_some_and(|outage| outage.remedy != Remedy::RepairDisk)
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -56,23 +98,29 @@ impl Instance {
 
     /// Why Raft does not run, if it does not.
     pub(super) fn stopped_because(&self) -> Option<String> {
-        let failure = || match self.raft.metrics().borrow_watched().running_state.clone() {
+        self.outage().map(|outage| outage.reason)
+    }
+
+    pub(super) fn outage(&self) -> Option<Outage> {
+        let failure = || match self.watched.borrow_watched().running_state.clone() {
             Err(Fatal::Panicked) => Some("its task panicked".to_owned()),
             Err(fatal) => Some(fatal.to_string()),
             Ok(()) => self.has_ended().then(|| "its task panicked".to_owned()),
         };
-        self.replaced_because.lock().clone().or_else(failure)
+        self.replaced_because.lock().clone().or_else(|| failure().map(Outage::new))
     }
 
     /// Whether the node has applied the recovery that began its history. Until then its log names voters and a leader that no longer count.
     pub(super) fn is_in_history(&self) -> bool {
-        self.history.is_reached(self.raft.metrics().borrow_watched().last_applied)
+        self.history.is_reached(self.watched.borrow_watched().last_applied)
     }
 
-    async fn stop(&self, because: String) {
+    async fn stop(&self, because: Outage) {
         *self.replaced_because.lock() = Some(because);
         self.ended.store(true, Ordering::Relaxed);
-        if let Err(error) = self.raft.shutdown().await {
+        if let Ok(raft) = self.raft()
+            && let Err(error) = raft.shutdown().await
+        {
             tracing::debug!(%error, "Raft did not shut down cleanly");
         }
         self.log.close();
@@ -86,12 +134,45 @@ pub(super) struct Launcher {
     pub(super) profile: RaftProfile,
     pub(super) network: Network,
     pub(super) machine: StateMachine,
+    pub(super) epoch: Mutex<EpochCounter>,
 }
 
 impl Launcher {
+    /// The first run or, if Raft cannot start, a stand-in with the last readable state. Fails only on the files of a newer release.
+    ///
+    /// A node that `has_seeds` and starts without a log looks for a fleet, instead of rebuilding its own.
+    pub(super) async fn launch_first(&self, has_seeds: bool) -> Result<Arc<Instance>, OpenError> {
+        let launch = async {
+            self.store_epoch()?;
+            if !has_seeds {
+                self.storage.rebuild_if_alone(self.own).await?;
+            }
+            self.launch(None).await
+        };
+        let outage = match launch.await {
+            Ok(instance) => return Ok(instance),
+            Err(error) => self.storage.diagnose(self.own, &error),
+        };
+        self.storage.refuse_newer()?;
+        let checkpoint = self.storage.salvage(self.own).await;
+        TooNew::check(checkpoint.fleet.level()).map_err(|error| OpenError::Raft(error.to_string()))?;
+        tracing::error!("starting without Raft: this node {outage}");
+        let instance = Instance::offline(self.own, &checkpoint, outage);
+        let Checkpoint { meta, fleet, history } = checkpoint;
+        self.machine.replace(SnapshotContent { meta, fleet, table: Table::default() }.into(), &history);
+        Ok(Arc::new(instance))
+    }
+
+    /// An epoch must be durable before it enters the log, or a later process that reuses it would be taken for a clone.
+    fn store_epoch(&self) -> Result<(), LogError> {
+        self.epoch.lock().ensure_stored().map_err(self.storage.failed())
+    }
+
     /// `rebuilt_at`: for any run but the first, the index from which its state replaces the one that the node has been using.
-    pub(super) async fn launch(&self, rebuilt_at: Option<u64>) -> Result<Arc<Instance>, OpenError> {
+    async fn launch(&self, rebuilt_at: Option<u64>) -> Result<Arc<Instance>, OpenError> {
         let Opened { log, snapshots, history } = self.storage.open(self.own).await?;
+        // A log that was restored from a backup may never reach that index.
+        let rebuilt_at = rebuilt_at.map(|index| log.last().map_or(index, |last| last.index.min(index)));
         let replica = Replica::new(self.machine.clone(), snapshots.clone(), history.clone(), rebuilt_at);
         let mut settings = types::settings(self.profile).map_err(|error| OpenError::Raft(error.to_string()))?;
         // Voters of the old membership must not elect each other in the new history.
@@ -102,9 +183,9 @@ impl Launcher {
             OpenError::Raft(error.to_string())
         })?;
         Ok(Arc::new(Instance {
-            raft,
+            watched: raft.metrics(),
+            started: Some((raft, snapshots)),
             log,
-            snapshots,
             history,
             reversion: Reversion::default(),
             ended: AtomicBool::new(false),
@@ -160,7 +241,7 @@ impl Supervisor {
     async fn stand_down(&self, instance: &Instance) {
         let mut stored = None;
         while let Some(recovery) = self.given_up_by().filter(|_| !self.recovering.load(Ordering::Relaxed)) {
-            *instance.replaced_because.lock() = Some("a recovery gave it up".to_owned());
+            *instance.replaced_because.lock() = Some(Outage::new("a recovery gave it up"));
             let id = recovery.id();
             if stored != Some(id) && self.launcher.storage.mark_given_up(recovery).is_ok() {
                 tracing::error!(origin = %NodeId(id.1), "a recovery gave up this node, which keeps relaying; see `causeway cluster status`");
@@ -178,6 +259,9 @@ impl Supervisor {
     /// The request is on disk when this returns.
     pub(super) fn recover(&self, lost: Vec<u64>) -> std::io::Result<()> {
         let (instance, state) = (self.instance(), self.machine().read(LastState::of));
+        if instance.started.is_none() {
+            self.launcher.storage.check().map_err(std::io::Error::other)?;
+        }
         let (generation, has_forked) = (self.newest_seen().id().0, instance.reversion.leader().is_some());
         self.launcher.storage.request_recovery(&instance.history, &state, lost, generation, has_forked)?;
         self.recovering.store(true, Ordering::Relaxed);
@@ -188,38 +272,36 @@ impl Supervisor {
     pub(super) async fn run(self: Arc<Self>, cancel: CancellationToken) {
         while cancel.run_until_cancelled(self.await_reason_to_restart()).await.is_some() {
             let instance = self.instance();
-            let failure = instance.stopped_because();
-            instance.stop(failure.unwrap_or_else(|| "it is switching to a recovered log".to_owned())).await;
+            let failure = instance.outage();
+            instance.stop(failure.unwrap_or_else(|| Outage::new("it is switching to a recovered log"))).await;
             if cancel.run_until_cancelled(self.stand_down(&instance)).await.is_none() {
                 return;
             }
             let mut rebuilt_at = self.machine().read(|state| state.last_applied.map_or(0, |id| id.index));
             while let Err(error) = self.restart(&mut rebuilt_at).await {
                 tracing::debug!(%error, "failed to restart Raft; retrying");
-                *instance.replaced_because.lock() = Some(error.to_string());
-                if cancel.run_until_cancelled(tokio::time::sleep(REOPEN_INTERVAL)).await.is_none() {
+                *instance.replaced_because.lock() = Some(self.launcher.storage.diagnose(self.launcher.own, &error));
+                if cancel.run_until_cancelled(self.await_repair(&instance)).await.is_none() {
                     return;
                 }
             }
         }
-        self.instance().stop("the node is shutting down".to_owned()).await;
+        self.instance().stop(Outage::new("the node is shutting down")).await;
     }
 
     async fn await_reason_to_restart(&self) {
         let instance = self.instance();
         let failed = async {
+            if instance.started.is_none() {
+                return self.await_repair(&instance).await;
+            }
             self.follow(&instance).await;
             instance.ended.store(true, Ordering::Relaxed);
             tracing::error!(reason = instance.stopped_because(), "Raft has stopped on this node, which keeps relaying");
             if !matches!(instance.metrics().running_state, Err(Fatal::StorageError(_))) {
                 return std::future::pending().await;
             }
-            loop {
-                tokio::time::sleep(REOPEN_INTERVAL).await;
-                if self.launcher.storage.has_space() {
-                    return;
-                }
-            }
+            self.await_repair(&instance).await;
         };
         let requested = async {
             while !self.is_changing_history() {
@@ -232,9 +314,35 @@ impl Supervisor {
         }
     }
 
+    /// Waits until another attempt to start Raft may succeed.
+    async fn await_repair(&self, instance: &Instance) {
+        let storage = &self.launcher.storage;
+        let (failed_with, mut previous) = (storage.stamp(), storage.stamp());
+        for intervals in 1.. {
+            tokio::time::sleep(REOPEN_INTERVAL).await;
+            // Files that are still being copied or deleted are left alone.
+            let is_quiet = std::mem::replace(&mut previous, storage.stamp()) == previous;
+            let may_open = !instance.is_damaged()
+                || self.can_discard_log(instance)
+                || (is_quiet && (previous != failed_with || intervals >= DAMAGED_INTERVALS));
+            if may_open && storage.check_space().is_ok() {
+                return;
+            }
+        }
+    }
+
+    /// Whether a recovery has made the votes in a damaged log irrelevant. Without any state, the node's own history is unknown.
+    fn can_discard_log(&self, instance: &Instance) -> bool {
+        let newest = self.newest_seen();
+        instance.is_damaged()
+            && newest.id() > instance.history.id()
+            && !newest.has_lost(self.launcher.own)
+            && self.machine().read(|state| state.last_applied.is_some())
+    }
+
     /// Whether this node votes in a fleet that has, or once had, other nodes.
     fn votes_among_others(&self, instance: &Instance) -> bool {
-        let (own, metrics) = (self.launcher.own.0, instance.raft.metrics());
+        let (own, metrics) = (self.launcher.own.0, instance.watched.clone());
         let has_evicted = || !instance.history.lost.is_empty() || self.machine().read(|state| !state.fleet.evicted.is_empty());
         let membership = Arc::clone(&metrics.borrow_watched().membership_config);
         membership.voter_ids().any(|voter| voter == own) && (membership.nodes().any(|(node, _)| *node != own) || has_evicted())
@@ -242,11 +350,13 @@ impl Supervisor {
 
     /// Acts on Raft's progress until its main task ends.
     async fn follow(&self, instance: &Instance) {
-        let mut metrics = instance.raft.metrics();
+        let mut metrics = instance.watched.clone();
         let mut is_marked = false;
         loop {
-            if instance.is_in_history() {
-                instance.raft.runtime_config().elect(true);
+            if let Ok(raft) = instance.raft()
+                && instance.is_in_history()
+            {
+                raft.runtime_config().elect(true);
             }
             is_marked = is_marked || (self.votes_among_others(instance) && self.launcher.storage.mark_voter().is_ok());
             if metrics.changed().await.is_err() {
@@ -256,9 +366,15 @@ impl Supervisor {
     }
 
     async fn restart(&self, rebuilt_at: &mut u64) -> Result<(), OpenError> {
-        let newest = self.newest_seen();
-        if !newest.has_lost(self.launcher.own)
-            && self.launcher.storage.adopt(&newest, &self.machine().read(LastState::of)).await?
+        let (storage, newest) = (&self.launcher.storage, self.newest_seen());
+        self.launcher.store_epoch()?;
+        storage.rebuild_if_alone(self.launcher.own).await?;
+        let discards = self.can_discard_log(&self.instance());
+        if discards {
+            storage.discard_for(&newest)?;
+        }
+        if discards
+            || (!newest.has_lost(self.launcher.own) && storage.adopt(&newest, &self.machine().read(LastState::of)).await?)
         {
             tracing::warn!(
                 origin = %NodeId(newest.id().1),

@@ -1,5 +1,6 @@
 //! One Raft group: openraft with our log, state machine and network.
 
+mod checkpoint;
 mod codec;
 mod first_rules;
 pub(crate) mod fleet_state;
@@ -10,6 +11,7 @@ mod log;
 pub(crate) mod map_settings;
 pub(crate) mod map_state;
 mod network;
+mod outage;
 mod reversion;
 mod service;
 mod snapshot;
@@ -43,6 +45,7 @@ pub use snapshot::SnapshotError;
 pub(crate) use storage::Storage;
 
 use crate::config::RaftProfile;
+use crate::epoch::EpochCounter;
 use crate::peers::PeerChannels;
 use crate::presence::PresenceView;
 use crate::refusals::CallsRefused;
@@ -111,13 +114,16 @@ impl std::fmt::Debug for Consensus {
 }
 
 impl Consensus {
-    /// Opens log and snapshot, restores the state and takes part in elections from then on.
+    /// Opens log and snapshot, restores the state and takes part in elections from then on. If the files are unusable, the node works
+    /// with the last state that it can read, and starts Raft once they are repaired.
     ///
     /// # Errors
-    /// [`OpenError`], naming the file.
+    /// [`OpenError`], if a newer release wrote the files.
     #[expect(clippy::too_many_arguments, reason = "called once, where everything is wired")]
     pub(crate) async fn open(
         storage: Storage,
+        epoch: EpochCounter,
+        has_seeds: bool,
         own: NodeId,
         sender: v1::RaftSender,
         profile: RaftProfile,
@@ -127,12 +133,14 @@ impl Consensus {
         cancel: &CancellationToken,
     ) -> Result<Self, OpenError> {
         let network = Network::new(own, sender, peers, tracker.clone(), cancel.clone());
-        let launcher = Launcher { own, storage, profile, network, machine: StateMachine::new(view) };
-        let first = launcher.launch(None).await?;
+        let checkpoint = storage.checkpoint_dir();
+        let launcher = Launcher { own, storage, profile, network, machine: StateMachine::new(view), epoch: epoch.into() };
+        let first = launcher.launch_first(has_seeds).await?;
         let consensus = Self { supervisor: Arc::new(Supervisor::new(launcher, first)) };
         tracker.spawn(Arc::clone(&consensus.supervisor).run(cancel.clone()));
         tracker.spawn(consensus.clone().take_snapshots(SNAPSHOT_LOG_BYTES_MIN, SNAPSHOT_CHECK_INTERVAL, cancel.clone()));
         tracker.spawn(consensus.clone().check_disk(cancel.clone()));
+        tracker.spawn(checkpoint.keep_current(Arc::clone(&consensus.supervisor), cancel.clone()));
         Ok(consensus)
     }
 
@@ -161,8 +169,13 @@ impl Consensus {
         self.supervisor.instance()
     }
 
-    fn raft(&self) -> Raft {
-        self.instance().raft.clone()
+    fn raft(&self) -> Result<Raft, NotDone> {
+        self.instance().raft().cloned()
+    }
+
+    /// Why Raft does not run and what to do, as the end of a sentence that begins with the node's name.
+    pub(crate) fn outage(&self) -> Option<String> {
+        self.instance().outage().map(|outage| outage.to_string())
     }
 
     /// The running Raft, if its idea of the leader counts.
@@ -173,7 +186,7 @@ impl Consensus {
     /// As [`Self::active`], for a write or a consistent read.
     fn serving(&self) -> Result<Raft, NotDone> {
         let refusal = || self.instance().stopped_because().map_or(NotDone::Forward(None), NotDone::Stopped);
-        self.active().map(|instance| instance.raft.clone()).ok_or_else(refusal)
+        self.active().ok_or_else(refusal)?.raft().cloned()
     }
 
     fn metrics(&self) -> RaftMetrics<TypeConfig> {
@@ -313,8 +326,9 @@ impl Consensus {
     pub(crate) async fn leader_other_than(&self, was: Option<NodeId>) -> NodeId {
         let mut instances = self.supervisor.current.subscribe();
         loop {
-            let mut changes = instances.borrow_and_update().raft.server_metrics();
+            let changes = instances.borrow_and_update().raft().map(Raft::server_metrics);
             let elected = async {
+                let Ok(mut changes) = changes else { return std::future::pending().await };
                 loop {
                     let now = changes.borrow_watched().current_leader.map(NodeId);
                     match now.filter(|_| now != was && self.active().is_some()) {
@@ -335,36 +349,39 @@ impl Consensus {
     pub(crate) async fn hand_over_to(&self, heir: NodeId) {
         let was = self.leader();
         // Of a task that has ended nobody expects anything.
-        if self.raft().trigger().transfer_leader(heir.0).await.is_ok() {
+        if let Ok(raft) = self.raft()
+            && raft.trigger().transfer_leader(heir.0).await.is_ok()
+        {
             self.leader_other_than(was).await;
         }
     }
 
     /// Notices whatever happens to the group from now on, elections above all, until Raft restarts.
     pub(crate) fn happenings(&self) -> Happenings {
-        Happenings(self.raft().metrics())
+        Happenings(self.instance().watched.clone())
     }
 
     /// The leader, if one is known.
     pub(crate) fn leader(&self) -> Option<NodeId> {
-        self.active()?.raft.metrics().borrow_watched().current_leader.map(NodeId)
+        self.active()?.watched.borrow_watched().current_leader.map(NodeId)
     }
 
     /// Whether this node leads.
     pub(crate) fn is_leader(&self) -> bool {
-        self.active().is_some_and(|instance| instance.raft.metrics().borrow_watched().state == ServerState::Leader)
+        self.active().is_some_and(|instance| instance.watched.borrow_watched().state == ServerState::Leader)
     }
 
     /// Lets Raft's main task panic.
     #[cfg(test)]
     pub(crate) async fn panic(&self) {
-        let ended: Result<(), _> = self.raft().with_raft_state(|_| panic!("on purpose")).await;
+        let ended: Result<(), _> = self.raft().expect("Raft runs").with_raft_state(|_| panic!("on purpose")).await;
         assert!(ended.is_err());
     }
 
     /// Whether this node has never voted nor stored an entry. `false` if Raft has ended.
     pub(crate) async fn is_pristine(&self) -> bool {
-        matches!(self.raft().is_initialized().await, Ok(false))
+        let Ok(raft) = self.raft() else { return false };
+        matches!(raft.is_initialized().await, Ok(false))
     }
 
     /// Makes the group of `voters`; only on a pristine node, which must be one of them. Whether it was pristine.
@@ -373,7 +390,7 @@ impl Consensus {
     /// [`NotDone::Stopped`].
     pub(crate) async fn initialize(&self, voters: &BTreeSet<NodeId>) -> Result<bool, NotDone> {
         let members: BTreeSet<u64> = voters.iter().map(|voter| voter.0).collect();
-        match self.raft().initialize(members).await {
+        match self.raft()?.initialize(members).await {
             Ok(()) => Ok(true),
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(false),
             Err(error) => Err(NotDone::Stopped(error.to_string())),
@@ -400,7 +417,7 @@ impl Consensus {
     /// [`NotDone::TimedOut`] without a quorum; [`NotDone::Stopped`].
     pub(crate) async fn apply_all_appended(&self) -> Result<(), NotDone> {
         let appended = self.metrics().last_log_index;
-        let applied = self.raft().wait(Some(PROPOSE_TIMEOUT)).applied_index_at_least(appended, "a change is checked").await;
+        let applied = self.raft()?.wait(Some(PROPOSE_TIMEOUT)).applied_index_at_least(appended, "a change is checked").await;
         applied.map(drop).map_err(|error| wait_failed(&error, NotDone::TimedOut))
     }
 
@@ -409,7 +426,7 @@ impl Consensus {
     /// # Errors
     /// [`NotDone`]; another change of members being under way counts as [`NotDone::TimedOut`].
     pub(crate) async fn add_learner(&self, node: NodeId) -> Result<(), NotDone> {
-        let added = tokio::time::timeout(PROPOSE_TIMEOUT, self.raft().add_learner(node.0, EmptyNode {}, false)).await;
+        let added = tokio::time::timeout(PROPOSE_TIMEOUT, self.raft()?.add_learner(node.0, EmptyNode {}, false)).await;
         member_change(added.map_err(|_| NotDone::TimedOut)?)
     }
 
@@ -434,7 +451,7 @@ impl Consensus {
     /// Waits until a majority of `voters` has answered a new heartbeat. A change of voters cannot be undone once it has begun, and nothing is
     /// committed without the new voters from then on.
     async fn await_majority_of(&self, voters: &BTreeSet<NodeId>) -> Result<(), NotDone> {
-        let (raft, began) = (self.raft(), TypeConfig::now());
+        let (raft, began) = (self.raft()?, TypeConfig::now());
         raft.trigger().heartbeat().await.map_err(|error| NotDone::Stopped(error.to_string()))?;
         let is_decided = |metrics: &RaftMetrics<TypeConfig>| {
             // Only a leader has heartbeats. If this node no longer leads, the change itself fails.
@@ -449,7 +466,7 @@ impl Consensus {
     }
 
     async fn change_members(&self, change: openraft::ChangeMembers<u64, EmptyNode>) -> Result<(), NotDone> {
-        let changed = tokio::time::timeout(PROPOSE_TIMEOUT, self.raft().change_membership(change, true)).await;
+        let changed = tokio::time::timeout(PROPOSE_TIMEOUT, self.raft()?.change_membership(change, true)).await;
         member_change(changed.map_err(|_| NotDone::TimedOut)?)
     }
 
@@ -472,14 +489,14 @@ impl Consensus {
     /// # Errors
     /// [`NotDone::Stopped`].
     pub(crate) async fn snapshot(&self) -> Result<(), NotDone> {
-        self.raft().trigger().snapshot().await.map_err(|error| NotDone::Stopped(error.to_string()))
+        self.raft()?.trigger().snapshot().await.map_err(|error| NotDone::Stopped(error.to_string()))
     }
 
     /// Drops everything that the snapshot holds from the log, so that a new member needs the snapshot.
     #[cfg(test)]
     pub(crate) async fn purge(&self) {
         let snapshot = self.metrics().snapshot.expect("there is a snapshot");
-        self.raft().trigger().purge_log(snapshot.index).await.expect("raft runs");
+        self.raft().expect("Raft runs").trigger().purge_log(snapshot.index).await.expect("raft runs");
     }
 
     /// Takes a snapshot whenever more than `bytes_min`, or the last snapshot's size, was appended since the last one.
@@ -488,6 +505,7 @@ impl Consensus {
         let mut ticks = tokio::time::interval(check_interval);
         while cancel.run_until_cancelled(ticks.tick()).await.is_some() {
             let instance = self.instance();
+            let Ok(snapshots) = instance.snapshots() else { continue };
             // Sizes and indexes are those of one run's files.
             if !std::ptr::eq(measured.as_ptr(), Arc::as_ptr(&instance)) {
                 (due, measured) = (SnapshotDue::default(), Arc::downgrade(&instance));
@@ -495,11 +513,11 @@ impl Consensus {
             let metrics = instance.metrics();
             let index = |id: Option<types::LogId>| id.map_or(0, |id| id.index);
             let (applied, snapshot) = (index(metrics.last_applied), index(metrics.snapshot));
-            let bytes_max = bytes_min.max(instance.snapshots.size());
+            let bytes_max = bytes_min.max(snapshots.size());
             let is_due = due.is_to_be_taken(instance.log.appended(), bytes_max, applied, snapshot);
             // A node that is set back to a release that does not know the fleet's level must find that out when it starts.
             let level = self.machine().read(|state| state.fleet.level());
-            if (is_due || !instance.snapshots.is_marked_for(level))
+            if (is_due || !snapshots.is_marked_for(level))
                 && let Err(error) = self.snapshot().await
             {
                 tracing::debug!(%error, "no snapshot was taken");

@@ -14,12 +14,12 @@ use prost::Message;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::Consensus;
 use super::codec::{entry_from, log_id_from, log_id_to, stored_membership_from, vote_from, vote_to};
 use super::history::Branch;
 use super::instance::Instance;
 use super::network::HISTORY_METADATA;
 use super::types::{GROUP_ID, SnapshotMeta, TypeConfig, Vote};
+use super::{Consensus, NotDone};
 use crate::identity::PeerIdentity;
 use crate::peers::MESSAGE_SIZE_MAX;
 use crate::refusals::{CallRefused, CallsRefused};
@@ -128,6 +128,12 @@ fn vote_reply(reply: &openraft::raft::VoteResponse<TypeConfig>) -> Response<v1::
     })
 }
 
+impl From<NotDone> for Status {
+    fn from(error: NotDone) -> Self {
+        Self::unavailable(error.to_string())
+    }
+}
+
 fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("Raft is not running on this node: {error}"))
 }
@@ -142,10 +148,10 @@ impl RaftApi for RaftService {
         // A malformed request ends the stream: what came before it is answered.
         let gate = self.gate.clone();
         let requests = request.into_inner().scan((), move |(), message| append_request(&gate, message, peer));
-        let checked = Arc::clone(&instance);
-        let requests = requests
-            .take_while(move |request| std::future::ready(checked.reversion.admits(&checked.raft, &checked.log, request)));
-        let replies = instance.raft.stream_append(requests).map(|result| match result {
+        let (checked, raft) = (Arc::clone(&instance), instance.raft()?.clone());
+        let requests =
+            requests.take_while(move |request| std::future::ready(checked.reversion.admits(&raft, &checked.log, request)));
+        let replies = instance.raft()?.stream_append(requests).map(|result| match result {
             Ok(result) => Ok(append_reply(result)),
             Err(fatal) => Err(stopped(fatal)),
         });
@@ -155,12 +161,12 @@ impl RaftApi for RaftService {
 
     async fn vote(&self, request: Request<v1::RaftVoteRequest>) -> Result<Response<v1::RaftVoteReply>, Status> {
         let instance = self.instance_for(&request)?;
-        Ok(vote_reply(&instance.raft.vote(self.vote_request(request)?).await.map_err(stopped)?))
+        Ok(vote_reply(&instance.raft()?.vote(self.vote_request(request)?).await.map_err(stopped)?))
     }
 
     async fn pre_vote(&self, request: Request<v1::RaftVoteRequest>) -> Result<Response<v1::RaftVoteReply>, Status> {
         let instance = self.instance_for(&request)?;
-        Ok(vote_reply(&instance.raft.pre_vote(self.vote_request(request)?).await.map_err(stopped)?))
+        Ok(vote_reply(&instance.raft()?.pre_vote(self.vote_request(request)?).await.map_err(stopped)?))
     }
 
     async fn install_snapshot(
@@ -181,9 +187,9 @@ impl RaftApi for RaftService {
             Some(Piece::Data(data)) => Ok(data),
             _ => Err(Status::invalid_argument("only data follows a snapshot's header")),
         });
-        let file = instance.snapshots.receive(header.length, data).await?;
+        let file = instance.snapshots()?.receive(header.length, data).await?;
         let snapshot = openraft::Snapshot { meta, snapshot: file };
-        let reply = instance.raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
+        let reply = instance.raft()?.install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
         Ok(Response::new(v1::RaftSnapshotReply { vote: Some(vote_to(&reply.vote)) }))
     }
 
@@ -198,7 +204,7 @@ impl RaftApi for RaftService {
         let vote = self.gate.check(peer, request.group_id, request.from_leader.as_ref(), request.sender.as_ref())?;
         let last_log_id = request.last_log_id.as_ref().map(log_id_from);
         let rpc = TransferLeaderRequest::new(vote, request.to_node_id, last_log_id);
-        let refused = match instance.raft.handle_transfer_leader(rpc).await.map_err(stopped)? {
+        let refused = match instance.raft()?.handle_transfer_leader(rpc).await.map_err(stopped)? {
             Ok(()) => None,
             Err(TransferLeaderError::VoteChanged { expected, actual }) => Some(Refused::VoteChanged(v1::RaftVoteChanged {
                 expected: Some(vote_to(&expected)),

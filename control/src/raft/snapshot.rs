@@ -3,7 +3,7 @@
 mod format;
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,12 +12,11 @@ use bytes::Bytes;
 use causeway_secret_file::atomic_file::sync_dir;
 use futures::{Stream, StreamExt};
 use parking_lot::{Mutex, RwLock};
-use tokio::io::AsyncWriteExt;
 use tonic::Status;
 
 use super::fleet_state::FleetState;
 use super::types::SnapshotMeta;
-use crate::durable::make_dir;
+use crate::durable::{make_dir, write_durably};
 use crate::level::{LEVEL_FIRST, TooNew};
 use crate::presence::{Table, TableSnapshot};
 
@@ -46,9 +45,7 @@ pub enum SnapshotError {
         source: TooNew,
     },
     /// The content is not what was written.
-    #[error(
-        "raft snapshot {path} is damaged ({what}): nothing was changed. If the voters are healthy, start this node with an empty data directory and evict its old id; otherwise restore the file"
-    )]
+    #[error("raft snapshot {path} is damaged ({what})")]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -101,7 +98,7 @@ impl SnapshotFile {
     /// Any I/O error.
     pub(crate) async fn piece(&self, at: u64, bytes_max: u64) -> io::Result<Bytes> {
         let file = Arc::clone(&self.file);
-        tokio::task::spawn_blocking(move || {
+        crate::platform::blocking(move || {
             let mut piece = Vec::new();
             format::ReadFrom { file: &file, at }.take(bytes_max).read_to_end(&mut piece)?;
             Ok(piece.into())
@@ -162,6 +159,11 @@ impl SnapshotStore {
             Some(Err(SnapshotError::Io { source, .. })) if source.kind() == io::ErrorKind::NotFound => Ok(()),
             opened => opened.transpose().map(drop),
         }
+    }
+
+    /// The content of the current snapshot in `dir`, if it is readable. Changes nothing.
+    pub(super) fn read_newest(dir: &Path) -> Option<SnapshotContent> {
+        read_file(&files(dir, SUFFIX).ok()?.into_iter().max()?).ok()
     }
 
     fn aside(&self) -> Aside {
@@ -257,7 +259,7 @@ impl SnapshotStore {
         }
         let disk = |error: io::Error| Status::internal(format!("cannot store the snapshot: {error}"));
         let aside = self.aside();
-        let mut file = tokio::fs::File::from_std(aside.create().map_err(disk)?);
+        let mut file = aside.create().map_err(disk)?;
         let mut pieces = std::pin::pin!(pieces);
         let mut total = 0;
         while let Some(piece) = pieces.next().await {
@@ -266,22 +268,34 @@ impl SnapshotStore {
             if total > length {
                 return Err(Status::invalid_argument("the snapshot is longer than announced"));
             }
-            file.write_all(&piece).await.map_err(disk)?;
+            file = crate::platform::blocking(move || file.write_all(&piece).map(|()| file)).await.flatten().map_err(disk)?;
         }
         if total != length {
             return Err(Status::invalid_argument("the snapshot is shorter than announced"));
         }
-        file.sync_all().await.map_err(disk)?;
+        let file = crate::platform::blocking(move || file.sync_all().map(|()| file)).await.flatten().map_err(disk)?;
         // Reads all of it once, so that openraft is only ever given a whole one.
-        let received = aside.complete(file.into_std().await, length);
+        let received = aside.complete(file, length);
         let check = received.clone();
-        let checked = tokio::task::spawn_blocking(move || check.read()).await;
+        let checked = crate::platform::blocking(move || check.read()).await;
         match checked {
             Ok(Ok(_)) => Ok(received),
             Ok(Err(error)) => Err(Status::invalid_argument(error.to_string())),
             Err(error) => Err(Status::internal(error.to_string())),
         }
     }
+}
+
+/// Reads the snapshot at `path`.
+pub(super) fn read_file(path: &Path) -> Result<SnapshotContent, SnapshotError> {
+    format::read(path, &File::open(path).map_err(|source| SnapshotError::Io { path: path.to_owned(), source })?)
+}
+
+/// Atomically replaces `path` with a snapshot that has no claims.
+pub(super) fn write_file(path: &Path, meta: &SnapshotMeta, fleet: &FleetState) -> io::Result<()> {
+    let mut bytes = Vec::new();
+    format::encode(&mut bytes, meta, fleet, &Table::default().snapshot())?;
+    write_durably(path, &bytes)
 }
 
 fn open_file(path: PathBuf) -> Result<(SnapshotMeta, SnapshotFile), SnapshotError> {

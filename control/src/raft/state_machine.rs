@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use super::fleet_state::FleetState;
 use super::history::{Branch, HistoryId};
-use super::snapshot::{SnapshotFile, SnapshotStore};
+use super::snapshot::{SnapshotContent, SnapshotFile, SnapshotStore};
 use super::types::{Command, Entry, LogId, Reply, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::level::TooNew;
 use crate::platform;
@@ -37,6 +37,14 @@ pub(crate) struct Replicated {
     pub(crate) checksum: (u32, u64),
 }
 
+impl From<SnapshotContent> for Replicated {
+    fn from(SnapshotContent { meta, fleet, table }: SnapshotContent) -> Self {
+        let mut state = Self { last_applied: meta.last_log_id, membership: meta.last_membership, fleet, table, checksum: (0, 0) };
+        state.update_checksum();
+        state
+    }
+}
+
 impl Replicated {
     fn update_checksum(&mut self) {
         // Nodes of release 0.2.0 compare checksums too, and do not know this field.
@@ -49,7 +57,7 @@ impl Replicated {
     }
 
     /// Applies an entry. Sets `changed` if it may have changed more than claims.
-    fn apply(&mut self, entry: Entry, events: &mut Vec<TableEvent>, changed: &mut bool) -> Reply {
+    pub(super) fn apply(&mut self, entry: Entry, events: &mut Vec<TableEvent>, changed: &mut bool) -> Reply {
         self.last_applied = Some(entry.log_id);
         let reply = match entry.payload {
             EntryPayload::Blank => Reply::Nothing,
@@ -143,7 +151,7 @@ impl StateMachine {
         reply
     }
 
-    fn replace(&self, state: Replicated, history: &History) {
+    pub(super) fn replace(&self, state: Replicated, history: &History) {
         let table = state.table.snapshot();
         *self.inner.state.write() = state;
         self.inner.view.ingest_table_snapshot(&table);
@@ -274,9 +282,7 @@ impl RaftStateMachine<TypeConfig> for Replica {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFile) -> Result<(), io::Error> {
         let (store, meta) = (self.snapshots.clone(), meta.clone());
         let content = platform::blocking(move || store.install(&meta, &snapshot)).await??;
-        let (last_applied, membership) = (content.meta.last_log_id, content.meta.last_membership);
-        let mut state = Replicated { last_applied, membership, fleet: content.fleet, table: content.table, checksum: (0, 0) };
-        state.update_checksum();
+        let state = Replicated::from(content);
         match &mut self.rebuilding {
             Some((rebuilt, _)) => *rebuilt = state,
             None => self.machine.replace(state, &self.history),

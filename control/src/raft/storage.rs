@@ -1,5 +1,7 @@
 //! A group's files as a whole: opening them, and moving them to another [`History`] while Raft is stopped.
 
+mod salvage;
+
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -9,9 +11,10 @@ use openraft::RaftLogReader as _;
 use openraft::storage::RaftLogStorage as _;
 
 use super::OpenError;
+use super::checkpoint::CheckpointDir;
 use super::history::{Branch, HistoryFile, log_id, log_id_message};
 use super::log::{DiskLog, LogError};
-use super::snapshot::SnapshotStore;
+use super::snapshot::{SnapshotError, SnapshotStore};
 use super::state_machine::Replicated;
 use super::types::{LeaderId, Vote};
 use crate::durable::{check_space, make_dir, remove_durably, write_durably};
@@ -22,6 +25,7 @@ pub(crate) struct Storage {
     dir: PathBuf,
     /// Exists once the node has voted in a fleet with other nodes. It lies outside `dir`, so that it reveals a deleted log.
     voter_marker: PathBuf,
+    checkpoint: PathBuf,
 }
 
 /// The open files.
@@ -49,8 +53,8 @@ impl LastState {
 }
 
 impl Storage {
-    pub(crate) const fn new(dir: PathBuf, voter_marker: PathBuf) -> Self {
-        Self { dir, voter_marker }
+    pub(crate) const fn new(dir: PathBuf, voter_marker: PathBuf, checkpoint: PathBuf) -> Self {
+        Self { dir, voter_marker, checkpoint }
     }
 
     fn log_dir(&self) -> PathBuf {
@@ -61,11 +65,15 @@ impl Storage {
         self.dir.join("snapshot")
     }
 
+    pub(super) fn checkpoint_dir(&self) -> CheckpointDir {
+        CheckpointDir(self.checkpoint.clone())
+    }
+
     fn history_file(&self) -> HistoryFile {
         HistoryFile::in_dir(&self.dir)
     }
 
-    fn failed(&self) -> impl Fn(io::Error) -> LogError + use<> {
+    pub(super) fn failed(&self) -> impl Fn(io::Error) -> LogError + use<> {
         let path = self.dir.clone();
         move |source| LogError::Io { path: path.clone(), source }
     }
@@ -80,7 +88,7 @@ impl Storage {
     fn refuse_deleted_log(&self) -> Result<(), OpenError> {
         if self.voter_marker.exists() && !self.has_log() {
             return Err(OpenError::Raft(format!(
-                "this node is or was a voter, but its Raft log is missing from {}. Restore that directory, or start the node with an empty data directory and evict its old id",
+                "this node is or was a voter, but its Raft log is missing from {}",
                 self.dir.display()
             )));
         }
@@ -107,14 +115,23 @@ impl Storage {
 
     /// Finds what would make [`Self::open`] fail, without changing anything.
     pub(crate) fn check(&self) -> Result<(), OpenError> {
+        SnapshotStore::check(&self.snapshot_dir())?;
         self.refuse_deleted_log()?;
         self.read_history()?;
-        DiskLog::check(&self.log_dir())?;
-        Ok(SnapshotStore::check(&self.snapshot_dir())?)
+        Ok(DiskLog::check(&self.log_dir())?)
     }
 
-    pub(super) fn has_space(&self) -> bool {
-        check_space(&self.dir).is_ok()
+    /// Fails if a newer release wrote the snapshot.
+    pub(crate) fn refuse_newer(&self) -> Result<(), OpenError> {
+        match SnapshotStore::check(&self.snapshot_dir()) {
+            Err(error @ SnapshotError::TooNew { .. }) => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails unless the disk accepts writes.
+    pub(crate) fn check_space(&self) -> Result<(), LogError> {
+        check_space(self.dir.ancestors().find(|dir| dir.exists()).unwrap_or(&self.dir)).map_err(self.failed())
     }
 
     /// Opens the files, and begins the recovery that was requested, if any.
@@ -128,9 +145,7 @@ impl Storage {
         let snapshots = SnapshotStore::open(self.snapshot_dir())?;
         if let Some(requested) = requested {
             history = fork(&mut log, own, requested, &history).await.map_err(self.failed())?;
-            self.history_file()
-                .write(&StoredHistory { history: Some(history.clone()), ..StoredHistory::default() })
-                .map_err(self.failed())?;
+            self.store_history(&history)?;
             let lost: Vec<NodeId> = history.lost.iter().copied().map(NodeId).collect();
             tracing::warn!(?lost, generation = history.id().0, "recovering the fleet: this node continues as the only voter");
         }
@@ -174,6 +189,7 @@ impl Storage {
         if newer.id() <= ours {
             return Ok(false);
         }
+        self.refuse_deleted_log()?;
         let committed = DiskLog::open(&self.log_dir())?.read_committed().await.map_err(self.failed())?.max(state.applied);
         // Releases before 0.2.0 follow a recovery without recording it.
         let has_followed = ours == (0, 0)
@@ -182,15 +198,27 @@ impl Storage {
             && state.applied.is_some_and(|applied| applied.leader_id.term >= newer.term);
         let conflicts = committed.is_some() && !has_followed && !newer.continues(ours, committed);
         if conflicts {
-            // In this order, a crash leaves either a node of the old history or an empty one.
-            for path in [&self.voter_marker, &self.log_dir(), &self.snapshot_dir()] {
-                remove_durably(path).map_err(self.failed())?;
-            }
+            self.discard_for(newer)?;
+        } else {
+            self.store_history(newer)?;
         }
-        self.history_file()
-            .write(&StoredHistory { history: Some(newer.clone()), ..StoredHistory::default() })
-            .map_err(self.failed())?;
         Ok(conflicts)
+    }
+
+    /// Deletes log and snapshot, and moves to `newer`, in which this node has never voted.
+    pub(super) fn discard_for(&self, newer: &History) -> Result<(), LogError> {
+        // In this order, a crash leaves either a node of the old history or an empty one.
+        for path in [&self.voter_marker, &self.log_dir(), &self.snapshot_dir()] {
+            remove_durably(path).map_err(self.failed())?;
+        }
+        self.store_history(newer)
+    }
+
+    fn store_history(&self, history: &History) -> Result<(), LogError> {
+        make_dir(&self.dir).map_err(self.failed())?;
+        self.history_file()
+            .write(&StoredHistory { history: Some(history.clone()), ..StoredHistory::default() })
+            .map_err(self.failed())
     }
 
     pub(super) fn mark_voter(&self) -> io::Result<()> {

@@ -25,6 +25,9 @@ impl Status {
     }
 
     pub(super) fn why_in_no_fleet(&self) -> Vec<String> {
+        if let Some(outage) = self.fleet.consensus.outage() {
+            return vec![format!("this node {outage}")];
+        }
         let seeds = self.fleet.seed_failures();
         let reason = self.fleet.joining.problem().unwrap_or_else(|| {
             let advice = if seeds.is_empty() {

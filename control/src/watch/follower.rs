@@ -153,6 +153,12 @@ impl Follower {
         Self { levels, ..self }
     }
 
+    /// Starts with the clock offsets that are known already.
+    pub(crate) fn with_clocks(self, clocks: PeerClocks) -> Self {
+        *self.peer_clocks.lock() = clocks;
+        self
+    }
+
     /// Follows `peer` until `cancel` fires. `wake` skips the backoff, for example after the peer's address has changed.
     pub async fn run(self: Arc<Self>, peer: NodeId, wake: Arc<Notify>, cancel: CancellationToken) {
         let mut task = Task { follower: &self, peer, live: None, backoff: REDIAL };

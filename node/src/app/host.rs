@@ -1,6 +1,6 @@
 //! The interface between a node and the program that runs it, and its implementation for `causewayd`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use anyhow::Context;
@@ -8,8 +8,8 @@ use causeway_control::presence::PresenceView;
 use causeway_proto::key::NodePublic;
 use tokio_util::sync::CancellationToken;
 
-use super::Options;
-use crate::base::lifecycle::ready_file::{Ready, ReadyFile};
+use super::{Options, disk};
+use crate::base::lifecycle::ready_file::{Ready, ReadyFile, ReadyFileError};
 use crate::base::lifecycle::shutdown::{Signals, Wanted};
 use crate::base::lifecycle::{leash, service_manager};
 use crate::dataplane::derp_mesh::Derpers;
@@ -62,7 +62,7 @@ pub(crate) trait Host {
     fn serving(&mut self, node: &Serving) -> anyhow::Result<()>;
 
     /// A published address changed. An error stops the node.
-    fn listeners_changed(&self, ready: &Ready) -> anyhow::Result<()>;
+    fn listeners_changed(&mut self, ready: &Ready) -> anyhow::Result<()>;
 
     /// Graceful shutdown has begun.
     fn stopping(&self) {}
@@ -80,23 +80,46 @@ pub(super) struct Process {
     leash_released: CancellationToken,
     ready_path: Option<PathBuf>,
     ready_file: Option<ReadyFile>,
+    /// What the ready file should hold, while the disk refuses it.
+    unwritten: Option<Ready>,
+    data_dir: PathBuf,
 }
 
 impl Process {
-    pub(super) fn new(options: &Options) -> anyhow::Result<Self> {
+    pub(super) fn new(options: &Options, data_dir: &Path) -> anyhow::Result<Self> {
         let signals = Signals::catch().context("failed to install signal handlers")?;
         let leash_released = options.leash.as_deref().map(leash::watch).transpose()?.unwrap_or_default();
-        if let Some(path) = &options.ready_file {
-            ReadyFile::clear(path)?;
+        if let Some(Err(error)) = options.ready_file.as_deref().map(ReadyFile::clear)
+            && !disk::refuses_writes(data_dir)
+        {
+            return Err(error.into());
         }
-        Ok(Self { signals, leash_released, ready_path: options.ready_file.clone(), ready_file: None })
+        let (ready_path, data_dir) = (options.ready_file.clone(), data_dir.to_owned());
+        Ok(Self { signals, leash_released, ready_path, ready_file: None, unwritten: None, data_dir })
+    }
+
+    fn write_ready_file(&mut self) -> Result<(), ReadyFileError> {
+        if let (Some(path), Some(ready)) = (&self.ready_path, &self.unwritten) {
+            match &self.ready_file {
+                Some(file) => file.replace(ready)?,
+                None => self.ready_file = Some(ReadyFile::write(path, ready)?),
+            }
+        }
+        self.unwritten = None;
+        Ok(())
     }
 }
 
 impl Host for Process {
     async fn next_request(&mut self) -> Wanted {
-        let signal = self.leash_released.run_until_cancelled(self.signals.next()).await;
-        signal.unwrap_or(Wanted::End("the lock on the --leash file was released"))
+        loop {
+            tokio::select! {
+                signal = self.leash_released.run_until_cancelled(self.signals.next()) => {
+                    return signal.unwrap_or(Wanted::End("the lock on the --leash file was released"));
+                }
+                () = tokio::time::sleep(disk::RETRY_INTERVAL), if self.unwritten.is_some() => drop(self.write_ready_file()),
+            }
+        }
     }
 
     fn awaiting_enrolment() {
@@ -104,13 +127,20 @@ impl Host for Process {
     }
 
     fn serving(&mut self, node: &Serving) -> anyhow::Result<()> {
-        self.ready_file = self.ready_path.as_ref().map(|path| ReadyFile::write(path, &node.ready)).transpose()?;
+        self.listeners_changed(&node.ready)?;
         service_manager::ready();
         Ok(())
     }
 
-    fn listeners_changed(&self, ready: &Ready) -> anyhow::Result<()> {
-        Ok(self.ready_file.as_ref().map_or(Ok(()), |file| file.replace(ready))?)
+    fn listeners_changed(&mut self, ready: &Ready) -> anyhow::Result<()> {
+        self.unwritten = Some(ready.clone());
+        match self.write_ready_file() {
+            Err(error) if disk::refuses_writes(&self.data_dir) => {
+                tracing::warn!(%error, "failed to write the ready file; retrying until the disk accepts writes");
+                Ok(())
+            }
+            written => Ok(written?),
+        }
     }
 
     fn stopping(&self) {

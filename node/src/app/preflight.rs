@@ -6,13 +6,13 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use causeway_client::Trust;
-use causeway_control::check_data_dir;
 use causeway_control::discovery::SeedFile;
+use causeway_control::{check_data_dir, check_raft_files};
 use causeway_proto::key::NodePrivate;
 use rustix::fs::{Access, access};
 
 use super::config::Config;
-use super::{reach, record};
+use super::{disk, reach, record};
 use crate::admin::operator::server::OperatorSocket;
 use crate::base::config::{ConfigError, Listening, Problem};
 use crate::base::lifecycle::clock::wall_clock;
@@ -83,8 +83,13 @@ impl Findings {
     }
 
     fn directories(&mut self, config: &Config) {
-        if self.directory("data_dir", &config.node.data_dir) {
-            self.wrong("data_dir", check_data_dir(&config.node.data_dir, &config.node.name));
+        let data_dir = &config.node.data_dir;
+        let without_raft = check_raft_files(data_dir);
+        // A node that has run before starts on such a disk, and creates its other files later.
+        let is_disk_faulty = without_raft.is_some() && disk::refuses_writes(data_dir);
+        if is_disk_faulty || self.directory("data_dir", data_dir) {
+            self.wrong("data_dir", check_data_dir(data_dir, &config.node.name));
+            self.doubts.extend(without_raft.map(|why| Problem::new("data_dir", why)));
         }
         if let Some(file) = config.derp.server_key_file.as_ref().filter(|file| !file.exists()) {
             if file.is_symlink() {
@@ -93,11 +98,13 @@ impl Findings {
             }
             self.directory("derp.server_key_file", file.parent().unwrap_or(file));
         }
-        if let Some(dir) = config.operator.socket.parent().filter(|dir| *dir != config.node.data_dir) {
+        if let Some(dir) = config.operator.socket.parent().filter(|dir| dir != data_dir && !is_disk_faulty) {
             self.directory("operator.socket", dir);
         }
         self.wrong("", OperatorSocket::check(&config.operator.socket));
-        if let Tls::Acme(acme) = &config.tls {
+        if let Tls::Acme(acme) = &config.tls
+            && !is_disk_faulty
+        {
             self.directory("tls.acme.cache_dir", &acme.cache_dir);
         }
     }

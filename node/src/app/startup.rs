@@ -16,7 +16,6 @@ use tokio_rustls::TlsAcceptor;
 use tonic::service::Routes;
 
 use super::aside::{self, StepAside};
-use super::bootstrap;
 use super::config::Config;
 use super::doors::OpenDoors;
 use super::drain::Drainer;
@@ -27,9 +26,10 @@ use super::reach::{self, Reach};
 use super::record;
 use super::reload::metrics::ConfigMetrics;
 use super::reload::warn_if_open;
+use super::{bootstrap, disk};
 use crate::admin::fanout::OtherNodes;
 use crate::admin::monitor::{EventLog, Monitor, MonitorService};
-use crate::admin::operator::server::{OperatorPort, OperatorServer, OperatorSocket};
+use crate::admin::operator::server::{OperatorPort, OperatorServer, OperatorSocket, SocketError};
 use crate::admin::operator::{
     ConfigurationService, MaintenanceService, NetworksService, OperatorParts, OperatorService, ReloadHandle, Tx3Service,
 };
@@ -331,8 +331,20 @@ impl Startup<'_> {
         let routes = OperatorService::routes(parts).await?;
         let (server, serve) = OperatorServer::new(routes, self.metrics.clone(), tasks.cancel.clone());
         tasks.spawn_on(runtime, serve);
-        let socket = OperatorSocket::bind(&self.config.operator.socket)?;
-        tasks.spawn_on(runtime, socket.run(Arc::clone(&server), tasks.cancel.clone()));
+        let (path, cancel) = (self.config.operator.socket.clone(), tasks.cancel.clone());
+        let socket = match OperatorSocket::bind(&path) {
+            Err(error @ SocketError::Io { .. }) if disk::refuses_writes(&self.config.node.data_dir) => {
+                tracing::warn!(%error, "failed to create the operator socket; retrying until the disk accepts writes");
+                disk::retry(move || OperatorSocket::bind(&path)).left_future()
+            }
+            bound => std::future::ready(bound?).right_future(),
+        };
+        let local = Arc::clone(&server);
+        tasks.spawn_on(runtime, async move {
+            if let Some(socket) = cancel.run_until_cancelled(socket).await {
+                socket.run(local, cancel).await;
+            }
+        });
         let (tls, status) = (Arc::clone(&control.mesh_tls), control.status.clone());
         Ok(OperatorPort { server, tls, status, runtime: runtime.clone(), tasks: tasks.clone() })
     }

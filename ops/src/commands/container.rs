@@ -74,11 +74,15 @@ fn configuration(derper_arguments: &[String], variables: &Variables) -> Result<P
         format!("data_dir = {}\n", toml::Value::from(data_dir.display().to_string()))
     };
     let file = out.join("causewayd.toml");
-    // An unchanged file is not written, so that the node restarts on a full disk.
-    if !std::fs::read_to_string(&file).is_ok_and(|present| present == config) {
-        write_atomically(&file, &config, 0o600)?;
-    }
+    write_if_changed(&file, &config)?;
     Ok(file)
+}
+
+/// Leaves an unchanged file alone, so that the node restarts on a full or read-only disk.
+fn write_if_changed(file: &Path, text: &str) -> anyhow::Result<()> {
+    // Kubernetes adds group access to the files of a volume.
+    causeway_secret_file::restrict(file);
+    if std::fs::read_to_string(file).is_ok_and(|present| present == text) { Ok(()) } else { write_atomically(file, text, 0o600) }
 }
 
 /// Fails with the remedy if this user may not read `config`, or use its data directory. The image of 0.1.0 ran as root,
@@ -110,7 +114,7 @@ fn import(arguments: &[String], variables: &Variables, data_dir: PathBuf, out: &
         note(&format!("{}: {}", difference.subject, difference.text));
     }
     for secret in &imported.secrets {
-        write_atomically(&out.join(secret.file_name), &secret.text, 0o600)?;
+        write_if_changed(&out.join(secret.file_name), &secret.text)?;
     }
     Ok(imported.config)
 }

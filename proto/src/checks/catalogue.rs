@@ -59,7 +59,7 @@ catalogue! {
         "a node has left Raft, lags over 10 s or has diverged; it relays, but counts as down for drains and evictions",
         "free space on its disk and check its log; replace a node whose state has diverged";
     NodeClockWrong, "node_clock_wrong", Failure,
-        "a node's clock is over 5 s from most others, so it cannot restart or change its address",
+        "a node's clock is over 5 s from most others; a member keeps working, but a new node is not admitted",
         "enable time synchronisation on it";
     SecretUnreadable, "secret_unreadable", Failure,
         "the node cannot unseal a tx3 certificate, and cannot serve the addresses that use it",

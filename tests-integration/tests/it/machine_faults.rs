@@ -1,4 +1,4 @@
-//! Machines that fail their node: a clock that is off, a disk that is full.
+//! Machines that fail their node: a disk that is full or read-only.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
@@ -7,51 +7,19 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use causeway_proto::key::NodePrivate;
 use causeway_test_support::skip;
 use causeway_tests_integration::client::{TestClient, exchange_all};
 use causeway_tests_integration::cluster::{Cluster, wait_for};
 use causeway_tests_integration::files::write_program;
 use causeway_tests_integration::logs::Expected;
+use causeway_tests_integration::lone::LoneNode;
 use causeway_tests_integration::programs::Programs;
 
 use crate::startup_errors::{another_by, field, refused};
 
-/// Where distributions put the library that shifts a process's clock.
-const FAKETIME: [&str; 3] = [
-    "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1",
-    "/usr/lib/aarch64-linux-gnu/faketime/libfaketime.so.1",
-    "/usr/lib/faketime/libfaketime.so.1",
-];
 /// A node notices that its disk is full at the next entry of the log, and says so within a heartbeat or two.
 const NOTICED: Duration = Duration::from_secs(20);
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_clock_is_hours_off_says_so_and_ends() -> anyhow::Result<()> {
-    let Some(library) = FAKETIME.into_iter().find(|path| Path::new(path).exists()) else {
-        skip("libfaketime is not installed");
-        return Ok(());
-    };
-    let cluster = Cluster::start(3, 1, &[]).await?;
-    let mut clients = vec![TestClient::connect(&cluster, "a-1").await?, TestClient::connect(&cluster, "b-1").await?];
-    for (shift, direction) in [("+3h", "ahead of"), ("-3h", "behind")] {
-        let mut command = tokio::process::Command::new(cluster.programs().causewayd());
-        // Only the wall clock: timers run on as they would on that machine.
-        command.env("LD_PRELOAD", library).env("FAKETIME", shift).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
-        let fresh = field("data_dir", &cluster.dir().join(direction.replace(' ', "-")));
-        let node = another_by(&cluster, command, "b-1", &["name=\"d-1\"".to_owned(), fresh])?;
-        refused(node, &["clock", direction]).await?;
-        for name in ["a-1", "b-1", "c-1"] {
-            let status = cluster.causeway_json(name, &["cluster", "status"]).await?;
-            let listed = status["nodes"].as_array().context("nodes")?.len();
-            ensure!(listed == 3 && status["healthy"] == true, "{name} takes note of a node with a wrong clock: {status}");
-        }
-    }
-    exchange_all(&cluster, &mut clients, "after a stranger with a wrong clock").await?;
-    let raft = cluster.causeway_json("a-1", &["raft", "status"]).await?;
-    ensure!(raft["members"].as_array().is_some_and(|members| members.len() == 3), "it was never taken in: {raft}");
-    drop(clients);
-    cluster.finish(&["a-1", "b-1", "c-1"], &Expected::default()).await
-}
 
 /// Whether this process may mount, in a mount namespace of its own.
 fn may_mount() -> bool {
@@ -131,7 +99,7 @@ async fn a_node_with_a_full_disk_relays_on_without_raft_and_says_so() -> anyhow:
     clients.push(TestClient::connect(&cluster, "c-1").await?);
     exchange_all(&cluster, &mut clients, "with a full disk").await?;
 
-    // A start on the full disk fails, and names the directory; nobody else is touched.
+    // A new node cannot store its identity on the full disk, and names the directory; nobody else is touched.
     drop(clients.pop());
     let enter = format!("--target={pid}");
     let mut command = tokio::process::Command::new("nsenter");
@@ -151,4 +119,67 @@ async fn a_node_with_a_full_disk_relays_on_without_raft_and_says_so() -> anyhow:
         .line("UnexpectedEof")
         .line("ChunkedWal shutdown failed: Failed to send");
     cluster.finish(&["a-1", "b-1"], &expected).await
+}
+
+/// Set in the copy of a test that has a mount namespace of its own.
+const IN_NAMESPACE: &str = "CAUSEWAY_TEST_MOUNTS";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standalone_node_restarts_on_a_full_or_read_only_disk() -> anyhow::Result<()> {
+    if let Some(dir) = std::env::var_os(IN_NAMESPACE) {
+        return restart_on_faulty_disks(Path::new(&dir)).await;
+    }
+    if !may_mount() {
+        skip("no right to mount");
+        return Ok(());
+    }
+    let (dir, mut copy) = (tempfile::tempdir()?, Command::new("unshare"));
+    copy.arg("--mount").arg(std::env::current_exe()?).env(IN_NAMESPACE, dir.path());
+    let output = copy.args(["--exact", "machine_faults::a_standalone_node_restarts_on_a_full_or_read_only_disk"]).output()?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    ensure!(text.contains("1 passed"), "{text}{}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}
+
+async fn restart_on_faulty_disks(dir: &Path) -> anyhow::Result<()> {
+    let (data, config) = (dir.join("data"), dir.join("causewayd.toml"));
+    let mount = |options: &str| {
+        ensure!(Command::new("mount").args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(&data).status()?.success());
+        Ok(())
+    };
+    let healthy = async |node: &LoneNode| {
+        let status = async || Ok(node.said(&["cluster", "status", "--wait", "healthy"]).await.ok());
+        wait_for("a healthy node", NOTICED, status).await
+    };
+    std::fs::create_dir(&data)?;
+    mount("size=8m,mode=700")?;
+    let settings = "name = 'a-1'\nstandalone = true\nregion = { id = 901, code = 'a' }\nadvertise.host_name = '127.0.0.1'\n\
+        tls.self_signed = true\nderp.listen = '127.0.0.1:0'\nstun.listen = ''\nmesh.listen = ''\nmetrics.listen = ''";
+    std::fs::write(&config, format!("{}\n{settings}", field("data_dir", &data)))?;
+    let mut node = LoneNode::start(&config, &[], dir).await?;
+    healthy(&node).await?;
+
+    for (is_full, cause) in [(true, "No space left on device"), (false, "Read-only file system")] {
+        let epoch = node.ready.epoch;
+        node.stop().await?;
+        if is_full {
+            fill(&mut File::create(data.join("filler"))?);
+        } else {
+            mount("remount,ro")?;
+        }
+        let check = Command::new(Programs::get()?.causewayd()).arg("--config").arg(&config).arg("--check").output()?;
+        ensure!(check.status.success() && format!("{check:?}").contains(cause), "{check:?}");
+        drop(LoneNode::start(&config, &[], dir).await?);
+        node = LoneNode::start(&config, &[], dir).await?;
+        node.connect(&NodePrivate::generate()).await?;
+        ensure!(node.log().lines().any(|line| line.contains("starting without Raft") && line.contains(cause)), "{}", node.log());
+        if is_full {
+            ensure!(node.ready.epoch == epoch + 2, "an epoch was used twice");
+            std::fs::remove_file(data.join("filler"))?;
+        } else {
+            mount("remount,rw")?;
+        }
+        healthy(&node).await?;
+    }
+    node.stop().await
 }

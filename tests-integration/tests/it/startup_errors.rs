@@ -139,21 +139,13 @@ async fn a_damaged_log_is_named_and_never_believed() -> anyhow::Result<()> {
     }
     std::fs::write(&log, bytes)?;
 
-    let started = cluster.start_node("c-1").await;
-    let said = std::fs::read_to_string(&cluster.node("c-1").log)?;
-    match started {
-        // It refuses to start, and says what is damaged.
-        Err(error) => ensure!(format!("{error:#}{said}").contains("raft"), "it does not say what is damaged: {error:#}"),
-        // Or it relays on without Raft, and says so.
-        Ok(()) => {
-            let status = cluster.causeway_json("c-1", &["raft", "status"]).await?;
-            ensure!(status["stopped_because"].as_str().is_some_and(|why| !why.is_empty()), "it believes a damaged log: {status}");
-        }
-    }
-    let mut clients = vec![client, TestClient::connect(&cluster, "b-1").await?];
-    exchange_all(&cluster, &mut clients, "the others").await?;
+    cluster.start_node("c-1").await?;
+    let status = cluster.causeway_json("c-1", &["raft", "status"]).await?;
+    ensure!(status["stopped_because"].as_str().is_some_and(|why| why.contains("damaged")), "it believes a damaged log: {status}");
+    let mut clients = vec![client, TestClient::connect(&cluster, "b-1").await?, TestClient::connect(&cluster, "c-1").await?];
+    exchange_all(&cluster, &mut clients, "with a damaged log").await?;
     drop(clients);
     // The log's library names the place before the node names the file.
-    let expected = Expected::default().line("ERROR chunked_wal::chunk: ");
+    let expected = Expected::default().line("ERROR chunked_wal::chunk: ").line("starting without Raft");
     cluster.finish(&["a-1", "b-1"], &expected).await
 }

@@ -169,38 +169,3 @@ async fn a_panic_of_raft_shows_and_the_others_go_on() {
     eventually("the claim at the others", async || others().all(|node| node.handles.view.has_valid_claim(&key(9)))).await;
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_damaged_log_is_refused_by_name_and_left_as_it_is() {
-    let fleet = TestFleet::new();
-    let standalone = |addr| Config { standalone: true, ..fleet.config("a1", 1, addr) };
-    let nodes = [fleet.try_start(standalone, None).await.unwrap()];
-    all_healthy(&nodes).await;
-    for n in 0..50 {
-        nodes[0].claim(key(n));
-    }
-    eventually("committed claims", async || nodes[0].committed(key(49)).await.is_some_and(|claims| claims.len() == 1)).await;
-    let killed = nodes.into_iter().map(TestNode::kill).next().unwrap();
-    let log = fleet.data_dir("a1").join("raft/0/log");
-    let file =
-        fs::read_dir(&log).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.to_string_lossy().ends_with(".wal"));
-    let file = file.unwrap();
-    let mut bytes = fs::read(&file).unwrap();
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 0xff;
-    fs::write(&file, &bytes).unwrap();
-    let began = Instant::now();
-    let error = loop {
-        let start = fleet.try_start(|addr| Config { standalone: true, ..fleet.config("a1", 1, addr) }, Some(killed.addr)).await;
-        match start.err().expect("a damaged log").to_string() {
-            error if error.contains("in use") && began.elapsed() < PATIENCE => {
-                tokio::time::sleep(Duration::from_millis(20)).await
-            }
-            error => break error,
-        }
-    };
-    assert!(error.contains(file.to_str().unwrap()) && error.contains("damaged"), "{error}");
-    let checked = crate::check_data_dir(&fleet.data_dir("a1"), "a1").expect_err("--check finds it too").to_string();
-    assert!(checked.contains(file.to_str().unwrap()) && checked.contains("damaged"), "{checked}");
-    assert_eq!(fs::read(&file).unwrap(), bytes);
-}

@@ -107,9 +107,9 @@ async fn a_restart_neither_fires_an_old_recovery_nor_lets_a_voter_without_its_lo
 
     let killed = nodes.pop().unwrap().kill();
     fs::remove_dir_all(raft_dir).unwrap();
-    let checked = crate::check_data_dir(&fleet.data_dir("c1"), "c1").unwrap_err().to_string();
-    let refusal = fleet.try_start(|addr| fleet.config("c1", 3, addr), Some(killed.addr)).await.err().unwrap().to_string();
-    assert!(refusal.contains("its Raft log is missing") && refusal == checked, "{refusal}");
+    nodes.push(fleet.restart(killed).await);
+    assert!(nodes[0].finds(Code::RaftFault).await.contains("its Raft log is missing"));
+    assert_eq!(nodes[2].handles.status.raft_status().state, "shutdown");
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
 

@@ -9,10 +9,6 @@ async fn what_makes_a_start_unsafe_is_refused_by_name() {
 
     let in_use = fleet.try_start(|addr| fleet.config("a1", 1, addr), None).await.err().expect("in use").to_string();
     assert!(in_use.contains("in use by another process"), "{in_use}");
-    let ahead: crate::WallClock = Arc::new(|| SystemTime::now() + Duration::from_secs(2 * 3600));
-    let off = fleet.try_start_at(|addr| fleet.config("b1", 2, addr), None, ahead).await.err().expect("clock").to_string();
-    assert!(off.contains("this node's clock") && off.contains("ahead of its peers"), "{off}");
-    assert_eq!(nodes[0].handles.status.node_summaries().len(), 1, "nobody takes note of it");
     let no_region = |addr| {
         let mut config = fleet.config("c1", 3, addr);
         config.record.region = None;
@@ -136,10 +132,6 @@ async fn a_node_speaks_only_for_itself() {
     let early = crate::presence::Command::Apply { node, epoch, boot_id, first_seq: 1, ops: vec![claim] };
     let status = fleet_api.propose(v1::ProposeRequest { command: early.encode() }).await.expect_err("the fleet has level 1");
     assert_eq!((status.code(), refused.counted(CallRefused::NotAllowed)), (tonic::Code::FailedPrecondition, 2));
-    let caller = Some(v1::Introduction { clock_us: 0, ..b.handles.status.fleet.introduction() });
-    let status = fleet_api.join(v1::JoinRequest { caller }).await.expect_err("its clock is off");
-    assert!(status.message().contains("the clock of node `b1` is") && status.message().contains("behind"), "{status}");
-    assert_eq!((status.code(), refused.counted(CallRefused::ClockOff)), (tonic::Code::FailedPrecondition, 1));
     assert!(a.cluster().healthy && a.handles.status.raft_status().term < 99);
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }

@@ -52,9 +52,7 @@ pub enum LogError {
         source: io::Error,
     },
     /// A record before the tail is damaged.
-    #[error(
-        "raft log file {path} is damaged ({source}): nothing was changed. If the other voters are healthy, start this node with an empty data directory and evict its old id; otherwise restore the file"
-    )]
+    #[error("raft log file {path} is damaged ({source})")]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -72,8 +70,8 @@ pub(crate) struct Appended {
     pub(crate) index: u64,
 }
 
-/// A group's log. Clones share it.
-#[derive(Debug, Clone)]
+/// A group's log. Clones share it. The default is a closed one.
+#[derive(Debug, Clone, Default)]
 pub(crate) struct DiskLog {
     /// `None` once it is closed.
     log: Arc<RwLock<Option<raft_log::RaftLog<LogTypes>>>>,

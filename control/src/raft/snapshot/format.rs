@@ -41,6 +41,13 @@ pub(super) fn is_marked_for(file: &File, level: u32) -> bool {
 /// Writes a whole snapshot and syncs it.
 pub(super) fn write(file: File, meta: &SnapshotMeta, fleet: &FleetState, table: &TableSnapshot) -> io::Result<File> {
     let mut out = BufWriter::new(file);
+    encode(&mut out, meta, fleet, table)?;
+    let file = out.into_inner().map_err(io::IntoInnerError::into_error)?;
+    file.sync_all()?;
+    Ok(file)
+}
+
+pub(super) fn encode(mut out: impl Write, meta: &SnapshotMeta, fleet: &FleetState, table: &TableSnapshot) -> io::Result<()> {
     out.write_all(&magic_for(fleet.level()))?;
     let header = v1::RaftSnapshotHeader {
         group_id: GROUP_ID,
@@ -60,10 +67,7 @@ pub(super) fn write(file: File, meta: &SnapshotMeta, fleet: &FleetState, table: 
     let count = count.to_be_bytes();
     out.write_all(&0_u32.to_be_bytes())?;
     out.write_all(&crc32c::crc32c(&count).to_be_bytes())?;
-    out.write_all(&count)?;
-    let file = out.into_inner().map_err(io::IntoInnerError::into_error)?;
-    file.sync_all()?;
-    Ok(file)
+    out.write_all(&count)
 }
 
 /// Blocks are never stored with their bare length: one byte is added so that an empty block differs from the end.

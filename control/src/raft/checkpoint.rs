@@ -1,0 +1,94 @@
+//! A copy of the fleet's state outside Raft's directory. A node that cannot open its log takes members, evictions and settings from it.
+//!
+//! The copy is a snapshot without claims, and a history file. It may lag behind the log, so it never entitles a node to vote among others.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use causeway_proto::id::NodeId;
+use causeway_rpc::wire::peer::{History, StoredHistory};
+use tokio_util::sync::CancellationToken;
+
+use super::fleet_state::FleetState;
+use super::history::{Branch, HistoryFile};
+use super::instance::{REOPEN_INTERVAL, Supervisor};
+use super::snapshot;
+use super::state_machine::Replicated;
+use super::types::SnapshotMeta;
+use crate::durable::make_dir;
+
+/// The replicated state without the claims.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Checkpoint {
+    pub(super) meta: SnapshotMeta,
+    pub(crate) fleet: FleetState,
+    pub(super) history: History,
+}
+
+impl Checkpoint {
+    pub(super) fn of(state: &Replicated, history: &History) -> Self {
+        let meta = SnapshotMeta { last_log_id: state.last_applied, last_membership: state.membership.clone() };
+        Self { meta, fleet: state.fleet.clone(), history: history.clone() }
+    }
+
+    /// Whether `node` is the fleet's only node.
+    pub(super) fn has_only(&self, node: NodeId) -> bool {
+        self.fleet.nodes.keys().eq([&node]) && self.meta.last_membership.nodes().map(|(id, _)| *id).eq([node.0])
+    }
+
+    fn differs_from(&self, other: &Self) -> bool {
+        (&self.fleet, &self.meta.last_membership, &self.history) != (&other.fleet, &other.meta.last_membership, &other.history)
+    }
+}
+
+/// The directory that holds the checkpoint.
+#[derive(Debug, Clone)]
+pub(super) struct CheckpointDir(pub(super) PathBuf);
+
+impl CheckpointDir {
+    fn state_file(&self) -> PathBuf {
+        self.0.join("state")
+    }
+
+    /// Returns `None` if the checkpoint is missing, damaged, or that of another identity.
+    pub(super) fn read(&self, own: NodeId) -> Option<Checkpoint> {
+        let snapshot::SnapshotContent { meta, fleet, .. } = snapshot::read_file(&self.state_file()).ok()?;
+        let history = HistoryFile::in_dir(&self.0).read().ok()?.history.unwrap_or_default();
+        (fleet.nodes.contains_key(&own) || fleet.evicted.contains_key(&own)).then_some(Checkpoint { meta, fleet, history })
+    }
+
+    fn write(&self, checkpoint: &Checkpoint) -> io::Result<()> {
+        if !self.0.exists() {
+            make_dir(&self.0)?;
+        }
+        let (file, history) = (HistoryFile::in_dir(&self.0), &checkpoint.history);
+        if !file.read().is_ok_and(|stored| stored.history.unwrap_or_default() == *history) {
+            file.write(&StoredHistory { history: Some(history.clone()), ..StoredHistory::default() })?;
+        }
+        snapshot::write_file(&self.state_file(), &checkpoint.meta, &checkpoint.fleet)
+    }
+
+    /// Rewrites the checkpoint whenever Raft applies a change of the fleet.
+    pub(super) async fn keep_current(self, supervisor: Arc<Supervisor>, cancel: CancellationToken) {
+        let (mut changes, mut written) = (supervisor.machine().subscribe(), Checkpoint::default());
+        changes.mark_changed();
+        while let Some(Ok(())) = cancel.run_until_cancelled(changes.changed()).await {
+            let history = supervisor.instance().history.clone();
+            let is_in_history = changes.borrow().history == Some(history.id());
+            let current = supervisor.machine().read(|state| Checkpoint::of(state, &history));
+            if !is_in_history || current.fleet.fleet_id.is_empty() || !current.differs_from(&written) {
+                continue;
+            }
+            let dir = self.clone();
+            match crate::platform::blocking(move || dir.write(&current).map(|()| current)).await.flatten() {
+                Ok(current) => written = current,
+                Err(error) => {
+                    tracing::debug!(%error, "failed to store the checkpoint; retrying");
+                    cancel.run_until_cancelled(tokio::time::sleep(REOPEN_INTERVAL)).await;
+                    changes.mark_changed();
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Why Raft does not run on a node, and what brings it back.
+
+use std::fmt;
+
+/// What an operator has to do. None of these deletes a certificate or a usage record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Remedy {
+    /// The files are intact, as far as is known.
+    RepairDisk,
+    /// The files are damaged, and no other node depends on them.
+    DiscardLog,
+    /// The files are damaged or missing, and with them the votes that other nodes rely on.
+    Rejoin,
+}
+
+/// Displays as the end of a sentence that begins with the node's name.
+#[derive(Debug, Clone)]
+pub(crate) struct Outage {
+    pub(super) reason: String,
+    pub(super) remedy: Remedy,
+}
+
+impl Outage {
+    /// An outage in which no damage has been found.
+    pub(super) fn new(reason: impl Into<String>) -> Self {
+        Self { reason: reason.into(), remedy: Remedy::RepairDisk }
+    }
+}
+
+impl fmt::Display for Outage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let remedy = match self.remedy {
+            Remedy::RepairDisk => "It rejoins by itself once its disk accepts writes; for any other cause, restart it",
+            Remedy::DiscardLog => "Delete `raft` in its data directory; it then rebuilds its log by itself",
+            Remedy::Rejoin => {
+                "Run `causeway node rejoin --accept-loss` on it. If no node has a log left, create the empty file `identity/rejoin` in its data directory and restart it"
+            }
+        };
+        write!(f, "has left Raft ({}) and keeps relaying. {remedy}", self.reason)
+    }
+}
