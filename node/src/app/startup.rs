@@ -231,6 +231,7 @@ impl Startup<'_> {
         warn_if_open(&policy);
         tasks.spawn_on(runtime, admission::watch::lists(Arc::clone(&policy), tasks.cancel.clone()));
         tasks.spawn_on(runtime, admission::watch::services(Arc::clone(&policy), tasks.cancel.clone()));
+        tasks.spawn_on(runtime, admission::watch::outages(Arc::clone(&policy), tasks.cancel.clone()));
         let recheck = admission::watch::clients(Arc::clone(&policy), Arc::clone(clients), tasks.cancel.clone());
         tasks.spawn_on(runtime, recheck);
         policy
@@ -390,7 +391,7 @@ fn health(control: &Handles, certificate: &Arc<ServerCertificate>, reach: Reach,
     aside::add_certificate(&health, certificate);
     health.add_check(Code::ListenerMismatch, move || reach.warnings.clone());
     let admission = Arc::clone(admission);
-    health.add_check(Code::AdmissionUnavailable, move || admission.warnings());
+    health.add_findings(move || admission.findings());
     health
 }
 

@@ -99,16 +99,24 @@ async fn stock_names_show_what_clients_did() {
 }
 
 #[tokio::test]
-async fn the_consistency_check_says_when_nobody_can_be_asked_about_logins() {
+async fn an_admission_outage_is_reported_and_the_node_keeps_serving() {
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let home = Home::new();
     let url = format!("admission.verify_url=http://{nobody}/verify");
     let mut node = home.start(&["--set", "admission.sources=[\"verify_url\"]", "--set", &url]).await;
     let check = get(node.metrics_address(), "/debug/check").await;
     assert!(check.starts_with("HTTP/1.1 500 ") && check.contains("admission by verify_url: "), "{check}");
+    let reported = async {
+        let down = r#"causeway_admission_source_up{network="default",source="verify_url"} 0"#;
+        let logged = "admission_unavailable: network default: admission source verify_url";
+        while !(node.log().contains(logged) && get(node.metrics_address(), "/metrics").await.contains(down)) {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    timeout(DEADLINE, reported).await.expect("the outage is reported");
+    assert!(get(node.metrics_address(), "/servingz").await.starts_with("HTTP/1.1 200 "));
     node.signal(rustix::process::Signal::TERM);
     assert!(node.ended().await.success());
-    assert!(node.log().contains("admission service unavailable"), "{}", node.log());
 }
 
 /// Speaks plain HTTP where TLS is wanted.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
-use causeway_client::probe::{self, Check, Status};
+use causeway_client::probe::{self, Check, Status, Step};
 use causeway_client::{ClientBuilder, NodePrivate, Trust};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -14,6 +14,9 @@ use crate::failure::Failure;
 use crate::output::{News, Output, Table};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+const RELAY_UNCHECKED: &str = "No check failed, but relaying was not checked: a server that refuses every client looks the same.\n\
+    Run `causeway cluster status` on the server, or replace `--expect-refusal` with the `--node-key` of an admitted client.";
 
 #[derive(Serialize)]
 struct Diagnosis<'a> {
@@ -46,7 +49,10 @@ impl<'a> Diagnosis<'a> {
         for check in self.checks {
             table.row([check.node.clone(), check.step.name().to_owned(), check.status.name().to_owned(), check.detail.clone()]);
         }
-        let Some(Finding { check, cause, remedy }) = &self.finding else { return format!("{table}\nAll checks passed.") };
+        let Some(Finding { check, cause, remedy }) = &self.finding else {
+            let is_unproven = self.checks.iter().any(|check| check.step == Step::Relay && check.status == Status::Skipped);
+            return format!("{table}\n{}", if is_unproven { RELAY_UNCHECKED } else { "All checks passed." });
+        };
         let mut finding = Table::properties();
         finding.property(if self.ok { "warning" } else { "cause" }, format!("{}: {cause}", check.place()));
         finding.property("remedy", *remedy).property("code", check.code.map_or("", |code| code.entry().name));

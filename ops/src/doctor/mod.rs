@@ -5,7 +5,7 @@ mod target;
 
 use std::collections::{BTreeSet, HashMap};
 
-use causeway_client::probe::{self, Check, Step};
+use causeway_client::probe::{self, Check, Status, Step};
 use causeway_client::{ClientBuilder, Endpoint, NodePrivate};
 use causeway_proto::derpmap::Node;
 use causeway_proto::network::clean_name;
@@ -35,7 +35,9 @@ impl Doctor {
         let mut checks: Vec<Vec<Check>> =
             stream::iter(&nodes).map(|node| self.examine_node(node)).buffered(at_once).collect().await;
 
-        let relays = |index: usize| checks[index].iter().any(|check| check.step == Step::Relay && !check.has_failed());
+        let relays = |index: usize| {
+            checks[index].iter().any(|check| check.step == Step::Relay && matches!(check.status, Status::Ok | Status::Warning))
+        };
         let endpoints: Vec<_> =
             nodes.iter().enumerate().map(|(index, node)| Endpoint::of_node(node).filter(|_| relays(index))).collect();
         let pairs = neighbours.iter().filter_map(|&(from, to)| Some((from, endpoints[from].as_ref()?, endpoints[to].as_ref()?)));

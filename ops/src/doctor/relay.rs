@@ -44,7 +44,9 @@ impl Doctor {
         let mut visitor = match (login, self.expects_refusal) {
             (Ok(visitor), false) => visitor,
             (Ok(_), true) => return vec![Step::Login.found(Code::LoginOpen, format_args!("it admits {who}"))],
-            (Err((Code::LoginRefused, _)), true) => return vec![Step::Login.ok(format_args!("it refuses {who}"))],
+            (Err((Code::LoginRefused, _)), true) => {
+                return vec![Step::Login.ok(format_args!("it refuses {who}")), Step::Relay.skipped("this needs an admitted key")];
+            }
             (Err((Code::LoginRefused, _)), false) => {
                 return vec![Step::Login.found(Code::LoginRefused, format_args!("it refuses {who}"))];
             }

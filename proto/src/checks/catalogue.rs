@@ -78,7 +78,7 @@ catalogue! {
         "let three or five nodes vote (`causeway cluster voters`)";
     NodesConflict, "nodes_conflict", Warning,
         "two nodes share a name, or disagree on a region's number or code",
-        "correct `node.name`, `region.id` or `region.code`";
+        "correct `name`, `region.id` or `region.code`";
     MeshKeyRotating, "mesh_key_rotating", Warning,
         "a rotation of the mesh key is unfinished",
         "finish it on the nodes that the message names, and reload them";
@@ -98,7 +98,7 @@ catalogue! {
         "a node has as many connections as it allows, and refuses more",
         "raise `limits.connections`, or add a node";
     AdmissionUnavailable, "admission_unavailable", Warning,
-        "a node cannot read or query an admission source, so new clients may be refused",
+        "a node cannot read or query an admission source, so it refuses new clients, admits all, or keeps its last list",
         "fix the file or the service; `/debug/check` shows the error";
     EgressBudgetLow, "egress_budget_low", Warning,
         "a node has used 80 % of its monthly egress budget",

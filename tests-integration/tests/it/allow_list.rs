@@ -10,8 +10,9 @@ async fn wait_warning(cluster: &Cluster, text: Option<&str>) -> anyhow::Result<(
     wait_for(&format!("the warning {text:?}"), DEADLINE, async || {
         let status = cluster.causeway("a-1", &["cluster", "status"]).await?;
         let status = String::from_utf8(status.stdout)?;
-        let warning =
-            status.lines().find(|line| line.contains("node `a-2`: admission list") && line.ends_with("[admission_unavailable]"));
+        let warning = status.lines().find(|line| {
+            line.contains("node `a-2`: network default: admission list") && line.ends_with("[admission_unavailable]")
+        });
         Ok(text.map_or(warning.is_none(), |text| warning.is_some_and(|warning| warning.contains(text))).then_some(()))
     })
     .await

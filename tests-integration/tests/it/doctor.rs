@@ -92,7 +92,10 @@ async fn a_closed_node_is_checked_with_an_admitted_key() -> anyhow::Result<()> {
     let run = async |flag: &str| {
         diagnose(&cluster.ready().ca_file, &[&cluster.node("a-1").listeners.derp, "--stun-port=0", flag]).await
     };
-    ensure!(run("--expect-refusal").await?["ok"] == true);
+    let arguments = [&cluster.node("a-1").listeners.derp, "--stun-port=0", "--expect-refusal"];
+    let output = doctor(Command::new(cluster.programs().causeway()), &cluster.ready().ca_file, &arguments).output().await?;
+    let printed = String::from_utf8(output.stdout)?;
+    ensure!(output.status.success() && printed.contains("relaying was not checked") && !printed.contains("passed"), "{printed}");
     let refused = run(&key).await?;
     ensure!(refused["finding"]["code"] == "login_refused", "{refused:#}");
 

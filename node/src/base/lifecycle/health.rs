@@ -88,7 +88,8 @@ impl Health {
         self.add_findings(move || condition().into_iter().map(|warning| code.of_fleet(warning)).collect());
     }
 
-    /// As [`Self::add_warning`], for a check that chooses the codes itself.
+    /// As [`Self::add_warning`], for a check that chooses the codes and severities itself. A failure makes the fleet
+    /// unhealthy, but the node keeps serving.
     pub(crate) fn add_findings(&self, check: impl Fn() -> Vec<Finding> + Send + Sync + 'static) {
         self.warnings.write().push(Box::new(check));
     }
@@ -99,10 +100,12 @@ impl Health {
         messages(self.warning_findings())
     }
 
-    /// The findings behind [`Self::warnings`].
+    /// The findings behind [`Self::warnings`]. Failures come first, because peers keep only the first few.
     pub(crate) fn warning_findings(&self) -> Vec<Finding> {
         let transient = self.findings(|cause| cause.keeps_clients_out() && !cause.is_fault());
-        self.warnings.read().iter().flat_map(|check| check()).chain(transient).collect()
+        let mut findings: Vec<_> = self.warnings.read().iter().flat_map(|check| check()).chain(transient).collect();
+        findings.sort_by_key(|finding| finding.severity);
+        findings
     }
 
     /// Faults that clients see if they connect directly, and that a proxy in front may hide.

@@ -13,16 +13,19 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::availability::Availability;
 use super::metrics::{AdmissionMetrics, Came};
 use super::{Applicant, Decision, Denial};
 use crate::base::lifecycle::clock::now;
-use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 
 /// Decisions remembered of each kind.
 pub(super) const REMEMBERED_MAX: usize = 131_072;
 
 /// Questions on their way to one source.
 const ASKING_MAX: usize = 256;
+
+/// A source that has decided within this time is not probed.
+const IDLE_BEFORE_PROBE: Duration = Duration::from_secs(10);
 
 /// A source failed to decide: an old yes still counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,7 +83,17 @@ struct Inner<S> {
     metrics: AdmissionMetrics,
     asking: Semaphore,
     memory: Mutex<Memory>,
-    outage: Mutex<Outage>,
+    answers: Mutex<Answers>,
+    availability: Availability,
+}
+
+/// What the source's recent answers show about it.
+#[derive(Clone, Copy, Default)]
+struct Answers {
+    /// When it last allowed or denied any key.
+    decided_at: Option<Instant>,
+    /// The client that it last allowed, and when.
+    allowed: Option<(Applicant, Instant)>,
 }
 
 impl<S> std::fmt::Debug for Cached<S> {
@@ -105,8 +118,8 @@ impl<S: Source> Cached<S> {
             questions: HashMap::new(),
         };
         let (asking, memory) = (Semaphore::new(ASKING_MAX), Mutex::new(memory));
-        let outage = Mutex::new(Outage { is_away: false, failed_at: now(), said: TokenBucket::new(OUTAGE_LINES, now()) });
-        Self { shared: Arc::new(Inner { source, lifetimes, metrics, asking, memory, outage }) }
+        let (answers, availability) = Default::default();
+        Self { shared: Arc::new(Inner { source, lifetimes, metrics, asking, memory, answers, availability }) }
     }
 
     /// What is remembered, or else what the source says.
@@ -133,9 +146,38 @@ impl<S: Source> Cached<S> {
     /// # Errors
     /// It failed to decide.
     pub async fn ask(&self, applicant: Applicant) -> Result<Decision, Failure> {
-        let answer = self.shared.answer(applicant).await;
-        self.shared.note(&answer);
-        answer
+        self.shared.answer(applicant).await
+    }
+
+    /// Checks that the source can decide. Logins can only make this pass, so strangers cannot fake an outage.
+    pub(super) async fn probe(&self, stranger: Applicant) -> Result<(), Failure> {
+        let (inner, Answers { decided_at, allowed }) = (&self.shared, *self.shared.answers.lock());
+        if self.outage().is_none() && decided_at.is_some_and(|at| now().saturating_duration_since(at) < IDLE_BEFORE_PROBE) {
+            return Ok(());
+        }
+        // It does not queue behind logins.
+        let ask = |applicant| inner.within_deadline(inner.source.ask(applicant));
+        match (ask(stranger).await, allowed) {
+            // Some services answer unknown keys with an error status, which derper accepts as a denial.
+            (Err(failure), Some((member, _))) if failure.otherwise != inner.source.unreachable() => ask(member).await.map(drop),
+            (answer, _) => answer.map(drop),
+        }
+    }
+
+    /// See [`Availability::observe`].
+    pub(super) async fn observe(&self, network: &str, probe: impl Future<Output = Result<(), Failure>>) {
+        self.shared.metrics.set_source_up(network, self.label(), self.outage().is_none());
+        self.shared.availability.observe(network, self.label(), probe).await;
+    }
+
+    pub(super) fn outage(&self) -> Option<Failure> {
+        self.shared.availability.outage()
+    }
+
+    /// Whether any approval is recent enough to count during an outage.
+    pub(super) fn has_approvals(&self) -> bool {
+        let Lifetimes { allow, stale, .. } = self.shared.lifetimes;
+        self.shared.answers.lock().allowed.is_some_and(|(_, at)| now().saturating_duration_since(at) < stale.max(allow))
     }
 
     pub(super) fn source(&self) -> &S {
@@ -155,10 +197,19 @@ impl<S: Source> Inner<S> {
             let _turn = self.asking.acquire().await;
             self.source.ask(applicant).await
         };
-        timeout(self.source.deadline(), answered).await.unwrap_or_else(|_| {
+        self.within_deadline(answered).await
+    }
+
+    async fn within_deadline(&self, answered: impl Future<Output = Result<Decision, Failure>>) -> Result<Decision, Failure> {
+        let answer = timeout(self.source.deadline(), answered).await.unwrap_or_else(|_| {
             let why = format!("no response within {} s", self.source.deadline().as_secs());
             Err(Failure { otherwise: self.source.unreachable(), why })
-        })
+        });
+        match &answer {
+            Ok(_) => self.answers.lock().decided_at = Some(now()),
+            Err(Failure { why, .. }) => tracing::debug!(source = self.source.label(), error = why, "admission query failed"),
+        }
+        answer
     }
 
     fn question(inner: Arc<Self>, applicant: Applicant) -> Question {
@@ -166,47 +217,15 @@ impl<S: Source> Inner<S> {
         let ask = async move {
             let inner = &forget.inner;
             let answer = inner.answer(applicant).await;
-            inner.note(&answer);
+            if answer == Ok(Decision::Allow) {
+                inner.answers.lock().allowed = Some((applicant, now()));
+            }
             let decision = inner.memory.lock().take_in(applicant, &answer, inner.lifetimes, now());
             inner.metrics.question(inner.source.label(), came(&answer, decision));
             decision
         };
         ask.boxed().shared()
     }
-
-    /// Says in the log when the source goes away and when it is back.
-    fn note(&self, answer: &Result<Decision, Failure>) {
-        let mut outage = self.outage.lock();
-        let (source, is_away, now) = (self.source.label(), answer.is_err(), now());
-        if is_away {
-            outage.failed_at = now;
-        }
-        let is_over = now.saturating_duration_since(outage.failed_at) >= OUTAGE_OVER_AFTER;
-        if outage.is_away == is_away || !(is_away || is_over) || !outage.said.take(1, now) {
-            return;
-        }
-        outage.is_away = is_away;
-        match answer {
-            Err(Failure { why, otherwise }) => {
-                let strangers = if *otherwise == Decision::Allow { "admitted" } else { "refused" };
-                let stale = self.lifetimes.stale;
-                tracing::warn!(source, %why, ?stale, strangers, "admission service unavailable; recently admitted clients can still log in");
-            }
-            Ok(_) => tracing::info!(source, "admission service is available again"),
-        }
-    }
-}
-
-/// Lines about an outage that comes and goes.
-const OUTAGE_LINES: Rate = Rate { per_second: 1, burst: 4 };
-
-/// Good answers for so long end an outage: some servers fail for some clients only, or one of several behind one name does.
-const OUTAGE_OVER_AFTER: Duration = Duration::from_secs(10);
-
-struct Outage {
-    is_away: bool,
-    failed_at: Instant,
-    said: TokenBucket,
 }
 
 const fn came(answer: &Result<Decision, Failure>, decision: Decision) -> Came {

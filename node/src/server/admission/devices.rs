@@ -5,6 +5,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -65,6 +66,18 @@ struct Fetched {
     result: Result<(), String>,
 }
 
+struct FetchError {
+    why: String,
+    /// Of a response that reports an error.
+    status: Option<StatusCode>,
+}
+
+impl From<String> for FetchError {
+    fn from(why: String) -> Self {
+        Self { why, status: None }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Devices {
     api: DeviceApi,
@@ -75,6 +88,10 @@ pub(super) struct Devices {
     /// When the roster was fetched.
     valid_at: Mutex<Option<Instant>>,
     fetched: watch::Sender<Option<Fetched>>,
+    /// When the fetch in progress started.
+    fetching_since: Mutex<Option<Instant>>,
+    /// Whether the latest failure was HTTP 429.
+    is_rate_limited: AtomicBool,
     wanted: Notify,
 }
 
@@ -125,31 +142,49 @@ impl Devices {
     /// Knows no device until [`Self::keep_fetching`] runs.
     pub(super) fn new(api: DeviceApi, lifetimes: Lifetimes, runtime: Handle, tasks: Tasks) -> Self {
         let client = HttpClient::new(Transport::Tcp { tls: Arc::clone(&api.tls) }, runtime, tasks);
-        let (roster, valid_at, fetched, wanted) = Default::default();
-        Self { api, lifetimes, client, roster, valid_at, fetched, wanted }
+        let (roster, valid_at, fetched, fetching_since, is_rate_limited, wanted) = Default::default();
+        Self { api, lifetimes, client, roster, valid_at, fetched, fetching_since, is_rate_limited, wanted }
     }
 
     /// Decides without a fetch. A list that is too old decides nothing.
     pub(super) fn decide_by_list(&self, key: &NodePublic) -> Decision {
-        let age_max = self.lifetimes.stale.max(self.lifetimes.allow.max(FETCH_PAUSE) + RETRY_PAUSE);
-        match self.valid_at.lock().filter(|at| at.elapsed() < age_max) {
-            Some(_) if self.roster.load().contains_key(key) => Decision::Allow,
-            Some(_) => Decision::Deny(Denial::NotListed),
-            None => self.unreachable(),
+        match self.has_list() {
+            true if self.roster.load().contains_key(key) => Decision::Allow,
+            true => Decision::Deny(Denial::NotListed),
+            false => self.unreachable(),
         }
     }
 
+    /// Whether its list is recent enough to decide.
+    pub(super) fn has_list(&self) -> bool {
+        let age_max = self.lifetimes.stale.max(self.lifetimes.allow.max(FETCH_PAUSE) + RETRY_PAUSE);
+        self.valid_at.lock().is_some_and(|at| at.elapsed() < age_max)
+    }
+
+    pub(super) fn is_rate_limited(&self) -> bool {
+        self.is_rate_limited.load(Ordering::Relaxed)
+    }
+
+    /// Fails if the latest fetch has failed, or is taking longer than a login can wait.
+    pub(super) async fn latest_fetch(&self) -> Result<(), Failure> {
+        drop(timeout(DECISION_DEADLINE, self.fetched.subscribe().wait_for(Option::is_some)).await);
+        let is_overdue = self.fetching_since.lock().is_some_and(|since| since.elapsed() >= DECISION_DEADLINE);
+        let why = self.failure().or_else(|| is_overdue.then(|| format!("no response within {} s", DECISION_DEADLINE.as_secs())));
+        why.map_or(Ok(()), |why| Err(Failure { otherwise: self.unreachable(), why }))
+    }
+
     /// Why the last fetch failed, if it did.
-    pub(super) fn failure(&self) -> Option<String> {
+    fn failure(&self) -> Option<String> {
         self.fetched.borrow().as_ref()?.result.clone().err()
     }
 
     /// Fetches the list for as long as it is polled, and calls `changed` whenever that differs.
     pub(super) async fn keep_fetching(&self, changed: impl Fn()) {
-        let mut token = None;
+        let (mut token, mut backoff) = (None, Duration::ZERO);
         loop {
             let started_at = Instant::now();
-            let timed_out = |_| Err(format!("no response within {} s", FETCH_TIMEOUT.as_secs()));
+            *self.fetching_since.lock() = Some(started_at);
+            let timed_out = |_| Err(format!("no response within {} s", FETCH_TIMEOUT.as_secs()).into());
             let result = timeout(FETCH_TIMEOUT, self.fetch(&mut token)).await.unwrap_or_else(timed_out).map(|roster| {
                 let has_changed = self.roster.replace(roster);
                 *self.valid_at.lock() = Some(Instant::now());
@@ -157,7 +192,13 @@ impl Devices {
                     changed();
                 }
             });
-            let period = if result.is_ok() { self.lifetimes.allow } else { self.lifetimes.allow.min(RETRY_PAUSE) };
+            *self.fetching_since.lock() = None;
+            let result = result.map_err(|FetchError { why, status }| {
+                self.is_rate_limited.store(status == Some(StatusCode::TOO_MANY_REQUESTS), Ordering::Relaxed);
+                why
+            });
+            backoff = if result.is_ok() { Duration::ZERO } else { (backoff * 2).clamp(FETCH_PAUSE, RETRY_PAUSE) };
+            let period = if result.is_ok() { self.lifetimes.allow } else { self.lifetimes.allow.min(backoff) };
             self.fetched.send_replace(Some(Fetched { started_at, result }));
             sleep(FETCH_PAUSE).await;
             drop(timeout(period.saturating_sub(FETCH_PAUSE), self.wanted.notified()).await);
@@ -165,7 +206,7 @@ impl Devices {
     }
 
     /// Keeps `token` only after a success, since a failure may mean that it was revoked.
-    async fn fetch(&self, token: &mut Option<Token>) -> Result<Roster, String> {
+    async fn fetch(&self, token: &mut Option<Token>) -> Result<Roster, FetchError> {
         let current = match token.take().filter(|token| Instant::now() < token.renew_at) {
             Some(current) => current,
             None => self.log_in().await?,
@@ -178,7 +219,7 @@ impl Devices {
         Ok(devices.into_iter().filter_map(|device| device.into_entry(now)).collect())
     }
 
-    async fn log_in(&self) -> Result<Token, String> {
+    async fn log_in(&self) -> Result<Token, FetchError> {
         let file = &self.api.secret_file;
         let secret = Files::Here.secret(file).map_err(|why| format!("{}: {why}", file.display()))?;
         let fields = [("grant_type", "client_credentials"), ("client_id", &self.api.client_id), ("client_secret", secret.trim())];
@@ -190,16 +231,16 @@ impl Devices {
         Ok(Token { header: Zeroizing::new(format!("Bearer {access_token}")), renew_at: Instant::now() + life })
     }
 
-    async fn send<T>(&self, request: http::Result<Request<Full<Bytes>>>, action: &str) -> Result<T, String>
+    async fn send<T>(&self, request: http::Result<Request<Full<Bytes>>>, action: &str) -> Result<T, FetchError>
     where
         T: DeserializeOwned + Send + 'static,
     {
-        let failed = |why: &dyn std::fmt::Display| format!("failed to {action}: {why}");
+        let failed = |why: &dyn std::fmt::Display| FetchError::from(format!("failed to {action}: {why}"));
         let response = self.client.ask(request.map_err(|error| failed(&error))?).await.map_err(|error| failed(&error))?;
         let status = response.status();
         let body = read_body(response.into_body(), RESPONSE_LEN_MAX, |_| false).await.map_err(|error| failed(&error))?;
         if status != StatusCode::OK {
-            return Err(failed(&refusal(status, &body)));
+            return Err(FetchError { status: Some(status), ..failed(&refusal(status, &body)) });
         }
         // It may be long. The parser's error is left out, because it can quote a token.
         let parsed = tokio::task::spawn_blocking(move || serde_json::from_slice(&body).ok()).await;

@@ -10,6 +10,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use causeway_proto::derp::info::is_app_name;
@@ -17,6 +18,7 @@ use causeway_proto::key::{NodePublic, TypedKeyError};
 use causeway_proto::network::names_in_line;
 use causeway_proto::text::{self, NotText};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::base::lifecycle::file_stamp::FileStamp;
 use crate::dataplane::networks::{Machine, Roster, SharedRoster};
@@ -27,6 +29,9 @@ pub const LIST_KEYS_MAX: usize = 1 << 20;
 
 /// Largest list that is read: so many keys, and as much again in comments.
 const FILE_LEN_MAX: u64 = 160 << 20;
+
+/// An unreadable file is tried again after this long, because a fix such as `chmod` does not show as a change.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// A list cannot be used, or not all of it. Never echoes a line: it may hold a private key put into the wrong file.
 #[derive(Debug, thiserror::Error)]
@@ -106,6 +111,8 @@ pub struct KeyList {
     seen: Mutex<FileStamp>,
     /// What was wrong with the file when it was last read, and the effect.
     warning: Mutex<Option<String>>,
+    /// Set while the file is unreadable.
+    retry_at: Mutex<Option<Instant>>,
 }
 
 impl fmt::Debug for KeyList {
@@ -143,7 +150,16 @@ impl KeyList {
         let (keys, apps) = (ArcSwap::from_pointee(keys), ArcSwap::from_pointee(apps));
         let names = SharedRoster::default();
         names.replace(roster);
-        Ok(Self { path: path.to_owned(), kind, keys, apps, names, seen, warning: Mutex::new(warning) })
+        Ok(Self {
+            path: path.to_owned(),
+            kind,
+            keys,
+            apps,
+            names,
+            seen,
+            warning: Mutex::new(warning),
+            retry_at: Mutex::default(),
+        })
     }
 
     pub(super) const fn kind(&self) -> ListKind {
@@ -192,10 +208,11 @@ impl KeyList {
         self.warning.lock().clone()
     }
 
-    /// Whether the file has changed since the last call.
+    /// Whether the file has changed since the last call, or may have become readable.
     pub(super) fn has_changed(&self) -> bool {
         let now = FileStamp::of(&self.path);
         std::mem::replace(&mut *self.seen.lock(), now) != now
+            || self.retry_at.lock().take_if(|at| *at <= Instant::now()).is_some()
     }
 
     /// Reads the file again; returns whether that changed who is listed, and what is wrong with it: what could be read counts, and whoever
@@ -203,6 +220,7 @@ impl KeyList {
     pub(super) fn reload(&self) -> (bool, Result<(), ListError>) {
         let (has_changed, result) = self.apply_file();
         *self.warning.lock() = result.as_ref().err().map(|error| format!("{error}; keys that remain listed: {}", self.len()));
+        *self.retry_at.lock() = matches!(result, Err(ListError::Read { .. })).then(|| Instant::now() + RETRY_PAUSE);
         (has_changed, result)
     }
 

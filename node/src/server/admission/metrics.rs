@@ -3,6 +3,7 @@
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use super::Denial;
@@ -21,6 +22,12 @@ struct Asked {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Outcome {
     outcome: &'static str,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct NetworkSource {
+    network: String,
+    source: &'static str,
 }
 
 const fn reload(good: bool) -> &'static str {
@@ -60,6 +67,7 @@ pub struct AdmissionMetrics {
     refused: Family<Reason, Counter>,
     questions: Family<Asked, Counter>,
     reloads: Family<Outcome, Counter>,
+    sources_up: Family<NetworkSource, Gauge>,
     pub(super) rechecked: Counter,
     pub(super) evicted: Counter,
 }
@@ -74,6 +82,7 @@ impl Default for AdmissionMetrics {
             refused,
             questions: Family::default(),
             reloads: Family::default(),
+            sources_up: Family::default(),
             rechecked: Counter::default(),
             evicted: Counter::default(),
         }
@@ -89,6 +98,7 @@ impl AdmissionMetrics {
             "Decisions of the admission URL and tailscaled, by how they were obtained",
             self.questions.clone(),
         );
+        registry.register("causeway_admission_source_up", "0 while an admission service has an outage", self.sources_up.clone());
         registry.register("causeway_admission_list_reloads", "Reloads of changed admission lists", self.reloads.clone());
         registry.register("causeway_admission_rechecks", "Admission rechecks of connected clients", self.rechecked.clone());
         registry.register(
@@ -104,6 +114,14 @@ impl AdmissionMetrics {
 
     pub(super) fn question(&self, source: &'static str, came: Came) {
         self.questions.get_or_create(&Asked { source, outcome: came.label() }).inc();
+    }
+
+    pub(super) fn set_source_up(&self, network: &str, source: &'static str, is_up: bool) {
+        self.sources_up.get_or_create(&NetworkSource { network: network.to_owned(), source }).set(is_up.into());
+    }
+
+    pub(super) fn forget_sources(&self) {
+        self.sources_up.clear();
     }
 
     pub(super) fn reloaded(&self, good: bool) {

@@ -4,6 +4,7 @@
 //! [`list`], and behind [`cache`] also [`verify_url`], [`tailscaled`] and `devices`. [`watch`] follows changes of the sources,
 //! and rechecks the clients that are connected.
 
+mod availability;
 pub mod cache;
 pub(crate) mod config;
 mod devices;
@@ -128,6 +129,21 @@ impl Denial {
     }
 }
 
+/// A denial, and where it came from.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Denied {
+    pub(crate) denial: Denial,
+    /// `None` if several networks refused the client, or a rule for all of them did.
+    pub(crate) network: Option<NetworkId>,
+}
+
+impl From<Denial> for Denied {
+    fn from(denial: Denial) -> Self {
+        Self { denial, network: None }
+    }
+}
+
 /// Decides on logins. Stock derpers, which know the DERP mesh key, are not asked about.
 pub trait Admission: Send + Sync {
     /// Decides within the login deadline; whoever takes longer has denied.
@@ -135,11 +151,11 @@ pub trait Admission: Send + Sync {
 
     /// As [`Self::decide`], with the network that admits the client.
     #[doc(hidden)]
-    fn network_of<'a>(&'a self, applicant: Applicant, _app_name: &'a str) -> BoxFuture<'a, Result<NetworkId, Denial>> {
+    fn network_of<'a>(&'a self, applicant: Applicant, _app_name: &'a str) -> BoxFuture<'a, Result<NetworkId, Denied>> {
         Box::pin(async move {
             match self.decide(applicant).await {
                 Decision::Allow => Ok(NetworkId::DEFAULT),
-                Decision::Deny(denial) => Err(denial),
+                Decision::Deny(denial) => Err(denial.into()),
             }
         })
     }

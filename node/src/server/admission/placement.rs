@@ -12,7 +12,7 @@ use futures::stream::FuturesUnordered;
 use tokio::time::timeout;
 
 use super::rules::{NetworkRules, Occasion};
-use super::{Applicant, Decision, Denial};
+use super::{Applicant, Decision, Denial, Denied};
 
 /// How long a network has to itself before the next one is asked as well.
 const HEAD_START: Duration = Duration::from_millis(100);
@@ -39,12 +39,14 @@ impl Answers<'_> {
     }
 
     /// An outage if there was one, because that network might have admitted the client.
-    fn denial(&self) -> Denial {
-        let denials = self.decisions.iter().filter_map(|decision| match decision {
-            Some(Decision::Deny(denial)) => Some(*denial),
-            _ => None,
+    fn denial(&self) -> Denied {
+        let denials = self.networks.iter().zip(&self.decisions).filter_map(|(network, decision)| {
+            let Some(Decision::Deny(denial)) = *decision else { return None };
+            let is_particular = denial.is_outage() || denial == Denial::Listed || self.networks.len() == 1;
+            Some(Denied { denial, network: is_particular.then_some(network.id) })
         });
-        denials.max_by_key(|denial| denial.is_outage()).unwrap_or(Denial::NotListed)
+        let telling = denials.max_by_key(|denied| (denied.denial.is_outage(), denied.network.is_some()));
+        telling.unwrap_or_else(|| Denial::NotListed.into())
     }
 }
 
@@ -54,7 +56,7 @@ pub(super) async fn place(
     applicant: Applicant,
     app_name: &str,
     previous: Option<NetworkId>,
-) -> Result<NetworkId, Denial> {
+) -> Result<NetworkId, Denied> {
     let previous = networks.iter().position(|network| Some(network.id) == previous);
     let (mut answers, mut pending) = (Answers { networks, previous, decisions: Vec::new() }, FuturesUnordered::new());
     for (index, network) in networks.iter().enumerate() {

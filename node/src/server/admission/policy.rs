@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use causeway_proto::checks::Finding;
 use causeway_proto::key::NodePublic;
 use causeway_proto::network::{DEFAULT_NETWORK, NetworkId};
 use futures::future::{BoxFuture, join_all};
@@ -16,7 +17,7 @@ use super::list::KeyList;
 use super::metrics::AdmissionMetrics;
 use super::placement::place;
 use super::rules::{NetworkRules, RuleParts};
-use super::{Admission, Applicant, Decision, Denial};
+use super::{Admission, Applicant, Decision, Denial, Denied};
 use crate::base::lifecycle::clock::now;
 use crate::base::lifecycle::tasks::Tasks;
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
@@ -53,7 +54,7 @@ pub(super) struct Rules {
 #[derive(Debug)]
 struct Refusals {
     lines: TokenBucket,
-    unsaid: u64,
+    suppressed: u64,
 }
 
 impl Policy {
@@ -70,7 +71,7 @@ impl Policy {
             networks,
             assigned: Mutex::new(Generations::with_max(REMEMBERED_MAX)),
             generation: watch::Sender::new(0),
-            refusals: Mutex::new(Refusals { lines: TokenBucket::new(REFUSAL_LINES, now()), unsaid: 0 }),
+            refusals: Mutex::new(Refusals { lines: TokenBucket::new(REFUSAL_LINES, now()), suppressed: 0 }),
             metrics: AdmissionMetrics::default(),
             runtime,
             tasks,
@@ -136,9 +137,9 @@ impl Policy {
         self.rules().all().flat_map(|network| network.lists()).cloned().collect()
     }
 
-    /// One warning for each source that does not work as configured.
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        self.rules().all().flat_map(|network| network.warnings()).collect()
+    /// One finding for each source that does not work as configured.
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        self.rules().all().flat_map(|network| network.findings()).collect()
     }
 
     /// Makes the next login of `key` wait for `network`.
@@ -146,10 +147,10 @@ impl Policy {
         self.assigned.lock().insert(key, network);
     }
 
-    async fn choose_network(&self, applicant: Applicant, app_name: &str) -> Result<NetworkId, Denial> {
+    async fn choose_network(&self, applicant: Applicant, app_name: &str) -> Result<NetworkId, Denied> {
         let rules = self.rules();
         if rules.bans(&applicant.key) {
-            return Err(Denial::Listed);
+            return Err(Denial::Listed.into());
         }
         let previous = self.assigned.lock().find(&applicant.key);
         let network = place(&rules.networks, applicant, app_name, previous).await?;
@@ -168,15 +169,24 @@ impl Policy {
         self.generation.subscribe()
     }
 
-    /// Says who is not let in and why, now and then.
-    pub(super) fn say(&self, key: &NodePublic, machine: Option<&str>, reason: &'static str, what: &'static str) {
+    /// Logs a refused client, subject to a rate limit.
+    pub(super) fn log_refusal(
+        &self,
+        key: &NodePublic,
+        network: Option<NetworkId>,
+        machine: Option<&str>,
+        reason: &'static str,
+        what: &'static str,
+    ) {
         let mut refusals = self.refusals.lock();
         if !refusals.lines.take(1, now()) {
-            refusals.unsaid += 1;
+            refusals.suppressed += 1;
             return;
         }
-        let unsaid = std::mem::take(&mut refusals.unsaid);
-        tracing::info!(client = %key.to_text(), machine, reason, unsaid, "{what}");
+        let suppressed = Some(std::mem::take(&mut refusals.suppressed)).filter(|lines| *lines > 0);
+        let network = network.and_then(|id| self.networks.get(id));
+        let network = network.as_ref().map(|network| network.name.as_str());
+        tracing::info!(client = %key.to_text(), machine, network, reason, suppressed, "{what}");
     }
 }
 
@@ -202,15 +212,23 @@ impl Admission for Policy {
     }
 
     fn decide(&self, applicant: Applicant) -> BoxFuture<'_, Decision> {
-        Box::pin(async move { self.network_of(applicant, "").await.map_or_else(Decision::Deny, |_| Decision::Allow) })
+        Box::pin(async move {
+            self.network_of(applicant, "").await.map_or_else(|denied| Decision::Deny(denied.denial), |_| Decision::Allow)
+        })
     }
 
-    fn network_of<'a>(&'a self, applicant: Applicant, app_name: &'a str) -> BoxFuture<'a, Result<NetworkId, Denial>> {
+    fn network_of<'a>(&'a self, applicant: Applicant, app_name: &'a str) -> BoxFuture<'a, Result<NetworkId, Denied>> {
         Box::pin(async move {
-            self.choose_network(applicant, app_name).await.inspect_err(|denial| {
+            self.choose_network(applicant, app_name).await.inspect_err(|Denied { denial, network }| {
                 self.metrics.refused(*denial);
                 let machine = self.networks.all().iter().find_map(|network| network.machine(&applicant.key));
-                self.say(&applicant.key, machine.as_ref().map(|machine| &*machine.name), denial.label(), "login denied");
+                self.log_refusal(
+                    &applicant.key,
+                    *network,
+                    machine.as_ref().map(|machine| &*machine.name),
+                    denial.label(),
+                    "login denied",
+                );
             })
         })
     }

@@ -1,5 +1,7 @@
 //! The sources of one network, asked in order: all must admit.
 
+mod health;
+
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -146,18 +148,6 @@ impl NetworkRules {
             }
         });
         join_all(fetches).await;
-    }
-
-    /// A warning for each source that does not work as configured.
-    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
-        self.sources.iter().filter_map(|rule| match rule {
-            Rule::List(_, list) => Some(format!("admission list {}", list.warning()?)),
-            Rule::Devices(api) => {
-                let why = api.source().failure()?;
-                Some(format!("network {}: Tailscale's API is unavailable, so new devices cannot log in: {why}", self.name))
-            }
-            Rule::VerifyUrl(_) | Rule::Tailscaled(_) => None,
-        })
     }
 
     /// Probes each source with `key`, and returns why some cannot decide.

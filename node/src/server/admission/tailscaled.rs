@@ -37,6 +37,7 @@ const NAMES_PAUSE: Duration = Duration::from_secs(1);
 /// Asks the daemon behind a Unix socket.
 #[derive(Debug)]
 pub struct Tailscaled {
+    pub(super) socket: PathBuf,
     client: HttpClient,
     /// The daemon itself and its peers.
     pub(super) roster: SharedRoster,
@@ -47,8 +48,8 @@ impl Tailscaled {
     /// `socket` is the daemon's.
     #[must_use]
     pub fn new(socket: PathBuf, runtime: Handle, tasks: Tasks) -> Self {
-        let client = HttpClient::new(Transport::Unix(socket), runtime, tasks);
-        Self { client, roster: SharedRoster::default(), name_missing: Notify::new() }
+        let client = HttpClient::new(Transport::Unix(socket.clone()), runtime, tasks);
+        Self { socket, client, roster: SharedRoster::default(), name_missing: Notify::new() }
     }
 
     /// Keeps the roster up to date for as long as it is polled. During an outage the old names stay.

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod outages;
+
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -66,7 +68,11 @@ impl Node {
     }
 
     async fn network_of(&self, key: NodePublic) -> Result<String, Denial> {
-        let id = self.policy.network_of(Applicant { key, source: Ipv4Addr::LOCALHOST.into() }, "").await?;
+        let id = self
+            .policy
+            .network_of(Applicant { key, source: Ipv4Addr::LOCALHOST.into() }, "")
+            .await
+            .map_err(|denied| denied.denial)?;
         Ok(self.registry.networks().get(id).unwrap().name.clone())
     }
 
@@ -182,15 +188,11 @@ async fn tailscales_api_admits_and_names_the_valid_devices_of_a_tailnet() {
         secret.display()
     ));
     assert!(node.network_of(laptop).await.is_err_and(Denial::is_outage));
-    assert!(node.policy.warnings()[0].contains("invalid credentials; check the OAuth client"), "{:?}", node.policy.warnings());
 
     atomic_file::replace(&secret, b"sesame\r\n", Mode::Masked(0o600)).unwrap();
     let decisions = futures::future::join_all([laptop, expired, unauthorised].map(|key| node.network_of(key))).await;
     assert_eq!(decisions, [Ok("a".to_owned()), Err(Denial::NotListed), Err(Denial::NotListed)]);
-    assert_eq!(
-        (node.name_of(laptop, "a").unwrap(), node.policy.warnings()),
-        (["n1", "laptop", "ann@example.com"].map(String::from), vec![])
-    );
+    assert_eq!(node.name_of(laptop, "a").unwrap(), ["n1", "laptop", "ann@example.com"]);
 
     // A flood of unknown keys shares one fetch, which finds the new device and revokes the removed one.
     let (connection, requests) = (node.connect(laptop, "a"), api.requests().len());

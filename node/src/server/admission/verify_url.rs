@@ -34,6 +34,12 @@ impl VerifyUrl {
         Self { url, fail_open, client: HttpClient::new(Transport::Tcp { tls }, runtime, tasks) }
     }
 
+    /// The URL without its path and query, which may hold a secret.
+    pub(super) fn origin(&self) -> String {
+        let port = self.url.port().map(|port| format!(":{port}")).unwrap_or_default();
+        format!("{}://{}{port}", self.url.scheme_str().unwrap_or_default(), self.url.host().unwrap_or_default())
+    }
+
     async fn post(&self, applicant: Applicant) -> Result<Result<Decision, Failure>, AskError> {
         let mut request = Request::new(Full::new(Bytes::from(admit_request(&applicant.key, applicant.source))));
         *request.method_mut() = Method::POST;

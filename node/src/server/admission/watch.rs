@@ -66,14 +66,31 @@ async fn read_again(policy: &Policy, list: &Arc<KeyList>) -> Option<()> {
 
 /// Polls the sources that keep a list of machines, until cancelled.
 pub(crate) async fn services(policy: Arc<Policy>, cancel: CancellationToken) {
-    let (mut reconfigurations, changed) = (policy.reconfigurations(), || policy.changed());
+    let changed = &|| policy.changed();
+    let fetch = |rules: Arc<Rules>| async move {
+        join_all(rules.networks.iter().map(|network| network.keep_fetching(changed))).await;
+    };
+    cancel.run_until_cancelled(with_each_configuration(&policy, fetch)).await;
+}
+
+/// Probes the admission services, until cancelled.
+pub(crate) async fn outages(policy: Arc<Policy>, cancel: CancellationToken) {
+    let metrics = policy.metrics();
+    let probe = |rules: Arc<Rules>| async move {
+        metrics.forget_sources();
+        join_all(rules.networks.iter().map(|network| network.keep_probing())).await;
+    };
+    cancel.run_until_cancelled(with_each_configuration(&policy, probe)).await;
+}
+
+/// Runs `work`, and restarts it after each reload. Never returns.
+async fn with_each_configuration<F: Future<Output = ()>>(policy: &Policy, work: impl Fn(Arc<Rules>) -> F) {
+    let mut reconfigurations = policy.reconfigurations();
     loop {
         let rules = Arc::clone(&reconfigurations.borrow_and_update());
-        let fetches = join_all(rules.networks.iter().map(|network| network.keep_fetching(&changed)));
         tokio::select! {
-            () = cancel.cancelled() => return,
             _ = reconfigurations.changed() => {}
-            _ = join(fetches, std::future::pending::<()>()) => {}
+            _ = join(work(rules), std::future::pending::<()>()) => {}
         }
     }
 }
@@ -180,7 +197,7 @@ impl Recheck<'_> {
         let machine = connection.meter.machine();
         let (key, name) = (&connection.facts().key, machine.as_ref().map(|machine| &*machine.name));
         self.policy.metrics().evicted.inc();
-        self.policy.say(key, name, reason, "disconnecting a client that is no longer admitted");
+        self.policy.log_refusal(key, Some(connection.network), name, reason, "disconnecting a client that is no longer admitted");
         connection.close(CloseReason::NotAdmitted);
     }
 }

@@ -181,6 +181,40 @@ async fn questions_on_their_way_are_bounded() {
     assert_eq!(decisions.iter().filter(|decision| **decision == NO).count(), 300 - ASKING_MAX);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_probe_overtakes_a_flood_of_logins() {
+    let (cached, mut questions, _) = cached();
+    let flood = futures::future::join_all((1..1_000).map(|n| cached.decide(applicant(n))));
+    let probe = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let unanswered: Vec<_> = std::iter::from_fn(|| questions.try_recv().ok()).collect();
+        assert_eq!(unanswered.len(), ASKING_MAX);
+        let answer = async { questions.try_recv().unwrap().1.send(Ok(NO)).unwrap() };
+        (futures::join!(cached.probe(applicant(0)), answer).0, unanswered)
+    };
+    assert_eq!(futures::join!(flood, probe).1.0, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn errors_for_strangers_alone_do_not_fail_a_probe() {
+    let (cached, mut questions, _) = cached();
+    let forbidden = Err(Failure::unclear(Denial::UrlStatus, "403".into()));
+    asked(&cached, &mut questions, 1, Ok(Decision::Allow)).await;
+    asked(&cached, &mut questions, 2, forbidden.clone()).await;
+    assert_eq!(cached.probe(applicant(0)).await, Ok(()));
+    for for_member in [Ok(Decision::Allow), forbidden.clone()] {
+        tokio::time::advance(IDLE_BEFORE_PROBE).await;
+        let answers = async {
+            for (n, answer) in [(0, &forbidden), (1, &for_member)] {
+                let (about, reply) = questions.recv().await.unwrap();
+                assert_eq!(about, applicant(n));
+                reply.send(answer.clone()).unwrap();
+            }
+        };
+        assert_eq!(futures::join!(cached.probe(applicant(0)), answers).0.is_ok(), for_member.is_ok());
+    }
+}
+
 #[test]
 fn memory_is_bounded_and_keeps_what_is_looked_for() {
     let mut map = Generations::with_max(100);

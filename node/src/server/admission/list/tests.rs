@@ -164,3 +164,13 @@ fn a_carriage_return_ends_a_comment() {
     let text = format!("# lost machines\n{}", lines(&keys::<2>())).replace('\n', "\r");
     assert_eq!(parse(Path::new("deny"), &text, ListKind::Deny).unwrap().keys.len(), 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_unreadable_file_is_tried_again_although_it_looks_unchanged() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let list = KeyList::load(file.path()).unwrap();
+    drop(file);
+    assert!(list.has_changed() && list.reload().1.is_err() && !list.has_changed());
+    tokio::time::advance(RETRY_PAUSE).await;
+    assert!(list.has_changed() && !list.has_changed());
+}

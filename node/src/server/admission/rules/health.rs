@@ -1,0 +1,104 @@
+//! Probes the sources of a network, and describes those that do not work.
+
+use std::net::Ipv4Addr;
+
+use causeway_proto::checks::{Code, Finding, Severity};
+use causeway_proto::key::NodePrivate;
+use futures::future::join_all;
+
+use super::{NetworkRules, Rule};
+use crate::server::admission::cache::{Cached, Failure, Source};
+use crate::server::admission::list::ListKind;
+use crate::server::admission::{Applicant, Decision, Denial};
+
+impl NetworkRules {
+    /// Probes its services for as long as it is polled.
+    pub(in crate::server::admission) async fn keep_probing(&self) {
+        let stranger = Applicant { key: NodePrivate::generate().public(), source: Ipv4Addr::LOCALHOST.into() };
+        let probes = self.sources.iter().map(|rule| async move {
+            loop {
+                match rule {
+                    Rule::List(..) => return,
+                    Rule::VerifyUrl(url) => url.observe(&self.name, url.probe(stranger)).await,
+                    Rule::Tailscaled(daemon) => daemon.observe(&self.name, daemon.probe(stranger)).await,
+                    // The API has a rate limit, so its regular fetches serve as probes.
+                    Rule::Devices(api) => api.observe(&self.name, api.source().latest_fetch()).await,
+                }
+            }
+        });
+        join_all(probes).await;
+    }
+
+    /// A finding for each source that does not work as configured.
+    pub(in crate::server::admission) fn findings(&self) -> impl Iterator<Item = Finding> {
+        self.sources.iter().filter_map(|rule| self.describe(rule)).map(|(severity, text)| Finding {
+            severity,
+            ..Code::AdmissionUnavailable.of_fleet(format!("network {}: {text}", self.name))
+        })
+    }
+
+    fn describe(&self, rule: &Rule) -> Option<(Severity, String)> {
+        let text = |source: &dyn std::fmt::Display, effect: &str, why: &str, remedy: &str| {
+            format!("admission source {source} is unavailable, so {effect}: {why}; {remedy}")
+        };
+        match rule {
+            Rule::List(kind, list) => {
+                let severity = if *kind == ListKind::Allow && list.is_empty() { Severity::Failure } else { Severity::Warning };
+                Some((severity, format!("admission list {}; correct the file, which reloads automatically", list.warning()?)))
+            }
+            Rule::VerifyUrl(url) => {
+                let Failure { otherwise, why } = url.outage()?;
+                let effect = match otherwise {
+                    Decision::Allow if self.identifies_clients => {
+                        "ALL clients that its other sources allow are admitted (`fail_open`)"
+                    }
+                    Decision::Allow => "ALL clients are admitted (`fail_open`)",
+                    Decision::Deny(_) => refusal(url),
+                };
+                let remedy = match otherwise {
+                    Decision::Deny(Denial::UrlFailing) => "check the service and any proxy in front of it",
+                    Decision::Deny(Denial::UrlStatus | Denial::UrlAnswer) => {
+                        "check the path and query of `verify_url`, which must refuse a key with status 200 and `{\"Allow\":false}`"
+                    }
+                    _ => "start the service, or correct `verify_url` or `verify_url_ca_file`",
+                };
+                Some((Severity::Failure, text(&format_args!("verify_url ({})", url.source().origin()), effect, &why, remedy)))
+            }
+            Rule::Tailscaled(daemon) => {
+                let (Failure { otherwise, why }, socket) = (daemon.outage()?, daemon.source().socket.display());
+                let remedy = match otherwise {
+                    Decision::Deny(Denial::DaemonNotRunning) => "run `tailscale up`",
+                    Decision::Deny(Denial::DaemonStatus) => "check tailscaled's log, and that the node's user may query it",
+                    _ => {
+                        "start tailscaled; in a container, mount the socket's directory rather than the socket, and preserve it \
+                         across restarts (`RuntimeDirectoryPreserve=yes`)"
+                    }
+                };
+                Some((Severity::Failure, text(&format_args!("tailscaled ({socket})"), refusal(daemon), &why, remedy)))
+            }
+            Rule::Devices(api) => {
+                let (Failure { why, .. }, devices) = (api.outage()?, api.source());
+                let effect = if devices.has_list() {
+                    "the last list of devices holds, and new clients are refused"
+                } else {
+                    "all logins are refused"
+                };
+                let (severity, remedy) = if devices.has_list() && devices.is_rate_limited() {
+                    // Strangers can cause this, because an unknown key triggers a fetch.
+                    (Severity::Warning, "wait for the API's rate limit to reset")
+                } else {
+                    (Severity::Failure, "restore this node's access to the API")
+                };
+                Some((severity, text(&api.label(), effect, &why, remedy)))
+            }
+        }
+    }
+}
+
+fn refusal(source: &Cached<impl Source>) -> &'static str {
+    if source.has_approvals() {
+        "new clients are refused, and known ones after `stale_seconds`"
+    } else {
+        "new clients are refused, and so are known ones"
+    }
+}
