@@ -61,6 +61,7 @@ async fn maintenance_is_no_failure_and_the_events_outlive_every_node() -> anyhow
     let before = wait_event(&cluster, "a-1", ["raised", "no_quorum", ""]).await?;
     let drain = before.iter().find(|event| event.code == "drain_node").context("the action of the dead node")?;
     ensure!(drain.recorded_by == "b-1" && drain.node == "c-1" && !drain.operator.is_empty(), "{drain:?}");
+    ensure!(drain.message.starts_with("drain node") && !drain.message.contains('='), "{drain:?}");
 
     cluster.stop("a-1").await?;
     fs::write(cluster.node_dir("c-1").join("data/events"), "damaged")?;
@@ -70,6 +71,7 @@ async fn maintenance_is_no_failure_and_the_events_outlive_every_node() -> anyhow
     }
     wait_event(&cluster, "c-1", ["cleared", "node_unreachable", "b-1"]).await?;
     let after = wait_event(&cluster, "c-1", ["raised", "usage_lost", "c-1"]).await?;
+    ensure!(after.iter().any(|event| event.message == "resolved: a node is down or cannot be dialled"), "{after:#?}");
     ensure!(before.iter().all(|event| after.contains(event)), "{before:#?}\n{after:#?}");
     ensure!(after.iter().filter(|event| event.code == "drain_node").count() == 1, "{after:#?}");
     Ok(())

@@ -107,11 +107,11 @@ impl EventLog {
 
     /// Records what an operator asked for, and why that failed if it did. `node` is empty if it concerns the whole fleet.
     pub(crate) fn record_action(&self, operator: &str, node: &str, action: &str, details: &str, failure: Option<&str>) {
-        let asked = format!("{action} {details}").trim_end().to_owned();
+        let asked = action.replace('_', " ") + if details.is_empty() { "" } else { ": " } + details;
         let event =
             Event { code: action.to_owned(), node: node.to_owned(), operator: operator.to_owned(), ..info("action", asked) };
         let Some(failure) = failure else { return self.record(event) };
-        let message = format!("{} failed: {failure}", event.message);
+        let message = format!("{}; failed: {failure}", event.message);
         let event = shortened(Event { severity: "warning".to_owned(), message, ..event });
         let is_repeat = {
             let events = self.events.borrow();

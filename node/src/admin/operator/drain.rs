@@ -241,9 +241,17 @@ fn recorded(
         Some(Wish::Drain(v1::Drain { why, over_ms, without_lease, even_if_crowded, .. })) => {
             let details =
                 format!("{target}why={why:?} over_ms={over_ms} without_lease={without_lease} even_if_crowded={even_if_crowded}");
-            drop(audit::record_for(name, caller, "drain_node", &details, outcome));
+            let remarks = [
+                (!why.is_empty(), why.as_str()),
+                (*over_ms > 0, &*format!("over {}", humantime::format_duration(Duration::from_millis(*over_ms)))),
+                (*without_lease, "without a lease"),
+                (*even_if_crowded, "even if the other nodes lack room"),
+            ];
+            drop(audit::record_for(name, caller, "drain_node", audit::Details::new(details, &remarks), outcome));
         }
-        Some(Wish::Undrain(_)) => drop(audit::record_for(name, caller, "undrain_node", target, outcome)),
+        Some(Wish::Undrain(_)) => {
+            drop(audit::record_for(name, caller, "undrain_node", audit::Details::new(target.to_owned(), &[]), outcome))
+        }
     }
     answer.map(legacy::response)
 }

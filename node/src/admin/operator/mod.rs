@@ -217,7 +217,7 @@ impl Operator for OperatorService {
         let formed = self.parts.admin.form_fleet(request.clone());
         let done = if self.parts.standalone { Err(standalone()) } else { formed.await };
         let (action, details) = audit::init_cluster(&request);
-        Ok(Response::new(audit::record(&caller, action, &details, done)?))
+        Ok(Response::new(audit::record(&caller, action, details, done)?))
     }
 
     async fn evict_node(&self, request: Request<v1::EvictNodeRequest>) -> Result<Response<v1::EvictNodeResponse>, Status> {
@@ -229,7 +229,8 @@ impl Operator for OperatorService {
         let name = self.parts.name_of(&node);
         let done = self.parts.admin.signed(signed).evict_accepting(&node, accepted).await;
         let details = format!("node={node:?} even_if_alive={even_if_alive} lose_quorum={lose_quorum}");
-        let evicted = audit::record_for(&name, &caller, "evict_node", &details, done)?;
+        let remarks = [(true, &*node), (even_if_alive, "even if it is alive"), (lose_quorum, "even if the quorum is lost")];
+        let evicted = audit::record_for(&name, &caller, "evict_node", audit::Details::new(details, &remarks), done)?;
         Ok(Response::new(v1::EvictNodeResponse { node_id: evicted.0 }))
     }
 

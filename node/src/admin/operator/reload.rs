@@ -103,7 +103,7 @@ fn recorded(
         },
         Err(status) => Err(status.message().to_owned()),
     };
-    drop(audit::record_for(name, caller, "reload_configuration", details, told));
+    drop(audit::record_for(name, caller, "reload_configuration", audit::Details::new(details.to_owned(), &[]), told));
     done
 }
 

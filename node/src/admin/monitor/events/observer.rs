@@ -128,13 +128,22 @@ fn ended(fact: &Event) -> Option<Event> {
     let Event { node, code, .. } = fact;
     let event = match fact.kind.as_str() {
         "member" => info("member", format!("node `{node}` has left the fleet")),
-        "raised" => {
-            let subject = if node.is_empty() { "the fleet".to_owned() } else { format!("node `{node}`") };
-            let is_maintenance = Code::named(code) == Some(Code::NodeMaintenance);
-            let change = if is_maintenance { "is no longer in maintenance".to_owned() } else { format!("no longer has {code}") };
-            info("cleared", format!("{subject} {change}"))
-        }
+        "raised" => info("cleared", resolution(code, node)),
         _ => return None,
     };
     Some(Event { code: code.clone(), node: node.clone(), subject: fact.subject.clone(), ..event })
+}
+
+/// Says that a finding has ended.
+fn resolution(code: &str, node: &str) -> String {
+    match Code::named(code) {
+        Some(Code::NoQuorum) => "the fleet has a quorum again".to_owned(),
+        Some(Code::NodeMaintenance) => format!("node `{node}` is no longer in maintenance"),
+        known => {
+            let cause = known.map_or(code, |code| code.entry().cause);
+            // Without its consequences.
+            let end = [";", ", so "].iter().filter_map(|mark| cause.find(mark)).min().unwrap_or(cause.len());
+            format!("resolved: {}", &cause[..end])
+        }
+    }
 }

@@ -66,10 +66,10 @@ async fn a_list_has_the_newest_selected_events_and_a_cursor_for_all() {
 fn a_command_that_retries_records_its_failure_once() {
     let log = log("a");
     for failure in [Some("not yet"), Some("not yet"), None] {
-        log.record_action("root", "", "drain_node", "node=\"b\"", failure);
+        log.record_action("root", "", "drain_node", "new disk", failure);
     }
     let messages: Vec<String> = all(&log).into_iter().skip(1).map(|event| event.message).collect();
-    assert_eq!(messages, ["drain_node node=\"b\" failed: not yet", "drain_node node=\"b\""]);
+    assert_eq!(messages, ["drain node: new disk; failed: not yet", "drain node: new disk"]);
 }
 
 #[tokio::test(start_paused = true)]
