@@ -346,7 +346,7 @@ pub(crate) enum Command {
     ///
     /// Prints the oldest first. Every node keeps a bounded copy of the log, also across restarts.
     Events(EventsArgs),
-    /// Inspect the connection of a DERP client.
+    /// Inspect DERP clients and refused logins.
     #[command(subcommand)]
     Client(InspectCommand),
     /// Write a man page for each command.

@@ -3,12 +3,14 @@
 mod candidates;
 mod drops;
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_proto::key::NodePublic;
+use causeway_proto::network::key_prefix;
 use causeway_rpc::wire::{monitor, networks, v1};
 use futures::StreamExt;
 use tokio::time::Instant;
@@ -82,6 +84,18 @@ impl FleetClient {
     pub(crate) async fn clients(&self, request: monitor::ListClientsRequest) -> Result<monitor::ClientPage, Failure> {
         let request = &request;
         self.call(|operator| async move { answer(operator.monitor()?.list_clients(request.clone()).await) }).await
+    }
+
+    /// `None` if the node runs a release that keeps none.
+    pub(crate) async fn refusals(&self, request: monitor::ListClientsRequest) -> Result<Option<monitor::RefusalPage>, Failure> {
+        let request = &request;
+        self.call(|operator| async move { refusals(&operator, request.clone()).await }).await
+    }
+
+    /// In JSON.
+    pub(crate) async fn derp_map(&self) -> Result<String, Failure> {
+        self.call(|mut operator| async move { Ok(operator.get_derp_map(v1::GetDerpMapRequest {}).await?.into_inner().json) })
+            .await
     }
 
     /// Shortens `wait_ms` to fit the timeout of a call.
@@ -170,6 +184,29 @@ impl FleetClient {
     fn candidates(&self) -> MutexGuard<'_, Candidates> {
         self.0.candidates.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+async fn refusals(operator: &Operator, request: monitor::ListClientsRequest) -> Result<Option<monitor::RefusalPage>, Failure> {
+    match operator.monitor()?.list_refusals(request).await {
+        Err(status) if status.code() == Code::Unimplemented => Ok(None),
+        response => answer(response).map(Some),
+    }
+}
+
+/// The connected or refused key that `typed` is the start of, if any.
+pub(crate) async fn complete_key(operator: &Operator, typed: &str) -> Result<Option<NodePublic>, Failure> {
+    let Some(start) = key_prefix(typed).map(|digits| format!("nodekey:{digits}")) else { return Ok(None) };
+    let request = monitor::ListClientsRequest { search: start.clone(), limit: 1_000, ..Default::default() };
+    let connected = answer(operator.monitor()?.list_clients(request.clone()).await)?.clients.into_iter().map(|client| client.key);
+    let refused = refusals(operator, request).await?.unwrap_or_default().refusals.into_iter().map(|refusal| refusal.key);
+    // The search also matches names, which clients choose.
+    let keys: BTreeSet<NodePublic> =
+        connected.chain(refused).filter(|key| key.starts_with(&start)).filter_map(|key| key.parse().ok()).collect();
+    if keys.len() > 1 {
+        let keys: Vec<String> = keys.iter().map(NodePublic::to_text).collect();
+        return Err(Failure::Usage(format!("{typed:?} matches {} keys: use one of\n{}", keys.len(), keys.join("\n"))));
+    }
+    Ok(keys.first().copied())
 }
 
 /// A connection to a node that answers, and the ID of its fleet.

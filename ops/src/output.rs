@@ -263,6 +263,11 @@ pub fn timestamp(us: u64) -> String {
     )
 }
 
+/// `nodekey:` and enough digits to tell keys apart. Commands accept it in place of the key.
+pub(crate) fn short_key(key: &str) -> String {
+    one_line(key).chars().take(16).chain(['…']).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -65,6 +65,17 @@ pub fn resembles_key(text: &str) -> bool {
     text.to_ascii_lowercase().contains("key:") || hex_run(text, KEY_LEN).is_some()
 }
 
+/// The hex digits of a shortened node key, such as `nodekey:0a1b2c3d…` or `0a1b2c3d`, in lower case.
+///
+/// Half a key or more is rejected, because it may be a mistyped secret.
+#[doc(hidden)]
+#[must_use]
+pub fn key_prefix(text: &str) -> Option<String> {
+    let text = text.trim().trim_end_matches(['…', '.']).to_ascii_lowercase();
+    let digits = text.strip_prefix("nodekey:").unwrap_or(&text);
+    ((6..KEY_LEN).contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_hexdigit())).then(|| digits.to_owned())
+}
+
 fn fields(text: &str) -> impl Iterator<Item = &str> {
     let is_padding = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '=' | ':' | '\u{2018}'..='\u{201f}');
     // `PublicKey` labels a key that was pasted from `tailscale status --json`.
@@ -119,6 +130,12 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_shortened_key_reads_back(kind in "(nodekey:|privkey:)?", digits in "[0-9a-fA-F]{0,64}", end in "(…|[.]{3})?") {
+            let expected = (kind != "privkey:" && (6..32).contains(&digits.len())).then(|| digits.to_lowercase());
+            prop_assert_eq!(key_prefix(&format!("{kind}{digits}{end}")), expected);
+        }
+
         #[test]
         fn a_written_name_reads_back(name in "[g-z][a-z0-9 .-]{0,20}[g-z]", user in "[g-z][a-z@.]{0,20}", separator in "[,;\t] ?") {
             let line = format!("nodekey:{} {name}{separator}{user}", "5c".repeat(32));

@@ -49,3 +49,6 @@ pub fn load_or_make_key(path: &Path) -> Result<NodePrivate, ConfigError> {
     let invalid = |_| ConfigError::KeyFile { path: path.to_owned(), why: "expected `privkey:` and 64 hex digits".to_owned() };
     text.trim_start_matches('\u{feff}').trim().parse().map_err(invalid)
 }
+
+/// The app name in the logins of `causeway doctor`.
+pub const DOCTOR_APP_NAME: &str = "causeway-doctor";

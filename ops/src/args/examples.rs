@@ -152,6 +152,11 @@ causeway events --follow --since 0s -o json"
 causeway client get laptop
 causeway client get $KEY -o json"
         }
+        "client refusals" => {
+            r"
+causeway client refusals
+causeway client refusals --limit 1000 -o json"
+        }
         "doctor" => {
             r"
 # One server, which may also be a derper

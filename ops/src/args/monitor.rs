@@ -25,9 +25,18 @@ pub(crate) enum InspectCommand {
     /// Show a client's node, latency, traffic and dropped packets.
     ///
     /// A client has one connection for each region that it uses. If it has none, shows where and when it was last seen.
+    /// Also shows which nodes refuse it, and why.
     Get {
-        /// A machine name, NETWORK/NAME, or a public key (`nodekey:HEX` or 64 hex digits).
+        /// A machine name, NETWORK/NAME, a public key (`nodekey:HEX` or 64 hex digits), or its first 6 to 31 digits.
         #[arg(value_name = "NAME|KEY")]
         client: ClientArg,
+    },
+    /// List the clients that were refused in the last hour, and why.
+    ///
+    /// Clients that keep retrying come first. A node forgets a client's refusals when it admits the client.
+    Refusals {
+        /// Show at most N rows.
+        #[arg(long, value_name = "N", default_value_t = 50, value_parser = number::<u32>(1..=1_000))]
+        limit: u32,
     },
 }

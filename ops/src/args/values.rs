@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use causeway_client::tx3::CertDigest;
 use causeway_proto::key::{NodePublic, TypedKeyError};
-use causeway_proto::network::{NAME_LEN_MAX, resembles_key};
+use causeway_proto::network::{NAME_LEN_MAX, key_prefix, resembles_key};
 use causeway_proto::presence::KeySpace;
 use causeway_proto::turbo::mesh::SessionName;
 use clap::builder::TypedValueParser;
@@ -56,6 +56,7 @@ impl FromStr for AnyKeyArg {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ClientArg {
     Key(AnyKeyArg),
+    /// A machine name, or else the start of a node key.
     Name(String),
 }
 
@@ -64,8 +65,12 @@ impl FromStr for ClientArg {
 
     /// A mistyped key is an error rather than a name, because it may be a secret that must not be sent or shown.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let is_name =
-            |name: &str| !name.is_empty() && name.len() <= NAME_LEN_MAX && !name.starts_with('-') && !resembles_key(name);
+        let is_name = |name: &str| {
+            !name.is_empty()
+                && name.len() <= NAME_LEN_MAX
+                && !name.starts_with('-')
+                && (!resembles_key(name) || key_prefix(name).is_some())
+        };
         text.parse().map(Self::Key).or_else(|error| is_name(text.trim()).then(|| Self::Name(text.trim().to_owned())).ok_or(error))
     }
 }

@@ -22,17 +22,21 @@ struct ClientView {
     /// Only if there are no connections.
     #[serde(skip_serializing_if = "Option::is_none")]
     last_seen: Option<LastSeen>,
+    /// At each node that refused its latest login.
+    refusals: Vec<monitor::Refusal>,
     unanswered: Vec<Unanswered>,
 }
 
 pub(super) async fn get(typed: &ClientArg, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let client = FleetClient::connect(settings).await?;
     let key = resolve(&client, typed).await?;
-    let (mut connections, unanswered) = search(&client, key.to_text()).await?;
+    let request = ListClientsRequest { search: key.to_text(), exact: true, ..ListClientsRequest::default() };
+    let ((mut connections, unanswered), refused) = tokio::try_join!(search(&client, key.to_text()), client.refusals(request))?;
+    let refusals = refused.unwrap_or_default().refusals;
     connections.sort_by_key(|connection| !connection.home);
-    let Some(first) = connections.first() else { return explain_absence(&client, key, unanswered, output).await };
+    let Some(first) = connections.first() else { return explain_absence(&client, key, refusals, unanswered, output).await };
     let identity = Identity { name: first.name.clone(), user: first.user.clone(), network: first.network.clone() };
-    let view = ClientView { key: key.to_text(), identity, connections, last_seen: None, unanswered };
+    let view = ClientView { key: key.to_text(), identity, connections, last_seen: None, refusals, unanswered };
     output.one(&view, || view.text())?;
     if let Some(nodes) = Unanswered::list(&view.unanswered) {
         note(&format!("it may also be connected to a node that did not answer: {nodes}"));
@@ -59,14 +63,16 @@ async fn search(client: &FleetClient, search: String) -> Result<(Vec<monitor::Cl
 async fn explain_absence(
     client: &FleetClient,
     key: NodePublic,
+    refusals: Vec<monitor::Refusal>,
     unanswered: Vec<Unanswered>,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let history = |operator| async move { Ok(machines::history(&operator, Bytes::copy_from_slice(key.as_bytes())).await) };
     let History { identity, last_seen, .. } = client.call(history).await?;
-    let failure = absence(format!("{} is not connected", key.to_text()), &unanswered);
-    if let Some(identity) = identity {
-        let view = ClientView { key: key.to_text(), identity, connections: Vec::new(), last_seen, unanswered };
+    let refused = refusals.first().map(|refusal| one_line(&format!(": {} refused it ({})", refusal.node, refusal.reason)));
+    let failure = absence(format!("{} is not connected{}", key.to_text(), refused.unwrap_or_default()), &unanswered);
+    if let Some(identity) = identity.or_else(|| (!refusals.is_empty()).then(Identity::default)) {
+        let view = ClientView { key: key.to_text(), identity, connections: Vec::new(), last_seen, refusals, unanswered };
         output.one(&view, || view.text())?;
     }
     Err(failure)
@@ -82,12 +88,22 @@ fn absence(why: String, unanswered: &[Unanswered]) -> Failure {
 impl ClientView {
     fn text(&self) -> String {
         let title = one_line(format!("{}  {}", self.key, self.identity.text()).trim_end());
-        if self.connections.is_empty() {
-            return format!("{title}\n{}", LastSeen::describe(self.last_seen.as_ref()));
-        }
-        let connections: String = self.connections.iter().map(|connection| format!("\n{}", describe(connection))).collect();
-        format!("{title}\n{connections}")
+        let seen = self.connections.is_empty().then(|| LastSeen::describe(self.last_seen.as_ref()) + "\n");
+        let sections = self.connections.iter().map(describe).chain(self.refusals.iter().map(describe_refusal));
+        format!("{title}\n{}{}", seen.unwrap_or_default(), sections.map(|section| format!("\n{section}")).collect::<String>())
     }
+}
+
+fn describe_refusal(refusal: &monitor::Refusal) -> String {
+    let network = if refusal.network.is_empty() { String::new() } else { format!(" (network {})", refusal.network) };
+    let mut table = Table::properties();
+    table
+        .property("refused by", one_line(&format!("{}{network}", refusal.node)))
+        .property("reason", one_line(&format!("{} ({})", refusal.cause, refusal.reason)))
+        .property("address", one_line(&refusal.remote))
+        .property("attempts", format!("{} since {} UTC", count(refusal.attempts), timestamp(refusal.first_us)))
+        .property("latest", format!("{} UTC", timestamp(refusal.last_us)));
+    table.to_string()
 }
 
 fn describe(connection: &monitor::Client) -> String {

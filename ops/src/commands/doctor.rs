@@ -63,7 +63,7 @@ impl<'a> Diagnosis<'a> {
 pub(super) async fn run(args: &DoctorArgs, output: &mut Output<'_>) -> Result<(), Failure> {
     let usage = |flag: &'static str| move |error| Failure::Usage(format!("{flag}: {error}"));
     let key = args.node_key.as_deref().map(probe::load_or_make_key).transpose().map_err(usage("--node-key"))?;
-    let mut client = ClientBuilder::new(NodePrivate::generate()).preferred(false).prober(true).app_name("causeway-doctor");
+    let mut client = ClientBuilder::new(NodePrivate::generate()).preferred(false).prober(true).app_name(probe::DOCTOR_APP_NAME);
     if let Some(file) = &args.tls_ca {
         client = client.trust(Trust::ca_file(file).map_err(usage("--tls-ca"))?);
     }

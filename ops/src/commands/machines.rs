@@ -13,6 +13,7 @@ use super::key_text;
 use crate::api::{Operator, receive};
 use crate::args::{AnyKeyArg, ClientArg, KeyArg};
 use crate::failure::Failure;
+use crate::monitor::complete_key;
 use crate::output::{Table, note, timestamp};
 
 /// The most candidates that an error lists.
@@ -172,6 +173,11 @@ pub(super) async fn resolve(operator: &Operator, client: ClientArg) -> Result<An
     if report.clients.is_empty() {
         report = named(&typed).await?;
     }
+    if report.clients.is_empty()
+        && let Some(key) = complete_key(operator, &typed).await?
+    {
+        return Ok(AnyKeyArg { key: KeyArg(key), space: None });
+    }
     let key = choose(&typed, report)?;
     let key = key[..].try_into().map_err(|_| anyhow::anyhow!("the node sent a key of {} bytes", key.len()))?;
     Ok(AnyKeyArg { key: KeyArg(NodePublic::from_bytes(key)), space: None })
@@ -193,7 +199,7 @@ fn choose(typed: &str, Report { mut clients, unanswered, .. }: Report) -> Result
         [] => {
             let silent =
                 Unanswered::list(&Unanswered::of(unanswered)).map(|nodes| format!("; these nodes did not answer: {nodes}"));
-            let hint = "expected a name from `causeway presence ls`, or `nodekey:` and 64 hex digits";
+            let hint = "expected a name from `causeway presence ls`, the start of a connected or refused key, or `nodekey:` and 64 hex digits";
             Err(Failure::NotFound(format!("no machine is named {typed:?}: {hint}{}", silent.unwrap_or_default())))
         }
         _ => {

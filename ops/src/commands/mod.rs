@@ -27,6 +27,7 @@ pub(crate) mod presence;
 mod provisioning;
 pub(crate) mod quicpipe;
 pub(crate) mod raft;
+mod refusals;
 mod registered;
 mod rejoin;
 pub(crate) mod rollout;
@@ -108,6 +109,7 @@ pub async fn invoke(Invocation(Cli { global, command }): Invocation, out: &mut d
         Command::Ui { port } => ui::run(port, &settings, output).await,
         Command::Top { once } => top::run(once, &settings, output).await,
         Command::Events(args) => events::run(&args, &settings, output).await,
+        Command::Client(InspectCommand::Refusals { limit }) => refusals::list(limit, &settings, output).await,
         Command::Client(InspectCommand::Get { client }) => client::get(&client, &settings, output).await,
         Command::Man { dir } => args::write_man_pages(&dir)
             .map_err(|error| Failure::Failed(anyhow::anyhow!("failed to write the man pages to {}: {error}", dir.display()))),

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 
 use super::cache::Cache;
 use crate::failure::Failure;
-use crate::monitor::{FleetClient, drop_cause};
+use crate::monitor::{FleetClient, complete_key, drop_cause};
 
 /// How long live data is shared. A little less than the interval at which a tab polls it.
 const LIVE: Duration = Duration::from_millis(1500);
@@ -38,6 +38,8 @@ struct Api {
     client: FleetClient,
     fleet: Cache<FleetQuery, Answer>,
     clients: Cache<ClientsQuery, Answer>,
+    refusals: Cache<ClientsQuery, Answer>,
+    derp_map: Cache<(), Answer>,
     trace: Cache<TraceQuery, Answer>,
     events: Cache<EventsQuery, Answer>,
     usage: Cache<(Grouping, u32), Result<Arc<Report>, ApiError>>,
@@ -49,6 +51,8 @@ pub(super) fn router(client: FleetClient) -> Router {
         client,
         fleet: Cache::new(LIVE),
         clients: Cache::new(LIVE),
+        refusals: Cache::new(LIVE),
+        derp_map: Cache::new(LIVE),
         trace: Cache::new(LIVE),
         events: Cache::new(LIVE),
         usage: Cache::new(REPORTS),
@@ -57,6 +61,8 @@ pub(super) fn router(client: FleetClient) -> Router {
     Router::new()
         .route("/fleet", get(fleet))
         .route("/clients", get(clients))
+        .route("/refusals", get(refusals))
+        .route("/derpmap", get(derp_map))
         .route("/trace", get(trace))
         .route("/events", get(events))
         .route("/usage", get(usage))
@@ -125,16 +131,31 @@ struct ClientsQuery {
     limit: u32,
 }
 
+impl ClientsQuery {
+    fn request(&self) -> Result<ListClientsRequest, Failure> {
+        let Self { search, exact, offset, limit } = self.clone();
+        Ok(ListClientsRequest { search, exact, offset, limit: at_most("limit", limit, MAX_ROWS)? })
+    }
+}
+
+async fn refusals(State(api): State<Arc<Api>>, Query(query): Query<ClientsQuery>) -> Response {
+    let too_old = || ApiError::new(StatusCode::NOT_IMPLEMENTED, "the connected node's release keeps no refusals");
+    let call = async { encode(&api.client.refusals(query.request()?).await?.ok_or_else(too_old)?) };
+    respond(api.refusals.get(query.clone(), call).await)
+}
+
+async fn derp_map(State(api): State<Arc<Api>>) -> Response {
+    respond(api.derp_map.get((), async { Ok(api.client.derp_map().await?.into()) }).await)
+}
+
 async fn clients(State(api): State<Arc<Api>>, Query(query): Query<ClientsQuery>) -> Response {
-    let ClientsQuery { search, exact, offset, limit } = query.clone();
     let call = async {
-        let request = ListClientsRequest { search, exact, offset, limit: at_most("limit", limit, MAX_ROWS)? };
-        let ClientPage { clients, total, unanswered } = api.client.clients(request).await?;
+        let ClientPage { clients, total, unanswered } = api.client.clients(query.request()?).await?;
         let reasons = clients.iter().flat_map(|client| client.drops_to.keys().chain(client.drops_from.keys()));
         let drop_causes: BTreeMap<&String, &str> = reasons.map(|reason| (reason, drop_cause(reason))).collect();
         encode(&json!({ "clients": clients, "total": total, "unanswered": unanswered, "drop_causes": drop_causes }))
     };
-    respond(api.clients.get(query, call).await)
+    respond(api.clients.get(query.clone(), call).await)
 }
 
 #[derive(Deserialize, Clone, Copy, PartialEq, Eq, Hash)]
@@ -185,7 +206,13 @@ async fn find_end(client: &FleetClient, text: &str) -> Result<(NodePublic, Value
     if search.is_empty() {
         return Err(Failure::Usage("a path needs two clients: give the name or key of each".to_owned()));
     }
-    let found = client.clients(ListClientsRequest { search, exact: true, ..ListClientsRequest::default() }).await?.clients;
+    let find = |search| client.clients(ListClientsRequest { search, exact: true, ..ListClientsRequest::default() });
+    let mut found = find(search).await?.clients;
+    if found.is_empty()
+        && let Some(key) = client.call(|operator| async move { complete_key(&operator, text).await }).await?
+    {
+        found = find(key.to_text()).await?.clients;
+    }
     if found.iter().any(|other| other.key != found[0].key) {
         return Err(Failure::Usage(format!("several clients are named \"{text}\": use a key")));
     }

@@ -46,6 +46,7 @@ export interface NodeStats {
   certificate: { expires_us: number; fault: string } | null;
   links: { node_id: string; up: boolean; rtt_us: number; error: string }[];
   probes: Probe[];
+  open: boolean;
 }
 
 export interface Probe {
@@ -88,6 +89,25 @@ export interface Client extends Record<"key" | "name" | "user" | "network" | "no
   queued_bytes: number;
   drops_to: Record<string, number>;
   drops_from: Record<string, number>;
+}
+
+export interface RefusalPage {
+  refusals: Refusal[];
+  total: number;
+  unanswered: Unanswered[];
+}
+
+export interface Refusal extends Record<"key" | "name" | "network" | "node" | "remote" | "reason" | "cause", string> {
+  attempts: number;
+  last_us: number;
+}
+
+/** A node of a DERP map. */
+export interface Relay extends Partial<Record<"HostName" | "CertName" | "IPv4" | "IPv6", string>> {
+  RegionID: number;
+  DERPPort?: number;
+  STUNPort?: number;
+  STUNOnly?: boolean;
 }
 
 export interface Trace {

@@ -118,12 +118,12 @@ step("clients are ranked, paged and searched, and their names stay text", async 
   await see(row("Top talkers", "<script>"), /<b>bob<\/b> · acme c-1/);
   await button("Next").click();
   await see(page.locator(".pager"), /26–28 of 28/);
-  await eventually(async () => assert.equal(await page.locator("tbody tr").count(), 3));
+  await eventually(async () => assert.equal(await card("Top talkers").locator("tbody tr").count(), 3));
 
   for (const [search, found] of [
     ["<SCR", /^<script>$/],
     ["nobody", /^$/],
-    [LAPTOP_KEY.slice(0, 20), /^laptop$/],
+    [`${LAPTOP_KEY.slice(8, 18)}…`, /^laptop$/],
   ]) {
     await page.getByRole("searchbox").fill(search);
     await see(page.locator("tbody .name").first(), found);
@@ -159,6 +159,29 @@ step("the path between two clients is drawn hop by hop", async () => {
   await open("client?key=nobody", /nobody/);
   await see(page.locator("main"), /Not connected/);
   expectStatus(404);
+});
+
+step("a refused client is listed with its reason", async () => {
+  await open("clients", /Clients/);
+  await see(card("Refused logins").locator("tbody"), /listed The key .* deny_file c-1 1 .* ago$/);
+  await card("Refused logins").getByRole("link").first().click();
+  await see(page.locator("main"), /Refused logins .* deny_file .* nodekey:[0-9a-f]{64} Not connected/);
+});
+
+step("a single self-signed node shows its DERP map and that it is open, and no voters", async () => {
+  await page.route("**/api/fleet?*", async (route) => {
+    const json = await (await route.fetch()).json();
+    json.nodes.length = 1;
+    json.nodes[0].region.latitude = null;
+    json.nodes[0].stats.certificate.expires_us = Date.UTC(9999, 0) * 1000;
+    await route.fulfill({ json });
+  });
+  await open("", /Healthy/);
+  await see(page.locator("main"), /^(?!.*Voters).* Uptime .* Anyone can relay through a-1\./);
+  await see(card("DERP map").locator("tbody"), /127\.0\.0\.1/);
+  await open("node?name=a-1", /a-1/);
+  await see(card("Details"), /Certificate Does not expire Maintenance/);
+  await page.unrouteAll({ behavior: "wait" });
 });
 
 step("usage and budgets are listed", async () => {
@@ -203,7 +226,7 @@ step("a drained node is shown as maintenance, and in the timeline", async () => 
   await causeway("--socket", SOCKET, "node", "drain", "a-1", "--why", HOSTILE_REASON);
   await see(row("All nodes", "a-1"), new RegExp(`Maintenance Lease taken .* ago: ${HOSTILE_REASON.replace(/[()]/g, "\\$&")}`));
   await open("", /In maintenance/);
-  await see(card("Health checks"), /Maintenance node_maintenance .* Remedy/);
+  await see(card("Health checks"), /Maintenance node_maintenance .* About this check/);
   await eventually(async () => assert.equal(await page.locator("main .failure, main .broken").count(), 0));
 
   await causeway("--socket", SOCKET, "node", "undrain", "a-1");
@@ -223,6 +246,8 @@ step("the console carries on when its own node is killed", async () => {
   await causeway("dev", "kill", "a-1", "--dir", FLEET_DIR);
   await see(freshness, /Live via [bc]-1/);
   await see(verdict, /Failing/);
+  await see(card("Health checks"), /^(?!.*Remedy).*node_unreachable .* start it/);
+  await page.locator(".findings li", { hasText: "node_unreachable" }).getByText("About this check").click();
   await see(card("Health checks"), /Failure node_unreachable .*a-1.* Cause .* Remedy Start it/);
   await see(tile("Voters that may fail"), /0 of 3/);
   await page.getByRole("link", { name: /\(a\): 0 of 1 node up/ }).waitFor();
@@ -271,6 +296,6 @@ step("without any node, the last data stays and shows its age", async () => {
   await causeway("dev", "start", "a-1", "--dir", FLEET_DIR);
   await see(freshness, /Live via a-1/);
   await open("", /Failing/);
-  await see(tile("Voters that may fail"), /No quorum/);
+  await see(tile("Voters that may fail"), /No quorum settings cannot be changed$/);
   expectStatus(502);
 });

@@ -28,7 +28,7 @@ use crate::limits::{
     TURBO_PACKET_LEN_TAKEN_MAX,
 };
 use crate::link::frame::{LinkDecoder, LinkFrame, encode as encode_link};
-use crate::network::{NAME_LEN_MAX, clean_name, names_in_line, resembles_key};
+use crate::network::{NAME_LEN_MAX, clean_name, key_prefix, names_in_line, resembles_key};
 use crate::presence::{LogOp, pack_log, pack_ops, unpack_log, unpack_ops};
 use crate::proxy_protocol::ProxyHeader;
 use crate::quicpipe::direct::{ADDRESSES_MAX, IDS_MAX, Reach};
@@ -143,6 +143,10 @@ pub fn link_frames(data: &[u8]) {
 
 /// The names on a line of a key list: they hold no key, and become single lines of bounded length.
 pub fn key_list_names(data: &[u8]) {
+    assert!(
+        key_prefix(&String::from_utf8_lossy(data)).is_none_or(|digits| !resembles_key(&digits)),
+        "a key was read as a prefix"
+    );
     for name in names_in_line(&String::from_utf8_lossy(data)) {
         assert!(!resembles_key(name), "a key was read as a name");
         let clean = clean_name(name);

@@ -38,7 +38,7 @@ async fn check_guards(url: &str) -> anyhow::Result<()> {
     ensure!(expect(address, "GET /api/fleet", &[host, bearer], 200).await?.contains(r#""view_of":"a-1""#));
     ensure!(!expect(address, "GET /", &[host], 200).await?.contains(token));
 
-    for endpoint in ["fleet", "clients", "trace", "events", "usage", "budgets"] {
+    for endpoint in ["fleet", "clients", "refusals", "derpmap", "trace", "events", "usage", "budgets"] {
         expect(address, &format!("GET /api/{endpoint}?token={token}"), &[host], 401).await?;
     }
     for wrong in ["", &token[1..], &format!("{token}0"), &"0".repeat(token.len())] {
@@ -80,9 +80,12 @@ async fn the_console_is_guarded_and_shows_the_fleet_in_chromium() -> anyhow::Res
     std::fs::write(&list, format!("{laptop_key} laptop, ann\n{hostile_key} <script>, <b>bob</b>\n"))?;
     let networks = format!("admission.networks=[{{ name = 'acme', allow_file = '{}' }}]", list.path().display());
     let budget = "limits.egress_bytes_per_month=100000000000";
-    let cluster =
-        Cluster::start(3, 1, &[&networks, budget, "prober.interval_seconds=5", "region.latitude=50.1", "region.longitude=8.7"])
-            .await?;
+    let (banned, deny_list) = (NodePrivate::generate(), tempfile::NamedTempFile::new()?);
+    std::fs::write(&deny_list, banned.public().to_text())?;
+    let deny = ["admission.sources=deny_file", &format!("admission.deny_file={}", deny_list.path().display())];
+    let sets = [&networks, budget, "prober.interval_seconds=5", "region.latitude=50.1", "region.longitude=8.7"];
+    let cluster = Cluster::start(3, 1, &[&sets[..], &deny].concat()).await?;
+    ensure!(TestClient::connect_as(&cluster, "c-1", banned).await.is_err());
 
     let laptop = TestClient::connect_as(&cluster, "b-1", laptop).await?;
     let mut hostile = TestClient::connect_as(&cluster, "c-1", hostile).await?;

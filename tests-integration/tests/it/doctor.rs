@@ -61,6 +61,8 @@ async fn a_working_fleet_passes_and_wait_outlasts_a_stopped_node() -> anyhow::Re
     ensure!(fleet["ok"] == true && steps == expected, "{fleet:#}");
     ensure!(checks(&fleet, "a-1", "step", "speed")[0]["bits_per_second"].as_u64() > Some(0), "{fleet:#}");
     ensure!(diagnose(ca_file, &[&map, "--expect-refusal"]).await?["finding"]["code"] == "login_open");
+    let usage = cluster.causeway_json("a-1", &["usage", "--by", "machine"]).await?.to_string();
+    ensure!(usage.contains("causeway-doctor") && !usage.contains("nodekey:"), "{usage}");
 
     cluster.stop("a-2").await?;
     let listeners = &cluster.node("a-2").listeners;

@@ -82,6 +82,24 @@ async fn top_restores_the_terminal(cluster: &Cluster, key: Option<&str>) -> anyh
     wait_for_text(&screen, "\x1b[?25h\x1b[?1049l").await
 }
 
+async fn refusals_are_shown_until_the_client_is_admitted(cluster: &Cluster, list: &Path) -> anyhow::Result<()> {
+    let (client, stranger) = (NodePrivate::generate(), NodePrivate::generate());
+    let key = client.public().to_text();
+    for (node, key) in [("a-2", &client), ("a-2", &client), ("a-1", &stranger)] {
+        ensure!(TestClient::connect_as(cluster, node, key.clone()).await.is_err());
+    }
+    let shown = run(cluster, &["client", "get", &key[..16]], 3).await?;
+    assert_contains(&shown, &[&key, "a-2 (network default)", "not in `allow_file`", "2 since", "a-2 refused it (not_listed)"]);
+    assert_contains(&run(cluster, &["client", "refusals", "--limit=1"], 0).await?, &[&key[..16], "showing 1 of 2"]);
+
+    writeln!(File::options().append(true).open(list)?, "{key}")?;
+    let login = async || Ok(TestClient::connect_as(cluster, "a-2", client.clone()).await.ok());
+    wait_for("the login", DEADLINE, login).await?.ping().await?;
+    let json = cluster.causeway_json("a-2", &["client", "refusals"]).await?;
+    ensure!(json["total"] == 1 && json["refusals"][0]["key"] == stranger.public().to_text(), "{json}");
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn top_and_client_get_show_a_client_with_a_hostile_name() -> anyhow::Result<()> {
     let (keys, list) = ([(); 2].map(|()| NodePrivate::generate()), tempfile::NamedTempFile::new()?);
@@ -114,6 +132,11 @@ async fn top_and_client_get_show_a_client_with_a_hostile_name() -> anyhow::Resul
         top_restores_the_terminal(&cluster, key).await?;
     }
 
+    for shortened in [&nas_key[..16], &format!("{}…", &nas_key[..16]), &format!("{}…", &nas_key[8..18])] {
+        assert_contains(&run(&cluster, &["client", "get", shortened], 0).await?, &[&nas_key]);
+    }
+    refusals_are_shown_until_the_client_is_admitted(&cluster, list.path()).await?;
+
     nas.close().await;
     let absent = wait_for("the client to be gone", DEADLINE, async || {
         Ok(Some(cluster.causeway("a-1", &["client", "get", "nas"]).await?).filter(|output| !output.status.success()))
@@ -121,6 +144,7 @@ async fn top_and_client_get_show_a_client_with_a_hostile_name() -> anyhow::Resul
     assert_contains(&printed(absent.await?, 3)?, &["last seen on a-2", "is not connected"]);
     assert_contains(&run(&cluster, &["client", "get", "nobody"], 3).await?, &["no machine is named"]);
     cluster.kill("a-2").await?;
+    assert_contains(&run(&cluster, &["client", "refusals"], 0).await?, &["not_listed", "missing: a-2"]);
     for client in ["nas", "nobody"] {
         assert_contains(&run(&cluster, &["client", "get", client], 4).await?, &["did not answer: a-2"]);
     }

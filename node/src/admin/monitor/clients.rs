@@ -16,6 +16,7 @@ use tonic::Status;
 use super::{Monitor, micros};
 use crate::admin::fanout::LOOKUP;
 use crate::dataplane::clients::{ClientConnection, Registry};
+use crate::dataplane::networks::Machine;
 
 /// How deep a list can be paged: each node sends everything up to the end of the page.
 const DEPTH_MAX: u32 = 1_000;
@@ -74,7 +75,7 @@ impl Baselines {
 }
 
 /// A `ListClientsRequest::search`.
-struct Search {
+pub(super) struct Search {
     /// In lower case.
     text: String,
     is_exact: bool,
@@ -82,8 +83,10 @@ struct Search {
 }
 
 impl Search {
-    fn new(request: &ListClientsRequest) -> Self {
+    pub(super) fn new(request: &ListClientsRequest) -> Self {
         let text = request.search.trim();
+        // Views end a shortened name or key with an ellipsis.
+        let text = if request.exact { text } else { text.trim_end_matches('…') };
         Self { text: text.to_lowercase(), is_exact: request.exact, key: NodePublic::from_typed(text).ok() }
     }
 
@@ -96,20 +99,21 @@ impl Search {
                 .filter(|connection| !connection.facts().is_derper)
                 .collect();
         }
-        registry.connections().into_iter().filter(|connection| connection.is_active() && self.matches(connection)).collect()
+        let matches = |connection: &ClientConnection| {
+            self.text.is_empty() || self.matches(&connection.facts().key, &connection.meter.machine().unwrap_or_default())
+        };
+        registry.connections().into_iter().filter(|connection| connection.is_active() && matches(connection)).collect()
     }
 
-    fn matches(&self, connection: &ClientConnection) -> bool {
-        if self.text.is_empty() {
-            return true;
+    pub(super) fn matches(&self, key: &NodePublic, machine: &Machine) -> bool {
+        if let Some(wanted) = &self.key {
+            return key == wanted;
         }
-        let key = &connection.facts().key;
-        let machine = connection.meter.machine().unwrap_or_default();
         if self.is_exact {
             return machine.name.to_lowercase() == self.text;
         }
         let digits = self.text.strip_prefix("nodekey:").or((self.text.len() >= KEY_DIGITS_MIN).then_some(&self.text));
-        [machine.name, machine.user].iter().any(|text| text.to_lowercase().contains(&self.text))
+        [&machine.name, &machine.user].iter().any(|text| text.to_lowercase().contains(&self.text))
             || digits.is_some_and(|digits| key.to_untyped_hex().starts_with(digits))
     }
 }
@@ -120,7 +124,7 @@ fn busiest_first<K: Ord>(a: (f64, u64, K), b: (f64, u64, K)) -> Ordering {
 }
 
 /// The index after the last entry of the requested page.
-fn page_end(request: &ListClientsRequest) -> Result<u32, Status> {
+pub(super) fn page_end(request: &ListClientsRequest) -> Result<u32, Status> {
     if request.search.len() > SEARCH_LEN_MAX {
         return Err(Status::invalid_argument(format!("field search: at most {SEARCH_LEN_MAX} bytes")));
     }

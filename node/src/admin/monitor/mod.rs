@@ -6,6 +6,7 @@ mod events;
 mod health;
 mod metrics;
 mod nodes;
+mod refusals;
 mod service;
 mod traffic;
 
@@ -22,6 +23,7 @@ use crate::dataplane::clients::Registry;
 use crate::dataplane::forward::Accounting;
 use crate::dataplane::mesh::Mesh;
 use crate::dataplane::router::Router;
+use crate::server::admission::Admission;
 use crate::server::certificates::ServerCertificate;
 use crate::server::listener::addresses::Listing;
 use crate::server::protocol::context::NodeContext;
@@ -30,13 +32,13 @@ pub(crate) use health::cluster_status;
 pub(crate) use service::MonitorService;
 
 /// The monitored parts of this node, and what is recorded about them.
-#[derive(Debug)]
 pub(crate) struct Monitor {
     name: String,
     started: Instant,
     status: Status,
     others: OtherNodes,
     registry: Arc<Registry>,
+    admission: Arc<dyn Admission>,
     mesh: Arc<Mesh>,
     router: Arc<Router>,
     accounting: Arc<Accounting>,
@@ -46,6 +48,12 @@ pub(crate) struct Monitor {
     traffic: traffic::History,
     baselines: clients::Baselines,
     events: Arc<EventLog>,
+}
+
+impl std::fmt::Debug for Monitor {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Monitor").field("name", &self.name).finish_non_exhaustive()
+    }
 }
 
 impl Monitor {
@@ -64,6 +72,7 @@ impl Monitor {
             status: control.status.clone(),
             others: OtherNodes::new(control),
             registry: Arc::clone(&node.clients),
+            admission: Arc::clone(&node.admission),
             mesh,
             router: Arc::clone(&node.router),
             accounting: Arc::clone(&node.accounting),

@@ -60,6 +60,7 @@ impl Monitor {
             }),
             links: self.mesh.status().into_iter().map(link).collect(),
             probes: self.probes.latest(),
+            open: self.admission.admits_strangers(),
             operator_addr: self.operator_addr().unwrap_or_default(),
         }
     }

@@ -7,7 +7,7 @@ use causeway_control::PeerIdentity;
 use causeway_rpc::wire::monitor::event_sync_server::{EventSync, EventSyncServer};
 use causeway_rpc::wire::monitor::monitor_server::{self, MonitorServer};
 use causeway_rpc::wire::monitor::{
-    ClientPage, EventPage, Fleet, GetFleetRequest, GetHealthRequest, Health, ListClientsRequest, ListEventsRequest,
+    ClientPage, EventPage, Fleet, GetFleetRequest, GetHealthRequest, Health, ListClientsRequest, ListEventsRequest, RefusalPage,
 };
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -72,6 +72,12 @@ impl monitor_server::Monitor for MonitorService {
     async fn list_clients(&self, request: Request<ListClientsRequest>) -> Result<Response<ClientPage>, Status> {
         let (monitor, request) = (&self.monitor, request.get_ref());
         let page = if self.is_for_fleet { monitor.fleet_clients(request).await } else { monitor.own_clients(request).await };
+        page.map(Response::new)
+    }
+
+    async fn list_refusals(&self, request: Request<ListClientsRequest>) -> Result<Response<RefusalPage>, Status> {
+        let (monitor, request) = (&self.monitor, request.get_ref());
+        let page = if self.is_for_fleet { monitor.fleet_refusals(request).await } else { monitor.own_refusals(request).await };
         page.map(Response::new)
     }
 

@@ -114,7 +114,9 @@ fn role_needed(method: &str) -> Option<Role> {
         ("causeway.tunnels.Tunnels", "ChangeTunnels") => Some(Role::Operator),
         ("causeway.networks.Networks", "FindClients" | "GetUsage" | "GetBudgets" | "GetNamesDigest") => Some(Role::Viewer),
         ("causeway.networks.Networks", "SetNames") => Some(Role::Operator),
-        ("causeway.monitor.Monitor", "GetHealth" | "GetFleet" | "ListClients" | "ListEvents") => Some(Role::Viewer),
+        ("causeway.monitor.Monitor", "GetHealth" | "GetFleet" | "ListClients" | "ListRefusals" | "ListEvents") => {
+            Some(Role::Viewer)
+        }
         ("grpc.health.v1.Health", "Check" | "Watch" | "List") => Some(Role::Viewer),
         ("grpc.reflection.v1.ServerReflection", "ServerReflectionInfo") => Some(Role::Viewer),
         _ => None,

@@ -11,6 +11,7 @@ pub mod metrics;
 pub mod pace;
 pub mod peer_gone;
 pub mod proven;
+pub(crate) mod refusals;
 pub mod registry;
 pub mod set;
 pub mod traffic;

@@ -38,6 +38,7 @@ use super::metrics::ClientMetrics;
 use super::pace::{KeyBucket, Pace};
 use super::peer_gone::PeerGoneIndex;
 use super::proven::Proof;
+use super::refusals::Refusals;
 use super::set::ClientSet;
 use super::traffic::Traffic;
 use super::watchers::{Announce, Elsewhere, TooManyWatchers, Watchers};
@@ -105,6 +106,7 @@ pub struct Registry {
     peer_gone: Arc<PeerGoneIndex>,
     pending_checks: PendingChecks,
     departed: Departed,
+    refusals: Refusals,
     networks: Arc<Networks>,
     notices: Mutex<Notices>,
     /// The numbers of registered clients and derpers.
@@ -134,6 +136,7 @@ impl Registry {
             peer_gone: Arc::default(),
             pending_checks: PendingChecks::default(),
             departed: Departed::default(),
+            refusals: Refusals::default(),
             networks,
             notices: Mutex::default(),
             clients: watch::Sender::new(0),
@@ -201,6 +204,10 @@ impl Registry {
 
     pub(crate) const fn networks(&self) -> &Arc<Networks> {
         &self.networks
+    }
+
+    pub(crate) const fn refusals(&self) -> &Refusals {
+        &self.refusals
     }
 
     /// Replaces the limits. Rates apply immediately, the others to new connections.

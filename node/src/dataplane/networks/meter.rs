@@ -18,7 +18,7 @@ pub(crate) enum Client {
 }
 
 impl Client {
-    /// A client of another protocol than DERP. `id` and `user` are untrusted text.
+    /// A client of another protocol than DERP, or several DERP keys that count as one. `id` and `user` are untrusted text.
     pub(crate) fn other(protocol: &'static str, id: &str, user: &str) -> Self {
         Self::Other { protocol, id: clean_name(id).into(), user: clean_name(user).into() }
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::BytesMut;
+use causeway_client::probe::DOCTOR_APP_NAME;
 use causeway_proto::derp::handshake::Step;
 use causeway_proto::derp::handshake::server::{Login, LoginError, PendingLogin, ServerHandshake, ServerSession};
 use causeway_proto::derp::info::{ServerInfo, to_app_name};
@@ -19,13 +20,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::upgraded::{Opening, UpgradedStream};
 use super::{DerpServer, connection, probe_session};
 use crate::base::lifecycle::clock::now;
+use crate::dataplane::clients::refusals::{RefusalReason, RefusedLogin};
 use crate::dataplane::clients::{ClientFacts, RegisterError, Registration, Software};
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::limits::connections::Refusal;
 use crate::dataplane::networks::{Client, Membership, NetworkFull};
 use crate::dataplane::pump::distance;
 use crate::dataplane::transport::Transport;
-use crate::server::admission::Applicant;
+use crate::server::admission::{Applicant, Denied};
 use crate::server::listener::round_trips;
 
 /// Why a connection was closed before its login was answered.
@@ -46,9 +48,11 @@ enum AcceptError {
     #[error("the app name is in admission.deny_file")]
     DeniedAppName,
     #[error("admission denied")]
-    Denied,
-    #[error(transparent)]
-    NetworkFull(#[from] NetworkFull),
+    Denied(Denied),
+    #[error("the networks changed during the login")]
+    NetworkChanged,
+    #[error("{}", NetworkFull)]
+    NetworkFull(NetworkId),
     #[error(transparent)]
     Limit(#[from] Refusal),
     #[error(transparent)]
@@ -67,12 +71,31 @@ impl AcceptError {
             Self::Replay => "replay",
             Self::MeshTries => "mesh_tries",
             Self::DeniedAppName => "denied_app_name",
-            Self::Denied => "denied",
+            Self::Denied(_) | Self::NetworkChanged => "denied",
             Self::NetworkFull(_) => "network_full",
             Self::Limit(refusal) => refusal.label(),
             Self::Register(RegisterError::OwnerLogFull) => "owner_log_full",
             Self::Io(_) => "io",
         }
+    }
+
+    /// Why the node refused a key, and in which network. `None` if the client left, or may not own the key.
+    const fn refusal(&self) -> Option<(RefusalReason, Option<NetworkId>)> {
+        let (cause, network) = match *self {
+            Self::Eof | Self::Io(_) | Self::Login(_) | Self::Replay => return None,
+            Self::Denied(Denied { denial, network }) => {
+                return Some((RefusalReason { label: denial.label(), cause: denial.cause() }, network));
+            }
+            Self::Timeout => ("the login timed out; an admission source may be slow", None),
+            Self::Evicted => ("the node had too many logins in progress", None),
+            Self::MeshTries => ("its address sent too many wrong mesh keys", None),
+            Self::DeniedAppName => ("its app is in `admission.deny_file`", None),
+            Self::NetworkChanged => ("its network changed during the login", None),
+            Self::NetworkFull(network) => ("its network has reached its limit of `connections` on the node", Some(network)),
+            Self::Limit(_) => ("its address has reached its connection limit; see `[limits]`", None),
+            Self::Register(RegisterError::OwnerLogFull) => ("the node has reached its limit of client keys; add a node", None),
+        };
+        Some((RefusalReason { label: self.reason(), cause }, network))
     }
 }
 
@@ -84,21 +107,25 @@ impl DerpServer {
     /// are counted and close the connection.
     pub async fn serve(self: &Arc<Self>, stream: UpgradedStream) {
         self.metrics.accepted(stream.opening);
-        let remote = stream.remote;
-        if let Err(error) = self.accept(stream).await {
+        let (remote, mut key) = (stream.remote, None);
+        if let Err(error) = self.accept(stream, &mut key).await {
             self.metrics.refused(error.reason());
             tracing::debug!(%remote, %error, "DERP login refused");
+            if let Some((key, (reason, network))) = key.zip(error.refusal()) {
+                self.parts.registry.refusals().record(RefusedLogin { key, remote, reason, network, at: now() });
+            }
         }
     }
 
-    async fn accept(self: &Arc<Self>, mut stream: UpgradedStream) -> Result<(), AcceptError> {
+    /// Sets `key` as soon as the client has sent it.
+    async fn accept(self: &Arc<Self>, mut stream: UpgradedStream, key: &mut Option<NodePublic>) -> Result<(), AcceptError> {
         let deadline = stream.permit.login_deadline().into();
         let evicted = stream.permit.evicted();
         let (session, registration) = tokio::select! {
             () = self.parts.cancel.cancelled() => return Err(AcceptError::Eof),
             () = evicted.cancelled() => return Err(AcceptError::Evicted),
             // Dropped with whatever it has registered when one of the others comes first.
-            login = tokio::time::timeout_at(deadline, self.log_in(&mut stream)) => login.map_err(|_| AcceptError::Timeout)??,
+            login = tokio::time::timeout_at(deadline, self.log_in(&mut stream, key)) => login.map_err(|_| AcceptError::Timeout)??,
         };
         stream.io = stream.io.moved_to(self.parts.spawner.runtime())?;
         let Some(registration) = registration else {
@@ -106,12 +133,17 @@ impl DerpServer {
             return Ok(());
         };
         self.metrics.logged_in();
+        self.parts.registry.refusals().forget(&session.login.key);
         connection::start(self, stream.io, stream.buffered, session.decoder, registration, stream.permit);
         Ok(())
     }
 
     /// The prober of a node gets no registration.
-    async fn log_in(&self, stream: &mut UpgradedStream) -> Result<(ServerSession, Option<Registration>), AcceptError> {
+    async fn log_in(
+        &self,
+        stream: &mut UpgradedStream,
+        key: &mut Option<NodePublic>,
+    ) -> Result<(ServerSession, Option<Registration>), AcceptError> {
         let handshake = ServerHandshake::new(Arc::clone(&self.parts.identity));
         let mut greeting = BytesMut::new();
         if stream.opening == Opening::Upgrade {
@@ -123,6 +155,7 @@ impl DerpServer {
 
         let pending = read_login(handshake, &mut stream.io, &mut stream.buffered).await?;
         let login = pending.login();
+        *key = Some(login.key);
         let applicant = Applicant { key: login.key, source: stream.remote.ip().to_canonical() };
         let is_derper = self.check(login, applicant.source)?;
         if self.probers.as_ref().is_some_and(|probers| probers.is_prober(login)) {
@@ -133,7 +166,7 @@ impl DerpServer {
         let decided_at = self.parts.admission.generation();
         let network = if is_derper { None } else { Some(self.admit(applicant, &app_name).await?) };
         stream.permit.authenticate()?;
-        let membership = self.join(login.key, network)?;
+        let membership = self.join(login, network)?;
         let facts = ClientFacts {
             key: login.key,
             remote: stream.remote,
@@ -153,7 +186,7 @@ impl DerpServer {
             && self.parts.admission.generation() != decided_at
             && Some(self.admit(applicant, &app_name).await?) != network
         {
-            return Err(AcceptError::Denied);
+            return Err(AcceptError::NetworkChanged);
         }
         let info = if is_derper { ServerInfo::current() } else { self.parts.registry.limits().rates.server_info() };
         Ok((answer_login(pending, &info, &mut stream.io).await?, Some(registration)))
@@ -178,16 +211,20 @@ impl DerpServer {
         if self.parts.admission.denies_app(app_name) {
             return Err(AcceptError::DeniedAppName);
         }
-        self.parts.admission.network_of(applicant, app_name).await.map_err(|_| AcceptError::Denied)
+        self.parts.admission.network_of(applicant, app_name).await.map_err(AcceptError::Denied)
     }
 
     /// A derper has no `network`.
-    fn join(&self, key: NodePublic, network: Option<NetworkId>) -> Result<Membership, AcceptError> {
-        let (registry, networks) = (&self.parts.registry, self.parts.registry.networks());
+    fn join(&self, login: &Login, network: Option<NetworkId>) -> Result<Membership, AcceptError> {
+        let (key, registry, networks) = (login.key, &self.parts.registry, self.parts.registry.networks());
         let Some(id) = network else { return Ok(networks.exempt(Client::Derp(key))) };
         let is_connected = registry.with_active(&key, |active| active.network == id) == Some(true);
         // A reload may have removed the network.
-        Ok(networks.join(networks.get(id).ok_or(AcceptError::Denied)?, Client::Derp(key), is_connected)?)
+        let network = networks.get(id).ok_or(AcceptError::NetworkChanged)?;
+        // The doctor has a new key for each login, and each key would be a machine in the usage reports.
+        let is_doctor = login.info.is_prober && login.info.app_name == DOCTOR_APP_NAME && network.machine(&key).is_none();
+        let client = if is_doctor { Client::other("derp", DOCTOR_APP_NAME, "") } else { Client::Derp(key) };
+        networks.join(network, client, is_connected).map_err(|NetworkFull| AcceptError::NetworkFull(id))
     }
 }
 

@@ -122,6 +122,23 @@ impl Denial {
         }
     }
 
+    /// The reason in words.
+    pub(crate) const fn cause(self) -> &'static str {
+        match self {
+            Self::NotListed => "the key is not in `allow_file`, or not among the tailnet's valid devices",
+            Self::Listed => "the key or the app is in `deny_file`",
+            Self::UrlDenied => "the service at `verify_url` denies the key; check that the machine is registered there",
+            Self::UrlStatus => "`verify_url` returned an unexpected HTTP status; see `causeway cluster status`",
+            Self::UrlFailing => "`verify_url` returned a server error; see `causeway cluster status`",
+            Self::UrlAnswer => "`verify_url` returned an invalid response; see `causeway cluster status`",
+            Self::UrlUnreachable => "`verify_url` or Tailscale's API was unavailable; see `causeway cluster status`",
+            Self::DaemonUnknown => "the node's tailscaled does not know the key; check that the ACLs let it see the machine",
+            Self::DaemonStatus => "tailscaled returned an error; see `causeway cluster status`",
+            Self::DaemonUnreachable => "tailscaled was unreachable; see `causeway cluster status`",
+            Self::DaemonNotRunning => "tailscaled was not connected to its tailnet; see `causeway cluster status`",
+        }
+    }
+
     /// Whether whoever decides was asked in vain: that is no reason to close a client that is connected. Only a clear no is.
     #[must_use]
     pub const fn is_outage(self) -> bool {
@@ -172,6 +189,12 @@ pub trait Admission: Send + Sync {
         false
     }
 
+    /// Whether it is configured to admit any key that is not in a deny list.
+    #[doc(hidden)]
+    fn admits_strangers(&self) -> bool {
+        false
+    }
+
     /// Another number after each change by which a decision may differ from the last one.
     fn generation(&self) -> u64 {
         0
@@ -183,6 +206,10 @@ pub trait Admission: Send + Sync {
 pub struct Open;
 
 impl Admission for Open {
+    fn admits_strangers(&self) -> bool {
+        true
+    }
+
     fn decide(&self, _: Applicant) -> BoxFuture<'_, Decision> {
         Box::pin(std::future::ready(Decision::Allow))
     }

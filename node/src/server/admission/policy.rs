@@ -237,6 +237,10 @@ impl Admission for Policy {
         self.rules().default.iter().any(|default| default.denies_app(app_name))
     }
 
+    fn admits_strangers(&self) -> bool {
+        self.rules().networks.iter().any(|network| network.admits_strangers())
+    }
+
     fn generation(&self) -> u64 {
         *self.generation.borrow()
     }

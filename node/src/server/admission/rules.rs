@@ -92,6 +92,10 @@ impl NetworkRules {
         !self.sources.is_empty()
     }
 
+    pub(super) fn admits_strangers(&self) -> bool {
+        self.deny_lists().count() == self.sources.len()
+    }
+
     /// Asks every source in order until one denies. An outage is a denial too, but only if no other source denies.
     pub(super) async fn judge(&self, applicant: Applicant, app_name: &str, occasion: Occasion) -> Decision {
         if self.denies_app(app_name) {

@@ -3,12 +3,10 @@
 use causeway_rpc::wire::monitor::{Client, Health, Node, TrafficSample};
 
 use super::Snapshot;
-use crate::output::{Table, byte_rate, count, microseconds, milliseconds, one_line};
+use crate::output::{Table, byte_rate, count, microseconds, milliseconds, one_line, short_key};
 
 /// Longer client names are cut, so that one of them cannot push the other columns off the screen.
 const NAME_WIDTH_MAX: usize = 28;
-/// `nodekey:` and enough digits to tell keys apart.
-const KEY_WIDTH: usize = 17;
 
 /// A line, and the state or severity that decides its colour.
 pub(super) struct Row<'a> {
@@ -110,9 +108,8 @@ fn rows<'a>(table: &Table, states: impl Iterator<Item = &'a str>) -> Vec<Row<'a>
 }
 
 fn label(client: &Client) -> String {
-    let (text, width) = if client.name.is_empty() { (&client.key, KEY_WIDTH) } else { (&client.name, NAME_WIDTH_MAX) };
-    let text = one_line(text);
-    if text.chars().count() <= width { text } else { text.chars().take(width - 1).chain(['…']).collect() }
+    let text = if client.name.is_empty() { short_key(&client.key) } else { one_line(&client.name) };
+    if text.chars().count() <= NAME_WIDTH_MAX { text } else { text.chars().take(NAME_WIDTH_MAX - 1).chain(['…']).collect() }
 }
 
 /// So that rare drops are not shown as none.

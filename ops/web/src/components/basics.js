@@ -1,7 +1,7 @@
 // The small parts that all views are made of.
 
 import { html } from "htm/preact";
-import { duration } from "../format.js";
+import { duration, shortKey } from "../format.js";
 import { href } from "../route.js";
 import { Icon } from "./icon.js";
 
@@ -63,6 +63,11 @@ export function Prose({ text, node }) {
 /** @param {{ name: string }} props */
 export function NodeLink({ name }) {
   return html`<a class="name" href=${href("node", { name })}>${name}</a>`;
+}
+
+/** @param {{ client: { key: string, name?: string } }} props */
+export function ClientLink({ client: { key, name } }) {
+  return html`<a class="name" href=${href("client", { key })}>${name || html`<code>${shortKey(key)}</code>`}</a>`;
 }
 
 /** @param {{ entries: [string, Content][] }} props those without a value are left out */

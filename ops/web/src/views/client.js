@@ -7,6 +7,7 @@ import { bytes, capitalise, count, latency, NONE, rate, rtt, shortKey, since } f
 import { usePoll } from "../hooks.js";
 import { href } from "../route.js";
 import { connectionKey, owner } from "./clients.js";
+import { Refusals } from "./refusals.js";
 
 /** @import { Client, ClientPage, ViewProps } from "../types.d.ts" */
 
@@ -35,6 +36,7 @@ export function ClientDetail({ fleet, params }) {
     <${Heading} title=${first?.name || shortKey(key)} parent=${["clients", "Clients"]} detail=${first && owner(first)}>
       <a class="button" href=${href("path", { from: key })}>Trace a path from here</a>
     <//>
+    <${Refusals} search=${key} exact nowUs=${fleet.at_us} />
     <${Loaded} poll=${poll}>
       ${(/** @type {ClientPage} */ { clients, drop_causes }) =>
         clients.length > 0

@@ -1,12 +1,13 @@
 import { html } from "htm/preact";
 import { useEffect, useRef } from "preact/hooks";
-import { Bar, Card, Empty, Heading, Loaded, NodeLink } from "../components/basics.js";
+import { Bar, Card, ClientLink, Empty, Heading, Loaded, NodeLink } from "../components/basics.js";
 import { Icon } from "../components/icon.js";
 import { PAGE_SIZE, Pager, Table } from "../components/table.js";
 import { total } from "../fleet.js";
-import { count, latency, NONE, plural, rate, rtt, shortKey } from "../format.js";
+import { count, latency, NONE, plural, rate, rtt } from "../format.js";
 import { usePoll } from "../hooks.js";
 import { href, pageOf, setParams } from "../route.js";
+import { Refusals } from "./refusals.js";
 
 /** @import { Client, ClientPage, ViewProps } from "../types.d.ts" */
 
@@ -37,6 +38,7 @@ export function Clients({ fleet, params }) {
         `}
       <//>
     <//>
+    <${Refusals} search=${search} nowUs=${fleet.at_us} />
   `;
 }
 
@@ -83,11 +85,6 @@ function ClientTable({ clients }) {
 /** @param {Client} client */
 export function connectionKey({ key, node }) {
   return `${key} ${node}`;
-}
-
-/** @param {{ client: { key: string, name?: string } }} props */
-export function ClientLink({ client: { key, name } }) {
-  return html`<a class="name" href=${href("client", { key })}>${name || html`<code>${shortKey(key)}</code>`}</a>`;
 }
 
 /** @param {{ user: string, network: string }} client */

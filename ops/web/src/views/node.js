@@ -4,7 +4,7 @@ import { Findings } from "../components/findings.js";
 import { Table } from "../components/table.js";
 import { failedProbeTone, probesOf, regionName } from "../fleet.js";
 import { capitalise, compact, count, date, duration, rate, rtt, since } from "../format.js";
-import { certificate, lease, NodeState } from "./nodes.js";
+import { certificate, lease, NodeState, neverExpires } from "./nodes.js";
 
 /** @param {import("../types.d.ts").ViewProps} props */
 export function NodeDetail({ fleet, params }) {
@@ -16,7 +16,7 @@ export function NodeDetail({ fleet, params }) {
     return html`${heading}<${Empty} icon="server" title="No such node">It may have left the fleet.<//>`;
   }
   const { traffic, uptime_ms = 0 } = node.stats ?? {};
-  const expires = node.stats?.certificate?.expires_us;
+  const expires = !neverExpires(fleet, node) && node.stats?.certificate?.expires_us;
   const findings = fleet.health.findings.filter((finding) => finding.node === name);
   const probes = probesOf(fleet, node);
   const failed = failedProbeTone(node);

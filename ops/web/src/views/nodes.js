@@ -1,5 +1,6 @@
 import { html } from "htm/preact";
 import { Badge, Card, Choice, Empty, Heading, NodeLink } from "../components/basics.js";
+import { DerpMap } from "../components/derp-map.js";
 import { Matrix } from "../components/matrix.js";
 import { Table } from "../components/table.js";
 import { failedProbeTone, probesOf, regionName, toneOf, worstFirst } from "../fleet.js";
@@ -7,6 +8,8 @@ import { capitalise, count, duration, NONE, plural, rate, since } from "../forma
 import { href, setParams } from "../route.js";
 
 /** @import { Fleet, Node, ViewProps } from "../types.d.ts" */
+
+const CENTURY_US = 100 * 365 * 86_400e6;
 
 /** @param {ViewProps} props */
 export function Nodes({ fleet, params }) {
@@ -51,6 +54,7 @@ export function Nodes({ fleet, params }) {
           : html`<${Empty} icon="server" title="No links">The RTTs between nodes appear when a second node joins.<//>`
       }
     <//>
+    <${DerpMap} />
   `;
 }
 
@@ -76,6 +80,9 @@ export function certificate(fleet, node) {
   if (fault) {
     return html`<${Badge} tone="failure">Unusable<//><small>${fault}</small>`;
   }
+  if (neverExpires(fleet, node)) {
+    return "Does not expire";
+  }
   return expires_us ? `${since(fleet.at_us, expires_us)} left` : NONE;
 }
 
@@ -91,4 +98,13 @@ function probeSummary(fleet, node) {
   const passed = `${probes.filter(({ probe }) => !probe.code).length} of ${probes.length} pass`;
   const { code } = probes[0].probe;
   return code ? html`<${Badge} tone=${failedProbeTone(node)}>${code}<//><small>${passed}</small>` : passed;
+}
+
+/**
+ * A self-signed certificate is valid until the year 9999.
+ * @param {Fleet} fleet
+ * @param {Node} node
+ */
+export function neverExpires(fleet, node) {
+  return (node.stats?.certificate?.expires_us ?? 0) > fleet.at_us + CENTURY_US;
 }

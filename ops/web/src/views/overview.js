@@ -1,12 +1,13 @@
 import { html } from "htm/preact";
-import { Card, Empty, Tile } from "../components/basics.js";
+import { Card, Empty, Notice, Tile } from "../components/basics.js";
 import { Chart } from "../components/chart.js";
+import { DerpMap } from "../components/derp-map.js";
 import { Findings } from "../components/findings.js";
 import { Icon } from "../components/icon.js";
 import { WorldMap } from "../components/map.js";
 import { Table } from "../components/table.js";
-import { regionName, regionsOf, toneOf, total, worstFirst } from "../fleet.js";
-import { compact, count, plural, rate } from "../format.js";
+import { hasCoordinates, regionName, regionsOf, toneOf, total, worstFirst } from "../fleet.js";
+import { compact, count, duration, plural, rate } from "../format.js";
 import { href } from "../route.js";
 
 /** @import { Health, Traffic, ViewProps } from "../types.d.ts" */
@@ -56,15 +57,15 @@ export function Overview({ fleet }) {
   const silent = nodes.filter((node) => !node.stats).length;
   // A node that does not answer is also missing from the past that the charts show.
   const partial = silent > 0 && `on ${nodes.length - silent} of ${nodes.length} nodes`;
+  const hasGeography = regions.length > 1 || regions.some(({ region }) => hasCoordinates(region));
+  const open = nodes.filter((node) => node.stats?.open).map((node) => node.name);
   return html`
     <div class="summary">
       <${Verdict} health=${health} />
       <${Tile} label="Nodes up" value="${states.get("up")?.length ?? 0} of ${nodes.length}">
         ${others.join(", ").replace("maintenance", "in maintenance") || `in ${plural(regions.length, "region")}`}
       <//>
-      <${Tile} label="Voters that may fail" value=${health.quorum ? `${health.voters_may_fail} of ${health.voters}` : "No quorum"}>
-        ${health.leader ? `${health.leader} is the leader` : "there is no leader"}
-      <//>
+      <${Consensus} fleet=${fleet} />
       <${Tile} label="Clients" value=${count(total(nodes, "clients"))}>
         ${partial || "connected now"}
       <//>
@@ -72,8 +73,15 @@ export function Overview({ fleet }) {
         ${compact(Math.round(total(nodes, "packets_per_second")))} packets/s
       <//>
     </div>
-    <div class="overview">
-      <${Card} title="Map"><${WorldMap} regions=${regions} /><//>
+    ${
+      open.length > 0 &&
+      html`<${Notice} tone="info">
+        Anyone can relay through ${open.length > 3 ? plural(open.length, "node") : open.join(", ")}. To admit only your
+        ${" "}clients, configure <code>[admission]</code>.
+      <//>`
+    }
+    <div class="overview ${hasGeography ? "" : "compact"}">
+      ${hasGeography ? html`<${Card} title="Map"><${WorldMap} regions=${regions} /><//>` : html`<${DerpMap} />`}
       <div class="side">
         <${Card} title="Health checks">
           ${
@@ -91,6 +99,19 @@ export function Overview({ fleet }) {
     </div>
     <div class="charts">${CHARTS.map((chart) => html`<${Chart} ...${chart} samples=${history} note=${partial} />`)}</div>
   `;
+}
+
+/** @param {Pick<ViewProps, "fleet">} props */
+function Consensus({ fleet: { health, nodes } }) {
+  if (!health.quorum) {
+    return html`<${Tile} label="Voters that may fail" value="No quorum">settings cannot be changed<//>`;
+  }
+  if (nodes.length === 1) {
+    return html`<${Tile} label="Uptime" value=${duration(nodes[0].stats?.uptime_ms ?? 0)}>of the only node<//>`;
+  }
+  return html`<${Tile} label="Voters that may fail" value="${health.voters_may_fail} of ${health.voters}">
+    ${health.leader && `${health.leader} is the leader`}
+  <//>`;
 }
 
 /** @param {{ health: Health }} props */

@@ -1,11 +1,11 @@
 import { html } from "htm/preact";
-import { Badge, Card, Empty, Heading, Loaded, NodeLink } from "../components/basics.js";
+import { Badge, Card, ClientLink, Empty, Heading, Loaded, NodeLink } from "../components/basics.js";
 import { Icon } from "../components/icon.js";
 import { regionName } from "../fleet.js";
 import { capitalise, latency } from "../format.js";
 import { usePoll } from "../hooks.js";
 import { href } from "../route.js";
-import { ClientLink, owner } from "./clients.js";
+import { owner } from "./clients.js";
 
 /** @import { ClientPage, Content, Fleet, Trace, TraceEnd, ViewProps } from "../types.d.ts" */
 

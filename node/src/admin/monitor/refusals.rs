@@ -1,0 +1,71 @@
+//! Answers `ListRefusals`.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use causeway_proto::time::whole_us;
+use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
+use causeway_rpc::wire::monitor::{ListClientsRequest, Refusal, RefusalPage, Unanswered};
+use tokio::task::spawn_blocking;
+use tonic::Status;
+
+use super::Monitor;
+use super::clients::{Search, page_end};
+use crate::admin::fanout::LOOKUP;
+use crate::base::lifecycle::clock::{now, wall_clock_us};
+use crate::dataplane::clients::refusals::RefusedKey;
+use crate::dataplane::networks::Machine;
+
+impl Monitor {
+    /// This node's refusals, from the first one to the end of the page.
+    pub(super) async fn own_refusals(self: &Arc<Self>, request: &ListClientsRequest) -> Result<RefusalPage, Status> {
+        let (monitor, search, count) = (Arc::clone(self), Search::new(request), page_end(request)? as usize);
+        spawn_blocking(move || monitor.find_refusals(&search, count)).await.map_err(|error| Status::internal(error.to_string()))
+    }
+
+    pub(super) async fn fleet_refusals(self: &Arc<Self>, request: &ListClientsRequest) -> Result<RefusalPage, Status> {
+        let (end, mut page) = (page_end(request)? as usize, self.own_refusals(request).await?);
+        let ask = |_, channel| async move { Ok(MonitorClient::new(channel).list_refusals(request.clone()).await?.into_inner()) };
+        for (node, answer) in self.others.ask(LOOKUP, ask).await {
+            match answer {
+                Ok(theirs) => {
+                    page.total = page.total.saturating_add(theirs.total);
+                    page.refusals.extend(theirs.refusals);
+                }
+                Err(why) => page.unanswered.push(Unanswered { node: node.record.name, why }),
+            }
+        }
+        page.refusals.sort_by_key(|refusal| Reverse((refusal.retrying, refusal.last_us)));
+        page.refusals = page.refusals.into_iter().take(end).skip(request.offset as usize).collect();
+        Ok(page)
+    }
+
+    fn find_refusals(&self, search: &Search, count: usize) -> RefusalPage {
+        let (networks, now, now_us) = (self.registry.networks().all(), now(), wall_clock_us());
+        let wall_us = |at| now_us.saturating_sub(whole_us(now.saturating_duration_since(at)));
+        let matching = |refused: RefusedKey| {
+            let machine = networks.iter().find_map(|network| network.machine(&refused.latest.key)).unwrap_or_default();
+            search.matches(&refused.latest.key, &machine).then_some((refused, machine))
+        };
+        let describe = |(refused @ RefusedKey { latest, first_at, attempts }, machine): (RefusedKey, Machine)| {
+            let network = networks.iter().find(|network| Some(network.id) == latest.network);
+            Refusal {
+                key: latest.key.to_text(),
+                name: machine.name.into(),
+                user: machine.user.into(),
+                network: network.map(|network| network.name.clone()).unwrap_or_default(),
+                node: self.name.clone(),
+                remote: latest.remote.to_string(),
+                reason: latest.reason.label.to_owned(),
+                cause: latest.reason.cause.to_owned(),
+                attempts,
+                first_us: wall_us(first_at),
+                last_us: wall_us(latest.at),
+                retrying: refused.is_retrying(now),
+            }
+        };
+        let found: Vec<_> = self.registry.refusals().list(now).into_iter().filter_map(matching).collect();
+        let total = found.len() as u64;
+        RefusalPage { refusals: found.into_iter().take(count).map(describe).collect(), total, unanswered: Vec::new() }
+    }
+}

@@ -1,0 +1,34 @@
+import { html } from "htm/preact";
+import { usePoll } from "../hooks.js";
+import { Card, Loaded } from "./basics.js";
+import { Table } from "./table.js";
+
+/** @import { Relay } from "../types.d.ts" */
+
+/** @param {Relay} relay */
+function addresses({ IPv4, IPv6 }) {
+  return [IPv4, IPv6].filter((address) => address && address !== "none").join(", ");
+}
+
+/** @type {import("./table.js").Column<Relay>[]} */
+const COLUMNS = [
+  ["Relay", (relay) => html`<code>${relay.HostName}</code><small>${addresses(relay)}</small>`],
+  ["Certificate", ({ CertName, HostName }) => (CertName?.startsWith("sha256-raw:") ? "Pinned" : CertName || HostName), "wide"],
+  ["Region", (relay) => relay.RegionID, "number"],
+  ["DERP port", ({ STUNOnly, DERPPort }) => (STUNOnly ? "Off" : DERPPort || 443), "number"],
+  ["STUN port", ({ STUNPort = 0 }) => (STUNPort < 0 ? "Off" : STUNPort || 3478), "number wide"],
+];
+
+/** What clients are told to dial. */
+export function DerpMap() {
+  const poll = usePoll("derpmap");
+  return html`<${Card} title="DERP map">
+    <${Loaded} poll=${poll}>
+      ${(/** @type {{ Regions?: Record<string, { Nodes?: Relay[] }> }} */ { Regions }) => {
+        const relays = Object.values(Regions ?? {}).flatMap((region) => region?.Nodes ?? []);
+        return html`<${Table} label="Relays" limited columns=${COLUMNS} rows=${relays} />`;
+      }}
+    <//>
+    <footer><span><code>causeway derpmap sync</code> publishes it to Headscale or Tailscale.</span></footer>
+  <//>`;
+}
