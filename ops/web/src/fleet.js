@@ -14,6 +14,7 @@
 const TONES = new Map([
   ["healthy", "ok"],
   ["up", "ok"],
+  ["verified", "ok"],
   ["ok", "ok"],
   ["warning", "warning"],
   ["maintenance", "maintenance"],
@@ -26,6 +27,14 @@ const TONES = new Map([
 /** @param {string} state of the fleet, a node or a budget, or a severity */
 export function toneOf(state) {
   return TONES.get(state) ?? "info";
+}
+
+/**
+ * "down" says more than "failing", and an older release gives no verdict.
+ * @param {Node} node
+ */
+export function verdictOf({ state, verdict }) {
+  return state === "down" ? state : verdict || state;
 }
 
 /**
@@ -75,7 +84,7 @@ export function regionName(region) {
 }
 
 /**
- * The latest probes of `target` by the other nodes, failed ones first.
+ * The latest probes of `target` by any node, failed ones first.
  * @param {Fleet} fleet
  * @param {Node} target
  */

@@ -28,6 +28,7 @@ export interface Node {
   host_name: string;
   role: string;
   state: string;
+  verdict: string;
   lease: { since_us: number; reason: string } | null;
   stats: NodeStats | null;
   unanswered: string;

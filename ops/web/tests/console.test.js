@@ -100,7 +100,7 @@ step("the overview shows health, regions and live traffic", async () => {
 step("nodes have versions, certificates, probes and a matrix", async () => {
   await link("Show all nodes").click();
   const version = (await causeway("--version")).match(/\d+\.\d+\.\d+/)[0];
-  await see(row("All nodes", "c-1"), new RegExp(`Up (Leader|Voter) ${version}\\S* .* left 2 of 2 pass`));
+  await see(row("All nodes", "c-1"), new RegExp(`Verified (Leader|Voter) ${version}\\S* .* left 2 of 2 pass`));
   for (const source of ["Client probes", "Mesh links"]) {
     await button(source).click();
     await button(source).and(page.locator("[aria-pressed=true]")).waitFor();

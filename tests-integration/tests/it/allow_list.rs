@@ -44,5 +44,7 @@ async fn losing_all_keys_is_reported_and_removing_the_only_key_locks_it_out() ->
     cluster.stop("a-2").await?;
     cluster.start_node("a-2").await?;
     wait_warning(&cluster, Some("no client can log in")).await?;
+    let fleet = cluster.causeway_json("a-1", &["top"]).await?;
+    assert!(fleet["health"]["state"] == "failing" && fleet["nodes"][1]["verdict"] == "failing", "{fleet}");
     cluster.finish(&["a-1", "a-2"], &Expected::default().line("the file is empty")).await
 }

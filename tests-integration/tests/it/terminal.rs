@@ -124,7 +124,7 @@ async fn top_and_client_get_show_a_client_with_a_hostile_name() -> anyhow::Resul
 
     assert_contains(
         &run(&cluster, &["top"], 0).await?,
-        &["(view of a-1): leader a-1, 0 of 1 voters may fail", ESCAPED, "\na-2 "],
+        &["(view of a-1): leader a-1, 0 of 1 voters may fail", ESCAPED, "\na-2   verified "],
     );
     let json = cluster.causeway_json("a-2", &["top"]).await?;
     assert!(json["health"]["view_of"] == "a-2" && json["nodes"][0]["name"] == "a-1" && json["busiest"]["total"] == 2, "{json}");

@@ -41,17 +41,13 @@ impl Snapshot {
     }
 
     /// `monitor::Node::state`. A node that is reachable through others is failing, but not down.
-    pub(super) fn state_of(&self, node: NodeId) -> &'static str {
-        let findings = || self.findings.iter().filter(|finding| finding.node == Some(node));
-        let has = |severity| findings().any(|finding| finding.severity == severity);
-        if findings().any(|finding| finding.code == Code::NodeUnreachable) {
-            "down"
-        } else if has(Severity::Failure) {
-            "failing"
-        } else if has(Severity::Maintenance) {
-            "maintenance"
-        } else {
-            "up"
+    pub(super) fn state_of(&self, node: NodeId, verdict: v1::Verdict) -> &'static str {
+        let is_unreachable = |finding: &Finding| finding.node == Some(node) && finding.code == Code::NodeUnreachable;
+        match verdict {
+            v1::Verdict::Failing if self.findings.iter().any(is_unreachable) => "down",
+            v1::Verdict::Failing => "failing",
+            v1::Verdict::Maintenance => "maintenance",
+            v1::Verdict::Verified | v1::Verdict::Unverified | v1::Verdict::Unspecified => "up",
         }
     }
 

@@ -88,7 +88,8 @@ fn describe(snapshot: &Snapshot, record: &v1::NodeRecord, summary: &v1::NodeSumm
         region: record.region.clone().map(region),
         host_name: record.relay.as_ref().map(|relay| relay.host_name.clone()).unwrap_or_default(),
         role: summary.raft_role.clone(),
-        state: snapshot.state_of(NodeId(record.node_id)).to_owned(),
+        state: snapshot.state_of(NodeId(record.node_id), summary.verdict()).to_owned(),
+        verdict: summary.verdict().word(),
         lease: lease.map(|lease| Lease { since_us: lease.since_us, reason: lease.why.clone() }),
         ..Node::default()
     }

@@ -134,8 +134,12 @@ mod tests {
     /// 64 nodes, of which the last is drained, and a client with a hostile name.
     fn drained_fleet() -> Latest {
         let node = |index| {
-            let state = if index == 63 { "maintenance" } else { "up" };
-            Node { name: format!("n-{index}"), state: state.into(), ..Node::default() }
+            let (state, verdict) = match index {
+                63 => ("maintenance", "maintenance"),
+                62 => ("up", "unverified"),
+                _ => ("up", "verified"),
+            };
+            Node { name: format!("n-{index}"), state: state.into(), verdict: verdict.into(), ..Node::default() }
         };
         let message = format!("n-63 is drained {}until\x1b[2J\nnoon", "for a long time ".repeat(5));
         let finding = Finding { code: "drained".into(), severity: "maintenance".into(), message, ..Finding::default() };
@@ -157,8 +161,16 @@ mod tests {
     #[test]
     fn a_large_fleet_in_maintenance_fits_80_by_24_without_red() {
         let (screen, buffer) = drawn(&drained_fleet(), 0, 80, 24);
-        for part in ["MAINTENANCE", "view of n-0", r"until\u{1b}[2J\nnoon", "█", "n-63  maintenance", "more lines", "…  n-7"]
-        {
+        for part in [
+            "MAINTENANCE",
+            "view of n-0",
+            r"until\u{1b}[2J\nnoon",
+            "█",
+            "n-63  maintenance",
+            "n-62  unverified",
+            "more lines",
+            "…  n-7",
+        ] {
             assert!(screen.contains(part), "{part}:\n{screen}");
         }
         assert!(buffer.content.iter().all(|cell| cell.fg != Color::Red && !cell.symbol().contains(char::is_control)));

@@ -58,7 +58,7 @@ pub(super) fn traffic(snapshot: &Snapshot) -> String {
 /// A header, then the nodes; those that need attention first.
 pub(super) fn nodes(snapshot: &Snapshot) -> Vec<Row<'_>> {
     let mut nodes: Vec<&Node> = snapshot.fleet.nodes.iter().collect();
-    nodes.sort_by_key(|node| (node.state == "up", node.stats.is_some()));
+    nodes.sort_by_key(|node| (node.state == "up", node.verdict == "verified", node.stats.is_some()));
     let mut table = Table::new(["NODE", "STATE", "ROLE", "CLIENTS", "IN", "OUT", "DROPS/S", "LINKS", "UPTIME", "VERSION"]);
     for node in &nodes {
         let measured = node.stats.as_ref().map(|stats| {
@@ -72,10 +72,15 @@ pub(super) fn nodes(snapshot: &Snapshot) -> Vec<Row<'_>> {
                 milliseconds(stats.uptime_ms),
             ]
         });
-        let known = [&node.name, &node.state, &node.role].map(|cell| one_line(cell));
+        let known = [&node.name, verdict(node), &node.role].map(one_line);
         table.push(known.into_iter().chain(measured.unwrap_or_default()).chain([one_line(&node.version)]));
     }
-    rows(&table, nodes.iter().map(|node| node.state.as_str()))
+    rows(&table, nodes.iter().map(|node| verdict(node)))
+}
+
+/// `down` says more than `failing`, and an older release gives no verdict.
+fn verdict(node: &Node) -> &str {
+    if node.verdict.is_empty() || node.state == "down" { &node.state } else { &node.verdict }
 }
 
 /// A header, then the busiest clients.

@@ -42,6 +42,12 @@ export function NodeDetail({ fleet, params }) {
   ];
   return html`
     ${heading}
+    ${
+      node.verdict === "unverified" &&
+      html`<${Notice} tone="info">
+        No fault is known, but no probe passes and no client is connected. Run <code>causeway doctor</code> from outside.
+      <//>`
+    }
     ${!node.stats && html`<${Notice} tone="info">No statistics: ${node.unanswered}<//>`}
     ${
       traffic &&

@@ -3,7 +3,7 @@ import { Badge, Card, Choice, Empty, Heading, NodeLink } from "../components/bas
 import { DerpMap } from "../components/derp-map.js";
 import { Matrix } from "../components/matrix.js";
 import { Table } from "../components/table.js";
-import { failedProbeTone, probesOf, regionName, toneOf, worstFirst } from "../fleet.js";
+import { failedProbeTone, probesOf, regionName, toneOf, verdictOf, worstFirst } from "../fleet.js";
 import { capitalise, count, duration, NONE, plural, rate, since } from "../format.js";
 import { href, setParams } from "../route.js";
 
@@ -17,7 +17,7 @@ export function Nodes({ fleet, params }) {
   const source = params.get("matrix") === "probes" ? "probes" : "links";
   const nodes = fleet.nodes
     .filter((node) => !region || node.region?.code === region)
-    .sort((a, b) => worstFirst(toneOf(a.state), toneOf(b.state)));
+    .sort((a, b) => worstFirst(toneOf(verdictOf(a)), toneOf(verdictOf(b))));
   const versions = new Set(fleet.nodes.map((node) => node.version));
   /** @type {import("../components/table.js").Column<Node>[]} */
   const columns = [
@@ -60,7 +60,7 @@ export function Nodes({ fleet, params }) {
 
 /** @param {{ node: Node }} props */
 export function NodeState({ node }) {
-  return html`<${Badge} tone=${toneOf(node.state)}>${capitalise(node.state)}<//>`;
+  return html`<${Badge} tone=${toneOf(verdictOf(node))}>${capitalise(verdictOf(node))}<//>`;
 }
 
 /**

@@ -6,7 +6,7 @@ import { Findings } from "../components/findings.js";
 import { Icon } from "../components/icon.js";
 import { WorldMap } from "../components/map.js";
 import { Table } from "../components/table.js";
-import { hasCoordinates, regionName, regionsOf, toneOf, total, worstFirst } from "../fleet.js";
+import { hasCoordinates, regionName, regionsOf, toneOf, total, verdictOf, worstFirst } from "../fleet.js";
 import { compact, count, duration, plural, rate } from "../format.js";
 import { href } from "../route.js";
 
@@ -52,8 +52,8 @@ const REGION_COLUMNS = [
 export function Overview({ fleet }) {
   const { health, nodes, history } = fleet;
   const regions = regionsOf(fleet);
-  const states = Map.groupBy(nodes, (node) => node.state);
-  const others = [...states].filter(([state]) => state !== "up").map(([state, { length }]) => `${length} ${state}`);
+  const states = Map.groupBy(nodes, verdictOf);
+  const others = [...states].filter(([state]) => toneOf(state) !== "ok").map(([state, { length }]) => `${length} ${state}`);
   const silent = nodes.filter((node) => !node.stats).length;
   // A node that does not answer is also missing from the past that the charts show.
   const partial = silent > 0 && `on ${nodes.length - silent} of ${nodes.length} nodes`;
@@ -62,7 +62,7 @@ export function Overview({ fleet }) {
   return html`
     <div class="summary">
       <${Verdict} health=${health} />
-      <${Tile} label="Nodes up" value="${states.get("up")?.length ?? 0} of ${nodes.length}">
+      <${Tile} label="Nodes up" value="${nodes.filter((node) => node.state === "up").length} of ${nodes.length}">
         ${others.join(", ").replace("maintenance", "in maintenance") || `in ${plural(regions.length, "region")}`}
       <//>
       <${Consensus} fleet=${fleet} />
