@@ -24,7 +24,8 @@ fn published_port(cluster: &Cluster, node: &str, is_right: bool) -> anyhow::Resu
 /// Waits for these verdicts, in the order of the nodes' names, and for exactly these codes of findings about nodes.
 async fn wait_verdicts(cluster: &Cluster, verdicts: &[Verdict], codes: &[&str]) -> anyhow::Result<ClusterStatus> {
     let mut last = None;
-    let waited = wait_for(&format!("{verdicts:?} with {codes:?}"), DEADLINE, async || {
+    let what = format!("{verdicts:?} with {codes:?}");
+    let waited = wait_for(&what, DEADLINE, async || {
         let seen = last.insert(status(cluster).await?);
         let findings = seen.health.iter().flat_map(|health| &health.findings).filter(|finding| !finding.node.is_empty());
         let is_met = seen.nodes.iter().map(NodeSummary::verdict).eq(verdicts.iter().copied())
