@@ -16,6 +16,7 @@ use crate::error::AdminError;
 use crate::fleet::{CALL_TIMEOUT, Fleet, HANDOVER_TIMEOUT, PROPOSE_TIMEOUT, init_cluster, within};
 use crate::level::LEVEL_KNOWN;
 use crate::raft::NotDone;
+use crate::verdict::Reach;
 
 /// Acts on the fleet for operators.
 #[derive(Debug, Clone)]
@@ -125,7 +126,7 @@ impl Admin {
     /// [`AdminError::NotFound`] if there is none; [`AdminError::Invalid`] with the ids of all if several have the name.
     pub fn find(&self, name_or_id: &str) -> Result<NodeId, AdminError> {
         let nodes = self.fleet.directory.nodes();
-        Ok(nodes.only(name_or_id, |node| self.fleet.is_heard(node))?.id())
+        Ok(nodes.only(name_or_id, |node| self.fleet.reach(node) == Reach::Direct)?.id())
     }
 
     /// Whether the fleet has evicted a node with this name or id.

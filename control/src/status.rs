@@ -19,7 +19,7 @@ use crate::level::Feature;
 use crate::presence::view::OwnerStatus;
 use crate::raft::Group;
 use crate::usability::Published;
-use crate::verdict::{Evidence, Service, Verdict, judge};
+use crate::verdict::{Evidence, Reach, Service, Verdict, judge};
 #[doc(hidden)]
 pub use observations::ProbeTarget;
 
@@ -165,7 +165,7 @@ impl Status {
             node: Some(node.record.clone()),
             raft_role: role.word(),
             epoch: self.fleet.incarnations.epoch_of(id).max(known).0,
-            heard: self.fleet.is_heard(id),
+            heard: self.fleet.reach(id) == Reach::Direct,
             fenced: node.fenced,
             claims: owner.map_or(0, |owner| owner.claims[KeySpace::Derp] as u64),
             feature_level: self.fleet.level_of_node(id).unwrap_or_default(),
@@ -319,9 +319,10 @@ impl Status {
 
     fn group(&self) -> Seen {
         let group = self.fleet.consensus.group();
-        let unreachable: Vec<NodeId> = group.voters.iter().copied().filter(|voter| !self.fleet.is_available(*voter)).collect();
-        let leader = group.leader.filter(|leader| self.fleet.is_heard(*leader));
-        let tally = group.tally(|voter| self.fleet.is_reachable(voter) && self.fleet.can_vote(voter));
+        let unreachable: Vec<NodeId> =
+            group.voters.iter().copied().filter(|voter| !self.fleet.liveness(*voter).is_available()).collect();
+        let leader = group.leader.filter(|leader| self.fleet.reach(*leader) == Reach::Direct);
+        let tally = group.tally(|voter| self.fleet.reach(voter) >= Reach::Indirect && self.fleet.liveness(voter).can_vote());
         let is_acknowledged = |leader| match self.fleet.report_of(leader) {
             _ if group.leads => group.is_acknowledged(),
             known => known.is_none_or(|known| known.condition.leads),

@@ -26,6 +26,7 @@ use crate::raft::fleet_state::FleetState;
 use crate::raft::state_machine::FleetView;
 use crate::raft::types::Command;
 use crate::raft::{Consensus, Happenings, NotDone};
+use crate::verdict::Reach;
 
 /// A node that forms a fleet gets so long: an election and a commit over the slowest links.
 const FORM_TIMEOUT: Duration = Duration::from_secs(15);
@@ -307,7 +308,7 @@ async fn change_access(fleet: &Fleet, request: &v1::InitClusterRequest) -> Resul
 /// Lets other nodes of a formed fleet vote.
 async fn change_voters(fleet: &Fleet, request: &v1::InitClusterRequest) -> Result<v1::InitClusterResponse, AdminError> {
     let fleet_id = formed_fleet(fleet)?;
-    let voters = named_voters(&fleet.directory.nodes(), &request.voters, |node| fleet.is_heard(node))?;
+    let voters = named_voters(&fleet.directory.nodes(), &request.voters, |node| fleet.reach(node) == Reach::Direct)?;
     let node_ids: Vec<u64> = voters.iter().map(|voter| voter.0).collect();
     fleet.change(Change::Voters(v1::Voters { node_ids: node_ids.clone() }), request.signed.as_ref()).await?;
     Ok(v1::InitClusterResponse { fleet_id, already: true, voters: node_ids, ..Default::default() })

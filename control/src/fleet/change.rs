@@ -20,6 +20,7 @@ use crate::error::AdminError;
 use crate::level::Feature;
 use crate::raft::NotDone;
 use crate::raft::types::Reply;
+use crate::verdict::Reach;
 
 /// How long a change waits for the next leader, and how often it looks.
 const ELECTION_MAX: Duration = Duration::from_secs(5);
@@ -152,7 +153,9 @@ impl Fleet {
     async fn expect_leader(&self) {
         let election = async {
             // Followers name a leader that has stopped until they elect the next one.
-            while self.consensus.leader().is_none_or(|leader| !self.can_vote(leader)) && self.heard_voters().is_majority() {
+            while self.consensus.leader().is_none_or(|leader| !self.liveness(leader).can_vote())
+                && self.heard_voters().is_majority()
+            {
                 tokio::time::sleep(LEADER_LOOK).await;
             }
         };
@@ -162,7 +165,7 @@ impl Fleet {
 
     /// The voters that are reachable and run Raft.
     fn heard_voters(&self) -> Tally {
-        self.consensus.group().tally(|voter| self.is_heard(voter) && self.can_vote(voter))
+        self.consensus.group().tally(|voter| self.reach(voter) == Reach::Direct && self.liveness(voter).can_vote())
     }
 
     /// Whether the fleet turns out to have evicted a node: the next leader tells.
@@ -228,11 +231,11 @@ impl Fleet {
     /// Why the fleet would be frozen without a node; `None` if it would not.
     pub(crate) fn majority_without(&self, node: NodeId) -> Option<String> {
         let group = self.consensus.group();
-        let numbers = majority_without(&group, node, |voter| self.is_available(voter))?;
+        let numbers = majority_without(&group, node, |voter| self.liveness(voter).is_available())?;
         let nodes = self.directory.nodes();
-        let others = choose_voters(nodes.iter().filter(|other| other.id() != node && self.is_available(other.id())));
-        let remedy = if !group.tally(|voter| self.is_available(voter)).is_majority() {
-            let lost = group.voters.iter().filter(|voter| **voter != node && !self.is_available(**voter));
+        let others = choose_voters(nodes.iter().filter(|other| other.id() != node && self.liveness(other.id()).is_available()));
+        let remedy = if !group.tally(|voter| self.liveness(voter).is_available()).is_majority() {
+            let lost = group.voters.iter().filter(|voter| **voter != node && !self.liveness(**voter).is_available());
             format!("start or repair the other voters first: {}", nodes.typed(lost))
         } else if others.is_empty() {
             "first add a node that is eligible to vote (`raft.voter_eligible`)".to_owned()
@@ -260,7 +263,7 @@ impl Fleet {
     }
 
     pub(super) fn not_in_time(&self) -> AdminError {
-        let tally = self.consensus.group().tally(|voter| self.is_available(voter));
+        let tally = self.consensus.group().tally(|voter| self.liveness(voter).is_available());
         AdminError::TimedOut(format!(
             "the change was not committed in time ({} of {} voters are available) and may still take effect; check \
              `causeway cluster status` before you try again",

@@ -23,7 +23,7 @@ use crate::discovery::NodeEntry;
 use crate::peers::ChannelUse;
 use crate::reports::routes::{Links, distant_nodes};
 use crate::reports::{Contact, DialError, Known};
-use crate::verdict::Log;
+use crate::verdict::{Log, Reach};
 
 /// Between updates of this node's report and routes.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
@@ -107,7 +107,7 @@ impl Fleet {
 
     fn update_routes(&self) {
         // The search takes quadratic time, and finds nothing in a full mesh.
-        let is_full_mesh = self.directory.nodes().others().all(|node| self.is_heard(node.id()));
+        let is_full_mesh = self.directory.nodes().others().all(|node| self.reach(node.id()) == Reach::Direct);
         self.view.set_routes(&if is_full_mesh { BTreeMap::new() } else { distant_nodes(self.own.id(), &self.links()) });
     }
 

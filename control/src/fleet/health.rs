@@ -99,26 +99,6 @@ impl Fleet {
         }
     }
 
-    pub(crate) fn is_heard(&self, node: NodeId) -> bool {
-        self.reach(node) == Reach::Direct
-    }
-
-    pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
-        self.reach(node) >= Reach::Indirect
-    }
-
-    pub(crate) fn is_running(&self, node: NodeId) -> bool {
-        self.reach(node) > Reach::Down
-    }
-
-    pub(crate) fn is_available(&self, node: NodeId) -> bool {
-        self.liveness(node).is_available()
-    }
-
-    pub(crate) fn can_vote(&self, node: NodeId) -> bool {
-        self.liveness(node).can_vote()
-    }
-
     /// Why this node cannot connect to `node`, and since when.
     pub(crate) fn dial_failure(&self, node: NodeId) -> Option<(DialError, Instant)> {
         match self.reports.contact(node) {
@@ -137,7 +117,7 @@ impl Fleet {
 
     /// Whether this node has what there is to know of `node`: its report, or the certainty that none can be had.
     pub(crate) fn has_been_tried(&self, node: NodeId) -> bool {
-        let is_absent = self.dial_failure(node).is_some() && !self.is_reachable(node);
+        let is_absent = self.dial_failure(node).is_some() && self.reach(node) < Reach::Indirect;
         node == self.own.id()
             || is_absent
             || self.report_of(node).is_some()
@@ -146,7 +126,10 @@ impl Fleet {
 
     /// Another running node that reports that it leads, with a quorum.
     pub(crate) fn leader_elsewhere(&self) -> Option<NodeId> {
-        self.peers_in_history().iter().find(|peer| peer.condition.leads && self.is_running(peer.node)).map(|peer| peer.node)
+        self.peers_in_history()
+            .iter()
+            .find(|peer| peer.condition.leads && self.reach(peer.node) > Reach::Down)
+            .map(|peer| peer.node)
     }
 
     /// Why `node` does not follow the log, as the end of a sentence that begins with its name.

@@ -20,6 +20,7 @@ use crate::discovery::{Discovery, NodeEntry};
 use crate::error::StartError;
 use crate::peers::{ChannelUse, PeerChannels};
 use crate::reports::{Contact, DialError};
+use crate::verdict::Reach;
 use crate::watch::micros;
 
 /// A node that cannot join for this long logs why. Seeds that were merely starting have answered by then.
@@ -191,8 +192,12 @@ impl Fleet {
 
     /// Forgets nodes outside the fleet that are not expected back: another node has their address, or a recovery gave them up.
     fn forget_departed(&self) {
-        for node in
-            self.directory.nodes().others().filter(|node| !node.admitted && !self.is_running(node.id())).map(NodeEntry::id)
+        for node in self
+            .directory
+            .nodes()
+            .others()
+            .filter(|node| !node.admitted && self.reach(node.id()) == Reach::Down)
+            .map(NodeEntry::id)
         {
             let Some((error, _)) = self.dial_failure(node) else { continue };
             if matches!(error, DialError::WrongNode { .. }) || self.standing_of(node) == Standing::GivenUp {

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Fleet;
 use crate::level::Feature;
+use crate::verdict::Reach;
 
 /// Between looks at the fleet's level, and at what keeps it from rising.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -49,7 +50,7 @@ pub(crate) async fn allow_all_spaces(fleet: Arc<Fleet>, cancel: CancellationToke
 impl Fleet {
     /// Whether a door waits for the fleet's level: here, or, as far as the leader knows, at another living node.
     fn doors_wait(&self) -> bool {
-        let elsewhere = || self.key_spaces.0.lock().iter().any(|node| self.is_heard(*node));
+        let elsewhere = || self.key_spaces.0.lock().iter().any(|node| self.reach(*node) == Reach::Direct);
         self.owner_log.wants_all_spaces() || (self.consensus.is_leader() && elsewhere())
     }
 

@@ -41,7 +41,8 @@ impl Fleet {
         let score = |node: NodeId| connected_with(node, &links).filter(|peer| group.members.contains(peer)).count();
         let could_win = |voter: NodeId| {
             let dials = |peer: NodeId| links.get(&voter).is_some_and(|dialled| dialled.contains(&peer));
-            self.is_available(voter) && group.tally(|peer| peer == voter || (dials(peer) && self.can_vote(peer))).is_majority()
+            self.liveness(voter).is_available()
+                && group.tally(|peer| peer == voter || (dials(peer) && self.liveness(peer).can_vote())).is_majority()
         };
         // A leader whose disk has stalled keeps its term, because heartbeats need no sync.
         let own_score = if self.consensus.is_disk_stalled() { 0 } else { score(self.own.id()) };
@@ -55,7 +56,7 @@ impl Fleet {
     pub(crate) fn heir_of_leadership(&self) -> Option<NodeId> {
         let status = self.consensus.status();
         let others = status.members.iter().filter(|member| member.voter && NodeId(member.node_id) != self.own.id());
-        let available = others.filter(|member| self.is_available(NodeId(member.node_id)));
+        let available = others.filter(|member| self.liveness(NodeId(member.node_id)).is_available());
         let furthest = available.max_by_key(|member| member.matched_index).map(|member| NodeId(member.node_id));
         furthest.filter(|_| self.consensus.is_leader())
     }

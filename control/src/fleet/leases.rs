@@ -18,6 +18,7 @@ use super::votes::{Member, Since, is_namesake};
 use super::{Fleet, now};
 use crate::error::AdminError;
 use crate::level::Feature;
+use crate::verdict::Reach;
 
 /// Longest reason, in bytes.
 const WHY_LEN_MAX: usize = 256;
@@ -110,7 +111,11 @@ pub(crate) async fn keep_leases(fleet: Arc<Fleet>, cancel: CancellationToken) {
         }
         let view = Arc::clone(&states.borrow());
         let leases = &fleet.leases();
-        let alive = leases.keys().filter(|holder| fleet.is_heard(**holder) && !view.fenced.contains(holder)).copied().collect();
+        let alive = leases
+            .keys()
+            .filter(|holder| fleet.reach(**holder) == Reach::Direct && !view.fenced.contains(holder))
+            .copied()
+            .collect();
         for holder in
             holders.over(leases, &alive, &aside, now()).into_iter().filter(|holder| view.fleet.leases.contains_key(holder))
         {

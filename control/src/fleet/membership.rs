@@ -71,7 +71,7 @@ impl Fleet {
     pub(super) fn look_at_members(&self) -> Vec<Member> {
         let (group, status, now) = (self.consensus.group(), self.consensus.status(), now());
         let view = Arc::clone(&self.consensus.machine().subscribe().borrow());
-        let alive = |id: NodeId| self.is_available(id) && !view.fenced.contains(&id);
+        let alive = |id: NodeId| self.liveness(id).is_available() && !view.fenced.contains(&id);
         let followed: Vec<(NodeId, bool, u64)> = status
             .members
             .iter()

@@ -18,6 +18,7 @@ use super::bootstrap::describe_all;
 use crate::data_dir::DataDir;
 use crate::identity::{FleetCa, FleetTrust, MeshTls};
 use crate::reports::DialError;
+use crate::verdict::Reach;
 
 /// Between looks at how far the other nodes are.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
@@ -180,7 +181,7 @@ impl Fleet {
         let uses_next = |node: NodeId| match self.report_of(node) {
             _ if node == self.own.id() => tls.fingerprint() == fingerprint,
             Some(known) => known.condition.presented_key == fingerprint,
-            None => self.is_heard(node) && tls.has_shown(node, authority),
+            None => self.reach(node) == Reach::Direct && tls.has_shown(node, authority),
         };
         let behind: Vec<NodeId> =
             nodes.iter().filter(|node| node.admitted && !uses_next(node.id())).map(|node| node.id()).collect();

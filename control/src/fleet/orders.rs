@@ -25,6 +25,7 @@ use crate::error::AdminError;
 use crate::identity::signer;
 use crate::level::Feature;
 use crate::raft::fleet_state::FleetState;
+use crate::verdict::Reach;
 
 /// How far the clock of the machine that signs may be off, and how long an order may be on its way. Laptops are worse at it than nodes.
 const AGE_MAX: Duration = Duration::from_secs(300);
@@ -142,17 +143,18 @@ impl Fleet {
             Request::Tunnels(action) => return tunnels::change_for(action) == *change,
         };
         let nodes = self.directory.nodes();
-        let listed = |name: &str| nodes.only(name, |node| self.is_heard(node)).ok().map(|node| node.id());
+        let listed = |name: &str| nodes.only(name, |node| self.reach(node) == Reach::Direct).ok().map(|node| node.id());
         let is = |name: &str, id: u64| listed(name).or_else(|| self.find_given_up(name)) == Some(NodeId(id));
-        let may_go =
-            |evict: &v1::EvictNodeRequest, id: u64| is(&evict.node, id) && (evict.even_if_alive || !self.is_heard(NodeId(id)));
+        let may_go = |evict: &v1::EvictNodeRequest, id: u64| {
+            is(&evict.node, id) && (evict.even_if_alive || self.reach(NodeId(id)) < Reach::Direct)
+        };
         match (wish, change) {
             (Wish::EvictNode(evict), Change::EvictNode(id)) => may_go(evict, *id),
             (Wish::EvictNode(evict), Change::EvictAtAnyCost(id)) => evict.lose_quorum && may_go(evict, *id),
             (Wish::SetDerpMapSettings(set), Change::DerpMap(settings)) => !set.dry_run && set.settings.as_ref() == Some(settings),
             (Wish::InitCluster(asked), Change::Access(access)) => asked.change_access && access_wanted(state, asked) == *access,
             (Wish::InitCluster(asked), Change::Voters(voters)) => {
-                let wanted = named_voters(&nodes, &asked.voters, |node| self.is_heard(node));
+                let wanted = named_voters(&nodes, &asked.voters, |node| self.reach(node) == Reach::Direct);
                 asked.change_voters && wanted.is_ok_and(|wanted| wanted.iter().map(|id| id.0).eq(voters.node_ids.iter().copied()))
             }
             (Wish::DrainNode(asked), Change::Lease(lease)) => {

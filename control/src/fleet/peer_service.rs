@@ -10,6 +10,7 @@ use tonic::{Request, Response, Status};
 use super::{Fleet, now, relay};
 use crate::identity::PeerIdentity;
 use crate::peers::MESSAGE_SIZE_MAX;
+use crate::verdict::Reach;
 
 /// Reports of all nodes of the largest fleet, each with a failure for every other node, fit in this.
 const REQUEST_SIZE_MAX: usize = 2 << 20;
@@ -42,7 +43,7 @@ impl Peer for PeerService {
     async fn find_predecessor(&self, request: Request<FindPredecessorRequest>) -> Result<Response<Predecessor>, Status> {
         let caller = caller(&request)?;
         let sequence = self.0.reports.of(caller, now()).map_or(0, |known| known.sequence);
-        Ok(Response::new(Predecessor { reachable: self.0.is_reachable(caller), sequence }))
+        Ok(Response::new(Predecessor { reachable: self.0.reach(caller) >= Reach::Indirect, sequence }))
     }
 
     async fn pull_claims(&self, request: Request<PullClaimsRequest>) -> Result<Response<PulledClaims>, Status> {

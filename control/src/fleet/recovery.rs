@@ -12,6 +12,7 @@ use crate::error::AdminError;
 use crate::raft::Group;
 use crate::raft::history::log_id;
 use crate::reports::DialError;
+use crate::verdict::Reach;
 
 /// A recovery reads the log once, and commits a few entries alone.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(8);
@@ -29,7 +30,7 @@ impl Fleet {
             return Err(AdminError::Refused(reason));
         }
         let voters = self.consensus.group().voters;
-        let lost: Vec<NodeId> = voters.iter().copied().filter(|voter| !self.is_running(*voter)).collect();
+        let lost: Vec<NodeId> = voters.iter().copied().filter(|voter| self.reach(*voter) == Reach::Down).collect();
         if !accepted && self.is_stranded() {
             return Err(AdminError::Refused(
                 "the fleet has split. This node can continue as the only voter, and the nodes of the other side then follow it. Changes that \
@@ -38,7 +39,7 @@ impl Fleet {
             ));
         }
         if !accepted {
-            let unable: Vec<NodeId> = voters.into_iter().filter(|voter| !self.can_vote(*voter)).collect();
+            let unable: Vec<NodeId> = voters.into_iter().filter(|voter| !self.liveness(*voter).can_vote()).collect();
             return Err(AdminError::Refused(format!(
                 "quorum is lost: {} cannot vote. If you can start or repair them, do that instead, and nothing is lost. Otherwise this node, \
                  which has the longest log of those that it reaches, can continue as the only voter. Changes that only the others had stored \
@@ -76,11 +77,11 @@ impl Fleet {
         let leases = self.leases();
         let is_awaited = |voter: NodeId| {
             leases.get(&voter).is_some_and(|lease| !lease.reason().is_permanent())
-                && !self.is_running(voter)
+                && self.reach(voter) == Reach::Down
                 // If another node answers at its address, the machine was rebuilt.
                 && self.dial_failure(voter).is_none_or(|(error, since)| now() - since < SILENCE_MAX && !matches!(error, DialError::WrongNode { .. }))
         };
-        let suffice = group.tally(|voter| self.can_vote(voter) || is_awaited(voter)).is_majority();
+        let suffice = group.tally(|voter| self.liveness(voter).can_vote() || is_awaited(voter)).is_majority();
         group.voters.iter().copied().filter(|voter| suffice && is_awaited(*voter)).collect()
     }
 
@@ -93,7 +94,9 @@ impl Fleet {
         if self.consensus.is_changing_history() && !is_given_up {
             return Some("there is nothing to recover: a recovery is in progress".to_owned());
         }
-        if !is_stranded && (group.tally(|voter| self.can_vote(voter)).is_majority() || self.leader_elsewhere().is_some()) {
+        if !is_stranded
+            && (group.tally(|voter| self.liveness(voter).can_vote()).is_majority() || self.leader_elsewhere().is_some())
+        {
             return Some(format!(
                 "there is nothing to recover: a majority of the voters ({}) is running. If they have no leader, `causeway cluster status` shows which links fail",
                 self.names_of(&group.voters.into_iter().collect::<Vec<_>>())
@@ -124,7 +127,7 @@ impl Fleet {
         }
         let nodes = self.directory.nodes();
         // A node's report can arrive before the first connection to it has either succeeded or failed.
-        let is_known = |node| self.has_been_tried(node) && (self.is_running(node) || self.dial_failure(node).is_some());
+        let is_known = |node| self.has_been_tried(node) && (self.reach(node) > Reach::Down || self.dial_failure(node).is_some());
         if let Some(node) = nodes.others().find(|node| node.admitted && !is_known(node.id())) {
             return Some(format!("the state of {} is not known yet: try again in a few seconds", self.name_of(node.id())));
         }
@@ -134,9 +137,9 @@ impl Fleet {
         };
         let able = peers.iter().filter(|peer| {
             if is_stranded {
-                (peer.condition.given_up || peer.condition.ahead_of_leader) && self.is_running(peer.node)
+                (peer.condition.given_up || peer.condition.ahead_of_leader) && self.reach(peer.node) > Reach::Down
             } else {
-                self.can_vote(peer.node)
+                self.liveness(peer.node).can_vote()
             }
         });
         let best = able

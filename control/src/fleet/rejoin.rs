@@ -17,6 +17,7 @@ use crate::error::{AdminError, Fatal};
 use crate::raft::history::Branch;
 use crate::raft::types::GROUP_ID;
 use crate::reports::Known;
+use crate::verdict::Reach;
 
 const FORMAT_VERSION: u32 = 1;
 
@@ -69,7 +70,7 @@ impl Fleet {
     /// The mesh addresses of the running peers whose report is `wanted`.
     fn addresses_of(&self, wanted: impl Fn(&Known) -> bool) -> Vec<String> {
         let nodes = self.directory.nodes();
-        let is_wanted = |node| self.is_running(node) && self.report_of(node).is_some_and(|known| wanted(&known));
+        let is_wanted = |node| self.reach(node) > Reach::Down && self.report_of(node).is_some_and(|known| wanted(&known));
         nodes.others().filter(|node| is_wanted(node.id())).map(|node| node.record.mesh_addr.clone()).collect()
     }
 }

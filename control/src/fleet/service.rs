@@ -25,6 +25,7 @@ use crate::raft::committed_claim;
 use crate::raft::fleet_state::check_record;
 use crate::raft::types::{Command, Reply};
 use crate::refusals::{CallRefused, CallsRefused};
+use crate::verdict::Reach;
 
 /// Nodes named in an answer to an introduction.
 const NAMED_NODES_MAX: usize = 256;
@@ -79,7 +80,7 @@ impl FleetService {
     async fn dial_back(&self, record: &v1::NodeRecord) -> Option<String> {
         let (fleet, node) = (&self.fleet, NodeId(record.node_id));
         let is_member = fleet.consensus.machine().read(|state| state.fleet.nodes.contains_key(&node));
-        if !fleet.consensus.is_leader() || is_member || fleet.is_reachable(node) {
+        if !fleet.consensus.is_leader() || is_member || fleet.reach(node) >= Reach::Indirect {
             return None;
         }
         let request = v1::DescribeRequest { caller: Some(fleet.introduction()) };

@@ -12,6 +12,7 @@ use super::{Fleet, now};
 use crate::presence::OWNERS_MAX;
 use crate::raft::history::Branch;
 use crate::reports::DialError;
+use crate::verdict::Reach;
 
 /// A sighting outlasts two rounds of introductions.
 const SIGHTING_AGE_MAX: Duration = Duration::from_secs(15);
@@ -158,7 +159,7 @@ impl Fleet {
         let recovered = self.consensus.given_up_by().map(|recovery| (NodeId(recovery.id().1), Rift::Recovered));
         let behind = self.consensus.leader_behind().map(|leader| (leader, Rift::LeaderBehind));
         let nodes = self.directory.nodes();
-        let others = nodes.others().map(|node| node.id()).filter(|node| self.is_running(*node)).filter_map(|node| {
+        let others = nodes.others().map(|node| node.id()).filter(|node| self.reach(*node) > Reach::Down).filter_map(|node| {
             let is_ahead = || self.report_of(node).is_some_and(|known| known.condition.ahead_of_leader);
             match self.standing_of(node) {
                 Standing::GivenUp if recovered.is_none() => Some((node, Rift::GivenUp)),

@@ -7,6 +7,7 @@ use super::{Seen, Status};
 use crate::discovery::NodeEntry;
 use crate::fleet::{choose_voters, conflicts};
 use crate::raft::Group;
+use crate::verdict::Reach;
 
 impl Status {
     /// Failures of the fleet, and those of this node that it does not report to its peers.
@@ -45,7 +46,7 @@ impl Status {
     pub fn wrong_mesh_key(&self) -> Option<String> {
         let (others, nodes) = (self.fleet.members_with_other_key(), self.fleet.directory.nodes());
         let [(_, error), _, ..] = &others[..] else { return None };
-        nodes.others().all(|node| !self.fleet.is_heard(node.id())).then(|| {
+        nodes.others().all(|node| self.fleet.reach(node.id()) < Reach::Direct).then(|| {
             format!(
                 "this node is cut off from the fleet ({error}; ours is {}). If it missed a key rotation, put the fleet's key into `mesh_key_file` and reload",
                 self.fleet.peers.fingerprint()
@@ -63,7 +64,7 @@ impl Status {
 
     pub(super) fn warnings(&self, group: &Group) -> Vec<Finding> {
         let nodes = self.fleet.directory.nodes();
-        let alive: Vec<&NodeEntry> = nodes.iter().filter(|node| self.fleet.is_heard(node.id())).collect();
+        let alive: Vec<&NodeEntry> = nodes.iter().filter(|node| self.fleet.reach(node.id()) == Reach::Direct).collect();
         let conflicts = conflicts::among(alive.iter().map(|node| &node.record));
         let mut warnings: Vec<Finding> = conflicts.into_iter().map(|conflict| Code::NodesConflict.of_fleet(conflict)).collect();
         let waiting = self.fleet.doors_wait_because().map(|why| format!("a tunnel protocol refuses its clients: {why}"));

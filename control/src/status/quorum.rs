@@ -11,7 +11,7 @@ impl Status {
         if voters.is_empty() || seen.quorum || stopped.is_some() {
             return None;
         }
-        let tally = seen.group.tally(|voter| self.fleet.can_vote(voter));
+        let tally = seen.group.tally(|voter| self.fleet.liveness(voter).can_vote());
         let elsewhere = self.fleet.leader_elsewhere();
         let awaited = self.fleet.awaited_voters(&seen.group);
         let is_planned = !tally.is_majority() && tally.unable.iter().all(|voter| awaited.contains(voter));
