@@ -90,7 +90,7 @@ impl Fleet {
                 && group.tally(|voter| self.log_of(voter) > Log::Unusable).is_majority(),
             can_vote: group.stopped.is_none() && !self.consensus.is_disk_stalled() && progress.last_log.is_some(),
             raft_fault: shortened(&check.raft_fault(self, &group, &progress).unwrap_or_default()),
-            clock_fault: clocks::fault(&self.clock_offsets()).unwrap_or_default(),
+            clock_fault: self.clock_fault().unwrap_or_default(),
             mesh_key: keys.0,
             next_mesh_key: keys.1.unwrap_or_default(),
             presented_key: self.peers.fingerprint(),

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::Progress;
 
-use super::{Fleet, now};
+use super::{Fleet, clocks, now};
+use crate::presence::clock::AHEAD_MAX_US;
 use crate::raft::Group;
 use crate::raft::history::{Branch, HistoryId};
 use crate::reports::{Contact, DialError, Known, have_diverged};
@@ -77,12 +78,16 @@ impl Fleet {
 
     pub(crate) fn reach(&self, node: NodeId) -> Reach {
         // The last report of a node that has just died is still recent, but was made before its connections failed.
-        let since_failure = |known: Arc<Known>| self.dial_failure(node).is_some_and(|(_, since)| known.made_at > since);
+        let runs = |known: Arc<Known>| match self.dial_failure(node) {
+            Some((_, since)) => known.made_at > since,
+            // It answers calls, but its claims are refused if their timestamps are far ahead.
+            None => !known.condition.clock_fault.is_empty(),
+        };
         if node == self.own.id() || self.view.hears(node) {
             Reach::Direct
         } else if !self.view.transits(node).is_empty() {
             Reach::Indirect
-        } else if self.report_of(node).is_some_and(since_failure) {
+        } else if self.report_of(node).is_some_and(runs) {
             Reach::Undialable
         } else {
             Reach::Down
@@ -147,8 +152,16 @@ impl Fleet {
         failures.filter(|(_, error)| matches!(error, DialError::MeshKey(_))).collect()
     }
 
+    /// What is wrong with this node's clock, as the end of a sentence that begins with its name.
+    pub(super) fn clock_fault(&self) -> Option<String> {
+        let is_ahead = self.view.clock().highest_us() > self.fleet_time_us().saturating_add(AHEAD_MAX_US);
+        let ahead =
+            "has used a clock that was over 1 h ahead, so its peers refuse its claims: restart it once its clock is right";
+        clocks::fault(&self.clock_offsets()).or_else(|| (is_ahead && self.directory.nodes().len() > 1).then(|| ahead.to_owned()))
+    }
+
     /// The clocks of the members that answer, less this node's.
-    pub(super) fn clock_offsets(&self) -> Vec<i64> {
+    fn clock_offsets(&self) -> Vec<i64> {
         let nodes = self.directory.nodes();
         let offset = |contact| if let Contact::Answered { clock_offset_us } = contact { Some(clock_offset_us) } else { None };
         nodes.others().filter(|node| node.admitted).filter_map(|node| offset(self.reports.contact(node.id())?)).collect()

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
 use crate::Usability;
+use crate::presence::clock::AHEAD_MAX_US;
 
 fn only_voter(name: &str, expected_nodes: u32) -> v1::InitClusterRequest {
     v1::InitClusterRequest { voters: vec![name.to_owned()], ..init(expected_nodes) }
@@ -46,6 +47,10 @@ async fn faults_of_a_running_node_have_codes_at_its_peers() {
     assert!(a.finds(Code::ReleaseTooOld).await.starts_with("node `c1`"));
     ahead.store(60, Ordering::Relaxed);
     assert!(a.finds(Code::NodeClockWrong).await.starts_with("node `c1`"));
+    // Timestamps never go back, so a large jump outlasts the clock's repair.
+    c.handles.view.clock().observe(c.handles.status.fleet.now_us() + 2 * AHEAD_MAX_US);
+    ahead.store(0, Ordering::Relaxed);
+    eventually("the remedy", async || a.finds(Code::NodeClockWrong).await.contains("restart it once")).await;
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
 
