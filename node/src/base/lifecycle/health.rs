@@ -100,12 +100,10 @@ impl Health {
         messages(self.warning_findings())
     }
 
-    /// The findings behind [`Self::warnings`]. Failures come first, because peers keep only the first few.
+    /// The findings behind [`Self::warnings`].
     pub(crate) fn warning_findings(&self) -> Vec<Finding> {
         let transient = self.findings(|cause| cause.keeps_clients_out() && !cause.is_fault());
-        let mut findings: Vec<_> = self.warnings.read().iter().flat_map(|check| check()).chain(transient).collect();
-        findings.sort_by_key(|finding| finding.severity);
-        findings
+        self.warnings.read().iter().flat_map(|check| check()).chain(transient).collect()
     }
 
     /// Faults that clients see if they connect directly, and that a proxy in front may hide.

@@ -170,6 +170,11 @@ impl<S: Source> Cached<S> {
         self.shared.availability.observe(network, self.label(), probe).await;
     }
 
+    /// Whether the source has ever allowed or denied a key.
+    pub(super) fn has_decided(&self) -> bool {
+        self.shared.answers.lock().decided_at.is_some()
+    }
+
     pub(super) fn outage(&self) -> Option<Failure> {
         self.shared.availability.outage()
     }

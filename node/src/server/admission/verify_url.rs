@@ -1,6 +1,7 @@
 //! The admission URL: a POST per client, as stock relays send it (`derp.md` section 10).
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,13 +26,24 @@ pub struct VerifyUrl {
     url: Uri,
     fail_open: bool,
     client: HttpClient,
+    /// Whether the latest query was answered with HTTP 401 or 403.
+    is_forbidding: AtomicBool,
 }
 
 impl VerifyUrl {
     /// `tls` is for `https`; with `fail_open`, no answer counts as a yes.
     #[must_use]
     pub fn new(url: Uri, fail_open: bool, tls: Arc<ClientConfig>, runtime: Handle, tasks: Tasks) -> Self {
-        Self { url, fail_open, client: HttpClient::new(Transport::Tcp { tls }, runtime, tasks) }
+        Self {
+            url,
+            fail_open,
+            client: HttpClient::new(Transport::Tcp { tls }, runtime, tasks),
+            is_forbidding: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn is_forbidding(&self) -> bool {
+        self.is_forbidding.load(Ordering::Relaxed)
     }
 
     /// The URL without its path and query, which may hold a secret.
@@ -46,6 +58,7 @@ impl VerifyUrl {
         *request.uri_mut() = self.url.clone();
         let response = self.client.ask(request).await?;
         let status = response.status();
+        self.is_forbidding.store(matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), Ordering::Relaxed);
         if status != StatusCode::OK {
             drain(response.into_body()).await;
             return Ok(Err(if status.is_server_error() {

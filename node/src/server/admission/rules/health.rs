@@ -62,7 +62,15 @@ impl NetworkRules {
                     }
                     _ => "start the service, or correct `verify_url` or `verify_url_ca_file`",
                 };
-                Some((Severity::Failure, text(&format_args!("verify_url ({})", url.source().origin()), effect, &why, remedy)))
+                let source = format!("verify_url ({})", url.source().origin());
+                // Some services refuse unknown keys this way. A failure would take an idle node out of the DERP map permanently.
+                if otherwise == Decision::Deny(Denial::UrlStatus) && url.source().is_forbidding() && !url.has_decided() {
+                    return Some((
+                        Severity::Warning,
+                        format!("admission source {source} has admitted no client yet: {why}; {remedy}"),
+                    ));
+                }
+                Some((Severity::Failure, text(&source, effect, &why, remedy)))
             }
             Rule::Tailscaled(daemon) => {
                 let (Failure { otherwise, why }, socket) = (daemon.outage()?, daemon.source().socket.display());

@@ -45,11 +45,13 @@ async fn every_kind_of_source_is_reported_and_recovers_without_a_login() {
     let [socket, list] = ["socket", "list"].map(|name| dir.path().join(name));
     let (api, api_address) = Server::tcp(Behaviour::Answer(401, r#"{"message":"revoked"}"#.into())).await;
     let (missing, missing_address) = Server::tcp(Behaviour::Answer(404, String::new())).await;
+    let (forbidding, forbidding_address) = Server::tcp(Behaviour::Answer(403, String::new())).await;
     let (closing, address) = Server::tcp(Behaviour::Close).await;
     let text = [
         format!("sources = ['verify_url']\nverify_url = 'http://{address}/sesame?token=sesame'\nfail_open = true\n"),
         by_api(dir.path(), api_address),
         by_url("url", missing_address),
+        by_url("strict", forbidding_address),
         format!("[[networks]]\nname = 'daemon'\ntailscaled_socket = '{}'\n", socket.display()),
         by_list("list", dir.path(), &[key()]),
         by_list("empty", dir.path(), &[]),
@@ -60,6 +62,7 @@ async fn every_kind_of_source_is_reported_and_recovers_without_a_login() {
     let expected = [
         (Severity::Failure, ["network api:", "tailscale_api", "all logins are refused", "revoked; check the OAuth client"]),
         (Severity::Failure, ["network url:", "404", "new clients are refused, and so are known ones", "check the path"]),
+        (Severity::Warning, ["network strict:", "403", "has admitted no client yet", "check the path"]),
         (Severity::Failure, ["network daemon:", socket.to_str().unwrap(), "new clients are refused", "socket's directory"]),
         (Severity::Warning, ["network list:", list.to_str().unwrap(), "remain listed: 1", "correct the file"]),
         (Severity::Failure, ["network empty:", "the file is empty", "no client can log in", "correct the file"]),
@@ -71,6 +74,7 @@ async fn every_kind_of_source_is_reported_and_recovers_without_a_login() {
 
     api.behave(Behaviour::TailscaleApi("[]".into()));
     missing.behave(Behaviour::allow(false));
+    forbidding.behave(Behaviour::allow(false));
     closing.behave(Behaviour::allow(false));
     let _daemon = Server::unix(Behaviour::Daemon("Running", 404), &socket);
     for name in ["list", "empty"] {
