@@ -51,7 +51,7 @@ pub(super) fn exit_codes(path: &str) -> &'static [(u8, &'static str)] {
             (0, "Success"),
             (1, "The operation failed"),
             (2, "Invalid usage: a flag, environment variable or input file is wrong"),
-            (3, "Not found (node, key, region or file), or a node did not leave in time"),
+            (3, "Not found (node, key, region or file), or a node did not leave or rejoin in time"),
             (4, "The node is unreachable or did not respond in time"),
             (6, "`terraform guard` rejected the plan"),
         ],
