@@ -40,10 +40,14 @@ impl SelfCheck {
         if let Some((leader, diverged)) = leader.and_then(|leader| Some((leader.node, have_diverged(own, &leader.progress)?))) {
             self.diverged = diverged.then(|| {
                 format!(
-                    "has different state from the leader, {}, at the same log index. Run `causeway node rejoin` on it, or evict the leader if all other nodes report this",
+                    "has different state from the leader, {}, at the same log index. Run `causeway node rejoin --accept-loss` on it, or evict the leader if all other nodes report this",
                     fleet.name_of(leader)
                 )
             });
+        }
+        // Two logs that have forked cannot be compared, and the split has its own finding and remedy.
+        if fleet.consensus.leader_behind().is_some() || peers.iter().any(|peer| peer.condition.ahead_of_leader) {
+            (self.due, self.diverged) = (None, None);
         }
         let lags = self.due.is_some_and(|(index, since)| own.applied_index < index && now().duration_since(since) >= LAG_MAX);
         let lag = lags.then(|| {

@@ -110,7 +110,7 @@ impl Fleet {
                 SILENCE_MAX.as_secs() / 60
             ));
         }
-        if let Some(reason) = group.stopped.filter(|_| !is_given_up) {
+        if let Some(reason) = group.stopped.filter(|_| !is_given_up || self.consensus.is_damaged()) {
             return Some(format!("Raft is not running on this node ({reason}): repair it, or recover on another node"));
         }
         if self.consensus.is_rebuilding() {

@@ -88,8 +88,8 @@ impl Instance {
         metrics
     }
 
-    fn is_damaged(&self) -> bool {
-        self.outage().is_some_and(|outage| outage.remedy != Remedy::RepairDisk)
+    pub(super) fn is_damaged(&self) -> bool {
+        self.outage().is_some_and(|outage| matches!(outage.remedy, Remedy::DiscardLog | Remedy::Rejoin))
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -241,7 +241,10 @@ impl Supervisor {
     async fn stand_down(&self, instance: &Instance) {
         let mut stored = None;
         while let Some(recovery) = self.given_up_by().filter(|_| !self.recovering.load(Ordering::Relaxed)) {
-            *instance.replaced_because.lock() = Some(Outage::new("a recovery gave it up"));
+            if !instance.is_damaged() {
+                *instance.replaced_because.lock() =
+                    Some(Outage { reason: "a recovery gave it up".to_owned(), remedy: Remedy::EndSplit });
+            }
             let id = recovery.id();
             if stored != Some(id) && self.launcher.storage.mark_given_up(recovery).is_ok() {
                 tracing::error!(origin = %NodeId(id.1), "a recovery gave up this node, which keeps relaying; see `causeway cluster status`");

@@ -220,6 +220,11 @@ impl Consensus {
         self.supervisor.given_up_by()
     }
 
+    /// Whether Raft has stopped because its files are damaged or missing.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.instance().is_damaged()
+    }
+
     /// The leader, if it lacks entries that this node has committed.
     pub(crate) fn leader_behind(&self) -> Option<NodeId> {
         self.instance().reversion.leader()

@@ -11,6 +11,8 @@ pub(super) enum Remedy {
     DiscardLog,
     /// The files are damaged or missing, and with them the votes that other nodes rely on.
     Rejoin,
+    /// The files are intact, but belong to the side of a split that stood down.
+    EndSplit,
 }
 
 /// Displays as the end of a sentence that begins with the node's name.
@@ -32,6 +34,7 @@ impl fmt::Display for Outage {
         let remedy = match self.remedy {
             Remedy::RepairDisk => "It rejoins by itself once its disk accepts writes; for any other cause, restart it",
             Remedy::DiscardLog => "Delete `raft` in its data directory; it then rebuilds its log by itself",
+            Remedy::EndSplit => "The `fleet_split` finding has the remedy",
             Remedy::Rejoin => {
                 "Run `causeway node rejoin --accept-loss` on it. If no node has a log left, create the empty file `identity/rejoin` in its data directory and restart it"
             }

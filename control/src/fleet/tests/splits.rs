@@ -183,6 +183,8 @@ async fn with_a_restored_voter(copied_while_running: bool) -> (TestFleet, Vec<Te
     nodes.insert(0, fleet.restart(voter).await);
     for node in &nodes {
         assert_advises(node, "raft recover", "b1").await;
+        let codes = || node.handles.status.cluster_with_findings().1.into_iter().map(|finding| finding.code);
+        eventually("no competing remedy", async || codes().all(|code| code != Code::RaftFault)).await;
         assert_frozen(node).await;
     }
     (fleet, nodes)
