@@ -99,8 +99,8 @@ sim: ## Replays one run of the control plane's simulation (SEED=n), or tries a r
 	@$(SCRIPTS)/sim $(or $(SEED),$(SEEDS))
 
 .PHONY: sim-test
-sim-test: ## Replays the rare seeds that once violated an invariant; `make test` has the common ones
-	@$(SCRIPTS)/test 'test(rare_seeds_)' --run-ignored only
+sim-test: ## Replays the simulation's schedules for rare faults; `make test` has the common ones
+	@$(SCRIPTS)/test 'test(rare_schedules_)' --run-ignored only
 
 .PHONY: chaos
 chaos: ## Applies random faults to real processes in network namespaces, under traffic (SEED=1 MINUTES=20; needs root)

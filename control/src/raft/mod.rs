@@ -498,10 +498,11 @@ impl Consensus {
     }
 
     /// Drops everything that the snapshot holds from the log, so that a new member needs the snapshot.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) async fn purge(&self) {
-        let snapshot = self.metrics().snapshot.expect("there is a snapshot");
-        self.raft().expect("Raft runs").trigger().purge_log(snapshot.index).await.expect("raft runs");
+        if let (Ok(raft), Some(snapshot)) = (self.raft(), self.metrics().snapshot) {
+            drop(raft.trigger().purge_log(snapshot.index).await);
+        }
     }
 
     /// Takes a snapshot whenever more than `bytes_min`, or the last snapshot's size, was appended since the last one.

@@ -1,7 +1,10 @@
 //! What the simulation and the benchmarks need beyond [`Handles`].
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use causeway_proto::id::NodeId;
+use futures::future::BoxFuture;
 use prost::Message;
 use tokio::sync::mpsc;
 
@@ -78,5 +81,59 @@ pub fn state_checksum(handles: &Handles) -> u32 {
     handles.status.fleet.consensus.machine().read(|state| {
         let owners = format!("{:?}", state.table.owners().collect::<Vec<_>>());
         crc32c::crc32c_append(crc32c::crc32c(&state.fleet.to_snapshot().encode_to_vec()), owners.as_bytes())
+    })
+}
+
+/// A fleet and one of its histories. Nodes on the same side share a log.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Side {
+    pub fleet_id: String,
+    /// Generation and origin.
+    pub history: (u64, u64),
+}
+
+/// The membership that a node has applied.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default)]
+pub struct Replica {
+    /// `None` in no fleet, and between two histories.
+    pub side: Option<Side>,
+    pub members: Vec<NodeId>,
+    /// Evicted, or given up by a recovery.
+    pub removed: Vec<NodeId>,
+}
+
+#[doc(hidden)]
+#[must_use]
+pub fn replica(handles: &Handles) -> Replica {
+    let view = Arc::clone(&handles.status.fleet.consensus.machine().subscribe().borrow());
+    let fleet = &view.fleet;
+    let side =
+        view.history.filter(|_| !fleet.fleet_id.is_empty()).map(|history| Side { fleet_id: fleet.fleet_id.clone(), history });
+    Replica { side, members: fleet.nodes.keys().copied().collect(), removed: fleet.evicted.keys().copied().collect() }
+}
+
+/// The voters in the node's log: the old and the new ones during a change.
+#[doc(hidden)]
+#[must_use]
+pub fn voter_sets(handles: &Handles) -> Vec<BTreeSet<NodeId>> {
+    handles.status.fleet.consensus.group().voter_sets
+}
+
+/// Takes a snapshot and purges the log behind it, if Raft runs.
+#[doc(hidden)]
+#[must_use]
+pub fn compact(handles: &Handles) -> BoxFuture<'static, ()> {
+    let consensus = handles.status.fleet.consensus.clone();
+    Box::pin(async move {
+        let applied = consensus.status().applied_index;
+        let mut happenings = consensus.happenings();
+        if consensus.snapshot().await.is_ok() {
+            while consensus.status().snapshot_index < applied {
+                happenings.next().await;
+            }
+            consensus.purge().await;
+        }
     })
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use causeway_control::presence::PresenceView;
 use causeway_node::router::decide::{Action, Arrival, Claimed, Local, RouteQuery, Tables, decide};
-use causeway_proto::id::{Epoch, NodeId};
+use causeway_proto::id::NodeId;
 use causeway_proto::key::NodePublic;
 use causeway_proto::packet::{PATH_LEN_MAX, Path, Route};
 use causeway_proto::presence::Rank;
@@ -34,7 +34,8 @@ pub(crate) struct Clients {
 pub(crate) struct Connection {
     pub(crate) key: NodePublic,
     pub(crate) machine: usize,
-    node: (NodeId, Epoch),
+    /// When the process that it is connected to started.
+    process: Duration,
     pub(crate) rank: Rank,
     since: Duration,
 }
@@ -42,6 +43,7 @@ pub(crate) struct Connection {
 struct NodeTables<'a> {
     view: &'a PresenceView,
     holds_destination: bool,
+    link_is_up: &'a dyn Fn(NodeId) -> bool,
 }
 
 impl Tables for NodeTables<'_> {
@@ -57,9 +59,8 @@ impl Tables for NodeTables<'_> {
         false
     }
 
-    /// A packet link is dialled in the same direction as the watch stream, and fails with it.
     fn link_is_up(&self, node: NodeId) -> bool {
-        self.view.hears(node)
+        (self.link_is_up)(node)
     }
 
     fn transits(&self, target: NodeId) -> Vec<NodeId> {
@@ -70,7 +71,33 @@ impl Tables for NodeTables<'_> {
 impl World {
     /// The process that a client is connected to, unless it has exited.
     pub(crate) fn holder(&self, connection: &Connection) -> Option<Rc<Process>> {
-        self.process(connection.machine).filter(|process| (process.id(), process.handles.epoch) == connection.node)
+        self.process(connection.machine).filter(|process| process.started_at == connection.process)
+    }
+
+    /// Whether the node of `from` has an address for `to`, and the network carries packets there.
+    fn has_packet_link(&self, from: usize, to: NodeId) -> bool {
+        self.machine_of(to.0).is_some_and(|to| {
+            self.has_address(from, to) && self.process(to).is_some() && self.hardware.lock().carries_packets(from, to)
+        })
+    }
+
+    /// Tells each control plane which of its packet links are down, as the node does.
+    pub(crate) fn report_packet_links(&self) {
+        for (machine, process) in self.running() {
+            let heard = process.handles.view.live_nodes().borrow().to_vec();
+            let dead = heard.into_iter().filter(|node| !self.has_packet_link(machine, *node));
+            process.handles.status.set_dead_links(dead.map(|node| (node, "timed out".to_owned())).collect());
+        }
+    }
+
+    pub(crate) fn disconnect_clients(&mut self, machine: usize) {
+        for client in 0..CLIENTS {
+            if let Some(old) = self.clients.connections[client].take_if(|old| old.machine == machine)
+                && let Some(process) = self.holder(&old)
+            {
+                process.handles.owner_log.release(old.key.into(), old.rank, true);
+            }
+        }
     }
 
     pub(crate) fn move_clients(&mut self) {
@@ -87,21 +114,20 @@ impl World {
             self.clients.connections[client] = running.choose(&mut self.rng).map(|(machine, process)| {
                 let now = self.hardware.wall_clock(*machine)().duration_since(std::time::UNIX_EPOCH).unwrap();
                 let rank = process.handles.owner_log.claim(key.into(), true, now.as_micros() as u64).unwrap();
-                Connection { key, machine: *machine, node: (process.id(), process.handles.epoch), rank, since: self.now() }
+                Connection { key, machine: *machine, process: process.started_at, rank, since: self.now() }
             });
         }
     }
 
     /// Sends a packet from every node to every client.
     pub(crate) fn send_packets(&mut self) -> Checked {
-        let members = self.undisputed_members();
         for to in self.clients.connections.into_iter().flatten() {
             let is_settled = self.stable_for() >= BOUND && to.since + LOGIN_BOUND <= self.now();
             for (from, _) in self.running() {
                 let outcome = self.walk(from, &to)?;
                 self.clients.delivered += u64::from(outcome.is_ok());
                 if let Err(why) = outcome {
-                    let must_arrive = is_settled && self.has_path(&members, from, to.machine);
+                    let must_arrive = is_settled && self.has_path(from, to.machine);
                     invariant!(!must_arrive, "reachability: a packet from n{from} to a client of n{} {why}", to.machine);
                 }
             }
@@ -109,21 +135,13 @@ impl World {
         Ok(())
     }
 
-    /// The running machines whose node every running node counts as a member.
-    pub(crate) fn undisputed_members(&self) -> Vec<usize> {
-        let running = self.running();
-        let sets: Vec<_> = running.iter().map(|(_, process)| process.handles.nodes.borrow().clone()).collect();
-        let in_fleet = || sets.iter().filter(|set| set.iter().any(|node| node.admitted));
-        let is_member = |id| in_fleet().count() > 0 && in_fleet().all(|set| set.get(id).is_some_and(|node| node.admitted));
-        running.iter().filter(|(_, process)| is_member(process.id())).map(|(machine, _)| *machine).collect()
-    }
-
-    fn has_path(&self, members: &[usize], from: usize, to: usize) -> bool {
-        let hardware = self.hardware.lock();
-        let mut reached: Vec<usize> = members.iter().copied().filter(|member| *member == from).collect();
+    fn has_path(&self, from: usize, to: usize) -> bool {
+        let is_link = |from, to| self.are_peers(from, to) && self.hardware.lock().carries_packets(from, to);
+        let is_known = |machine: &usize| self.is_member_for(from, *machine) && self.is_member_for(*machine, to);
+        let mut reached = vec![from];
         for _ in 1..PATH_LEN_MAX {
-            let is_reached = |next: &usize| reached.iter().any(|known| hardware.can_dial(*known, *next));
-            reached = members.iter().copied().filter(is_reached).collect();
+            reached =
+                (0..self.size()).filter(is_known).filter(|next| reached.iter().any(|known| is_link(*known, *next))).collect();
         }
         reached.contains(&to)
     }
@@ -134,7 +152,9 @@ impl World {
         let mut process = self.process(machine).unwrap();
         let origin = process.id();
         loop {
-            let tables = NodeTables { view: &process.handles.view, holds_destination: machine == to.machine };
+            let link_is_up = |node| self.has_packet_link(machine, node);
+            let tables =
+                NodeTables { view: &process.handles.view, link_is_up: &link_is_up, holds_destination: machine == to.machine };
             let decision =
                 decide(process.id(), &tables, &RouteQuery { src: &src, dst: &to.key, arrival: &arrival, ignore_local: false });
             let Action::Forward { next_hop, rank_used, redirects } = decision.action else {
@@ -144,7 +164,7 @@ impl World {
             };
             invariant!(path.push(process.id()).is_ok(), "reachability: n{machine} forwards a packet beyond the hop limit");
             invariant!(!path.contains(next_hop), "reachability: n{machine} sends a packet into a loop");
-            let next = self.machine_of(next_hop.0).filter(|next| self.hardware.lock().can_dial(machine, *next));
+            let next = self.machine_of(next_hop.0).filter(|next| self.hardware.lock().carries_packets(machine, *next));
             let Some((next, receiver)) = next.and_then(|next| Some((next, self.process(next)?))) else {
                 return Ok(Err(format!("is sent from n{machine} into a dead link")));
             };

@@ -1,24 +1,51 @@
 //! The start and the end of a run. Invariant 5: when the faults stop, the fleet becomes healthy, by itself or by the commands that it names.
 
+use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::time::Duration;
 
+use causeway_proto::checks::{Code, Finding};
+use causeway_proto::id::NodeId;
+
 use crate::clients::BOUND;
-use crate::plan::Action;
+use crate::hardware::Disk;
+use crate::plan::{Action, Formation};
+use crate::process::{Exit, Process};
 use crate::world::{Checked, World, invariant};
 
-const REPAIR_ROUNDS_MAX: usize = 8;
+/// The operator waits this long for a command to show its effect.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(8);
+/// The fleet may go this long without being healthy or naming a remedy that is accepted.
+const STUCK_MAX: Duration = Duration::from_secs(45);
+
+/// What a message tells the operator to do, in the order in which the operator tries them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Remedy {
+    /// Create `identity/rejoin` on an evicted machine.
+    Readmit(usize),
+    DeleteLog(usize),
+    Rejoin(usize),
+    Recover(usize),
+    Evict(NodeId),
+    Init,
+    /// Create `identity/rejoin` and restart, if no node has a log.
+    Reset(usize),
+}
 
 impl World {
-    fn is_healthy(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         let running = self.running();
         let is_healthy = |status: causeway_rpc::wire::v1::ClusterStatus| status.healthy && status.nodes.len() == self.size();
         running.len() == self.size() && running.iter().all(|(_, process)| is_healthy(process.status()))
     }
 
-    pub(crate) fn form_fleet(&mut self) -> Checked {
+    pub(crate) fn form_fleet(&mut self, formation: Formation) -> Checked {
         self.history.paused = true;
+        self.apply(Action::StartAll)?;
         self.run_until(BOUND, |world| world.running().len() == world.size())?;
-        self.init(0);
+        if formation == Formation::Init {
+            self.init(0, self.size());
+        }
         invariant!(self.run_until(BOUND, Self::is_healthy)?, "convergence: the fleet does not form");
         self.history.paused = false;
         let voter = self.any_voter().unwrap();
@@ -29,76 +56,113 @@ impl World {
 
     pub(crate) fn converge(&mut self) -> Checked {
         self.log("all faults end");
-        for machine in &mut self.hardware.lock().machines {
-            (machine.disk_full, machine.write_failed_at, machine.clock_offset_s) = (false, None, 0);
+        for machine in 0..self.size() {
+            self.hardware.lock().machines[machine].clock_offset_s = 0;
+            self.set_disk(machine, Disk::Sound);
+            self.write_usage(machine);
         }
-        self.apply(Action::HealNetwork);
-        self.apply(Action::StartAll);
+        self.apply(Action::HealNetwork)?;
+        self.apply(Action::StartAll)?;
         self.disturb();
         self.clients.frozen = true;
-        for round in 0.. {
-            let is_done = |world: &Self| world.is_healthy() && !world.history.forked;
-            if self.run_until(BOUND + Duration::from_secs(5), is_done)? {
-                break;
+        // No remedy is applied twice, and none deletes a data directory.
+        let (mut applied, mut progress_at, mut patience) = (BTreeSet::new(), self.now(), BOUND + Duration::from_secs(1));
+        while !self.stays_healthy(std::mem::replace(&mut patience, REPAIR_INTERVAL))? {
+            let advice = if self.operator.may_need_repairs { &self.advice() - &applied } else { BTreeSet::new() };
+            if let Some(remedy) = advice.into_iter().find(|remedy| self.follow(*remedy)) {
+                applied.insert(remedy);
+                progress_at = self.now();
             }
-            invariant!(round < REPAIR_ROUNDS_MAX, "convergence: the fleet is not healthy after {round} rounds of repairs");
-            if !self.follow_advice() {
-                invariant!(
-                    self.run_until(2 * BOUND, is_done)? || self.follow_advice(),
-                    "convergence: nothing names a command that helps"
-                );
-            }
+            invariant!(self.now() < progress_at + STUCK_MAX, "convergence: the fleet is not healthy after {applied:?}");
         }
+        invariant!((0..self.size()).all(|machine| self.has_usage(machine)), "convergence: a remedy has deleted usage records");
         self.check_end_state()
     }
 
-    /// Does what exit messages and status say. Returns whether they said anything.
-    fn follow_advice(&mut self) -> bool {
-        let out: Vec<usize> = (0..self.size()).filter(|machine| self.machines[*machine].is_out_of_fleet()).collect();
-        out.iter().for_each(|machine| self.delete(*machine, ""));
-        if !out.is_empty() {
-            return true;
+    /// Whether the fleet becomes healthy within `limit`, and still is when the writes under way have finished.
+    fn stays_healthy(&mut self, limit: Duration) -> Checked<bool> {
+        self.history.paused = false;
+        if !self.run_until(limit, Self::is_healthy)? {
+            return Ok(false);
         }
-        let problems: Vec<(usize, String)> =
-            self.running().iter().map(|(machine, process)| (*machine, process.status().problems.join("\n"))).collect();
-        let naming = |command: &'static str| problems.iter().filter(move |(_, problems)| problems.contains(command));
-        if let Some((reporter, _)) = naming("the fleet has split in two").next() {
-            // The operator keeps a side that works.
-            let has_quorum = |machine: &usize| self.process(*machine).unwrap().status().quorum;
-            let kept = [*reporter].into_iter().chain(self.rival_of(*reporter)).find(has_quorum).unwrap_or(*reporter);
-            // The other side includes nodes that joined it after the split, which the kept side has never heard of.
-            let evicts = |from: usize, to: usize| self.process(from).is_some_and(|process| self.has_evicted(&process, to));
-            let others: Vec<usize> = (0..self.size()).filter(|other| evicts(kept, *other) || evicts(*other, kept)).collect();
-            others.into_iter().for_each(|machine| self.delete(machine, ""));
-            self.accept_loss(0);
-            return true;
+        self.history.paused = true;
+        self.run_for(Duration::from_secs(3))?;
+        Ok(self.is_healthy())
+    }
+
+    /// The remedies that exit messages and statuses name.
+    fn advice(&self) -> BTreeSet<Remedy> {
+        let evicted =
+            (0..self.size()).filter(|machine| self.machines[*machine].last_exit.as_ref().is_some_and(Exit::is_eviction));
+        let mut advice: BTreeSet<Remedy> = evicted.map(Remedy::Readmit).collect();
+        for (machine, process) in self.running() {
+            advice.extend(process.findings().iter().flat_map(|finding| self.remedies_in(machine, finding)));
         }
-        if let Some((machine, _)) = naming("had begun to join the fleet").next() {
-            self.delete(*machine, "");
-            return true;
+        advice
+    }
+
+    /// Reads a message as an operator would.
+    fn remedies_in(&self, observer: usize, finding: &Finding) -> Vec<Remedy> {
+        let text = finding.message.as_str();
+        let named = text.split_once("` on node `n").and_then(|(_, rest)| rest[..1].parse().ok());
+        let machine = named.or_else(|| self.host_of(finding.node?)).unwrap_or(observer);
+        let is_logless = |(other, process): &(usize, Rc<Process>)| {
+            self.machines[*other].lost_log.is_some() || process.replica().members.is_empty()
+        };
+        let is_all_lost = self.running().iter().all(is_logless);
+        let commands = [
+            ("`causeway node rejoin", Some(Remedy::Rejoin(machine))),
+            ("`causeway raft recover", Some(Remedy::Recover(machine))),
+            ("Delete `raft`", Some(Remedy::DeleteLog(machine))),
+            ("`causeway node evict ", finding.node.filter(|id| self.machine_of(id.0).is_none()).map(Remedy::Evict)),
+            (
+                "`causeway cluster init`",
+                self.running().iter().all(|(_, node)| node.replica().members.is_empty()).then_some(Remedy::Init),
+            ),
+            ("`identity/rejoin`", is_all_lost.then_some(Remedy::Reset(machine))),
+        ];
+        let mut found: Vec<_> =
+            commands.into_iter().filter_map(|(command, remedy)| Some((text.find(command)?, remedy?))).collect();
+        found.sort_unstable();
+        // A split names its recommended remedy first. If a rejoin is refused, the refusal names the other.
+        if finding.code == Code::FleetSplit && matches!(found.first(), Some((_, Remedy::Recover(_)))) {
+            found.truncate(1);
         }
-        if naming("`causeway raft recover`").any(|(machine, _)| self.recover(*machine)) {
-            return true;
+        found.into_iter().map(|(_, remedy)| remedy).collect()
+    }
+
+    /// Returns whether the remedy was accepted.
+    fn follow(&mut self, remedy: Remedy) -> bool {
+        match remedy {
+            Remedy::Readmit(machine) | Remedy::Reset(machine) => {
+                self.log(format_args!("n{machine}$ touch identity/rejoin"));
+                self.stop(machine);
+                std::fs::write(self.data_dir(machine).join("identity/rejoin"), "").unwrap();
+                (self.machines[machine].fleet, self.machines[machine].lost_log) = (None, None);
+                self.start(machine)
+            }
+            Remedy::DeleteLog(machine) => {
+                self.log(format_args!("n{machine}$ rm -r raft"));
+                self.disturb();
+                self.delete_log(machine)
+            }
+            Remedy::Rejoin(machine) => self.rejoin(machine),
+            Remedy::Recover(machine) => self.recover(machine),
+            Remedy::Evict(node) => {
+                let can_evict = |process: &Process| {
+                    process.status().quorum
+                        && process.handles.status.is_voter(process.id())
+                        && process.replica().members.contains(&node)
+                };
+                let voter = self.running().into_iter().find(|(_, process)| can_evict(process));
+                voter.is_some_and(|(voter, _)| self.evict(voter, node))
+            }
+            Remedy::Init => self.init(0, self.size()),
         }
-        let stale = naming("`causeway node evict ").flat_map(|(_, problems)| problems.split("`causeway node evict ").skip(1));
-        let stale: std::collections::BTreeSet<&str> = stale.filter_map(|rest| rest.split('`').next()).collect();
-        if let Some(voter) = self.any_voter().filter(|_| !stale.is_empty()) {
-            stale.into_iter().for_each(|node| self.evict(voter, node.to_owned()));
-            return true;
-        }
-        // Every copy of the state is gone.
-        if naming("`causeway cluster init`").count() == self.size() {
-            self.history = crate::history::History::default();
-            self.init(0);
-            return true;
-        }
-        false
     }
 
     /// A last write reaches every node, and every node has all that was acknowledged.
     fn check_end_state(&mut self) -> Checked {
-        self.history.paused = true;
-        self.run_for(Duration::from_secs(3))?;
         for (machine, process) in self.running() {
             self.check_writes_at(machine, &process, u64::MAX)?;
             self.check_secrets_at(machine, &process)?;
@@ -109,7 +173,7 @@ impl World {
         }
         self.write_settings(voter);
         self.run_for(Duration::from_secs(2))?;
-        invariant!(self.last_write_succeeded(), "convergence: a healthy fleet refuses a write at n{voter}");
+        invariant!(self.has_last_write_spread(), "convergence: a write at n{voter} does not reach every node of a healthy fleet");
         self.running().iter().try_for_each(|(machine, process)| self.check_writes_at(*machine, process, u64::MAX))?;
         self.log(format_args!("healthy; {} packets were delivered", self.clients.delivered));
         Ok(())

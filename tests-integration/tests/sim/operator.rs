@@ -1,9 +1,9 @@
 //! Operator commands. They run concurrently with everything else, and a crash interrupts them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use causeway_control::testing::sim::is_rebuilding;
+use causeway_control::testing::sim::{self, is_rebuilding};
 use causeway_control::{AdminError, EvictionCost};
 use causeway_proto::id::NodeId;
 use causeway_proto::key::MeshKey;
@@ -12,6 +12,7 @@ use futures::FutureExt;
 use rand::seq::IndexedRandom;
 
 use crate::hardware::host_name;
+use crate::plan::Target;
 use crate::world::{Checked, World, invariant};
 
 /// Returns `None` while the request is in progress.
@@ -21,10 +22,29 @@ type Pending = Box<dyn FnMut(&mut World) -> Option<Checked>>;
 pub(crate) struct Operator {
     pending: Vec<Pending>,
     recovered: Vec<usize>,
-    pub(crate) has_removed_nodes: bool,
-    pub(crate) evicted: BTreeSet<NodeId>,
+    /// The number of commands to evict each node that were not refused.
+    evictions: BTreeMap<NodeId, usize>,
+    /// The voters that recoveries have given up.
+    pub(crate) given_up: BTreeSet<NodeId>,
+    /// The nodes whose removal some node has applied.
+    pub(crate) removed: BTreeSet<NodeId>,
+    /// The nodes that have accepted `node rejoin`.
+    pub(crate) rejoining: BTreeSet<NodeId>,
+    /// The nodes that were asked to drain.
+    pub(crate) drained: BTreeSet<NodeId>,
+    pub(crate) has_run_init: bool,
+    pub(crate) may_need_repairs: bool,
+    pub(crate) last_command_failed: bool,
+    pub(crate) backed_up: Option<usize>,
     /// A rotation waits for status to ask for its last step, which may be forgotten on one machine.
-    rotation: Option<(MeshKey, Option<usize>)>,
+    pub(crate) rotation: Option<(MeshKey, Option<usize>)>,
+}
+
+impl Operator {
+    /// Whether a command to evict `node` may have taken effect.
+    pub(crate) fn has_evicted(&self, node: NodeId) -> bool {
+        self.evictions.get(&node).is_some_and(|commands| *commands > 0)
+    }
 }
 
 impl World {
@@ -52,31 +72,37 @@ impl World {
         Ok(())
     }
 
-    /// Runs a command and logs its outcome. `on_success` runs if it succeeds.
+    /// Runs a command, logs its outcome, and passes it to `then`.
     fn command<T: Send + 'static>(
         &mut self,
         machine: usize,
         name: String,
         request: impl Future<Output = Result<T, AdminError>> + Send + 'static,
-        on_success: impl FnOnce(&mut Self) -> Checked + 'static,
-    ) {
+        then: impl FnOnce(&mut Self, Result<T, AdminError>) -> Checked + 'static,
+    ) -> bool {
+        self.operator.last_command_failed = false;
         self.request(machine, request, move |world, reply| {
             let outcome = reply.as_ref().map_or_else(ToString::to_string, |_| "ok".to_owned());
             world.log(format_args!("n{machine}$ causeway {name}: {outcome}"));
-            reply.map_or(Ok(()), |_| on_success(world))
+            world.operator.last_command_failed = reply.is_err();
+            then(world, reply)
         });
+        true
     }
 
-    /// A running voter if there is one.
+    /// A running voter if there is one, preferably with quorum.
     pub(crate) fn any_voter(&mut self) -> Option<usize> {
         let voters = self.running().into_iter().filter(|(_, process)| process.handles.status.is_voter(process.id()));
-        voters.map(|(machine, _)| machine).collect::<Vec<_>>().choose(&mut self.rng).copied()
+        let (able, unable): (Vec<_>, Vec<_>) = voters.partition(|(_, process)| process.status().quorum);
+        able.choose(&mut self.rng).or(unable.first()).map(|(machine, _)| *machine)
     }
 
-    pub(crate) fn init(&mut self, machine: usize) {
-        let admin = self.process(machine).unwrap().handles.admin.clone();
-        let request = v1::InitClusterRequest { expected_nodes: self.size() as u32, wait_ms: 10_000, ..Default::default() };
-        self.command(machine, "cluster init".to_owned(), async move { admin.form_fleet(request).await }, |_| Ok(()));
+    pub(crate) fn init(&mut self, machine: usize, expected_nodes: usize) -> bool {
+        let Some(process) = self.process(machine) else { return false };
+        let (admin, name) = (process.handles.admin.clone(), format!("cluster init --expect {expected_nodes}"));
+        let request = v1::InitClusterRequest { expected_nodes: expected_nodes as u32, wait_ms: 10_000, ..Default::default() };
+        self.operator.has_run_init = true;
+        self.command(machine, name, async move { admin.form_fleet(request).await }, |_, _| Ok(()))
     }
 
     /// Returns whether the node accepted.
@@ -84,14 +110,12 @@ impl World {
         let Some(process) = self.process(machine) else { return false };
         // The command must not discard what a sound node in plain sight has applied.
         let is_in_sight = |other: usize| {
-            let hardware = self.hardware.lock();
             self.stable_for() >= Duration::from_secs(3)
-                && hardware.can_dial(machine, other)
-                && !hardware.machines[other].disk_full
+                && self.are_peers(machine, other)
+                && self.are_peers(other, machine)
+                && self.has_sound_storage(other)
         };
-        let survivors = self.running().into_iter().filter(|(other, process)| {
-            *other == machine || (is_in_sight(*other) && process.handles.view.hears(self.machines[machine].id.unwrap()))
-        });
+        let survivors = self.running().into_iter().filter(|(other, _)| *other == machine || is_in_sight(*other));
         let with_log = survivors.filter(|(_, process)| !is_rebuilding(&process.handles));
         let kept_index = with_log.map(|(_, process)| process.applied().index).max().unwrap_or(0);
         let reply = {
@@ -100,62 +124,88 @@ impl World {
         };
         let outcome = reply.as_ref().map_or_else(ToString::to_string, |lost| format!("ok, gives up {} voters", lost.len()));
         self.log(format_args!("n{machine}$ causeway raft recover --accept-loss: {outcome}"));
+        let Ok(lost) = reply else { return false };
+        self.operator.recovered.push(machine);
+        self.operator.given_up.extend(lost);
+        self.history.accept_loss(&process, kept_index);
+        self.disturb();
+        true
+    }
+
+    /// Returns whether the node accepted.
+    pub(crate) fn rejoin(&mut self, machine: usize) -> bool {
+        let Some(process) = self.process(machine) else { return false };
+        let reply = {
+            let _clock = process.runtime.enter();
+            process.handles.admin.rejoin(true)
+        };
+        let outcome = reply.as_ref().map_or_else(ToString::to_string, |()| "ok".to_owned());
+        self.log(format_args!("n{machine}$ causeway node rejoin --accept-loss: {outcome}"));
         if reply.is_ok() {
-            self.operator.recovered.push(machine);
-            self.operator.has_removed_nodes = true;
-            self.accept_loss(kept_index);
+            self.operator.rejoining.insert(process.id());
+            (self.machines[machine].fleet, self.machines[machine].lost_log) = (None, None);
         }
         reply.is_ok()
     }
 
-    pub(crate) fn restart_recovered(&mut self) {
-        for machine in std::mem::take(&mut self.operator.recovered) {
-            if self.process(machine).is_some() {
-                self.log(format_args!("restart n{machine}"));
-                self.restart(machine);
-            }
-        }
+    pub(crate) fn restart_recovered(&mut self) -> bool {
+        let recovered = std::mem::take(&mut self.operator.recovered);
+        self.on_each(recovered, Self::restart_if_running)
     }
 
     /// A voter must not get the maintenance lease while another one is unavailable.
-    pub(crate) fn drain(&mut self, machine: usize) {
-        let Some(process) = self.process(machine) else { return };
-        let (admin, id, voters) = (process.handles.admin.clone(), process.id().0, process.status().voters);
-        let holds_lease = process.status().leases.iter().any(|lease| lease.node_id == id);
-        let unavailable = voters.iter().filter(|voter| **voter != id).find_map(|voter| self.unavailable(*voter));
-        self.command(machine, "node drain".to_owned(), async move { admin.take_lease("test").await }, move |world| {
-            let is_unsafe =
-                voters.contains(&id) && !holds_lease && world.newest_status().voters == voters && unavailable.is_some();
-            invariant!(!is_unsafe, "truthful status: the voter n{machine} may be drained, but {}", unavailable.unwrap());
+    pub(crate) fn drain(&mut self, machine: usize) -> bool {
+        let Some(process) = self.process(machine) else { return false };
+        let (admin, id, voters) = (process.handles.admin.clone(), process.id(), sim::voter_sets(&process.handles));
+        let may_hold_lease = !self.operator.drained.insert(id);
+        let unavailable = voters.iter().flatten().copied().find(|voter| *voter != id && self.is_unavailable(*voter));
+        let disturbed_at = self.disturbed_at;
+        self.command(machine, "node drain".to_owned(), async move { admin.take_lease("test").await }, move |world, reply| {
+            let is_unchanged = world.disturbed_at == disturbed_at
+                && world.process(machine).is_some_and(|process| sim::voter_sets(&process.handles) == voters);
+            let is_unsafe = reply.is_ok() && is_unchanged && !may_hold_lease && voters.iter().any(|set| set.contains(&id));
+            let other = unavailable.filter(|_| is_unsafe);
+            invariant!(
+                other.is_none(),
+                "truthful status: the voter n{machine} may be drained, but {} is unavailable",
+                other.unwrap()
+            );
             Ok(())
-        });
+        })
     }
 
-    pub(crate) fn evict_machine(&mut self, machine: usize) {
-        if let (Some(id), Some(voter)) = (self.machines[machine].id, self.any_voter()) {
-            self.evict(voter, id.to_string());
-        }
+    pub(crate) fn evict_machine(&mut self, machine: usize) -> bool {
+        let (Some(id), Some(voter)) = (self.machines[machine].id, self.any_voter()) else { return false };
+        self.evict(voter, id)
     }
 
-    pub(crate) fn evict(&mut self, machine: usize, node: String) {
+    pub(crate) fn evict(&mut self, machine: usize, node: NodeId) -> bool {
         let (admin, name) = (self.process(machine).unwrap().handles.admin.clone(), format!("node evict {node}"));
-        self.operator.has_removed_nodes = true;
-        let evict = async move { admin.evict_accepting(&node, EvictionCost { alive: true, lose_quorum: false }).await };
-        self.command(machine, name, evict, |_| Ok(()));
+        *self.operator.evictions.entry(node).or_default() += 1;
+        let evict =
+            async move { admin.evict_accepting(&node.to_string(), EvictionCost { alive: true, lose_quorum: false }).await };
+        self.command(machine, name, evict, move |world, reply| {
+            if matches!(reply, Err(AdminError::Refused(_) | AdminError::NotFound(_) | AdminError::Invalid(_))) {
+                *world.operator.evictions.entry(node).or_default() -= 1;
+            } else {
+                world.disturb();
+            }
+            Ok(())
+        })
     }
 
-    pub(crate) fn set_voters(&mut self, first: usize) {
-        let Some(machine) = self.any_voter() else { return };
-        let voters: Vec<String> = (first..first + 3).map(|voter| host_name(voter % self.size())).collect();
-        let (admin, name) =
-            (self.process(machine).unwrap().handles.admin.clone(), format!("cluster voters {}", voters.join(",")));
+    pub(crate) fn set_voters(&mut self, voters: u8) -> bool {
+        let machine = self.resolve(Target::Leader);
+        let Some(process) = self.process(machine) else { return false };
+        let voters: Vec<String> = (0..self.size()).filter(|voter| (voters >> voter) & 1 == 1).map(host_name).collect();
+        let (admin, name) = (process.handles.admin.clone(), format!("cluster voters {}", voters.join(",")));
         let request = v1::InitClusterRequest { voters, change_voters: true, ..Default::default() };
-        self.command(machine, name, async move { admin.form_fleet(request).await }, |_| Ok(()));
+        self.command(machine, name, async move { admin.form_fleet(request).await }, |_, _| Ok(()))
     }
 
     /// Writes a machine's key files, and reloads its node.
     fn set_keys(&self, machine: usize, key: MeshKey, next: Option<MeshKey>) {
-        if let Some(process) = self.process(machine) {
+        if let Some(process) = &self.machines[machine].slot.borrow().process {
             let _changed = process.handles.mesh_keys.take_up(&key, next.as_ref());
         }
         let config = &mut self.machines[machine].slot.borrow_mut().config;
@@ -167,13 +217,15 @@ impl World {
         (config.mesh_key.clone(), config.mesh_key_next.clone())
     }
 
-    pub(crate) fn begin_rotation(&mut self, forgotten: Option<usize>) {
-        if (0..self.size()).all(|machine| self.keys(machine).1.is_none()) {
+    pub(crate) fn begin_rotation(&mut self, forgotten: Option<usize>) -> bool {
+        let is_idle = (0..self.size()).all(|machine| self.keys(machine).1.is_none());
+        if is_idle {
             self.log("install the next mesh key everywhere");
             let next = MeshKey::generate();
             (0..self.size()).for_each(|machine| self.set_keys(machine, self.keys(machine).0, Some(next.clone())));
             self.operator.rotation = Some((next, forgotten));
         }
+        is_idle
     }
 
     /// Takes the last step of a rotation as soon as any node's status asks for it.

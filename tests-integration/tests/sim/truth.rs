@@ -1,100 +1,157 @@
-//! Compares what nodes report and decide with the facts of the simulation. Invariant 4: truthful status.
+//! Compares what nodes report and decide with the [facts](crate::facts). Invariant 4: truthful status.
 
-use std::time::Duration;
-
-use causeway_control::testing::sim::is_changing_voters;
+use causeway_control::testing::sim;
 use causeway_control::{Fatal, StartError};
-use causeway_rpc::wire::v1;
+use causeway_proto::checks::{Code, Finding, Severity};
+use causeway_proto::id::NodeId;
 
 use crate::clients::BOUND;
 use crate::process::{Exit, Process};
 use crate::world::{Checked, SETTLE_TIME, World, invariant};
 
+/// A fault, and the codes of which a status must have one.
+type Expected = (String, Vec<Code>);
+
 impl World {
-    /// Why a member cannot take part in Raft, if that has been so for the time bound.
-    pub(crate) fn unavailable(&self, id: u64) -> Option<String> {
-        let Some(machine) = self.machine_of(id).filter(|machine| self.process(*machine).is_some()) else {
-            return (self.stable_for() >= BOUND).then(|| format!("node {id:016x} is down"));
-        };
-        let failed_at = self.hardware.lock().machines[machine].write_failed_at;
-        failed_at.filter(|at| *at + BOUND <= self.now()).map(|_| format!("n{machine} cannot store the log"))
-    }
-
-    /// Whether `process` knows that the node of `machine` is evicted.
-    pub(crate) fn has_evicted(&self, process: &Process, machine: usize) -> bool {
-        self.machines[machine].id.is_some_and(|id| process.handles.admin.was_evicted(&id.to_string()))
-    }
-
-    /// A running node that has evicted the node of `machine`.
-    pub(crate) fn rival_of(&self, machine: usize) -> Option<usize> {
-        let is_rival =
-            |other: usize, process: &Process| self.has_evicted(process, machine) && self.hardware.lock().can_dial(machine, other);
-        self.running().into_iter().find(|(other, process)| is_rival(*other, process)).map(|(other, _)| other)
-    }
-
-    /// An eviction is a change from the moment that any node applies it, whatever the command reports.
-    pub(crate) fn notice_evictions(&mut self) {
-        let running = self.running();
-        let evicted = (0..self.size()).filter(|machine| running.iter().any(|(_, process)| self.has_evicted(process, *machine)));
-        for id in evicted.filter_map(|machine| self.machines[machine].id).collect::<Vec<_>>() {
-            if self.operator.evicted.insert(id) {
-                self.disturb();
-            }
-        }
-    }
-
-    /// A fault among the members that a status lists.
-    fn fault_among(&self, status: &v1::ClusterStatus) -> Option<String> {
-        let ids: Vec<u64> = status.nodes.iter().filter_map(|node| Some(node.node.as_ref()?.node_id)).collect();
-        if let Some(why) = ids.iter().find_map(|id| self.unavailable(*id)) {
-            return Some(why);
-        }
-        let machines: Vec<usize> = ids.iter().filter_map(|id| self.machine_of(*id)).collect();
-        let hardware = self.hardware.lock();
-        let mut pairs = machines.iter().flat_map(|from| machines.iter().map(move |to| (*from, *to)));
-        pairs.find_map(|(from, to)| {
-            let skewed = hardware.machines[from].clock_offset_s != hardware.machines[to].clock_offset_s;
-            let cut = (!hardware.can_dial(from, to)).then(|| format!("n{from} cannot dial n{to}"));
-            cut.or_else(|| skewed.then(|| format!("the clocks of n{from} and n{to} differ")))
-        })
-    }
-
     pub(crate) fn check_status(&mut self) -> Checked {
-        let voters = self.newest_status().voters;
+        let voters = self.running().iter().map(|(_, process)| sim::voter_sets(&process.handles)).collect();
         if voters != self.voters.0 {
             self.voters = (voters, self.now());
         }
         if self.stable_for() < BOUND {
             return Ok(());
         }
-        for (machine, process) in self.running() {
-            let status = process.status();
-            let split = || self.rival_of(machine).map(|rival| format!("n{rival} has evicted it"));
-            let fault = self.fault_among(&status).or_else(split).filter(|_| status.healthy);
-            invariant!(fault.is_none(), "truthful status: n{machine} reports a healthy fleet, but {}", fault.unwrap());
-        }
-        if self.stable_for() >= BOUND + SETTLE_TIME && self.voters.1 + BOUND <= self.now() && !self.history.forked {
-            self.check_connected_majority()?;
+        for (observer, process) in self.running() {
+            self.check_findings(observer, &process)?;
+            if self.stable_for() >= BOUND + SETTLE_TIME && self.voters.1 + BOUND <= self.now() {
+                self.check_connected_majority(observer, &process)?;
+            }
         }
         Ok(())
     }
 
-    /// If a majority of the voters is sound and fully connected, it has quorum, and its map lists every node that all of them can dial.
-    fn check_connected_majority(&self) -> Checked {
-        let (voters, members) = (self.newest_status().voters, self.undisputed_members());
-        let can_dial = |from, to| self.hardware.lock().can_dial(from, to);
+    /// Every fault that the observer can know of is reported with its node and cause, and no node is blamed without a fault.
+    fn check_findings(&self, observer: usize, process: &Process) -> Checked {
+        let findings = process.findings();
+        let of_members = process
+            .replica()
+            .members
+            .into_iter()
+            .flat_map(|id| self.faults_of(observer, id).into_iter().map(move |expected| (Some(id), expected)));
+        let splits = (0..self.size()).filter_map(|other| Some((None, self.split_from(observer, other)?)));
+        let expected: Vec<_> = of_members.chain(splits).collect();
+        for (node, (fault, codes)) in &expected {
+            let names_it = |finding: &Finding| {
+                finding.node == *node && codes.contains(&finding.code) && finding.severity != Severity::Warning
+            };
+            invariant!(findings.iter().any(names_it), "truthful status: {fault}, but n{observer} does not report {codes:?}");
+        }
+        invariant!(
+            expected.is_empty() || !process.status().healthy,
+            "truthful status: n{observer} is healthy despite its findings"
+        );
+        let unfounded = findings.iter().find(|finding| !self.has_cause(observer, finding));
+        invariant!(unfounded.is_none(), "truthful status: n{observer} reports without a cause: {}", unfounded.unwrap().message);
+        Ok(())
+    }
+
+    fn faults_of(&self, observer: usize, id: NodeId) -> Vec<Expected> {
+        let planned = self.operator.drained.contains(&id).then_some(Code::NodeMaintenance);
+        let absence = |fault: String, codes: &[Code]| (fault, codes.iter().copied().chain(planned).collect::<Vec<_>>());
+        let Some(machine) = self.host_of(id) else { return vec![absence(format!("{id} is down"), &[Code::NodeUnreachable])] };
+        if !self.hardware.lock().can_dial(observer, machine) {
+            return vec![absence(format!("n{observer} cannot dial n{machine}"), &[Code::LinkDown, Code::NodeUnreachable])];
+        }
+        if !self.are_peers(observer, machine) {
+            return Vec::new();
+        }
+        let is_cut_off = |other: &usize| {
+            !self.hardware.lock().carries_packets(*other, machine)
+                && self.are_peers(observer, *other)
+                && self.is_member_for(*other, machine)
+        };
+        let link = (0..self.size())
+            .find(is_cut_off)
+            .map(|other| absence(format!("no packet gets from n{other} to n{machine}"), &[Code::LinkDown]));
+        let storage =
+            self.has_failed_storage(machine).then(|| (format!("n{machine} cannot store the log"), vec![Code::RaftFault]));
+        let is_skewed = self.has_wrong_clock(machine) && self.peers_of(machine) > 0;
+        let clock = is_skewed.then(|| (format!("the clock of n{machine} is wrong"), vec![Code::NodeClockWrong]));
+        [link, storage, clock].into_iter().flatten().collect()
+    }
+
+    fn peers_of(&self, machine: usize) -> usize {
+        (0..self.size()).filter(|other| *other != machine && self.are_peers(machine, *other)).count()
+    }
+
+    /// Two connected nodes are in different fleets, or one has removed the other.
+    fn split_from(&self, observer: usize, other: usize) -> Option<Expected> {
+        let (one, another) = (self.process(observer)?, self.process(other)?);
+        let (ours, theirs) = (one.replica(), another.replica());
+        let is_split = ours.side?.fleet_id != theirs.side?.fleet_id
+            || ours.removed.contains(&another.id())
+            || theirs.removed.contains(&one.id());
+        (is_split && self.can_connect(observer, other) && self.can_connect(other, observer))
+            .then(|| (format!("n{other} is on another side"), vec![Code::FleetSplit]))
+    }
+
+    fn has_cause(&self, observer: usize, finding: &Finding) -> bool {
+        let has_sides = self.history.has_forked() || !self.operator.removed.is_empty();
+        let Some(machine) = finding.node.and_then(|id| self.host_of(id)).filter(|machine| self.is_member_for(observer, *machine))
+        else {
+            return finding.code != Code::FleetSplit || has_sides;
+        };
+        let is_cut_off = || {
+            let is_linked = |other: usize| self.are_peers(other, machine) && self.hardware.lock().carries_packets(other, machine);
+            !self.running().iter().all(|(other, _)| is_linked(*other))
+        };
+        match finding.code {
+            Code::NodeUnreachable => !self.can_connect(observer, machine),
+            Code::LinkDown => is_cut_off(),
+            Code::RaftFault => {
+                // Without a leader, a node cannot catch up.
+                let has_stopped = |side| self.history.is_superseded(&side) || self.history.is_rewound(&side);
+                !self.has_sound_storage(machine)
+                    || is_cut_off()
+                    || self.history.last_replica(machine).side.is_none_or(has_stopped)
+                    || self.connected_majority(observer, &self.process(observer).unwrap()).is_none()
+            }
+            // Of two clocks, either may be wrong.
+            Code::NodeClockWrong => {
+                self.has_wrong_clock(machine)
+                    || (self.peers_of(machine) <= 1 && (0..self.size()).any(|other| self.has_wrong_clock(other)))
+            }
+            Code::NodeMaintenance => finding.node.is_some_and(|id| self.operator.drained.contains(&id)),
+            _ => true,
+        }
+    }
+
+    /// Sound voters that are fully connected, agree with `process` on the voters, and suffice for a quorum.
+    fn connected_majority(&self, observer: usize, process: &Process) -> Option<Vec<usize>> {
+        let sets = sim::voter_sets(&process.handles);
         let mut majority: Vec<usize> = Vec::new();
-        for voter in voters.iter().filter_map(|id| self.machine_of(*id)).filter(|voter| members.contains(voter)) {
-            let is_sound =
-                !self.hardware.lock().machines[voter].disk_full && self.process(voter).unwrap().status().voters == voters;
-            if is_sound && majority.iter().all(|other| can_dial(voter, *other) && can_dial(*other, voter)) {
+        for voter in (observer..self.size()).chain(0..observer).filter(|voter| self.is_member_for(observer, *voter)) {
+            let node = self.process(voter)?;
+            let votes = sets.iter().any(|set| set.contains(&node.id())) && sim::voter_sets(&node.handles) == sets;
+            let is_connected = majority.iter().all(|other| self.are_peers(voter, *other) && self.are_peers(*other, voter));
+            if votes && is_connected && self.has_sound_storage(voter) {
                 majority.push(voter);
             }
         }
-        let is_changing = |voter: &usize| is_changing_voters(&self.process(*voter).unwrap().handles);
-        if majority.len() * 2 <= voters.len() || majority.iter().any(is_changing) {
+        // A change of voters that began after the last fault must not cost the old voters their quorum.
+        let mut needed = sets.iter().take(if self.was_changing_voters { 2 } else { 1 });
+        let is_able = |id: &&NodeId| self.host_of(**id).is_some_and(|voter| majority.contains(&voter));
+        (!sets.is_empty() && needed.all(|set| set.iter().filter(is_able).count() * 2 > set.len())).then_some(majority)
+    }
+
+    /// A connected majority has quorum, and its map lists every node that all of its voters can reach.
+    fn check_connected_majority(&self, observer: usize, process: &Process) -> Checked {
+        let is_current =
+            process.replica().side.is_some_and(|side| !self.history.is_superseded(&side) && !self.history.is_rewound(&side));
+        let Some(majority) = self.connected_majority(observer, process).filter(|voters| is_current && voters.contains(&observer))
+        else {
             return Ok(());
-        }
+        };
         let with_quorum =
             majority.iter().map(|voter| (*voter, self.process(*voter).unwrap())).find(|(_, voter)| voter.status().quorum);
         invariant!(
@@ -103,33 +160,25 @@ impl World {
         );
         let (voter, process) = with_quorum.unwrap();
         let map = process.handles.derp_map.borrow().clone().unwrap_or_default();
-        for member in members.into_iter().filter(|member| majority.iter().all(|voter| can_dial(*voter, *member))) {
+        for member in (0..self.size()).filter(|member| majority.iter().all(|voter| self.are_peers(*voter, *member))) {
             let is_listed = map.regions.values().flat_map(|region| &region.nodes).any(|node| node.name == format!("n{member}"));
             invariant!(is_listed, "truthful status: a majority can dial n{member}, but the map of n{voter} does not list it");
         }
         Ok(())
     }
 
-    /// A node may exit only if it is itself at fault.
+    /// A node exits only on an operator's command that names it, or if it cannot be told from a clone. Only a new one needs its disk to start.
     pub(crate) fn check_exit(&self, machine: usize, exit: &Exit) -> Checked {
-        let hardware = self.hardware.lock();
+        let id = self.machines[machine].id;
         let justified = match exit {
             _ if machine == self.size() => true,
-            Exit::AtStart(StartError::ClockOff { .. }) => {
-                hardware.machines[machine].clock_wrong_at.is_some_and(|at| hardware.now - at < Duration::from_secs(2))
+            Exit::AtStart(StartError::DataDir(_) | StartError::NodeKey(_)) => {
+                self.hardware.lock().machines[machine].refuses_writes()
+                    && !self.data_dir(machine).join("identity/node.key").exists()
             }
-            Exit::AtStart(StartError::Epoch(_) | StartError::DataDir(_) | StartError::NodeKey(_))
-                if hardware.machines[machine].disk_full =>
-            {
-                true
-            }
-            // A key rotation does not wait for evicted nodes.
-            Exit::AtStart(StartError::WrongMeshKey { .. }) => {
-                self.running().iter().any(|(_, process)| self.has_evicted(process, machine))
-            }
-            Exit::Fatal(Fatal::OwnEpochSuperseded { .. }) => false,
-            exit if exit.is_eviction() => self.operator.has_removed_nodes,
-            exit => hardware.machines[machine].disk_full || exit.to_string().contains("Raft log is missing"),
+            Exit::Fatal(Fatal::OwnEpochSuperseded { .. }) => self.machines[machine].reuses_epoch,
+            Exit::Fatal(Fatal::Rejoining) => id.is_some_and(|id| self.operator.rejoining.contains(&id)),
+            exit => exit.is_eviction() && id.is_some_and(|id| self.operator.has_evicted(id)),
         };
         invariant!(justified, "availability: n{machine} exits although it is not at fault");
         Ok(())

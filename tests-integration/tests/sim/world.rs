@@ -1,11 +1,13 @@
 //! The simulated fleet: its machines, their supervisor, and the main loop.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
 use causeway_control::{Config, Seeds};
-use causeway_proto::id::NodeId;
+use causeway_proto::id::{Epoch, NodeId};
 use causeway_proto::key::MeshKey;
 use causeway_rpc::wire::v1;
 use rand::SeedableRng;
@@ -13,11 +15,12 @@ use rand::rngs::StdRng;
 use tempfile::TempDir;
 
 use crate::clients::Clients;
+use crate::disks::LostLog;
 use crate::hardware::{self, Hardware, MESH_PORT, host_name};
 use crate::history::History;
 use crate::operator::Operator;
-use crate::plan::{Plan, Target};
-use crate::process::{self, Exit, Process, Slot};
+use crate::plan::{Formation, Plan, Target};
+use crate::process::{Executor, Exit, Process, Slot};
 
 const TICK: Duration = Duration::from_millis(10);
 /// Between rounds of client traffic and checks.
@@ -45,13 +48,22 @@ pub(crate) use invariant;
 
 pub(crate) struct Machine {
     pub(crate) slot: Rc<RefCell<Slot>>,
+    pub(crate) executor: Option<Executor>,
     /// The node that last ran on this disk.
     pub(crate) id: Option<NodeId>,
     /// The node that has exited here because it was evicted, and could record that.
-    evicted_as: Option<NodeId>,
+    pub(crate) evicted_as: Option<NodeId>,
     restart_at: Option<Duration>,
     /// Why it is down, if it exited by itself and has not started since.
-    pub(crate) last_exit: Option<String>,
+    pub(crate) last_exit: Option<Exit>,
+    /// The highest epoch that the node has used.
+    epoch: Epoch,
+    /// The running process has an epoch that an earlier one had, because the disk was read-only or restored.
+    pub(crate) reuses_epoch: bool,
+    /// The fleet whose state is on this disk.
+    pub(crate) fleet: Option<String>,
+    /// Its log was damaged, or deleted with votes in it.
+    pub(crate) lost_log: Option<LostLog>,
 }
 
 pub(crate) struct World {
@@ -62,8 +74,10 @@ pub(crate) struct World {
     pub(crate) rng: StdRng,
     /// When a process, link, disk or clock last changed. Time bounds count from here.
     pub(crate) disturbed_at: Duration,
-    /// The voters, and since when they have been that.
-    pub(crate) voters: (Vec<u64>, Duration),
+    /// The voter sets in each running node's log, and since when they have been that.
+    pub(crate) voters: (Vec<Vec<BTreeSet<NodeId>>>, Duration),
+    /// Whether a change of voters was under way at `disturbed_at`, so that it may be stuck through no fault of the leader.
+    pub(crate) was_changing_voters: bool,
     pub(crate) clients: Clients,
     pub(crate) history: History,
     pub(crate) operator: Operator,
@@ -107,13 +121,24 @@ impl World {
                 profile: plan.profile,
                 voter_eligible: true,
                 settle_time: SETTLE_TIME,
-                standalone: false,
+                standalone: plan.formation == Formation::Standalone,
             };
             hardware.lock().machines.push(hardware::Machine::with_dir(config.data_dir.clone()));
-            let slot = Rc::new(RefCell::new(Slot { config, enabled: machine < size, process: None, exit: None }));
-            let (hardware, shared) = (hardware.clone(), Rc::clone(&slot));
-            sim.host(name, move || process::run(machine, hardware.clone(), Rc::clone(&shared)));
-            machines.push(Machine { slot, id: None, evicted_as: None, restart_at: None, last_exit: None });
+            let bootstrap_expect = (plan.formation == Formation::Expect).then_some(size as u32);
+            let hardware = hardware.clone();
+            sim.host(name, move || crate::kernel::run(machine, hardware.clone()));
+            machines.push(Machine {
+                slot: Rc::new(RefCell::new(Slot { config, bootstrap_expect, process: None, exit: None })),
+                executor: None,
+                id: None,
+                evicted_as: None,
+                restart_at: None,
+                last_exit: None,
+                epoch: Epoch(0),
+                reuses_epoch: false,
+                fleet: None,
+                lost_log: None,
+            });
         }
         Self {
             sim,
@@ -122,6 +147,7 @@ impl World {
             rng: StdRng::seed_from_u64(!seed),
             disturbed_at: Duration::ZERO,
             voters: Default::default(),
+            was_changing_voters: false,
             clients: Clients::default(),
             history: History::default(),
             operator: Operator::default(),
@@ -136,6 +162,7 @@ impl World {
 
     /// Adds a line to the timeline.
     pub(crate) fn log(&self, line: impl std::fmt::Display) {
+        let line = line.to_string().replace(self.dir.path().to_str().unwrap(), "");
         println!("{:7.2}  {line}", self.now().as_secs_f64());
     }
 
@@ -143,8 +170,14 @@ impl World {
         self.machines.len() - 1
     }
 
+    /// The machine's node, unless it is down, starting or paused.
     pub(crate) fn process(&self, machine: usize) -> Option<Rc<Process>> {
-        self.machines[machine].slot.borrow().process.clone()
+        let machine = &self.machines[machine];
+        machine.slot.borrow().process.clone().filter(|_| machine.executor.as_ref().is_some_and(|executor| !executor.is_paused))
+    }
+
+    pub(crate) fn data_dir(&self, machine: usize) -> PathBuf {
+        self.machines[machine].slot.borrow().config.data_dir.clone()
     }
 
     /// The fleet's running nodes, with their machines.
@@ -158,7 +191,9 @@ impl World {
 
     /// The status at the node that has applied the most.
     pub(crate) fn newest_status(&self) -> v1::ClusterStatus {
-        let newest = self.running().into_iter().max_by_key(|(_, process)| (process.applied().proposer, process.applied().index));
+        let newest = self.running().into_iter().max_by_key(|(_, process)| {
+            (process.replica().side.map(|side| side.history), process.applied().proposer, process.applied().index)
+        });
         newest.map(|(_, process)| process.status()).unwrap_or_default()
     }
 
@@ -185,8 +220,9 @@ impl World {
     pub(crate) fn stop(&mut self, machine: usize) {
         let mut slot = self.machines[machine].slot.borrow_mut();
         let process = slot.process.take();
-        (slot.enabled, slot.exit) = (false, None);
+        slot.exit = None;
         drop(slot);
+        self.machines[machine].executor = None;
         self.machines[machine].restart_at = None;
         self.sim.crash(host_name(machine));
         if process.is_some() {
@@ -194,16 +230,20 @@ impl World {
         }
     }
 
-    pub(crate) fn start(&mut self, machine: usize) {
-        if !std::mem::replace(&mut self.machines[machine].slot.borrow_mut().enabled, true) {
-            self.machines[machine].restart_at = None;
+    /// Starts or resumes the machine's process. Returns whether it was down or paused.
+    pub(crate) fn start(&mut self, machine: usize) -> bool {
+        let Machine { executor, slot, restart_at, .. } = &mut self.machines[machine];
+        let Some(executor) = executor else {
+            (*executor, *restart_at) = (Some(Executor::start(machine, self.hardware.clone(), Rc::clone(slot))), None);
             self.sim.bounce(host_name(machine));
+            return true;
+        };
+        let was_paused = std::mem::take(&mut executor.is_paused);
+        if was_paused {
+            self.log(format_args!("resume n{machine}"));
+            self.disturb();
         }
-    }
-
-    pub(crate) fn restart(&mut self, machine: usize) {
-        self.stop(machine);
-        self.start(machine);
+        was_paused
     }
 
     /// Notices starts and exits, and restarts a node that has exited, as the systemd unit does.
@@ -214,21 +254,25 @@ impl World {
                 self.log(format_args!("{name} runs as {}, epoch {}", process.id(), process.handles.epoch));
                 let is_back = self.machines[machine].evicted_as == Some(process.id());
                 invariant!(!is_back, "one history: {name} runs again after it has learned that it is evicted");
-                (self.machines[machine].id, self.machines[machine].last_exit) = (Some(process.id()), None);
+                let started = &mut self.machines[machine];
+                if started.id.replace(process.id()) != Some(process.id()) {
+                    started.epoch = Epoch(0);
+                }
+                (started.reuses_epoch, started.last_exit) = (process.handles.epoch <= started.epoch, None);
+                started.epoch = started.epoch.max(process.handles.epoch);
                 self.disturb();
             }
             let exit: Option<Exit> = self.machines[machine].slot.borrow_mut().exit.take();
             if let Some(exit) = exit {
-                let message = exit.to_string().replace(self.dir.path().to_str().unwrap(), "");
-                if self.machines[machine].last_exit.as_ref() != Some(&message) {
-                    self.log(format_args!("{name} exits: {message}"));
+                if self.machines[machine].last_exit.as_ref().is_none_or(|last| last.to_string() != exit.to_string()) {
+                    self.log(format_args!("{name} exits: {exit}"));
                 }
                 self.check_exit(machine, &exit)?;
-                if exit.is_eviction() && !self.hardware.lock().machines[machine].disk_full {
+                if exit.is_eviction() && !self.hardware.lock().machines[machine].refuses_writes() {
                     self.machines[machine].evicted_as = self.machines[machine].id;
                 }
                 self.stop(machine);
-                self.machines[machine].last_exit = Some(message);
+                self.machines[machine].last_exit = Some(exit);
                 self.machines[machine].restart_at = (machine < self.size()).then(|| self.now() + RESTART_DELAY);
             }
             if self.machines[machine].restart_at.is_some_and(|at| at <= self.now()) {
@@ -244,12 +288,19 @@ impl World {
         while self.now() < deadline {
             self.hardware.lock().now = self.now();
             self.sim.step().unwrap();
+            for (machine, Machine { executor, .. }) in self.machines.iter_mut().enumerate() {
+                let _span = tracing::error_span!("node", machine).entered();
+                executor.iter_mut().for_each(|executor| executor.run_for(TICK));
+            }
+            self.notice_change_of_voters();
             self.supervise()?;
-            self.collect_replies()?;
             self.check_replicas()?;
+            self.collect_replies()?;
             self.continue_rotation();
             if self.now().as_millis().is_multiple_of(ROUND.as_millis()) {
-                self.notice_evictions();
+                self.check_removals()?;
+                self.check_lost_logs()?;
+                self.report_packet_links();
                 self.end_clone();
                 self.move_clients();
                 self.send_packets()?;
@@ -272,11 +323,14 @@ impl World {
 /// Forms the fleet, applies the plan, and checks that the fleet recovers.
 pub(crate) fn simulate(seed: u64, plan: &Plan) -> Checked {
     let mut world = World::new(seed, plan);
-    world.log(format_args!("seed {seed}: regions {:?}, {:?} timing", plan.regions, plan.profile));
+    world.log(format_args!("seed {seed}: regions {:?}, {:?} timing, {:?}", plan.regions, plan.profile, plan.formation));
     let mut run = || {
-        world.form_fleet()?;
+        world.form_fleet(plan.formation)?;
         for (action, pause) in &plan.steps {
-            world.apply(*action);
+            if !world.apply(*action)? {
+                invariant!(!plan.is_strict, "schedule: {action:?} has no effect, so the run does not reach its fault");
+                world.log(format_args!("no effect: {action:?}"));
+            }
             world.run_for(*pause)?;
         }
         world.converge()
@@ -291,11 +345,4 @@ pub(crate) fn simulate(seed: u64, plan: &Plan) -> Checked {
     }
     (0..world.machines.len()).for_each(|machine| world.stop(machine));
     result
-}
-
-impl Machine {
-    /// Whether its node refuses to start until it is given an empty data directory.
-    pub(crate) fn is_out_of_fleet(&self) -> bool {
-        self.last_exit.as_ref().is_some_and(|exit| exit.contains("empty data directory") || exit.contains("identity/rejoin"))
-    }
 }
