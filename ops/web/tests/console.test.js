@@ -178,7 +178,7 @@ step("a single self-signed node shows its DERP map and that it is open, and no v
   });
   await open("", /Healthy/);
   await see(page.locator("main"), /^(?!.*Voters).* Uptime .* Anyone can relay through a-1\./);
-  await see(card("DERP map").locator("tbody"), /127\.0\.0\.1/);
+  await see(card("DERP map").locator("tbody"), /^a-1\.causeway\.test 127\.\S+ \S+ 901 \d+ \d+ /);
   await open("node?name=a-1", /a-1/);
   await see(card("Details"), /Certificate Does not expire Maintenance/);
   await page.unrouteAll({ behavior: "wait" });

@@ -63,7 +63,7 @@ export function NodeDetail({ fleet, params }) {
     ${findings.length > 0 && html`<${Card} title="Health checks"><${Findings} findings=${findings} /><//>`}
     <div class="halves">
       <${Card} title="Details"><${Facts} entries=${facts} /><//>
-      <${Card} title="Probes by other nodes">
+      <${Card} title=${fleet.nodes.length > 1 ? "Probes by other nodes" : "Probe of itself"}>
         ${
           probes.length > 0
             ? html`<${Table} label="Probes" columns=${columns} rows=${probes} />`
