@@ -47,7 +47,7 @@ fixtures: ## Builds the peer programs that tests run: derper, Pebble, Go clients
 	@$(SCRIPTS)/fixtures
 
 .PHONY: check
-check: fmt-check clippy doc deny script-check web-check terraform-check ## Formatting, lints, documentation, licences, the console, Terraform; changes no source
+check: fmt-check clippy doc deny script-check go-check web-check terraform-check ## Formatting, lints, documentation, licences, the console, Terraform; changes no source
 
 .PHONY: fmt-check
 fmt-check:
@@ -73,6 +73,15 @@ script-check:
 	shellcheck .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/interop/clouds-go/build ops/package/rootfs ops/systemd/tune ops/web/{install,tests/run}
 	shellcheck --shell=sh ops/src/machine/first-boot.sh
 	if command -v helm >/dev/null; then helm lint --quiet --strict ops/helm/causeway --set image.repository=causeway,domain=example.com,meshKey.secretName=key; else echo "skipped: helm is not installed"; fi
+
+.PHONY: go-check
+go-check:
+	@if ! command -v go >/dev/null; then echo "skipped: go is not installed"; exit 0; fi
+	. $(SCRIPTS)/go-env
+	cd tests-integration/interop/derp-go
+	unformatted=$$(go run cmd/gofmt -l chaos)
+	[ -z "$$unformatted" ] || { echo "run gofmt -w in $$PWD on: $$unformatted" >&2; exit 1; }
+	go vet ./chaos
 
 .PHONY: web-check
 web-check: ## Lints and type-checks the console, and compares its vendored libraries with the lock file; needs Node.js 20
@@ -103,9 +112,12 @@ sim-test: ## Replays the simulation's schedules for rare faults; `make test` has
 	@$(SCRIPTS)/test 'test(rare_schedules_)' --run-ignored only
 
 .PHONY: chaos
-chaos: ## Applies random faults to real processes in network namespaces, under traffic (SEED=1 MINUTES=20; needs root)
-	$(CARGO) $(BINARIES)
-	CAUSEWAY_BIN_DIR=$${CAUSEWAY_BIN_DIR:-$(abspath $(TARGET_DIR))/debug} $(CARGO) test --workspace --test it -- --ignored --nocapture chaos::
+chaos: ## Runs the black-box test: faults and commands on real fleets (SEED=1 ROUNDS=30, MINUTES=20 or CASES=known; needs root)
+	@[ -n "$(CAUSEWAY_BIN_DIR)" ] || $(CARGO) $(BINARIES)
+	chaos=$$($(SCRIPTS)/fixtures chaos)/chaos
+	[ ! -e "$$chaos.skip" ] || { cat "$$chaos.skip" >&2; exit 2; }
+	"$$chaos" -bin "$(or $(CAUSEWAY_BIN_DIR),$(TARGET_DIR)/debug)" -out "$(TARGET_DIR)/chaos" \
+		$(SEED:%=-seed %) $(ROUNDS:%=-rounds %) $(MINUTES:%=-minutes %) $(JOBS:%=-jobs %) $(ALERTS:%=-alerts %) $(CASES)
 
 .PHONY: model
 model: ## Replays one seed of the presence and router models (SEED=n)

@@ -5,7 +5,6 @@
 mod allow_list;
 mod bad_bytes;
 mod boundaries;
-mod chaos;
 mod clones;
 mod console;
 mod container;

@@ -24,6 +24,13 @@ fn cloud_suite(name: &str) -> anyhow::Result<()> {
 }
 
 #[test]
+fn black_box_sample_violates_no_assertion() -> anyhow::Result<()> {
+    let Some(chaos) = fixture("chaos") else { return Ok(()) };
+    let logs = concat!(env!("CARGO_TARGET_TMPDIR"), "/chaos");
+    run(Command::new(chaos).arg("-bin").arg(Programs::get()?.dir()).args(["-out", logs, "sample"]))
+}
+
+#[test]
 fn terraform_modules_pass_their_tests() -> anyhow::Result<()> {
     run(Command::new("make").arg("terraform-test"))
 }

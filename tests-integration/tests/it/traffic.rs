@@ -129,14 +129,6 @@ impl Traffic {
         Ok(())
     }
 
-    /// Ends the traffic, and checks that no packet was changed, duplicated or misdelivered.
-    pub(crate) async fn finish_with_losses(self) -> anyhow::Result<()> {
-        self.sending.cancel();
-        self.disconnect().await?;
-        println!("{} packets arrived", self.ledger.lock().arrived.values().map(BTreeSet::len).sum::<usize>());
-        Ok(())
-    }
-
     async fn disconnect(&self) -> anyhow::Result<()> {
         self.connected.cancel();
         self.tasks.close();

@@ -1,0 +1,35 @@
+package main
+
+var (
+	single = layout{1, 1, selfSigned}
+	pair   = layout{2, 2, selfSigned}
+	trio   = layout{3, 3, selfSigned}
+)
+
+// knownCases are explicit schedules. Add a failing seed here, because seeds change their meaning when a table grows.
+var knownCases = []schedule{
+	{name: "no-fault-1", layout: single, stages: []stage{{}}},
+	{name: "no-fault-2", layout: layout{2, 1, publicCA}, stages: []stage{{}}},
+	{name: "no-fault-3", layout: trio, stages: []stage{{}}},
+	{name: "no-fault-5", layout: layout{5, 3, publicCA}, stages: []stage{{}}},
+
+	{name: "closed-ports-spread", layout: trio, suffers: true, stages: []stage{{do("reject-port", 1)}, {do("reject-port", 0, 2)}}},
+	{name: "every-port-closed", layout: trio, suffers: true, inSample: true, stages: []stage{{do("drop-port", 0, 1, 2)}}},
+	{name: "only-port-closed", layout: single, suffers: true, stages: []stage{{do("reject-port", 0)}}},
+	{name: "ipv6-closed", layout: trio, suffers: true, stages: []stage{{do("close-ipv6", 1)}}},
+	{name: "admission-down", layout: single, suffers: true, inSample: true, stages: []stage{{do("admission-down", 0)}}},
+	{name: "dead-packet-link", layout: pair, suffers: true, inSample: true, stages: []stage{{do("link-mtu", 0, 1)}}},
+	{name: "every-node-dead", layout: pair, suffers: true, stages: []stage{{do("kill", 0, 1)}}},
+
+	{name: "drain-beside-stalled-disk", layout: trio, stages: []stage{{do("stalled-disk", 1)}, {do("drain-and-stop", 2)}}},
+	{name: "drain-last-working-node", layout: layout{2, 1, publicCA}, suffers: true, stages: []stage{{do("reject-port", 0)}, {do("drain", 1)}}},
+	{name: "bad-rollout", layout: trio, reaches: badRelease, stages: []stage{{do("bad-rollout", 0)}, {do("rollback", 0)}}},
+	{name: "rollback-with-private-ca", layout: layout{3, 3, privateCA}, stages: []stage{{do("rollout", 0)}, {do("rollback", 0)}}},
+
+	{name: "mistaken-recovery", layout: trio, reaches: split, stages: []stage{{do("isolate", 2)}, {do("recover", 2), do("repair", 2)}}},
+	{name: "two-fleets", layout: pair, reaches: split, stages: []stage{{do("stop", 1), do("rebuild-and-init", 0), do("repair", 1)}, {do("recover", 1)}}},
+	{name: "restored-only-voter", layout: pair, stages: []stage{{do("restored-disk", 0)}}},
+	{name: "restart-with-wrong-clock", layout: trio, stages: []stage{{do("clock-behind", 1), do("restart", 1)}}},
+	{name: "clock-jump-behind-cut-link", layout: trio, stages: []stage{{do("cut-one-way", 2, 0)}, {do("clock-ahead", 2)}}},
+	{name: "restart-with-full-disk", layout: single, stages: []stage{{do("full-disk", 0), do("restart", 0)}}},
+}
