@@ -67,7 +67,8 @@ pub(crate) struct Evidence {
     pub(crate) is_stun_only: bool,
     /// Real clients are logged in.
     pub(crate) has_clients: bool,
-    /// Most nodes have an unusable admission source, so clients would be no better off elsewhere.
+    pub(crate) is_admission_verified: bool,
+    /// Admission is not verified at most nodes, so clients may be no better off elsewhere.
     pub(crate) is_admission_fault_shared: bool,
     /// Why it is not connected with every member or has not caught up, which a restart causes too.
     pub(crate) absence: Option<Finding>,
@@ -103,7 +104,7 @@ pub(crate) struct Verdict {
 }
 
 /// Whether a node's report about its service says that admission does not work.
-pub(crate) fn has_admission_fault(degradations: &[Finding]) -> bool {
+fn has_admission_fault(degradations: &[Finding]) -> bool {
     degradations.iter().any(|finding| finding.code == Code::AdmissionUnavailable && finding.severity == Severity::Failure)
 }
 
@@ -149,7 +150,8 @@ pub(crate) fn judge(evidence: &Evidence) -> Verdict {
     };
     let is_withdrawn = evidence.reach < Reach::Indirect || !evidence.refusals.is_empty();
     let service = probed.service.min(admission).min(if is_withdrawn { Service::Withdrawn } else { Service::Usable });
-    Verdict { state, service, proofs: probed.proofs, findings }
+    let proofs = probed.proofs.into_iter().chain(evidence.is_admission_verified.then_some(Proof::Admission)).collect();
+    Verdict { state, service, proofs, findings }
 }
 
 /// The findings in the node's own report, with its name.

@@ -107,8 +107,8 @@ pub(crate) async fn keep_map_listing(fleet: Arc<Fleet>, cancel: CancellationToke
         let relays = view.fleet.derp_map.listed(&view.fleet.nodes).into_iter().filter(|record| is_relay(record));
         let held =
             keeper.quarantine.update(&services, &relays.map(|record| NodeId(record.node_id)).collect(), grace(&view.fleet), now);
-        let unusable = services.iter().filter(|(_, service)| **service <= Service::Withdrawn).map(|(node, _)| *node).collect();
-        let away = away(&view.fleet, &(&view.fenced | &held), &unusable);
+        let withdrawn = services.iter().filter(|(_, service)| **service == Service::Withdrawn).map(|(node, _)| *node).collect();
+        let away = away(&view.fleet, &(&view.fenced | &held), &withdrawn);
         for command in keeper.due(&view.fleet, &away, now) {
             tracing::info!(?command, "changing the DERP map");
             if let Err(error) = fleet.propose(command).await {

@@ -7,9 +7,11 @@ use causeway_proto::id::NodeId;
 
 use crate::verdict::Service;
 
-/// How long a node must be broken to leave the map, and usable to return, unless the grace period is shorter. A fault that all nodes
-/// share shows at every one within this time.
+/// How long a node must be broken to leave the map, and usable to return, unless the grace period is shorter.
 const STABLE_TIME: Duration = Duration::from_secs(60);
+
+/// A fault that all nodes share shows at the last one this much later than at the first, so no node leaves sooner.
+const DETECTION_SPREAD: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(super) struct Quarantine(BTreeMap<NodeId, Case>);
@@ -49,7 +51,8 @@ impl Quarantine {
             let wait = match case {
                 Case { is_held: true, .. } if best <= Service::Withdrawn => Duration::ZERO,
                 Case { is_held: true, has_relapsed: true, .. } => grace,
-                _ => grace.min(STABLE_TIME),
+                Case { is_held: true, .. } => grace.min(STABLE_TIME),
+                Case { is_held: false, .. } => grace.clamp(DETECTION_SPREAD, STABLE_TIME),
             };
             if case.contested_since.is_some_and(|since| now.saturating_duration_since(since) >= wait) {
                 let has_relapsed = case.returned_at.is_some_and(|at| now.saturating_duration_since(at) < grace);

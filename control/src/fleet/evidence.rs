@@ -12,7 +12,7 @@ use crate::discovery::{NodeEntry, NodeSet};
 use crate::raft::Group;
 use crate::raft::history::Branch;
 use crate::raft::map_state::is_relay;
-use crate::verdict::{Evidence, Observation, Reach, Verdict, has_admission_fault, judge};
+use crate::verdict::{Evidence, Observation, Reach, Verdict, judge};
 
 /// A code, and the end of a sentence that begins with the node's name.
 type Fault = (Code, String);
@@ -36,10 +36,7 @@ impl Fleet {
         let owners = self.view.owners().into_iter();
         let with_clients: BTreeSet<NodeId> =
             owners.filter(|owner| owner.claims[KeySpace::Derp] > 0).map(|owner| owner.node).collect();
-        let admits = |node: &NodeId| {
-            self.report_of(*node).is_some_and(|known| known.condition.checks_admission)
-                && !has_admission_fault(&self.usability.of(*node).warnings)
-        };
+        let admits = |node: &NodeId| self.report_of(*node).is_some_and(|known| known.condition.admission_verified);
         let is_admission_fault_shared = 2 * nodes.iter().map(NodeEntry::id).filter(admits).count() < nodes.len();
         let mut testimonies = self.testimonies(&nodes);
 
@@ -61,6 +58,7 @@ impl Fleet {
                 is_alone: nodes.len() == 1,
                 is_stun_only: !is_relay(&entry.record),
                 has_clients: with_clients.contains(&node),
+                is_admission_verified: admits(&node),
                 is_admission_fault_shared,
                 absence: absence.map(finding),
                 faults: faults.into_iter().map(finding).collect(),

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use causeway_proto::id::{Epoch, NodeId};
@@ -96,7 +97,7 @@ impl Fleet {
             presented_key: self.peers.fingerprint(),
             probes,
             own_probe,
-            checks_admission: true,
+            admission_verified: self.reports.is_admission_verified.load(Ordering::Relaxed),
         };
         let (node_id, epoch) = (self.own.id().0, self.own.epoch.0);
         let report =

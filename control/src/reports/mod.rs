@@ -4,6 +4,7 @@ pub(crate) mod routes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use causeway_proto::id::NodeId;
@@ -83,6 +84,7 @@ pub(crate) struct Reports {
     pub(crate) own_probes: Mutex<Vec<Probe>>,
     /// The nodes to which this node's packet link is down, each with the last error.
     pub(crate) dead_links: Mutex<BTreeMap<NodeId, String>>,
+    pub(crate) is_admission_verified: AtomicBool,
 }
 
 impl Reports {

@@ -1,7 +1,8 @@
-//! What the rest of the node contributes to the verdicts: its probes, and the state of its packet links.
+//! What the rest of the node contributes to the verdicts: its probes, and the state of its packet links and admission sources.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use causeway_proto::derpmap::Node;
@@ -64,6 +65,11 @@ impl Status {
     /// Replaces this node's probes in its health reports.
     pub fn set_probes(&self, probes: Vec<Probe>) {
         *self.fleet.reports.own_probes.lock() = probes;
+    }
+
+    /// Sets whether all admission sources are known to answer.
+    pub fn set_admission_verified(&self, is_verified: bool) {
+        self.fleet.reports.is_admission_verified.store(is_verified, Ordering::Relaxed);
     }
 
     /// Replaces the packet links that this node reports as down, each with its last error.

@@ -49,6 +49,7 @@ fn probed(probes: impl Into<Vec<Observation>>) -> Evidence {
         is_alone: probes.iter().all(|seen| seen.by.0 == TARGET),
         is_stun_only: false,
         has_clients: false,
+        is_admission_verified: false,
         is_admission_fault_shared: false,
         absence: None,
         faults: Vec::new(),

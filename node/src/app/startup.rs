@@ -34,7 +34,7 @@ use crate::admin::operator::{
     ConfigurationService, MaintenanceService, NetworksService, OperatorParts, OperatorService, ReloadHandle, Tx3Service,
 };
 use crate::admin::usage::Usage;
-use crate::admin::{dead_links, prober};
+use crate::admin::{prober, sampler};
 use crate::app::mesh_port::{MeshPort, MeshPortParts};
 use crate::base::lifecycle::clock::wall_clock;
 use crate::base::lifecycle::health::{Cause, Health};
@@ -117,7 +117,7 @@ impl Startup<'_> {
         // The operator socket can fail to bind, so it comes before the first client.
         let (packets, standalone) = (core.packets.for_operators(), self.config.node.standalone);
         let probes = prober::start(self.config.prober.as_ref(), &self.config.node.data_dir, &core.control, &context);
-        dead_links::start(Arc::clone(&packets.mesh), &context);
+        sampler::start(Arc::clone(&packets.mesh), Arc::clone(&core.admission), &context);
         let events = EventLog::open(&self.config.node.data_dir, &self.config.node.name);
         let monitor = Monitor::start(&core.control, Arc::clone(&packets.mesh), &context, listing.clone(), probes.clone(), events);
         let operator_parts = OperatorParts::new(&core.control, packets, &context, listing.clone(), reload, standalone);

@@ -197,7 +197,10 @@ impl AtWork {
         let deadline = Instant::now() + FIRST_PROBE_WAIT;
         loop {
             let before = Before::new(&self.status().await?, node, &self.rollout.to);
-            if !before.proofs.is_empty() || node.is_away || node.verdict == v1::Verdict::Unspecified || Instant::now() >= deadline
+            if before.proofs.contains(&v1::Proof::Dns)
+                || node.is_away
+                || node.verdict == v1::Verdict::Unspecified
+                || Instant::now() >= deadline
             {
                 return Ok(before);
             }

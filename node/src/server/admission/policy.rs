@@ -142,6 +142,11 @@ impl Policy {
         self.rules().all().flat_map(|network| network.findings()).collect()
     }
 
+    /// Whether every source is known to answer at present.
+    pub(crate) fn is_verified(&self) -> bool {
+        self.rules().all().all(|network| network.is_verified())
+    }
+
     /// Makes the next login of `key` wait for `network`.
     pub(super) fn assign(&self, key: NodePublic, network: NetworkId) {
         self.assigned.lock().insert(key, network);

@@ -77,8 +77,11 @@ pub(super) struct Before {
 
 impl Before {
     pub(super) fn new(status: &v1::ClusterStatus, node: &Next, to: &str) -> Self {
-        // Release 0.1.0 does not recognise a prober's login.
-        let can_give = |proof: &Proof| !(runs(to, "0.1.0") && matches!(proof, Proof::Login | Proof::Relay));
+        let can_give = |proof: &Proof| match proof {
+            Proof::Login | Proof::Relay => !runs(to, "0.1.0"),
+            Proof::Admission => !runs(to, "0.1.0") && !runs(to, "0.2.0"),
+            _ => true,
+        };
         let proofs = summary_of(status, node).into_iter().flat_map(v1::NodeSummary::proofs).filter(can_give).collect();
         // The node itself must come back and catch up.
         let must_end = |finding: &Finding| finding.node == node.name && finding.code == Code::NodeNotSynced.entry().name;

@@ -37,6 +37,17 @@ impl NetworkRules {
         })
     }
 
+    pub(in crate::server::admission) fn is_verified(&self) -> bool {
+        let has_answered = |rule: &Rule| match rule {
+            Rule::List(..) => true,
+            Rule::VerifyUrl(url) => url.has_decided() || url.source().is_forbidding(),
+            Rule::Tailscaled(daemon) => daemon.has_decided(),
+            // An idle node notices its outage only minutes later.
+            Rule::Devices(_) => false,
+        };
+        self.sources.iter().all(has_answered) && self.findings().all(|finding| finding.severity != Severity::Failure)
+    }
+
     fn describe(&self, rule: &Rule) -> Option<(Severity, String)> {
         let text = |source: &dyn std::fmt::Display, effect: &str, why: &str, remedy: &str| {
             format!("admission source {source} is unavailable, so {effect}: {why}; {remedy}")

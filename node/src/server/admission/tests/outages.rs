@@ -99,3 +99,12 @@ async fn a_failing_device_api_keeps_its_list_and_a_rate_limit_only_warns() {
         check(Behaviour::Silence, Severity::Failure, "no response"),
     );
 }
+
+#[tokio::test]
+async fn admission_is_verified_only_once_the_source_has_answered() {
+    let (_server, address) = Server::tcp(Behaviour::allow(true)).await;
+    let node = Node::start(&by_url("url", address));
+    assert!(!node.policy.is_verified());
+    node.network_of(key()).await.unwrap();
+    assert!(node.policy.is_verified());
+}

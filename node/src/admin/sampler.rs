@@ -1,5 +1,4 @@
-//! Reports packet links that stay down, or keep failing, although the peer's control messages arrive. A path that drops large packets
-//! has that effect.
+//! Samples the packet links and the admission sources for the node's health report.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,11 +7,13 @@ use std::time::Duration;
 use causeway_proto::id::NodeId;
 
 use crate::dataplane::mesh::Mesh;
+use crate::server::admission::Policy;
 use crate::server::protocol::context::NodeContext;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A link is dead from the sample at which its penalty reaches the limit until the penalty is zero again.
+/// Finds a link that stays down, or keeps failing, although the peer's control messages arrive, as on a path that drops large packets.
+/// It is dead from the sample at which its penalty reaches the limit until the penalty is zero again.
 #[derive(Debug, Default)]
 struct Damping {
     penalty: u8,
@@ -33,11 +34,12 @@ impl Damping {
     }
 }
 
-pub(crate) fn start(mesh: Arc<Mesh>, node: &NodeContext) {
+pub(crate) fn start(mesh: Arc<Mesh>, admission: Arc<Policy>, node: &NodeContext) {
     let (view, status, cancel) = (Arc::clone(&node.view), node.status.clone(), node.tasks.cancel.clone());
     node.tasks.spawn_on(&node.control, async move {
         let mut links: BTreeMap<NodeId, Damping> = BTreeMap::new();
         while cancel.run_until_cancelled(status.tick(SAMPLE_INTERVAL)).await.is_some() {
+            status.set_admission_verified(admission.is_verified());
             let mut before = std::mem::take(&mut links);
             for link in mesh.status().into_iter().filter(|link| view.hears(link.node)) {
                 let damping = links.entry(link.node).or_insert(before.remove(&link.node).unwrap_or_default());
