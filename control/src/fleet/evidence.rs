@@ -6,6 +6,7 @@ use std::time::Duration;
 use causeway_proto::checks::Code;
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::KeySpace;
+use causeway_rpc::wire::peer::Admission;
 
 use super::{Fleet, now};
 use crate::discovery::{NodeEntry, NodeSet};
@@ -36,7 +37,7 @@ impl Fleet {
         let owners = self.view.owners().into_iter();
         let with_clients: BTreeSet<NodeId> =
             owners.filter(|owner| owner.claims[KeySpace::Derp] > 0).map(|owner| owner.node).collect();
-        let admits = |node: &NodeId| self.report_of(*node).is_some_and(|known| known.condition.admission_verified);
+        let admits = |node: &NodeId| self.admission_of(*node) == Admission::Verified;
         let is_admission_fault_shared = 2 * nodes.iter().map(NodeEntry::id).filter(admits).count() < nodes.len();
         let mut testimonies = self.testimonies(&nodes);
 
@@ -73,6 +74,10 @@ impl Fleet {
     /// The epoch of the newest known process of `node`.
     pub(crate) fn epoch_of(&self, node: NodeId) -> u64 {
         self.incarnations.epoch_of(node).max(self.view.cursor(node).epoch).0
+    }
+
+    fn admission_of(&self, node: NodeId) -> Admission {
+        self.report_of(node).map(|known| known.condition.admission()).unwrap_or_default()
     }
 
     fn testimonies(&self, nodes: &NodeSet) -> BTreeMap<NodeId, Testimony> {
@@ -139,6 +144,8 @@ impl Fleet {
             "is not in the fleet yet"
         } else if !self.has_been_tried(id) {
             "has not reported its health yet"
+        } else if self.admission_of(id) == Admission::Pending {
+            "has had no answer from an admission source yet"
         } else {
             return None;
         };

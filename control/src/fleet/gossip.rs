@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use causeway_proto::id::{Epoch, NodeId};
@@ -77,6 +76,7 @@ impl Fleet {
         let (group, progress, keys) = (self.consensus.group(), self.consensus.progress(), self.rotation.keys().fingerprints());
         let nodes = self.directory.nodes();
         let failure = |node: NodeId| Some(DialFailure { node_id: node.0, error: shortened(&self.link_failure(node)?) });
+        let admission = *self.reports.admission.lock();
         let mut probes = self.reports.own_probes.lock().clone();
         let own_probe = probes.extract_if(.., |probe| probe.node_id == self.own.id().0).last();
         let condition = Condition {
@@ -97,7 +97,7 @@ impl Fleet {
             presented_key: self.peers.fingerprint(),
             probes,
             own_probe,
-            admission_verified: self.reports.is_admission_verified.load(Ordering::Relaxed),
+            admission: admission.into(),
         };
         let (node_id, epoch) = (self.own.id().0, self.own.epoch.0);
         let report =

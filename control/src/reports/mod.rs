@@ -4,11 +4,10 @@ pub(crate) mod routes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::peer::{Condition, Probe, Progress, Report};
+use causeway_rpc::wire::peer::{Admission, Condition, Probe, Progress, Report};
 use parking_lot::Mutex;
 
 use crate::presence::OWNERS_MAX;
@@ -84,7 +83,7 @@ pub(crate) struct Reports {
     pub(crate) own_probes: Mutex<Vec<Probe>>,
     /// The nodes to which this node's packet link is down, each with the last error.
     pub(crate) dead_links: Mutex<BTreeMap<NodeId, String>>,
-    pub(crate) is_admission_verified: AtomicBool,
+    pub(crate) admission: Mutex<Admission>,
 }
 
 impl Reports {

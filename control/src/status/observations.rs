@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use causeway_proto::derpmap::Node;
 use causeway_proto::id::{NodeId, RegionId};
-use causeway_rpc::wire::peer::Probe;
+use causeway_rpc::wire::peer::{Admission, Probe};
 
 use super::Status;
 use crate::derpmap::build::published_entry;
@@ -67,9 +66,9 @@ impl Status {
         *self.fleet.reports.own_probes.lock() = probes;
     }
 
-    /// Sets whether all admission sources are known to answer.
-    pub fn set_admission_verified(&self, is_verified: bool) {
-        self.fleet.reports.is_admission_verified.store(is_verified, Ordering::Relaxed);
+    /// Sets the state of this node's admission sources.
+    pub fn set_admission(&self, admission: Admission) {
+        *self.fleet.reports.admission.lock() = admission;
     }
 
     /// Replaces the packet links that this node reports as down, each with its last error.

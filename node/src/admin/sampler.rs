@@ -36,10 +36,11 @@ impl Damping {
 
 pub(crate) fn start(mesh: Arc<Mesh>, admission: Arc<Policy>, node: &NodeContext) {
     let (view, status, cancel) = (Arc::clone(&node.view), node.status.clone(), node.tasks.cancel.clone());
+    status.set_admission(admission.state());
     node.tasks.spawn_on(&node.control, async move {
         let mut links: BTreeMap<NodeId, Damping> = BTreeMap::new();
         while cancel.run_until_cancelled(status.tick(SAMPLE_INTERVAL)).await.is_some() {
-            status.set_admission_verified(admission.is_verified());
+            status.set_admission(admission.state());
             let mut before = std::mem::take(&mut links);
             for link in mesh.status().into_iter().filter(|link| view.hears(link.node)) {
                 let damping = links.entry(link.node).or_insert(before.remove(&link.node).unwrap_or_default());

@@ -6,6 +6,7 @@ use std::time::Duration;
 use causeway_proto::checks::Finding;
 use causeway_proto::key::NodePublic;
 use causeway_proto::network::{DEFAULT_NETWORK, NetworkId};
+use causeway_rpc::wire::peer;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -142,9 +143,9 @@ impl Policy {
         self.rules().all().flat_map(|network| network.findings()).collect()
     }
 
-    /// Whether every source is known to answer at present.
-    pub(crate) fn is_verified(&self) -> bool {
-        self.rules().all().all(|network| network.is_verified())
+    /// The worst state of any source.
+    pub(crate) fn state(&self) -> peer::Admission {
+        self.rules().all().flat_map(|network| network.states()).min().unwrap_or(peer::Admission::Verified)
     }
 
     /// Makes the next login of `key` wait for `network`.

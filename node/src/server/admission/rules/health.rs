@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 
 use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::key::NodePrivate;
+use causeway_rpc::wire::peer::Admission;
 use futures::future::join_all;
 
 use super::{NetworkRules, Rule};
@@ -37,15 +38,17 @@ impl NetworkRules {
         })
     }
 
-    pub(in crate::server::admission) fn is_verified(&self) -> bool {
-        let has_answered = |rule: &Rule| match rule {
-            Rule::List(..) => true,
-            Rule::VerifyUrl(url) => url.has_decided() || url.source().is_forbidding(),
-            Rule::Tailscaled(daemon) => daemon.has_decided(),
+    /// The state of each source.
+    pub(in crate::server::admission) fn states(&self) -> impl Iterator<Item = Admission> {
+        self.sources.iter().map(|rule| match rule {
+            _ if matches!(self.describe(rule), Some((Severity::Failure, _))) => Admission::Unverified,
+            Rule::VerifyUrl(url) if !url.has_decided() && !url.source().is_forbidding() => Admission::Pending,
+            Rule::Tailscaled(daemon) if !daemon.has_decided() => Admission::Pending,
+            Rule::Devices(api) if !api.source().has_list() => Admission::Pending,
             // An idle node notices its outage only minutes later.
-            Rule::Devices(_) => false,
-        };
-        self.sources.iter().all(has_answered) && self.findings().all(|finding| finding.severity != Severity::Failure)
+            Rule::Devices(_) => Admission::Unverified,
+            Rule::List(..) | Rule::VerifyUrl(_) | Rule::Tailscaled(_) => Admission::Verified,
+        })
     }
 
     fn describe(&self, rule: &Rule) -> Option<(Severity, String)> {

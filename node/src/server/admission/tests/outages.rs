@@ -1,6 +1,7 @@
 //! The finding `admission_unavailable`, for each kind of source.
 
 use causeway_proto::checks::{Code, Finding, Severity};
+use causeway_rpc::wire::peer;
 
 use super::*;
 
@@ -104,7 +105,7 @@ async fn a_failing_device_api_keeps_its_list_and_a_rate_limit_only_warns() {
 async fn admission_is_verified_only_once_the_source_has_answered() {
     let (_server, address) = Server::tcp(Behaviour::allow(true)).await;
     let node = Node::start(&by_url("url", address));
-    assert!(!node.policy.is_verified());
+    assert_eq!(node.policy.state(), peer::Admission::Pending);
     node.network_of(key()).await.unwrap();
-    assert!(node.policy.is_verified());
+    assert_eq!(node.policy.state(), peer::Admission::Verified);
 }
