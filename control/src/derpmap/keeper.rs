@@ -104,9 +104,10 @@ pub(crate) async fn keep_map_listing(fleet: Arc<Fleet>, cancel: CancellationToke
         }
         let view = Arc::clone(&states.borrow());
         let services: BTreeMap<NodeId, Service> = fleet.verdicts().map(|(node, verdict)| (node, verdict.service)).collect();
-        let relays = view.fleet.derp_map.listed(&view.fleet.nodes).into_iter().filter(|record| is_relay(record));
-        let held =
-            keeper.quarantine.update(&services, &relays.map(|record| NodeId(record.node_id)).collect(), grace(&view.fleet), now);
+        let mut of_relays = services.clone();
+        of_relays.retain(|node, _| view.fleet.nodes.get(node).is_some_and(is_relay));
+        let listed = view.fleet.derp_map.listed(&view.fleet.nodes).iter().map(|record| NodeId(record.node_id)).collect();
+        let held = keeper.quarantine.update(&of_relays, &listed, grace(&view.fleet), now);
         let withdrawn = services.iter().filter(|(_, service)| **service == Service::Withdrawn).map(|(node, _)| *node).collect();
         let away = away(&view.fleet, &(&view.fenced | &held), &withdrawn);
         for command in keeper.due(&view.fleet, &away, now) {

@@ -31,7 +31,7 @@ impl Quarantine {
         self.0.get(&node).is_some_and(|case| case.is_held)
     }
 
-    /// Returns the nodes that must not be in the map. `listed` are the relays that are in it now.
+    /// Returns the nodes that must not be in the map. `services` are those of the fleet's relays, and `listed` are in the map now.
     pub(super) fn update(
         &mut self,
         services: &BTreeMap<NodeId, Service>,
@@ -44,7 +44,7 @@ impl Quarantine {
         for (node, service) in services {
             let case = self.0.entry(*node).or_default();
             // An earlier leader took it out, or it has come back broken.
-            case.is_held |= *service == Service::Broken && !listed.contains(node);
+            case.is_held |= matches!(service, Service::Broken | Service::Doubtful) && !listed.contains(node);
             let is_contested =
                 if case.is_held { *service == Service::Usable } else { *service == Service::Broken && best == Service::Usable };
             case.contested_since = is_contested.then(|| case.contested_since.unwrap_or(now));
@@ -89,6 +89,12 @@ mod tests {
             out = held;
         }
         edits
+    }
+
+    #[test]
+    fn a_new_leader_keeps_out_a_node_that_still_fails() {
+        let (services, listed) = (BTreeMap::from([(NodeId(0), Doubtful), (NodeId(1), Usable)]), BTreeSet::from([NodeId(1)]));
+        assert_eq!(Quarantine::default().update(&services, &listed, STABLE_TIME, Instant::now()), BTreeSet::from([NodeId(0)]));
     }
 
     #[test]

@@ -83,8 +83,14 @@ impl Fleet {
     fn testimonies(&self, nodes: &NodeSet) -> BTreeMap<NodeId, Testimony> {
         let mut all: BTreeMap<NodeId, Testimony> = BTreeMap::new();
         let own_probes = self.reports.own_probes.lock().clone();
-        for witness in nodes.iter().filter(|node| self.reach(node.id()) > Reach::Down) {
-            let Some(report) = self.report_of(witness.id()) else { continue };
+        for witness in nodes.iter() {
+            let Some(report) = self.report_of(witness.id()).filter(|_| self.reach(witness.id()) > Reach::Down) else {
+                for probe in self.reports.last_failed_probes(witness.id()) {
+                    let seen = Observation::of_lost_prober(witness.id(), &witness.record.name, probe.failed);
+                    all.entry(NodeId(probe.node_id)).or_default().probes.push(seen);
+                }
+                continue;
+            };
             let (by, condition) = (report.node, &report.condition);
             // This node's report trails its probes, which matters right after its start.
             let (probes, own_probe) =

@@ -78,6 +78,8 @@ impl Known {
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
     reports: Mutex<BTreeMap<NodeId, Arc<Known>>>,
+    /// The failed probes in the last report of each node in `contacts`, however old.
+    failed_probes: Mutex<BTreeMap<NodeId, Vec<Probe>>>,
     contacts: Mutex<BTreeMap<NodeId, Contact>>,
     /// This node's latest probes, for its next report.
     pub(crate) own_probes: Mutex<Vec<Probe>>,
@@ -106,6 +108,10 @@ impl Reports {
         };
         (is_news && known.is_fresh(now)).then(|| {
             reports.insert(known.node, Arc::clone(&known));
+            if self.contacts.lock().contains_key(&known.node) {
+                let failed = known.condition.probes.iter().filter(|probe| !probe.failed.is_empty());
+                self.failed_probes.lock().insert(known.node, failed.cloned().collect());
+            }
             known
         })
     }
@@ -120,12 +126,19 @@ impl Reports {
         self.reports.lock().values().filter(|known| known.is_fresh(now)).cloned().collect()
     }
 
+    pub(crate) fn last_failed_probes(&self, node: NodeId) -> Vec<Probe> {
+        self.failed_probes.lock().get(&node).cloned().unwrap_or_default()
+    }
+
     pub(crate) fn contact(&self, node: NodeId) -> Option<Contact> {
         self.contacts.lock().get(&node).cloned()
     }
 
     /// `None` forgets the node. A failure that follows a failure keeps the time of the first.
     pub(crate) fn set_contact(&self, node: NodeId, contact: Option<Contact>) {
+        if contact.is_none() {
+            self.failed_probes.lock().remove(&node);
+        }
         let mut contacts = self.contacts.lock();
         match (contacts.remove(&node), contact) {
             (Some(Contact::Failed { since, .. }), Some(Contact::Failed { error, .. })) => {

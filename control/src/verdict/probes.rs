@@ -41,6 +41,11 @@ impl Observation {
         Some(Self { by, by_name: by_name.to_owned(), is_current, passed, failed })
     }
 
+    /// What a prober last found before it went down. Its death must not acquit its targets.
+    pub(crate) fn of_lost_prober(by: NodeId, by_name: &str, failed: Vec<FailedCheck>) -> Self {
+        Self { by, by_name: by_name.to_owned(), is_current: false, passed: BTreeSet::new(), failed }
+    }
+
     /// Whether the current process passes every essential check that applies to it.
     fn is_usable(&self) -> bool {
         self.is_current && !self.passed.is_empty() && !self.failed.iter().any(|check| check.proof().is_essential())
@@ -87,6 +92,9 @@ pub(super) fn judge(evidence: &Evidence) -> Probed {
 
 /// How much the failures of one check matter. `None` if they only show that those probers cannot verify the node.
 fn severity(evidence: &Evidence, proof: Proof, failures: &Failures<'_>, passes_at_another: bool) -> Option<Severity> {
+    if passes_at_another && failures.iter().all(|(seen, _)| !seen.is_current) {
+        return None;
+    }
     if failures.iter().any(|(_, check)| check.passed_before) {
         return Some(if passes_at_another { Severity::Warning } else { Severity::Failure });
     }

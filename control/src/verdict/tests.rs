@@ -129,6 +129,7 @@ fn probes_of_release_0_2_0_verify_or_warn() {
 enum Fault {
     /// A check stops passing at one prober.
     Check(usize, Proof),
+    ProberDies(usize),
     Reach(Reach),
     Link,
     Log,
@@ -142,6 +143,7 @@ impl Fault {
     fn any() -> impl Strategy<Value = Self> {
         prop_oneof![
             8 => (0..4_usize, select(&PROOFS[..])).prop_map(|(by, proof)| Self::Check(by, proof)),
+            1 => (1..4_usize).prop_map(Self::ProberDies),
             1 => select(vec![Reach::Down, Reach::Undialable, Reach::Indirect]).prop_map(Self::Reach),
             2 => select(vec![Self::Link, Self::Log, Self::Certificate, Self::Admission, Self::ClientsLeave, Self::Restart]),
         ]
@@ -151,6 +153,12 @@ impl Fault {
         match *self {
             Self::Check(by, proof) => {
                 evidence.probes.iter_mut().skip(by).take(1).for_each(|seen| fail(seen, proof, Passed::Here))
+            }
+            // A node that only awaits a probe has no fault to keep.
+            Self::ProberDies(by) => {
+                for seen in evidence.probes.iter_mut().skip(by).take(1).filter(|seen| seen.is_current) {
+                    *seen = Observation::of_lost_prober(seen.by, &seen.by_name, seen.failed.clone());
+                }
             }
             // Stopping a node is what a lease is for, so it is no fault.
             Self::Reach(Reach::Down) if evidence.is_leased => {}
