@@ -145,11 +145,15 @@ impl Status {
         (summaries, findings)
     }
 
-    /// The nodes that new clients cannot be expected to use.
+    /// The nodes that claim to accept clients, against the evidence.
     #[doc(hidden)]
     #[must_use]
     pub fn unusable_nodes(&self) -> Vec<NodeId> {
-        self.fleet.verdicts().filter(|(_, verdict)| verdict.service < Service::Usable).map(|(node, _)| node).collect()
+        self.fleet
+            .verdicts()
+            .filter(|(_, verdict)| matches!(verdict.service, Service::Broken | Service::Doubtful))
+            .map(|(node, _)| node)
+            .collect()
     }
 
     fn summary(&self, node: &NodeEntry, seen: &Seen, owner: Option<&OwnerStatus>, verdict: &Verdict) -> v1::NodeSummary {

@@ -82,7 +82,7 @@ impl Drainer {
             return Ok(None);
         }
         let clients = self.clients.key_count() as u64;
-        if !drain.even_if_crowded && clients > 0 {
+        if !drain.even_if_crowded {
             self.check_room(clients).await?;
         }
         if !drain.without_lease {
@@ -120,6 +120,13 @@ impl Drainer {
             works.then(|| answer.map_or(0, |answer| answer.room))
         };
         let rooms = join_all(if near.is_empty() { far } else { near }.into_iter().map(room_at)).await;
+        if !rooms.is_empty() && rooms.iter().all(Option::is_none) && !unusable.contains(&self.status.own()) {
+            return Err(AdminError::Refused(
+                "clients cannot use any of the nodes that would take over: repair one (see `causeway cluster status`), or accept the \
+                 outage (--even-if-crowded)"
+                    .to_owned(),
+            ));
+        }
         let room: u64 = rooms.iter().flatten().sum();
         if room >= clients {
             return Ok(());
