@@ -10,11 +10,11 @@
 //! DATA_DIR/identity/voter       exists once the node has voted in a fleet with other nodes
 //! DATA_DIR/identity/evicted     exists once the node has learned that it is evicted
 //! DATA_DIR/identity/rejoin      makes the next start discard the fleet's state and join again
-//! DATA_DIR/identity/checkpoint/  the last members, evictions and settings, for a start without Raft
 //! DATA_DIR/identity/sealing-keys  keys for secrets that earlier mesh keys sealed, themselves sealed with the current one
 //! DATA_DIR/identity/next-key-in-use  fingerprint of the next mesh key, from when the node presents it until the rotation ends
 //! DATA_DIR/mesh.key             the mesh key, if the machine was enrolled; mesh.key.next as well while it is being changed
 //! DATA_DIR/raft/0/              log, snapshots and history of Raft group 0
+//! DATA_DIR/checkpoint/          the last members, evictions and settings, for a start without Raft
 //! DATA_DIR/derpmap.json         the last DERP map that was served
 //! ```
 
@@ -35,7 +35,7 @@ const NAME_FILE: &str = "identity/name";
 pub(crate) const EVICTED_FILE: &str = "identity/evicted";
 pub(crate) const REJOIN_FILE: &str = "identity/rejoin";
 pub(crate) const VOTER_FILE: &str = "identity/voter";
-pub(crate) const CHECKPOINT_DIR: &str = "identity/checkpoint";
+pub(crate) const CHECKPOINT_DIR: &str = "checkpoint";
 const NEXT_KEY_IN_USE_FILE: &str = "identity/next-key-in-use";
 pub(crate) const NODE_KEY_FILE: &str = "identity/node.key";
 pub(crate) const EPOCH_FILE: &str = "identity/epoch";
