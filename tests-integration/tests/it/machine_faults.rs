@@ -148,7 +148,7 @@ async fn restart_on_faulty_disks(dir: &Path) -> anyhow::Result<()> {
         Ok(())
     };
     let healthy = async |node: &LoneNode| {
-        let status = async || Ok(node.said(&["cluster", "status", "--wait", "healthy"]).await.ok());
+        let status = async || Ok(node.said(&["cluster", "status", "--wait", "healthy=5s"]).await.ok());
         wait_for("a healthy node", NOTICED, status).await
     };
     std::fs::create_dir(&data)?;
