@@ -24,6 +24,9 @@ pub trait Simulator: Send + Sync {
     /// The error that the write fails with.
     fn before_write(&self) -> io::Result<()>;
 
+    /// Called instead of [`Self::before_write`] before a sync that writes nothing, which succeeds on a full disk.
+    fn before_empty_sync(&self) {}
+
     /// The preceding write to the Raft log was synced. Raft learns of that when `acknowledge` is called.
     fn after_sync(&self, acknowledge: Box<dyn FnOnce() + Send>);
 }

@@ -230,6 +230,11 @@ impl Simulator for Hardware {
         Err(if machine.disk == Disk::Full { io::ErrorKind::StorageFull } else { io::ErrorKind::ReadOnlyFilesystem }.into())
     }
 
+    fn before_empty_sync(&self) {
+        let mut state = self.lock();
+        state.last_writer = state.current();
+    }
+
     fn after_sync(&self, acknowledge: Box<dyn FnOnce() + Send>) {
         let mut state = self.lock();
         let writer = state.last_writer;

@@ -155,8 +155,11 @@ impl DiskLog {
     /// Starts a sync unless one is pending, so that an idle node notices a stalled disk too.
     pub(crate) fn check_disk(&self) {
         if self.syncs.is_idle() {
+            if let Some(simulator) = platform::simulator() {
+                simulator.before_empty_sync();
+            }
             // The next write reports a failure.
-            drop(self.write(|log| log.flush(true, Some(Flushed(self.syncs.begin(), Waiter::Nobody)))));
+            drop(self.submit(|log| log.flush(true, Some(Flushed(self.syncs.begin(), Waiter::Nobody)))));
         }
     }
 
@@ -168,9 +171,13 @@ impl DiskLog {
     }
 
     fn write<T>(&self, work: impl FnOnce(&mut raft_log::RaftLog<LogTypes>) -> Result<T, io::Error>) -> Result<T, io::Error> {
+        platform::before_write()?;
+        self.submit(work)
+    }
+
+    fn submit<T>(&self, work: impl FnOnce(&mut raft_log::RaftLog<LogTypes>) -> Result<T, io::Error>) -> Result<T, io::Error> {
         let mut log = self.log.write();
         let log = log.as_mut().ok_or_else(closed)?;
-        platform::before_write()?;
         let done = work(log).map_err(|error| first_failure(log, error))?;
         // The writer thread must not race with simulated time.
         if platform::simulator().is_some() {
