@@ -54,9 +54,13 @@ impl Fleet {
             return Ok(plan);
         }
         if let Some(recovery) = self.consensus.given_up_by() {
-            let follows = |known: &Known| known.condition.history.as_ref().is_some_and(|history| history.id() == recovery.id());
+            let follows = |known: &Known| {
+                known.condition.can_vote
+                    && known.progress.in_history
+                    && known.condition.history.as_ref().is_some_and(|history| history.id() == recovery.id())
+            };
             return plan(self.addresses_of(follows), false).ok_or(
-                "no node of the recovered side is reachable: start one, or if they are gone permanently, run `causeway raft recover` here",
+                "no node of the recovered side is reachable and has its log: start or repair one, or if they are gone permanently, run `causeway raft recover` here",
             );
         }
         if self.consensus.leader_behind().is_some() || self.is_fleet_replaced() || self.raft_fault(self.own.id()).is_some() {

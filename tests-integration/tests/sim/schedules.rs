@@ -149,6 +149,9 @@ mod rare {
             Await(Quorum(N1));
         a_second_recovery_follows_the_loss_of_the_only_recovered_log(4, Init):
             SetDisk(N3, Full) => 5, LoseMajority(2) => 8, Recover(N2), Await(Quorum(N2)) => 3, WipeDisk(N2);
+        the_last_logs_are_not_discarded_for_a_recovery_that_has_lost_its_own(4, Init):
+            Partition(0b001) => 10, Recover(N0) => 3, DamageLog(N0), Await(Finds(N0, RaftFault)), HealNetwork,
+            Await(Finds(N1, FleetSplit));
         a_drained_only_voter_is_in_maintenance(2, Init): Drain(N0) => 2, Stop(N0) => 16, Await(Finds(N1, NodeMaintenance));
     }
 }
