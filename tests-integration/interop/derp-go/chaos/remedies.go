@@ -8,7 +8,7 @@ import (
 )
 
 // printedCommand matches the commands that the operator copies from a finding.
-var printedCommand = regexp.MustCompile("`causeway (node (?:rejoin|undrain|evict) ?[^`]*)`(?: on node `([^`]+)`)?")
+var printedCommand = regexp.MustCompile("`causeway (node (?:rejoin|undrain|evict)[^`]*|raft recover --accept-loss)`(?: on node `([^`]+)`)?")
 
 // restore repairs what the faults broke, as the remedies for their codes say, and then runs the commands that the status prints.
 // It reports whether the fleet recovered.
@@ -51,7 +51,7 @@ func (r *round) followRemedy(s status) bool {
 			continue
 		}
 		if match := printedCommand.FindStringSubmatch(f.Message); match != nil {
-			if r.named(cmp.Or(match[2], s.observer.name)).operate("%s", match[1]) {
+			if r.named(cmp.Or(match[2], f.Node, s.observer.name)).operate("%s", match[1]) {
 				return true
 			}
 		}
