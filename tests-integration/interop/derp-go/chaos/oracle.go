@@ -182,8 +182,9 @@ func (r *round) checkLossless() *traffic {
 	defer cancel()
 	nodes := filter(r.members(), func(n *node) bool { return r.mustWork(service{kind: newLogin, node: n}) })
 	t := r.clients.startTraffic(ctx, nodes, 200*time.Millisecond)
-	// A client that fails to log in loses its packets.
-	eventually(attemptWindow, t.allLoggedIn)
+	// Other nodes learn of a login asynchronously, so counting starts once each path has delivered a packet, or should have.
+	paths := filter(servicesOf(nodes), func(s service) bool { return s.kind == delivery && r.mustWork(s) })
+	eventually(silenceTimeout, func() bool { return len(filter(paths, t.hasDelivered)) == len(paths) })
 	began := time.Now()
 	time.Sleep(losslessTime)
 	var lost map[service]int

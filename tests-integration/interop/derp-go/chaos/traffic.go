@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -114,10 +115,10 @@ func (t *traffic) accept(n *node, message derp.ReceivedPacket) {
 	t.clients.record(p.path, p.sent, nil)
 }
 
-func (t *traffic) allLoggedIn() bool {
+func (t *traffic) hasDelivered(path service) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return len(t.connected) == len(t.keys)
+	return slices.ContainsFunc(t.packets, func(p packet) bool { return p.path == path && p.arrived })
 }
 
 // missing counts, by path, the packets of a period that have not arrived.
