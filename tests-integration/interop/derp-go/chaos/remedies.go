@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -49,6 +50,11 @@ func (r *round) followRemedy(s status) bool {
 		// The advice to evict a node is for a machine that is gone permanently. Only a rebuilt one has lost its record.
 		if slices.Contains(linkCodes, f.Code) && r.records[r.named(f.Node)] != (record{}) {
 			continue
+		}
+		if f.Code == "node_clock_wrong" && strings.Contains(f.Message, "restart it") {
+			note("restart %s, as %v advises", f.Node, s.observer)
+			r.restart(r.named(f.Node), func() {})
+			return true
 		}
 		if match := printedCommand.FindStringSubmatch(f.Message); match != nil {
 			if r.named(cmp.Or(match[2], f.Node, s.observer.name)).operate("%s", match[1]) {

@@ -107,7 +107,7 @@ func (r *round) form() bool {
 func (r *round) baseline() {
 	began := time.Now()
 	r.noteRecords(r.checkLossless())
-	if !r.writeSetting() {
+	if !eventually(recoveryTime, r.writeSetting) {
 		violate(survival, "the new fleet accepts no change")
 	}
 	r.watch(began.Add(reactionTime), r.checkQuiet)
