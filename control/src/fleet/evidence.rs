@@ -123,6 +123,9 @@ impl Fleet {
             _ if has_successor => {
                 format!("another node has its name. If its machine was rebuilt, evict the old one (`causeway node evict {id}`)")
             }
+            _ if reach > Reach::Down && self.report_of(id).is_some_and(|known| !known.condition.clock_fault.is_empty()) => {
+                "it is running, and its clock may be the cause".to_owned()
+            }
             Some(transit) => format!("packets to it go through {}. Check the network between the two", self.name_of(*transit)),
             None if reach == Reach::Undialable => {
                 "it is running, but its clients get no packets from here. Check its firewall and `advertise.mesh`".to_owned()

@@ -76,7 +76,7 @@ impl Status {
         let voters: Vec<String> = group.voters.iter().map(name).collect();
         let fragile = match voters.as_slice() {
             [only] if nodes.len() > 1 => {
-                let better = choose_voters(alive.into_iter());
+                let better = choose_voters(alive.into_iter().filter(|node| node.admitted));
                 let remedy = match better.len() {
                     0 | 1 => "add nodes until three may vote (`raft.voter_eligible`)".to_owned(),
                     count => format!("let {count} nodes vote: `causeway cluster voters {}`", nodes.typed(better.iter())),

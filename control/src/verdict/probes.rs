@@ -105,9 +105,10 @@ fn severity(evidence: &Evidence, proof: Proof, failures: &Failures<'_>, passes_a
         return None;
     }
     // Clients may trust other CAs than the nodes do, or be the only ones that a firewall admits.
-    let is_conclusive = proof.is_essential()
-        && !evidence.has_clients
-        && of_peers().filter(|(_, check)| check.passed_elsewhere).count() >= WITNESSES_MIN;
+    let has_witnesses = of_peers().filter(|(_, check)| check.passed_elsewhere).count() >= WITNESSES_MIN;
+    // This answer comes from the node itself, so the probe took the clients' path.
+    let is_self_evident = failures.iter().any(|(_, check)| Code::named(&check.code) == Some(Code::UpgradeDropped));
+    let is_conclusive = proof.is_essential() && !evidence.has_clients && (has_witnesses || is_self_evident);
     Some(if is_conclusive { Severity::Failure } else { Severity::Warning })
 }
 

@@ -89,6 +89,9 @@ fn a_check_that_never_passed_fails_the_node_only_with_two_witnesses_and_no_clien
     assert_eq!(outcome(&no_hairpin), (Unverified, Service::Usable, 1));
     assert_eq!(outcome(&Evidence { has_clients: true, ..no_hairpin }), (Verified, Service::Usable, 0));
     assert_eq!(outcome(&probed([1, 2].map(|by| fails(by, Proof::Port, Passed::Never)))), (Unverified, Service::Usable, 1));
+    let mut behind_proxy = fails(TARGET, Proof::Login, Passed::Never);
+    behind_proxy.failed[0].code = "upgrade_dropped".to_owned();
+    assert_eq!(outcome(&probed([behind_proxy])), (Failing, Service::Doubtful, 1));
 
     let witness = |by| fails(by, Proof::Port, Passed::Elsewhere);
     assert_eq!(outcome(&probed([witness(1), witness(2)])), (Failing, Service::Doubtful, 1));

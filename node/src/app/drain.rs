@@ -122,8 +122,8 @@ impl Drainer {
         let rooms = join_all(if near.is_empty() { far } else { near }.into_iter().map(room_at)).await;
         if !rooms.is_empty() && rooms.iter().all(Option::is_none) && !unusable.contains(&self.status.own()) {
             return Err(AdminError::Refused(
-                "clients cannot use any of the nodes that would take over: repair one (see `causeway cluster status`), or accept the \
-                 outage (--even-if-crowded)"
+                "clients cannot use any of the nodes that would take over: repair one (`causeway cluster status` shows the cause \
+                 within a minute), or accept the outage (--even-if-crowded)"
                     .to_owned(),
             ));
         }
