@@ -383,7 +383,7 @@ pub(crate) enum RaftCommand {
     Status,
     /// Recover a fleet that has permanently lost most of its voters.
     ///
-    /// The connected node becomes the only voter at once, and the voters that are down are evicted. Refused if another
+    /// The connected node becomes the only voter at once, and the voters that are down are removed. Refused if another
     /// reachable node has a longer log, or if the missing voter is in maintenance. On the frozen side of a split, it
     /// makes the other side follow this one.
     Recover {

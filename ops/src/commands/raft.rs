@@ -113,9 +113,8 @@ pub(crate) async fn run(command: RaftCommand, settings: &Settings, output: &mut 
         let lost = operator.recover_raft(v1::RecoverRaftRequest { accept_loss }).await?.into_inner().lost;
         let recovery = Recovery { lost: lost.iter().map(|&id| names.of(id)).collect() };
         return Ok(output.one(&recovery, || {
-            let evicted =
-                if recovery.lost.is_empty() { String::new() } else { format!("; evicted {}", recovery.lost.join(", ")) };
-            format!("the fleet is recovered and has quorum again{evicted}\n")
+            let lost = if recovery.lost.is_empty() { String::new() } else { format!("; gave up {}", recovery.lost.join(", ")) };
+            format!("the fleet is recovered and has quorum again{lost}\n")
         })?);
     }
     let status = operator.get_raft_status(v1::GetRaftStatusRequest {}).await?.into_inner();
