@@ -185,6 +185,8 @@ async fn a_changed_configuration_is_taken_up_and_a_bad_one_is_not() {
     fs::write(&home.config, good.replace("code = 'a'", "code = 'b'").replace("[stun]", "[limits]\nconnections = 7\n[stun]"))
         .unwrap();
     node.reload().await;
+    // Another thread writes the log.
+    node.until_log(&["region.code: "]).await;
     let log = node.log();
     for wanted in ["node.toml", "log.filter", "region.code: cannot be changed without a restart", "keeping the current one"] {
         assert!(log.contains(wanted), "{wanted} in:\n{log}");

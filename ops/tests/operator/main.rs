@@ -129,10 +129,12 @@ async fn json_is_stable() {
             "mesh_addr",
             "name",
             "node_id",
+            "proofs",
             "raft_role",
             "region",
             "region_id",
             "stun_port",
+            "verdict",
             "version",
             "voter_eligible"
         ]

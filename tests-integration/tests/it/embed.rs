@@ -17,7 +17,8 @@ use tokio::time::timeout;
 
 /// A fleet of `a-1` and the stopped `b-1`, with the configuration file of `b-1`.
 async fn fleet() -> anyhow::Result<(Cluster, PathBuf)> {
-    let cluster = Cluster::start(2, 1, &[]).await?;
+    // These tests count the packets of a node, which would include probes.
+    let cluster = Cluster::start(2, 1, &["prober.enabled=false"]).await?;
     cluster.stop("b-1").await?;
     let file = cluster.node_dir("b-1").join("node.toml");
     let mut config: toml::Table = std::fs::read_to_string(&file)?.parse()?;
@@ -26,6 +27,7 @@ async fn fleet() -> anyhow::Result<(Cluster, PathBuf)> {
     for (section, address) in [("derp", &*listeners.derp), ("mesh", &*listeners.mesh), ("metrics", metrics)] {
         config[section]["listen"] = address.into();
     }
+    config.insert("prober".to_owned(), toml::Table::from_iter([("enabled".to_owned(), false.into())]).into());
     std::fs::write(&file, config.to_string())?;
     Ok((cluster, file))
 }

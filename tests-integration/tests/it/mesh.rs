@@ -13,7 +13,8 @@ const NODES: [&str; 6] = ["a-1", "a-2", "b-1", "b-2", "c-1", "c-2"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_reaches_every_node_right_after_login() -> anyhow::Result<()> {
-    let cluster = Cluster::start(3, 2, &[]).await?;
+    // Probes would add to the packets that it counts.
+    let cluster = Cluster::start(3, 2, &["prober.enabled=false"]).await?;
     for round in 0..5 {
         let mut clients = Vec::new();
         for node in NODES {
@@ -48,7 +49,8 @@ async fn find_way_round(cluster: &Cluster, from: &TestClient, to: &mut TestClien
 #[tokio::test(flavor = "multi_thread")]
 async fn traffic_of_a_cut_link_passes_a_third_node_in_order() -> anyhow::Result<()> {
     let nodes = ["a-1", "b-1", "c-1"];
-    let cluster = Cluster::start(3, 1, &[]).await?;
+    // Probes would add to the packets that it counts.
+    let cluster = Cluster::start(3, 1, &["prober.enabled=false"]).await?;
     let proxies = MeshProxies::interpose(&cluster).await?;
     let mut alice = TestClient::connect(&cluster, "a-1").await?;
     let mut bob = TestClient::connect(&cluster, "b-1").await?;

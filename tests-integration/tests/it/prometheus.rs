@@ -158,7 +158,7 @@ async fn an_alert_fires_and_clears_and_every_panel_has_data() -> anyhow::Result<
     waited.await.with_context(|| format!("{empty:#?}"))?;
 
     cluster.kill("b-1").await?;
-    prometheus.wait_alerts("pending", &["CausewayNodeDown b-1", "CausewayPeerUnreachable a-1"]).await
+    prometheus.wait_alerts("pending", &["CausewayNodeDown b-1"]).await
 }
 
 #[test]

@@ -209,7 +209,8 @@ async fn stands_in_front(program: Program, mode: &str) -> anyhow::Result<()> {
     for set in fields(&format!("node-{mode}.toml"))? {
         arguments.extend(["--set".to_owned(), set]);
     }
-    let mut cluster = Cluster::start_with(&arguments).await?;
+    // Probes would pass for the proxy's health checks.
+    let mut cluster = Cluster::start_with(&[&arguments[..], &["--set=prober.enabled=false".to_owned()]].concat()).await?;
     cluster.guard_secret(&mesh_key.expose_hex());
     let proxy = start(program, mode, &cluster).await?;
 
