@@ -117,7 +117,9 @@ impl Drainer {
         let room_at = async |node: NodeId| {
             let asked = ask_other(&self.peers, node, v1::DrainCall::default());
             let (answer, works) = tokio::join!(asked, async { !unusable.contains(&node) && !self.probes.fails_now(node).await });
-            works.then(|| answer.map_or(0, |answer| answer.room))
+            // A node that has just been drained fails the probe before its report arrives.
+            let is_drained = answer.as_ref().is_ok_and(|answer| answer.stage() != DrainStage::Serving);
+            (works || is_drained).then(|| answer.map_or(0, |answer| answer.room))
         };
         let rooms = join_all(if near.is_empty() { far } else { near }.into_iter().map(room_at)).await;
         if !rooms.is_empty() && rooms.iter().all(Option::is_none) && !unusable.contains(&self.status.own()) {
