@@ -75,7 +75,8 @@ impl Exports {
 
     async fn cluster(&self, regions: u32) -> anyhow::Result<Cluster> {
         let [endpoint, ratio] = &self.settings;
-        Cluster::start(regions, 1, &[endpoint, ratio]).await
+        // The packets of probes would be traced too.
+        Cluster::start(regions, 1, &[endpoint, ratio, "prober.enabled=false"]).await
     }
 
     /// Takes in exports until `found` is in them; `None` if it never is.
