@@ -106,7 +106,9 @@ async fn a_bad_rollout_stops_at_the_first_node_which_leaves_the_map_until_it_is_
     let drain = cluster.causeway("a-1", &["node", "drain", working[0]]).await?;
     ensure!(String::from_utf8_lossy(&drain.stderr).contains(&format!("`{}` is unavailable", broken[0])), "{drain:?}");
     apply(&cluster, "grace_seconds = 2").await?;
-    wait_shown(&cluster, &working, &format!("901: {}", working.join(" "))).await?;
+    // However short the grace period, this takes 30 s.
+    let without = format!("901: {}", working.join(" "));
+    wait_for(&without, 2 * DEADLINE, async || Ok(wait_shown(&cluster, &working, &without).await.ok())).await?;
 
     cluster.reconfigure(broken[0], &[&published_port(&cluster, broken[0], true)?])?;
     let (succeeded, said) = roll_out(&cluster, &old, "60s").await?;
