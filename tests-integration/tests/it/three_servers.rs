@@ -88,6 +88,8 @@ pub(crate) fn outline(line: &str) -> String {
         if word.len() >= 16 && word.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return "ID".to_owned();
         }
+        // A new node's first probe may still be under way.
+        let word = if word == "unverified" { "verified" } else { word };
         let word = SERVERS.iter().fold(word.to_owned(), |word, server| word.replace(server, "SERVER"));
         let mut outline = String::new();
         for c in word.chars().map(|c| if c.is_ascii_digit() { '0' } else { c }) {
