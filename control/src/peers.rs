@@ -152,6 +152,7 @@ impl PeerChannels {
             MeshTlsError::WrongMeshKey { ref theirs, .. } => DialError::MeshKey(theirs.clone()),
             MeshTlsError::NotAllowed(node) if node != self.inner.tls.identity().node_id => DialError::Evicted(node),
             MeshTlsError::WrongNode { expected, found } => DialError::WrongNode { expected, found },
+            MeshTlsError::CertificateTime => DialError::Clock,
             _ => DialError::Other(error.to_string()),
         };
         let cause = std::iter::successors(status.source(), |error| (*error).source()).find_map(|error| error.downcast_ref());

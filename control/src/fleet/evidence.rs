@@ -13,6 +13,7 @@ use crate::discovery::{NodeEntry, NodeSet};
 use crate::raft::Group;
 use crate::raft::history::Branch;
 use crate::raft::map_state::is_relay;
+use crate::reports::DialError;
 use crate::verdict::{Evidence, Observation, Reach, Verdict, judge};
 
 /// A code, and the end of a sentence that begins with the node's name.
@@ -114,14 +115,17 @@ impl Fleet {
     fn unreachable(&self, node: &NodeEntry, reach: Reach, group: &Group, is_leased: bool) -> Fault {
         let (id, address, nodes) = (node.id(), &node.record.mesh_addr, self.directory.nodes());
         let role = if group.voters.contains(&id) { "(a voter) " } else { "" };
-        let cause = self
-            .dial_failure(id)
-            .map(|(error, since)| format!(" for {} ({error})", rounded(now().saturating_duration_since(since))));
+        let failure = self.dial_failure(id);
+        let cause =
+            failure.as_ref().map(|(error, since)| format!(" for {} ({error})", rounded(now().saturating_duration_since(*since))));
         let has_successor =
             nodes.iter().any(|other| other.record.name == node.record.name && self.reach(other.id()) == Reach::Direct);
         let remedy = match self.view.transits(id).first() {
             _ if has_successor => {
                 format!("another node has its name. If its machine was rebuilt, evict the old one (`causeway node evict {id}`)")
+            }
+            _ if matches!(failure, Some((DialError::Clock, _))) => {
+                "it is running. Check time synchronisation (NTP) on both nodes".to_owned()
             }
             _ if reach > Reach::Down && self.report_of(id).is_some_and(|known| !known.condition.clock_fault.is_empty()) => {
                 "it is running, and its clock may be the cause".to_owned()

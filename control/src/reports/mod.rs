@@ -42,6 +42,8 @@ pub(crate) enum DialError {
     Evicted(NodeId),
     #[error("node {found} answered instead of node {expected}")]
     WrongNode { expected: NodeId, found: NodeId },
+    #[error("{}", crate::identity::MeshTlsError::CertificateTime)]
+    Clock,
     #[error("{0}")]
     Other(String),
 }

@@ -121,20 +121,25 @@ impl Drainer {
             let is_drained = answer.as_ref().is_ok_and(|answer| answer.stage() != DrainStage::Serving);
             (works || is_drained).then(|| answer.map_or(0, |answer| answer.room))
         };
-        let rooms = join_all(if near.is_empty() { far } else { near }.into_iter().map(room_at)).await;
+        let others = if near.is_empty() { far } else { near };
+        let rooms = join_all(others.iter().copied().map(room_at)).await;
+        let is_failing = |id| others.iter().zip(&rooms).any(|(node, room)| node.0 == id && room.is_none());
+        let records = self.status.node_summaries().into_iter().filter_map(|summary| summary.node);
+        let failing = Vec::from_iter(records.filter(|node| is_failing(node.node_id)).map(|node| node.name)).join(", ");
         if !rooms.is_empty() && rooms.iter().all(Option::is_none) && !unusable.contains(&self.status.own()) {
-            return Err(AdminError::Refused(
-                "clients cannot use any of the nodes that would take over: repair one (`causeway cluster status` shows the cause \
-                 within a minute), or accept the outage (--even-if-crowded)"
-                    .to_owned(),
-            ));
+            return Err(AdminError::Refused(format!(
+                "clients cannot use any of the nodes that would take over ({failing}): repair one (`causeway cluster status` shows \
+                 the cause within a minute), or accept the outage (--even-if-crowded)"
+            )));
         }
         let room: u64 = rooms.iter().flatten().sum();
         if room >= clients {
             return Ok(());
         }
         let remedy = match self.admin.maintenance_elsewhere().as_slice() {
-            [] if rooms.contains(&None) => "repair those that clients cannot use (see `causeway cluster status`)".to_owned(),
+            [] if rooms.contains(&None) => {
+                format!("repair those that clients cannot use ({failing}; see `causeway cluster status`)")
+            }
             [] => "add a node, raise `limits.connections` on the others".to_owned(),
             others => format!("{}; wait until that has ended", others.join(", and ")),
         };

@@ -351,6 +351,9 @@ pub(crate) async fn run(command: NodeCommand, settings: &Settings, output: &mut 
         NodeCommand::Drain { node, how } => {
             let record = record_of(&node, &names, &mut operator).await?;
             let status = drain::drain(&mut operator, &record, Reason::Maintenance(&how.why), &how).await?;
+            if names.0.len() == 1 {
+                note(&format!("{} is the only node, so no client can connect while it is drained", record.name));
+            }
             drain::print(&record.name, &status, output)
         }
         NodeCommand::Undrain { node } => {
