@@ -137,9 +137,9 @@ impl ControlPlane {
 
         let (id, region) = (own.id(), own.record.region.as_ref().map_or(0, |region| region.id));
         let view = Arc::new(PresenceView::new(id, causeway_proto::id::RegionId(region)));
-        // Before the first client: a claim with a timestamp far ahead would be refused by every peer.
+        // Before the log is replayed and the first client arrives: the hybrid clock never goes back.
         let clocks = answers.peer_clocks();
-        view.clock().set_correction_us(clocks.correction_us());
+        view.clock().synchronise(crate::watch::micros((deps.clock)()), clocks.correction_us());
         let owner_log = OwnerLog::new(id, own.epoch, own.boot_id, Arc::clone(&view));
         let (tracker, cancel) = (&deps.tracker, &deps.cancel);
         let sender = v1::RaftSender { epoch: own.epoch.0, boot_id: own.boot_id.0.to_vec().into() };

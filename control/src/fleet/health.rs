@@ -160,7 +160,7 @@ impl Fleet {
     pub(super) fn clock_fault(&self) -> Option<String> {
         let is_ahead = self.view.clock().highest_us() > self.fleet_time_us().saturating_add(AHEAD_MAX_US);
         let ahead =
-            "has used a clock that was over 1 h ahead, so its peers refuse its claims: restart it once its clock is right";
+            "has used a clock that was over 1 h ahead, so roaming clients are found late: restart it once its clock is right";
         clocks::fault(&self.clock_offsets()).or_else(|| (is_ahead && self.directory.nodes().len() > 1).then(|| ahead.to_owned()))
     }
 

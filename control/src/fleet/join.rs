@@ -160,7 +160,13 @@ impl Fleet {
         // The reports of a member that has moved to another fleet are discarded.
         let may_have_moved =
             |id| matches!(self.reports.contact(id), Some(Contact::Answered { .. })) && self.report_of(id).is_none();
-        let ids = nodes.others().filter(|node| meets_all || !node.admitted || may_have_moved(node.id())).map(NodeEntry::id);
+        // A member that does not follow the log learns this node's new address only from an introduction.
+        let cannot_dial_us = |id| {
+            self.report_of(id)
+                .is_some_and(|known| known.condition.failures.iter().any(|failure| failure.node_id == self.own.id().0))
+        };
+        let is_due = |node: &&NodeEntry| meets_all || !node.admitted || may_have_moved(node.id()) || cannot_dial_us(node.id());
+        let ids = nodes.others().filter(is_due).map(NodeEntry::id);
         let acquaintances = ids.filter_map(|id| Some((Whom::Node(id), self.peers.channel(id, ChannelUse::Fleet).ok()?)));
         let channels: Vec<_> = strangers.chain(acquaintances).collect();
         let met = futures::stream::iter(channels).map(async |(whom, channel)| {

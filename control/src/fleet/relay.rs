@@ -42,7 +42,7 @@ fn ingest(fleet: &Fleet, owner: NodeId, pulled: &PulledClaims) -> Result<(), Str
     let command = Command::decode(&pulled.command).map_err(|error| error.to_string())?;
     match &command {
         Command::Apply { node, ops, .. } | Command::Reset { node, ops, .. }
-            if *node == owner && !fleet.view.clock().too_far_ahead(ops, fleet.now_us()) =>
+            if *node == owner && !fleet.view.clock().is_implausible(ops, fleet.now_us()) =>
         {
             fleet.view.ingest_relayed(&command).map_err(|error| error.to_string())
         }

@@ -6,8 +6,11 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::LogOp;
 
-/// A batch is rejected if any of its operations is further ahead of the local wall clock than this.
+/// A timestamp that is further ahead of the local wall clock than this does not advance the hybrid clock, so that a wrong one
+/// does not spread. The leader keeps it out of Raft, because it would advance the clock of a release before 0.3.0.
 pub const AHEAD_MAX_US: u64 = 3_600_000_000;
+/// A peer's claims are not used for routing either if one is further ahead than this.
+const PLAUSIBLE_MAX_US: u64 = 365 * 24 * AHEAD_MAX_US;
 /// The local clock is corrected if it differs from the median of all clocks by more than this.
 pub const STEP_MAX_US: i64 = 5_000_000;
 /// Maximum number of peers whose clock offsets are tracked.
@@ -18,12 +21,24 @@ const PEERS_MAX: usize = super::OWNERS_MAX;
 pub struct HybridClock {
     highest_us: AtomicU64,
     correction_us: AtomicI64,
+    /// The highest timestamp that [`Self::observe`] records; 0 if there is no limit.
+    horizon_us: AtomicU64,
 }
 
 impl HybridClock {
-    /// Records the timestamp of a rank from any node.
+    /// Records the timestamp of a rank from any node. A running node ignores one that is more than [`AHEAD_MAX_US`] ahead.
     pub fn observe(&self, clock_us: u64) {
-        self.highest_us.fetch_max(clock_us, Ordering::Relaxed);
+        let horizon_us = self.horizon_us.load(Ordering::Relaxed);
+        if horizon_us == 0 || clock_us <= horizon_us {
+            self.highest_us.fetch_max(clock_us, Ordering::Relaxed);
+        }
+    }
+
+    /// Takes the local wall time and its correction, and returns the previous correction.
+    pub(crate) fn synchronise(&self, now_us: u64, correction_us: i64) -> i64 {
+        let previous = self.set_correction_us(correction_us);
+        self.horizon_us.store(self.corrected(now_us).saturating_add(AHEAD_MAX_US), Ordering::Relaxed);
+        previous
     }
 
     /// Returns a timestamp greater than all earlier ones, assigned or observed, and than the corrected wall time `now_us`.
@@ -52,11 +67,16 @@ impl HybridClock {
         now_us.saturating_add_signed(self.correction_us.load(Ordering::Relaxed))
     }
 
-    /// Whether any of `ops` is more than 1 h ahead of the local wall time `now_us`. If so, the whole batch must be rejected.
+    /// Whether any of `ops` is more than 1 h ahead of the local wall time `now_us`. The leader rejects such a batch.
     #[must_use]
     pub fn too_far_ahead<'a>(&self, ops: impl IntoIterator<Item = &'a LogOp>, now_us: u64) -> bool {
         let limit = self.corrected(now_us).saturating_add(AHEAD_MAX_US);
         ops.into_iter().any(|op| op.clock_us() > limit)
+    }
+
+    /// Whether any of `ops` is more than a year ahead of the local wall time `now_us`. Every node rejects such a batch.
+    pub(crate) fn is_implausible(&self, ops: &[LogOp], now_us: u64) -> bool {
+        self.too_far_ahead(ops, now_us.saturating_add(PLAUSIBLE_MAX_US - AHEAD_MAX_US))
     }
 }
 

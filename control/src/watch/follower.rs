@@ -170,12 +170,13 @@ impl Follower {
     }
 
     fn observe_clock(&self, peer: NodeId, peer_us: u64) {
+        let now_us = micros((self.clock)());
         let correction_us = {
             let mut clocks = self.peer_clocks.lock();
-            clocks.observe(peer, peer_us, micros((self.clock)()));
+            clocks.observe(peer, peer_us, now_us);
             clocks.correction_us()
         };
-        let was_us = self.view.clock().set_correction_us(correction_us);
+        let was_us = self.view.clock().synchronise(now_us, correction_us);
         self.metrics.clock_correction_us.set(correction_us);
         if (was_us == 0) != (correction_us == 0) {
             tracing::warn!(
@@ -399,8 +400,8 @@ impl Task<'_> {
             return Err(refused(RefusedReason::TooMany, "more than 1 MiB of operations"));
         }
         let ops = unpack(packed).map_err(|error| refused(RefusedReason::Malformed, error))?;
-        if self.follower.view.clock().too_far_ahead(&ops, micros((self.follower.clock)())) {
-            return Err(refused(RefusedReason::TooFarAhead, "operations more than 1 h ahead of this node's clock"));
+        if self.follower.view.clock().is_implausible(&ops, micros((self.follower.clock)())) {
+            return Err(refused(RefusedReason::TooFarAhead, "operations more than a year ahead of this node's clock"));
         }
         Ok(ops)
     }

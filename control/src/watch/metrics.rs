@@ -18,7 +18,7 @@ pub enum RefusedReason {
     WrongNode,
     /// A field is invalid, or messages arrived out of order.
     Malformed,
-    /// Operations are more than 1 h ahead of the local clock.
+    /// Operations are more than a year ahead of the local clock.
     TooFarAhead,
     /// The epoch is below the highest known.
     LowerEpoch,

@@ -373,7 +373,7 @@ fn request_of(node: &Node) -> v1::FollowRequest {
 }
 
 #[tokio::test]
-async fn a_log_more_than_an_hour_ahead_is_refused_whole() {
+async fn a_claim_far_ahead_moves_no_clock_and_an_implausible_one_is_refused() {
     let (a, b, _dirs) = pair().await;
     a.claim(1);
     let _gate = b.follow(&a).await;
@@ -382,8 +382,11 @@ async fn a_log_more_than_an_hour_ahead_is_refused_whole() {
     let true_now_us = a.now_us();
     a.clock_skew_us.store(i64::try_from(hour_and_a_minute).unwrap(), Ordering::Relaxed);
     a.claim(2);
+    b.until("the claim is used", |view| view.has_valid_claim(&key(2))).await;
+    a.clock_skew_us.store(i64::try_from(366 * 24 * AHEAD_MAX_US).unwrap(), Ordering::Relaxed);
+    a.claim(3);
     b.until("the stream is refused", |view| !view.hears(a.id)).await;
-    assert!(b.view.claims(&key(2)).is_empty());
+    assert!(b.view.claims(&key(3)).is_empty());
     assert!(b.metrics.refused(RefusedReason::TooFarAhead) >= 1);
     assert!(b.view.clock().highest_us() < true_now_us + AHEAD_MAX_US, "the far rank moved no clock");
 }

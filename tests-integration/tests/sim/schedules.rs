@@ -152,6 +152,8 @@ mod rare {
         the_last_logs_are_not_discarded_for_a_recovery_that_has_lost_its_own(4, Init):
             Partition(0b001) => 10, Recover(N0) => 3, DamageLog(N0), Await(Finds(N0, RaftFault)), HealNetwork,
             Await(Finds(N1, FleetSplit));
+        a_node_without_its_log_finds_one_that_has_moved(3, Init):
+            Kill(N1), Move(N2) => 20, DeleteLog(N1) => 16, Await(Finds(N0, RaftFault));
         a_drained_only_voter_is_in_maintenance(2, Init): Drain(N0) => 2, Stop(N0) => 16, Await(Finds(N1, NodeMaintenance));
     }
 }

@@ -48,7 +48,7 @@ async fn faults_of_a_running_node_have_codes_at_its_peers() {
     ahead.store(60, Ordering::Relaxed);
     assert!(a.finds(Code::NodeClockWrong).await.starts_with("node `c1`"));
     // Timestamps never go back, so a large jump outlasts the clock's repair.
-    c.handles.view.clock().observe(c.handles.status.fleet.now_us() + 2 * AHEAD_MAX_US);
+    c.handles.view.clock().mint(c.handles.status.fleet.now_us() + 2 * AHEAD_MAX_US);
     ahead.store(0, Ordering::Relaxed);
     eventually("the remedy", async || a.finds(Code::NodeClockWrong).await.contains("restart it once")).await;
     nodes.into_iter().for_each(|node| drop(node.kill()));

@@ -7,6 +7,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use causeway_proto::checks::Code;
+
 use super::{Config, FileConfig};
 use crate::base::config::example::example;
 use crate::base::config::{Declared, parse};
@@ -47,6 +49,19 @@ fn the_example_file_says_what_is_declared() {
     // Every default that it shows is one.
     let shown: FileConfig = parse(&path, &wanted, &[]).unwrap();
     assert_eq!((shown.limits, shown.derp, shown.mesh), Default::default());
+}
+
+#[test]
+fn remedies_name_only_keys_that_exist() {
+    let example = example("", &FileConfig::DECLARATION);
+    let quoted = Code::ALL.iter().flat_map(|code| code.entry().remedy.split('`').skip(1).step_by(2));
+    let keys: Vec<_> = quoted.filter_map(|text| text.split_once('.')).filter(|(_, key)| *key != "md").collect();
+    assert!(keys.contains(&("prober", "ca_file")), "{keys:?}");
+    for (table, key) in keys {
+        let section = example.split("\n[").find(|section| section.starts_with(&format!("{table}]"))).unwrap_or_default();
+        let declares = |line: &str| line.trim_start_matches(['#', ' ']).starts_with(&format!("{key} = "));
+        assert!(section.lines().any(declares), "a remedy names `{table}.{key}`");
+    }
 }
 
 #[test]

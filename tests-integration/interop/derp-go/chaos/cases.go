@@ -31,5 +31,7 @@ var knownCases = []schedule{
 	{name: "restored-only-voter", layout: pair, stages: []stage{{do("restored-disk", 0)}}},
 	{name: "restart-with-wrong-clock", layout: trio, stages: []stage{{do("clock-behind", 1), do("restart", 1)}}},
 	{name: "clock-jump-behind-cut-link", layout: trio, stages: []stage{{do("cut-one-way", 2, 0)}, {do("clock-ahead", 2)}}},
+	{name: "most-clocks-ahead", layout: trio, stages: []stage{{do("clock-ahead", 0, 2)}}},
+	{name: "one-of-two-clocks-ahead", layout: pair, stages: []stage{{do("clock-ahead", 1)}}},
 	{name: "restart-with-full-disk", layout: single, stages: []stage{{do("full-disk", 0), do("restart", 0)}}},
 }
