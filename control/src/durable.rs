@@ -4,7 +4,9 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 
-use causeway_secret_file::atomic_file::{self, Mode, parent, sync_dir};
+use causeway_secret_file::atomic_file::{self, Mode, parent};
+
+use crate::platform::on_disk;
 
 /// Replaces a file so that after a crash it holds either the old or the new content: the new file has mode 0600.
 ///
@@ -12,7 +14,11 @@ use causeway_secret_file::atomic_file::{self, Mode, parent, sync_dir};
 /// Any I/O error; the old content stands then.
 pub(crate) fn write_durably(path: &Path, content: &[u8]) -> io::Result<()> {
     crate::platform::before_write()?;
-    atomic_file::replace(path, content, Mode::Masked(0o600))
+    on_disk(|| atomic_file::replace(path, content, Mode::Masked(0o600)))
+}
+
+pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
+    on_disk(|| atomic_file::sync_dir(dir))
 }
 
 /// Removes a file or a directory tree, if it exists. After a crash, a tree is either intact or gone.
@@ -38,7 +44,7 @@ pub(crate) fn check_space(dir: &Path) -> io::Result<()> {
     crate::platform::before_write()?;
     let mut file = tempfile::tempfile_in(dir)?;
     file.write_all(&vec![0xa5; 256 << 10])?;
-    file.sync_all()
+    on_disk(|| file.sync_all())
 }
 
 /// Makes a directory, mode 0700, and what is missing above it, so that a power cut takes none of them away again.

@@ -67,7 +67,7 @@ impl EpochCounter {
         if stored.as_ref().is_err_and(|error| matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)) {
             let mut file = fs::File::options().write(true).open(&self.path)?;
             file.write_all(text.as_bytes())?;
-            file.sync_data()?;
+            crate::platform::on_disk(|| file.sync_data())?;
         }
         self.is_stored = stored.is_ok();
         stored

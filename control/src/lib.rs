@@ -73,6 +73,8 @@ pub use level::Feature;
 pub use metrics::ControlMetrics;
 pub use newcomer::{Newcomer, incarnation, mesh_key_file};
 pub use peers::{ChannelUse, PeerChannel, PeerChannels};
+#[doc(hidden)]
+pub use platform::on_disk;
 pub use start::{ControlPlane, check_data_dir, check_raft_files};
 pub use status::Status;
 pub use usability::{Published, Usability, UsabilityBoard};

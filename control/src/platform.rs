@@ -7,6 +7,7 @@ use std::io;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// A byte stream to another node.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
@@ -65,4 +66,12 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
         return Ok(work());
     }
     Ok(tokio::task::spawn_blocking(work).await?)
+}
+
+/// Runs a short disk operation of a synchronous caller. If the disk stalls, the runtime's other tasks, logins among them, continue on
+/// another thread. The caller must hold no lock that they need.
+pub fn on_disk<T>(work: impl FnOnce() -> T) -> T {
+    let is_worker = tokio::task::try_id().is_some()
+        && Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if is_worker { tokio::task::block_in_place(work) } else { work() }
 }

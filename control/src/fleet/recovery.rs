@@ -113,6 +113,9 @@ impl Fleet {
         if let Some(reason) = group.stopped.filter(|_| !is_given_up || self.consensus.is_damaged()) {
             return Some(format!("Raft is not running on this node ({reason}): repair it, or recover on another node"));
         }
+        if self.consensus.is_disk_stalled() {
+            return Some("a sync of this node's disk does not finish: repair it, or recover on another node".to_owned());
+        }
         if self.consensus.is_rebuilding() {
             return Some("this node has not yet received the log of the last recovery: recover on another node".to_owned());
         }

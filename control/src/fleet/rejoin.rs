@@ -43,6 +43,9 @@ impl Fleet {
     }
 
     fn plan_rejoin(&self) -> Result<Rejoin, &'static str> {
+        if self.consensus.is_disk_stalled() {
+            return Err("a sync of this node's disk does not finish, so the node could not restart: repair the disk first");
+        }
         let plan = |through: Vec<String>, keep_identity| {
             (!through.is_empty()).then_some(Rejoin { version: FORMAT_VERSION, through, keep_identity })
         };

@@ -8,11 +8,12 @@ use std::path::PathBuf;
 
 use causeway_proto::key::MeshKey;
 use data_encoding::HEXLOWER;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use zeroize::Zeroizing;
 
 use super::SealingKey;
 use crate::durable::write_durably;
+use crate::platform::on_disk;
 
 /// The current and next key, and four earlier ones.
 const KEYS_MAX: usize = 6;
@@ -22,6 +23,8 @@ const PURPOSE: &str = "sealing keys";
 pub(crate) struct Keyring {
     file: PathBuf,
     keys: RwLock<Keys>,
+    /// Taken before `keys` is changed or stored, so that its readers never wait for the disk.
+    writing: Mutex<()>,
 }
 
 #[derive(Debug)]
@@ -41,13 +44,14 @@ impl Keyring {
         let mut lines = text.lines().filter_map(|line| HEXLOWER.decode(line.as_bytes()).ok());
         let stored = lines.find_map(|sealed| configured.iter().find_map(|key| key.open(PURPOSE, &sealed))).unwrap_or_default();
         let all = stored.as_chunks().0.iter().map(SealingKey::from_bytes).collect();
-        let keyring = Self { file, keys: RwLock::new(Keys { all, configured: 0, is_stored: false }) };
+        let keyring = Self { file, writing: Mutex::default(), keys: RwLock::new(Keys { all, configured: 0, is_stored: false }) };
         keyring.set(current, other);
         keyring
     }
 
     /// From now on `current` seals.
     pub(crate) fn set(&self, current: &MeshKey, other: Option<&MeshKey>) {
+        let writing = on_disk(|| self.writing.lock());
         let mut keys = self.keys.write();
         let mut all: Vec<SealingKey> = std::iter::once(current).chain(other).map(SealingKey::derive).collect();
         let configured = all.len();
@@ -56,7 +60,7 @@ impl Keyring {
         all.extend(earlier);
         all.truncate(KEYS_MAX);
         *keys = Keys { is_stored: all.len() == 1, all, configured };
-        drop(keys);
+        drop((keys, writing));
         if let Err(error) = self.store() {
             tracing::warn!(%error, file = %self.file.display(), "failed to store the sealing keys; retrying");
         }
@@ -64,12 +68,17 @@ impl Keyring {
 
     /// Writes the file, unless it is current.
     pub(crate) fn store(&self) -> io::Result<()> {
-        let mut keys = self.keys.write();
+        if self.keys.read().is_stored {
+            return Ok(());
+        }
+        let _writing = on_disk(|| self.writing.lock());
+        let keys = self.keys.read();
         if !keys.is_stored {
             let plain = Zeroizing::new(keys.all.iter().flat_map(|key| *key.bytes()).collect::<Vec<u8>>());
             let lines = keys.all[..keys.configured].iter().map(|key| HEXLOWER.encode(&key.seal(PURPOSE, &plain)) + "\n");
             write_durably(&self.file, lines.collect::<String>().as_bytes())?;
-            keys.is_stored = true;
+            drop(keys);
+            self.keys.write().is_stored = true;
         }
         Ok(())
     }

@@ -9,14 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use causeway_secret_file::atomic_file::sync_dir;
 use futures::{Stream, StreamExt};
 use parking_lot::{Mutex, RwLock};
 use tonic::Status;
 
 use super::fleet_state::FleetState;
 use super::types::SnapshotMeta;
-use crate::durable::{make_dir, write_durably};
+use crate::durable::{make_dir, sync_dir, write_durably};
 use crate::level::{LEVEL_FIRST, TooNew};
 use crate::presence::{Table, TableSnapshot};
 

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_rpc::wire::v1;
-use causeway_secret_file::atomic_file::sync_dir;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
@@ -22,7 +21,7 @@ use raft_log::codeq::{Decode, Encode};
 use tokio::sync::oneshot;
 
 use super::syncs::{PendingSync, Syncs};
-use crate::durable::make_dir;
+use crate::durable::{make_dir, sync_dir};
 use crate::platform;
 use crate::raft::codec::{payload_from, payload_to};
 use crate::raft::types::{Entry, LeaderId, LogId, TypeConfig, Vote};
@@ -92,7 +91,7 @@ impl DiskLog {
         config.wal.chunk_max_size = Some(CHUNK_SIZE_MAX);
         config.wal.read_buffer_size = Some(READ_BUFFER_BYTES);
         config.log_cache_capacity = Some(LOG_CACHE_BYTES);
-        let log = raft_log::RaftLog::open(Arc::new(config)).map_err(|source| explain(dir, source))?;
+        let log = platform::on_disk(|| raft_log::RaftLog::open(Arc::new(config))).map_err(|source| explain(dir, source))?;
         sync_dir(dir).map_err(io_error)?;
         let appended_bytes = Arc::new(AtomicU64::new(files_bytes(dir).map_err(io_error)?));
         Ok(Self { log: Arc::new(RwLock::new(Some(log))), appended_bytes, syncs: Syncs::default() })
@@ -124,7 +123,9 @@ impl DiskLog {
 
     /// Releases the directory, although clones remain. They fail from now on.
     pub(crate) fn close(&self) {
-        self.log.write().take();
+        let log = self.log.write().take();
+        // This waits for the pending syncs.
+        platform::on_disk(|| drop(log));
     }
 
     fn read(&self) -> io::Result<MappedRwLockReadGuard<'_, raft_log::RaftLog<LogTypes>>> {

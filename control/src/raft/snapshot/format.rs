@@ -43,7 +43,7 @@ pub(super) fn write(file: File, meta: &SnapshotMeta, fleet: &FleetState, table: 
     let mut out = BufWriter::new(file);
     encode(&mut out, meta, fleet, table)?;
     let file = out.into_inner().map_err(io::IntoInnerError::into_error)?;
-    file.sync_all()?;
+    crate::platform::on_disk(|| file.sync_all())?;
     Ok(file)
 }
 

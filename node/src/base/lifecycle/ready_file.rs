@@ -76,7 +76,7 @@ impl ReadyFile {
         let failed = |source| ReadyFileError { path: path.clone(), source };
         let mut text = serde_json::to_vec_pretty(ready).map_err(|error| failed(error.into()))?;
         text.push(b'\n');
-        atomic_file::replace(path, &text, Mode::Masked(0o666)).map_err(failed)
+        causeway_control::on_disk(|| atomic_file::replace(path, &text, Mode::Masked(0o666))).map_err(failed)
     }
 }
 

@@ -122,5 +122,5 @@ pub(super) fn write_private(field: &'static str, path: &Path, content: &str) -> 
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         atomic_file::replace(path, content.as_bytes(), Mode::Masked(0o600))
     };
-    write().map_err(|source| CertificateError::Write { field, path: path.to_owned(), source })
+    causeway_control::on_disk(write).map_err(|source| CertificateError::Write { field, path: path.to_owned(), source })
 }

@@ -23,10 +23,13 @@ var knownCases = []schedule{
 
 	{name: "drain-beside-stalled-disk", layout: trio, stages: []stage{{do("stalled-disk", 1)}, {do("drain-and-stop", 2)}}},
 	{name: "drain-last-working-node", layout: layout{2, 1, publicCA}, suffers: true, stages: []stage{{do("reject-port", 0)}, {do("drain", 1)}}},
+	{name: "drain-as-admission-fails", layout: pair, suffers: true, stages: []stage{{do("admission-hangs", 0), do("drain", 1)}}},
+	{name: "remove-isolated-last-node", layout: pair, suffers: true, stages: []stage{{do("reject-port", 0)}, {do("isolate", 1)}, {do("leave", 1), do("evict", 1)}}},
 	{name: "bad-rollout", layout: trio, reaches: badRelease, stages: []stage{{do("bad-rollout", 0)}, {do("rollback", 0)}}},
 	{name: "rollback-with-private-ca", layout: layout{3, 3, privateCA}, stages: []stage{{do("rollout", 0)}, {do("rollback", 0)}}},
 
 	{name: "mistaken-recovery", layout: trio, reaches: split, stages: []stage{{do("isolate", 2)}, {do("recover", 2), do("repair", 2)}}},
+	{name: "recovery-beside-stalled-disk", layout: pair, reaches: split, stages: []stage{{do("stalled-disk", 0)}, {do("recover", 1)}}},
 	{name: "two-fleets", layout: pair, reaches: split, stages: []stage{{do("stop", 1), do("rebuild-and-init", 0), do("repair", 1)}, {do("recover", 1)}}},
 	{name: "restored-only-voter", layout: pair, stages: []stage{{do("restored-disk", 0)}}},
 	{name: "restart-with-wrong-clock", layout: trio, stages: []stage{{do("clock-behind", 1), do("restart", 1)}}},
