@@ -85,6 +85,8 @@ impl Fleet {
             let fleet = &state.fleet;
             (fleet.is_evicted_by_name(peer), fleet.given_up.contains(&peer), fleet.nodes.contains_key(&peer))
         });
+        // The state of a discarded log may be that of a recovery that has been undone.
+        let is_given_up = is_given_up && !self.consensus.is_rebuilding();
         // Release 0.2.0 refuses a voter that was given up as if it were evicted by name, so such a voter trusts only the recovery's origin.
         let is_trusted = self.consensus.given_up_by().is_none_or(|recovery| recovery.id().1 == peer.0);
         if is_evicted {

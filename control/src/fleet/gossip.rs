@@ -87,6 +87,7 @@ impl Fleet {
             reaches: self.live_nodes().iter().map(|node| node.0).collect(),
             failures: nodes.others().filter_map(|node| failure(node.id())).collect(),
             leads: group.leads
+                && !self.fleet_id().is_empty()
                 && group.is_acknowledged()
                 && group.tally(|voter| self.log_of(voter) > Log::Unusable).is_majority(),
             can_vote: group.stopped.is_none() && !self.consensus.is_disk_stalled() && progress.last_log.is_some(),

@@ -116,8 +116,8 @@ impl Fleet {
         if self.consensus.is_disk_stalled() {
             return Some("a sync of this node's disk does not finish: repair it, or recover on another node".to_owned());
         }
-        if self.consensus.is_rebuilding() {
-            return Some("this node has not yet received the log of the last recovery: recover on another node".to_owned());
+        if self.consensus.awaits_log() {
+            return Some("this node has not yet received the log: recover on another node".to_owned());
         }
         if let Some((node, error)) = self.members_with_other_key().into_iter().find(|(node, _)| group.voters.contains(node)) {
             return Some(format!(

@@ -175,10 +175,9 @@ impl Fleet {
     /// Describes each split that this node knows of.
     pub(crate) fn splits(&self) -> Vec<String> {
         let own = self.name_of(self.own.id());
-        let replaced = self.is_fleet_replaced().then(|| {
-            let fleet_id = self.consensus.history().fleet_id;
-            format!("this node had begun to join the fleet {fleet_id}, but its peers are in another: run {REJOIN} on {own}")
-        });
+        let replaced = self
+            .is_fleet_replaced()
+            .then(|| format!("this node had begun to form or join a fleet, but its peers are in another: run {REJOIN} on {own}"));
         self.rivals().iter().map(|rival| rival.describe(&own)).chain(replaced).collect()
     }
 
@@ -190,11 +189,11 @@ impl Fleet {
         self.rivals().into_iter().find(freezes).map(|rival| rival.describe(&self.name_of(self.own.id())))
     }
 
-    /// A node that has stored a fleet's recovery, but none of its state, cannot follow the log of another fleet.
+    /// A node without a fleet's state cannot follow another fleet's log if it has stored a recovery, or leads a half-formed fleet.
     pub(super) fn is_fleet_replaced(&self) -> bool {
         let (history, nodes) = (self.consensus.history(), self.directory.nodes());
         let mut reports = nodes.others().filter_map(|node| self.report_of(node.id()));
-        history.id.is_some()
+        (history.id.is_some() || self.consensus.is_leader())
             && self.fleet_id().is_empty()
             && reports.any(|known| !known.condition.fleet_id.is_empty() && known.condition.fleet_id != history.fleet_id)
     }

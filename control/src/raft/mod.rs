@@ -41,6 +41,7 @@ use tokio_util::task::TaskTracker;
 
 pub(crate) use group::Group;
 pub use log::LogError;
+pub(crate) use outage::IF_NO_LOG_IS_LEFT;
 pub use snapshot::SnapshotError;
 pub(crate) use storage::Storage;
 
@@ -256,6 +257,13 @@ impl Consensus {
     pub(crate) fn is_rebuilding(&self) -> bool {
         let instance = self.instance();
         !instance.is_in_history() && instance.metrics().last_applied != self.machine().read(|state| state.last_applied)
+    }
+
+    /// Whether the node knows its fleet, but needs a leader to send it the log.
+    pub(crate) fn awaits_log(&self) -> bool {
+        let instance = self.instance();
+        let is_empty = !instance.has_ended() && instance.metrics().last_log_index.is_none();
+        self.is_rebuilding() || (is_empty && self.machine().read(|state| !state.fleet.fleet_id.is_empty()))
     }
 
     /// Leader and members, as of now.

@@ -2,6 +2,10 @@
 
 use std::fmt;
 
+/// The last resort, as a sentence about a node that has been named.
+pub(crate) const IF_NO_LOG_IS_LEFT: &str =
+    "If no node has a log left, create the empty file `identity/rejoin` in its data directory and restart it";
+
 /// What an operator has to do. None of these deletes a certificate or a usage record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Remedy {
@@ -35,9 +39,7 @@ impl fmt::Display for Outage {
             Remedy::RepairDisk => "It rejoins by itself once its disk accepts writes; for any other cause, restart it",
             Remedy::DiscardLog => "Delete `raft` in its data directory; it then rebuilds its log by itself",
             Remedy::EndSplit => "The `fleet_split` finding has the remedy",
-            Remedy::Rejoin => {
-                "Run `causeway node rejoin --accept-loss` on it. If no node has a log left, create the empty file `identity/rejoin` in its data directory and restart it"
-            }
+            Remedy::Rejoin => &format!("Run `causeway node rejoin --accept-loss` on it. {IF_NO_LOG_IS_LEFT}"),
         };
         write!(f, "has left Raft ({}) and keeps relaying. {remedy}", self.reason)
     }

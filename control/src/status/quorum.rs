@@ -3,12 +3,13 @@
 use causeway_proto::checks::{Code, Finding};
 
 use super::{Seen, Status};
-use crate::raft::Group;
+use crate::raft::{Group, IF_NO_LOG_IS_LEFT};
 
 impl Status {
     pub(super) fn quorum_problem(&self, seen: &Seen) -> Option<Finding> {
         let Group { voters, stopped, .. } = &seen.group;
-        if voters.is_empty() || seen.quorum || stopped.is_some() {
+        let awaits_log = self.fleet.consensus.awaits_log();
+        if (voters.is_empty() && !awaits_log) || seen.quorum || stopped.is_some() {
             return None;
         }
         let tally = seen.group.tally(|voter| self.fleet.liveness(voter).can_vote());
@@ -29,6 +30,9 @@ impl Status {
             Some(leader) => format!(
                 "this node is not connected with the leader, {}: its settings and DERP map may be stale",
                 self.fleet.name_of(leader)
+            ),
+            None if awaits_log => format!(
+                "this node needs a leader to send it the Raft log: start the voters, or recover on a node that has a log. {IF_NO_LOG_IS_LEFT}"
             ),
             None if tally.is_majority() => {
                 "Raft has no leader at the moment: membership, settings and the DERP map are frozen".to_owned()

@@ -107,7 +107,10 @@ impl World {
         let named = text.split_once("` on node `n").and_then(|(_, rest)| rest[..1].parse().ok());
         let machine = named.or_else(|| self.host_of(finding.node?)).unwrap_or(observer);
         let is_logless = |(other, process): &(usize, Rc<Process>)| {
-            self.machines[*other].lost_log.is_some() || process.replica().members.is_empty()
+            let raft = process.raft();
+            self.machines[*other].lost_log.is_some()
+                || process.replica().members.is_empty()
+                || (raft.stopped_because.is_empty() && raft.last_log_index == 0)
         };
         let is_all_lost = self.running().iter().all(is_logless);
         let commands = [

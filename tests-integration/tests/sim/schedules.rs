@@ -154,6 +154,9 @@ mod rare {
             Await(Finds(N1, FleetSplit));
         a_node_without_its_log_finds_one_that_has_moved(3, Init):
             Kill(N1), Move(N2) => 20, DeleteLog(N1) => 16, Await(Finds(N0, RaftFault));
+        a_half_formed_fleet_does_not_block_the_real_one(2, Init):
+            SetDisk(N0, Stalled), CutLink(N0, N1), WipeDisk(N0) => 3, InitAlone(N0), Await(CommandFailed);
+        the_loss_of_every_log_has_a_remedy(2, Expect): DamageLog(N1), WipeDisk(N0), Await(Finds(N1, RaftFault));
         a_drained_only_voter_is_in_maintenance(2, Init): Drain(N0) => 2, Stop(N0) => 16, Await(Finds(N1, NodeMaintenance));
     }
 }
