@@ -177,6 +177,7 @@ impl Status {
             doors: self.fleet.usability.of(id).doors.clone(),
             verdict: verdict.state.into(),
             proofs: verdict.proofs.iter().copied().map(i32::from).collect(),
+            unusable: verdict.service < Service::Usable,
         }
     }
 

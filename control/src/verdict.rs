@@ -70,6 +70,8 @@ pub(crate) struct Evidence {
     pub(crate) is_admission_verified: bool,
     /// Admission is not verified at most nodes, so clients may be no better off elsewhere.
     pub(crate) is_admission_fault_shared: bool,
+    /// No node of its region accepts new clients.
+    pub(crate) is_region_closed: bool,
     /// Why it is not connected with every member or has not caught up, which a restart causes too.
     pub(crate) absence: Option<Finding>,
     /// Faults of its control plane, such as its log or its clock.
@@ -155,13 +157,17 @@ pub(crate) fn judge(evidence: &Evidence) -> Verdict {
 }
 
 /// The findings in the node's own report, with its name.
-fn self_reported(Evidence { node, name, refusals, degradations, .. }: &Evidence) -> impl Iterator<Item = Finding> {
+fn self_reported(
+    Evidence { node, name, refusals, degradations, is_region_closed, .. }: &Evidence,
+) -> impl Iterator<Item = Finding> {
     let refusal = refusals.iter().min_by_key(|refusal| refusal.severity).map(|worst| {
         let reasons: Vec<&str> = refusals.iter().map(|refusal| refusal.message.as_str()).collect();
         worst.code.of_node(*node, format!("node `{name}` takes no new clients: {}", reasons.join("; ")))
     });
-    let named =
-        move |found: &Finding| Finding { node: Some(*node), message: format!("node `{name}`: {}", found.message), ..*found };
+    let named = move |found: &Finding| {
+        let severity = if found.code == Code::NodeFull && *is_region_closed { Severity::Failure } else { found.severity };
+        Finding { node: Some(*node), severity, message: format!("node `{name}`: {}", found.message), ..*found }
+    };
     refusal.into_iter().chain(degradations.iter().map(named))
 }
 

@@ -14,7 +14,7 @@ use crate::raft::Group;
 use crate::raft::history::Branch;
 use crate::raft::map_state::is_relay;
 use crate::reports::DialError;
-use crate::verdict::{Evidence, Observation, Reach, Verdict, judge};
+use crate::verdict::{Evidence, Observation, Reach, Verdict, is_closed, judge};
 
 /// A code, and the end of a sentence that begins with the node's name.
 type Fault = (Code, String);
@@ -40,6 +40,11 @@ impl Fleet {
             owners.filter(|owner| owner.claims[KeySpace::Derp] > 0).map(|owner| owner.node).collect();
         let admits = |node: &NodeId| self.admission_of(*node) == Admission::Verified;
         let is_admission_fault_shared = 2 * nodes.iter().map(NodeEntry::id).filter(admits).count() < nodes.len();
+        let is_open = |entry: &&NodeEntry| {
+            let report = self.usability.of(entry.id());
+            is_relay(&entry.record) && self.reach(entry.id()) > Reach::Down && !is_closed(&report.faults, &report.warnings)
+        };
+        let open_regions: BTreeSet<_> = nodes.iter().filter(is_open).map(NodeEntry::region_id).collect();
         let mut testimonies = self.testimonies(&nodes);
 
         let evidence = |entry: &NodeEntry| {
@@ -62,6 +67,7 @@ impl Fleet {
                 has_clients: with_clients.contains(&node),
                 is_admission_verified: admits(&node),
                 is_admission_fault_shared,
+                is_region_closed: !open_regions.contains(&entry.region_id()),
                 absence: absence.map(finding),
                 faults: faults.into_iter().map(finding).collect(),
                 refusals: report.faults.clone(),

@@ -108,7 +108,11 @@ fn severity(evidence: &Evidence, proof: Proof, failures: &Failures<'_>, passes_a
     let has_witnesses = of_peers().filter(|(_, check)| check.passed_elsewhere).count() >= WITNESSES_MIN;
     // This answer comes from the node itself, so the probe took the clients' path.
     let is_self_evident = failures.iter().any(|(_, check)| Code::named(&check.code) == Some(Code::UpgradeDropped));
-    let is_conclusive = proof.is_essential() && !evidence.has_clients && (has_witnesses || is_self_evident);
+    // A node may have moved behind a NAT that hides it from itself, but that does not affect DNS.
+    let broke_by_moving = failures
+        .iter()
+        .any(|(seen, check)| check.passed_before_move && (seen.by != evidence.node || check.proof() == Proof::Dns));
+    let is_conclusive = proof.is_essential() && !evidence.has_clients && (has_witnesses || is_self_evident || broke_by_moving);
     Some(if is_conclusive { Severity::Failure } else { Severity::Warning })
 }
 

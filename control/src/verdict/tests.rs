@@ -14,6 +14,7 @@ const PROOFS: [Proof; 8] =
 enum Passed {
     Never,
     Elsewhere,
+    BeforeMove,
     Here,
 }
 
@@ -29,7 +30,8 @@ fn fail(seen: &mut Observation, proof: Proof, before: Passed) {
         seen.failed.retain(|later| !is_skipped(later.proof()));
         let (passed_before, passed_elsewhere) = (before == Passed::Here, before != Passed::Never);
         let (code, detail) = ("port_refused".to_owned(), String::new());
-        seen.failed.push(FailedCheck { proof: proof.into(), code, detail, passed_before, passed_elsewhere });
+        let passed_before_move = before == Passed::BeforeMove;
+        seen.failed.push(FailedCheck { proof: proof.into(), code, detail, passed_before, passed_elsewhere, passed_before_move });
     }
 }
 
@@ -51,6 +53,7 @@ fn probed(probes: impl Into<Vec<Observation>>) -> Evidence {
         has_clients: false,
         is_admission_verified: false,
         is_admission_fault_shared: false,
+        is_region_closed: false,
         absence: None,
         faults: Vec::new(),
         refusals: Vec::new(),
@@ -102,6 +105,15 @@ fn a_check_that_never_passed_fails_the_node_only_with_two_witnesses_and_no_clien
 }
 
 #[test]
+fn a_check_that_broke_with_a_move_fails_the_node_until_a_client_arrives() {
+    let moved = |by, proof| probed([fails(by, proof, Passed::BeforeMove)]);
+    assert_eq!(outcome(&moved(1, Proof::Port)), (Failing, Service::Doubtful, 1));
+    assert_eq!(outcome(&Evidence { has_clients: true, ..moved(1, Proof::Port) }), (Verified, Service::Usable, 1));
+    assert_eq!(outcome(&moved(TARGET, Proof::Dns)), (Failing, Service::Doubtful, 1));
+    assert_eq!(outcome(&moved(TARGET, Proof::Port)), (Unverified, Service::Usable, 1));
+}
+
+#[test]
 fn a_restart_keeps_failures_and_voids_proofs() {
     let restarted = |seen| probed([Observation { is_current: false, ..seen }, passes(TARGET)]);
     let verdict = judge(&restarted(passes(1)));
@@ -115,6 +127,13 @@ fn a_shared_admission_fault_fails_the_node_and_leaves_the_map() {
     let own = Evidence { degradations: vec![failure(Code::AdmissionUnavailable)], ..probed([passes(1)]) };
     assert_eq!(outcome(&own), (Failing, Service::Broken, 1));
     assert_eq!(outcome(&Evidence { is_admission_fault_shared: true, ..own }), (Failing, Service::Doubtful, 1));
+}
+
+#[test]
+fn a_full_node_fails_only_if_its_region_has_no_room_and_stays_in_the_map() {
+    let full = Evidence { degradations: vec![Code::NodeFull.of_fleet(String::new())], ..probed([passes(1)]) };
+    assert_eq!(outcome(&full), (Verified, Service::Usable, 1));
+    assert_eq!(outcome(&Evidence { is_region_closed: true, ..full }), (Failing, Service::Usable, 1));
 }
 
 #[test]
@@ -184,7 +203,7 @@ proptest! {
     #[test]
     fn a_further_fault_never_improves_the_verdict(
         never_passed in prop::collection::vec(
-            prop::option::of((select(&PROOFS[..]), select(vec![Passed::Never, Passed::Elsewhere]))),
+            prop::option::of((select(&PROOFS[..]), select(vec![Passed::Never, Passed::Elsewhere, Passed::BeforeMove]))),
             1..=4,
         ),
         [is_leased, has_clients, is_stun_only, is_admission_fault_shared] in any::<[bool; 4]>(),

@@ -8,6 +8,7 @@ mod schedule;
 mod steps;
 mod targets;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use causeway_control::status::ProbeTarget;
 use causeway_control::{Handles, Status};
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::monitor;
-use causeway_rpc::wire::v1::Proof;
+use causeway_rpc::wire::peer::FailedCheck;
+use causeway_rpc::wire::v1::{NodeSummary, Proof, Verdict};
 use futures::FutureExt;
 use futures::future::join;
 use parking_lot::Mutex;
@@ -34,6 +36,8 @@ use steps::{Outcome, Steps};
 
 /// The time limit of a probe for which an operator waits.
 const ON_DEMAND_TIMEOUT: Duration = Duration::from_secs(8);
+/// The same for a node that is probably dead.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The prober, unless it is off. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -44,16 +48,38 @@ impl Probes {
         self.0.as_ref().map(|prober| prober.latest.lock().clone()).unwrap_or_default()
     }
 
-    /// Probes `node` at once, if it has ever answered. Returns whether it fails an essential check that it used to pass.
-    pub(crate) async fn fails_now(&self, node: NodeId) -> bool {
-        let Some(prober) = &self.0 else { return false };
+    /// Probes `other` at once. Returns whether it is worse for clients than it used to be, or than `own`, which it is to replace.
+    pub(crate) async fn fails_now(&self, other: &NodeSummary, own: &NodeSummary) -> bool {
+        let (Some(prober), Some(record)) = (&self.0, &other.node) else { return false };
         let all = prober.status.probe_targets();
-        let has_answered = |target: &&ProbeTarget| prober.baseline.borrow().of(node, &target.entry).contains(&Proof::Tls);
-        let Some(target) = all.iter().find(|target| target.node == node && target.is_open).filter(has_answered) else {
+        let Some(target) = all.iter().find(|target| target.node.0 == record.node_id && target.is_open) else { return false };
+        let own_has = |wanted| own.proofs().any(|proof| proof == wanted);
+        let needs_proof = other.verdict() != Verdict::Verified && own_has(Proof::Tls);
+        if !needs_proof && !prober.baseline.borrow().of(target.node, &target.entry).contains(&Proof::Tls) {
             return false;
+        }
+        let matters = |check: &FailedCheck| match check.proof() {
+            partial @ (Proof::Ipv4 | Proof::Ipv6 | Proof::TrustedCa) => check.passed_before && own_has(partial),
+            proof => proof.is_essential() && (check.passed_before || (needs_proof && own_has(proof))),
         };
         let outcome = timeout(ON_DEMAND_TIMEOUT, prober.probe(target, targets::may_log_in(&all, target))).await.ok();
-        outcome.is_none_or(|outcome| outcome.failed.iter().any(|check| check.passed_before && check.proof().is_essential()))
+        outcome.is_none_or(|outcome| outcome.failed.iter().any(matters))
+    }
+
+    /// Whether `node` accepts a login although this node has no connection with it. False if another node might be answering.
+    pub(crate) async fn serves_in_isolation(&self, node: NodeId) -> bool {
+        let Some(prober) = &self.0 else { return false };
+        let all = prober.status.probe_targets();
+        let Some(target) = all.iter().find(|target| target.node == node && !target.is_connected) else { return false };
+        targets::is_unambiguous(&all, target)
+            && timeout(LOGIN_TIMEOUT, prober.steps.accepts_login(&target.entry)).await.unwrap_or(false)
+    }
+
+    /// Gives access to the stored origins of admission URLs. `update` returns whether it has changed them.
+    pub(crate) fn update_conforming_urls(&self, update: impl FnOnce(&mut BTreeSet<String>) -> bool) {
+        if let Some(prober) = &self.0 {
+            prober.baseline.send_if_modified(|baseline| update(&mut baseline.conforming_urls));
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 
+use super::prober::Probes;
 use crate::dataplane::mesh::Mesh;
 use crate::server::admission::Policy;
 use crate::server::protocol::context::NodeContext;
@@ -34,13 +35,17 @@ impl Damping {
     }
 }
 
-pub(crate) fn start(mesh: Arc<Mesh>, admission: Arc<Policy>, node: &NodeContext) {
+pub(crate) fn start(mesh: Arc<Mesh>, admission: Arc<Policy>, probes: Probes, node: &NodeContext) {
     let (view, status, cancel) = (Arc::clone(&node.view), node.status.clone(), node.tasks.cancel.clone());
-    status.set_admission(admission.state());
+    let admission_state = move || {
+        probes.update_conforming_urls(|stored| admission.merge_conforming_urls(stored));
+        admission.state()
+    };
+    status.set_admission(admission_state());
     node.tasks.spawn_on(&node.control, async move {
         let mut links: BTreeMap<NodeId, Damping> = BTreeMap::new();
         while cancel.run_until_cancelled(status.tick(SAMPLE_INTERVAL)).await.is_some() {
-            status.set_admission(admission.state());
+            status.set_admission(admission_state());
             let mut before = std::mem::take(&mut links);
             for link in mesh.status().into_iter().filter(|link| view.hears(link.node)) {
                 let damping = links.entry(link.node).or_insert(before.remove(&link.node).unwrap_or_default());

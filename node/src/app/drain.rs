@@ -112,20 +112,24 @@ impl Drainer {
     /// Checks that working nodes have room where clients go: in this region or, if it has no other node, anywhere.
     async fn check_room(&self, clients: u64) -> Result<(), AdminError> {
         let [near, far] = self.fleet.others();
-        let unusable = self.status.unusable_nodes();
-        // The last probe may be half a minute old.
+        let (unusable, summaries) = (self.status.unusable_nodes(), self.status.node_summaries());
+        let summary = |node: NodeId| {
+            let is_it = |summary: &&v1::NodeSummary| summary.node.as_ref().is_some_and(|record| record.node_id == node.0);
+            summaries.iter().find(is_it).cloned().unwrap_or_default()
+        };
+        // The verdict may be half a minute old.
         let room_at = async |node: NodeId| {
-            let asked = ask_other(&self.peers, node, v1::DrainCall::default());
-            let (answer, works) = tokio::join!(asked, async { !unusable.contains(&node) && !self.probes.fails_now(node).await });
+            let (is_usable, own) = (!unusable.contains(&node), summary(self.status.own()));
+            let asked = ask_other(&self.peers, node, v1::DrainCall { check_admission: is_usable, ..Default::default() });
+            let (answer, passes) = tokio::join!(asked, async { is_usable && !self.probes.fails_now(&summary(node), &own).await });
+            let answer = answer.unwrap_or_default();
             // A node that has just been drained fails the probe before its report arrives.
-            let is_drained = answer.as_ref().is_ok_and(|answer| answer.stage() != DrainStage::Serving);
-            (works || is_drained).then(|| answer.map_or(0, |answer| answer.room))
+            ((passes && !answer.admission_failed) || answer.stage() != DrainStage::Serving).then_some(answer.room)
         };
         let others = if near.is_empty() { far } else { near };
         let rooms = join_all(others.iter().copied().map(room_at)).await;
-        let is_failing = |id| others.iter().zip(&rooms).any(|(node, room)| node.0 == id && room.is_none());
-        let records = self.status.node_summaries().into_iter().filter_map(|summary| summary.node);
-        let failing = Vec::from_iter(records.filter(|node| is_failing(node.node_id)).map(|node| node.name)).join(", ");
+        let failing = others.iter().zip(&rooms).filter(|(_, room)| room.is_none()).filter_map(|(node, _)| summary(*node).node);
+        let failing = Vec::from_iter(failing.map(|record| record.name)).join(", ");
         if !rooms.is_empty() && rooms.iter().all(Option::is_none) && !unusable.contains(&self.status.own()) {
             return Err(AdminError::Refused(format!(
                 "clients cannot use any of the nodes that would take over ({failing}): repair one (`causeway cluster status` shows \

@@ -117,7 +117,8 @@ impl Startup<'_> {
         // The operator socket can fail to bind, so it comes before the first client.
         let (packets, standalone) = (core.packets.for_operators(), self.config.node.standalone);
         let probes = prober::start(self.config.prober.as_ref(), &self.config.node.data_dir, &core.control, &context);
-        sampler::start(Arc::clone(&packets.mesh), Arc::clone(&core.admission), &context);
+        context.handles.register(probes.clone());
+        sampler::start(Arc::clone(&packets.mesh), Arc::clone(&core.admission), probes.clone(), &context);
         let events = EventLog::open(&self.config.node.data_dir, &self.config.node.name);
         let monitor = Monitor::start(&core.control, Arc::clone(&packets.mesh), &context, listing.clone(), probes.clone(), events);
         let operator_parts = OperatorParts::new(&core.control, packets, &context, listing.clone(), reload, standalone);
@@ -137,6 +138,7 @@ impl Startup<'_> {
             status: core.control.status.clone(),
             probes,
         };
+        drainer.desk.set_admission(Arc::clone(&core.admission));
         let runtime = self.runtimes.control();
         let metrics = MetricsPort::new(context.site, runtime.clone(), self.tasks.clone());
         let mesh = self.mesh_port(&core.control, routes, context.protocols)?;

@@ -89,7 +89,7 @@ async fn a_full_node_refuses_until_there_is_room_again() {
     }
     until(true, &node).await;
     node.until_answer("/readyz", |answer| answer.contains("limits.connections is 4")).await;
-    until_found(&node, "node_full", "warning").await;
+    until_found(&node, "node_full", "failure").await;
     clients.truncate(1);
     until(false, &node).await;
     client(&node, false).await;

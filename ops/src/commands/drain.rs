@@ -69,6 +69,12 @@ pub(super) async fn drain(
     follow(operator, &record.name, begun).await
 }
 
+pub(super) fn warn_if_alone(drained: &v1::NodeRecord, names: &Names) {
+    if names.0.len() == 1 {
+        note(&format!("{} is the only node, so no client can connect while it is drained", drained.name));
+    }
+}
+
 /// Tells how far a node is.
 pub(super) fn print(name: &str, status: &v1::DrainStatus, output: &mut Output<'_>) -> Result<(), Failure> {
     let view = DrainView::new(name, status);
@@ -191,6 +197,7 @@ async fn try_to_leave(
         let drained = drain(&mut operator, &record, reason, &how).await;
         *answered = Instant::now();
         drained?;
+        warn_if_alone(&record, &names);
         wait_dispensable(&mut operator, &record, how.wait.max(DEFAULT_TIMEOUT)).await?;
         return Ok(Left::Emptied);
     }

@@ -351,9 +351,7 @@ pub(crate) async fn run(command: NodeCommand, settings: &Settings, output: &mut 
         NodeCommand::Drain { node, how } => {
             let record = record_of(&node, &names, &mut operator).await?;
             let status = drain::drain(&mut operator, &record, Reason::Maintenance(&how.why), &how).await?;
-            if names.0.len() == 1 {
-                note(&format!("{} is the only node, so no client can connect while it is drained", record.name));
-            }
+            drain::warn_if_alone(&record, &names);
             drain::print(&record.name, &status, output)
         }
         NodeCommand::Undrain { node } => {
@@ -368,11 +366,15 @@ pub(crate) async fn run(command: NodeCommand, settings: &Settings, output: &mut 
             };
             let name = summary.node.as_ref().map_or(&node, |record| &record.name).clone();
             let must_ask = !even_if_alive && io::stdin().is_terminal() && io::stderr().is_terminal();
+            let is_last = !even_if_alive && has_no_substitute(summary, &names.0);
+            if is_last && summary.heard {
+                note(&format!("clients cannot use any of the nodes that would take over from {name}"));
+            }
             if must_ask && summary.heard {
                 confirm_eviction(&name).await?;
             }
-            // An operator who saw no question is refused if another member still reaches the node.
-            let even_if_alive = !must_ask || summary.heard;
+            // An operator who saw no question is refused if the node still runs. A script is refused only if clients depend on it.
+            let even_if_alive = if must_ask { summary.heard } else { !is_last };
             // As it was typed, for the leader knows best whom that means.
             let asked = v1::EvictNodeRequest { node, even_if_alive, lose_quorum, ..Default::default() };
             let evicted = Evicted { name, node_id: node_id_text(operator.evict_node(asked).await?.get_ref().node_id) };
@@ -396,6 +398,17 @@ async fn record_of(node: &str, names: &Names, operator: &mut Operator) -> Result
         names.find(node)?.node.clone()
     };
     Ok(record.unwrap_or_default())
+}
+
+/// Whether `node` may be serving clients that can use no other node: in its region or, if it is alone there, anywhere.
+fn has_no_substitute(node: &v1::NodeSummary, all: &[v1::NodeSummary]) -> bool {
+    let region = |node: &v1::NodeSummary| Some(node.node.as_ref()?.region.as_ref()?.id);
+    let is_relay =
+        |node: &v1::NodeSummary| node.node.as_ref().is_some_and(|node| node.relay.as_ref().is_none_or(|relay| !relay.stun_only));
+    let (near, far): (Vec<_>, Vec<_>) =
+        all.iter().filter(|other| *other != node && is_relay(other)).partition(|other| region(other) == region(node));
+    let others = if near.is_empty() { far } else { near };
+    is_relay(node) && !(node.heard && node.unusable) && !others.is_empty() && others.iter().all(|other| other.unusable)
 }
 
 /// Asks on the terminal whether to evict a running node. Any answer but yes fails.

@@ -50,6 +50,7 @@ fn summaries() -> Vec<v1::NodeSummary> {
         role: role.into(),
         epoch: 3,
         heard: true,
+        unusable: false,
         fenced: false,
         claims,
         feature_level: 2,

@@ -60,8 +60,10 @@ async fn a_private_ca_only_warns_and_two_closed_ports_fail_both_nodes() -> anyho
 
     restart_with(&cluster, "b-1", &published_port(&cluster, "b-1", false)?).await?;
     wait_verdicts(&cluster, &[Verdict::Verified, Verdict::Failing], &["port_refused", "certificate_untrusted"]).await?;
-    let drain = cluster.causeway("a-1", &["node", "drain", "a-1"]).await?;
-    ensure!(!drain.status.success() && String::from_utf8_lossy(&drain.stderr).contains("clients cannot use"), "{drain:?}");
+    for command in [&["node", "drain", "a-1"][..], &["node", "evict", "a-1", "--lose-quorum"]] {
+        let output = cluster.causeway("a-1", command).await?;
+        ensure!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("clients cannot use"), "{output:?}");
+    }
 
     restart_with(&cluster, "a-1", &published_port(&cluster, "a-1", false)?).await?;
     ensure!(!wait_verdicts(&cluster, &[Verdict::Failing; 2], &["port_refused"; 2]).await?.healthy);

@@ -26,6 +26,7 @@ use super::server::Caller;
 use super::{OperatorParts, WHO_LEN_MAX, audit, passed_on};
 use crate::dataplane::clients::Registry;
 use crate::ingress::derp::frontend::Frontend;
+use crate::server::admission::Policy;
 
 /// Operators who wait for the wishes of others to be done.
 const WAITING_MAX: usize = 4;
@@ -35,6 +36,9 @@ const CHANGE_DEADLINE: Duration = Duration::from_secs(20);
 
 /// How long another node may take to report its state. A drain makes such calls, so this is far below [`CHANGE_DEADLINE`].
 const QUERY_DEADLINE: Duration = Duration::from_secs(3);
+
+/// The time that it gets in addition, if it is asked to query its admission services.
+const ADMISSION_DEADLINE: Duration = Duration::from_secs(5);
 
 type Answer = Result<v1::DrainStatus, Status>;
 
@@ -63,6 +67,7 @@ struct Owner {
     ownership: Mutex<Ownership>,
     /// By the last drain that has finished.
     cut_streams: AtomicUsize,
+    admission: OnceLock<Arc<Policy>>,
 }
 
 impl DrainDesk {
@@ -78,6 +83,7 @@ impl DrainDesk {
             clients,
             ownership: Mutex::new(Ownership::new()),
             cut_streams: AtomicUsize::new(0),
+            admission: OnceLock::new(),
         });
         DrainOrders { asked: asks, stage }
     }
@@ -89,6 +95,13 @@ impl DrainDesk {
         }
     }
 
+    /// Sets the sources that are checked before another node's clients move here.
+    pub(crate) fn set_admission(&self, policy: Arc<Policy>) {
+        if let Some(owner) = self.0.get() {
+            owner.admission.get_or_init(|| policy);
+        }
+    }
+
     fn owner(&self) -> Result<&Owner, Status> {
         self.0.get().ok_or_else(|| Status::unavailable("the node is still starting: try again"))
     }
@@ -96,6 +109,10 @@ impl DrainDesk {
     /// Carries out a call on this node, and reports the node's state.
     async fn ask(&self, own: NodeId, call: v1::DrainCall) -> Answer {
         let owner = self.owner()?;
+        let admission_failed = match owner.admission.get().filter(|_| call.check_admission) {
+            Some(policy) => tokio::time::timeout(ADMISSION_DEADLINE, policy.fails_now()).await.unwrap_or(true),
+            None => false,
+        };
         if let Some(wish) = owner.prepare(call) {
             let (done, answer) = oneshot::channel();
             let busy = |_| Status::unavailable("the node is busy with other drain requests: try again");
@@ -113,6 +130,7 @@ impl DrainDesk {
             room: owner.front.as_ref().map_or(0, |front| front.room() as u64),
             details: Some(details),
             cut_streams,
+            admission_failed,
             ..reason
         })
     }
@@ -156,7 +174,11 @@ async fn forward(peers: &PeerChannels, node: NodeId, name: &str, call: v1::Drain
         ))
     };
     let channel = peers.channel(node, ChannelUse::Fleet).map_err(|error| unreachable(&error.to_string()))?;
-    let deadline = if call.wish.is_some() { CHANGE_DEADLINE } else { QUERY_DEADLINE };
+    let deadline = match call.wish {
+        Some(_) => CHANGE_DEADLINE,
+        None if call.check_admission => QUERY_DEADLINE + ADMISSION_DEADLINE,
+        None => QUERY_DEADLINE,
+    };
     let mut other = MaintenanceClient::new(channel);
     match tokio::time::timeout(deadline, other.drain(legacy::request(call))).await {
         Ok(Ok(answer)) => legacy::from_response(answer).map(Response::into_inner),
@@ -181,7 +203,14 @@ pub(super) async fn ask(
     }
     let answer = match options.clone().and_then(|options| options.action) {
         Some(action) if wish.is_none() => ask_all(parts, caller, action).await,
-        _ => ask_one(parts, node, v1::DrainCall { who: caller.who.to_string(), wish: wish.clone(), options }).await,
+        _ => {
+            ask_one(
+                parts,
+                node,
+                v1::DrainCall { who: caller.who.to_string(), wish: wish.clone(), options, check_admission: false },
+            )
+            .await
+        }
     };
     recorded(&parts.name_of(node), caller, &format!("node={node:?} "), wish.as_ref(), answer)
 }

@@ -20,6 +20,8 @@ pub(super) const FILE: &str = "probes.json";
 pub(super) struct Baseline {
     version: Version,
     nodes: BTreeMap<u64, Passed>,
+    /// The origins of the admission URLs that have answered for an unknown key with status 200.
+    pub(super) conforming_urls: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +35,8 @@ enum Version {
 struct Passed {
     addresses: [String; 3],
     proofs: Vec<String>,
+    /// At these or any earlier addresses.
+    ever: BTreeSet<String>,
 }
 
 impl Passed {
@@ -66,6 +70,8 @@ impl Baseline {
         for check in &mut outcome.failed {
             let mut others = self.nodes.iter().filter(|(other, _)| ![own.0, node.0].contains(other));
             check.passed_before = self.of(node, entry).contains(&check.proof());
+            check.passed_before_move =
+                !check.passed_before && self.nodes.get(&node.0).is_some_and(|passed| passed.ever.contains(&check.proof().word()));
             check.passed_elsewhere = others.any(|(_, passed)| passed.proofs().contains(&check.proof()));
         }
     }
@@ -83,10 +89,9 @@ impl Baseline {
             return false;
         }
         self.nodes.retain(|node, _| is_known(NodeId(*node)));
-        self.nodes.insert(
-            node.0,
-            Passed { addresses: addresses(entry), proofs: known.union(passed).map(|proof| proof.word()).collect() },
-        );
+        let proofs: Vec<String> = known.union(passed).map(|proof| proof.word()).collect();
+        let ever = self.nodes.remove(&node.0).into_iter().flat_map(|before| before.ever).chain(proofs.clone()).collect();
+        self.nodes.insert(node.0, Passed { addresses: addresses(entry), proofs, ever });
         true
     }
 
@@ -107,6 +112,8 @@ pub(super) async fn keep_stored(file: PathBuf, mut changes: watch::Receiver<Base
 
 #[cfg(test)]
 mod tests {
+    use causeway_rpc::wire::peer::FailedCheck;
+
     use super::*;
 
     #[test]
@@ -118,7 +125,13 @@ mod tests {
         assert!(!baseline.learn(node, &Node::default(), &BTreeSet::from([Proof::Port]), |_| true));
         baseline.store(&file)?;
         assert_eq!(Baseline::load(&file).of(node, &Node { derp_port: 8443, ..Node::default() }), proofs);
-        assert_eq!(Baseline::load(&file).of(node, &Node { ipv4: "127.0.0.2".to_owned(), ..Node::default() }), BTreeSet::new());
+        let moved = Node { ipv4: "127.0.0.2".to_owned(), ..Node::default() };
+        assert_eq!(Baseline::load(&file).of(node, &moved), BTreeSet::new());
+        assert!(baseline.learn(node, &moved, &BTreeSet::from([Proof::Dns]), |_| true));
+        let mut outcome =
+            Outcome { failed: vec![FailedCheck { proof: Proof::Port.into(), ..Default::default() }], ..Outcome::default() };
+        baseline.annotate(NodeId(1), node, &moved, &mut outcome);
+        assert!(outcome.failed[0].passed_before_move && !outcome.failed[0].passed_before);
         std::fs::write(&file, std::fs::read_to_string(&file)?.replace("\"1\"", "\"2\""))?;
         assert_eq!(Baseline::load(&file), Baseline::default());
         Ok(())

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use causeway_rpc::wire::peer::FailedCheck;
 use causeway_rpc::wire::v1::Proof;
 
 use super::steps::Outcome;
@@ -13,6 +14,9 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// Between probes of a failing target, so that its repair shows soon.
 const RECHECK_PAUSE: Duration = Duration::from_secs(5);
 
+/// A target that fails again within this many probes must then pass as many in a row.
+const PASSES_TO_RECOVER: u8 = 3;
+
 #[derive(Debug, Default)]
 pub(super) struct Record {
     pub(super) reported: Outcome,
@@ -22,6 +26,9 @@ pub(super) struct Record {
     pub(super) at_us: u64,
     /// The last probe found something new, which is not reported yet.
     pub(super) is_unconfirmed: bool,
+    /// The probes in a row that have passed since an outage was reported; `None` once they are enough.
+    pub(super) passes: Option<u8>,
+    pub(super) is_flapping: bool,
 }
 
 impl Record {
@@ -30,30 +37,36 @@ impl Record {
         Self { reported: Outcome { passed, ..Outcome::default() }, ..Self::default() }
     }
 
-    /// A pass is reported at once, and a new failure when the next probe has one too. Returns the time until the next probe, if that
-    /// should come early.
+    /// A new failure is reported when the next probe has one too, and a pass at once, unless the target keeps relapsing. Returns the
+    /// time until the next probe, if that should come early.
     pub(super) fn update(&mut self, outcome: Outcome, epoch: u64, at_us: u64) -> Option<Duration> {
         let is_new = outcome.failed.iter().any(|now| self.reported.failed.iter().all(|old| old.proof != now.proof));
-        if is_new && !self.is_unconfirmed {
+        let is_outage = outcome.failed.iter().any(|check| check.passed_before && check.proof().is_essential());
+        let passes = self.passes.filter(|_| epoch == self.epoch);
+        if is_new && !self.is_unconfirmed && !(is_outage && passes.is_some()) {
             self.is_unconfirmed = true;
             return Some(RETRY_PAUSE);
         }
-        *self = Self { reported: outcome, epoch, at_us, is_unconfirmed: false };
-        let mut failed = self.reported.failed.iter();
-        failed
-            .any(|check| check.passed_before || (check.passed_elsewhere && check.proof().is_essential()))
-            .then_some(RECHECK_PAUSE)
+        self.passes =
+            if is_outage { Some(0) } else { passes.map(|passes| passes + 1).filter(|passes| *passes < PASSES_TO_RECOVER) };
+        self.is_flapping = passes.and(self.passes).is_some() && (self.is_flapping || (is_outage && passes > Some(0)));
+        if is_outage || !self.is_flapping {
+            self.reported = outcome;
+        }
+        (self.epoch, self.at_us, self.is_unconfirmed) = (epoch, at_us, false);
+        let should_pass = |check: &FailedCheck| {
+            check.passed_before || ((check.passed_elsewhere || check.passed_before_move) && check.proof().is_essential())
+        };
+        (self.passes.is_some() || self.reported.failed.iter().any(should_pass)).then_some(RECHECK_PAUSE)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use causeway_rpc::wire::peer::FailedCheck;
-
     use super::*;
 
     #[test]
-    fn a_finding_takes_two_probes_and_a_pass_clears_it() {
+    fn a_finding_takes_two_probes_and_a_pass_clears_it_except_after_a_relapse() {
         let (refused, expiring) = (Some(Proof::Port), Some(Proof::Unspecified));
         let (retry, recheck) = (Some(RETRY_PAUSE), Some(RECHECK_PAUSE));
         let mut record = Record::default();
@@ -64,8 +77,15 @@ mod tests {
             (refused, refused, recheck),
             (refused, refused, recheck),
             (expiring, refused, retry),
-            (expiring, expiring, None),
+            (expiring, expiring, recheck),
+            (None, None, recheck),
+            (refused, refused, recheck),
+            (None, refused, recheck),
+            (refused, refused, recheck),
+            (None, refused, recheck),
+            (None, refused, recheck),
             (None, None, None),
+            (refused, None, retry),
         ] {
             let failed =
                 found.map(|proof| FailedCheck { proof: proof.into(), passed_before: found == refused, ..Default::default() });

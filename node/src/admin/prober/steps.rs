@@ -127,9 +127,18 @@ impl Steps {
         Some((self.client.clone(), endpoint.clone()))
     }
 
-    async fn check_login(&self, client: ClientBuilder, endpoint: Endpoint, outcome: &mut Outcome) {
+    pub(super) async fn accepts_login(&self, entry: &Node) -> bool {
+        let Some(endpoint) = Endpoint::of_node(&without_needless_lookup(entry)) else { return false };
+        Visitor::log_in(&self.as_prober(self.client.clone(), endpoint)).await.is_ok()
+    }
+
+    fn as_prober(&self, client: ClientBuilder, endpoint: Endpoint) -> ClientBuilder {
         let (app_name, key) = self.keys.generate();
-        let client = client.key(key).app_name(&app_name).endpoint(endpoint.clone());
+        client.key(key).app_name(&app_name).endpoint(endpoint)
+    }
+
+    async fn check_login(&self, client: ClientBuilder, endpoint: Endpoint, outcome: &mut Outcome) {
+        let client = self.as_prober(client, endpoint.clone());
         match Visitor::log_in(&client).await {
             Ok(visitor) => {
                 let relay = self.check_relaying(visitor).await;

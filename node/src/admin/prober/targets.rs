@@ -1,5 +1,7 @@
 //! Which nodes a node probes.
 
+use std::net::IpAddr;
+
 use causeway_control::status::ProbeTarget;
 use causeway_proto::id::{NodeId, RegionId};
 
@@ -15,6 +17,15 @@ pub(super) fn choose(all: &[ProbeTarget], own: NodeId) -> Vec<NodeId> {
 /// Whether every node at which a login for `target` may arrive recognises probers. Behind a balancer there are several.
 pub(super) fn may_log_in(all: &[ProbeTarget], target: &ProbeTarget) -> bool {
     all.iter().all(|server| server.entry.name != target.entry.name || server.recognises_probers)
+}
+
+/// Whether only `target` can answer at its entry. Nodes behind a balancer share one, and a rebuilt machine inherits it.
+pub(super) fn is_unambiguous(all: &[ProbeTarget], target: &ProbeTarget) -> bool {
+    let ours = &target.entry;
+    let is_same_ip = |one: &str, other: &str| one == other && one.parse::<IpAddr>().is_ok();
+    !all.iter().filter(|other| other.node != target.node).map(|other| &other.entry).any(|theirs| {
+        theirs.host_name == ours.host_name || is_same_ip(&theirs.ipv4, &ours.ipv4) || is_same_ip(&theirs.ipv6, &ours.ipv6)
+    })
 }
 
 /// The positions that the node at `own` probes, in a ring of nodes that is sorted by their `regions`.

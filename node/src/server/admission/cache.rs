@@ -151,10 +151,16 @@ impl<S: Source> Cached<S> {
 
     /// Checks that the source can decide. Logins can only make this pass, so strangers cannot fake an outage.
     pub(super) async fn probe(&self, stranger: Applicant) -> Result<(), Failure> {
-        let (inner, Answers { decided_at, allowed }) = (&self.shared, *self.shared.answers.lock());
+        let decided_at = self.shared.answers.lock().decided_at;
         if self.outage().is_none() && decided_at.is_some_and(|at| now().saturating_duration_since(at) < IDLE_BEFORE_PROBE) {
             return Ok(());
         }
+        self.probe_now(stranger).await
+    }
+
+    /// As [`Self::probe`], however recently the source has decided.
+    pub(super) async fn probe_now(&self, stranger: Applicant) -> Result<(), Failure> {
+        let (inner, allowed) = (&self.shared, self.shared.answers.lock().allowed);
         // It does not queue behind logins.
         let ask = |applicant| inner.within_deadline(inner.source.ask(applicant));
         match (ask(stranger).await, allowed) {

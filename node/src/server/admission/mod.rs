@@ -22,8 +22,9 @@ pub mod verify_url;
 pub mod watch;
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::LazyLock;
 
-use causeway_proto::key::NodePublic;
+use causeway_proto::key::{NodePrivate, NodePublic};
 use causeway_proto::network::NetworkId;
 use futures::future::BoxFuture;
 
@@ -145,6 +146,10 @@ impl Denial {
         !matches!(self, Self::NotListed | Self::Listed | Self::UrlDenied | Self::DaemonUnknown)
     }
 }
+
+/// The unknown client about which probes ask.
+static STRANGER: LazyLock<Applicant> =
+    LazyLock::new(|| Applicant { key: NodePrivate::generate().public(), source: Ipv4Addr::LOCALHOST.into() });
 
 /// A denial, and where it came from.
 #[doc(hidden)]

@@ -1,5 +1,6 @@
 //! The configured networks, and their sources.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -146,6 +147,21 @@ impl Policy {
     /// The worst state of any source.
     pub(crate) fn state(&self) -> peer::Admission {
         self.rules().all().flat_map(|network| network.states()).min().unwrap_or(peer::Admission::Verified)
+    }
+
+    /// Queries every service at once, and returns whether one fails to decide.
+    pub(crate) async fn fails_now(&self) -> bool {
+        let rules = self.rules();
+        join_all(rules.networks.iter().map(|network| network.fails_now())).await.contains(&true)
+    }
+
+    /// Merges, in both directions, which URLs answer for unknown keys with status 200. Their 403 is then an outage after a restart
+    /// too. Returns whether `stored` has changed.
+    pub(crate) fn merge_conforming_urls(&self, stored: &mut BTreeSet<String>) -> bool {
+        let rules = self.rules();
+        let urls = rules.networks.iter().flat_map(|network| network.urls());
+        let current = urls.filter(|url| url.conforms(stored)).map(|url| url.origin()).collect();
+        std::mem::replace(stored, current) != *stored
     }
 
     /// Makes the next login of `key` wait for `network`.

@@ -1,5 +1,6 @@
 //! The admission URL: a POST per client, as stock relays send it (`derp.md` section 10).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use rustls::ClientConfig;
 use tokio::runtime::Handle;
 
 use super::cache::{Failure, Source};
-use super::{Applicant, Decision, Denial};
+use super::{Applicant, Decision, Denial, STRANGER};
 use crate::base::http_client::{AskError, HttpClient, Transport, drain, read_body};
 use crate::base::lifecycle::tasks::Tasks;
 
@@ -28,6 +29,8 @@ pub struct VerifyUrl {
     client: HttpClient,
     /// Whether the latest query was answered with HTTP 401 or 403.
     is_forbidding: AtomicBool,
+    /// Whether it has answered for an unknown key with status 200, now or before a restart.
+    conforms: AtomicBool,
 }
 
 impl VerifyUrl {
@@ -39,11 +42,19 @@ impl VerifyUrl {
             fail_open,
             client: HttpClient::new(Transport::Tcp { tls }, runtime, tasks),
             is_forbidding: AtomicBool::new(false),
+            conforms: AtomicBool::new(false),
         }
     }
 
+    /// Whether its latest answer was a 401 or 403 that may be its way of refusing a key.
     pub(super) fn is_forbidding(&self) -> bool {
-        self.is_forbidding.load(Ordering::Relaxed)
+        self.is_forbidding.load(Ordering::Relaxed) && !self.conforms.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether it conforms, which it does from now on if its origin is among the `stored` ones.
+    pub(super) fn conforms(&self, stored: &BTreeSet<String>) -> bool {
+        let is_stored = stored.contains(&self.origin());
+        self.conforms.fetch_or(is_stored, Ordering::Relaxed) || is_stored
     }
 
     /// The URL without its path and query, which may hold a secret.
@@ -69,7 +80,9 @@ impl VerifyUrl {
         }
         let enough = |read: &[u8]| read_admit_answer(read) != AdmitAnswer::Incomplete;
         let body = read_body(response.into_body(), ADMIT_ANSWER_LEN_MAX, enough).await?;
-        Ok(match read_admit_answer(&body) {
+        let answer = read_admit_answer(&body);
+        self.conforms.fetch_or(answer == AdmitAnswer::Deny || applicant == *STRANGER, Ordering::Relaxed);
+        Ok(match answer {
             AdmitAnswer::Allow => Ok(Decision::Allow),
             AdmitAnswer::Deny if is_clear_no(&body) => Ok(Decision::Deny(Denial::UrlDenied)),
             AdmitAnswer::Deny | AdmitAnswer::Incomplete | AdmitAnswer::Malformed => {

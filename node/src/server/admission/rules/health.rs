@@ -1,33 +1,46 @@
 //! Probes the sources of a network, and describes those that do not work.
 
-use std::net::Ipv4Addr;
-
 use causeway_proto::checks::{Code, Finding, Severity};
-use causeway_proto::key::NodePrivate;
 use causeway_rpc::wire::peer::Admission;
 use futures::future::join_all;
 
 use super::{NetworkRules, Rule};
 use crate::server::admission::cache::{Cached, Failure, Source};
 use crate::server::admission::list::ListKind;
-use crate::server::admission::{Applicant, Decision, Denial};
+use crate::server::admission::verify_url::VerifyUrl;
+use crate::server::admission::{Decision, Denial, STRANGER};
 
 impl NetworkRules {
     /// Probes its services for as long as it is polled.
     pub(in crate::server::admission) async fn keep_probing(&self) {
-        let stranger = Applicant { key: NodePrivate::generate().public(), source: Ipv4Addr::LOCALHOST.into() };
         let probes = self.sources.iter().map(|rule| async move {
             loop {
                 match rule {
                     Rule::List(..) => return,
-                    Rule::VerifyUrl(url) => url.observe(&self.name, url.probe(stranger)).await,
-                    Rule::Tailscaled(daemon) => daemon.observe(&self.name, daemon.probe(stranger)).await,
+                    Rule::VerifyUrl(url) => url.observe(&self.name, url.probe(*STRANGER)).await,
+                    Rule::Tailscaled(daemon) => daemon.observe(&self.name, daemon.probe(*STRANGER)).await,
                     // The API has a rate limit, so its regular fetches serve as probes.
                     Rule::Devices(api) => api.observe(&self.name, api.source().latest_fetch()).await,
                 }
             }
         });
         join_all(probes).await;
+    }
+
+    /// Queries its services at once, and returns whether one fails to decide.
+    pub(in crate::server::admission) async fn fails_now(&self) -> bool {
+        let probes = self.sources.iter().map(|rule| async move {
+            match rule {
+                Rule::VerifyUrl(url) => url.probe_now(*STRANGER).await.is_err() && !url.source().is_forbidding(),
+                Rule::Tailscaled(daemon) => daemon.probe_now(*STRANGER).await.is_err(),
+                Rule::List(..) | Rule::Devices(_) => false,
+            }
+        });
+        join_all(probes).await.contains(&true)
+    }
+
+    pub(in crate::server::admission) fn urls(&self) -> impl Iterator<Item = &VerifyUrl> {
+        self.sources.iter().filter_map(|rule| if let Rule::VerifyUrl(url) = rule { Some(url.source()) } else { None })
     }
 
     /// A finding for each source that does not work as configured.
