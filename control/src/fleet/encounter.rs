@@ -85,8 +85,6 @@ impl Fleet {
             let fleet = &state.fleet;
             (fleet.is_evicted_by_name(peer), fleet.given_up.contains(&peer), fleet.nodes.contains_key(&peer))
         });
-        // The state of a discarded log may be that of a recovery that has been undone.
-        let is_given_up = is_given_up && !self.consensus.is_rebuilding();
         // Release 0.2.0 refuses a voter that was given up as if it were evicted by name, so such a voter trusts only the recovery's origin.
         let is_trusted = self.consensus.given_up_by().is_none_or(|recovery| recovery.id().1 == peer.0);
         if is_evicted {
@@ -102,7 +100,7 @@ impl Fleet {
 
     /// Decides about what `peer` presents, and changes history or stops the process accordingly. The caller records a split.
     pub(crate) fn encounter(&self, peer: NodeId, presented: Presented<'_>) -> Action {
-        let local = Local { id: self.own.id(), fleet_id: &self.fleet_id(), history: self.consensus.newest_history() };
+        let local = Local { id: self.own.id(), fleet_id: &self.fleet_id(), history: self.consensus.newest_history().id() };
         let action = decide(local, self.standing_of(peer), presented);
         match (action, presented) {
             (Action::Exit, _) => self.fatal.raise(Fatal::Evicted),

@@ -212,8 +212,8 @@ impl Consensus {
     }
 
     /// The newest history that this node has met, its own included.
-    pub(crate) fn newest_history(&self) -> history::HistoryId {
-        self.supervisor.newest_seen().id().max(self.instance().history.id())
+    pub(crate) fn newest_history(&self) -> History {
+        std::cmp::max_by_key(self.supervisor.newest_seen(), self.history(), Branch::id)
     }
 
     /// The recovery that gave up this node, unless a later one has overruled it.

@@ -9,6 +9,7 @@ use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, PROBES, wait_for};
 use causeway_tests_integration::logs::Expected;
 use causeway_tests_integration::ports;
+use causeway_tests_integration::proxy::MeshProxies;
 use tokio::process::Command;
 
 use crate::derpmap::{apply, wait_shown};
@@ -68,6 +69,21 @@ async fn a_private_ca_only_warns_and_two_closed_ports_fail_both_nodes() -> anyho
     restart_with(&cluster, "a-1", &published_port(&cluster, "a-1", false)?).await?;
     ensure!(!wait_verdicts(&cluster, &[Verdict::Failing; 2], &["port_refused"; 2]).await?.healthy);
     cluster.finish(&["a-1", "b-1"], &Expected::default()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_cut_off_from_the_mesh_cannot_leave_until_it_stops_serving() -> anyhow::Result<()> {
+    let cluster = Cluster::start(2, 1, &[]).await?;
+    let proxies = MeshProxies::interpose(&cluster).await?;
+    wait_verdicts(&cluster, &[Verdict::Verified; 2], &[]).await?;
+    proxies.cut("a-1", "b-1").await;
+    wait_verdicts(&cluster, &[Verdict::Unverified, Verdict::Failing], &["node_unreachable"]).await?;
+    let leave = cluster.causeway("a-1", &["node", "leave", "b-1"]).await?;
+    ensure!(!leave.status.success() && String::from_utf8_lossy(&leave.stderr).contains("accepts logins"), "{leave:?}");
+
+    cluster.stop("b-1").await?;
+    cluster.causeway_json("a-1", &["node", "leave", "b-1"]).await?;
+    cluster.finish(&["a-1"], &Expected::default()).await
 }
 
 /// Rolls out `program`, and returns whether that succeeded, with the messages.

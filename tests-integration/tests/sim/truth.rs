@@ -88,9 +88,11 @@ impl World {
     fn split_from(&self, observer: usize, other: usize) -> Option<Expected> {
         let (one, another) = (self.process(observer)?, self.process(other)?);
         let (ours, theirs) = (one.replica(), another.replica());
-        // A removal in a log that the node has discarded no longer counts.
-        let has_removed =
-            |by: &Process, node: &Process| !sim::is_rebuilding(&by.handles) && by.replica().removed.contains(&node.id());
+        // A later recovery undoes a removal, also for a node that has not received its log yet.
+        let history = |node: &Process| node.replica().side.map(|side| side.history);
+        let has_removed = |by: &Process, node: &Process| {
+            !sim::is_rebuilding(&by.handles) && history(by) >= history(node) && by.replica().removed.contains(&node.id())
+        };
         let is_split = ours.side?.fleet_id != theirs.side?.fleet_id || has_removed(&one, &another) || has_removed(&another, &one);
         (is_split && self.can_connect(observer, other) && self.can_connect(other, observer))
             .then(|| (format!("n{other} is on another side"), vec![Code::FleetSplit]))

@@ -3,6 +3,7 @@
 mod audit;
 pub(crate) mod config;
 mod drain;
+mod eviction;
 mod networks;
 mod presence;
 mod reload;
@@ -35,7 +36,6 @@ use tonic_health::ServingStatus;
 
 use crate::admin::monitor::{self, MonitorService};
 use crate::admin::operator::server::{Caller, Role};
-use crate::admin::prober::Probes;
 use crate::base::lifecycle::clock::wall_clock_us;
 use crate::dataplane::clients::Registry;
 use crate::dataplane::mesh::{LinkStatus, Mesh};
@@ -228,14 +228,13 @@ impl Operator for OperatorService {
         let even_if_alive = even_if_alive || (signed.is_none() && !only_if_down);
         let accepted = EvictionCost { alive: even_if_alive, lose_quorum };
         let name = self.parts.name_of(&node);
-        let probes: Probes = self.parts.handles.get().unwrap_or_default();
-        let done = match self.parts.admin.find(&node) {
-            Ok(id) if !even_if_alive && probes.serves_in_isolation(id).await => Err(AdminError::Refused(format!(
-                "node `{name}` ({id}) is running: this node cannot reach its mesh port, but clients can log in. Repair the connection, \
-                 stop that node, or run `causeway node evict {id} --even-if-alive`"
-            ))),
-            _ => self.parts.admin.signed(signed).evict_accepting(&node, accepted).await,
+        let evict = async {
+            if !even_if_alive {
+                eviction::check_not_isolated(&self.parts, &node).await?;
+            }
+            self.parts.admin.signed(signed).evict_accepting(&node, accepted).await
         };
+        let done = evict.await;
         let details = format!("node={node:?} even_if_alive={even_if_alive} lose_quorum={lose_quorum}");
         let remarks = [(true, &*node), (even_if_alive, "even if it is alive"), (lose_quorum, "even if the quorum is lost")];
         let evicted = audit::record_for(&name, &caller, "evict_node", audit::Details::new(details, &remarks), done)?;
