@@ -72,7 +72,9 @@ impl Fleet {
     /// The reports of the other nodes that share this one's history.
     pub(super) fn peers_in_history(&self) -> Vec<Arc<Known>> {
         let (history, nodes) = (self.consensus.history().id(), self.directory.nodes());
-        let reports = nodes.others().filter_map(|node| self.report_of(node.id()));
+        // The log of a node that is in no fleet may be that of a half-formed one.
+        let reports =
+            nodes.others().filter_map(|node| self.report_of(node.id())).filter(|known| !known.condition.fleet_id.is_empty());
         reports.filter(|known| known.condition.history.as_ref().is_some_and(|theirs| theirs.id() == history)).collect()
     }
 

@@ -158,16 +158,13 @@ impl Fleet {
     fn rivals(&self) -> Vec<Rival> {
         let recovered = self.consensus.given_up_by().map(|recovery| (NodeId(recovery.id().1), Rift::Recovered));
         let behind = self.consensus.leader_behind().map(|leader| (leader, Rift::LeaderBehind));
-        // A later recovery may have undone the one that this node's state is from.
-        let is_still_lost = |node| {
-            let is_outdated = self.consensus.is_changing_history() || self.consensus.is_rebuilding();
-            recovered.is_none() && (!is_outdated || self.consensus.newest_history().has_lost(node))
-        };
-        let nodes = self.directory.nodes();
+        // This node's state may be from before the newest recovery, or from one that has been undone.
+        let (newest, nodes) = (self.consensus.newest_history(), self.directory.nodes());
         let others = nodes.others().map(|node| node.id()).filter(|node| self.reach(*node) > Reach::Down).filter_map(|node| {
             let is_ahead = || self.report_of(node).is_some_and(|known| known.condition.ahead_of_leader);
             match self.standing_of(node) {
-                Standing::GivenUp if is_still_lost(node) => Some((node, Rift::GivenUp)),
+                Standing::Evicted => None,
+                _ if recovered.is_none() && newest.has_lost(node) => Some((node, Rift::GivenUp)),
                 Standing::Member if is_ahead() => Some((node, Rift::MemberAhead)),
                 _ => None,
             }

@@ -77,6 +77,9 @@ async fn a_node_that_is_cut_off_from_the_mesh_cannot_leave_until_it_stops_servin
     let proxies = MeshProxies::interpose(&cluster).await?;
     wait_verdicts(&cluster, &[Verdict::Verified; 2], &[]).await?;
     proxies.cut("a-1", "b-1").await;
+    // This also ends the connections to its address from before the proxies.
+    cluster.stop("b-1").await?;
+    cluster.start_node("b-1").await?;
     wait_verdicts(&cluster, &[Verdict::Unverified, Verdict::Failing], &["node_unreachable"]).await?;
     let leave = cluster.causeway("a-1", &["node", "leave", "b-1"]).await?;
     ensure!(!leave.status.success() && String::from_utf8_lossy(&leave.stderr).contains("accepts logins"), "{leave:?}");

@@ -1,5 +1,7 @@
 //! Compares what nodes report and decide with the [facts](crate::facts). Invariant 4: truthful status.
 
+use std::rc::Rc;
+
 use causeway_control::testing::sim;
 use causeway_control::{Fatal, StartError};
 use causeway_proto::checks::{Code, Finding, Severity};
@@ -99,7 +101,9 @@ impl World {
     }
 
     fn has_cause(&self, observer: usize, finding: &Finding) -> bool {
-        let has_sides = self.history.has_forked() || !self.operator.removed.is_empty();
+        let is_half_formed = |node: Rc<Process>| node.replica().side.is_none() && node.raft().leader == node.id().0;
+        let has_sides =
+            self.history.has_forked() || self.process(observer).is_some_and(is_half_formed) || !self.operator.removed.is_empty();
         let Some(machine) = finding.node.and_then(|id| self.host_of(id)).filter(|machine| self.is_member_for(observer, *machine))
         else {
             return finding.code != Code::FleetSplit || has_sides;

@@ -24,7 +24,10 @@ pub(super) fn is_unambiguous(all: &[ProbeTarget], target: &ProbeTarget) -> bool 
     let ours = &target.entry;
     let is_same_ip = |one: &str, other: &str| one == other && one.parse::<IpAddr>().is_ok();
     !all.iter().filter(|other| other.node != target.node).map(|other| &other.entry).any(|theirs| {
-        theirs.host_name == ours.host_name || is_same_ip(&theirs.ipv4, &ours.ipv4) || is_same_ip(&theirs.ipv6, &ours.ipv6)
+        theirs.derp_port == ours.derp_port
+            && (theirs.host_name == ours.host_name
+                || is_same_ip(&theirs.ipv4, &ours.ipv4)
+                || is_same_ip(&theirs.ipv6, &ours.ipv6))
     })
 }
 
