@@ -13,7 +13,7 @@ use crate::discovery::{NodeEntry, NodeSet};
 use crate::raft::Group;
 use crate::raft::history::Branch;
 use crate::raft::map_state::is_relay;
-use crate::reports::DialError;
+use crate::reports::{Contact, DialError};
 use crate::verdict::{Evidence, Observation, Reach, Verdict, is_closed, judge};
 
 /// A code, and the end of a sentence that begins with the node's name.
@@ -133,6 +133,9 @@ impl Fleet {
             _ if matches!(failure, Some((DialError::Clock, _))) => {
                 "it is running. Check time synchronisation (NTP) on both nodes".to_owned()
             }
+            _ if matches!(failure, Some((DialError::MeshKey(_), _))) => {
+                "a node runs there. Put the fleet's key into `mesh_key_file` on the one that lacks it, and reload".to_owned()
+            }
             _ if reach > Reach::Down && self.report_of(id).is_some_and(|known| !known.condition.clock_fault.is_empty()) => {
                 "it is running, and its clock may be the cause".to_owned()
             }
@@ -142,6 +145,12 @@ impl Fleet {
             }
             None if is_leased => "it is in maintenance".to_owned(),
             None if !node.admitted => "it is not in the fleet yet".to_owned(),
+            // After a start on a read-only disk, it may have the epoch of its predecessor.
+            None if matches!(self.reports.contact(id), Some(Contact::Answered { .. })) => {
+                format!(
+                    "its watch stream is down. If this lasts, restart it, or if it is gone permanently, evict it (`causeway node evict {id}`)"
+                )
+            }
             None => format!("start it, or if it is gone permanently, evict it (`causeway node evict {id}`)"),
         };
         let code = if reach == Reach::Indirect { Code::LinkDown } else { Code::NodeUnreachable };

@@ -231,6 +231,10 @@ impl Fleet {
         if let (Whom::Seed(seed), Some(record)) = (whom, record) {
             let id = NodeId(record.node_id);
             self.sightings.record(seed, None, now());
+            if answer.fleet_id.is_empty() {
+                // There is nothing to rejoin at this address any more.
+                self.joining.sponsors.lock().remove(seed);
+            }
             self.joining.sponsors.lock().entry(seed.clone()).and_modify(|sponsor| *sponsor = Some(id));
             // It learns of the recovery from this node's reports, even if it cannot dial this node.
             if self.standing_of(id) == Standing::GivenUp {

@@ -106,8 +106,9 @@ fn severity(evidence: &Evidence, proof: Proof, failures: &Failures<'_>, passes_a
     }
     // Clients may trust other CAs than the nodes do, or be the only ones that a firewall admits.
     let has_witnesses = of_peers().filter(|(_, check)| check.passed_elsewhere).count() >= WITNESSES_MIN;
-    // This answer comes from the node itself, so the probe took the clients' path.
-    let is_self_evident = failures.iter().any(|(_, check)| Code::named(&check.code) == Some(Code::UpgradeDropped));
+    // These answers come from a node of the fleet, so the probe took the clients' path.
+    let is_self_evident =
+        failures.iter().any(|(_, check)| matches!(Code::named(&check.code), Some(Code::UpgradeDropped | Code::WrongNode)));
     // A node may have moved behind a NAT that hides it from itself, but that does not affect DNS.
     let broke_by_moving = failures
         .iter()

@@ -62,7 +62,7 @@ impl Probes {
             partial @ (Proof::Ipv4 | Proof::Ipv6 | Proof::TrustedCa) => check.passed_before && own_has(partial),
             proof => proof.is_essential() && (check.passed_before || (needs_proof && own_has(proof))),
         };
-        let outcome = timeout(ON_DEMAND_TIMEOUT, prober.probe(target, targets::may_log_in(&all, target))).await.ok();
+        let outcome = timeout(ON_DEMAND_TIMEOUT, prober.probe(target)).await.ok();
         outcome.is_none_or(|outcome| outcome.failed.iter().any(matters))
     }
 
@@ -115,8 +115,13 @@ struct Prober {
 }
 
 impl Prober {
-    async fn probe(&self, target: &ProbeTarget, may_log_in: bool) -> Outcome {
-        let mut outcome = self.steps.run(&target.entry, may_log_in).await;
+    async fn probe(&self, target: &ProbeTarget) -> Outcome {
+        let all = self.status.probe_targets();
+        let expected = targets::is_unambiguous(&all, target).then_some(target.node);
+        let mut outcome = self.steps.run(&target.entry, targets::may_log_in(&all, target), expected).await;
+        if target.node == self.status.own() {
+            outcome.fail_unrouted(&self.baseline.borrow().of(target.node, &target.entry));
+        }
         self.baseline.borrow().annotate(self.status.own(), target.node, &target.entry, &mut outcome);
         tracing::debug!(entry = target.entry.name, ?outcome, "probed a node");
         self.metrics.count(&outcome);

@@ -13,9 +13,9 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse, join_all};
 
 use super::doors::OpenDoors;
-use crate::admin::operator::{DrainDesk, DrainOrders, ask_other};
+use crate::admin::operator::{CLIENTS_CHECKED, DrainDesk, DrainOrders, ask_other};
 use crate::admin::prober::Probes;
-use crate::dataplane::clients::Registry;
+use crate::dataplane::clients::{ClientConnection, Registry};
 use crate::server::protocol::claims::Fleet;
 use crate::server::protocol::contract::DrainPlan;
 
@@ -117,11 +117,23 @@ impl Drainer {
             let is_it = |summary: &&v1::NodeSummary| summary.node.as_ref().is_some_and(|record| record.node_id == node.0);
             summaries.iter().find(is_it).cloned().unwrap_or_default()
         };
+        let moving = |connection: &Arc<ClientConnection>| v1::MovingClient {
+            key: connection.facts().key.as_bytes().to_vec().into(),
+            address: connection.facts().remote.ip().to_canonical().to_string(),
+        };
+        let sample: Vec<_> = self.clients.connections().iter().take(CLIENTS_CHECKED).map(moving).collect();
+        // Its own fault may make its probes fail.
+        let is_broken = unusable.contains(&self.status.own());
         // The verdict may be half a minute old.
         let room_at = async |node: NodeId| {
             let (is_usable, own) = (!unusable.contains(&node), summary(self.status.own()));
-            let asked = ask_other(&self.peers, node, v1::DrainCall { check_admission: is_usable, ..Default::default() });
-            let (answer, passes) = tokio::join!(asked, async { is_usable && !self.probes.fails_now(&summary(node), &own).await });
+            let asked = ask_other(
+                &self.peers,
+                node,
+                v1::DrainCall { check_admission: is_usable, clients: sample.clone(), ..Default::default() },
+            );
+            let (answer, passes) =
+                tokio::join!(asked, async { is_usable && (is_broken || !self.probes.fails_now(&summary(node), &own).await) });
             let answer = answer.unwrap_or_default();
             // A node that has just been drained fails the probe before its report arrives.
             ((passes && !answer.admission_failed) || answer.stage() != DrainStage::Serving).then_some(answer.room)
@@ -130,10 +142,10 @@ impl Drainer {
         let rooms = join_all(others.iter().copied().map(room_at)).await;
         let failing = others.iter().zip(&rooms).filter(|(_, room)| room.is_none()).filter_map(|(node, _)| summary(*node).node);
         let failing = Vec::from_iter(failing.map(|record| record.name)).join(", ");
-        if !rooms.is_empty() && rooms.iter().all(Option::is_none) && !unusable.contains(&self.status.own()) {
+        if !rooms.is_empty() && rooms.iter().all(Option::is_none) && !is_broken {
             return Err(AdminError::Refused(format!(
                 "clients cannot use any of the nodes that would take over ({failing}): repair one (`causeway cluster status` shows \
-                 the cause within a minute), or accept the outage (--even-if-crowded)"
+                 the cause within a minute, unless their admission rules differ from this node's), or accept the outage (--even-if-crowded)"
             )));
         }
         let room: u64 = rooms.iter().flatten().sum();

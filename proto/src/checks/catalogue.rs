@@ -140,7 +140,7 @@ catalogue! {
         "check its address and credentials, and that it allows CONNECT to this port; or add the server to `NO_PROXY`";
     TlsFailed, "tls_failed", Failure,
         "the port does not complete a TLS handshake",
-        "check that the server has a certificate for this name, and that it and its load balancer agree on TLS and the PROXY protocol";
+        "check that the server has a certificate for this name, and that it and its load balancer agree on TLS and the PROXY protocol; after a timeout, check the path's MTU";
     CertificateUntrusted, "certificate_untrusted", Failure,
         "the certificate is not from a trusted CA",
         "serve the full chain; for a private CA set `prober.ca_file` on the nodes (for the doctor, `--tls-ca`); for a self-signed certificate check the map that pins it";
@@ -189,6 +189,9 @@ catalogue! {
     PacketLost, "packet_lost", Failure,
         "the server accepts the login, but relays no packet",
         "check its log and drop counters, a proxy's buffering, and the path's MTU";
+    WrongNode, "wrong_node", Failure,
+        "another node answers at the address that the map gives for this one",
+        "correct its DNS record, or `[advertise]`";
     ServerUnhealthy, "server_unhealthy", Warning,
         "the server reports a problem to its clients",
         "see the detail; `causeway budget` shows whether a node has spent its budget";

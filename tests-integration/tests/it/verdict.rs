@@ -89,6 +89,20 @@ async fn a_node_that_is_cut_off_from_the_mesh_cannot_leave_until_it_stops_servin
     cluster.finish(&["a-1"], &Expected::default()).await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_does_not_move_clients_to_a_node_that_refuses_them() -> anyhow::Result<()> {
+    let cluster = Cluster::start(2, 1, &[]).await?;
+    let (client, list) = (TestClient::connect(&cluster, "a-1").await?, cluster.dir().join("denied"));
+    std::fs::write(&list, client.key().to_text())?;
+    cluster.reconfigure("b-1", &[r#"admission.sources=["deny_file"]"#])?;
+    restart_with(&cluster, "b-1", &format!("admission.deny_file={}", list.display())).await?;
+    wait_verdicts(&cluster, &[Verdict::Verified; 2], &[]).await?;
+    let drain = cluster.causeway("a-1", &["node", "drain", "a-1"]).await?;
+    ensure!(!drain.status.success() && String::from_utf8_lossy(&drain.stderr).contains("clients cannot use"), "{drain:?}");
+    drop(client);
+    cluster.finish(&["a-1", "b-1"], &Expected::default()).await
+}
+
 /// Rolls out `program`, and returns whether that succeeded, with the messages.
 async fn roll_out(cluster: &Cluster, program: &Path, wait: &str) -> anyhow::Result<(bool, String)> {
     let version = String::from_utf8(Command::new(program).arg("--version").output().await?.stdout)?;

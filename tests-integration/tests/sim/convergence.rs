@@ -23,6 +23,8 @@ const STUCK_MAX: Duration = Duration::from_secs(45);
 enum Remedy {
     /// Create `identity/rejoin` on an evicted machine.
     Readmit(usize),
+    /// Of a process that reuses an epoch.
+    Restart(usize),
     DeleteLog(usize),
     Rejoin(usize),
     Recover(usize),
@@ -116,6 +118,7 @@ impl World {
         let commands = [
             ("`causeway node rejoin", Some(Remedy::Rejoin(machine))),
             ("`causeway raft recover", Some(Remedy::Recover(machine))),
+            ("If this lasts, restart it", self.machines[machine].reuses_epoch.then_some(Remedy::Restart(machine))),
             ("Delete `raft`", Some(Remedy::DeleteLog(machine))),
             ("`causeway node evict ", finding.node.filter(|id| self.machine_of(id.0).is_none()).map(Remedy::Evict)),
             (
@@ -149,6 +152,7 @@ impl World {
                 self.disturb();
                 self.delete_log(machine)
             }
+            Remedy::Restart(machine) => self.restart_if_running(machine),
             Remedy::Rejoin(machine) => self.rejoin(machine),
             Remedy::Recover(machine) => self.recover(machine),
             Remedy::Evict(node) => {

@@ -78,7 +78,7 @@ impl World {
         self.log(format_args!("restore the disk of n{machine}"));
         self.stop(machine);
         let dir = self.data_dir(machine);
-        if dir.join("identity/voter").exists() || self.size() == 1 {
+        if dir.join("identity/voter").exists() || self.history.last_replica(machine).members.len() == 1 {
             self.history.rewind(self.history.last_replica(machine).side);
         }
         copy_dir(&dir.with_extension("backup"), &dir);

@@ -31,7 +31,9 @@ impl World {
         let hardware = self.hardware.lock();
         let is_fixed = |machine: usize| hardware.machines[machine].port == MESH_PORT;
         let is_findable = is_fixed(to) || (is_fixed(from) && hardware.can_dial(to, from)) || self.has_address(from, to);
-        self.process(from).is_some() && self.process(to).is_some() && hardware.can_dial(from, to) && is_findable
+        // Peers may take such a process for a clone.
+        let is_accepted = from == to || !self.machines[to].reuses_epoch;
+        self.process(from).is_some() && self.process(to).is_some() && hardware.can_dial(from, to) && is_findable && is_accepted
     }
 
     /// Whether the log of `observer` has the node of `machine` as a member, both are in one history, and neither is being evicted.

@@ -190,7 +190,10 @@ impl World {
             if !self.history.furthest.contains_key(&side) {
                 self.begin_side(machine, &side)?;
             }
-            self.machines[machine].fleet = Some(side.fleet_id.clone());
+            if self.machines[machine].fleet.replace(side.fleet_id.clone()).is_none() {
+                // It has joined.
+                self.disturb();
+            }
             let (index, checksum) = (applied.index, state_checksum(&process.handles));
             let furthest = self.history.furthest.entry(side.clone()).or_default();
             *furthest = index.max(*furthest);

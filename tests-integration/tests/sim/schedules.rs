@@ -157,6 +157,9 @@ mod rare {
         a_half_formed_fleet_does_not_block_the_real_one(2, Init):
             SetDisk(N0, Stalled), CutLink(N0, N1), WipeDisk(N0) => 3, InitAlone(N0), Await(CommandFailed);
         the_loss_of_every_log_has_a_remedy(2, Expect): DamageLog(N1), WipeDisk(N0), Await(Finds(N1, RaftFault));
+        a_rejoin_ends_when_the_other_side_is_gone(2, Init):
+            Kill(N1), WipeDisk(N0) => 3, InitAlone(N0), Await(Quorum(N0)), Start(1), Await(Finds(N0, FleetSplit)), Rejoin(N0) => 5,
+            WipeDisk(N1);
         a_drained_only_voter_is_in_maintenance(2, Init): Drain(N0) => 2, Stop(N0) => 16, Await(Finds(N1, NodeMaintenance));
     }
 }

@@ -93,7 +93,8 @@ impl World {
         // A later recovery undoes a removal, also for a node that has not received its log yet.
         let history = |node: &Process| node.replica().side.map(|side| side.history);
         let has_removed = |by: &Process, node: &Process| {
-            !sim::is_rebuilding(&by.handles) && history(by) >= history(node) && by.replica().removed.contains(&node.id())
+            let is_current = !sim::is_rebuilding(&by.handles) && !by.is_on_checkpoint();
+            is_current && history(by) >= history(node) && by.replica().removed.contains(&node.id())
         };
         let is_split = ours.side?.fleet_id != theirs.side?.fleet_id || has_removed(&one, &another) || has_removed(&another, &one);
         (is_split && self.can_connect(observer, other) && self.can_connect(other, observer))

@@ -260,6 +260,7 @@ impl World {
                 }
                 (started.reuses_epoch, started.last_exit) = (process.handles.epoch <= started.epoch, None);
                 started.epoch = started.epoch.max(process.handles.epoch);
+                self.operator.may_need_repairs |= started.reuses_epoch;
                 self.disturb();
             }
             let exit: Option<Exit> = self.machines[machine].slot.borrow_mut().exit.take();

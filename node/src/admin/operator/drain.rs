@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use causeway_control::identity::Role;
 use causeway_control::{AdminError, ChannelUse, PeerChannels, Status as ControlStatus};
 use causeway_proto::id::NodeId;
+use causeway_proto::key::NodePublic;
 use causeway_rpc::legacy;
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
@@ -26,7 +27,7 @@ use super::server::Caller;
 use super::{OperatorParts, WHO_LEN_MAX, audit, passed_on};
 use crate::dataplane::clients::Registry;
 use crate::ingress::derp::frontend::Frontend;
-use crate::server::admission::Policy;
+use crate::server::admission::{Applicant, Policy};
 
 /// Operators who wait for the wishes of others to be done.
 const WAITING_MAX: usize = 4;
@@ -39,6 +40,9 @@ const QUERY_DEADLINE: Duration = Duration::from_secs(3);
 
 /// The time that it gets in addition, if it is asked to query its admission services.
 const ADMISSION_DEADLINE: Duration = Duration::from_secs(5);
+
+/// The number of a draining node's clients whose admission is checked at the other nodes.
+pub(crate) const CLIENTS_CHECKED: usize = 3;
 
 type Answer = Result<v1::DrainStatus, Status>;
 
@@ -110,7 +114,10 @@ impl DrainDesk {
     async fn ask(&self, own: NodeId, call: v1::DrainCall) -> Answer {
         let owner = self.owner()?;
         let admission_failed = match owner.admission.get().filter(|_| call.check_admission) {
-            Some(policy) => tokio::time::timeout(ADMISSION_DEADLINE, policy.fails_now()).await.unwrap_or(true),
+            Some(policy) => {
+                let clients: Vec<Applicant> = call.clients.iter().take(CLIENTS_CHECKED).filter_map(applicant).collect();
+                tokio::time::timeout(ADMISSION_DEADLINE, policy.fails_now(&clients)).await.unwrap_or(true)
+            }
             None => false,
         };
         if let Some(wish) = owner.prepare(call) {
@@ -156,6 +163,10 @@ impl Owner {
         }
         call.wish
     }
+}
+
+fn applicant(client: &v1::MovingClient) -> Option<Applicant> {
+    Some(Applicant { key: NodePublic::from_bytes(client.key[..].try_into().ok()?), source: client.address.parse().ok()? })
 }
 
 /// Asks another node.
@@ -204,12 +215,8 @@ pub(super) async fn ask(
     let answer = match options.clone().and_then(|options| options.action) {
         Some(action) if wish.is_none() => ask_all(parts, caller, action).await,
         _ => {
-            ask_one(
-                parts,
-                node,
-                v1::DrainCall { who: caller.who.to_string(), wish: wish.clone(), options, check_admission: false },
-            )
-            .await
+            ask_one(parts, node, v1::DrainCall { who: caller.who.to_string(), wish: wish.clone(), options, ..Default::default() })
+                .await
         }
     };
     recorded(&parts.name_of(node), caller, &format!("node={node:?} "), wish.as_ref(), answer)

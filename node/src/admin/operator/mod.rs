@@ -46,6 +46,7 @@ use crate::server::listener::addresses::Listing;
 use crate::server::protocol::context::NodeContext;
 use crate::server::protocol::handles::ProtocolHandles;
 
+pub(crate) use drain::CLIENTS_CHECKED;
 pub use drain::{DrainDesk, DrainOrders, MaintenanceService, ask_other};
 pub(crate) use networks::NetworksService;
 pub use reload::{ConfigurationService, ReloadHandle, Reloaded};

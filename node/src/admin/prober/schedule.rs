@@ -55,10 +55,9 @@ impl Schedule {
             self.publish();
             for slot in self.slots.values_mut().filter(|slot| slot.target.is_open) {
                 if slot.due.take_if(|due| *due <= Instant::now()).is_some() {
-                    let (prober, target, may_log_in) =
-                        (Arc::clone(&self.prober), slot.target.clone(), targets::may_log_in(&all, &slot.target));
+                    let (prober, target) = (Arc::clone(&self.prober), slot.target.clone());
                     running.push(async move {
-                        let outcome = prober.probe(&target, may_log_in).await;
+                        let outcome = prober.probe(&target).await;
                         (target, outcome)
                     });
                 }

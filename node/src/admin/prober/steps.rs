@@ -9,6 +9,7 @@ use causeway_client::probe::{self, Check, Status, Step, Visitor};
 use causeway_client::{ClientBuilder, Endpoint};
 use causeway_proto::checks::Code;
 use causeway_proto::derpmap::{Node, NodeAddress};
+use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::FailedCheck;
 use causeway_rpc::wire::v1::Proof;
 
@@ -24,9 +25,19 @@ pub(super) struct Outcome {
     pub(super) failed: Vec<FailedCheck>,
     /// Of the packet.
     pub(super) rtt: Option<Duration>,
+    /// The address families of the entry for which this node has no route.
+    pub(super) unrouted: Vec<Proof>,
 }
 
 impl Outcome {
+    /// For a node's probe of itself: without a route to its own address, it has lost that family if it `used_to_pass`.
+    pub(super) fn fail_unrouted(&mut self, used_to_pass: &BTreeSet<Proof>) {
+        let check = Step::Port.found(Code::AddressUnreachable, "the node has no route to one of its own addresses");
+        for family in std::mem::take(&mut self.unrouted).into_iter().filter(|family| used_to_pass.contains(family)) {
+            self.add(family, &check);
+        }
+    }
+
     /// Records `check` as the result for `proof`, and returns whether it passed.
     fn add(&mut self, proof: Proof, check: &Check) -> bool {
         match check.code {
@@ -63,8 +74,8 @@ pub(super) struct Steps {
 }
 
 impl Steps {
-    /// Every step has a time limit.
-    pub(super) async fn run(&self, entry: &Node, may_log_in: bool) -> Outcome {
+    /// Every step has a time limit. If a node is `expected`, no other may answer.
+    pub(super) async fn run(&self, entry: &Node, may_log_in: bool, expected: Option<NodeId>) -> Outcome {
         let entry = without_needless_lookup(entry);
         let (dns, addresses) = probe::resolve(&entry).await;
         let mut outcome = Outcome::default();
@@ -74,7 +85,7 @@ impl Steps {
         let derp = async {
             let (client, endpoint) = self.check_tls(&Endpoint::of_node(&entry)?, &addresses, &mut outcome).await?;
             if may_log_in {
-                self.check_login(client, endpoint, &mut outcome).await;
+                self.check_login(client, endpoint, expected, &mut outcome).await;
             }
             Some(())
         };
@@ -96,15 +107,18 @@ impl Steps {
         addresses: &[IpAddr],
         outcome: &mut Outcome,
     ) -> Option<(ClientBuilder, Endpoint)> {
+        let address_in = |family| addresses.iter().find(|address| address.is_ipv4() == (family == Proof::Ipv4)).copied();
         let in_family = async |family: Proof, endpoint: Endpoint| {
-            let address = addresses.iter().find(|address| address.is_ipv4() == (family == Proof::Ipv4)).copied()?;
-            probe::udp_socket_to((address, endpoint.port).into()).await?;
+            probe::udp_socket_to((address_in(family)?, endpoint.port).into()).await?;
             Some((family, probe::check_certificate(&self.client, &endpoint).await, endpoint))
         };
         let (ipv4, ipv6) = tokio::join!(
             in_family(Proof::Ipv4, Endpoint { ipv6: NodeAddress::Disabled, ..endpoint.clone() }),
             in_family(Proof::Ipv6, Endpoint { ipv4: NodeAddress::Disabled, ..endpoint.clone() }),
         );
+        for (family, checked) in [(Proof::Ipv4, &ipv4), (Proof::Ipv6, &ipv6)] {
+            outcome.unrouted.extend((checked.is_none() && address_in(family).is_some()).then_some(family));
+        }
         let (broken, working): (Vec<_>, Vec<_>) =
             ipv4.into_iter().chain(ipv6).partition(|(_, check, _)| disproved(check).is_some_and(Proof::is_essential));
         let Some((_, check, endpoint)) = working.first().or(broken.first()) else {
@@ -137,11 +151,11 @@ impl Steps {
         client.key(key).app_name(&app_name).endpoint(endpoint)
     }
 
-    async fn check_login(&self, client: ClientBuilder, endpoint: Endpoint, outcome: &mut Outcome) {
+    async fn check_login(&self, client: ClientBuilder, endpoint: Endpoint, expected: Option<NodeId>, outcome: &mut Outcome) {
         let client = self.as_prober(client, endpoint.clone());
         match Visitor::log_in(&client).await {
             Ok(visitor) => {
-                let relay = self.check_relaying(visitor).await;
+                let relay = self.check_relaying(visitor, expected).await;
                 outcome.passed.insert(Proof::Login);
                 outcome.add(Proof::Relay, &relay);
                 outcome.rtt = relay.rtt_us.and_then(|us| us.try_into().ok()).map(Duration::from_micros);
@@ -154,7 +168,7 @@ impl Steps {
     }
 
     /// Sends a packet from `visitor`, a client of the target, to a mailbox at this node, which sends it back.
-    async fn check_relaying(&self, mut visitor: Visitor) -> Check {
+    async fn check_relaying(&self, mut visitor: Visitor, expected: Option<NodeId>) -> Check {
         let key = mailbox_key(self.router.own());
         let mut mailbox = Mailbox::open(Arc::clone(&self.router), key);
         let mut round_trip = std::pin::pin!(visitor.round_trip(key));
@@ -162,6 +176,9 @@ impl Steps {
         loop {
             tokio::select! {
                 Some(packet) = mailbox.recv() => {
+                    if expected.is_some_and(|node| node != packet.origin) {
+                        return Step::Relay.found(Code::WrongNode, format_args!("node {}", packet.origin));
+                    }
                     lost = "from the prober back to the target";
                     mailbox.send(packet.origin, packet.src, packet.payload);
                 }

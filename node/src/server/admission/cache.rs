@@ -94,6 +94,8 @@ struct Answers {
     decided_at: Option<Instant>,
     /// The client that it last allowed, and when.
     allowed: Option<(Applicant, Instant)>,
+    /// It has failed to decide on a login, and has not decided on an allowed client since.
+    is_suspect: bool,
 }
 
 impl<S> std::fmt::Debug for Cached<S> {
@@ -149,9 +151,15 @@ impl<S: Source> Cached<S> {
         self.shared.answer(applicant).await
     }
 
-    /// Checks that the source can decide. Logins can only make this pass, so strangers cannot fake an outage.
+    /// Checks that the source can decide. A failed login only prompts a query, so strangers cannot fake an outage.
     pub(super) async fn probe(&self, stranger: Applicant) -> Result<(), Failure> {
-        let decided_at = self.shared.answers.lock().decided_at;
+        let Answers { decided_at, allowed, is_suspect } = *self.shared.answers.lock();
+        // A service may fail only for the keys that it knows.
+        if is_suspect && let Some((member, _)) = allowed {
+            self.shared.within_deadline(self.shared.source.ask(member)).await?;
+            self.shared.answers.lock().is_suspect = false;
+            return Ok(());
+        }
         if self.outage().is_none() && decided_at.is_some_and(|at| now().saturating_duration_since(at) < IDLE_BEFORE_PROBE) {
             return Ok(());
         }
@@ -228,8 +236,14 @@ impl<S: Source> Inner<S> {
         let ask = async move {
             let inner = &forget.inner;
             let answer = inner.answer(applicant).await;
-            if answer == Ok(Decision::Allow) {
-                inner.answers.lock().allowed = Some((applicant, now()));
+            match &answer {
+                Ok(Decision::Allow) => {
+                    let mut answers = inner.answers.lock();
+                    (answers.allowed, answers.is_suspect) = (Some((applicant, now())), false);
+                }
+                Ok(Decision::Deny(_)) => {}
+                // A refusal by an error status says nothing against the service.
+                Err(failure) => inner.answers.lock().is_suspect |= failure.otherwise != Decision::Deny(Denial::UrlStatus),
             }
             let decision = inner.memory.lock().take_in(applicant, &answer, inner.lifetimes, now());
             inner.metrics.question(inner.source.label(), came(&answer, decision));

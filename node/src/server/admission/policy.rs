@@ -149,10 +149,14 @@ impl Policy {
         self.rules().all().flat_map(|network| network.states()).min().unwrap_or(peer::Admission::Verified)
     }
 
-    /// Queries every service at once, and returns whether one fails to decide.
-    pub(crate) async fn fails_now(&self) -> bool {
+    /// Queries every service at once, and returns whether one fails to decide, or there are `clients` and all would be refused.
+    pub(crate) async fn fails_now(&self, clients: &[Applicant]) -> bool {
         let rules = self.rules();
-        join_all(rules.networks.iter().map(|network| network.fails_now())).await.contains(&true)
+        let (failed, decisions) = tokio::join!(
+            join_all(rules.networks.iter().map(|network| network.fails_now())),
+            join_all(clients.iter().map(|client| self.choose_network(*client, ""))),
+        );
+        failed.contains(&true) || (!clients.is_empty() && decisions.iter().all(Result::is_err))
     }
 
     /// Merges, in both directions, which URLs answer for unknown keys with status 200. Their 403 is then an outage after a restart

@@ -215,6 +215,21 @@ async fn errors_for_strangers_alone_do_not_fail_a_probe() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn after_a_failed_login_the_probe_asks_about_a_member() {
+    let (cached, mut questions, _) = cached();
+    asked(&cached, &mut questions, 1, Ok(Decision::Allow)).await;
+    asked(&cached, &mut questions, 2, failure()).await;
+    for answer in [failure(), Ok(Decision::Allow)] {
+        let give = async {
+            let (about, reply) = questions.recv().await.unwrap();
+            assert_eq!(about, applicant(1));
+            reply.send(answer.clone()).unwrap();
+        };
+        assert_eq!(futures::join!(cached.probe(applicant(0)), give).0.is_ok(), answer.is_ok());
+    }
+}
+
 #[test]
 fn memory_is_bounded_and_keeps_what_is_looked_for() {
     let mut map = Generations::with_max(100);
