@@ -19,7 +19,8 @@ const LAG_MAX: Duration = Duration::from_secs(10);
 /// What a node finds out about itself by comparison with its peers.
 #[derive(Debug, Default)]
 pub(super) struct SelfCheck {
-    history: HistoryId,
+    /// The fleet and the history that the other fields refer to.
+    log: (String, HistoryId),
     /// An index that a peer had committed, and when that became known.
     due: Option<(u64, Instant)>,
     diverged: Option<String>,
@@ -28,11 +29,12 @@ pub(super) struct SelfCheck {
 impl SelfCheck {
     /// Why this node does not follow the log, as the end of a sentence that begins with its name.
     pub(super) fn raft_fault(&mut self, fleet: &Fleet, group: &Group, own: &Progress) -> Option<String> {
-        let history = fleet.consensus.history().id();
-        if history != self.history {
-            *self = Self { history, ..Self::default() };
+        let log = (fleet.fleet_id(), fleet.consensus.history().id());
+        if log != self.log {
+            *self = Self { log, ..Self::default() };
         }
-        let peers = fleet.peers_in_history();
+        let mut peers = fleet.peers_in_history();
+        peers.retain(|peer| fleet.is_of_ours(&peer.condition.fleet_id));
         if self.due.is_none_or(|(index, _)| own.applied_index >= index) {
             self.due = peers.iter().map(|peer| peer.progress.committed_index).max().map(|index| (index, now()));
         }

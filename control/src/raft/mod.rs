@@ -243,13 +243,16 @@ impl Consensus {
         let (applied, (checksum, checksum_since)) = self.machine().read(|state| (state.applied_index(), state.checksum));
         // The state may still be that of the run before.
         let is_current = in_history && self.machine().subscribe().borrow().history == Some(instance.history.id());
+        // A voter that was given up may have started without Raft, and its log still counts when the recovery is undone.
+        let without_raft = if self.given_up_by().is_some() && !self.is_damaged() { applied } else { 0 };
         peer::Progress {
             last_log: instance.log.last().map(history::log_id_message),
-            committed_index: metrics.local_committed.map_or(0, |id| id.index),
+            committed_index: metrics.local_committed.map_or(without_raft, |id| id.index),
             applied_index: if is_current { applied } else { 0 },
             checksum,
             checksum_since,
             in_history,
+            ..peer::Progress::default()
         }
     }
 

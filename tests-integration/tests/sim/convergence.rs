@@ -25,6 +25,10 @@ enum Remedy {
     Readmit(usize),
     /// Of a process that reuses an epoch.
     Restart(usize),
+    /// Take the forgotten last step of a key rotation.
+    InstallKey(usize),
+    /// Start a machine with this retired key, and the current one as its next key.
+    Unseal(usize, usize),
     DeleteLog(usize),
     Rejoin(usize),
     Recover(usize),
@@ -99,6 +103,13 @@ impl World {
         let mut advice: BTreeSet<Remedy> = evicted.map(Remedy::Readmit).collect();
         for (machine, process) in self.running() {
             advice.extend(process.findings().iter().flat_map(|finding| self.remedies_in(machine, finding)));
+            let says = |text: &str| process.findings().iter().any(|finding| finding.message.contains(text));
+            if says("the fleet's key into `mesh_key_file`") && self.operator.rotation.is_none() {
+                advice.extend((0..self.size()).filter(|other| self.keys(*other).1.is_some()).map(Remedy::InstallKey));
+            }
+            if says("start the leader once with that key") && process.raft().leader == process.id().0 {
+                advice.extend((0..self.operator.retired_keys.len()).map(|key| Remedy::Unseal(machine, key)));
+            }
         }
         advice
     }
@@ -151,6 +162,19 @@ impl World {
                 self.log(format_args!("n{machine}$ rm -r raft"));
                 self.disturb();
                 self.delete_log(machine)
+            }
+            Remedy::InstallKey(machine) => {
+                self.log(format_args!("install the fleet's mesh key on n{machine}"));
+                self.set_keys(machine, self.keys(machine).1.unwrap(), None);
+                self.disturb();
+                true
+            }
+            Remedy::Unseal(machine, retired) => {
+                self.log(format_args!("start n{machine} with a retired mesh key"));
+                let (key, next) = self.keys(machine);
+                self.stop(machine);
+                self.set_keys(machine, self.operator.retired_keys[retired].clone(), next.or(Some(key)));
+                self.start(machine)
             }
             Remedy::Restart(machine) => self.restart_if_running(machine),
             Remedy::Rejoin(machine) => self.rejoin(machine),

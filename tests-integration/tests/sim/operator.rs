@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use causeway_control::testing::sim::{self, is_rebuilding};
-use causeway_control::{AdminError, EvictionCost};
+use causeway_control::{Admin, AdminError, EvictionCost};
 use causeway_proto::id::NodeId;
 use causeway_proto::key::MeshKey;
 use causeway_rpc::wire::v1;
@@ -13,6 +13,7 @@ use rand::seq::IndexedRandom;
 
 use crate::hardware::host_name;
 use crate::plan::Target;
+use crate::process::Process;
 use crate::world::{Checked, World, invariant};
 
 /// Returns `None` while the request is in progress.
@@ -38,6 +39,8 @@ pub(crate) struct Operator {
     pub(crate) backed_up: Option<usize>,
     /// A rotation waits for status to ask for its last step, which may be forgotten on one machine.
     pub(crate) rotation: Option<(MeshKey, Option<usize>)>,
+    /// The keys that rotations have replaced.
+    pub(crate) retired_keys: Vec<MeshKey>,
 }
 
 impl Operator {
@@ -90,6 +93,14 @@ impl World {
         true
     }
 
+    /// Runs a command that replies at once. If its own write fails, the reply reports that, and the log is not affected.
+    fn run_at_once<T>(&self, machine: usize, process: &Process, command: impl FnOnce(&Admin) -> T) -> T {
+        let (_clock, failed_at) = (process.runtime.enter(), self.hardware.lock().machines[machine].disk_failed_at);
+        let reply = command(&process.handles.admin);
+        self.hardware.lock().machines[machine].disk_failed_at = failed_at;
+        reply
+    }
+
     /// A running voter if there is one, preferably with quorum.
     pub(crate) fn any_voter(&mut self) -> Option<usize> {
         let voters = self.running().into_iter().filter(|(_, process)| process.handles.status.is_voter(process.id()));
@@ -118,10 +129,7 @@ impl World {
         let survivors = self.running().into_iter().filter(|(other, _)| *other == machine || is_in_sight(*other));
         let with_log = survivors.filter(|(_, process)| !is_rebuilding(&process.handles));
         let kept_index = with_log.map(|(_, process)| process.applied().index).max().unwrap_or(0);
-        let reply = {
-            let _clock = process.runtime.enter();
-            process.handles.admin.recover(true)
-        };
+        let reply = self.run_at_once(machine, &process, |admin| admin.recover(true));
         let outcome = reply.as_ref().map_or_else(ToString::to_string, |lost| format!("ok, gives up {} voters", lost.len()));
         self.log(format_args!("n{machine}$ causeway raft recover --accept-loss: {outcome}"));
         let Ok(lost) = reply else { return false };
@@ -135,10 +143,7 @@ impl World {
     /// Returns whether the node accepted.
     pub(crate) fn rejoin(&mut self, machine: usize) -> bool {
         let Some(process) = self.process(machine) else { return false };
-        let reply = {
-            let _clock = process.runtime.enter();
-            process.handles.admin.rejoin(true)
-        };
+        let reply = self.run_at_once(machine, &process, |admin| admin.rejoin(true));
         let outcome = reply.as_ref().map_or_else(ToString::to_string, |()| "ok".to_owned());
         self.log(format_args!("n{machine}$ causeway node rejoin --accept-loss: {outcome}"));
         if reply.is_ok() {
@@ -204,7 +209,7 @@ impl World {
     }
 
     /// Writes a machine's key files, and reloads its node.
-    fn set_keys(&self, machine: usize, key: MeshKey, next: Option<MeshKey>) {
+    pub(crate) fn set_keys(&self, machine: usize, key: MeshKey, next: Option<MeshKey>) {
         if let Some(process) = &self.machines[machine].slot.borrow().process {
             let _changed = process.handles.mesh_keys.take_up(&key, next.as_ref());
         }
@@ -212,7 +217,7 @@ impl World {
         (config.mesh_key, config.mesh_key_next) = (key, next);
     }
 
-    fn keys(&self, machine: usize) -> (MeshKey, Option<MeshKey>) {
+    pub(crate) fn keys(&self, machine: usize) -> (MeshKey, Option<MeshKey>) {
         let config = &self.machines[machine].slot.borrow().config;
         (config.mesh_key.clone(), config.mesh_key_next.clone())
     }
@@ -236,6 +241,7 @@ impl World {
         let asks = |status: v1::ClusterStatus| status.mesh_key_rotation.is_some_and(|rotation| rotation.next_key_in_use);
         if self.running().iter().any(|(_, process)| asks(process.status())) {
             let (next, forgotten) = self.operator.rotation.take().unwrap();
+            self.operator.retired_keys.push(self.keys(0).0);
             self.log(format_args!("replace the old mesh key everywhere, except on {forgotten:?}"));
             (0..self.size())
                 .filter(|machine| Some(*machine) != forgotten)

@@ -157,6 +157,8 @@ mod rare {
         a_half_formed_fleet_does_not_block_the_real_one(2, Init):
             SetDisk(N0, Stalled), CutLink(N0, N1), WipeDisk(N0) => 3, InitAlone(N0), Await(CommandFailed);
         the_loss_of_every_log_has_a_remedy(2, Expect): DamageLog(N1), WipeDisk(N0), Await(Finds(N1, RaftFault));
+        a_new_fleet_is_not_behind_the_log_of_a_lost_one(2, Init):
+            Await(Healthy) => 40, DamageLog(N0) => 5, WipeDisk(N1), Await(Finds(N0, RaftFault));
         a_rejoin_ends_when_the_other_side_is_gone(2, Init):
             Kill(N1), WipeDisk(N0) => 3, InitAlone(N0), Await(Quorum(N0)), Start(1), Await(Finds(N0, FleetSplit)), Rejoin(N0) => 5,
             WipeDisk(N1);

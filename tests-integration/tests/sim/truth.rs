@@ -121,6 +121,10 @@ impl World {
                 let has_stopped = |side| self.history.is_superseded(&side) || self.history.is_rewound(&side);
                 !self.has_sound_storage(machine)
                     || is_cut_off()
+                    || self
+                        .running()
+                        .iter()
+                        .any(|(other, node)| self.machines[*other].reuses_epoch && node.raft().leader == node.id().0)
                     || self.history.last_replica(machine).side.is_none_or(has_stopped)
                     || self.connected_majority(observer, &self.process(observer).unwrap()).is_none()
             }
