@@ -37,6 +37,8 @@ pub mod id;
 mod json;
 pub mod key;
 pub mod key_hash;
+#[doc(hidden)]
+pub mod key_list;
 pub mod limits;
 pub mod link;
 pub mod netcheck;

@@ -47,13 +47,7 @@ pub fn clean_name(name: &str) -> String {
 #[must_use]
 pub fn names_in_line(line: &str) -> [&str; 2] {
     let (entry, comment) = line.split_once('#').unwrap_or((line, ""));
-    let beside_key = hex_run(entry, 2 * KEY_LEN).map_or(["", ""], |start| {
-        let before = &entry[..start];
-        let prefix = before.len().saturating_sub(KEY_PREFIX.len());
-        let has_prefix = before.get(prefix..).is_some_and(|end| end.eq_ignore_ascii_case(KEY_PREFIX));
-        [if has_prefix { &before[..prefix] } else { before }, &entry[start + 2 * KEY_LEN..]]
-    });
-    let mut names = beside_key.into_iter().flat_map(fields).peekable();
+    let mut names = beside_key(entry).into_iter().flat_map(fields).peekable();
     let mut comments = fields(comment);
     let names: &mut dyn Iterator<Item = &str> = if names.peek().is_some() { &mut names } else { &mut comments };
     [(); 2].map(|()| names.next().unwrap_or_default())
@@ -76,15 +70,29 @@ pub fn key_prefix(text: &str) -> Option<String> {
     ((6..KEY_LEN).contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_hexdigit())).then(|| digits.to_owned())
 }
 
+/// The text before and after the first key in `entry`.
+pub(crate) fn beside_key(entry: &str) -> [&str; 2] {
+    hex_run(entry, 2 * KEY_LEN).map_or(["", ""], |start| {
+        let before = &entry[..start];
+        let prefix = before.len().saturating_sub(KEY_PREFIX.len());
+        let has_prefix = before.get(prefix..).is_some_and(|end| end.eq_ignore_ascii_case(KEY_PREFIX));
+        [if has_prefix { &before[..prefix] } else { before }, &entry[start + 2 * KEY_LEN..]]
+    })
+}
+
 fn fields(text: &str) -> impl Iterator<Item = &str> {
-    let is_padding = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '=' | ':' | '\u{2018}'..='\u{201f}');
+    text.split([',', ';', '\t', '|']).filter_map(as_name)
+}
+
+/// A field without its padding, if it can be a name.
+pub(crate) fn as_name(field: &str) -> Option<&str> {
+    let name = field.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '=' | ':' | '\u{2018}'..='\u{201f}'));
     // `PublicKey` labels a key that was pasted from `tailscale status --json`.
-    let is_name = |field: &&str| field.contains(char::is_alphanumeric) && *field != "PublicKey" && !resembles_key(field);
-    text.split([',', ';', '\t', '|']).map(move |field| field.trim_matches(is_padding)).filter(is_name)
+    (name.contains(char::is_alphanumeric) && name != "PublicKey" && !resembles_key(name)).then_some(name)
 }
 
 /// Where the first run of at least `len` hex digits starts.
-fn hex_run(text: &str, len: usize) -> Option<usize> {
+pub(crate) fn hex_run(text: &str, len: usize) -> Option<usize> {
     let mut run = 0;
     let end = text.bytes().position(|byte| {
         run = if byte.is_ascii_hexdigit() { run + 1 } else { 0 };

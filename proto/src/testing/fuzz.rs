@@ -147,7 +147,9 @@ pub fn key_list_names(data: &[u8]) {
         key_prefix(&String::from_utf8_lossy(data)).is_none_or(|digits| !resembles_key(&digits)),
         "a key was read as a prefix"
     );
-    for name in names_in_line(&String::from_utf8_lossy(data)) {
+    let text = crate::key_list::decode(data).unwrap_or_default();
+    let in_rows: Vec<String> = crate::key_list::rows(&text).flat_map(|row| row.names).collect();
+    for name in names_in_line(&text).into_iter().chain(in_rows.iter().map(String::as_str)) {
         assert!(!resembles_key(name), "a key was read as a name");
         let clean = clean_name(name);
         assert!(clean.len() <= NAME_LEN_MAX && !clean.contains(char::is_control), "{clean:?} is not safe to show");
