@@ -1,6 +1,8 @@
 //! What operators may do through a node.
 
+mod backup;
 mod derp_map;
+pub(crate) mod policy;
 mod tunnels;
 
 use std::sync::Arc;

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 pub const LEVEL_FIRST: u32 = 1;
 
 /// The highest level that this release knows.
-pub const LEVEL_KNOWN: u32 = 6;
+pub const LEVEL_KNOWN: u32 = 7;
 
 /// What a fleet may only do once all its nodes know it. Each belongs to one level for ever; the levels of a release that is out get no
 /// more of them.
@@ -30,6 +30,8 @@ pub enum Feature {
     Leases,
     /// What operators have signed counts, whichever node passes it on; two CAs of operators while one is being changed.
     SignedChanges,
+    /// The fleet's policy for admission and limits.
+    Policy,
 }
 
 impl Feature {
@@ -42,6 +44,7 @@ impl Feature {
             Self::Secrets => 4,
             Self::Leases => 5,
             Self::SignedChanges => 6,
+            Self::Policy => 7,
         }
     }
 }
@@ -64,6 +67,7 @@ pub(crate) const fn level_of(command: &Kind) -> u32 {
         Kind::PutSecret(_) | Kind::DropSecret(_) => Feature::Secrets.level(),
         Kind::GrantLease(_) | Kind::EndLease(_) => Feature::Leases.level(),
         Kind::NoteOrder(_) => Feature::SignedChanges.level(),
+        Kind::PutPolicyPart(_) | Kind::CommitPolicy(_) => Feature::Policy.level(),
     }
 }
 

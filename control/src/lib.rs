@@ -60,6 +60,8 @@ use causeway_proto::id::{BootId, Epoch};
 use tokio::sync;
 use tonic::service::Routes;
 
+#[doc(hidden)]
+pub use admin::policy::{PolicyStore, policy_file};
 pub use admin::{Admin, CommittedClaim, EvictionCost};
 pub use config::{Config, Deps, RaftProfile, Tracing, WallClock};
 pub use derpmap::build::{balancer_entry, entry as derp_map_entry};
@@ -68,6 +70,8 @@ pub use error::{AdminError, Fatal, StartError};
 pub use fleet::{MeshKeys, Secret, Secrets};
 #[doc(hidden)]
 pub use fleet::{TunnelSettings, TunnelWatch};
+#[doc(hidden)]
+pub use identity::standalone_key::{standalone_key, standalone_key_file};
 pub use identity::{Alpn, MeshStream, MeshTls, MeshTlsError, PeerIdentity, PeerStream};
 pub use level::Feature;
 pub use metrics::ControlMetrics;

@@ -107,7 +107,9 @@ pub(crate) struct Verdict {
 
 /// Whether a node's report about its service says that admission does not work.
 fn has_admission_fault(degradations: &[Finding]) -> bool {
-    degradations.iter().any(|finding| finding.code == Code::AdmissionUnavailable && finding.severity == Severity::Failure)
+    degradations.iter().any(|finding| {
+        matches!(finding.code, Code::AdmissionUnavailable | Code::PolicyMissing) && finding.severity == Severity::Failure
+    })
 }
 
 /// Whether a node with this report closes its DERP port on purpose, so that a probe would prove nothing.

@@ -8,7 +8,10 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::audit;
+use causeway_rpc::policy::REPLICATION_TIMEOUT;
 use causeway_rpc::quorum::Tally;
+use causeway_rpc::wire::backup::Restoration;
+use causeway_rpc::wire::policy::Draft;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::change_request::Change;
 use causeway_rpc::wire::v1::raft_command::Command as Kind;
@@ -18,6 +21,7 @@ use super::orders::Order;
 use super::{Fleet, PROPOSE_TIMEOUT, choose_voters, majority_without, within};
 use crate::error::AdminError;
 use crate::level::Feature;
+use crate::peers::ChannelUse;
 use crate::raft::NotDone;
 use crate::raft::types::Reply;
 use crate::verdict::Reach;
@@ -39,11 +43,16 @@ enum Means {
     Command(Box<Kind>),
     /// By changing who votes, which Raft does itself.
     Members(BTreeSet<NodeId>),
+    /// By a series of commands.
+    Policy(Draft),
+    Restore(Restoration),
 }
 
 fn means(change: Change) -> Means {
     Means::Command(Box::new(match change {
         Change::Voters(voters) => return Means::Members(voters.node_ids.into_iter().map(NodeId).collect()),
+        Change::Policy(draft) => return Means::Policy(draft),
+        Change::Restore(restoration) => return Means::Restore(restoration),
         Change::EvictNode(node_id) | Change::EvictAtAnyCost(node_id) => {
             Kind::EvictNode(v1::EvictNode { node_id, given_up: false })
         }
@@ -86,6 +95,8 @@ impl Fleet {
             Change::Secret(secret) | Change::FirstSecret(secret) => format!("store the secret {}/{}", secret.kind, secret.name),
             Change::DropSecret(secret) => format!("remove the secret {}/{}", secret.kind, secret.name),
             Change::Lease(lease) => format!("grant a maintenance lease to {}: {}", name(&lease.node_id), lease.why),
+            Change::Policy(draft) => format!("replace revision {} of the policy", draft.base),
+            Change::Restore(_) => "restore a backup".to_owned(),
         }
     }
 
@@ -95,9 +106,12 @@ impl Fleet {
     /// [`AdminError`], saying whom to ask if not this node.
     pub(crate) async fn change(&self, change: Change, signed: Option<&v1::SignedOrder>) -> Result<(), AdminError> {
         // Here too: an old leader would not know what it is asked for.
-        if let Means::Command(command) = means(change.clone()) {
-            self.check_all_know(self.level_needed(&command)).map_err(|error| AdminError::Unavailable(error.to_string()))?;
-        }
+        let level = match means(change.clone()) {
+            Means::Command(command) => self.level_needed(&command),
+            Means::Policy(_) => Feature::Policy.level(),
+            Means::Members(_) | Means::Restore(_) => self.level(),
+        };
+        self.check_all_know(level).map_err(|error| AdminError::Unavailable(error.to_string()))?;
         self.expect_leader().await;
         let order = self.order_for(&change, signed)?;
         // The signature is forwarded even if it does not count here: the leader's state may be ahead of this node's.
@@ -124,8 +138,13 @@ impl Fleet {
             _ => None,
         };
         let is_new = matches!(change, Change::Voters(_) | Change::EvictAtAnyCost(_) | Change::Access(_) | Change::Lease(_));
-        let answer = match self.client(leader) {
-            Ok(mut client) => within(PROPOSE_TIMEOUT, client.change(v1::ChangeRequest { change: Some(change), signed })).await,
+        let (channel, timeout) = match change {
+            // Megabytes must not delay heartbeats.
+            Change::Policy(_) | Change::Restore(_) => (ChannelUse::RaftSnapshot, REPLICATION_TIMEOUT),
+            _ => (ChannelUse::Fleet, PROPOSE_TIMEOUT),
+        };
+        let answer = match self.client_over(leader, channel) {
+            Ok(mut client) => within(timeout, client.change(v1::ChangeRequest { change: Some(change), signed })).await,
             Err(status) => Err(status),
         };
         // A leader that is evicted itself may end before it has answered.
@@ -203,6 +222,8 @@ impl Fleet {
         match means(change.clone()) {
             Means::Command(command) => self.commit(against, *command).await,
             Means::Members(voters) => self.set_voters(&voters).await.map(|()| Proposed::Done),
+            Means::Policy(draft) => self.commit_policy(&draft).await,
+            Means::Restore(restoration) => self.commit_restoration(&restoration).await,
         }
     }
 

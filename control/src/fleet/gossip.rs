@@ -100,6 +100,7 @@ impl Fleet {
             own_probe,
             admission: admission.into(),
         };
+        let progress = peer::Progress { admission_sequence: *self.reports.admission_sequence.lock(), ..progress };
         let (node_id, epoch) = (self.own.id().0, self.own.epoch.0);
         let report =
             peer::Report { node_id, epoch, sequence, age_ms: 0, condition: Some(condition.clone()), progress: Some(progress) };

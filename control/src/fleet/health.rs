@@ -9,7 +9,7 @@ use causeway_rpc::wire::peer::Progress;
 use super::{Fleet, clocks, now};
 use crate::presence::clock::AHEAD_MAX_US;
 use crate::raft::Group;
-use crate::raft::history::{Branch, HistoryId};
+use crate::raft::history::{Branch, HistoryId, log_id_message};
 use crate::reports::{Contact, DialError, Known, have_diverged};
 use crate::verdict::{Liveness, Log, Reach};
 
@@ -143,6 +143,18 @@ impl Fleet {
             .iter()
             .find(|peer| peer.condition.leads && self.reach(peer.node) > Reach::Down)
             .map(|peer| peer.node)
+    }
+
+    /// Whether this node has applied what a leader with a quorum has reported as committed in its term.
+    pub(crate) fn is_caught_up(&self) -> bool {
+        let applied = self.consensus.machine().read(|state| state.last_applied).map(log_id_message);
+        let mut reports = self.peers_in_history().into_iter().chain(self.report_of(self.own.id()));
+        reports.find(|known| known.condition.leads).is_some_and(|leader| {
+            let last = leader.progress.last_log;
+            applied
+                .zip(last)
+                .is_some_and(|(applied, last)| applied.term == last.term && applied.index >= leader.progress.committed_index)
+        })
     }
 
     /// Why `node` does not follow the log, as the end of a sentence that begins with its name.

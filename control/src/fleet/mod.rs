@@ -1,6 +1,7 @@
 //! A node among nodes: introductions, joining, heartbeats, proposals, forming a fleet. [`Fleet`] is what the tasks and the service
 //! share.
 
+mod backup;
 mod bootstrap;
 pub(crate) mod change;
 mod checked;
@@ -22,6 +23,7 @@ mod membership;
 mod mesh_keys;
 mod orders;
 mod peer_service;
+mod policy;
 mod proposal_rates;
 mod proposer;
 mod recovery;
@@ -65,7 +67,7 @@ pub use tunnels::{TunnelSettings, TunnelWatch};
 use crate::config::{Config, Deps, WallClock};
 use crate::data_dir::{DataDir, SEALING_KEYS_FILE};
 use crate::directory::Directory;
-use crate::identity::{Keyring, PeerIdentity};
+use crate::identity::{Keyring, PeerIdentity, standalone_key};
 use crate::level::{HeardLevels, LEVEL_KNOWN};
 use crate::peers::{ChannelUse, MESSAGE_SIZE_MAX, PeerChannel, PeerChannels};
 use crate::presence::{OwnerLog, PresenceView};
@@ -91,6 +93,9 @@ use splits::Sightings;
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A proposal at the leader takes at most this, a quorum round trip included.
 pub(crate) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// The largest request to the `Fleet` service is a change that carries a policy.
+const REQUEST_LEN_MAX: usize = causeway_rpc::policy::MESSAGE_LEN_MAX;
 
 /// What this process says of itself.
 #[derive(Debug, Clone)]
@@ -128,7 +133,7 @@ impl Own {
 ///
 /// A part's fields are private to its module. Operations that span several parts are methods of `Fleet`.
 ///
-/// Lock order: [`Formation`] or the voter lock of [`Membership`], then [`ChangeLock`].
+/// Lock order: [`Formation`], `policy_upload` or the voter lock of [`Membership`], then [`ChangeLock`].
 #[derive(Debug)]
 pub(crate) struct Fleet {
     pub(crate) own: Own,
@@ -146,10 +151,12 @@ pub(crate) struct Fleet {
     pub(crate) incarnations: Incarnations,
     pub(crate) joining: Joining,
     sightings: Sightings,
-    dir: Arc<DataDir>,
+    pub(crate) dir: Arc<DataDir>,
     formation: Formation,
     membership: Membership,
     changes: ChangeLock,
+    /// Held while a policy is replicated, because the state has room for one upload.
+    policy_upload: tokio::sync::Mutex<()>,
     fences: Fences,
     key_spaces: KeySpaceRequests,
     pub(crate) secrets: SecretStore,
@@ -180,7 +187,8 @@ impl Fleet {
         owner_log: OwnerLog,
         config: &Config,
     ) -> Self {
-        let keyring = Keyring::open(dir.path().join(SEALING_KEYS_FILE), &config.mesh_key, config.mesh_key_next.as_ref());
+        let keyring = Keyring::open(dir.path().join(SEALING_KEYS_FILE), &config.mesh_key, config.mesh_key_next.as_ref())
+            .with_earlier(standalone_key::load(dir.path()).ok());
         // The parts keep the directory locked until the last task has ended.
         let dir = Arc::new(dir);
         let fatal = FatalSignal::new(Arc::clone(&dir));
@@ -195,6 +203,7 @@ impl Fleet {
             formation: Formation::default(),
             membership: Membership::new(config.settle_time),
             changes: ChangeLock::default(),
+            policy_upload: tokio::sync::Mutex::default(),
             fences: Fences::default(),
             key_spaces: KeySpaceRequests::default(),
             secrets: SecretStore::new(consensus.clone(), keyring),
@@ -245,7 +254,11 @@ impl Fleet {
     }
 
     pub(crate) fn client(&self, node: NodeId) -> Result<FleetClient<PeerChannel>, Status> {
-        let channel = self.peers.channel(node, ChannelUse::Fleet).map_err(|error| Status::unavailable(error.to_string()))?;
+        self.client_over(node, ChannelUse::Fleet)
+    }
+
+    fn client_over(&self, node: NodeId, channel: ChannelUse) -> Result<FleetClient<PeerChannel>, Status> {
+        let channel = self.peers.channel(node, channel).map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(fleet_client(channel))
     }
 
@@ -263,7 +276,7 @@ fn now() -> std::time::Instant {
 
 /// A client with the limits of node-to-node calls.
 pub(crate) fn fleet_client(channel: PeerChannel) -> FleetClient<PeerChannel> {
-    FleetClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX).max_encoding_message_size(MESSAGE_SIZE_MAX)
+    FleetClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX).max_encoding_message_size(REQUEST_LEN_MAX)
 }
 
 fn peer_client(channel: PeerChannel) -> PeerClient<PeerChannel> {

@@ -167,6 +167,8 @@ impl Fleet {
                 let wanted = <[u8; 32]>::try_from(asked.remove.as_ref()).map(CertDigest::from_bytes);
                 dropped.kind == secrets::TX3 && wanted.is_ok_and(|wanted| wanted.to_string() == dropped.name)
             }
+            (Wish::ApplyPolicy(digest), Change::Policy(draft)) => *digest == Sha256::digest(draft.encode_to_vec())[..],
+            (Wish::Restore(digest), Change::Restore(items)) => *digest == Sha256::digest(items.encode_to_vec())[..],
             _ => false,
         }
     }

@@ -14,8 +14,8 @@ use zeroize::Zeroizing;
 use super::{Fleet, PROPOSE_TIMEOUT, tunnels};
 use crate::error::AdminError;
 use crate::identity::{Keyring, SealingKey};
-use crate::raft::Consensus;
 use crate::raft::state_machine::{FleetView, Replicated};
+use crate::raft::{Consensus, policy_state};
 
 /// The kind of the certificates that the fleet's tx3 relays share.
 pub(crate) const TX3: &str = "tx3";
@@ -85,10 +85,8 @@ impl Secrets {
     pub fn known(&self) -> Option<Vec<Secret>> {
         let state = Arc::clone(&self.changes.borrow().fleet);
         let of_kind = state.secrets.iter().filter(|secret| secret.kind == self.kind);
-        let opened = of_kind.filter_map(|secret| {
-            let (value, _) = self.fleet.secrets.keyring.unseal(&about(secret), &secret.sealed)?;
-            Some(Secret { name: secret.name.clone(), value })
-        });
+        let opened =
+            of_kind.filter_map(|secret| Some(Secret { name: secret.name.clone(), value: self.fleet.secrets.unseal(secret)? }));
         (!state.fleet_id.is_empty()).then(|| opened.collect())
     }
 
@@ -150,8 +148,7 @@ impl Secrets {
 
     fn sealed(&self, Secret { name, value }: &Secret) -> v1::Secret {
         let secret = v1::Secret { kind: self.kind.to_owned(), name: name.clone(), ..v1::Secret::default() };
-        let sealed = self.fleet.secrets.keyring.seal(&about(&secret), value).into();
-        v1::Secret { sealed, ..secret }
+        self.fleet.secrets.seal(secret, value)
     }
 }
 
@@ -179,8 +176,7 @@ impl Fleet {
             if next.as_ref().is_some_and(|next| next.open(&about, &secret.sealed).is_some()) {
                 continue;
             }
-            let sealed = self.secrets.keyring.seal(&about, &value).into();
-            let put = Kind::PutSecret(v1::PutSecret { secret: Some(v1::Secret { sealed, ..secret.clone() }) });
+            let put = Kind::PutSecret(v1::PutSecret { secret: Some(self.secrets.seal(secret.clone(), &value)) });
             let gone = || (!self.secrets.sealed().contains(&secret)).then(|| "it was removed or replaced".to_owned());
             if let Err(error) = self.propose_unless(gone, put).await {
                 tracing::debug!(%error, "failed to reseal a secret; retrying");
@@ -193,7 +189,7 @@ impl Fleet {
 #[derive(Debug)]
 pub(crate) struct SecretStore {
     consensus: Consensus,
-    keyring: Keyring,
+    pub(crate) keyring: Keyring,
 }
 
 impl SecretStore {
@@ -206,6 +202,15 @@ impl SecretStore {
         self.keyring.set(current, other);
     }
 
+    /// `secret` with this value.
+    pub(super) fn seal(&self, secret: v1::Secret, value: &[u8]) -> v1::Secret {
+        v1::Secret { sealed: self.keyring.seal(&about(&secret), value).into(), ..secret }
+    }
+
+    pub(super) fn unseal(&self, secret: &v1::Secret) -> Option<Zeroizing<Vec<u8>>> {
+        self.keyring.unseal(&about(secret), &secret.sealed).map(|(value, _)| value)
+    }
+
     /// The stored secrets, without the tunnel settings, which are not sealed.
     fn sealed(&self) -> Vec<v1::Secret> {
         let is_sealed = |secret: &&v1::Secret| !tunnels::is_tunnel_record(secret);
@@ -215,13 +220,14 @@ impl SecretStore {
     /// Whether a secret that this node can read still needs another mesh key than `key`.
     pub(super) fn needs_resealing(&self, key: &MeshKey) -> bool {
         let key = SealingKey::derive(key);
-        let is_readable = |secret: &&v1::Secret| self.keyring.unseal(&about(secret), &secret.sealed).is_some();
+        let is_readable = |secret: &&v1::Secret| self.unseal(secret).is_some();
         self.sealed().iter().filter(is_readable).any(|secret| key.open(&about(secret), &secret.sealed).is_none())
     }
 
-    /// A problem for each secret that this node cannot read.
+    /// A problem for each certificate that this node cannot read. The node reports an unreadable policy itself.
     pub(crate) fn unreadable(&self) -> Vec<String> {
-        let unreadable = self.sealed().into_iter().filter(|secret| self.keyring.unseal(&about(secret), &secret.sealed).is_none());
+        let unreadable =
+            self.sealed().into_iter().filter(|secret| secret.kind != policy_state::KEY_KIND && self.unseal(secret).is_none());
         let problem = |secret: v1::Secret| {
             format!(
                 "this node cannot unseal the {} certificate {}, which another mesh key sealed: start the leader once with that key as `mesh_key_file` and the current key as its next key, or remove the certificate (`causeway tx3 certificates --help`)",

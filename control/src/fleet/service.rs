@@ -44,7 +44,7 @@ impl FleetService {
     }
 
     pub(crate) fn into_server(self) -> FleetServer<Self> {
-        FleetServer::new(self).max_decoding_message_size(MESSAGE_SIZE_MAX).max_encoding_message_size(MESSAGE_SIZE_MAX)
+        FleetServer::new(self).max_decoding_message_size(super::REQUEST_LEN_MAX).max_encoding_message_size(MESSAGE_SIZE_MAX)
     }
 
     /// Checks an introduction against the connection, takes note of it, and answers what was known of the caller before.

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use causeway_proto::key::MeshKey;
 use data_encoding::HEXLOWER;
 use parking_lot::{Mutex, RwLock};
+use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
 use super::SealingKey;
@@ -47,6 +48,20 @@ impl Keyring {
         let keyring = Self { file, writing: Mutex::default(), keys: RwLock::new(Keys { all, configured: 0, is_stored: false }) };
         keyring.set(current, other);
         keyring
+    }
+
+    /// Also unseals what `earlier` sealed.
+    pub(crate) fn with_earlier(mut self, earlier: Option<MeshKey>) -> Self {
+        let all = &mut self.keys.get_mut().all;
+        let earlier =
+            earlier.map(|key| SealingKey::derive(&key)).filter(|key| all.iter().all(|kept| kept.bytes() != key.bytes()));
+        all.extend(earlier);
+        self
+    }
+
+    /// Identifies the key that seals now.
+    pub(crate) fn key_id(&self) -> [u8; 32] {
+        Sha256::digest(self.keys.read().all[0].bytes()).into()
     }
 
     /// From now on `current` seals.

@@ -8,6 +8,7 @@ mod operator;
 mod peer_stream;
 mod sealing;
 mod sources;
+pub(crate) mod standalone_key;
 mod tls;
 
 use causeway_proto::id::NodeId;

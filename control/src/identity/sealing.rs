@@ -31,7 +31,7 @@ impl SealingKey {
         Self::from_bytes(&key)
     }
 
-    pub(super) fn from_bytes(key: &[u8; 32]) -> Self {
+    pub(crate) fn from_bytes(key: &[u8; 32]) -> Self {
         Self(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).expect("the cipher's keys have 32 bytes")), Zeroizing::new(*key))
     }
 

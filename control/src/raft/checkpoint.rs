@@ -29,7 +29,9 @@ pub(crate) struct Checkpoint {
 impl Checkpoint {
     pub(super) fn of(state: &Replicated, history: &History) -> Self {
         let meta = SnapshotMeta { last_log_id: state.last_applied, last_membership: state.membership.clone() };
-        Self { meta, fleet: state.fleet.clone(), history: history.clone() }
+        let mut fleet = state.fleet.clone();
+        fleet.policy.parts.clear();
+        Self { meta, fleet, history: history.clone() }
     }
 
     /// Whether `node` is the fleet's only node.

@@ -32,7 +32,13 @@ impl FleetState {
             }
             Kind::FormFleet(_) | Kind::GrowFleet(_) | Kind::ListNode(_) | Kind::DropRegion(_) | Kind::RaiseLevel(_) => Ok(()),
             // Of later levels.
-            Kind::PutSecret(_) | Kind::DropSecret(_) | Kind::GrantLease(_) | Kind::EndLease(_) | Kind::NoteOrder(_) => Ok(()),
+            Kind::PutSecret(_)
+            | Kind::DropSecret(_)
+            | Kind::GrantLease(_)
+            | Kind::EndLease(_)
+            | Kind::NoteOrder(_)
+            | Kind::PutPolicyPart(_)
+            | Kind::CommitPolicy(_) => Ok(()),
         }
     }
 

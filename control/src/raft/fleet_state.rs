@@ -8,6 +8,7 @@ use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::raft_command::Command as Kind;
 
 use super::map_state::MapState;
+use super::policy_state::PolicyState;
 use super::types::Reply;
 use crate::level::{Feature, level_told};
 use crate::presence::OWNERS_MAX;
@@ -46,6 +47,7 @@ pub(crate) struct FleetState {
     pub(crate) leases: BTreeMap<NodeId, v1::Lease>,
     /// When operators signed what was done not long ago, by [`v1::NoteOrder::id`].
     pub(crate) orders: BTreeMap<Bytes, u64>,
+    pub(crate) policy: PolicyState,
 }
 
 /// Checks what a node says of itself, before it is believed or stored. One of the [first rules](super::first_rules): change nothing.
@@ -120,6 +122,12 @@ impl FleetState {
             Kind::NoteOrder(v1::NoteOrder { id, signed_at_us, forget_before_us }) => {
                 self.orders.retain(|_, signed_at_us| *signed_at_us >= forget_before_us);
                 self.orders.insert(id, signed_at_us);
+            }
+            Kind::PutPolicyPart(part) => self.policy.put_part(part),
+            Kind::CommitPolicy(commit) => {
+                if !self.policy.commit(commit, &mut self.secrets) {
+                    return Reply::Refused("the upload of the policy was interrupted: try again".to_owned());
+                }
             }
         }
         self.derp_map.retire(regions, &self.nodes);
@@ -223,6 +231,8 @@ impl FleetState {
             secrets: self.secrets.clone(),
             leases: self.leases.values().cloned().collect(),
             signed_changes: self.signed_changes,
+            policies: self.policy.revisions.clone(),
+            policy_parts: self.policy.parts.clone(),
             former_operator_ca_der: self.former_operator_ca.clone(),
             orders: self
                 .orders
@@ -246,6 +256,7 @@ impl FleetState {
             secrets: snapshot.secrets,
             leases: snapshot.leases.into_iter().map(|lease| (NodeId(lease.node_id), lease)).collect(),
             signed_changes: snapshot.signed_changes,
+            policy: PolicyState { revisions: snapshot.policies, parts: snapshot.policy_parts },
             former_operator_ca: snapshot.former_operator_ca_der,
             orders: snapshot.orders.into_iter().map(|order| (order.id, order.signed_at_us)).collect(),
         }

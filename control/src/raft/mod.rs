@@ -12,6 +12,7 @@ pub(crate) mod map_settings;
 pub(crate) mod map_state;
 mod network;
 mod outage;
+pub(crate) mod policy_state;
 mod reversion;
 mod service;
 mod snapshot;

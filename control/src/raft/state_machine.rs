@@ -47,8 +47,13 @@ impl From<SnapshotContent> for Replicated {
 
 impl Replicated {
     fn update_checksum(&mut self) {
-        // Nodes of release 0.2.0 compare checksums too, and do not know this field.
-        let compared = v1::FleetSnapshot { given_up: Vec::new(), ..self.fleet.to_snapshot() };
+        // Nodes of release 0.2.0 compare checksums too, and do not know `given_up`. A policy is large, and its key stands for it.
+        let compared = v1::FleetSnapshot {
+            given_up: Vec::new(),
+            policies: Vec::new(),
+            policy_parts: Vec::new(),
+            ..self.fleet.to_snapshot()
+        };
         self.checksum = (crc32c::crc32c(&compared.encode_to_vec()), self.applied_index());
     }
 

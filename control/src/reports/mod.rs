@@ -88,6 +88,7 @@ pub(crate) struct Reports {
     /// The nodes to which this node's packet link is down, each with the last error.
     pub(crate) dead_links: Mutex<BTreeMap<NodeId, String>>,
     pub(crate) admission: Mutex<Admission>,
+    pub(crate) admission_sequence: Mutex<u64>,
 }
 
 impl Reports {

@@ -71,6 +71,17 @@ impl Status {
         *self.fleet.reports.admission.lock() = admission;
     }
 
+    /// Publishes the sequence number of this node's admission state. Returns the epoch and the number of each connected member
+    /// that has published one.
+    #[must_use]
+    pub fn exchange_admission_sequences(&self, own: u64) -> BTreeMap<NodeId, (u64, u64)> {
+        let (fleet, nodes) = (&self.fleet, self.fleet.directory.nodes());
+        *fleet.reports.admission_sequence.lock() = own;
+        let members = nodes.others().filter(|node| node.admitted && fleet.reach(node.id()) == Reach::Direct);
+        let reports = members.filter_map(|node| fleet.report_of(node.id())).filter(|known| known.progress.admission_sequence > 0);
+        reports.map(|known| (known.node, (known.epoch, known.progress.admission_sequence))).collect()
+    }
+
     /// Replaces the packet links that this node reports as down, each with its last error.
     pub fn set_dead_links(&self, links: BTreeMap<NodeId, String>) {
         *self.fleet.reports.dead_links.lock() = links;

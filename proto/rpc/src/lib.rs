@@ -11,6 +11,8 @@ mod listeners;
 pub mod naming;
 pub mod order;
 #[doc(hidden)]
+pub mod policy;
+#[doc(hidden)]
 pub mod quorum;
 #[doc(hidden)]
 pub mod reason;

@@ -8,6 +8,10 @@
     reason = "generated code"
 )]
 
+pub mod backup {
+    tonic::include_proto!("causeway.backup");
+}
+
 pub mod monitor {
     tonic::include_proto!("causeway.monitor");
 }
@@ -18,6 +22,10 @@ pub mod networks {
 
 pub mod peer {
     tonic::include_proto!("causeway.peer");
+}
+
+pub mod policy {
+    tonic::include_proto!("causeway.policy");
 }
 
 pub mod tunnels {

@@ -106,6 +106,15 @@ catalogue! {
     EgressBudgetSpent, "egress_budget_spent", Warning,
         "a node has spent its monthly egress budget, and throttles its clients",
         "raise `limits.egress_bytes_per_month` and reload, or wait for the billing day";
+    PolicyMissing, "policy_missing", Failure,
+        "a node lacks the fleet's policy, or cannot use its latest revision",
+        "apply one with `causeway policy apply FILE`, or fix what the message names";
+    AdmissionDiffers, "admission_differs", Warning,
+        "nodes enforce different admission rules, so some may refuse a client or cut it off from its peers",
+        "set the rules once, with `causeway policy adopt` or `causeway policy apply FILE`";
+    NetworksOverlap, "networks_overlap", Warning,
+        "two networks admit the same client, which reaches only the first",
+        "remove its key from one network, or connect the two with `peers`";
     UsageLost, "usage_lost", Warning,
         "a node cannot save its usage records, or has lost them",
         "free space on its disk; delete the damaged file that the message names";

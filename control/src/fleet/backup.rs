@@ -1,0 +1,108 @@
+//! Seals the fleet's policy and tunnel settings for a backup, and commits them again from one.
+
+use causeway_proto::id::NodeId;
+use causeway_proto::key::MeshKey;
+use causeway_rpc::policy::{POLICY_ITEM, TUNNELS_ITEM};
+use causeway_rpc::wire::backup::{Exported, Item, Records, Restoration};
+use causeway_rpc::wire::policy::{Content, Draft, Missing};
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::change_request::Change;
+use causeway_rpc::wire::v1::raft_command::Command as Kind;
+use prost::Message;
+use zeroize::Zeroizing;
+
+use super::change::Proposed;
+use super::tunnels::is_tunnel_record;
+use super::{Fleet, TX3};
+use crate::error::AdminError;
+use crate::identity::SealingKey;
+
+fn purpose(kind: &str, node: &str) -> String {
+    format!("backup/{kind}/{node}")
+}
+
+impl Fleet {
+    pub(crate) fn seal_item(&self, kind: &str, node: &str, value: &[u8]) -> Item {
+        Item {
+            kind: kind.to_owned(),
+            node: node.to_owned(),
+            sealed: self.secrets.keyring.seal(&purpose(kind, node), value).into(),
+        }
+    }
+
+    /// Tries the fleet's keys, then `mesh_key`.
+    pub(crate) fn unseal_item(&self, item: &Item, mesh_key: &str) -> Option<Zeroizing<Vec<u8>>> {
+        let purpose = purpose(&item.kind, &item.node);
+        let with_given_key = || SealingKey::derive(&MeshKey::from_typed(mesh_key).ok()?).open(&purpose, &item.sealed);
+        self.secrets.keyring.unseal(&purpose, &item.sealed).map(|(value, _)| value).or_else(with_given_key)
+    }
+
+    pub(crate) fn export(&self) -> Exported {
+        let (mut items, mut missing, mut records) = (Vec::new(), Vec::new(), Vec::new());
+        match self.policy(0).map(|revision| revision.content.unwrap_or_default()) {
+            Ok(content) if content.toml.is_empty() => {}
+            Ok(content) => items.push(self.seal_item(POLICY_ITEM, "", &content.encode_to_vec())),
+            Err(why) => missing.push(why),
+        }
+        let secrets = self.consensus.machine().read(|state| state.fleet.secrets.clone());
+        // The relay keys come first, because a fleet that enables tunnels without one generates another.
+        for secret in secrets.iter().filter(|secret| secret.kind == TX3) {
+            match self.secrets.unseal(secret) {
+                Some(value) => records.push(v1::Secret { sealed: value.to_vec().into(), ..secret.clone() }),
+                None => missing.push(format!("the relay key {} was sealed with another mesh key", secret.name)),
+            }
+        }
+        records.extend(secrets.into_iter().filter(is_tunnel_record));
+        if !records.is_empty() {
+            items.push(self.seal_item(TUNNELS_ITEM, "", &Records { records }.encode_to_vec()));
+        }
+        let missing = missing.into_iter().map(|why| Missing { node: String::new(), why }).collect();
+        Exported { items, missing, ..Exported::default() }
+    }
+
+    /// Commits the fleet's items, if this node leads.
+    pub(super) async fn commit_restoration(&self, restoration: &Restoration) -> Result<Proposed, AdminError> {
+        for item in &restoration.items {
+            let invalid = || AdminError::Invalid(format!("the leader cannot read the backup's item {:?}", item.kind));
+            let value = self.unseal_item(item, &restoration.mesh_key).ok_or_else(invalid)?;
+            let proposed = match item.kind.as_str() {
+                POLICY_ITEM => {
+                    let content = Some(Content::decode(&value[..]).map_err(|_| invalid())?);
+                    self.commit_policy(&Draft { base: self.policy_number(), content }).await?
+                }
+                TUNNELS_ITEM => self.commit_records(Records::decode(&value[..]).map_err(|_| invalid())?).await?,
+                _ => return Err(invalid()),
+            };
+            if matches!(proposed, Proposed::NotLeader(_)) {
+                return Ok(proposed);
+            }
+        }
+        Ok(Proposed::Done)
+    }
+
+    async fn commit_records(&self, Records { records }: Records) -> Result<Proposed, AdminError> {
+        for record in records {
+            let secret = Some(if is_tunnel_record(&record) { record } else { self.secrets.seal(record.clone(), &record.sealed) });
+            if let Proposed::NotLeader(leader) = self.commit(|| None, Kind::PutSecret(v1::PutSecret { secret })).await? {
+                return Ok(Proposed::NotLeader(leader));
+            }
+        }
+        Ok(Proposed::Done)
+    }
+
+    /// Checks that the node `from` may have this node's keys replaced. That takes the authority of a fleet change.
+    pub(crate) fn authorise_restoration(
+        &self,
+        restoration: &Restoration,
+        signed: Option<&v1::SignedOrder>,
+        from: NodeId,
+    ) -> Result<(), AdminError> {
+        let is_signed = self.order_for(&Change::Restore(restoration.clone()), signed)?.is_some();
+        if is_signed || from == self.own.id() || self.is_voter(from) {
+            return Ok(());
+        }
+        Err(AdminError::Refused(
+            "only a voter may restore another node without a signature: run the command at a voter".to_owned(),
+        ))
+    }
+}

@@ -1,0 +1,99 @@
+//! Commits revisions of the fleet's policy, and decrypts them. What a policy means is up to the node.
+
+use bytes::Bytes;
+use causeway_rpc::policy::{EMBEDDED, check_len};
+use causeway_rpc::wire::policy::{Content, Draft, File, Revision};
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::raft_command::Command as Kind;
+use futures::{StreamExt, TryStreamExt, stream};
+use prost::Message;
+use zeroize::Zeroizing;
+
+use super::Fleet;
+use super::change::Proposed;
+use crate::error::AdminError;
+use crate::identity::SealingKey;
+use crate::level::Feature;
+use crate::raft::policy_state::{KEY_KIND, key_secret};
+use crate::raft::types::Command;
+
+const PART_LEN: usize = 256 << 10;
+/// Parts that are replicated at a time.
+const PARTS_IN_FLIGHT: usize = 4;
+
+impl Fleet {
+    /// The revision `steps_back` before the current one. One that does not exist has the number 0 and sets nothing.
+    pub(crate) fn policy(&self, steps_back: usize) -> Result<Revision, String> {
+        let state = self.consensus.machine().read(|state| state.fleet.clone());
+        let Some(v1::PolicyRevision { number, id, parts }) = state.policy.revisions.get(steps_back) else {
+            return Ok(Revision { fleet_id: state.fleet_id, ..Revision::default() });
+        };
+        let decrypt = || {
+            let name = key_secret(*id).name;
+            let key = self.secrets.unseal(state.secrets.iter().find(|secret| secret.kind == KEY_KIND && secret.name == name)?)?;
+            let plain = SealingKey::from_bytes(key[..].try_into().ok()?).open(KEY_KIND, &parts.concat())?;
+            Content::decode(&plain[..]).ok()
+        };
+        let content = decrypt().ok_or_else(|| {
+            format!("revision {number} of the policy was sealed with another mesh key: run `causeway policy apply FILE` again")
+        })?;
+        Ok(Revision { number: *number, id: *id, fleet_id: state.fleet_id, content: Some(content) })
+    }
+
+    pub(crate) fn policy_number(&self) -> u64 {
+        self.consensus.machine().read(|state| state.fleet.policy.number())
+    }
+
+    fn concurrent_edit(&self, base: u64) -> Option<String> {
+        let current = self.policy_number();
+        (current != base).then(|| {
+            format!(
+                "the policy is at revision {current}, but this change is based on revision {base}: check `causeway policy get`, and try again"
+            )
+        })
+    }
+
+    /// The content that `draft` stands for.
+    pub(crate) fn resolve_policy(&self, draft: &Draft) -> Result<Content, AdminError> {
+        if let Some(conflict) = self.concurrent_edit(draft.base) {
+            return Err(AdminError::Refused(conflict));
+        }
+        let stored = |steps_back| Ok(self.policy(steps_back).map_err(AdminError::Refused)?.content.unwrap_or_default());
+        let Some(mut content) = draft.content.clone() else { return stored(1) };
+        let is_copy = |file: &File| !file.copy_of.is_empty();
+        let base = if content.files.iter().any(is_copy) { stored(0)? } else { Content::default() };
+        for file in content.files.iter_mut().filter(|file| is_copy(file)) {
+            let name = std::mem::take(&mut file.copy_of);
+            // A secret must not become a file that is shown.
+            let original = base.file(&name).filter(|original| original.secret == file.secret);
+            let unknown =
+                || AdminError::Invalid(format!("the fleet's policy has no such file as {EMBEDDED}{name}: name a local file"));
+            file.data = original.ok_or_else(unknown)?.data.clone();
+        }
+        check_len(content.encoded_len()).map_err(AdminError::Invalid)?;
+        Ok(content)
+    }
+
+    /// Commits `draft` as the next revision, if this node leads.
+    pub(super) async fn commit_policy(&self, draft: &Draft) -> Result<Proposed, AdminError> {
+        let _uploading = self.policy_upload.lock().await;
+        let conflict = || self.concurrent_edit(draft.base);
+        let raise = Kind::RaiseLevel(v1::RaiseLevel { feature_level: Feature::Policy.level() });
+        if let Proposed::NotLeader(leader) = self.commit(conflict, raise).await? {
+            return Ok(Proposed::NotLeader(leader));
+        }
+        let (revision_id, key) = (rand::random(), Zeroizing::new(rand::random()));
+        let encrypted = Bytes::from(SealingKey::from_bytes(&key).seal(KEY_KIND, &self.resolve_policy(draft)?.encode_to_vec()));
+        let part = |(index, data)| v1::PolicyPart { revision_id, index, data: encrypted.slice_ref(data) };
+        let parts: Vec<v1::PolicyPart> = (0..).zip(encrypted.chunks(PART_LEN)).map(part).collect();
+        let uploads = stream::iter(parts).map(|part| self.consensus.propose(Command::new(Kind::PutPolicyPart(part))));
+        let uploaded = uploads.buffered(PARTS_IN_FLIGHT).try_fold(0, |count, _| std::future::ready(Ok(count + 1))).await;
+        let parts = uploaded.map_err(|error| {
+            AdminError::Unavailable(format!(
+                "the policy is unchanged, because its replication failed ({error}): check `causeway cluster status`"
+            ))
+        })?;
+        let sealed_key = self.secrets.seal(key_secret(revision_id), &*key).sealed;
+        self.commit(conflict, Kind::CommitPolicy(v1::CommitPolicy { revision_id, parts, sealed_key })).await
+    }
+}
