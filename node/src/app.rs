@@ -24,11 +24,15 @@ mod startup;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
 use causeway_control::{Fatal, Handles};
+use futures::FutureExt;
+use tokio::time::sleep;
 
 use crate::admin::operator::ReloadHandle;
+use crate::base::config::Files;
 use crate::base::lifecycle::runtimes::Runtimes;
 use crate::base::lifecycle::shutdown::{SHUTDOWN_DEADLINE, Wanted};
 use crate::base::lifecycle::tasks::Tasks;
@@ -42,6 +46,9 @@ use host::{Host, Process};
 use listeners::Listeners;
 use reload::Reloader;
 use startup::Startup;
+
+/// Lets the reply to an operator leave before a restart.
+const REPLY_TIME: Duration = Duration::from_millis(500);
 
 /// What the command line adds to the configuration.
 #[derive(Debug, Clone, Default)]
@@ -116,16 +123,20 @@ async fn live<H: Host>(
             return Ok(None);
         }
     };
-    let listeners = Listeners::bind(&config, &source.file, mesh_port, host.derp_listener())?;
+    // No protocol may count on open admission before the stored policy is read.
+    let closed = Config { admission: config.admission.closed(), ..config.clone() };
+    let may_have_policy = source.file.admission.require_policy || source.file.has_policy(Files::Here);
+    let listeners =
+        Listeners::bind(if may_have_policy { &closed } else { &config }, &source.file, mesh_port, host.derp_listener())?;
     let (reload, mut reloads) = ReloadHandle::new();
-    let bootstrap_expect = source.file.enrolment.bootstrap_expect;
-    let mut node = Startup { config: &config, bootstrap_expect, runtimes, tasks, metrics }.run(listeners, reload).await?;
-    host.serving(&node.serving)?;
-    tracing::info!(ready = ?node.serving.ready, "serving");
+    let mut node = Startup { config: &config, file: &source.file, runtimes, tasks, metrics }.run(listeners, reload).await?;
+    let mut rules = node.policy.subscribe();
     let mut reloader = Reloader {
         source,
         doors: Arc::clone(&node.doors),
-        admission: Arc::clone(&node.admission),
+        config,
+        policy: Arc::clone(&node.policy),
+        was_open: false,
         networks: node.networks.clone(),
         certificate: Arc::clone(&node.certificate),
         log_filter,
@@ -134,6 +145,10 @@ async fn live<H: Host>(
         metrics: node.config_metrics.clone(),
     };
 
+    reloader.apply_rules();
+    host.serving(&node.serving)?;
+    tracing::info!(ready = ?node.serving.ready, "serving");
+    let mut restored = std::pin::pin!(node.key_files.replaced.cancelled().then(|()| sleep(REPLY_TIME)).fuse());
     let mut drainer = std::pin::pin!(node.drainer.run());
     let restart = loop {
         tokio::select! {
@@ -150,6 +165,13 @@ async fn live<H: Host>(
             () = node.listing.changed() => {
                 node.serving.ready.listeners = node.listing.now();
                 host.listeners_changed(&node.serving.ready)?;
+            }
+            Ok(()) = rules.changed() => reloader.apply_rules(),
+            () = &mut restored => {
+                tracing::info!("restored keys from a backup; they take effect with a restart");
+                if host.restarting() {
+                    break Some(reloader.source.clone());
+                }
             }
             () = &mut drainer => {}
             fatal = fatal(&mut node.control) => {

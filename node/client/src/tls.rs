@@ -85,8 +85,13 @@ impl Trust {
     /// Returns [`ConfigError::CaFileRead`] or [`ConfigError::CaFileContent`] if the file is unreadable or invalid.
     pub fn ca_file(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
         let path = path.as_ref();
-        let pem =
-            std::fs::read(path).map(text::pem).map_err(|source| ConfigError::CaFileRead { path: path.to_owned(), source })?;
+        Self::ca_pem(path, std::fs::read(path).map_err(|source| ConfigError::CaFileRead { path: path.to_owned(), source })?)
+    }
+
+    /// As [`Self::ca_file`], with the file's contents. `path` only appears in errors.
+    #[doc(hidden)]
+    pub fn ca_pem(path: &Path, contents: Vec<u8>) -> Result<Self, ConfigError> {
+        let pem = text::pem(contents);
         let content = |why: String| ConfigError::CaFileContent { path: path.to_owned(), why };
         let mut roots = RootCertStore::empty();
         let mut certificates = Vec::new();

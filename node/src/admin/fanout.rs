@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_control::presence::PresenceView;
-use causeway_control::{ChannelUse, Handles, NodeEntry, NodeSet, PeerChannel, PeerChannels};
+use causeway_control::{ChannelUse, Handles, NodeEntry, NodeSet, PeerChannel, PeerChannels, PeerIdentity};
 use causeway_proto::id::NodeId;
 use causeway_rpc::convert;
 use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 
 /// Which connection a call to another node uses, and how long a node may take.
 pub(crate) type Pace = (ChannelUse, Duration);
@@ -42,6 +42,13 @@ impl OtherNodes {
     /// Whether this node has a working connection to `node`.
     pub(crate) fn is_up(&self, node: &NodeEntry) -> bool {
         self.view.hears(node.id())
+    }
+
+    /// The caller on the mesh port, which must be a member. The mesh key alone does not make it one.
+    pub(crate) fn member_behind<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
+        let caller = request.extensions().get::<PeerIdentity>().map(|peer| peer.node_id);
+        let member = caller.filter(|id| self.all().get(*id).is_some_and(|node| node.admitted));
+        member.ok_or_else(|| Status::permission_denied("the calling node is not a member of its fleet"))
     }
 
     /// The nodes that claim each of these DERP keys, with their keys.

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 
+use super::policy::Enforcer;
 use super::prober::Probes;
 use crate::dataplane::mesh::Mesh;
-use crate::server::admission::Policy;
 use crate::server::protocol::context::NodeContext;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,11 +35,11 @@ impl Damping {
     }
 }
 
-pub(crate) fn start(mesh: Arc<Mesh>, admission: Arc<Policy>, probes: Probes, node: &NodeContext) {
+pub(crate) fn start(mesh: Arc<Mesh>, policy: Arc<Enforcer>, probes: Probes, node: &NodeContext) {
     let (view, status, cancel) = (Arc::clone(&node.view), node.status.clone(), node.tasks.cancel.clone());
     let admission_state = move || {
-        probes.update_conforming_urls(|stored| admission.merge_conforming_urls(stored));
-        admission.state()
+        probes.update_conforming_urls(|stored| policy.admission.merge_conforming_urls(stored));
+        policy.state()
     };
     status.set_admission(admission_state());
     node.tasks.spawn_on(&node.control, async move {

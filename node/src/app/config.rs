@@ -12,10 +12,10 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use causeway_control::mesh_key_file;
+use causeway_control::{mesh_key_file, policy_file};
 use causeway_proto::key::MeshKey;
 
-use crate::admin::{operator, prober};
+use crate::admin::{operator, policy, prober};
 use crate::base::config::{Check, ConfigError, Files, Listening, Section, section};
 use crate::base::{lifecycle, telemetry};
 use crate::dataplane::{derp_mesh, limits, mesh};
@@ -132,15 +132,21 @@ pub struct Node {
 
 impl FileConfig {
     fn check(&self, files: Files) -> Check {
+        // On a restart, a broken file of one network must not take the others down.
+        let has_run = files.exists(&Path::new(&self.data_dir).join("identity"));
         Check {
             data_dir: PathBuf::from(&self.data_dir),
             host_name: self.advertise.host_name.clone(),
             standalone: self.standalone,
             has_mesh_key: !self.mesh_key_place().is_empty(),
-            files,
-            problems: Vec::new(),
-            listeners: Vec::new(),
+            tolerated: (has_run && !self.admission.networks.is_empty() || self.has_policy(files)).then(Vec::new),
+            ..Check::new(files)
         }
+    }
+
+    /// Whether the node has stored a policy of the fleet.
+    pub(super) fn has_policy(&self, files: Files) -> bool {
+        files.exists(&policy_file(Path::new(&self.data_dir)))
     }
 
     /// For reading a section again that `config` leaves out, because it has no listener.
@@ -220,6 +226,16 @@ impl fmt::Display for FileConfig {
 }
 
 impl Config {
+    /// What a policy builds on. `file` is the source of `self`.
+    pub(super) fn local(&self, file: &FileConfig) -> policy::Local {
+        policy::Local {
+            name: self.node.name.clone(),
+            region: self.region.code.clone(),
+            section: file.admission.clone(),
+            rules: policy::Rules { admission: self.admission.clone(), limits: self.limits.clone() },
+        }
+    }
+
     /// Checks everything and loads the secrets. Reads files, creates and binds nothing.
     ///
     /// # Errors

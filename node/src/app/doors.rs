@@ -27,7 +27,6 @@ use crate::server::protocol::contract::{Door, DrainPlan, OpenDoor};
 
 /// Binds every door that the configuration has, or none.
 pub(super) fn bind(config: &Config, file: &FileConfig, derp_listener: DerpListener) -> Result<BoundDoors, BindError> {
-    limits::log_if_lowered(&config.limits);
     let bind_derp = match derp_listener {
         DerpListener::Node => DerpDoor::bind,
         DerpListener::Host => DerpDoor::bind_external,

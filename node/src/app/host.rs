@@ -67,7 +67,7 @@ pub(crate) trait Host {
     /// Graceful shutdown has begun.
     fn stopping(&self) {}
 
-    /// The node is about to stop in order to rejoin its fleet. Returns whether it may start again under this host.
+    /// The node is about to stop in order to rejoin its fleet, or to use restored keys. Returns whether it may start again under this host.
     fn restarting(&mut self) -> bool {
         false
     }

@@ -37,6 +37,7 @@ pub fn check(path: &Path, config: &Config) -> Result<Vec<Problem>, ConfigError> 
     found.directories(config);
     found.listeners(config);
     found.lists(config);
+    found.doubts.extend(config.admission.unusable_files().cloned());
     found.keys(config);
     found.doubts.extend(reach::undialable_mesh_address(config));
     let open_listener = config.tx3.as_ref().and_then(|tx3| tx3.warning(config.admission.is_open()));

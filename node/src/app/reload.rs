@@ -9,8 +9,8 @@ use causeway_control::{Admin, MeshKeys};
 use super::config::{Config, Source};
 use super::doors::OpenDoors;
 use crate::admin::operator::{NetworksService, Reloaded};
+use crate::admin::policy::{Enforcer, Rules};
 use crate::base::telemetry::logs::LogFilter;
-use crate::server::admission::Policy;
 use crate::server::certificates::ServerCertificate;
 use metrics::ConfigMetrics;
 
@@ -18,7 +18,10 @@ use metrics::ConfigMetrics;
 pub(super) struct Reloader {
     pub(super) source: Source,
     pub(super) doors: Arc<OpenDoors>,
-    pub(super) admission: Arc<Policy>,
+    /// Of `source`, without the fleet's policy.
+    pub(super) config: Config,
+    pub(super) policy: Arc<Enforcer>,
+    pub(super) was_open: bool,
     pub(super) networks: NetworksService,
     pub(super) certificate: Arc<ServerCertificate>,
     /// `None` in an embedded node, whose program owns the subscriber.
@@ -48,7 +51,7 @@ impl Reloader {
                 Ok(changed)
             }
             Ok((config, changed)) => {
-                self.take_up(&config, &changed);
+                self.take_up(config, &changed);
                 tracing::info!(?changed, "reloaded the configuration");
                 Ok(changed)
             }
@@ -59,28 +62,31 @@ impl Reloader {
         }
     }
 
-    fn take_up(&self, config: &Config, changed: &[String]) {
-        self.doors.reload(config, &self.source.file);
+    fn take_up(&mut self, config: Config, changed: &[String]) {
         self.admin.describe_region(&config.region.name, config.region.latitude, config.region.longitude);
-        self.networks.usage.reload(&config.limits);
         // Otherwise no client needs a recheck.
-        if changed.iter().any(|field| field.starts_with("admission.")) {
-            self.admission.set(&config.admission);
-            self.networks.pushed.load(self.networks.registry.networks());
-            warn_if_open(&self.admission);
+        if changed.iter().any(|field| field.starts_with("admission.") || field.starts_with("limits.")) {
+            self.policy.set_local(config.local(&self.source.file));
         }
         if let Some(Err(error)) = self.log_filter.as_ref().map(|filter| filter.set(&config.log.filter)) {
             tracing::warn!(%error, "invalid log filter; keeping the current one");
         }
+        self.config = config;
+        self.apply_rules();
     }
-}
 
-/// Open admission is a choice that an operator should see.
-pub(super) fn warn_if_open(admission: &Policy) {
-    if admission.is_open() {
-        tracing::warn!(
-            "admission is open: any client can relay through this node; restrict access in [admission] (with named networks: \
-             default_network = false), or limit each key with limits.key_rate_bits_per_second"
-        );
+    /// Passes the configuration, with the rules in force, to the protocols and the usage records.
+    pub(super) fn apply_rules(&mut self) {
+        let Rules { admission, limits } = self.policy.enforced().rules.clone();
+        self.networks.usage.reload(&limits);
+        self.networks.pushed.load(self.networks.registry.networks());
+        self.doors.reload(&Config { admission, limits, ..self.config.clone() }, &self.source.file);
+        let is_open = self.policy.admission.is_open();
+        if !std::mem::replace(&mut self.was_open, is_open) && is_open {
+            tracing::warn!(
+                "admission is open: any client can relay through this node; restrict access in [admission] (with named networks: \
+                 default_network = false), or limit each key with limits.key_rate_bits_per_second"
+            );
+        }
     }
 }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use causeway_control::{ControlPlane, Handles, Published, incarnation};
+use causeway_control::{ControlPlane, Handles, Published, incarnation, standalone_key, standalone_key_file};
 use causeway_proto::checks::Code;
 use causeway_proto::key::{NodePrivate, NodePublic};
 use causeway_rpc::wire::v1;
@@ -13,10 +13,11 @@ use futures::FutureExt;
 use prometheus_client::registry::Registry as MetricsRegistry;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 use super::aside::{self, StepAside};
-use super::config::Config;
+use super::config::{Config, FileConfig};
 use super::doors::OpenDoors;
 use super::drain::Drainer;
 use super::host::{DerpListener, Serving};
@@ -25,14 +26,15 @@ use super::packets::PacketPath;
 use super::reach::{self, Reach};
 use super::record;
 use super::reload::metrics::ConfigMetrics;
-use super::reload::warn_if_open;
 use super::{bootstrap, disk};
 use crate::admin::fanout::OtherNodes;
 use crate::admin::monitor::{EventLog, Monitor, MonitorService};
 use crate::admin::operator::server::{OperatorPort, OperatorServer, OperatorSocket, SocketError};
 use crate::admin::operator::{
-    ConfigurationService, MaintenanceService, NetworksService, OperatorParts, OperatorService, ReloadHandle, Tx3Service,
+    BackupService, ConfigurationService, KeyFiles, MaintenanceService, NetworksService, OperatorParts, OperatorService,
+    ReloadHandle, Tx3Service,
 };
+use crate::admin::policy::{Enforcer, PolicySyncService};
 use crate::admin::usage::Usage;
 use crate::admin::{prober, sampler};
 use crate::app::mesh_port::{MeshPort, MeshPortParts};
@@ -51,6 +53,7 @@ use crate::ingress::derp::frontend::Frontend;
 use crate::ingress::derp::server_key::server_key;
 use crate::ingress::enrolment::responder::EnrolmentResponder;
 use crate::server::admission::{self, Policy};
+use crate::server::certificates::config::Tls;
 use crate::server::certificates::{Expected, ServerCertificate};
 use crate::server::debug::{DebugPages, DebugParts};
 use crate::server::http::bootstrap_dns::SystemResolver;
@@ -66,7 +69,8 @@ use crate::server::protocol::handles::ProtocolHandles;
 pub(super) struct Node {
     pub(super) control: Handles,
     pub(super) certificate: Arc<ServerCertificate>,
-    pub(super) admission: Arc<Policy>,
+    pub(super) policy: Arc<Enforcer>,
+    pub(super) key_files: Arc<KeyFiles>,
     pub(super) networks: NetworksService,
     pub(super) doors: Arc<OpenDoors>,
     pub(super) drainer: Drainer,
@@ -78,7 +82,7 @@ pub(super) struct Node {
 /// What every stage needs.
 pub(super) struct Startup<'a> {
     pub(super) config: &'a Config,
-    pub(super) bootstrap_expect: u32,
+    pub(super) file: &'a FileConfig,
     pub(super) runtimes: &'a Runtimes,
     pub(super) tasks: &'a Tasks,
     pub(super) metrics: IngressMetrics,
@@ -98,7 +102,7 @@ struct Core {
     identity: Identity,
     control: Handles,
     packets: PacketPath,
-    admission: Arc<Policy>,
+    policy: Arc<Enforcer>,
     networks: NetworksService,
     health: Health,
     exporter: Exporter,
@@ -118,11 +122,14 @@ impl Startup<'_> {
         let (packets, standalone) = (core.packets.for_operators(), self.config.node.standalone);
         let probes = prober::start(self.config.prober.as_ref(), &self.config.node.data_dir, &core.control, &context);
         context.handles.register(probes.clone());
-        sampler::start(Arc::clone(&packets.mesh), Arc::clone(&core.admission), probes.clone(), &context);
+        sampler::start(Arc::clone(&packets.mesh), Arc::clone(&core.policy), probes.clone(), &context);
         let events = EventLog::open(&self.config.node.data_dir, &self.config.node.name);
         let monitor = Monitor::start(&core.control, Arc::clone(&packets.mesh), &context, listing.clone(), probes.clone(), events);
         let operator_parts = OperatorParts::new(&core.control, packets, &context, listing.clone(), reload, standalone);
-        let routes = mesh_routes(&core, &operator_parts, monitor);
+        let key_files = Arc::new(self.key_files());
+        let backup = BackupService { files: Arc::clone(&key_files), others: OtherNodes::new(&core.control) };
+        context.handles.register(backup.clone());
+        let routes = mesh_routes(&core, &operator_parts, monitor, backup);
         let drain = operator_parts.drain.clone();
         let operator = self.operator_server(operator_parts, &core.control).await?;
 
@@ -138,18 +145,18 @@ impl Startup<'_> {
             status: core.control.status.clone(),
             probes,
         };
-        drainer.desk.set_admission(Arc::clone(&core.admission));
+        drainer.desk.set_admission(Arc::clone(&core.policy.admission));
         let runtime = self.runtimes.control();
         let metrics = MetricsPort::new(context.site, runtime.clone(), self.tasks.clone());
         let mesh = self.mesh_port(&core.control, routes, context.protocols)?;
         listeners.own.serve(self.tasks, runtime, &self.metrics, Takers { metrics, mesh, operator });
         self.maintain_certificate(&core, step_aside);
-        if self.bootstrap_expect > 0 {
-            let form = bootstrap::form_fleet(&core.control, self.bootstrap_expect);
+        if self.file.enrolment.bootstrap_expect > 0 {
+            let form = bootstrap::form_fleet(&core.control, self.file.enrolment.bootstrap_expect);
             self.tasks.spawn_on(runtime, self.tasks.cancel.clone().run_until_cancelled_owned(form).map(drop));
         }
 
-        let Core { identity, control, packets, admission, networks, config_metrics, .. } = core;
+        let Core { identity, control, packets, policy, networks, config_metrics, .. } = core;
         let serving = Serving {
             ready: ready(self.config, &control, listing.now(), &identity.server_key.public()),
             view: Arc::clone(&control.view),
@@ -162,7 +169,8 @@ impl Startup<'_> {
         Ok(Node {
             control,
             certificate: identity.certificate,
-            admission,
+            policy,
+            key_files,
             networks,
             doors,
             drainer,
@@ -179,20 +187,32 @@ impl Startup<'_> {
         let control = self.control_plane(bound, &reach, &identity).await?;
         let packets = PacketPath::start(self.config, &control, self.runtimes, self.tasks);
         packets.dial_derpers(self.config, &identity.server_key, &control, self.tasks);
-        let admission = self.admission(&packets.registry);
-        let health = health(&control, &identity.certificate, reach, &admission);
+        let policy = self.policy(&control, &packets.registry);
+        let health = health(&control, &identity.certificate, reach, &policy);
         let config_metrics = ConfigMetrics::default();
-        let exporter = Exporter::new(metrics_registry(&self.metrics, &control, &packets, &admission, &config_metrics));
-        let networks = self.usage_and_names(&control, &packets, &health, &exporter);
-        Ok(Core { identity, control, packets, admission, networks, health, exporter, config_metrics })
+        let exporter = Exporter::new(metrics_registry(&self.metrics, &control, &packets, &policy.admission, &config_metrics));
+        let networks = self.usage_and_names(&control, &packets, &policy, &health, &exporter);
+        Ok(Core { identity, control, packets, policy, networks, health, exporter, config_metrics })
     }
 
     /// Starts recording usage, loads the pushed machine names, and returns the service that reports both.
-    fn usage_and_names(&self, control: &Handles, packets: &PacketPath, health: &Health, exporter: &Exporter) -> NetworksService {
+    fn usage_and_names(
+        &self,
+        control: &Handles,
+        packets: &PacketPath,
+        policy: &Enforcer,
+        health: &Health,
+        exporter: &Exporter,
+    ) -> NetworksService {
         let (node, registry) = (&self.config.node, Arc::clone(&packets.registry));
         let pushed = Arc::new(PushedNames::new(&node.data_dir));
         pushed.load(registry.networks());
-        let usage = Usage::new(&node.data_dir, &self.config.limits, Arc::clone(&registry), Arc::clone(&packets.pump.accounting));
+        let usage = Usage::new(
+            &node.data_dir,
+            &policy.enforced().rules.limits,
+            Arc::clone(&registry),
+            Arc::clone(&packets.pump.accounting),
+        );
         exporter.add(|metrics| usage.budget.register_metrics(metrics));
         let watched = Arc::clone(&usage);
         health.add_check(Code::UsageLost, move || watched.warnings());
@@ -215,7 +235,16 @@ impl Startup<'_> {
     async fn control_plane(&self, bound: &Bound, reach: &Reach, identity: &Identity) -> anyhow::Result<Handles> {
         let config = self.config;
         let record = record::node_record(config, bound, reach, &identity.server_key.public(), identity.pin.clone());
-        let control = ControlPlane::start(record::control_config(config, record), record::control_deps(self.tasks)).await?;
+        let mut settings = record::control_config(config, record);
+        if let Some(file) = self.standalone_key_file() {
+            match standalone_key(&config.node.data_dir) {
+                Ok(key) => settings.mesh_key = key,
+                Err(error) => {
+                    tracing::warn!(file = %file.display(), %error, "failed to load the key that seals the policy and backups")
+                }
+            }
+        }
+        let control = ControlPlane::start(settings, record::control_deps(self.tasks)).await?;
         if bound.derp_listener == DerpListener::Node {
             let proxied = reach::ends_tls_elsewhere(config);
             let expected =
@@ -225,18 +254,38 @@ impl Startup<'_> {
         Ok(control)
     }
 
+    /// The key that stands in for the mesh key, if the node has none.
+    fn standalone_key_file(&self) -> Option<PathBuf> {
+        self.file.mesh_key_place().is_empty().then(|| standalone_key_file(&self.config.node.data_dir))
+    }
+
+    fn key_files(&self) -> KeyFiles {
+        let Config { node, tls, derp, advertise, .. } = self.config;
+        KeyFiles {
+            certificate: if let Tls::SelfSigned { file } = tls {
+                Some((file.clone(), record::certificate_names(advertise)))
+            } else {
+                None
+            },
+            relay_key: self.file.tx3.identity_path(&node.data_dir),
+            server_key: derp.server_key_file.clone(),
+            standalone_key: self.standalone_key_file(),
+            replaced: CancellationToken::new(),
+        }
+    }
+
     /// Starts the admission policy, and the tasks that reload its lists and recheck connected clients.
-    fn admission(&self, clients: &Arc<Registry>) -> Arc<Policy> {
+    fn policy(&self, control: &Handles, clients: &Arc<Registry>) -> Arc<Enforcer> {
         let (runtime, tasks) = (self.runtimes.control(), self.tasks);
-        let policy =
-            Policy::with_networks(&self.config.admission, Arc::clone(clients.networks()), runtime.clone(), tasks.clone());
-        warn_if_open(&policy);
+        let enforcer =
+            Enforcer::start(self.config.local(self.file), &self.config.node.data_dir, control, clients, runtime, tasks);
+        let policy = Arc::clone(&enforcer.admission);
         tasks.spawn_on(runtime, admission::watch::lists(Arc::clone(&policy), tasks.cancel.clone()));
         tasks.spawn_on(runtime, admission::watch::services(Arc::clone(&policy), tasks.cancel.clone()));
         tasks.spawn_on(runtime, admission::watch::outages(Arc::clone(&policy), tasks.cancel.clone()));
         let recheck = admission::watch::clients(Arc::clone(&policy), Arc::clone(clients), tasks.cancel.clone());
         tasks.spawn_on(runtime, recheck);
-        policy
+        enforcer
     }
 
     /// The state behind the HTTP endpoints.
@@ -266,7 +315,7 @@ impl Startup<'_> {
             exporter: core.exporter.clone(),
             registry: Arc::clone(&core.packets.registry),
             view: Arc::clone(&core.control.view),
-            admission: Arc::<Policy>::clone(&core.admission),
+            admission: Arc::<Policy>::clone(&core.policy.admission),
             server_key: core.identity.server_key.public(),
             started: wall_clock(),
             clock: wall_clock,
@@ -296,6 +345,7 @@ impl Startup<'_> {
         let Core { identity, control, packets, .. } = core;
         let handles = ProtocolHandles::default();
         handles.register(core.networks.clone());
+        handles.register(Arc::clone(&core.policy));
         Ok(NodeContext {
             control: self.runtimes.control().clone(),
             packet: self.runtimes.packet().clone(),
@@ -312,7 +362,7 @@ impl Startup<'_> {
             tls: identity.tls.clone(),
             site,
             handles,
-            admission: Arc::<Policy>::clone(&core.admission),
+            admission: Arc::<Policy>::clone(&core.policy.admission),
             networks: Arc::clone(packets.registry.networks()),
             claims: control.owner_log.clone(),
             view: Arc::clone(&control.view),
@@ -384,7 +434,7 @@ fn restrict_files(data_dir: &Path) {
     entries.for_each(|entry| causeway_secret_file::restrict(entry.path()));
 }
 
-fn health(control: &Handles, certificate: &Arc<ServerCertificate>, reach: Reach, admission: &Arc<Policy>) -> Health {
+fn health(control: &Handles, certificate: &Arc<ServerCertificate>, reach: Reach, policy: &Arc<Enforcer>) -> Health {
     let health = Health::default();
     let status = control.status.clone();
     health.add(Cause::Fleet, move || status.not_ready_because());
@@ -392,8 +442,8 @@ fn health(control: &Handles, certificate: &Arc<ServerCertificate>, reach: Reach,
     health.add(Cause::MeshKey, move || status.wrong_mesh_key().into_iter().collect());
     aside::add_certificate(&health, certificate);
     health.add_check(Code::ListenerMismatch, move || reach.warnings.clone());
-    let admission = Arc::clone(admission);
-    health.add_findings(move || admission.findings());
+    let policy = Arc::clone(policy);
+    health.add_findings(move || policy.findings());
     health
 }
 
@@ -412,7 +462,7 @@ fn drain_gate(health: &Health) -> Arc<Gate> {
 }
 
 /// The gRPC services for other nodes.
-fn mesh_routes(core: &Core, operator: &OperatorParts, monitor: MonitorService) -> Routes {
+fn mesh_routes(core: &Core, operator: &OperatorParts, monitor: MonitorService, backup: BackupService) -> Routes {
     let Core { control, packets, .. } = core;
     let routes = control
         .routes
@@ -421,6 +471,8 @@ fn mesh_routes(core: &Core, operator: &OperatorParts, monitor: MonitorService) -
         .add_service(ConfigurationService::new(operator.reload.clone(), control.status.clone()).service())
         .add_service(MaintenanceService::new(operator.drain.clone(), control.status.clone()).server())
         .add_service(core.networks.mesh_server())
+        .add_service(PolicySyncService(Arc::clone(&core.policy)).server())
+        .add_service(backup.server(Arc::new(operator.clone()), true))
         .add_service(Tx3Service::new(operator.handles.clone(), control.status.clone()).server());
     monitor.serve_peers(TraceLayer::CONTINUES.on(routes))
 }

@@ -214,7 +214,7 @@ impl Measured {
             key: facts.key.to_text(),
             name: machine.name.into(),
             user: machine.user.into(),
-            network: connection.meter.network.name.clone(),
+            network: connection.meter.network.name(),
             node: node.to_owned(),
             remote: facts.remote.to_string(),
             software: connection.software.app_name.to_string(),

@@ -53,7 +53,7 @@ impl Monitor {
                 key: latest.key.to_text(),
                 name: machine.name.into(),
                 user: machine.user.into(),
-                network: network.map(|network| network.name.clone()).unwrap_or_default(),
+                network: network.map(|network| network.name()).unwrap_or_default(),
                 node: self.name.clone(),
                 remote: latest.remote.to_string(),
                 reason: latest.reason.label.to_owned(),

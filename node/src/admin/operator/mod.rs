@@ -1,10 +1,12 @@
 //! The `Operator` service: what operators ask of this node, answered from the control plane, the router and the clients here.
 
 mod audit;
+mod backup;
 pub(crate) mod config;
 mod drain;
 mod eviction;
 mod networks;
+mod policy;
 mod presence;
 mod reload;
 pub(crate) mod server;
@@ -46,6 +48,7 @@ use crate::server::listener::addresses::Listing;
 use crate::server::protocol::context::NodeContext;
 use crate::server::protocol::handles::ProtocolHandles;
 
+pub(crate) use backup::{BackupService, KeyFiles};
 pub(crate) use drain::CLIENTS_CHECKED;
 pub use drain::{DrainDesk, DrainOrders, MaintenanceService, ask_other};
 pub(crate) use networks::NetworksService;
@@ -132,12 +135,16 @@ impl OperatorService {
         let parts = Arc::new(parts);
         let tunnels = TunnelsServer::new(tunnels::TunnelsService(Arc::clone(&parts))).max_decoding_message_size(MESSAGE_LEN_MAX);
         let networks = parts.handles.get().map(NetworksService::server);
+        let policy = parts.handles.get().map(|enforcer| policy::PolicyService { parts: Arc::clone(&parts), enforcer }.server());
+        let backup = parts.handles.get::<BackupService>().map(|service| service.server(Arc::clone(&parts), false));
         let monitor = parts.handles.get::<MonitorService>();
         let service = OperatorServer::new(Self { parts })
             .max_decoding_message_size(MESSAGE_LEN_MAX)
             .max_encoding_message_size(ANSWER_LEN_MAX);
         let routes = Routes::new(service).add_service(tunnels).add_service(health).add_service(reflection);
         let routes = networks.into_iter().fold(routes, Routes::add_service);
+        let routes = policy.into_iter().fold(routes, Routes::add_service);
+        let routes = backup.into_iter().fold(routes, Routes::add_service);
         Ok(match monitor {
             Some(monitor) => audit::with_events(monitor.events(), routes.add_service(monitor.server())),
             None => routes,

@@ -110,6 +110,9 @@ fn role_needed(method: &str) -> Option<Role> {
             | "KickTarget"
             | "ChangeTx3Certificates",
         ) => Some(Role::Operator),
+        ("causeway.policy.Policy", "GetPolicy") | ("causeway.backup.Backup", "Export") => Some(Role::Viewer),
+        ("causeway.policy.Policy", "ExportRules" | "PlanPolicy" | "ApplyPolicy") => Some(Role::Operator),
+        ("causeway.backup.Backup", "Restore") => Some(Role::Operator),
         ("causeway.tunnels.Tunnels", "GetTunnels") => Some(Role::Viewer),
         ("causeway.tunnels.Tunnels", "ChangeTunnels") => Some(Role::Operator),
         ("causeway.networks.Networks", "FindClients" | "GetUsage" | "GetBudgets" | "GetNamesDigest") => Some(Role::Viewer),

@@ -103,7 +103,7 @@ impl Batch {
         let seen = entries.filter_map(|(_, Entry { meter, closed, .. })| {
             let (at_us, reason) = (*closed)?;
             let machine = meter.machine().unwrap_or_default();
-            Some(LastSeen { at_us, reason: reason.to_owned(), network: meter.network.name.clone(), machine })
+            Some(LastSeen { at_us, reason: reason.to_owned(), network: meter.network.key.clone(), machine })
         });
         seen.max_by_key(|seen| seen.at_us)
     }

@@ -84,7 +84,7 @@ impl Record {
             Client::Derp(key) => (meter.client.protocol(), key.to_text(), ""),
             Client::Other { protocol, id, user } => (*protocol, id.to_string(), &**user),
         };
-        let (network, protocol, user) = (meter.network.name.clone(), protocol.to_owned(), user.to_owned());
+        let (network, protocol, user) = (meter.network.key.clone(), protocol.to_owned(), user.to_owned());
         let mut record = Self { network, protocol, client, user, ..Self::default() };
         record.name(meter.machine().filter(|_| hash != OTHERS));
         record

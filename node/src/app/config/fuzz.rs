@@ -6,12 +6,13 @@ use super::{Config, FileConfig};
 use crate::base::config::parse;
 
 /// Reads and checks a configuration as the program does, without looking at the files that it names. Behind the first NUL stand
-/// overrides (`--set`), a NUL between each two. What was read is printed, and read alike.
+/// overrides (`--set`), a NUL between each two. What was read is printed, and read alike. The text is also read as a policy.
 pub fn config(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let mut parts = text.split('\0');
     let file = parts.next().unwrap_or_default();
     let sets: Vec<String> = parts.map(str::to_owned).collect();
+    drop(crate::admin::policy::document::sample_rules(file));
     let path = Path::new("node.toml");
     match parse::<FileConfig>(path, file, &sets) {
         Ok(file) => {

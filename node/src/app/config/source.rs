@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::{Config, FileConfig};
-use crate::base::config::{self, ConfigError, Declared, Problem};
+use crate::base::config::{self, ConfigError, Declared, Files, Problem};
 
 /// Where the running configuration comes from.
 #[derive(Debug, Clone, Default)]
@@ -30,6 +30,7 @@ impl Source {
             .map(|field| {
                 Problem::new(field.as_str(), "cannot be changed without a restart: restart the node, or revert the change")
             })
+            .chain(config.admission.unusable_files().filter(|_| !file.has_policy(Files::Here)).cloned())
             .collect();
         if !problems.is_empty() {
             return Err(ConfigError::new(&self.path, problems));

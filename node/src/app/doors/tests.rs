@@ -42,7 +42,7 @@ async fn node(dir: &Path, name: &str, seeds: &[String], runtimes: &Runtimes, tas
     let listeners = Listeners::bind(&config, &file, None, DerpListener::Node).expect("free ports");
     let pigeons = listeners.bound.get("pigeon").expect("the door is bound");
     let (reload, _asked) = ReloadHandle::new();
-    let startup = Startup { bootstrap_expect: 0, config: &config, runtimes, tasks, metrics: IngressMetrics::default() };
+    let startup = Startup { file: &file, config: &config, runtimes, tasks, metrics: IngressMetrics::default() };
     let node = startup.run(listeners, reload).await.expect("started");
     (node, pigeons)
 }

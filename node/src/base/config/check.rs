@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use causeway_proto::derpmap::is_host_name;
+use causeway_rpc::wire::policy::Content;
 use hickory_resolver::proto::rr::Name;
 use http::uri::Authority;
 use socket2::Type;
@@ -31,6 +32,10 @@ pub struct Check {
     /// The node has the fleet's mesh key.
     pub has_mesh_key: bool,
     pub(crate) files: Files,
+    /// The policy that is being checked. Only its own files are read.
+    pub(crate) policy: Option<Content>,
+    /// If set, takes the problems with files that disable a network but not the node.
+    pub(crate) tolerated: Option<Vec<Problem>>,
     pub(crate) problems: Vec<Problem>,
     pub(crate) listeners: Vec<Listening>,
 }
@@ -47,6 +52,17 @@ pub struct Listening {
 }
 
 impl Check {
+    /// For sections that depend on no other.
+    pub(crate) fn new(files: Files) -> Self {
+        let (data_dir, host_name, standalone, has_mesh_key, policy, tolerated, problems, listeners) = Default::default();
+        Self { data_dir, host_name, standalone, has_mesh_key, files, policy, tolerated, problems, listeners }
+    }
+
+    /// Reports a file of one network that cannot be used.
+    pub(crate) fn unusable(&mut self, field: &str, message: impl Into<String>) {
+        self.tolerated.as_mut().unwrap_or(&mut self.problems).push(Problem::new(field, message));
+    }
+
     pub(crate) fn wrong(&mut self, field: &str, message: impl Into<String>) {
         self.problems.push(Problem::new(field, message));
     }

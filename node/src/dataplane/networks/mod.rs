@@ -31,6 +31,8 @@ pub(crate) use roster::{Machine, Roster, SharedRoster};
 /// The configuration of a network, apart from its admission sources.
 #[derive(Clone, Debug)]
 pub(crate) struct NetworkSettings {
+    /// See [`Network::key`].
+    pub(crate) key: String,
     pub(crate) name: String,
     /// 0: no limit.
     pub(crate) connections_max: usize,
@@ -42,13 +44,20 @@ pub(crate) struct NetworkSettings {
 
 impl Default for NetworkSettings {
     fn default() -> Self {
-        Self { name: DEFAULT_NETWORK.to_owned(), connections_max: 0, bytes_per_second: 0, peers: Vec::new() }
+        Self {
+            key: DEFAULT_NETWORK.to_owned(),
+            name: DEFAULT_NETWORK.to_owned(),
+            connections_max: 0,
+            bytes_per_second: 0,
+            peers: Vec::new(),
+        }
     }
 }
 
 /// The part of a network that a reload replaces.
 #[derive(Debug, Default)]
 struct Current {
+    name: String,
     connections_max: usize,
     peers: Vec<(NetworkId, String)>,
     /// The rosters of its admission sources.
@@ -59,7 +68,8 @@ struct Current {
 #[derive(Debug)]
 pub(crate) struct Network {
     pub(crate) id: NetworkId,
-    pub(crate) name: String,
+    /// Its `id` in the configuration, which a rename keeps. Stored data and metrics go by it.
+    pub(crate) key: String,
     /// Limits what its clients send.
     pub(crate) rate: SharedRate,
     /// The node's, which all networks share.
@@ -71,16 +81,20 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    fn new(name: &str, egress: &Arc<Egress>, metrics: &NetworkMetrics) -> Arc<Self> {
+    fn new(key: &str, egress: &Arc<Egress>, metrics: &NetworkMetrics) -> Arc<Self> {
         Arc::new(Self {
-            id: NetworkId::of(name),
-            name: name.to_owned(),
+            id: NetworkId::of(key),
+            key: key.to_owned(),
             rate: SharedRate::default(),
             egress: Arc::clone(egress),
-            counters: metrics.of(name),
+            counters: metrics.of(key),
             pushed: SharedRoster::default(),
-            current: ArcSwap::default(),
+            current: ArcSwap::from_pointee(Current { name: key.to_owned(), ..Current::default() }),
         })
+    }
+
+    pub(crate) fn name(&self) -> String {
+        self.current.load().name.clone()
     }
 
     /// Whether clients of `sender` can reach this network's.
@@ -127,7 +141,7 @@ pub(crate) struct Networks {
 
 impl std::fmt::Debug for Networks {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list().entries(self.all().iter().map(|network| &network.name)).finish()
+        f.debug_list().entries(self.all().iter().map(|network| &network.key)).finish()
     }
 }
 
@@ -156,11 +170,12 @@ impl Networks {
     pub(crate) fn configure(&self, configured: &[(&NetworkSettings, Vec<SharedRoster>)], now: Instant) {
         let mut named = HashMap::new();
         for (settings, rosters) in configured {
-            let network = self.find(&settings.name).unwrap_or_else(|| Network::new(&settings.name, self.egress(), &self.metrics));
+            let network = self.by_key(&settings.key).unwrap_or_else(|| Network::new(&settings.key, self.egress(), &self.metrics));
             let is_peer = |other: &&NetworkSettings| settings.peers.contains(&other.name) || other.peers.contains(&settings.name);
             let peers = configured.iter().map(|(other, _)| *other).filter(is_peer);
-            let peers = peers.map(|peer| (NetworkId::of(&peer.name), peer.name.clone())).collect();
+            let peers = peers.map(|peer| (NetworkId::of(&peer.key), peer.name.clone())).collect();
             network.current.store(Arc::new(Current {
+                name: settings.name.clone(),
                 connections_max: settings.connections_max,
                 peers,
                 rosters: rosters.clone(),
@@ -197,8 +212,13 @@ impl Networks {
         if id == NetworkId::DEFAULT { Some(Arc::clone(&self.default)) } else { self.named.load().get(&id).cloned() }
     }
 
+    pub(crate) fn by_key(&self, key: &str) -> Option<Arc<Network>> {
+        self.get(NetworkId::of(key)).filter(|network| network.key == key)
+    }
+
+    /// The network of this name, or else the one that was renamed from it.
     pub(crate) fn find(&self, name: &str) -> Option<Arc<Network>> {
-        self.get(NetworkId::of(name)).filter(|network| network.name == name)
+        self.named.load().values().find(|network| network.current.load().name == name).cloned().or_else(|| self.by_key(name))
     }
 
     /// The network of a quicpipe tenant or of an invitation: the one of that name, or else the default network.
@@ -209,7 +229,7 @@ impl Networks {
     /// As [`Self::find`], with an error that lists the networks.
     pub(crate) fn require(&self, name: &str) -> Result<Arc<Network>, String> {
         self.find(name).ok_or_else(|| {
-            let names: Vec<String> = self.all().iter().map(|network| network.name.clone()).collect();
+            let names: Vec<String> = self.all().iter().map(|network| network.name()).collect();
             format!("unknown network {name:?}: this node has {}", names.join(", "))
         })
     }
@@ -217,7 +237,7 @@ impl Networks {
     /// By name, with the default network last.
     pub(crate) fn all(&self) -> Vec<Arc<Network>> {
         let mut all: Vec<_> = self.named.load().values().cloned().collect();
-        all.sort_by(|a, b| a.name.cmp(&b.name));
+        all.sort_by_cached_key(|network| network.name());
         all.push(Arc::clone(&self.default));
         all
     }

@@ -40,7 +40,7 @@ impl PushedNames {
             match std::fs::read(&file).and_then(|bytes| Ok((NameList::decode(&bytes[..])?, digest_of(&bytes)))) {
                 Ok((list, digest)) => {
                     network.pushed.replace(roster(&list));
-                    digests.insert(network.name.clone(), digest);
+                    digests.insert(network.key.clone(), digest);
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => {
@@ -54,22 +54,22 @@ impl PushedNames {
     pub(crate) fn replace(&self, network: &Network, list: &NameList) -> io::Result<Bytes> {
         let (mut digests, encoded) = (self.digests.lock(), list.encode_to_vec());
         let digest = digest_of(&encoded);
-        if digests.get(&network.name) != Some(&digest) {
+        if digests.get(&network.key) != Some(&digest) {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
             atomic_file::replace(&self.file(network), &encoded, Mode::Masked(0o600))?;
             network.pushed.replace(roster(list));
-            digests.insert(network.name.clone(), digest.clone());
+            digests.insert(network.key.clone(), digest.clone());
         }
         Ok(digest)
     }
 
     /// Identifies the stored list; empty if there is none. Blocks.
     pub(crate) fn digest(&self, network: &Network) -> Bytes {
-        self.digests.lock().get(&network.name).cloned().unwrap_or_default()
+        self.digests.lock().get(&network.key).cloned().unwrap_or_default()
     }
 
     fn file(&self, network: &Network) -> PathBuf {
-        self.dir.join(format!("{}.pb", network.name))
+        self.dir.join(format!("{}.pb", network.key))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -143,11 +143,16 @@ impl Tx3 {
 }
 
 impl Tx3Section {
+    /// Where the node's own relay key is, if it has one.
+    pub(crate) fn identity_path(&self, data_dir: &Path) -> PathBuf {
+        optional_path(&self.identity_file).unwrap_or_else(|| data_dir.join("tx3.pem"))
+    }
+
     /// The settings of a relay that clients reach at `listen`: its own listener, or the DERP port.
     pub(crate) fn served_at(&self, listen: SocketAddr, check: &mut Check) -> Tx3 {
         let (advertise, allow) = (self.advertise(check), self.allow(check));
         let balancers = check.networks("tx3.proxy_protocol", &self.proxy_protocol);
-        let identity_file = optional_path(&self.identity_file).unwrap_or_else(|| check.data_dir.join("tx3.pem"));
+        let identity_file = self.identity_path(&check.data_dir);
         // A missing file is made at start.
         let identity = if check.files.exists(&identity_file) {
             let loaded = check.files.load(&identity_file, Identity::load);

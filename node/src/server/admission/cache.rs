@@ -3,7 +3,6 @@
 //! What is known of those who were let in and of those who were not is kept apart, so that strangers cannot push members out.
 
 use std::collections::HashMap;
-use std::hash::Hash;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,13 +12,12 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::approvals::SourceAnswers;
 use super::availability::Availability;
+use super::generations::{Generations, REMEMBERED_MAX};
 use super::metrics::{AdmissionMetrics, Came};
 use super::{Applicant, Decision, Denial};
 use crate::base::lifecycle::clock::now;
-
-/// Decisions remembered of each kind.
-pub(super) const REMEMBERED_MAX: usize = 131_072;
 
 /// Questions on their way to one source.
 const ASKING_MAX: usize = 256;
@@ -85,6 +83,8 @@ struct Inner<S> {
     memory: Mutex<Memory>,
     answers: Mutex<Answers>,
     availability: Availability,
+    /// Consulted only when the source fails.
+    stored: SourceAnswers,
 }
 
 /// What the source's recent answers show about it.
@@ -96,6 +96,12 @@ struct Answers {
     allowed: Option<(Applicant, Instant)>,
     /// It has failed to decide on a login, and has not decided on an allowed client since.
     is_suspect: bool,
+}
+
+impl<S> Clone for Cached<S> {
+    fn clone(&self) -> Self {
+        Self { shared: Arc::clone(&self.shared) }
+    }
 }
 
 impl<S> std::fmt::Debug for Cached<S> {
@@ -114,6 +120,10 @@ struct Memory {
 impl<S: Source> Cached<S> {
     /// Nothing is known yet.
     pub fn new(source: S, lifetimes: Lifetimes, metrics: AdmissionMetrics) -> Self {
+        Self::with_stored(source, lifetimes, metrics, SourceAnswers::detached(lifetimes.stale))
+    }
+
+    pub(super) fn with_stored(source: S, lifetimes: Lifetimes, metrics: AdmissionMetrics, stored: SourceAnswers) -> Self {
         let memory = Memory {
             allowed: Generations::with_max(REMEMBERED_MAX),
             denied: Generations::with_max(REMEMBERED_MAX),
@@ -121,14 +131,16 @@ impl<S: Source> Cached<S> {
         };
         let (asking, memory) = (Semaphore::new(ASKING_MAX), Mutex::new(memory));
         let (answers, availability) = Default::default();
-        Self { shared: Arc::new(Inner { source, lifetimes, metrics, asking, memory, answers, availability }) }
+        Self { shared: Arc::new(Inner { source, lifetimes, metrics, asking, memory, answers, availability, stored }) }
     }
 
     /// What is remembered, or else what the source says.
     pub async fn decide(&self, applicant: Applicant) -> Decision {
         let question = {
             let mut memory = self.shared.memory.lock();
-            if let Some(decision) = memory.fresh(&applicant, self.shared.lifetimes, now()) {
+            // The source may have denied the key since, at another address or on another node.
+            let holds = |decision: &Decision| *decision != Decision::Allow || !self.shared.stored.is_revoked(&applicant.key);
+            if let Some(decision) = memory.fresh(&applicant, self.shared.lifetimes, now()).filter(holds) {
                 self.shared.metrics.question(self.shared.source.label(), Came::Remembered);
                 return decision;
             }
@@ -195,8 +207,7 @@ impl<S: Source> Cached<S> {
 
     /// Whether any approval is recent enough to count during an outage.
     pub(super) fn has_approvals(&self) -> bool {
-        let Lifetimes { allow, stale, .. } = self.shared.lifetimes;
-        self.shared.answers.lock().allowed.is_some_and(|(_, at)| now().saturating_duration_since(at) < stale.max(allow))
+        self.shared.stored.has_approvals()
     }
 
     pub(super) fn source(&self) -> &S {
@@ -245,7 +256,7 @@ impl<S: Source> Inner<S> {
                 // A refusal by an error status says nothing against the service.
                 Err(failure) => inner.answers.lock().is_suspect |= failure.otherwise != Decision::Deny(Denial::UrlStatus),
             }
-            let decision = inner.memory.lock().take_in(applicant, &answer, inner.lifetimes, now());
+            let decision = inner.memory.lock().take_in(applicant, &answer, &inner.stored, now());
             inner.metrics.question(inner.source.label(), came(&answer, decision));
             decision
         };
@@ -288,61 +299,24 @@ impl Memory {
         &mut self,
         applicant: Applicant,
         answer: &Result<Decision, Failure>,
-        lifetimes: Lifetimes,
+        stored: &SourceAnswers,
         now: Instant,
     ) -> Decision {
         match answer {
             Ok(Decision::Allow) => {
                 self.denied.remove(&applicant);
                 self.allowed.insert(applicant, now);
+                stored.approve(applicant);
                 Decision::Allow
             }
             Ok(Decision::Deny(denial)) => {
                 self.allowed.remove(&applicant);
                 self.denied.insert(applicant, (*denial, now));
+                stored.deny(applicant.key);
                 Decision::Deny(*denial)
             }
-            Err(Failure { otherwise, .. }) => {
-                let age = self.allowed.find(&applicant).map(|at| now.saturating_duration_since(at));
-                if age.is_some_and(|age| age < lifetimes.stale) { Decision::Allow } else { *otherwise }
-            }
+            Err(Failure { otherwise, .. }) => stored.approval(applicant).map_or(*otherwise, |_| Decision::Allow),
         }
-    }
-}
-
-/// A bounded map that forgets what was not looked for lately: two generations, the older one dropped whole.
-#[derive(Debug)]
-pub(super) struct Generations<K, V> {
-    recent: HashMap<K, V>,
-    older: HashMap<K, V>,
-    max: usize,
-}
-
-impl<K: Hash + Eq + Copy, V: Copy> Generations<K, V> {
-    pub(super) fn with_max(max: usize) -> Self {
-        Self { recent: HashMap::new(), older: HashMap::new(), max }
-    }
-
-    pub(super) fn find(&mut self, key: &K) -> Option<V> {
-        if let Some(value) = self.recent.get(key) {
-            return Some(*value);
-        }
-        let value = self.older.remove(key)?;
-        self.insert(*key, value);
-        Some(value)
-    }
-
-    pub(super) fn insert(&mut self, key: K, value: V) {
-        self.older.remove(&key);
-        self.recent.insert(key, value);
-        if self.recent.len() >= self.max.div_ceil(2) {
-            self.older = std::mem::take(&mut self.recent);
-        }
-    }
-
-    fn remove(&mut self, key: &K) {
-        self.recent.remove(key);
-        self.older.remove(key);
     }
 }
 

@@ -1,8 +1,9 @@
 //! `[admission]`: sources in order, each with what it needs; list files are read here, so that a bad one is told before the start.
 
 mod networks;
+mod of_policy;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,16 +13,22 @@ use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 
 use super::cache::Lifetimes;
-use super::devices::DeviceApi;
+use super::devices::{ClientSecret, DeviceApi};
 use super::list::{KeyList, ListKind};
-use crate::base::config::{Check, Section, has_authority, optional_path, section, without_credentials};
+use crate::base::config::{Check, Problem, Section, has_authority, optional_path, section, without_credentials};
+pub(super) use networks::Definition;
 use networks::{NetworkList, NetworkSection};
+use of_policy::embedded;
 
 /// Longest time that a decision is remembered or that passes until the next one, in seconds.
 const SECONDS_MAX: u64 = 30 * 24 * 3600;
 
 section! {
     pub struct AdmissionSection {
+        /// Admit no DERP client until the node has the fleet's policy (docs/operations/policy.md). With or
+        /// without this, a policy's [admission] replaces this section, except for deny_file.
+        require_policy: bool = false, live: true;
+
         /// Admission checks, run in this order; a client must pass all of them. One or more of
         /// "allow_file", "deny_file", "verify_url", "tailscaled" and "tailscale_api". Empty: any client may
         /// log in. Meshing derpers are not checked. See docs/operations/admission.md.
@@ -109,6 +116,17 @@ impl Admission {
     pub(crate) const fn is_open(&self) -> bool {
         self.sources.is_empty() && !self.networks.is_default_closed
     }
+
+    /// These rules, without admitting anybody.
+    pub(crate) fn closed(&self) -> Self {
+        Self { sources: Vec::new(), networks: NetworkList { is_default_closed: true, ..NetworkList::default() }, ..self.clone() }
+    }
+
+    /// The problems that disable a network.
+    pub(crate) fn unusable_files(&self) -> impl Iterator<Item = &Problem> {
+        let definitions = self.networks.named.iter().map(|named| &named.definition).chain(&self.networks.definition);
+        definitions.flat_map(|definition| &definition.unusable)
+    }
 }
 
 /// One who decides on logins.
@@ -194,10 +212,14 @@ impl AdmissionSection {
     fn source(&self, named: SourceName, at: &str, check: &mut Check) -> Option<AdmissionSource> {
         match named {
             SourceName::AllowFile => {
-                key_list(check, &format!("{at}.allow_file"), &self.allow_file, ListKind::Allow).map(AdmissionSource::AllowFile)
+                let list = key_list(check, &self.allow_file, ListKind::Allow)?;
+                list.map(AdmissionSource::AllowFile).map_err(|why| check.unusable(&format!("{at}.allow_file"), why)).ok()
             }
             SourceName::DenyFile => {
-                key_list(check, &format!("{at}.deny_file"), &self.deny_file, ListKind::Deny).map(AdmissionSource::DenyFile)
+                // The list of `[admission]` applies to all networks.
+                let report = if at == "admission" { Check::wrong } else { Check::unusable };
+                let list = key_list(check, &self.deny_file, ListKind::Deny)?;
+                list.map(AdmissionSource::DenyFile).map_err(|why| report(check, &format!("{at}.deny_file"), why)).ok()
             }
             SourceName::VerifyUrl => {
                 let url = self.verify_url(at, check)?;
@@ -211,18 +233,21 @@ impl AdmissionSection {
 
     fn device_api(&self, at: &str, check: &mut Check) -> Option<DeviceApi> {
         const URL_FIELD: &str = "admission.tailscale_api_url";
-        let is_secret =
-            |text: &str| (!text.trim().is_empty()).then_some(()).ok_or("is empty: expected the OAuth client's secret");
-        check.secret(&format!("{at}.tailscale_client_secret_file"), &self.tailscale_client_secret_file, is_secret)?;
+        let file = &self.tailscale_client_secret_file;
+        let secret = match embedded(check, file) {
+            Some(bytes) => bytes.map(|bytes| ClientSecret::Embedded(String::from_utf8_lossy(bytes).into_owned().into())),
+            None => Ok(ClientSecret::File(optional_path(file)?)),
+        };
+        let secret = secret.and_then(|secret| secret.read(check.files).map(|_| secret));
+        let secret = secret.map_err(|why| check.unusable(&format!("{at}.tailscale_client_secret_file"), why)).ok()?;
         let base_url = self.tailscale_api_url.trim_end_matches('/').to_owned();
         let is_private = |url: &Uri| url.scheme_str() == Some("https") || url.host().is_some_and(is_loopback);
         let Some(url) = base_url.parse().ok().filter(|url| has_authority(&base_url) && is_private(url)) else {
             check.wrong(URL_FIELD, "expected an https URL, such as https://api.tailscale.com");
             return None;
         };
-        let (client_id, secret_file) =
-            (self.tailscale_client_id.trim().to_owned(), self.tailscale_client_secret_file.clone().into());
-        Some(DeviceApi { tls: client_tls(&url, URL_FIELD, "", check)?, base_url, client_id, secret_file })
+        let client_id = self.tailscale_client_id.trim().to_owned();
+        Some(DeviceApi { tls: client_tls(&url, URL_FIELD, "", check)?, base_url, client_id, secret })
     }
 
     fn verify_url(&self, at: &str, check: &mut Check) -> Option<Uri> {
@@ -255,19 +280,24 @@ impl AdmissionSection {
 
 /// Trusts the CA in `ca_file`, or else the system's. An error names `field`.
 fn client_tls(url: &Uri, field: &str, ca_file: &str, check: &mut Check) -> Option<Arc<ClientConfig>> {
-    let ca_file = optional_path(ca_file);
-    let trust = if ca_file.is_some() || url.scheme_str() == Some("https") {
-        check.files.trust(ca_file.as_deref())
+    let trust = if let Some(pem) = embedded(check, ca_file) {
+        pem.and_then(|pem| Trust::ca_pem(Path::new(ca_file), pem.to_vec()).map_err(|error| error.to_string()))
+    } else if !ca_file.is_empty() || url.scheme_str() == Some("https") {
+        check.files.trust(optional_path(ca_file).as_deref())
     } else {
         // Never used.
         Trust::insecure_for_tests().map_err(|error| error.to_string())
     };
-    trust.map(|trust| trust.client_config()).map_err(|why| check.wrong(field, why)).ok()
+    trust.map(|trust| trust.client_config()).map_err(|why| check.unusable(field, why)).ok()
 }
 
-fn key_list(check: &mut Check, field: &str, path: &str, kind: ListKind) -> Option<Arc<KeyList>> {
-    let list = check.files.load(&optional_path(path)?, |path| KeyList::load_as(path, kind));
-    list.map(Arc::new).map_err(|why| check.wrong(field, why)).ok()
+/// `None` if `path` is empty.
+fn key_list(check: &Check, path: &str, kind: ListKind) -> Option<Result<Arc<KeyList>, String>> {
+    let list = match embedded(check, path) {
+        Some(bytes) => bytes.and_then(|bytes| KeyList::embedded(Path::new(path), bytes, kind).map_err(|error| error.to_string())),
+        None => check.files.load(&optional_path(path)?, |path| KeyList::load_as(path, kind)),
+    };
+    Some(list.map(Arc::new))
 }
 
 fn is_loopback(host: &str) -> bool {

@@ -21,10 +21,12 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use zeroize::Zeroizing;
 
+use super::approvals::SourceAnswers;
 use super::cache::{Failure, Lifetimes, Source};
+use super::retry_after::RetryAfter;
 use super::{Applicant, Decision, Denial};
 use crate::base::config::Files;
 use crate::base::http_client::{HttpClient, Transport, read_body};
@@ -38,6 +40,7 @@ const FETCH_PAUSE: Duration = Duration::from_secs(3);
 /// The longest pause after a failed fetch.
 const RETRY_PAUSE: Duration = Duration::from_secs(15);
 
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long an unknown key waits for a fetch. It is below the login deadline.
@@ -54,9 +57,32 @@ pub struct DeviceApi {
     /// Without a trailing slash.
     pub(super) base_url: String,
     pub(super) client_id: String,
-    /// Read for each token, so that the secret can be replaced without a reload.
-    pub(super) secret_file: PathBuf,
+    pub(super) secret: ClientSecret,
     pub(super) tls: Arc<ClientConfig>,
+}
+
+#[derive(Clone)]
+pub(super) enum ClientSecret {
+    /// Read for each token, so that the secret can be replaced without a reload.
+    File(PathBuf),
+    Embedded(Zeroizing<String>),
+}
+
+impl std::fmt::Debug for ClientSecret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ClientSecret(redacted)")
+    }
+}
+
+impl ClientSecret {
+    pub(super) fn read(&self, files: Files) -> Result<Zeroizing<String>, String> {
+        let (place, secret) = match self {
+            Self::File(file) => (format!("{}: ", file.display()), files.secret(file)),
+            Self::Embedded(secret) => (String::new(), Ok(secret.clone())),
+        };
+        let secret = secret.map_err(|why| format!("{place}{why}"))?;
+        if secret.trim().is_empty() { Err(format!("{place}is empty: expected the OAuth client's secret")) } else { Ok(secret) }
+    }
 }
 
 /// The last fetch that has ended.
@@ -92,7 +118,9 @@ pub(super) struct Devices {
     fetching_since: Mutex<Option<Instant>>,
     /// Whether the latest failure was HTTP 429.
     is_rate_limited: AtomicBool,
+    retry_after: RetryAfter,
     wanted: Notify,
+    stored: SourceAnswers,
 }
 
 #[derive(Deserialize)]
@@ -140,16 +168,28 @@ impl Device {
 
 impl Devices {
     /// Knows no device until [`Self::keep_fetching`] runs.
-    pub(super) fn new(api: DeviceApi, lifetimes: Lifetimes, runtime: Handle, tasks: Tasks) -> Self {
+    pub(super) fn new(api: DeviceApi, lifetimes: Lifetimes, stored: SourceAnswers, runtime: Handle, tasks: Tasks) -> Self {
         let client = HttpClient::new(Transport::Tcp { tls: Arc::clone(&api.tls) }, runtime, tasks);
         let (roster, valid_at, fetched, fetching_since, is_rate_limited, wanted) = Default::default();
-        Self { api, lifetimes, client, roster, valid_at, fetched, fetching_since, is_rate_limited, wanted }
+        Self {
+            api,
+            lifetimes,
+            client,
+            roster,
+            valid_at,
+            fetched,
+            fetching_since,
+            is_rate_limited,
+            retry_after: RetryAfter::up_to(RETRY_AFTER_MAX),
+            wanted,
+            stored,
+        }
     }
 
     /// Decides without a fetch. A list that is too old decides nothing.
     pub(super) fn decide_by_list(&self, key: &NodePublic) -> Decision {
         match self.has_list() {
-            true if self.roster.load().contains_key(key) => Decision::Allow,
+            true if self.roster.load().contains_key(key) && !self.stored.is_revoked(key) => Decision::Allow,
             true => Decision::Deny(Denial::NotListed),
             false => self.unreachable(),
         }
@@ -182,10 +222,14 @@ impl Devices {
     pub(super) async fn keep_fetching(&self, changed: impl Fn()) {
         let (mut token, mut backoff) = (None, Duration::ZERO);
         loop {
+            if let Some((end, _)) = self.retry_after.pause() {
+                sleep_until(end).await;
+            }
             let started_at = Instant::now();
             *self.fetching_since.lock() = Some(started_at);
             let timed_out = |_| Err(format!("no response within {} s", FETCH_TIMEOUT.as_secs()).into());
             let result = timeout(FETCH_TIMEOUT, self.fetch(&mut token)).await.unwrap_or_else(timed_out).map(|roster| {
+                self.stored.replace(&roster);
                 let has_changed = self.roster.replace(roster);
                 *self.valid_at.lock() = Some(Instant::now());
                 if has_changed {
@@ -205,7 +249,7 @@ impl Devices {
         }
     }
 
-    /// Keeps `token` only after a success, since a failure may mean that it was revoked.
+    /// Drops `token` if the API rejects the request, because it may have been revoked.
     async fn fetch(&self, token: &mut Option<Token>) -> Result<Roster, FetchError> {
         let current = match token.take().filter(|token| Instant::now() < token.renew_at) {
             Some(current) => current,
@@ -213,15 +257,16 @@ impl Devices {
         };
         let request =
             Request::get(format!("{}/api/v2/tailnet/-/devices", self.api.base_url)).header(AUTHORIZATION, &**current.header);
-        let DeviceList { devices } = self.send(request.body(Full::default()), "list the devices").await?;
-        *token = Some(current);
+        let listed = self.send(request.body(Full::default()), "list the devices").await;
+        let is_rejection = |status: StatusCode| status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS;
+        *token = Some(current).filter(|_| !listed.as_ref().is_err_and(|error| error.status.is_some_and(is_rejection)));
+        let DeviceList { devices } = listed?;
         let now = wall_clock();
         Ok(devices.into_iter().filter_map(|device| device.into_entry(now)).collect())
     }
 
     async fn log_in(&self) -> Result<Token, FetchError> {
-        let file = &self.api.secret_file;
-        let secret = Files::Here.secret(file).map_err(|why| format!("{}: {why}", file.display()))?;
+        let secret = self.api.secret.read(Files::Here)?;
         let fields = [("grant_type", "client_credentials"), ("client_id", &self.api.client_id), ("client_secret", secret.trim())];
         let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
         let request = Request::post(format!("{}/api/v2/oauth/token", self.api.base_url));
@@ -237,6 +282,7 @@ impl Devices {
     {
         let failed = |why: &dyn std::fmt::Display| FetchError::from(format!("failed to {action}: {why}"));
         let response = self.client.ask(request.map_err(|error| failed(&error))?).await.map_err(|error| failed(&error))?;
+        self.retry_after.observe(&response);
         let status = response.status();
         let body = read_body(response.into_body(), RESPONSE_LEN_MAX, |_| false).await.map_err(|error| failed(&error))?;
         if status != StatusCode::OK {
@@ -263,8 +309,10 @@ impl Source for Devices {
             let (asked_at, mut fetches) = (Instant::now(), self.fetched.subscribe());
             self.wanted.notify_one();
             let is_later = |fetched: &Option<Fetched>| fetched.as_ref().is_some_and(|fetched| fetched.started_at >= asked_at);
+            let is_paused = || self.retry_after.pause().is_some();
+            let has_failed = |fetched: &Option<Fetched>| fetched.as_ref().is_some_and(|fetched| fetched.result.is_err());
             // The sender is `self`, so this cannot fail.
-            drop(fetches.wait_for(is_later).await);
+            drop(fetches.wait_for(|fetched| is_later(fetched) || (has_failed(fetched) && is_paused())).await);
             match self.failure() {
                 Some(why) => Err(Failure { otherwise: self.unreachable(), why }),
                 None => Ok(self.decide_by_list(&applicant.key)),

@@ -1,7 +1,6 @@
-//! A file of client keys, one per line, as people save and type them. Text after `#` is a comment. A deny list may also name apps.
+//! A list of client keys, from a file or from the fleet's policy. A deny list may also name apps.
 //!
-//! A line that cannot be read may stand for anybody who was on the list, unless its digits show for whom: whoever it may stand for stays on
-//! the list while a node runs. So what is newly listed holds at once, and a slip of the pen strikes nobody off.
+//! When a file changes, its valid lines apply at once. A key that an invalid line may stand for stays listed, with a warning.
 
 mod bad_lines;
 
@@ -15,8 +14,8 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use causeway_proto::derp::info::is_app_name;
 use causeway_proto::key::{NodePublic, TypedKeyError};
-use causeway_proto::network::names_in_line;
-use causeway_proto::text::{self, NotText};
+use causeway_proto::key_list::{self, Row};
+use causeway_proto::text::NotText;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -106,9 +105,11 @@ pub struct KeyList {
     kind: ListKind,
     keys: ArcSwap<HashSet<NodePublic>>,
     apps: ArcSwap<HashSet<String>>,
+    digest: Mutex<u64>,
     /// Of the keys that have a name beside them.
     pub(super) names: SharedRoster,
-    seen: Mutex<FileStamp>,
+    /// `None` for a list of the policy, which has no file.
+    seen: Option<Mutex<FileStamp>>,
     /// What was wrong with the file when it was last read, and the effect.
     warning: Mutex<Option<String>>,
     /// Set while the file is unreadable.
@@ -137,16 +138,25 @@ impl KeyList {
     /// [`ListError`].
     pub fn load_as(path: &Path, kind: ListKind) -> Result<Self, ListError> {
         // Before the content: a file that changes meanwhile is read again.
-        let seen = Mutex::new(FileStamp::of(path));
-        let Content { keys, apps, roster, bad, says_anything } = read(path, kind)?;
-        let warning = match bad.map(|bad| bad.error(path)) {
-            Some(error) if kind == ListKind::Deny || keys.is_empty() => return Err(error),
+        let seen = FileStamp::of(path);
+        Self::of(path, kind, read(path, kind)?, Some(seen))
+    }
+
+    /// Reads a list of the policy. It must have no fault, because the operator is there to correct it.
+    pub(super) fn embedded(name: &Path, bytes: &[u8], kind: ListKind) -> Result<Self, ListError> {
+        Self::of(name, kind, decode(name, bytes, kind)?, None)
+    }
+
+    fn of(path: &Path, kind: ListKind, content: Content, seen: Option<FileStamp>) -> Result<Self, ListError> {
+        let Content { keys, apps, roster, bad, says_anything } = content;
+        let emptied = (kind == ListKind::Allow && !says_anything).then(|| ListError::Emptied { path: path.to_owned() });
+        let warning = match bad.map(|bad| bad.error(path)).or(emptied) {
+            Some(error) if kind == ListKind::Deny || seen.is_none() || (says_anything && keys.is_empty()) => return Err(error),
+            Some(error) if keys.is_empty() => Some(format!("{error}; no client can log in")),
             Some(error) => Some(format!("{error}; the other lines apply")),
-            None if kind == ListKind::Allow && !says_anything => {
-                Some(format!("{}; no client can log in", ListError::Emptied { path: path.to_owned() }))
-            }
             None => None,
         };
+        let digest = Mutex::new(digest_of(&keys, &apps));
         let (keys, apps) = (ArcSwap::from_pointee(keys), ArcSwap::from_pointee(apps));
         let names = SharedRoster::default();
         names.replace(roster);
@@ -155,15 +165,21 @@ impl KeyList {
             kind,
             keys,
             apps,
+            digest,
             names,
-            seen,
+            seen: seen.map(Mutex::new),
             warning: Mutex::new(warning),
             retry_at: Mutex::default(),
         })
     }
 
-    pub(super) const fn kind(&self) -> ListKind {
-        self.kind
+    pub(super) fn is_same_file(&self, other: &Self) -> bool {
+        self.seen.is_some() && other.seen.is_some() && (self.kind, &self.path) == (other.kind, &other.path)
+    }
+
+    /// Tells lists with different entries apart, whatever their order.
+    pub(super) fn digest(&self) -> u64 {
+        *self.digest.lock()
     }
 
     /// Whether the key is in the list.
@@ -197,6 +213,7 @@ impl KeyList {
 
     /// What is wrong with the file as it is now. Blocks.
     pub(super) fn fault(&self) -> Option<ListError> {
+        self.seen.as_ref()?;
         match read(&self.path, self.kind) {
             Ok(Content { bad, .. }) => bad.map(|bad| bad.error(&self.path)),
             Err(error) => Some(error),
@@ -210,42 +227,55 @@ impl KeyList {
 
     /// Whether the file has changed since the last call, or may have become readable.
     pub(super) fn has_changed(&self) -> bool {
+        let Some(seen) = &self.seen else { return false };
         let now = FileStamp::of(&self.path);
-        std::mem::replace(&mut *self.seen.lock(), now) != now
-            || self.retry_at.lock().take_if(|at| *at <= Instant::now()).is_some()
+        std::mem::replace(&mut *seen.lock(), now) != now || self.retry_at.lock().take_if(|at| *at <= Instant::now()).is_some()
     }
 
-    /// Reads the file again; returns whether that changed who is listed, and what is wrong with it: what could be read counts, and whoever
-    /// the rest may stand for stays as he was. Blocks.
+    /// Reads the file again; returns whether that changed the list, and what is wrong with the file. Blocks.
     pub(super) fn reload(&self) -> (bool, Result<(), ListError>) {
-        let (has_changed, result) = self.apply_file();
-        *self.warning.lock() = result.as_ref().err().map(|error| format!("{error}; keys that remain listed: {}", self.len()));
+        let (has_changed, kept, result) = self.apply_file();
+        let kept =
+            if kept == 0 { String::new() } else { format!(", of which {kept} are not in the file and stay until it is valid") };
+        *self.warning.lock() =
+            result.as_ref().err().map(|error| format!("{error}; keys that remain listed: {}{kept}", self.len()));
         *self.retry_at.lock() = matches!(result, Err(ListError::Read { .. })).then(|| Instant::now() + RETRY_PAUSE);
         (has_changed, result)
     }
 
-    fn apply_file(&self) -> (bool, Result<(), ListError>) {
+    /// As [`Self::reload`], and also returns how many keys stay listed only because of the error.
+    fn apply_file(&self) -> (bool, usize, Result<(), ListError>) {
         let Content { mut keys, mut apps, roster, bad, says_anything } = match read(&self.path, self.kind) {
             Ok(content) => content,
-            Err(error) => return (false, Err(error)),
+            Err(error) => return (false, self.len(), Err(error)),
         };
         let (before, apps_before) = (self.keys.load_full(), self.apps.load_full());
         // An empty file is likely the work of a failed script. It may revoke the only allowed key, but never admits anybody.
         if !says_anything && before.len() + apps_before.len() > usize::from(self.kind == ListKind::Allow) {
-            return (false, Err(ListError::Emptied { path: self.path.clone() }));
+            return (false, self.len(), Err(ListError::Emptied { path: self.path.clone() }));
         }
+        let in_file = keys.len();
         if let Some(bad) = &bad {
+            // In doubt a key is refused, unless the file is no list at all.
+            let keeps_all = bad.is_truncated || (bad.is_vague && (self.kind == ListKind::Deny || keys.is_empty()));
             let kept: Vec<NodePublic> =
-                before.iter().filter(|key| !keys.contains(*key) && bad.may_stand_for(key)).copied().collect();
+                before.iter().filter(|key| !keys.contains(*key) && (keeps_all || bad.resembles(key))).copied().collect();
             keys.extend(kept);
             apps.extend(apps_before.iter().cloned());
         }
         let has_changed = keys != *before || apps != *apps_before;
+        *self.digest.lock() = digest_of(&keys, &apps);
         self.keys.store(Arc::new(keys));
         self.apps.store(Arc::new(apps));
         self.names.replace(roster);
-        (has_changed, bad.map_or(Ok(()), |bad| Err(bad.error(&self.path))))
+        (has_changed, self.len() - in_file, bad.map_or(Ok(()), |bad| Err(bad.error(&self.path))))
     }
+}
+
+fn digest_of(keys: &HashSet<NodePublic>, apps: &HashSet<String>) -> u64 {
+    // Keys are random already.
+    let words = keys.iter().flat_map(|key| key.as_bytes().as_chunks().0).map(|word| u64::from_be_bytes(*word));
+    words.chain(apps.iter().map(|app| super::digest([app]))).fold(0, u64::wrapping_add)
 }
 
 /// What a file holds.
@@ -264,40 +294,28 @@ fn read(path: &Path, kind: ListKind) -> Result<Content, ListError> {
     if std::fs::metadata(path).map_err(failed)?.len() > FILE_LEN_MAX {
         return Err(ListError::TooLong { path: path.to_owned() });
     }
-    let bytes = std::fs::read(path).map_err(failed)?;
-    let text = match text::decode(&bytes) {
-        // Keys read the same in every code page, and a garbled name must not lock anybody out.
-        Err(NotText::OtherEncoding { .. }) => String::from_utf8_lossy(&bytes),
-        decoded => decoded.map_err(|source| ListError::NotText { path: path.to_owned(), source })?,
-    };
-    parse(path, &text, kind)
+    decode(path, &std::fs::read(path).map_err(failed)?, kind)
+}
+
+fn decode(path: &Path, bytes: &[u8], kind: ListKind) -> Result<Content, ListError> {
+    parse(path, &key_list::decode(bytes).map_err(|source| ListError::NotText { path: path.to_owned(), source })?, kind)
 }
 
 fn parse(path: &Path, text: &str, kind: ListKind) -> Result<Content, ListError> {
     let mut content = Content { says_anything: !text.trim().is_empty(), ..Content::default() };
-    let mut lines = text.split('\n').flat_map(|line| line.strip_suffix('\r').unwrap_or(line).split('\r')).enumerate().peekable();
-    while let Some((index, whole)) = lines.next() {
-        let line = whole.split('#').next().unwrap_or_default().trim();
-        if line.is_empty() {
-            continue;
-        }
-        if let Some(name) = line.strip_prefix("app:").map(str::trim).filter(|name| kind == ListKind::Deny && is_app_name(name)) {
-            content.apps.insert(name.to_owned());
-            continue;
-        }
-        // Most lines are as they should be, and there may be a million.
-        match line.parse().or_else(|_| NodePublic::from_typed(line)) {
-            Ok(key) => {
+    for Row { line, text, key, names: [name, user], is_last } in key_list::rows(text) {
+        let entry = text.split('#').next().unwrap_or_default().trim();
+        // A spreadsheet adds quotes and empty cells.
+        let app = entry.trim_matches(['"', ',', ';']).strip_prefix("app:").map(str::trim);
+        match (app.filter(|name| kind == ListKind::Deny && is_app_name(name)), key) {
+            (Some(name), _) => drop(content.apps.insert(name.to_owned())),
+            (None, Ok(key)) => {
                 content.keys.insert(key);
                 // Text beside a denied key is a reason rather than a name.
-                let [name, user] = if kind == ListKind::Allow { names_in_line(whole) } else { [""; 2] };
-                content.roster.extend((!name.is_empty()).then(|| (key, Machine::new("", name, user))));
+                let is_named = kind == ListKind::Allow && !(name.is_empty() && user.is_empty());
+                content.roster.extend(is_named.then(|| (key, Machine::new("", &name, &user))));
             }
-            Err(why) => {
-                // Where the last line is not ended the rest of the file may be missing.
-                let is_cut = lines.peek().is_none();
-                content.bad.get_or_insert_with(|| BadLines::first(index + 1, why)).add(line, why, is_cut);
-            }
+            (None, Err(why)) => content.bad.get_or_insert_with(|| BadLines::first(line, why)).add(entry, why, is_last),
         }
         if content.keys.len() > LIST_KEYS_MAX {
             return Err(ListError::TooLong { path: path.to_owned() });

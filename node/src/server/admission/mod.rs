@@ -2,16 +2,20 @@
 //!
 //! [`policy`] holds the configured networks, `placement` chooses among them, and `rules` asks the sources of one. The sources are
 //! [`list`], and behind [`cache`] also [`verify_url`], [`tailscaled`] and `devices`. [`watch`] follows changes of the sources,
-//! and rechecks the clients that are connected.
+//! and rechecks the clients that are connected. `approvals` keeps the answers that count during an outage.
 
+pub(crate) mod approvals;
 mod availability;
 pub mod cache;
 pub(crate) mod config;
 mod devices;
+mod generations;
 pub mod list;
 pub mod metrics;
 mod placement;
 pub mod policy;
+mod preview;
+mod retry_after;
 mod rules;
 pub mod tailscaled;
 #[cfg(test)]
@@ -27,6 +31,7 @@ use std::sync::LazyLock;
 use causeway_proto::key::{NodePrivate, NodePublic};
 use causeway_proto::network::NetworkId;
 use futures::future::BoxFuture;
+use sha2::{Digest, Sha256};
 
 pub use policy::Policy;
 
@@ -40,9 +45,11 @@ pub struct Applicant {
 }
 
 impl Applicant {
+    const ANYWHERE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+
     /// For a source that is asked about keys alone, so that one answer holds wherever a client comes from.
     const fn anywhere(self) -> Self {
-        Self { source: IpAddr::V4(Ipv4Addr::UNSPECIFIED), ..self }
+        Self { source: Self::ANYWHERE, ..self }
     }
 }
 
@@ -132,7 +139,7 @@ impl Denial {
             Self::UrlStatus => "`verify_url` returned an unexpected HTTP status; see `causeway cluster status`",
             Self::UrlFailing => "`verify_url` returned a server error; see `causeway cluster status`",
             Self::UrlAnswer => "`verify_url` returned an invalid response; see `causeway cluster status`",
-            Self::UrlUnreachable => "`verify_url` or Tailscale's API was unavailable; see `causeway cluster status`",
+            Self::UrlUnreachable => "an admission source was unavailable; see `causeway cluster status`",
             Self::DaemonUnknown => "the node's tailscaled does not know the key; check that the ACLs let it see the machine",
             Self::DaemonStatus => "tailscaled returned an error; see `causeway cluster status`",
             Self::DaemonUnreachable => "tailscaled was unreachable; see `causeway cluster status`",
@@ -145,6 +152,12 @@ impl Denial {
     pub const fn is_outage(self) -> bool {
         !matches!(self, Self::NotListed | Self::Listed | Self::UrlDenied | Self::DaemonUnknown)
     }
+}
+
+/// A hash that is the same on every node and in every release.
+fn digest(parts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> u64 {
+    let hash = parts.into_iter().fold(Sha256::new(), |hash, part| hash.chain_update(Sha256::digest(part))).finalize();
+    u64::from_be_bytes(std::array::from_fn(|index| hash[index]))
 }
 
 /// The unknown client about which probes ask.

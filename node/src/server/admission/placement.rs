@@ -78,7 +78,9 @@ pub(super) async fn place(
             Some(previous) if previous > index => drop(timeout(Duration::ZERO, answered).await),
             _ => drop(timeout(HEAD_START, answered).await),
         }
-        if answers.first_approval().is_some() {
+        // An outage of its own network must not move the client to a later one.
+        let is_stranded = previous == Some(index) && !answers.decisions[index].is_some_and(Decision::is_refusal);
+        if is_stranded || answers.first_approval().is_some() {
             break;
         }
     }

@@ -6,15 +6,17 @@ use std::time::Duration;
 
 use causeway_proto::checks::Finding;
 use causeway_proto::key::NodePublic;
-use causeway_proto::network::{DEFAULT_NETWORK, NetworkId};
+use causeway_proto::network::NetworkId;
 use causeway_rpc::wire::peer;
+use causeway_rpc::wire::policy::NetworkDigest;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::cache::{Generations, REMEMBERED_MAX};
-use super::config::{self, AdmissionSection};
+use super::approvals::Approvals;
+use super::config;
+use super::generations::{Generations, REMEMBERED_MAX};
 use super::list::KeyList;
 use super::metrics::AdmissionMetrics;
 use super::placement::place;
@@ -35,6 +37,7 @@ pub struct Policy {
     networks: Arc<Networks>,
     /// The network that each client was last assigned to. Unused while there is only one.
     assigned: Mutex<Generations<NodePublic, NetworkId>>,
+    pub(crate) approvals: Arc<Approvals>,
     /// Raised whenever a decision may differ from the last one.
     generation: watch::Sender<u64>,
     refusals: Mutex<Refusals>,
@@ -72,6 +75,7 @@ impl Policy {
             rules: watch::Sender::default(),
             networks,
             assigned: Mutex::new(Generations::with_max(REMEMBERED_MAX)),
+            approvals: Arc::default(),
             generation: watch::Sender::new(0),
             refusals: Mutex::new(Refusals { lines: TokenBucket::new(REFUSAL_LINES, now()), suppressed: 0 }),
             metrics: AdmissionMetrics::default(),
@@ -89,28 +93,33 @@ impl Policy {
     }
 
     fn configure(&self, config: &config::Admission) {
-        let (before, lists_in_use, list) = (self.rules(), &self.lists(), &config.networks);
-        let Self { metrics, runtime, tasks, .. } = self;
-        let parts = RuleParts { lifetimes: config.lifetimes, lists_in_use, metrics, runtime, tasks };
-        let rules = |name: &str, sources, definition: Option<&AdmissionSection>| {
-            let is_same =
-                |old: &&Arc<NetworkRules>| old.name == name && definition.is_some() && old.definition.as_ref() == definition;
-            before.all().find(is_same).cloned().unwrap_or_else(|| Arc::new(NetworkRules::new(name, sources, definition, &parts)))
-        };
-        let default = rules(DEFAULT_NETWORK, (&config.sources[..], config.fail_open), list.definition.as_ref());
-        let named: Vec<_> = list
-            .named
-            .iter()
-            .map(|named| rules(&named.settings.name, (&named.sources[..], false), Some(&named.definition)))
-            .collect();
+        let (rules, list) = (self.build(config, &self.approvals), &config.networks);
+        let configured = list.named.iter().map(|named| &named.settings).chain([&list.default]).map(|settings| {
+            (
+                settings,
+                rules.all().filter(|network| network.name == settings.name).flat_map(|network| network.rosters()).collect(),
+            )
+        });
+        self.networks.configure(&configured.collect::<Vec<_>>(), now());
+        self.rules.send_replace(Arc::new(rules));
+    }
 
-        let settings = list.named.iter().map(|named| &named.settings).chain([&list.default]);
-        let rosters = named.iter().chain([&default]).map(|network| network.rosters());
-        self.networks.configure(&settings.zip(rosters).collect::<Vec<_>>(), now());
+    /// The rules of `config`, which share their unchanged sources with those in force.
+    pub(super) fn build(&self, config: &config::Admission, approvals: &Arc<Approvals>) -> Rules {
+        let (networks_in_use, lists_in_use) = (&self.rules().all().cloned().collect::<Vec<_>>(), &self.lists());
+        let (Self { metrics, runtime, tasks, .. }, list) = (self, &config.networks);
+        let parts = RuleParts { lifetimes: config.lifetimes, lists_in_use, networks_in_use, approvals, metrics, runtime, tasks };
+        let rules = |settings, sources, definition| Arc::new(NetworkRules::new(settings, sources, definition, &parts));
+        let default = rules(&list.default, (&config.sources[..], config.fail_open), list.definition.as_ref());
+        let named = list.named.iter().map(|named| rules(&named.settings, (&named.sources[..], false), Some(&named.definition)));
+        let networks =
+            named.filter(|network| network.has_sources()).chain((!list.is_default_closed).then(|| Arc::clone(&default)));
+        Rules { networks: networks.collect(), default: Some(default), recheck: config.recheck }
+    }
 
-        let named = named.into_iter().filter(|network| network.has_sources());
-        let networks = named.chain((!list.is_default_closed).then(|| Arc::clone(&default))).collect();
-        self.rules.send_replace(Arc::new(Rules { networks, default: Some(default), recheck: config.recheck }));
+    /// Identifies each network's rules, for comparison with other nodes.
+    pub(crate) fn digests(&self) -> Vec<NetworkDigest> {
+        self.rules().digests()
     }
 
     /// Whether anybody is let in.
@@ -178,7 +187,8 @@ impl Policy {
         if rules.bans(&applicant.key) {
             return Err(Denial::Listed.into());
         }
-        let previous = self.assigned.lock().find(&applicant.key);
+        let member_of = rules.networks.iter().find(|network| network.has_member(applicant)).map(|network| network.id);
+        let previous = member_of.or_else(|| self.assigned.lock().find(&applicant.key));
         let network = place(&rules.networks, applicant, app_name, previous).await?;
         if rules.networks.len() > 1 {
             self.assign(applicant.key, network);
@@ -189,6 +199,7 @@ impl Policy {
     /// A decision may differ from now on.
     pub(super) fn changed(&self) {
         self.generation.send_modify(|generation| *generation += 1);
+        self.approvals.announce();
     }
 
     pub(super) fn changes(&self) -> watch::Receiver<u64> {
@@ -211,7 +222,7 @@ impl Policy {
         }
         let suppressed = Some(std::mem::take(&mut refusals.suppressed)).filter(|lines| *lines > 0);
         let network = network.and_then(|id| self.networks.get(id));
-        let network = network.as_ref().map(|network| network.name.as_str());
+        let network = network.map(|network| network.name());
         tracing::info!(client = %key.to_text(), machine, network, reason, suppressed, "{what}");
     }
 }
@@ -220,6 +231,22 @@ impl Rules {
     /// Each network that has rules, once.
     fn all(&self) -> impl Iterator<Item = &Arc<NetworkRules>> {
         self.networks.iter().filter(|network| network.id != NetworkId::DEFAULT).chain(&self.default)
+    }
+
+    pub(super) fn digests(&self) -> Vec<NetworkDigest> {
+        let digest = |network: &Arc<NetworkRules>| {
+            let is_closed = !self.networks.iter().any(|asked| asked.id == network.id);
+            NetworkDigest { name: network.name.clone(), digest: network.digest().wrapping_add(is_closed.into()) }
+        };
+        self.all().map(digest).collect()
+    }
+
+    pub(super) fn admits_strangers(&self) -> bool {
+        self.networks.iter().any(|network| network.admits_strangers())
+    }
+
+    pub(super) fn bans_app(&self, app_name: &str) -> bool {
+        self.default.iter().any(|default| default.denies_app(app_name))
     }
 
     /// Whether `admission.deny_file` has the key.
@@ -260,11 +287,11 @@ impl Admission for Policy {
     }
 
     fn denies_app(&self, app_name: &str) -> bool {
-        self.rules().default.iter().any(|default| default.denies_app(app_name))
+        self.rules().bans_app(app_name)
     }
 
     fn admits_strangers(&self) -> bool {
-        self.rules().networks.iter().any(|network| network.admits_strangers())
+        self.rules().admits_strangers()
     }
 
     fn generation(&self) -> u64 {

@@ -2,7 +2,7 @@
 
 mod health;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,21 +13,27 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
+use super::approvals::{Approvals, SourceAnswers};
 use super::cache::{Cached, Failure, Lifetimes};
-use super::config::{AdmissionSection, AdmissionSource};
+use super::config::{AdmissionSource, Definition};
 use super::devices::Devices;
 use super::list::{KeyList, ListKind};
 use super::metrics::AdmissionMetrics;
 use super::tailscaled::Tailscaled;
 use super::verify_url::VerifyUrl;
-use super::{Applicant, Decision, Denial};
+use super::{Applicant, Decision, Denial, digest};
+use crate::base::config::Problem;
 use crate::base::lifecycle::tasks::Tasks;
-use crate::dataplane::networks::SharedRoster;
+use crate::dataplane::networks::{NetworkSettings, SharedRoster};
 
 /// The most keys in [`NetworkRules::undecided`]. The periodic recheck covers any others.
 const UNDECIDED_MAX: usize = 131_072;
 
-#[derive(Debug)]
+/// How long a client counts as a member of the network that last admitted it, and how often that is recorded.
+const MEMBERSHIP_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
+const MEMBERSHIP_RENEWAL: Duration = Duration::from_secs(24 * 3600);
+
+#[derive(Clone, Debug)]
 enum Rule {
     /// The kind is the configured source's. It can differ from the list's, because [`KeyList::load`] parses any list as a deny list.
     List(ListKind, Arc<KeyList>),
@@ -49,6 +55,9 @@ pub(super) struct RuleParts<'a> {
     pub(super) lifetimes: Lifetimes,
     /// Lists that stay configured are kept, because they know more than a file that is invalid just now.
     pub(super) lists_in_use: &'a [Arc<KeyList>],
+    /// Networks whose services, with their caches, are kept if they stay configured.
+    pub(super) networks_in_use: &'a [Arc<NetworkRules>],
+    pub(super) approvals: &'a Arc<Approvals>,
     pub(super) metrics: &'a AdmissionMetrics,
     pub(super) runtime: &'a Handle,
     pub(super) tasks: &'a Tasks,
@@ -58,50 +67,120 @@ pub(super) struct RuleParts<'a> {
 pub(super) struct NetworkRules {
     pub(super) id: NetworkId,
     pub(super) name: String,
-    pub(super) definition: Option<AdmissionSection>,
+    pub(super) peers: Vec<String>,
+    definition: Option<Definition>,
+    /// Whether it took over the services of the rules before it.
+    pub(super) is_continued: bool,
     /// Whether its approval shows that a client is one of its own. An open network approves of anybody.
     pub(super) identifies_clients: bool,
     sources: Vec<Rule>,
     /// Clients that were assigned to a later network before this one had decided.
     undecided: Mutex<HashSet<NodePublic>>,
+    /// The keys that it has admitted and not refused since. They outlast approvals, and admit nobody.
+    members: SourceAnswers,
+    /// For each later network that admits clients of this one, such a client.
+    pub(super) overlaps: Mutex<BTreeMap<String, String>>,
 }
 
 impl NetworkRules {
     pub(super) fn new(
-        name: &str,
+        settings: &NetworkSettings,
         (sources, fail_open): (&[AdmissionSource], bool),
-        definition: Option<&AdmissionSection>,
+        definition: Option<&Definition>,
         parts: &RuleParts<'_>,
     ) -> Self {
-        let identifies = |source: &AdmissionSource| match source {
-            AdmissionSource::DenyFile(_) => false,
-            AdmissionSource::VerifyUrl { .. } => !fail_open,
-            _ => true,
+        let id = NetworkId::of(&settings.key);
+        let serves = |old: &Self| old.definition.as_ref().zip(definition).is_some_and(|(old, new)| old.serves(new));
+        let old = parts.networks_in_use.iter().find(|old| old.id == id && serves(old));
+        let rule = |source| {
+            let kept = old.and_then(|old| old.sources.iter().find(|rule| rule.is_service_of(source)));
+            kept.cloned().unwrap_or_else(|| Rule::new(source, fail_open, &settings.key, parts))
+        };
+        let (sources, definition) = match old.filter(|_| definition.is_some_and(|new| !new.unusable.is_empty())) {
+            // The sources in use know more than a file that is unusable just now.
+            Some(old) => (old.sources.clone(), old.definition.clone()),
+            None => (sources.iter().map(rule).collect(), definition.cloned()),
+        };
+        let identifies = |rule: &Rule| match rule {
+            Rule::List(kind, _) => *kind == ListKind::Allow,
+            Rule::VerifyUrl(_) => !fail_open,
+            Rule::Tailscaled(_) | Rule::Devices(_) => true,
         };
         Self {
-            id: NetworkId::of(name),
-            name: name.to_owned(),
-            definition: definition.cloned(),
+            id,
+            name: settings.name.clone(),
+            peers: settings.peers.clone(),
+            definition,
+            is_continued: old.is_some(),
             identifies_clients: sources.iter().any(identifies),
-            sources: sources.iter().map(|source| Rule::new(source, fail_open, parts)).collect(),
+            sources,
             undecided: Mutex::default(),
+            members: parts.approvals.of(&["members", &settings.key], MEMBERSHIP_LIFETIME),
+            overlaps: Mutex::default(),
         }
+    }
+
+    /// Why it admits nobody for now.
+    fn unusable_file(&self) -> Option<&Problem> {
+        self.definition.as_ref()?.unusable.first()
     }
 
     pub(super) fn has_sources(&self) -> bool {
-        !self.sources.is_empty()
+        !self.sources.is_empty() || self.unusable_file().is_some()
     }
 
     pub(super) fn admits_strangers(&self) -> bool {
-        self.deny_lists().count() == self.sources.len()
+        self.deny_lists().count() == self.sources.len() && self.unusable_file().is_none()
+    }
+
+    /// The same on nodes that admit the same clients to it. Paths and credentials may differ.
+    pub(super) fn digest(&self) -> u64 {
+        let url = self.definition.as_ref().and_then(|definition| definition.section.verify_url.split('?').next());
+        let sources = self.sources.iter().map(|rule| match rule {
+            Rule::List(ListKind::Deny, list) => list.digest().wrapping_neg(),
+            Rule::List(ListKind::Allow, list) => digest([list.digest().to_be_bytes()]),
+            Rule::VerifyUrl(_) => digest(url),
+            Rule::Tailscaled(daemon) => digest([daemon.label()]),
+            Rule::Devices(api) => digest([api.label()]),
+        });
+        sources.chain(self.peers.iter().map(|peer| digest([peer]))).fold(self.id.0.into(), u64::wrapping_add)
+    }
+
+    /// Whether it has admitted the client, on any node, and not refused it since.
+    pub(super) fn has_member(&self, applicant: Applicant) -> bool {
+        self.members.approval(applicant.anywhere()).is_some()
+    }
+
+    /// Whether it may admit the client, as far as that is known without asking a service.
+    pub(super) fn knows(&self, applicant: Applicant) -> bool {
+        let lists = |rule: &Rule| match rule {
+            Rule::List(kind, list) => *kind == ListKind::Allow && list.contains(&applicant.key),
+            Rule::Devices(api) => api.source().decide_by_list(&applicant.key) == Decision::Allow,
+            Rule::VerifyUrl(_) | Rule::Tailscaled(_) => false,
+        };
+        self.identifies_clients && (self.has_member(applicant) || self.sources.iter().any(lists))
+    }
+
+    /// Decides on a client, and records its membership.
+    pub(super) async fn judge(&self, applicant: Applicant, app_name: &str, occasion: Occasion) -> Decision {
+        let (decision, member) = (self.ask_sources(applicant, app_name, occasion).await, applicant.anywhere());
+        if !self.identifies_clients {
+            return decision;
+        }
+        match (decision, self.members.approval(member)) {
+            (Decision::Allow, age) if age.is_none_or(|age| age > MEMBERSHIP_RENEWAL) => self.members.approve(member),
+            (_, Some(_)) if decision.is_refusal() => self.members.deny(member.key),
+            _ => {}
+        }
+        decision
     }
 
     /// Asks every source in order until one denies. An outage is a denial too, but only if no other source denies.
-    pub(super) async fn judge(&self, applicant: Applicant, app_name: &str, occasion: Occasion) -> Decision {
+    async fn ask_sources(&self, applicant: Applicant, app_name: &str, occasion: Occasion) -> Decision {
         if self.denies_app(app_name) {
             return Decision::Deny(Denial::Listed);
         }
-        let mut decision = Decision::Allow;
+        let mut decision = self.unusable_file().map_or(Decision::Allow, |_| Decision::Deny(Denial::UrlUnreachable));
         for rule in &self.sources {
             match rule.decide(applicant, occasion).await {
                 Decision::Allow => {}
@@ -183,28 +262,44 @@ impl NetworkRules {
 }
 
 impl Rule {
-    fn new(source: &AdmissionSource, fail_open: bool, parts: &RuleParts<'_>) -> Self {
+    const fn is_service_of(&self, source: &AdmissionSource) -> bool {
+        matches!(
+            (self, source),
+            (Self::VerifyUrl(_), AdmissionSource::VerifyUrl { .. })
+                | (Self::Tailscaled(_), AdmissionSource::Tailscaled(_))
+                | (Self::Devices(_), AdmissionSource::TailscaleApi(_))
+        )
+    }
+
+    fn new(source: &AdmissionSource, fail_open: bool, network: &str, parts: &RuleParts<'_>) -> Self {
         let (lifetimes, metrics, runtime, tasks) =
             (parts.lifetimes, parts.metrics.clone(), parts.runtime.clone(), parts.tasks.clone());
         let list = |kind, list: &Arc<KeyList>| {
-            let same = parts.lists_in_use.iter().find(|used| (used.kind(), used.path()) == (list.kind(), list.path()));
+            let same = parts.lists_in_use.iter().find(|used| used.is_same_file(list));
             Self::List(kind, Arc::clone(same.unwrap_or(list)))
         };
+        let stored = |identity: &[&str]| parts.approvals.of(identity, lifetimes.stale);
         match source {
             AdmissionSource::AllowFile(file) => list(ListKind::Allow, file),
             AdmissionSource::DenyFile(file) => list(ListKind::Deny, file),
-            AdmissionSource::VerifyUrl { url, tls } => Self::VerifyUrl(Cached::new(
+            AdmissionSource::VerifyUrl { url, tls } => Self::VerifyUrl(Cached::with_stored(
                 VerifyUrl::new(url.clone(), fail_open, Arc::clone(tls), runtime, tasks),
                 lifetimes,
                 metrics,
+                stored(&["verify_url", &url.to_string()]),
             )),
-            AdmissionSource::Tailscaled(socket) => {
-                Self::Tailscaled(Cached::new(Tailscaled::new(socket.clone(), runtime, tasks), lifetimes, metrics))
-            }
+            AdmissionSource::Tailscaled(socket) => Self::Tailscaled(Cached::with_stored(
+                Tailscaled::new(socket.clone(), runtime, tasks),
+                lifetimes,
+                metrics,
+                stored(&["tailscaled", network]),
+            )),
             AdmissionSource::TailscaleApi(api) => {
                 // The device list is the cache of approvals.
-                let denials_only = Lifetimes { allow: Duration::ZERO, stale: Duration::ZERO, ..lifetimes };
-                Self::Devices(Cached::new(Devices::new(api.clone(), lifetimes, runtime, tasks), denials_only, metrics))
+                let denials_only = Lifetimes { allow: Duration::ZERO, ..lifetimes };
+                let stored = stored(&["tailscale_api", &api.base_url, &api.client_id]);
+                let devices = Devices::new(api.clone(), lifetimes, stored.clone(), runtime, tasks);
+                Self::Devices(Cached::with_stored(devices, denials_only, metrics, stored))
             }
         }
     }

@@ -32,8 +32,7 @@ const NOT_DELAYED: Duration = Duration::from_secs(4);
 const DEADLINE: Duration = Duration::from_secs(60);
 
 fn settings(text: &str) -> Result<config::Admission, String> {
-    let (data_dir, host_name, problems, listeners) = Default::default();
-    let mut check = Check { data_dir, host_name, standalone: true, has_mesh_key: false, files: Files::Here, problems, listeners };
+    let mut check = Check::new(Files::Here);
     let settings = check.section("admission", &toml::from_str::<AdmissionSection>(text).map_err(|error| error.to_string())?);
     check.problems.first().map_or(Ok(settings), |problem| Err(problem.to_string()))
 }
@@ -73,7 +72,7 @@ impl Node {
             .network_of(Applicant { key, source: Ipv4Addr::LOCALHOST.into() }, "")
             .await
             .map_err(|denied| denied.denial)?;
-        Ok(self.registry.networks().get(id).unwrap().name.clone())
+        Ok(self.registry.networks().get(id).unwrap().name())
     }
 
     async fn promptly(&self, key: NodePublic) -> String {

@@ -14,12 +14,15 @@ use rustls::ClientConfig;
 use tokio::runtime::Handle;
 
 use super::cache::{Failure, Source};
+use super::retry_after::RetryAfter;
 use super::{Applicant, Decision, Denial, STRANGER};
 use crate::base::http_client::{AskError, HttpClient, Transport, drain, read_body};
 use crate::base::lifecycle::tasks::Tasks;
 
 /// A question and its answer, connecting included.
 pub const VERIFY_URL_DEADLINE: Duration = Duration::from_secs(5);
+
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
 /// Asks a URL.
 #[derive(Debug)]
@@ -31,6 +34,7 @@ pub struct VerifyUrl {
     is_forbidding: AtomicBool,
     /// Whether it has answered for an unknown key with status 200, now or before a restart.
     conforms: AtomicBool,
+    retry_after: RetryAfter,
 }
 
 impl VerifyUrl {
@@ -43,6 +47,7 @@ impl VerifyUrl {
             client: HttpClient::new(Transport::Tcp { tls }, runtime, tasks),
             is_forbidding: AtomicBool::new(false),
             conforms: AtomicBool::new(false),
+            retry_after: RetryAfter::up_to(RETRY_AFTER_MAX),
         }
     }
 
@@ -64,19 +69,19 @@ impl VerifyUrl {
     }
 
     async fn post(&self, applicant: Applicant) -> Result<Result<Decision, Failure>, AskError> {
+        if let Some((_, status)) = self.retry_after.pause() {
+            return Ok(Err(failure_of(status)));
+        }
         let mut request = Request::new(Full::new(Bytes::from(admit_request(&applicant.key, applicant.source))));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = self.url.clone();
         let response = self.client.ask(request).await?;
+        self.retry_after.observe(&response);
         let status = response.status();
         self.is_forbidding.store(matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), Ordering::Relaxed);
         if status != StatusCode::OK {
             drain(response.into_body()).await;
-            return Ok(Err(if status.is_server_error() {
-                Failure::unclear(Denial::UrlFailing, format!("status {status}"))
-            } else {
-                Failure::unclear(Denial::UrlStatus, format!("unexpected HTTP status {status}"))
-            }));
+            return Ok(Err(failure_of(status)));
         }
         let enough = |read: &[u8]| read_admit_answer(read) != AdmitAnswer::Incomplete;
         let body = read_body(response.into_body(), ADMIT_ANSWER_LEN_MAX, enough).await?;
@@ -89,6 +94,14 @@ impl VerifyUrl {
                 Err(Failure::unclear(Denial::UrlAnswer, "the response neither allows nor denies the client".to_owned()))
             }
         })
+    }
+}
+
+fn failure_of(status: StatusCode) -> Failure {
+    if status.is_server_error() {
+        Failure::unclear(Denial::UrlFailing, format!("status {status}"))
+    } else {
+        Failure::unclear(Denial::UrlStatus, format!("unexpected HTTP status {status}"))
     }
 }
 

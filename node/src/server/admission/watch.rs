@@ -20,7 +20,7 @@ use crate::dataplane::clients::{ClientConnection, CloseReason, Registry};
 const LOOK_PERIOD: Duration = Duration::from_millis(500);
 
 /// Connected clients decided on at the same time: logins must find their turn between them.
-const RECHECKS_MAX: usize = 32;
+pub(super) const RECHECKS_MAX: usize = 32;
 
 /// How often a network is asked again about the clients that were assigned to a later one without its decision.
 const UNDECIDED_PERIOD: Duration = Duration::from_secs(1);
@@ -113,6 +113,16 @@ pub async fn clients(policy: Arc<Policy>, registry: Arc<Registry>, cancel: Cance
     }
 }
 
+pub(super) fn applicant(connection: &ClientConnection) -> Applicant {
+    Applicant { key: connection.facts().key, source: connection.facts().remote.ip().to_canonical() }
+}
+
+/// The client's name, or else its key.
+pub(super) fn name_of(connection: &ClientConnection) -> String {
+    let name = connection.meter.machine().map(|machine| String::from(machine.name)).filter(|name| !name.is_empty());
+    name.unwrap_or_else(|| connection.facts().key.to_text())
+}
+
 struct Recheck<'a> {
     policy: &'a Policy,
     registry: &'a Registry,
@@ -147,6 +157,7 @@ impl Recheck<'_> {
                     self.registry.connections().into_iter().partition(|connection| connection.network == network.id);
                 // A client may have been added to this network since it logged in.
                 others.into_iter().filter(is_later).for_each(|connection| network.note_undecided(connection.facts().key));
+                network.overlaps.lock().clear();
                 stream::iter(members).for_each_concurrent(RECHECKS_MAX, |member| self.recheck_member(network, member)).await;
                 sleep(self.rules.recheck).await;
             }
@@ -166,7 +177,19 @@ impl Recheck<'_> {
         match self.judge(network, &connection).await {
             // Connected clients stay while no source can be queried.
             Decision::Deny(denial) if !denial.is_outage() => self.disconnect(&connection, denial.label()),
-            Decision::Allow | Decision::Deny(_) => {}
+            Decision::Allow => self.note_overlaps(network, &connection).await,
+            Decision::Deny(_) => {}
+        }
+    }
+
+    /// Records the later networks that admit a client of `network` too, and are cut off from it.
+    async fn note_overlaps(&self, network: &NetworkRules, connection: &ClientConnection) {
+        for other in self.rules.networks.iter().skip_while(|other| other.id != network.id).skip(1) {
+            let is_connected = network.peers.contains(&other.name) || other.peers.contains(&network.name);
+            let is_news = !is_connected && !network.overlaps.lock().contains_key(&other.name);
+            if is_news && other.knows(applicant(connection)) && self.judge(other, connection).await == Decision::Allow {
+                network.overlaps.lock().insert(other.name.clone(), name_of(connection));
+            }
         }
     }
 
@@ -176,6 +199,7 @@ impl Recheck<'_> {
         if decision == Decision::Allow {
             self.policy.assign(key, network.id);
             self.disconnect(&connection, "network_changed");
+            self.note_overlaps(network, &connection).await;
         } else if decision.is_refusal() {
             network.note_decided(&key);
         } else {
@@ -185,9 +209,8 @@ impl Recheck<'_> {
     }
 
     async fn judge(&self, network: &NetworkRules, connection: &ClientConnection) -> Decision {
-        let applicant = Applicant { key: connection.facts().key, source: connection.facts().remote.ip().to_canonical() };
         self.policy.metrics().rechecked.inc();
-        network.judge(applicant, &connection.software.app_name, Occasion::Recheck).await
+        network.judge(applicant(connection), &connection.software.app_name, Occasion::Recheck).await
     }
 
     fn disconnect(&self, connection: &ClientConnection, reason: &'static str) {

@@ -6,6 +6,9 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+
 use super::files::{self, Files};
 use super::leaf::{Leaf, Validity};
 use super::{CertificateError, Pair, generate};
@@ -25,9 +28,7 @@ const CLOCK_MIN: Duration = Duration::from_secs(1_767_225_600);
 /// The certificate in `file`, made if there is none for these names that lasts. One that is replaced stays beside it.
 pub(super) fn kept(file: &Path, names: &[String], now: SystemTime) -> Result<Pair, CertificateError> {
     if let Some(pair) = stored(file)? {
-        let canonical = |name: &String| name.parse::<IpAddr>().map_or_else(|_| name.clone(), |address| address.to_string());
-        let wanted: BTreeSet<String> = names.iter().map(canonical).collect();
-        if Leaf::of(&pair.chain).is_some_and(|leaf| leaf.names() == wanted && lasts(&leaf.validity, now)) {
+        if Leaf::of(&pair.chain).is_some_and(|leaf| leaf.names() == canonical(names) && lasts(&leaf.validity, now)) {
             return Ok(pair);
         }
         let aside = file.with_added_extension("old");
@@ -42,6 +43,24 @@ pub(super) fn kept(file: &Path, names: &[String], now: SystemTime) -> Result<Pai
     let minted = generate::self_signed(names)?;
     files::write_private(FIELD, file, &minted.to_pem())?;
     Ok(minted.into_pair())
+}
+
+fn canonical(names: &[String]) -> BTreeSet<String> {
+    names.iter().map(|name| name.parse::<IpAddr>().map_or_else(|_| name.clone(), |address| address.to_string())).collect()
+}
+
+/// Checks that a node with these names would keep the certificate in `pem`.
+pub(crate) fn check_names(pem: &[u8], names: &[String]) -> Result<(), String> {
+    let chain = Vec::from_iter(CertificateDer::from_pem_slice(pem));
+    let found = Leaf::of(&chain).map(|leaf| leaf.names()).unwrap_or_default();
+    if found == canonical(names) {
+        return Ok(());
+    }
+    Err(format!(
+        "the certificate is for {}, but the node's [advertise] has {}",
+        Vec::from_iter(found).join(", "),
+        names.join(", ")
+    ))
 }
 
 /// Checks that an existing `file` can be loaded.

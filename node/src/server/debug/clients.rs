@@ -236,7 +236,7 @@ impl Client {
             tx_pkts: traffic.packets_sent.packets(),
             tx_bytes: traffic.packets_sent.bytes(),
             senders: traffic.unique_senders(),
-            network: connection.meter.network.name.clone(),
+            network: connection.meter.network.name(),
             machine: machine.name.into(),
             user: machine.user.into(),
         }

@@ -71,7 +71,7 @@ impl NetworksService {
         let key = key.as_bytes().to_vec().into();
         Client {
             machine: Some(networks::Machine { key, id: id.to_string(), name: name.to_string(), user: user.to_string() }),
-            network: network.name.clone(),
+            network: network.name(),
             peers: network.peers(),
             node: self.name.clone(),
             ..Client::default()

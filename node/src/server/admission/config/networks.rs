@@ -2,16 +2,19 @@
 
 use causeway_proto::network::{DEFAULT_NETWORK, NetworkId};
 
-use super::{AdmissionSection, AdmissionSource, SourceName};
-use crate::base::config::{Check, section};
+use super::{AdmissionSection, AdmissionSource, SourceName, embedded};
+use crate::base::config::{Check, Problem, section};
 use crate::dataplane::limits::config::check_bit_rate;
 use crate::dataplane::networks::NetworkSettings;
+use crate::server::admission::digest;
 
 const NAME_LEN_MAX: usize = 32;
 
 section! {
     pub struct NetworkSection {
         name: String;
+        /// Identifies the network between nodes and in usage records, so that it can be renamed. Empty: its name.
+        id: String;
         /// These mean the same as in `[admission]`. The sources are those that are set.
         allow_file: String;
         deny_file: String;
@@ -28,6 +31,36 @@ section! {
     }
 }
 
+impl NetworkSection {
+    pub(super) fn id(&self) -> &str {
+        if self.id.is_empty() { &self.name } else { &self.id }
+    }
+}
+
+/// All that a network's services depend on. While it stays the same, they keep their caches.
+#[derive(Debug, Clone)]
+pub(crate) struct Definition {
+    pub(crate) section: AdmissionSection,
+    /// A digest of the CA and the secret that a policy embeds.
+    credentials: u64,
+    /// Files that could not be used. Their sources are missing, so the network must admit nobody.
+    pub(crate) unusable: Vec<Problem>,
+}
+
+impl Definition {
+    /// Call this once the sources of `section` are checked.
+    fn new(section: AdmissionSection, check: &mut Check) -> Self {
+        let files = [&section.verify_url_ca_file, &section.tailscale_client_secret_file];
+        let credentials = digest(files.into_iter().filter_map(|name| embedded(check, name)?.ok()));
+        Self { section, credentials, unusable: check.tolerated.as_mut().map(std::mem::take).unwrap_or_default() }
+    }
+
+    /// Whether sources that were built from `self` serve `new` as well.
+    pub(crate) fn serves(&self, new: &Self) -> bool {
+        self.unusable.is_empty() && (&self.section, self.credentials) == (&new.section, new.credentials)
+    }
+}
+
 /// What `[admission]` says about networks, apart from the sources of the default one.
 #[derive(Debug, Clone, Default)]
 pub struct NetworkList {
@@ -36,8 +69,8 @@ pub struct NetworkList {
     pub(crate) default: NetworkSettings,
     /// The default network admits no DERP client.
     pub(crate) is_default_closed: bool,
-    /// As [`NamedNetwork::definition`], for the default network.
-    pub(crate) definition: Option<AdmissionSection>,
+    /// Of the default network.
+    pub(crate) definition: Option<Definition>,
 }
 
 #[derive(Debug, Clone)]
@@ -45,18 +78,18 @@ pub(crate) struct NamedNetwork {
     pub(crate) settings: NetworkSettings,
     /// None: it has only tunnel and quicpipe clients.
     pub(crate) sources: Vec<AdmissionSource>,
-    /// All that its sources depend on. While it stays the same, a reload keeps their caches.
-    pub(crate) definition: AdmissionSection,
+    pub(crate) definition: Definition,
 }
 
 impl AdmissionSection {
     pub(super) fn network_list(&self, check: &mut Check) -> NetworkList {
+        let section =
+            Self { networks: Vec::new(), default_network: true, connections: 0, rate_bits_per_second: 0, ..self.clone() };
+        let definition = Definition::new(section, check);
         check.list_len("admission.networks", self.networks.len());
         let named = self.networks.iter().enumerate().map(|(index, network)| self.named_network(index, network, check)).collect();
         let (connections_max, rate) = (self.connections, self.rate_bits_per_second);
         let bytes_per_second = check_bit_rate(check, "admission.rate_bits_per_second", rate);
-        let definition =
-            Self { networks: Vec::new(), default_network: true, connections: 0, rate_bits_per_second: 0, ..self.clone() };
         NetworkList {
             named,
             default: NetworkSettings { connections_max, bytes_per_second, ..NetworkSettings::default() },
@@ -67,8 +100,11 @@ impl AdmissionSection {
 
     fn named_network(&self, index: usize, network: &NetworkSection, check: &mut Check) -> NamedNetwork {
         let at = format!("admission.networks[{index}]");
-        if let Some(problem) = name_problem(&network.name, &self.networks[..index]) {
+        let earlier = self.networks[..index].iter();
+        if let Some(problem) = name_problem(&network.name, earlier.clone().map(|other| &*other.name)) {
             check.wrong(&format!("{at}.name"), problem);
+        } else if let Some(problem) = name_problem(network.id(), earlier.map(NetworkSection::id)) {
+            check.wrong(&format!("{at}.id"), problem);
         }
         let is_known = |peer: &&String| *peer == DEFAULT_NETWORK || self.networks.iter().any(|other| other.name == **peer);
         for peer in network.peers.iter().filter(|peer| !is_known(peer)) {
@@ -84,12 +120,13 @@ impl AdmissionSection {
             check.wrong(&format!("{at}.deny_file"), problem);
         }
         let settings = NetworkSettings {
+            key: network.id().to_owned(),
             name: network.name.clone(),
             connections_max: network.connections,
             bytes_per_second: check_bit_rate(check, &format!("{at}.rate_bits_per_second"), network.rate_bits_per_second),
             peers: network.peers.clone(),
         };
-        NamedNetwork { settings, sources: definition.checked_sources(&at, check), definition }
+        NamedNetwork { settings, sources: definition.checked_sources(&at, check), definition: Definition::new(definition, check) }
     }
 
     /// The `[admission]` section that has the sources of `network`, files first.
@@ -121,7 +158,7 @@ impl AdmissionSection {
     }
 }
 
-fn name_problem(name: &str, earlier: &[NetworkSection]) -> Option<String> {
+fn name_problem<'a>(name: &str, mut earlier: impl Iterator<Item = &'a str>) -> Option<String> {
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if !(1..=NAME_LEN_MAX).contains(&name.len()) || !name.chars().all(is_allowed) {
         return Some(format!("invalid name {name:?}: expected 1 to {NAME_LEN_MAX} characters of a-z, 0-9 and `-`"));
@@ -129,6 +166,6 @@ fn name_problem(name: &str, earlier: &[NetworkSection]) -> Option<String> {
     if name == DEFAULT_NETWORK {
         return Some("\"default\" is the network of [admission] itself: choose another name".to_owned());
     }
-    let same = earlier.iter().find(|other| NetworkId::of(&other.name) == NetworkId::of(name));
-    same.map(|other| format!("conflicts with the earlier network {:?}: choose another name", other.name))
+    let same = earlier.find(|other| NetworkId::of(other) == NetworkId::of(name));
+    same.map(|other| format!("conflicts with the earlier network {other:?}: choose another name"))
 }

@@ -21,33 +21,37 @@ pub(super) struct BadLines {
     count: usize,
     /// Every run of digits in them.
     runs: HashSet<[u8; TELLING_DIGITS]>,
-    /// One of them does not show for whom it stands.
-    any: bool,
+    /// One of them does not show which key it stands for.
+    pub(super) is_vague: bool,
+    /// The file ends within a key, so further lines may be missing.
+    pub(super) is_truncated: bool,
 }
 
 impl BadLines {
     /// None yet; the first will be line `first`, which is `why`.
     pub(super) fn first(first: usize, why: TypedKeyError) -> Self {
-        Self { first, why, count: 0, runs: HashSet::new(), any: false }
+        Self { first, why, count: 0, runs: HashSet::new(), is_vague: false, is_truncated: false }
     }
 
-    /// Notes a line; `is_cut`: further ones may be missing after it.
-    pub(super) fn add(&mut self, line: &str, why: TypedKeyError, is_cut: bool) {
+    /// Records a line. `is_last`: no line break follows it.
+    pub(super) fn add(&mut self, line: &str, why: TypedKeyError, is_last: bool) {
         self.count += 1;
-        // The digits of another key say nothing about the one that was meant, and those of a secret are kept nowhere.
-        self.any |= is_cut || why != TypedKeyError::NoKey;
-        if self.any {
+        // The digits of another kind of key say nothing, and those of a secret are kept nowhere.
+        if why != TypedKeyError::NoKey || self.runs.len() > RUNS_MAX {
+            self.is_vague = true;
             return;
         }
         let line = line.to_ascii_lowercase();
+        let before_digits = line.trim_end_matches(|c: char| c.is_ascii_hexdigit());
+        self.is_truncated |= is_last && (before_digits.ends_with("nodekey:") || "nodekey:".starts_with(before_digits));
         let mut runs = line.as_bytes().array_windows().filter(|run| run.iter().all(u8::is_ascii_hexdigit)).copied().peekable();
-        self.any = runs.peek().is_none() || self.runs.len() > RUNS_MAX;
-        self.runs.extend(runs);
+        self.is_vague |= runs.peek().is_none();
+        self.runs.extend(runs.take(RUNS_MAX));
     }
 
-    /// Whether one of them may be what is left of this key's line.
-    pub(super) fn may_stand_for(&self, key: &NodePublic) -> bool {
-        self.any || key.to_untyped_hex().as_bytes().array_windows::<TELLING_DIGITS>().any(|run| self.runs.contains(run))
+    /// Whether one of them has a part of this key.
+    pub(super) fn resembles(&self, key: &NodePublic) -> bool {
+        key.to_untyped_hex().as_bytes().array_windows::<TELLING_DIGITS>().any(|run| self.runs.contains(run))
     }
 
     /// Names the first of them.

@@ -84,7 +84,7 @@ fn a_changed_file_is_noticed_once_and_a_bad_one_changes_nothing() {
 }
 
 #[test]
-fn beside_a_bad_line_what_is_new_holds_and_nobody_is_struck_off_by_accident() {
+fn valid_lines_apply_beside_an_invalid_one_and_kept_keys_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("keys");
     let [stays, slips, goes, new] = keys();
@@ -109,8 +109,13 @@ fn beside_a_bad_line_what_is_new_holds_and_nobody_is_struck_off_by_accident() {
             let (has_changed, result) = list.reload();
             let error = result.unwrap_err().to_string();
             assert!(has_changed && error.contains("keys, line 3: expected"), "{error}");
-            assert!([stays, slips, new].iter().all(|key| list.contains(key)), "{bad}");
-            assert_eq!(list.contains(&goes), !shows, "{bad}");
+            let keeps_all = !shows && (kind == ListKind::Deny || !bad.ends_with('\n'));
+            assert_eq!(
+                [stays, new, slips, goes].map(|key| list.contains(&key)),
+                [true, true, shows || keeps_all, keeps_all],
+                "{bad}"
+            );
+            assert_eq!(list.warning().unwrap().contains("not in the file"), shows || keeps_all, "{bad}");
             // Mended: what it says is what counts.
             fs::write(&path, lines(&[stays])).unwrap();
             assert!(list.reload().1.is_ok() && list.len() == 1);

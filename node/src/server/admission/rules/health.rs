@@ -45,15 +45,25 @@ impl NetworkRules {
 
     /// A finding for each source that does not work as configured.
     pub(in crate::server::admission) fn findings(&self) -> impl Iterator<Item = Finding> {
-        self.sources.iter().filter_map(|rule| self.describe(rule)).map(|(severity, text)| Finding {
+        let unusable = |problem| {
+            (Severity::Failure, format!("its clients are refused: {problem}; correct the file, which reloads automatically"))
+        };
+        let faults = self.sources.iter().filter_map(|rule| self.describe(rule)).chain(self.unusable_file().map(unusable));
+        let overlaps = self.overlaps.lock().clone().into_iter().map(|(other, client)| {
+            let name = &self.name;
+            Code::NetworksOverlap
+                .of_fleet(format!("networks {name} and {other} both admit {client}, which therefore reaches only {name}"))
+        });
+        let finding = |(severity, text)| Finding {
             severity,
             ..Code::AdmissionUnavailable.of_fleet(format!("network {}: {text}", self.name))
-        })
+        };
+        faults.map(finding).chain(overlaps)
     }
 
     /// The state of each source.
     pub(in crate::server::admission) fn states(&self) -> impl Iterator<Item = Admission> {
-        self.sources.iter().map(|rule| match rule {
+        let states = self.sources.iter().map(|rule| match rule {
             _ if matches!(self.describe(rule), Some((Severity::Failure, _))) => Admission::Unverified,
             Rule::VerifyUrl(url) if !url.has_decided() && !url.source().is_forbidding() => Admission::Pending,
             Rule::Tailscaled(daemon) if !daemon.has_decided() => Admission::Pending,
@@ -61,7 +71,8 @@ impl NetworkRules {
             // An idle node notices its outage only minutes later.
             Rule::Devices(_) => Admission::Unverified,
             Rule::List(..) | Rule::VerifyUrl(_) | Rule::Tailscaled(_) => Admission::Verified,
-        })
+        });
+        states.chain(self.unusable_file().map(|_| Admission::Unverified))
     }
 
     fn describe(&self, rule: &Rule) -> Option<(Severity, String)> {
@@ -115,6 +126,8 @@ impl NetworkRules {
                 let (Failure { why, .. }, devices) = (api.outage()?, api.source());
                 let effect = if devices.has_list() {
                     "the last list of devices holds, and new clients are refused"
+                } else if api.has_approvals() {
+                    refusal(api)
                 } else {
                     "all logins are refused"
                 };

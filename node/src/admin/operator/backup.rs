@@ -1,0 +1,178 @@
+//! The `Backup` service: exports the fleet's secrets and the nodes' key files, sealed, and puts them back.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use causeway_control::on_disk;
+use causeway_proto::id::NodeId;
+use causeway_rpc::policy::MESSAGE_LEN_MAX;
+use causeway_rpc::wire::backup::backup_client::BackupClient;
+use causeway_rpc::wire::backup::backup_server::{Backup, BackupServer};
+use causeway_rpc::wire::backup::{ExportRequest, Exported, Restoration, RestoreRequest, Restored};
+use causeway_rpc::wire::policy::Missing;
+use causeway_secret_file::atomic_file::{self, Mode};
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status};
+use zeroize::Zeroizing;
+
+use super::policy::sort_out;
+use super::{OperatorParts, asked_by, audit};
+use crate::admin::fanout::{BULK, OtherNodes};
+use crate::server::certificates::self_signed;
+
+const CERTIFICATE: &str = "certificate";
+
+/// The keys that a node generates itself, and that its clients pin.
+#[derive(Debug)]
+pub(crate) struct KeyFiles {
+    /// The self-signed one, and the names that it must have.
+    pub(crate) certificate: Option<(PathBuf, Vec<String>)>,
+    pub(crate) relay_key: PathBuf,
+    pub(crate) server_key: Option<PathBuf>,
+    /// What seals them, on a node without a mesh key.
+    pub(crate) standalone_key: Option<PathBuf>,
+    /// Cancelled once one is replaced. The node then restarts.
+    pub(crate) replaced: CancellationToken,
+}
+
+impl KeyFiles {
+    fn by_kind(&self) -> impl Iterator<Item = (&'static str, &PathBuf)> {
+        let certificate = self.certificate.as_ref().map(|(file, _)| file);
+        let all = [(CERTIFICATE, certificate), ("relay key", Some(&self.relay_key)), ("server key", self.server_key.as_ref())];
+        all.into_iter().filter_map(|(kind, file)| Some((kind, file?)))
+    }
+
+    /// Returns whether the file has changed. The old one stays beside it. Blocks.
+    fn replace(&self, kind: &str, value: &[u8]) -> Result<bool, String> {
+        // A node that now gets its certificate elsewhere has no use for the old one.
+        let Some((_, file)) = self.by_kind().find(|(known, _)| *known == kind) else { return Ok(false) };
+        if let (CERTIFICATE, Some((_, names))) = (kind, &self.certificate) {
+            self_signed::check_names(value, names)?;
+        }
+        let write = |file: &PathBuf, bytes: &[u8]| {
+            atomic_file::replace(file, bytes, Mode::Masked(0o600)).map_err(|error| format!("{}: {error}", file.display()))
+        };
+        match std::fs::read(file).map(Zeroizing::new) {
+            Ok(old) if **old == *value => return Ok(false),
+            Ok(old) => write(&file.with_added_extension("old"), &old)?,
+            Err(_) => {}
+        }
+        write(file, value).map(|()| true)
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct BackupService {
+    pub(crate) files: Arc<KeyFiles>,
+    pub(crate) others: OtherNodes,
+}
+
+impl BackupService {
+    /// On the mesh port, it answers for this node only.
+    pub(crate) fn server(self, parts: Arc<OperatorParts>, is_mesh: bool) -> BackupServer<Serving> {
+        BackupServer::new(Serving { files: self.files, others: self.others, parts, is_mesh })
+            .max_decoding_message_size(MESSAGE_LEN_MAX)
+    }
+}
+
+pub(crate) struct Serving {
+    files: Arc<KeyFiles>,
+    others: OtherNodes,
+    parts: Arc<OperatorParts>,
+    is_mesh: bool,
+}
+
+impl Serving {
+    fn export_files(&self) -> Exported {
+        let mut exported = Exported::default();
+        for (kind, file) in self.files.by_kind() {
+            match on_disk(|| std::fs::read(file)).map(Zeroizing::new) {
+                Ok(value) => exported.items.push(self.parts.admin.seal_item(kind, &value)),
+                Err(error) if error.kind() == io::ErrorKind::NotFound && *file == self.files.relay_key => {}
+                Err(error) => {
+                    exported.missing.push(Missing { node: self.parts.name_of(""), why: format!("{}: {error}", file.display()) })
+                }
+            }
+        }
+        exported
+    }
+
+    fn unseal(&self, restoration: &Restoration) -> Result<Vec<Zeroizing<Vec<u8>>>, Status> {
+        self.parts
+            .admin
+            .unseal_items(restoration)
+            .ok_or_else(|| Status::data_loss("it was sealed with another key, or is damaged"))
+    }
+
+    fn restore_files(&self, RestoreRequest { restoration, signed }: RestoreRequest, from: NodeId) -> Result<Restored, Status> {
+        if self.files.replaced.is_cancelled() {
+            return Err(Status::unavailable("it has not restarted yet"));
+        }
+        let (restoration, mut replaced) = (restoration.unwrap_or_default(), Vec::new());
+        self.parts.admin.signed(signed).authorise_restoration(&restoration, from)?;
+        let name = self.parts.name_of("");
+        let mut items = restoration.items.iter().zip(self.unseal(&restoration)?).filter(|(item, _)| item.node == name);
+        let done = items.try_for_each(|(item, value)| {
+            on_disk(|| self.files.replace(&item.kind, &value)).map(|is_new| replaced.extend(is_new.then(|| item.kind.clone())))
+        });
+        if !replaced.is_empty() {
+            self.files.replaced.cancel();
+        }
+        done.map(|()| Restored { replaced }).map_err(Status::failed_precondition)
+    }
+
+    /// Restores the items of the node of this name, or of the fleet if that is empty.
+    async fn restore_at(&self, node: &str, request: RestoreRequest) -> Result<Restored, Status> {
+        if node.is_empty() {
+            let restoration = request.restoration.unwrap_or_default();
+            self.unseal(&restoration)?;
+            self.parts.admin.signed(request.signed).restore(restoration).await?;
+            return Ok(Restored::default());
+        }
+        let (own, nodes) = (self.parts.status.own(), self.others.all());
+        if node == self.parts.name_of("") {
+            return self.restore_files(request, own);
+        }
+        let target = nodes.others().find(|other| other.record.name == node && other.admitted && self.others.is_up(other));
+        let channel = target.and_then(|target| self.others.peers.channel(target.id(), BULK.0).ok());
+        let mut client = BackupClient::new(channel.ok_or_else(|| Status::not_found("no running member has this name"))?);
+        let answer = tokio::time::timeout(BULK.1, client.restore(request)).await.map_err(|_| Status::unavailable("timed out"))?;
+        answer.map(Response::into_inner).map_err(|status| Status::new(status.code(), status.message()))
+    }
+}
+
+#[tonic::async_trait]
+impl Backup for Serving {
+    async fn export(&self, request: Request<ExportRequest>) -> Result<Response<Exported>, Status> {
+        if self.is_mesh {
+            return self.others.member_behind(&request).map(|_| Response::new(self.export_files()));
+        }
+        let ask = |_, channel| async move { BackupClient::new(channel).export(ExportRequest {}).await };
+        let (answered, missing) = sort_out(self.others.ask(BULK, ask).await);
+        let key_file = self.files.standalone_key.as_ref().map(|file| file.display().to_string()).unwrap_or_default();
+        let mut all = Exported { items: Vec::new(), missing, key_file };
+        for part in [self.parts.admin.export(), self.export_files()].into_iter().chain(answered.into_iter().map(|(_, part)| part))
+        {
+            all.items.extend(part.items);
+            all.missing.extend(part.missing);
+        }
+        Ok(Response::new(all))
+    }
+
+    async fn restore(&self, request: Request<RestoreRequest>) -> Result<Response<Restored>, Status> {
+        if self.is_mesh {
+            let from = self.others.member_behind(&request)?;
+            return self.restore_files(request.into_inner(), from).map(Response::new);
+        }
+        let caller = asked_by(&self.parts, &request, request.get_ref().signed.as_ref());
+        let first = request.get_ref().restoration.as_ref().and_then(|restoration| restoration.items.first()).cloned();
+        let first = first.ok_or_else(|| Status::invalid_argument("field restoration: has no item"))?;
+        let restored = self.restore_at(&first.node, request.into_inner()).await?;
+        let what = if first.node.is_empty() { first.kind } else { restored.replaced.join(", ") };
+        if what.is_empty() {
+            return Ok(Response::new(restored));
+        }
+        audit::record_for(&first.node, &caller, "restore_backup", &what, Ok(Response::new(restored)))
+    }
+}

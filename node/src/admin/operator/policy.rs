@@ -1,0 +1,139 @@
+//! The `Policy` service: reads, previews and changes the fleet's policy.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use causeway_control::NodeEntry;
+use causeway_rpc::policy::MESSAGE_LEN_MAX;
+use causeway_rpc::wire::policy::policy_server::{Policy, PolicyServer};
+use causeway_rpc::wire::policy::{
+    Applied, ApplyPolicyRequest, AwaitRevisionRequest, Content, Draft, ExportRulesRequest, GetPolicyRequest, Missing, Plan,
+    Revision,
+};
+use tonic::{Request, Response, Status};
+
+use super::{OperatorParts, asked_by, audit};
+use crate::admin::fanout::{BULK, LOOKUP, Pace, answer_within};
+use crate::admin::policy::document::Document;
+use crate::admin::policy::{Enforcer, sync_client};
+
+/// For sending a draft to a node, which then asks its sources.
+const PREVIEW: Pace = (BULK.0, Duration::from_secs(60));
+/// For a node to enforce a committed revision.
+const SPREAD: Pace = (LOOKUP.0, Duration::from_secs(20));
+
+pub(super) struct PolicyService {
+    pub(super) parts: Arc<OperatorParts>,
+    pub(super) enforcer: Arc<Enforcer>,
+}
+
+impl PolicyService {
+    pub(super) fn server(self) -> PolicyServer<Self> {
+        PolicyServer::new(self).max_decoding_message_size(MESSAGE_LEN_MAX)
+    }
+
+    async fn commit(&self, ApplyPolicyRequest { draft, signed }: ApplyPolicyRequest) -> Result<(), Status> {
+        let draft = draft.ok_or_else(|| Status::invalid_argument("field draft: must be set"))?;
+        self.enforcer.interpret(self.enforcer.store.resolve(&draft)?).await.map_err(Status::invalid_argument)?;
+        Ok(self.parts.admin.signed(signed).apply_policy(draft).await?)
+    }
+}
+
+/// Each node's name and answer, and the nodes without one.
+pub(super) fn sort_out<T>(answers: Vec<(NodeEntry, Result<Response<T>, String>)>) -> (Vec<(String, T)>, Vec<Missing>) {
+    let (mut answered, mut missing) = (Vec::new(), Vec::new());
+    for (node, answer) in answers.into_iter().filter(|(node, _)| node.admitted) {
+        match answer {
+            Ok(answer) => answered.push((node.record.name, answer.into_inner())),
+            Err(why) => missing.push(Missing { node: node.record.name, why }),
+        }
+    }
+    (answered, missing)
+}
+
+#[tonic::async_trait]
+impl Policy for PolicyService {
+    async fn get_policy(&self, request: Request<GetPolicyRequest>) -> Result<Response<Revision>, Status> {
+        let store = &self.enforcer.store;
+        if self.parts.status.fleet_id().is_empty() {
+            return Err(Status::unavailable("this node has not joined a fleet yet"));
+        }
+        // A revision that cannot be unsealed can still be replaced.
+        let unreadable = |_| Revision { number: store.number(), ..Revision::default() };
+        let mut revision = store.committed(request.get_ref().previous.into()).unwrap_or_else(unreadable);
+        revision
+            .content
+            .iter_mut()
+            .flat_map(|content| &mut content.files)
+            .filter(|file| file.secret)
+            .for_each(|file| file.data = Bytes::new());
+        Ok(Response::new(revision))
+    }
+
+    async fn export_rules(&self, request: Request<ExportRulesRequest>) -> Result<Response<Content>, Status> {
+        if self.enforcer.store.committed(0).is_ok_and(|revision| revision.content.is_some_and(|content| !content.toml.is_empty()))
+        {
+            return Err(Status::failed_precondition("the fleet has a policy already: `causeway policy get` shows it"));
+        }
+        let exported = causeway_control::on_disk(|| self.enforcer.export());
+        let exported = audit::record(&asked_by(&self.parts, &request, None), "export_rules", "", exported);
+        exported.map(Response::new).map_err(|error| Status::failed_precondition(error.to_string()))
+    }
+
+    async fn plan_policy(&self, request: Request<Draft>) -> Result<Response<Plan>, Status> {
+        let Enforcer { store, others, .. } = &*self.enforcer;
+        let content = store.resolve(request.get_ref())?;
+        let current = store.committed(0).map(|revision| revision.content.unwrap_or_default());
+        if current.as_ref() == Ok(&content) {
+            return Ok(Response::new(Plan { unchanged: true, ..Plan::default() }));
+        }
+        let (nodes, current) = (others.all(), current.unwrap_or_default());
+        let document = Document::parse(&content).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let warnings = document.unused_overrides(&nodes.iter().map(|node| &node.record).collect::<Vec<_>>());
+        let changed_files =
+            content.files.iter().filter(|file| !current.files.contains(file)).map(|file| file.name.clone()).collect();
+        let ask = |_, channel| {
+            let content = content.clone();
+            async move { sync_client(channel).preview(content).await }
+        };
+        let (own, answers) = tokio::join!(self.enforcer.preview(content.clone()), others.ask(PREVIEW, ask));
+        if !own.invalid.is_empty() {
+            return Err(Status::invalid_argument(own.invalid));
+        }
+        let (answered, missing) = sort_out(answers);
+        let effects = answered.into_iter().map(|(_, effect)| effect).chain([own]).collect();
+        Ok(Response::new(Plan {
+            unchanged: false,
+            changed_files,
+            effects,
+            missing,
+            warnings,
+            raises_level: store.raises_level(),
+        }))
+    }
+
+    async fn apply_policy(&self, request: Request<ApplyPolicyRequest>) -> Result<Response<Applied>, Status> {
+        let caller = asked_by(&self.parts, &request, request.get_ref().signed.as_ref());
+        let Draft { base, content } = request.get_ref().draft.clone().unwrap_or_default();
+        let (number, action) = (base.saturating_add(1), if content.is_some() { "apply_policy" } else { "undo_policy" });
+        let committed = self.commit(request.into_inner()).await;
+        drop(audit::record(
+            &caller,
+            action,
+            &format!("revision={number}"),
+            committed.as_ref().map_err(|status| status.message().to_owned()),
+        ));
+        committed?;
+        let here = async {
+            self.enforcer.reach(number).await;
+            Ok(Response::new(Default::default()))
+        };
+        let ask = |_, channel| async move { sync_client(channel).await_revision(AwaitRevisionRequest { number }).await };
+        let (own, mut answers) = tokio::join!(answer_within(SPREAD.1, here), self.enforcer.others.ask(SPREAD, ask));
+        let nodes = self.enforcer.others.all();
+        answers.extend(nodes.get(nodes.own()).map(|node| (node.clone(), own)));
+        let (answered, missing) = sort_out(answers);
+        Ok(Response::new(Applied { revision: number, in_force: answered.into_iter().map(|(node, _)| node).collect(), missing }))
+    }
+}

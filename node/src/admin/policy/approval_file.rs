@@ -1,0 +1,97 @@
+//! Keeps the answers of the admission sources in `DATA_DIR/approvals`.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use causeway_control::Status;
+use causeway_rpc::wire::policy::StoredAnswers;
+use causeway_secret_file::atomic_file::{self, Mode};
+use prost::Message;
+use sha2::{Digest, Sha256};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::TICK;
+use crate::base::lifecycle::clock::wall_clock_us;
+use crate::server::admission::approvals::{Approvals, Unsaved};
+
+const VERSION: u32 = 1;
+/// How long renewals stay unsaved. Losing one only makes an approval expire sooner.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
+/// New approvals are written no faster than this, on average.
+const BYTES_PER_SECOND: u64 = 256 << 10;
+
+#[derive(Clone)]
+pub(super) struct ApprovalFile {
+    path: PathBuf,
+    approvals: Arc<Approvals>,
+}
+
+impl ApprovalFile {
+    /// Imports the file into `approvals`. Blocks.
+    pub(super) fn load(data_dir: &Path, approvals: Arc<Approvals>) -> Self {
+        let path = data_dir.join("approvals");
+        match std::fs::read(&path).and_then(|bytes| decode(&bytes).ok_or_else(|| io::Error::other("the file is damaged"))) {
+            Ok(stored) => {
+                // A clock that was set back must not make them younger.
+                let age = Duration::from_micros(wall_clock_us().abs_diff(stored.written_at_us));
+                approvals.import(&stored.answers, age..age);
+                approvals.take_unsaved();
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => {
+                tracing::warn!(file = %path.display(), %error, "failed to load the stored approvals; starting without them")
+            }
+        }
+        Self { path, approvals }
+    }
+
+    /// Writes the file after changes, and once more when cancelled.
+    pub(super) async fn keep_current(self, status: Status, cancel: CancellationToken) {
+        let (mut unsaved, mut len, mut saved_at, mut pruned_at) = (Unsaved::Nothing, 0, Instant::now(), Instant::now());
+        let mut is_last = false;
+        while !is_last {
+            is_last = cancel.run_until_cancelled(status.tick(TICK)).await.is_none();
+            if pruned_at.elapsed() >= RENEWAL_INTERVAL {
+                self.approvals.prune();
+                pruned_at = Instant::now();
+            }
+            unsaved = unsaved.max(self.approvals.take_unsaved());
+            let pause = match unsaved {
+                Unsaved::Nothing => continue,
+                Unsaved::Renewals => RENEWAL_INTERVAL,
+                Unsaved::Approvals => Duration::from_secs(len / BYTES_PER_SECOND),
+                Unsaved::Denials => Duration::ZERO,
+            };
+            if is_last || saved_at.elapsed() >= pause {
+                let file = self.clone();
+                let saved = tokio::task::spawn_blocking(move || file.save(unsaved)).await.ok().flatten();
+                (unsaved, len) = saved.map_or((Unsaved::Renewals, len), |len| (Unsaved::Nothing, len));
+                saved_at = Instant::now();
+            }
+        }
+    }
+
+    /// Returns the length of the file. Blocks.
+    fn save(&self, unsaved: Unsaved) -> Option<u64> {
+        let body = StoredAnswers { version: VERSION, written_at_us: wall_clock_us(), answers: self.approvals.export(0).1 }
+            .encode_to_vec();
+        let Err(error) = atomic_file::replace(&self.path, &[&Sha256::digest(&body)[..], &body].concat(), Mode::Masked(0o600))
+        else {
+            return Some(body.len() as u64);
+        };
+        tracing::debug!(file = %self.path.display(), %error, "failed to store the approvals; retrying");
+        if unsaved == Unsaved::Denials {
+            // After a restart, the old file would admit a denied client.
+            drop(std::fs::remove_file(&self.path));
+        }
+        None
+    }
+}
+
+fn decode(bytes: &[u8]) -> Option<StoredAnswers> {
+    let (_, body) = bytes.split_first_chunk::<32>().filter(|(hash, body)| Sha256::digest(body)[..] == hash[..])?;
+    StoredAnswers::decode(body).ok().filter(|stored| stored.version == VERSION)
+}

@@ -1,0 +1,308 @@
+//! Puts the fleet's policy into force on this node, or else the node's own rules (`policy.md`).
+//!
+//! [`document`] interprets a revision. `peers` exchanges approvals with other nodes and compares their rules, and `approval_file`
+//! keeps the approvals across a restart.
+
+mod approval_file;
+pub(crate) mod document;
+mod peers;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use causeway_control::{Handles, PolicyStore, Status};
+use causeway_proto::checks::{Code, Finding, Severity};
+use causeway_rpc::wire::peer;
+use causeway_rpc::wire::policy::{Content, Effect, Revision};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+
+use super::fanout::OtherNodes;
+use crate::base::config::{Check, Files};
+use crate::base::lifecycle::file_stamp::FileStamp;
+use crate::base::lifecycle::tasks::Tasks;
+use crate::dataplane::clients::Registry;
+use crate::server::admission::Policy;
+use document::Document;
+pub(crate) use document::{Local, Rules};
+pub(crate) use peers::{PolicySyncService, sync_client};
+
+const TICK: Duration = Duration::from_secs(1);
+/// Every so many ticks, what has failed is tried again.
+const RETRY_TICKS: u32 = 5;
+
+/// What a node enforces, and why.
+#[derive(Clone, Debug)]
+pub(crate) struct Enforced {
+    pub(crate) rules: Rules,
+    /// Has the number 0 without a policy.
+    pub(crate) revision: Revision,
+    local: Local,
+    /// Whether admission follows the revision rather than the node's file.
+    sets_admission: bool,
+    /// Why the node has lost its policy. It then admits nobody, because its own rules may be open.
+    lost: Option<String>,
+    /// Of the node's own key lists, when the revision came into force.
+    list_stamps: Vec<FileStamp>,
+    /// The node's own sources were changed since.
+    is_edited: bool,
+}
+
+impl Enforced {
+    /// Blocks.
+    fn new(revision: Revision, local: Local) -> Result<Self, String> {
+        let content = revision.content.clone().unwrap_or_default();
+        let document = Document::parse(&content).map_err(|error| error.to_string())?;
+        let sets_admission = document.sets_admission();
+        let rules = document.rules(&content, &local, Files::Here).map_err(|error| error.to_string())?;
+        let list_stamps = local.section.overridable_lists().map(|list| FileStamp::of(Path::new(list))).collect();
+        Ok(Self { rules, revision, local, sets_admission, lost: None, list_stamps, is_edited: false })
+    }
+
+    fn lost(why: String, local: Local) -> Self {
+        let rules = Rules { admission: local.rules.admission.closed(), ..local.rules.clone() };
+        let (revision, sets_admission, list_stamps, is_edited) = Default::default();
+        Self { rules, revision, local, sets_admission, lost: Some(why), list_stamps, is_edited }
+    }
+
+    /// Why the node admits nobody.
+    fn closed_because(&self) -> Option<&str> {
+        let is_waiting = self.local.section.require_policy && !self.sets_admission;
+        self.lost.as_deref().or(is_waiting.then_some("`admission.require_policy` is set, and it has no policy with [admission]"))
+    }
+
+    /// Whether somebody has edited rules that the policy overrides, and may believe that they count.
+    fn has_ignored_edit(&self) -> bool {
+        let mut lists = self.local.section.overridable_lists().map(Path::new).zip(&self.list_stamps);
+        self.sets_admission && (self.is_edited || lists.any(|(list, stamp)| list.exists() && FileStamp::of(list) != *stamp))
+    }
+}
+
+#[derive(Debug, Default)]
+struct Faults {
+    /// The ID of a committed revision that this node cannot use, and why.
+    rejected: Option<(u64, String)>,
+    unstored: Option<String>,
+    /// How this node's rules differ from those of the others.
+    difference: Option<String>,
+}
+
+pub(crate) struct Enforcer {
+    pub(crate) admission: Arc<Policy>,
+    pub(crate) store: PolicyStore,
+    pub(crate) others: OtherNodes,
+    status: Status,
+    clients: Arc<Registry>,
+    enforced: watch::Sender<Arc<Enforced>>,
+    /// Held from reading `enforced` until it is replaced.
+    changing: Mutex<()>,
+    faults: Mutex<Faults>,
+}
+
+impl Enforcer {
+    /// Enforces the stored policy from the start, and follows the fleet's.
+    pub(crate) fn start(
+        local: Local,
+        data_dir: &Path,
+        control: &Handles,
+        clients: &Arc<Registry>,
+        runtime: &Handle,
+        tasks: &Tasks,
+    ) -> Arc<Self> {
+        let store = control.admin.policy_store();
+        let stored = store.load().and_then(|revision| Enforced::new(revision, local.clone()));
+        let enforced = stored.unwrap_or_else(|why| Enforced::lost(why, local));
+        let enforcer = Arc::new(Self {
+            admission: Policy::with_networks(
+                &enforced.rules.admission,
+                Arc::clone(clients.networks()),
+                runtime.clone(),
+                tasks.clone(),
+            ),
+            store,
+            others: OtherNodes::new(control),
+            status: control.status.clone(),
+            clients: Arc::clone(clients),
+            enforced: watch::Sender::new(Arc::new(enforced)),
+            changing: Mutex::default(),
+            faults: Mutex::default(),
+        });
+        enforcer.take_successor();
+        let approvals = approval_file::ApprovalFile::load(data_dir, Arc::clone(&enforcer.admission.approvals));
+        tasks.spawn_on(runtime, approvals.keep_current(control.status.clone(), tasks.cancel.clone()));
+        let (this, cancel) = (Arc::clone(&enforcer), tasks.cancel.clone());
+        tasks.spawn_on(runtime, async move {
+            cancel.run_until_cancelled(futures::future::join3(this.follow_log(), this.keep_copy(), peers::follow(&this))).await;
+        });
+        enforcer
+    }
+
+    pub(crate) fn enforced(&self) -> Arc<Enforced> {
+        Arc::clone(&self.enforced.borrow())
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Enforced>> {
+        self.enforced.subscribe()
+    }
+
+    fn enforce(&self, new: Enforced) {
+        self.admission.set(&new.rules.admission);
+        self.enforced.send_replace(Arc::new(new));
+        self.admission.approvals.announce();
+    }
+
+    /// Applies a change of the node's own file. Blocks.
+    pub(crate) fn set_local(&self, local: Local) {
+        let _changing = self.changing.lock();
+        let old = self.enforced();
+        let is_edited =
+            local.section.identifies_clients() && (old.is_edited || !local.section.has_sources_of(&old.local.section));
+        let new = old.lost.clone().map_or_else(|| Enforced::new(old.revision.clone(), local.clone()), Err);
+        self.enforce(Enforced { is_edited, ..new.unwrap_or_else(|why| Enforced::lost(why, local)) });
+    }
+
+    /// Enforces the committed revision, if it is due. Blocks.
+    fn take_successor(&self) {
+        let _changing = self.changing.lock();
+        let old = self.enforced();
+        let Some(id) = self.store.successor(&old.revision) else { return };
+        let new = self.store.committed(0).and_then(|revision| Enforced::new(revision, old.local.clone()));
+        self.faults.lock().rejected = new.as_ref().err().map(|why| (id, why.clone()));
+        match new {
+            Ok(new) => {
+                tracing::info!(revision = new.revision.number, "applied the fleet's policy");
+                self.enforce(new);
+            }
+            Err(why) if !old.sets_admission && old.lost.is_none() => self.enforce(Enforced::lost(why, old.local.clone())),
+            Err(_) => {}
+        }
+    }
+
+    /// Reads the node's own unusable files again. Blocks.
+    fn retry_files(&self) {
+        let _changing = self.changing.lock();
+        let old = self.enforced();
+        let (mut check, mut new) = (Check { tolerated: Some(Vec::new()), ..Check::new(Files::Here) }, Enforced::clone(&old));
+        let admission = check.section("admission", &old.local.section);
+        let is_repaired = |problem| admission.unusable_files().all(|left| left != problem);
+        if check.problems.is_empty() && old.rules.admission.unusable_files().any(is_repaired) {
+            (new.local.rules.admission, new.rules.admission) = (admission.clone(), admission);
+            self.enforce(new);
+        }
+    }
+
+    async fn blocking(self: &Arc<Self>, work: fn(&Self)) {
+        let this = Arc::clone(self);
+        // It fails only when the runtime shuts down.
+        drop(spawn_blocking(move || work(&this)).await);
+    }
+
+    async fn follow_log(self: &Arc<Self>) {
+        for is_retry in (1..=RETRY_TICKS).map(|tick| tick == RETRY_TICKS).cycle() {
+            let (number, rejected) = (self.store.number(), self.faults.lock().rejected.as_ref().map(|(id, _)| *id));
+            if self.store.successor(&self.enforced().revision).is_some_and(|id| is_retry || rejected != Some(id)) {
+                self.blocking(Self::take_successor).await;
+            }
+            if is_retry && self.enforced().rules.admission.unusable_files().count() > 0 {
+                self.blocking(Self::retry_files).await;
+            }
+            tokio::select! {
+                () = self.store.changed_from(number) => {}
+                () = self.status.tick(TICK) => {}
+            }
+        }
+    }
+
+    /// Keeps the copy outside the log current. A stalled disk delays no revision.
+    async fn keep_copy(self: &Arc<Self>) {
+        let mut changes = self.subscribe();
+        loop {
+            if !self.store.is_stored(&self.enforced().revision) {
+                self.blocking(|this| {
+                    let stored = this.store.store(&this.enforced().revision);
+                    this.faults.lock().unstored = stored.err().map(|error| error.to_string());
+                })
+                .await;
+            }
+            tokio::select! {
+                _ = changes.changed() => {}
+                () = self.status.tick(TICK * RETRY_TICKS) => {}
+            }
+        }
+    }
+
+    /// What this node would enforce under `content`, or why that is invalid.
+    pub(crate) async fn interpret(&self, content: Content) -> Result<Enforced, String> {
+        let (revision, local) = (Revision { content: Some(content), ..Revision::default() }, self.enforced().local.clone());
+        spawn_blocking(|| Enforced::new(revision, local)).await.map_err(|error| error.to_string())?
+    }
+
+    /// What `content` would do to this node and its clients.
+    pub(crate) async fn preview(&self, content: Content) -> Effect {
+        let node = self.enforced().local.name.clone();
+        match self.interpret(content).await {
+            Ok(new) => {
+                let mut effect = self.admission.preview(&new.rules.admission, &self.clients.connections()).await;
+                effect.faults.extend(new.closed_because().map(|why| format!("it would admit no client: {why}")));
+                Effect { node, ..effect }
+            }
+            Err(invalid) => Effect { node, invalid, ..Effect::default() },
+        }
+    }
+
+    /// Waits until this revision or a later one is in force.
+    pub(crate) async fn reach(&self, number: u64) {
+        let fleet_id = self.status.fleet_id();
+        drop(self.subscribe().wait_for(|now| now.revision.number >= number && now.revision.fleet_id == fleet_id).await);
+    }
+
+    /// The rules that this node has, as a policy. Blocks.
+    pub(crate) fn export(&self) -> anyhow::Result<Content> {
+        let enforced = self.enforced();
+        match &enforced.revision.content {
+            Some(content) if !content.toml.is_empty() => Ok(content.clone()),
+            _ => enforced.local.section.to_policy(),
+        }
+    }
+
+    /// The worst state of any admission source.
+    pub(crate) fn state(&self) -> peer::Admission {
+        if self.enforced().closed_because().is_some() { peer::Admission::Unverified } else { self.admission.state() }
+    }
+
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        let enforced = self.enforced();
+        let (number, is_edited) = (enforced.revision.number, enforced.has_ignored_edit());
+        let (is_orphaned, faults) = (enforced.sets_admission && self.store.is_empty(), self.faults.lock());
+        let failure = enforced
+            .closed_because()
+            .map(|why| format!("it admits no client until it has the fleet's policy: {why}"))
+            .or_else(|| {
+                Some(format!(
+                    "it keeps revision {number} of the policy, because it cannot use the latest: {}",
+                    faults.rejected.as_ref()?.1
+                ))
+            });
+        let warnings = [
+            faults.unstored.as_ref().map(|error| format!("it cannot store the policy, so a restart may revert it: {error}")),
+            is_orphaned.then(|| "it keeps a policy that the fleet has lost: run `causeway policy adopt` on it".to_owned()),
+        ];
+        let ignored =
+            "its own [admission] or key list was edited, but the fleet's policy overrides them: use `causeway policy apply`";
+        let differences = faults.difference.clone().into_iter().chain(is_edited.then(|| ignored.to_owned()));
+
+        let mut findings = self.admission.findings();
+        findings.extend(failure.map(|why| Code::PolicyMissing.of_fleet(why)));
+        findings.extend(
+            warnings
+                .into_iter()
+                .flatten()
+                .map(|why| Finding { severity: Severity::Warning, ..Code::PolicyMissing.of_fleet(why) }),
+        );
+        findings.extend(differences.map(|why| Code::AdmissionDiffers.of_fleet(why)));
+        findings
+    }
+}

@@ -1,0 +1,355 @@
+//! The last answers of the admission sources, which stand in for a source during its outage.
+//!
+//! An approval holds for one key at one address, and a later denial of the key ends it. Nodes store the answers and exchange them,
+//! each with its age, so that clocks need not agree.
+
+use std::collections::{HashMap, VecDeque};
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use causeway_proto::key::NodePublic;
+use causeway_rpc::wire::policy::Answer;
+use parking_lot::Mutex;
+
+use super::generations::{Generations, REMEMBERED_MAX};
+use super::{Applicant, digest};
+use crate::base::lifecycle::clock::now;
+
+/// Keys per source. Beyond this, the oldest quarter is forgotten.
+const KEYS_MAX: usize = 262_144;
+const ADDRESSES_MAX: usize = 4;
+const SOURCES_MAX: usize = 2_048;
+/// A node that has missed more changes gets everything again.
+const JOURNAL_LEN: usize = 65_536;
+/// For a source that this node does not use, or not yet.
+const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3600);
+
+/// Milliseconds since [`Approvals::started`], negative for earlier answers.
+type Time = i64;
+
+fn millis(duration: Duration) -> Time {
+    Time::try_from(duration.as_millis()).unwrap_or(Time::MAX)
+}
+
+/// How soon the answers should be stored again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Unsaved {
+    #[default]
+    Nothing,
+    Renewals,
+    Approvals,
+    Denials,
+}
+
+#[derive(Default)]
+struct Entry {
+    /// The newest first. None is older than the denial.
+    approvals: Vec<(IpAddr, Time)>,
+    denied_at: Option<Time>,
+}
+
+impl Entry {
+    fn latest(&self) -> Option<Time> {
+        self.approvals.first().map(|(_, at)| *at).max(self.denied_at)
+    }
+
+    fn approve(&mut self, address: IpAddr, at: Time) -> Unsaved {
+        let before = self.approvals.extract_if(.., |(known, _)| *known == address).last();
+        let at = before.map_or(at, |(_, before)| before.max(at));
+        self.approvals.reserve_exact(1);
+        self.approvals.insert(self.approvals.partition_point(|(_, other)| *other > at), (address, at));
+        self.approvals.truncate(ADDRESSES_MAX);
+        if before.is_some() { Unsaved::Renewals } else { Unsaved::Approvals }
+    }
+
+    fn deny(&mut self, at: Time) -> Unsaved {
+        self.denied_at = self.denied_at.max(Some(at));
+        let ended = self.approvals.extract_if(.., |(_, approved_at)| *approved_at <= at).count();
+        if ended > 0 { Unsaved::Denials } else { Unsaved::Nothing }
+    }
+}
+
+struct State {
+    /// By source. Only keys that were once approved have an entry, so strangers cannot displace members.
+    tables: HashMap<u64, HashMap<NodePublic, Entry>>,
+    /// Denials of other keys, whose approval may still be on its way from another node.
+    strangers: Generations<(u64, NodePublic), Time>,
+    retention: HashMap<u64, Duration>,
+    /// This node's own changes, up to `sequence`.
+    journal: VecDeque<Option<(u64, NodePublic)>>,
+    sequence: u64,
+    unsaved: Unsaved,
+}
+
+impl State {
+    fn get(&self, source: u64, key: &NodePublic) -> Option<&Entry> {
+        self.tables.get(&source)?.get(key)
+    }
+
+    fn update(&mut self, source: u64, key: NodePublic, change: impl FnOnce(&mut Entry) -> Unsaved) -> Unsaved {
+        let is_kept = self.retention.get(&source).map_or(self.tables.len() < SOURCES_MAX, |retention| !retention.is_zero());
+        if !is_kept {
+            return Unsaved::Nothing;
+        }
+        let table = self.tables.entry(source).or_default();
+        if table.len() >= KEYS_MAX {
+            let mut times: Vec<_> = table.values().map(Entry::latest).collect();
+            let oldest = *times.select_nth_unstable(KEYS_MAX / 4).1;
+            table.extract_if(|_, entry| entry.latest() <= oldest).take(KEYS_MAX / 4).for_each(drop);
+        }
+        let changed = change(table.entry(key).or_default());
+        self.unsaved = self.unsaved.max(changed);
+        changed
+    }
+
+    fn publish(&mut self, change: Option<(u64, NodePublic)>) {
+        if self.journal.len() == JOURNAL_LEN {
+            self.journal.pop_front();
+        }
+        self.journal.push_back(change);
+        self.sequence += 1;
+    }
+
+    fn deny(&mut self, source: u64, key: NodePublic, at: Time) {
+        if self.get(source, &key).is_none() {
+            self.strangers.insert((source, key), at);
+        } else if self.update(source, key, |entry| entry.deny(at)) == Unsaved::Denials {
+            self.publish(Some((source, key)));
+        }
+    }
+
+    /// Takes an approval from elsewhere. If it was overruled here, the denial is published instead.
+    fn import_approval(&mut self, source: u64, key: NodePublic, address: IpAddr, at: Time) {
+        let denied_at = self.get(source, &key).and_then(|entry| entry.denied_at).max(self.strangers.find(&(source, key)));
+        if let Some(denied_at) = denied_at.filter(|denied_at| *denied_at >= at) {
+            self.update(source, key, |entry| entry.deny(denied_at).max(Unsaved::Denials));
+            self.publish(Some((source, key)));
+        } else {
+            self.update(source, key, |entry| entry.approve(address, at));
+        }
+    }
+}
+
+/// The answers of all sources.
+pub(crate) struct Approvals {
+    started: Instant,
+    state: Mutex<State>,
+}
+
+impl std::fmt::Debug for Approvals {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Approvals").finish_non_exhaustive()
+    }
+}
+
+impl Default for Approvals {
+    fn default() -> Self {
+        let (tables, retention, journal, unsaved) = Default::default();
+        let state = State { tables, strangers: Generations::with_max(REMEMBERED_MAX), retention, journal, sequence: 1, unsaved };
+        Self { started: now(), state: Mutex::new(state) }
+    }
+}
+
+impl Approvals {
+    fn now(&self) -> Time {
+        millis(now().saturating_duration_since(self.started))
+    }
+
+    /// The answers of the source that has this `identity` on every node. Its approvals count for `lifetime`.
+    pub(super) fn of(self: &Arc<Self>, identity: &[&str], lifetime: Duration) -> SourceAnswers {
+        let source = digest(identity);
+        self.state.lock().retention.insert(source, lifetime);
+        SourceAnswers { all: Arc::clone(self), source, lifetime }
+    }
+
+    /// Increases whenever other nodes have something to fetch. Never 0.
+    pub(crate) fn sequence(&self) -> u64 {
+        self.state.lock().sequence
+    }
+
+    /// Increases the sequence number for a change of the rules.
+    pub(crate) fn announce(&self) {
+        self.state.lock().publish(None);
+    }
+
+    /// The sequence number, and this node's changes since `after`. For 0, or if that is too long ago, all that it knows.
+    pub(crate) fn export(&self, after: u64) -> (u64, Vec<Answer>) {
+        let (state, now, mut found) = (self.state.lock(), self.now(), Vec::new());
+        let mut add = |source: u64, key: NodePublic, entry: &Entry| {
+            found.extend(entry.denied_at.map(|at| (source, key, None, at)));
+            found.extend(entry.approvals.iter().map(|(address, at)| (source, key, Some(*address), *at)));
+        };
+        let (sequence, missed) = (state.sequence, usize::try_from(state.sequence.wrapping_sub(after)).unwrap_or(usize::MAX));
+        if missed <= state.journal.len() {
+            for (source, key) in state.journal.iter().rev().take(missed).flatten() {
+                state.get(*source, key).into_iter().for_each(|entry| add(*source, *key, entry));
+            }
+        } else {
+            state.tables.iter().for_each(|(source, table)| table.iter().for_each(|(key, entry)| add(*source, *key, entry)));
+        }
+        drop(state);
+        let answer = |(source, key, address, at): (u64, NodePublic, Option<IpAddr>, Time)| {
+            let address = match address {
+                Some(IpAddr::V4(address)) => address.to_ipv6_mapped().octets().to_vec().into(),
+                Some(IpAddr::V6(address)) => address.octets().to_vec().into(),
+                None => Bytes::new(),
+            };
+            Answer { source, key: key.as_bytes().to_vec().into(), address, age_ms: now.abs_diff(at) }
+        };
+        (sequence, found.into_iter().map(answer).collect())
+    }
+
+    /// Takes answers that were exported between `delay.start` and `delay.end` ago. In doubt, a denial is the newer one.
+    pub(crate) fn import(&self, answers: &[Answer], delay: std::ops::Range<Duration>) {
+        let now = self.now();
+        for Answer { source, key, address, age_ms } in answers {
+            let Ok(key) = key[..].try_into().map(NodePublic::from_bytes) else { continue };
+            let at = |delay: Duration| now.saturating_sub_unsigned(*age_ms).saturating_sub(millis(delay));
+            let mut state = self.state.lock();
+            if let Ok(address) = <[u8; 16]>::try_from(&address[..]) {
+                state.import_approval(*source, key, Ipv6Addr::from(address).to_canonical(), at(delay.end));
+            } else {
+                state.update(*source, key, |entry| entry.deny(at(delay.start)));
+            }
+        }
+    }
+
+    /// Forgets the answers that have expired.
+    pub(crate) fn prune(&self) {
+        let (now, State { tables, retention, unsaved, .. }) = (self.now(), &mut *self.state.lock());
+        tables.retain(|source, table| {
+            let oldest = now - millis(retention.get(source).copied().unwrap_or(DEFAULT_RETENTION));
+            table.retain(|_, entry| {
+                if entry.approvals.extract_if(.., |(_, at)| *at < oldest).count() > 0 {
+                    *unsaved = Unsaved::Renewals.max(*unsaved);
+                }
+                entry.latest() >= Some(oldest)
+            });
+            !table.is_empty()
+        });
+    }
+
+    /// What has changed since the last call.
+    pub(crate) fn take_unsaved(&self) -> Unsaved {
+        std::mem::take(&mut self.state.lock().unsaved)
+    }
+}
+
+/// The answers of one source.
+#[derive(Clone, Debug)]
+pub(super) struct SourceAnswers {
+    all: Arc<Approvals>,
+    source: u64,
+    lifetime: Duration,
+}
+
+impl SourceAnswers {
+    /// Answers that are neither stored nor shared.
+    pub(super) fn detached(lifetime: Duration) -> Self {
+        Arc::<Approvals>::default().of(&[], lifetime)
+    }
+
+    pub(super) fn approve(&self, Applicant { key, source: address }: Applicant) {
+        let mut state = self.all.state.lock();
+        state.update(self.source, key, |entry| entry.approve(address, self.all.now()));
+        state.publish(Some((self.source, key)));
+    }
+
+    pub(super) fn deny(&self, key: NodePublic) {
+        self.all.state.lock().deny(self.source, key, self.all.now());
+    }
+
+    /// Approves these keys at any address, and denies all others. Only the denials are published, because every node fetches the list.
+    pub(super) fn replace<V>(&self, listed: &HashMap<NodePublic, V>) {
+        let (mut state, now) = (self.all.state.lock(), self.all.now());
+        let approved = state.tables.get(&self.source).into_iter().flatten().filter(|(_, entry)| !entry.approvals.is_empty());
+        for key in approved.map(|(key, _)| *key).filter(|key| !listed.contains_key(key)).collect::<Vec<_>>() {
+            state.deny(self.source, key, now);
+        }
+        for key in listed.keys() {
+            state.update(self.source, *key, |entry| entry.approve(Applicant::ANYWHERE, now));
+        }
+    }
+
+    /// The age of the applicant's approval, if it still counts.
+    pub(super) fn approval(&self, applicant: Applicant) -> Option<Duration> {
+        let state = self.all.state.lock();
+        let (_, at) =
+            state.get(self.source, &applicant.key)?.approvals.iter().find(|(address, _)| *address == applicant.source)?;
+        Some(Duration::from_millis(self.all.now().abs_diff(*at))).filter(|age| *age < self.lifetime)
+    }
+
+    /// Whether a denial has ended the key's approvals.
+    pub(super) fn is_revoked(&self, key: &NodePublic) -> bool {
+        self.all.state.lock().get(self.source, key).is_some_and(|entry| entry.approvals.is_empty())
+    }
+
+    /// Whether any approval still counts.
+    pub(super) fn has_approvals(&self) -> bool {
+        let (state, oldest) = (self.all.state.lock(), self.all.now() - millis(self.lifetime));
+        let entries = state.tables.get(&self.source).into_iter().flat_map(HashMap::values);
+        entries.flat_map(|entry| &entry.approvals).any(|(_, at)| *at > oldest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    fn node() -> SourceAnswers {
+        SourceAnswers::detached(60 * MINUTE)
+    }
+
+    fn client(number: u8) -> Applicant {
+        Applicant { key: NodePublic::from_bytes([number; 32]), source: [192, 0, 2, 1].into() }
+    }
+
+    fn pull(to: &SourceAnswers, from: &SourceAnswers, after: u64) -> u64 {
+        let (sequence, answers) = from.all.export(after);
+        to.all.import(&answers, Duration::ZERO..Duration::ZERO);
+        sequence
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn passing_an_approval_on_never_extends_it() {
+        let mut holder = node();
+        holder.approve(client(1));
+        for _ in 0..6 {
+            assert!(holder.approval(client(1)).is_some() && holder.approval(client(1).anywhere()).is_none());
+            advance(10 * MINUTE).await;
+            let next = node();
+            pull(&next, &holder, 0);
+            holder = next;
+        }
+        assert!(holder.approval(client(1)).is_none() && !holder.has_approvals());
+        advance(MINUTE).await;
+        holder.all.prune();
+        assert_eq!(holder.all.export(0).1, []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_denial_wins_whether_or_not_the_approval_has_arrived() {
+        let (first, second) = (node(), node());
+        first.approve(client(1));
+        let cursor = pull(&second, &first, 0);
+        first.approve(client(2));
+        advance(MINUTE).await;
+        (1..=3).for_each(|number| second.deny(client(number).key));
+        assert_eq!(first.all.export(cursor).1.len(), 1);
+        pull(&second, &first, cursor);
+        pull(&first, &second, 1);
+        assert!(!first.has_approvals() && !second.has_approvals());
+        assert_eq!(second.all.export(0).1.len(), 2, "a stranger is not passed on");
+        advance(MINUTE).await;
+        first.approve(client(1));
+        pull(&first, &second, 0);
+        pull(&second, &first, 0);
+        assert!(second.approval(client(1)).is_some());
+    }
+}

@@ -1,0 +1,43 @@
+//! The map behind the caches of admission.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+
+/// Decisions remembered of each kind.
+pub(super) const REMEMBERED_MAX: usize = 131_072;
+
+/// A bounded map that forgets what was not looked for lately: two generations, the older one dropped whole.
+#[derive(Debug)]
+pub(super) struct Generations<K, V> {
+    pub(super) recent: HashMap<K, V>,
+    pub(super) older: HashMap<K, V>,
+    max: usize,
+}
+
+impl<K: Hash + Eq + Copy, V: Copy> Generations<K, V> {
+    pub(super) fn with_max(max: usize) -> Self {
+        Self { recent: HashMap::new(), older: HashMap::new(), max }
+    }
+
+    pub(super) fn find(&mut self, key: &K) -> Option<V> {
+        if let Some(value) = self.recent.get(key) {
+            return Some(*value);
+        }
+        let value = self.older.remove(key)?;
+        self.insert(*key, value);
+        Some(value)
+    }
+
+    pub(super) fn insert(&mut self, key: K, value: V) {
+        self.older.remove(&key);
+        self.recent.insert(key, value);
+        if self.recent.len() >= self.max.div_ceil(2) {
+            self.older = std::mem::take(&mut self.recent);
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: &K) {
+        self.recent.remove(key);
+        self.older.remove(key);
+    }
+}
