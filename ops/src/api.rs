@@ -10,10 +10,15 @@ use causeway_proto::id::NodeId;
 use causeway_proto::time::whole_us;
 use causeway_rpc::legacy;
 use causeway_rpc::order::signed_bytes;
+use causeway_rpc::policy::MESSAGE_LEN_MAX;
+use causeway_rpc::wire::backup::backup_client::BackupClient;
+use causeway_rpc::wire::backup::{Restoration, RestoreRequest, Restored};
 use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
 use causeway_rpc::wire::monitor::{GetHealthRequest, Health};
 use causeway_rpc::wire::networks::Report;
 use causeway_rpc::wire::networks::networks_client::NetworksClient;
+use causeway_rpc::wire::policy::policy_client::PolicyClient;
+use causeway_rpc::wire::policy::{Applied, ApplyPolicyRequest, Draft, GetPolicyRequest, Revision};
 use causeway_rpc::wire::tunnels::tunnels_client::TunnelsClient;
 use causeway_rpc::wire::tunnels::{
     ChangeTunnelsRequest, GetTunnelsRequest, TunnelChange, TunnelOrder, TunnelStatus, tunnel_change,
@@ -26,6 +31,7 @@ use prost::Message;
 use rustls::SignatureScheme;
 use rustls::crypto::aws_lc_rs;
 use rustls::sign::CertifiedKey;
+use sha2::{Digest, Sha256};
 use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
@@ -228,9 +234,42 @@ impl Operator {
         Ok(MonitorClient::new(self.channel()?).max_decoding_message_size(ANSWER_LEN_MAX))
     }
 
+    pub(crate) fn policy_client(&self) -> Result<PolicyClient<Channel>, Status> {
+        Ok(PolicyClient::new(self.channel()?).max_decoding_message_size(MESSAGE_LEN_MAX))
+    }
+
+    /// The current revision of the policy, or the `previous` one.
+    pub(crate) async fn policy(&self, previous: bool) -> Result<Revision, Status> {
+        supported("a fleet policy", self.policy_client()?.get_policy(GetPolicyRequest { previous }).await)
+    }
+
+    /// Commits a policy, with a signature if there is a certificate.
+    pub(crate) async fn apply_policy(&mut self, draft: Draft) -> Result<Applied, Status> {
+        let signed = self.sign(Wish::ApplyPolicy(Sha256::digest(draft.encode_to_vec()).to_vec().into())).await?;
+        Ok(self.policy_client()?.apply_policy(ApplyPolicyRequest { draft: Some(draft), signed }).await?.into_inner())
+    }
+
+    pub(crate) fn backup_client(&self) -> Result<BackupClient<Channel>, Status> {
+        Ok(BackupClient::new(self.channel()?).max_decoding_message_size(MESSAGE_LEN_MAX))
+    }
+
+    /// Restores sealed items, with a signature if there is a certificate.
+    pub(crate) async fn restore(&mut self, restoration: Restoration) -> Result<Restored, Status> {
+        let signed = self.sign(Wish::Restore(Sha256::digest(restoration.encode_to_vec()).to_vec().into())).await?;
+        supported(
+            "sealed backups",
+            self.backup_client()?.restore(RestoreRequest { restoration: Some(restoration), signed }).await,
+        )
+    }
+
+    /// The same client, which no longer signs.
+    pub(crate) fn unsigned(self) -> Self {
+        Self { identity: None, ..self }
+    }
+
     /// The fleet's tunnel settings.
     pub(crate) async fn tunnels(&mut self) -> Result<TunnelStatus, Status> {
-        tunnel_status(self.tunnels_client()?.get_tunnels(GetTunnelsRequest {}).await)
+        supported("tunnels", self.tunnels_client()?.get_tunnels(GetTunnelsRequest {}).await)
     }
 
     /// Changes the fleet's tunnel settings, with a signature if there is a certificate.
@@ -241,7 +280,7 @@ impl Operator {
             let order = TunnelOrder { fleet_id, signed_at_us, change: request.change.clone() };
             request.signed = signed(&identity, order.encode_to_vec())?.encode_to_vec().into();
         }
-        tunnel_status(self.tunnels_client()?.change_tunnels(request).await)
+        supported("tunnels", self.tunnels_client()?.change_tunnels(request).await)
     }
 
     /// The same client, which signs with these certificate and key files if the fleet requires signatures.
@@ -292,9 +331,12 @@ pub(crate) fn explain(status: Status) -> Failure {
     }
 }
 
-fn tunnel_status(answer: Answer<TunnelStatus>) -> Result<TunnelStatus, Status> {
+/// Explains the answer of a release that lacks `feature`.
+fn supported<T>(feature: &str, answer: Answer<T>) -> Result<T, Status> {
     answer.map(Response::into_inner).map_err(|status| match status.code() {
-        tonic::Code::Unimplemented => Status::failed_precondition("this node runs a release without tunnels: upgrade the fleet"),
+        tonic::Code::Unimplemented => {
+            Status::failed_precondition(format!("this node runs a release without {feature}: upgrade the fleet"))
+        }
         _ => status,
     })
 }

@@ -13,6 +13,7 @@ mod help;
 mod machine;
 mod man;
 mod monitor;
+mod policy;
 mod quicpipe;
 #[cfg(test)]
 mod reference;
@@ -57,6 +58,7 @@ pub(crate) use machine::{
     StatusArgs,
 };
 pub(crate) use monitor::{EventsArgs, InspectCommand};
+pub(crate) use policy::{Consent, PolicyCommand};
 pub(crate) use quicpipe::{QuicpipeCommand, TokenArgs, XdpCommand};
 pub(crate) use remote::{HereCommand, MachineArg, MachineCommand, MachinesArg};
 pub(crate) use rollout::RolloutArgs;
@@ -325,6 +327,9 @@ pub(crate) enum Command {
     ///
     /// A node warns when 80 % of limits.egress_bytes_per_month is used, and throttles data when it is spent.
     Budget,
+    /// Set admission, networks and limits for the whole fleet.
+    #[command(subcommand)]
+    Policy(PolicyCommand),
     /// Serve the read-only web console on this machine.
     ///
     /// Prints the console's URL and serves it on loopback until Ctrl-C. The URL contains a token that is valid for this run.

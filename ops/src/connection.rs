@@ -158,6 +158,12 @@ impl Settings {
             _ => Ok(operator),
         }
     }
+
+    /// As [`Self::open`], for calls that replicate megabytes. A node that does not respond still fails within the usual time.
+    pub(crate) async fn open_for_replication(&self) -> Result<Client, Failure> {
+        self.open().await?.cluster_status().await?;
+        Self { timeout: self.limit.unwrap_or(causeway_rpc::policy::REPLICATION_TIMEOUT), ..self.clone() }.open().await
+    }
 }
 
 fn variable_path(environment: &dyn Fn(&str) -> Option<OsString>, variable: &str) -> Option<PathBuf> {

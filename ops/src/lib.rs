@@ -5,7 +5,7 @@
 //! | `args`, `commands`, `output` | parse a command line, run it, and print the result |
 //! | `connection`, `api`, `monitor` | connect to a node, call it, and read a whole fleet with failover |
 //! | `fleet`, `machine` | run nodes as local processes, and on machines over SSH |
-//! | `derper`, `guard` | read a derper's flags, and check Terraform plans |
+//! | `derper`, `policy`, `guard` | read a derper's flags and policy files, and check Terraform plans |
 //! | `released` | the adapters behind [`cli`], [`command`] and [`connect`] |
 
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "helpers of the commands that need Linux"))]
@@ -28,6 +28,7 @@ pub mod machine;
 mod monitor;
 pub mod output;
 mod platform;
+mod policy;
 mod released;
 mod tailscale;
 pub mod text;

@@ -66,7 +66,8 @@ pub(crate) enum ClusterCommand {
     },
     /// Save the fleet's settings to a file.
     ///
-    /// The file contains the DERP map settings, the join policy and the operator CA. It contains no private keys.
+    /// The file contains the DERP map settings, the join policy and the operator CA. The policy, invitations, relay keys and
+    /// self-signed certificates are in it too, sealed with the mesh key.
     Backup {
         /// File to write; replaced if it exists.
         file: PathBuf,
@@ -74,10 +75,19 @@ pub(crate) enum ClusterCommand {
     /// Restore the fleet's settings from a backup.
     ///
     /// Connect to a voter. A fleet that already has an operator CA keeps it. A backup that requires signed changes needs
-    /// --cert and --key.
+    /// --cert and --key. A node whose keys differ from those in the backup gets them back, and restarts.
     Restore {
         /// File from `causeway cluster backup`.
         file: PathBuf,
+        /// Restore only the keys of this node.
+        #[arg(long, value_name = "NAME")]
+        node: Option<String>,
+        /// The key that sealed the backup, if the fleet has another: a former mesh key, or a standalone node's standalone.key.
+        #[arg(long, value_name = "FILE")]
+        mesh_key_file: Option<PathBuf>,
+        /// Also restore the policy and invitations where the fleet has its own. This undoes later revocations.
+        #[arg(long, conflicts_with = "node")]
+        overwrite: bool,
     },
     /// Show the fleet's health, leader, voters and nodes.
     ///

@@ -10,7 +10,10 @@ const WIDTH_MAX: usize = 100;
 
 /// The top-level commands by group, in the order of the help.
 pub(super) const GROUPS: [(&str, &[&str]); 6] = [
-    ("Operate a fleet", &["cluster", "node", "region", "presence", "usage", "budget", "derpmap", "tunnel", "rollout", "raft"]),
+    (
+        "Operate a fleet",
+        &["cluster", "node", "region", "policy", "presence", "usage", "budget", "derpmap", "tunnel", "rollout", "raft"],
+    ),
     ("Monitor and diagnose", &["ui", "top", "events", "client", "doctor", "trace", "ping"]),
     ("Provision nodes", &["import", "container", "mesh-key", "operator-ca", "machine", "local", "terraform"]),
     ("Tunnels and files", &["login", "expose", "connect", "send", "receive", "tx3", "turbo", "quicpipe"]),

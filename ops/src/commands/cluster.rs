@@ -248,7 +248,9 @@ pub(crate) async fn run(command: ClusterCommand, settings: &Settings, output: &m
             })?)
         }
         ClusterCommand::Backup { file } => backup::save(&file, settings, output).await,
-        ClusterCommand::Restore { file } => backup::restore(&file, settings, output).await,
+        ClusterCommand::Restore { file, node, mesh_key_file, overwrite } => {
+            backup::restore(&file, backup::Selection { node, mesh_key_file, overwrite }, settings, output).await
+        }
         ClusterCommand::Status { wait } => status(wait, settings, output).await,
         ClusterCommand::RaiseLevel => {
             let response = settings.open().await?.raise_feature_level(v1::RaiseFeatureLevelRequest {}).await?;

@@ -23,7 +23,9 @@ pub(crate) mod local;
 pub(crate) mod machine;
 pub(crate) mod machines;
 pub(crate) mod node;
+pub(crate) mod policy;
 pub(crate) mod presence;
+mod prompt;
 mod provisioning;
 pub(crate) mod quicpipe;
 pub(crate) mod raft;
@@ -105,6 +107,7 @@ pub async fn invoke(Invocation(Cli { global, command }): Invocation, out: &mut d
         Command::Expose(args) => tunnel::expose::run(args, &settings, output).await,
         Command::Connect { address, listen } => tunnel::connect::run(&address, listen, &settings).await,
         Command::Usage(args) => usage::run(&args, &settings, output).await,
+        Command::Policy(command) => policy::run(command, &settings, output).await,
         Command::Budget => usage::run_budget(&settings, output).await,
         Command::Ui { port } => ui::run(port, &settings, output).await,
         Command::Top { once } => top::run(once, &settings, output).await,

@@ -1,16 +1,13 @@
 //! `causeway node` and `causeway region`.
 
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal};
 
-use anyhow::Context;
 use causeway_proto::id::NodeId;
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use serde::Serialize;
-use tokio::io::{AsyncBufReadExt, BufReader};
 
-use super::{Names, drain, node_id_text, note};
+use super::{Names, drain, node_id_text, note, prompt};
 use crate::api::Operator;
 use crate::args::{DrainArgs, LeaveArgs, NodeCommand, RegionCommand};
 use crate::connection::Settings;
@@ -365,7 +362,7 @@ pub(crate) async fn run(command: NodeCommand, settings: &Settings, output: &mut 
                 listed => listed?,
             };
             let name = summary.node.as_ref().map_or(&node, |record| &record.name).clone();
-            let must_ask = !even_if_alive && io::stdin().is_terminal() && io::stderr().is_terminal();
+            let must_ask = !even_if_alive && prompt::is_interactive();
             let is_last = !even_if_alive && has_no_substitute(summary, &names.0);
             if is_last && summary.heard {
                 note(&format!("clients cannot use any of the nodes that would take over from {name}"));
@@ -414,11 +411,8 @@ fn has_no_substitute(node: &v1::NodeSummary, all: &[v1::NodeSummary]) -> bool {
 /// Asks on the terminal whether to evict a running node. Any answer but yes fails.
 async fn confirm_eviction(name: &str) -> anyhow::Result<()> {
     note(&format!("{name} is running. Eviction disconnects its clients, and it can rejoin only as a new node."));
-    note(&format!("Evict {name}? [y/N]"));
-    let mut answer = String::new();
-    BufReader::new(tokio::io::stdin()).read_line(&mut answer).await.context("failed to read the answer")?;
     anyhow::ensure!(
-        matches!(&*answer.trim().to_lowercase(), "y" | "yes"),
+        prompt::confirm(&format!("Evict {name}?")).await?,
         "{name} was not evicted; `causeway node leave {name}` drains it first"
     );
     Ok(())

@@ -1,4 +1,6 @@
-//! `causeway cluster backup` and `restore`: what operators have decided about a fleet, in a file without keys.
+//! `causeway cluster backup` and `restore`: a fleet's settings in a file, with its secrets sealed.
+
+mod sealed;
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -21,9 +23,13 @@ use crate::fleet::layout::write_atomically;
 use crate::fleet::members::is_closed;
 use crate::output::{Output, note, timestamp};
 use crate::text;
+pub(super) use sealed::Selection;
+use sealed::{Outcome, Restorer, Sealed};
 
-/// Of the file.
-const VERSION: u32 = 1;
+/// Of the file. One without sealed items has version 1, so that older releases read it.
+const VERSION: u32 = 2;
+const NEVER_INCLUDED: &str =
+    "the mesh key, the operator CA's key, the nodes' configuration files, CA-issued certificates, usage and events";
 /// How long a backup waits for the node to catch up with the leader.
 const CONFIRM_WAIT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -35,7 +41,7 @@ const UNCONFIRMED: &str = "no quorum confirmed that this node is up to date, so 
 #[serde(deny_unknown_fields)]
 struct Backup {
     version: u32,
-    /// Of the fleet that it is from; only for people.
+    /// Of the fleet that it is from.
     #[serde(default)]
     fleet_id: String,
     join: JoinPolicy,
@@ -45,7 +51,12 @@ struct Backup {
     /// Whether changes need an operator's signature. Who restores it needs one, too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     signed_changes: bool,
+    /// What the backup should have had, and lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    left_out: Vec<String>,
     derp_map: MapSettings,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    sealed: Vec<Sealed>,
 }
 
 #[derive(Serialize)]
@@ -53,6 +64,7 @@ struct Saved<'a> {
     file: &'a Path,
     /// A quorum confirmed that the settings are current.
     confirmed: bool,
+    left_out: &'a [String],
 }
 
 #[derive(Serialize)]
@@ -60,8 +72,8 @@ struct Restored {
     join_policy: JoinPolicy,
     /// The fleet trusts the backup's operator CA.
     operator_ca: bool,
-    /// What was changed, a phrase each.
-    changed: Vec<String>,
+    #[serde(flatten)]
+    outcome: Outcome,
 }
 
 pub(super) async fn save(file: &Path, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -73,8 +85,13 @@ pub(super) async fn save(file: &Path, settings: &Settings, output: &mut Output<'
     }
     let map = operator.get_derp_map_settings(v1::GetDerpMapSettingsRequest {}).await?.into_inner();
     let closed = is_closed(&status);
+    let earlier = file.is_file().then(|| read(file).ok()).flatten().filter(|earlier| earlier.fleet_id == status.fleet_id);
+    let earlier = earlier.map(|earlier| earlier.sealed).unwrap_or_default();
+    let (sealed, left_out) = sealed::export(&settings.open_for_replication().await?, &earlier).await?;
     let backup = Backup {
-        version: VERSION,
+        version: if sealed.is_empty() { 1 } else { VERSION },
+        left_out: if sealed.is_empty() { Vec::new() } else { left_out.clone() },
+        sealed,
         fleet_id: status.fleet_id,
         join: if closed { JoinPolicy::Closed } else { JoinPolicy::Open },
         operator_ca: if status.operator_ca_der.is_empty() { String::new() } else { certificate_pem(&status.operator_ca_der) },
@@ -85,13 +102,16 @@ pub(super) async fn save(file: &Path, settings: &Settings, output: &mut Output<'
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now = timestamp(whole_us(now));
     let warning = if confirmed { String::new() } else { format!("# Warning: {UNCONFIRMED}.\n") };
-    let header =
-        format!("# Written by `causeway cluster backup` at {now} UTC, for `causeway cluster restore`. Contains no secrets.");
+    let header = format!(
+        "# Written by `causeway cluster backup` at {now} UTC, for `causeway cluster restore`. Secrets are sealed.\n# Not included: {NEVER_INCLUDED}."
+    );
     write_atomically(file, &format!("{header}\n{warning}{text}"), 0o644)?;
     if !confirmed {
         note(&format!("warning: {UNCONFIRMED}; if other nodes have a quorum, take the backup at one of them"));
     }
-    Ok(output.one(&Saved { file, confirmed }, || format!("{}\n", file.display()))?)
+    left_out.iter().for_each(|what| note(&format!("warning: left out: {what}")));
+    note(&format!("not included: {NEVER_INCLUDED}"));
+    Ok(output.one(&Saved { file, confirmed, left_out: &left_out }, || format!("{}\n", file.display()))?)
 }
 
 /// Waits until the node has applied all that the fleet has committed. Returns false if no leader with a quorum answers.
@@ -113,62 +133,104 @@ async fn catch_up(operator: &mut Operator) -> bool {
     false
 }
 
-pub(super) async fn restore(file: &Path, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let name = file.display();
-    let wrong = |why: String| Failure::Usage(format!("{name}: {why}"));
-    let text = text::read(file).map_err(|error| Failure::NotFound(format!("{name}: {error}")))?;
+fn read(file: &Path) -> Result<Backup, Failure> {
+    let wrong = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
+    let text = text::read(file).map_err(|error| Failure::NotFound(format!("{}: {error}", file.display())))?;
     let backup: Backup = text::parse_toml(&text).map_err(wrong)?;
-    if backup.version != VERSION {
-        return Err(wrong(format!("unsupported backup version {}: this release reads version {VERSION}", backup.version)));
+    if !(1..=VERSION).contains(&backup.version) {
+        return Err(wrong(format!("unsupported backup version {}: this release reads versions 1 to {VERSION}", backup.version)));
     }
+    Ok(backup)
+}
+
+pub(super) async fn restore(
+    file: &Path,
+    selection: Selection,
+    settings: &Settings,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let wrong = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
+    let backup = read(file)?;
+    let restorer = Restorer::new(&backup.sealed, &selection).map_err(wrong)?;
     let ca = match backup.operator_ca.as_str() {
         "" => Vec::new(),
         pem => CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| wrong(format!("operator_ca: {error}")))?.to_vec(),
     };
     let mut operator = settings.open().await?;
     let fleet = operator.cluster_status().await?;
+    let is_whole = selection.node.is_none();
+    // The backup's CA may have been retired since, so it never replaces another.
+    let new_ca = Some(&ca[..]).filter(|ca| is_whole && !ca.is_empty() && fleet.operator_ca_der.is_empty());
+    let has_other_ca = !ca.is_empty() && new_ca.is_none() && fleet.operator_ca_der != ca;
+    // The access change counts as unsigned, and our certificate need not be from the CA that it installs.
+    let may_sign = new_ca.is_none() || backup.signed_changes;
+    let mut outcome = Outcome::default();
+    if is_whole {
+        outcome.changed = restore_settings(operator, &backup, &fleet, new_ca, may_sign).await?;
+    }
+    restorer.run(settings, may_sign, backup.fleet_id == fleet.fleet_id, &mut outcome).await?;
+
+    if has_other_ca && is_whole {
+        note(&format!(
+            "the fleet keeps its current operator CA, which differs from the backup's; to trust the backup's CA instead, run \
+             `causeway cluster access --operator-ca {}`",
+            file.display()
+        ));
+    }
+    if backup.sealed.is_empty() {
+        note("the backup has no policy, invitations, relay key or certificates");
+    }
+    backup.left_out.iter().for_each(|what| note(&format!("warning: the backup left out: {what}")));
+    outcome
+        .kept
+        .iter()
+        .for_each(|what| note(&format!("not restored, because the fleet has its own: {what} (--overwrite does it)")));
+    let restored = Restored { join_policy: backup.join, operator_ca: !ca.is_empty() && !has_other_ca, outcome };
+    let Outcome { changed, failed, .. } = &restored.outcome;
+    output.one(&restored, || match changed.as_slice() {
+        [] if failed.is_empty() => "restored; no setting has changed".to_owned(),
+        [] => "no setting has changed".to_owned(),
+        changed => format!("restored: {}", changed.join("; ")),
+    })?;
+    if failed.is_empty() {
+        Ok(())
+    } else {
+        Err(anyhow::anyhow!("failed to restore {}", failed.join("\nfailed to restore ")).into())
+    }
+}
+
+/// Restores access and the DERP map settings. Returns a phrase for each change.
+async fn restore_settings(
+    mut operator: Operator,
+    backup: &Backup,
+    fleet: &v1::ClusterStatus,
+    new_ca: Option<&[u8]>,
+    may_sign: bool,
+) -> Result<Vec<String>, Failure> {
     let map = v1::SetDerpMapSettingsRequest { settings: Some(backup.derp_map.to_message()), ..Default::default() };
     operator.set_derp_map_settings(v1::SetDerpMapSettingsRequest { dry_run: true, ..map.clone() }).await?;
     let map_differs = map.settings != Some(operator.get_derp_map_settings(v1::GetDerpMapSettingsRequest {}).await?.into_inner());
 
-    // The backup's CA may have been retired since, so it never replaces another.
-    let installs_ca = !ca.is_empty() && fleet.operator_ca_der.is_empty();
-    let has_other_ca = !ca.is_empty() && !installs_ca && fleet.operator_ca_der != ca;
     let requires_signatures = backup.signed_changes && !fleet.signed_changes;
     let closed = backup.join == JoinPolicy::Closed;
     let access = v1::InitClusterRequest {
-        operator_ca_der: if installs_ca { ca.clone().into() } else { bytes::Bytes::new() },
+        operator_ca_der: new_ca.unwrap_or_default().to_vec().into(),
         signed_changes: backup.signed_changes.then_some(true),
         ..super::joining(Some(backup.join))
     };
     // Access comes first, because it needs at least the authority that the map needs: if it is refused, nothing has changed.
     super::change_access(&mut operator, access).await?;
-    let applied = if installs_ca && !backup.signed_changes {
-        // The access change counted as unsigned, and our certificate need not be from the CA that it installed.
-        (*operator).set_derp_map_settings(map).await
-    } else {
-        operator.set_derp_map_settings(map).await
-    };
+    let applied = if may_sign { operator } else { operator.unsigned() }.set_derp_map_settings(map).await;
     let changes = [
-        (closed != is_closed(&fleet), if closed { "joining is closed" } else { "joining is open" }),
-        (installs_ca, "the operator CA is trusted"),
+        (closed != is_closed(fleet), if closed { "joining is closed" } else { "joining is open" }),
+        (new_ca.is_some(), "the operator CA is trusted"),
         (requires_signatures, "changes must be signed"),
         (map_differs && applied.is_ok(), "the DERP map settings are replaced"),
     ];
     let changed: Vec<String> = changes.into_iter().filter(|(is_made, _)| *is_made).map(|(_, what)| what.to_owned()).collect();
     if applied.is_err() && !changed.is_empty() {
-        note(&format!("the restore is incomplete ({}); run it again to restore the DERP map settings", changed.join("; ")));
+        note(&format!("the restore is incomplete ({}); run it again to restore the rest", changed.join("; ")));
     }
     applied?;
-    if has_other_ca {
-        note(&format!(
-            "the fleet keeps its current operator CA, which differs from the backup's; to trust the backup's CA instead, run \
-             `causeway cluster access --operator-ca {name}`"
-        ));
-    }
-    let restored = Restored { join_policy: backup.join, operator_ca: !ca.is_empty() && !has_other_ca, changed };
-    Ok(output.one(&restored, || match restored.changed.as_slice() {
-        [] => "restored; no setting has changed".to_owned(),
-        changed => format!("restored: {}", changed.join("; ")),
-    })?)
+    Ok(changed)
 }

@@ -1,0 +1,142 @@
+//! `causeway policy`.
+
+mod preview;
+
+use std::path::Path;
+
+use anyhow::{Context, anyhow};
+use causeway_rpc::wire::policy::{Applied, Content, Draft, ExportRulesRequest, Missing, Revision};
+use serde::Serialize;
+
+use super::prompt;
+use crate::api::Operator;
+use crate::args::{Consent, PolicyCommand};
+use crate::connection::Settings;
+use crate::failure::Failure;
+use crate::fleet::layout::write_atomically;
+use crate::output::{Format, Output, note};
+use crate::policy::{self, Document};
+use preview::Preview;
+
+#[derive(Serialize)]
+struct Shown {
+    revision: u64,
+    policy: String,
+}
+
+#[derive(Serialize)]
+struct Outcome {
+    /// The revision that the fleet has now.
+    revision: u64,
+    #[serde(flatten)]
+    preview: Preview,
+    /// The nodes that have confirmed a new revision, and those that have not.
+    in_force: Vec<String>,
+    pending: Vec<String>,
+}
+
+pub(crate) async fn run(command: PolicyCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let (origin, document) = match &command {
+        PolicyCommand::Diff { file } | PolicyCommand::Apply { file, .. } => {
+            (file.display().to_string(), Some(policy::read(file)?))
+        }
+        _ => ("the policy".to_owned(), None),
+    };
+    let mut operator = settings.open_for_replication().await?;
+    let current = operator.policy(false).await?;
+    let (document, consent) = match command {
+        PolicyCommand::Get { dir } => return get(current, dir.as_deref(), output),
+        PolicyCommand::Diff { .. } => (document, None),
+        PolicyCommand::Apply { consent, .. } => (document, Some(consent)),
+        PolicyCommand::Undo(_) if current.number == 0 => return Err(no_policy()),
+        PolicyCommand::Undo(consent) => (None, Some(consent)),
+        PolicyCommand::Adopt(consent) => {
+            let rules = operator.policy_client()?.export_rules(ExportRulesRequest {}).await?;
+            (Some(Document::of_content(rules.get_ref()).map_err(Failure::Usage)?), Some(consent))
+        }
+    };
+    let (draft, preview) = plan(&operator, current, document).await.map_err(|failure| match failure {
+        Failure::Usage(why) => Failure::Usage(format!("{origin}: {why}")),
+        other => other,
+    })?;
+    let Some(consent) = consent.filter(|_| preview.changed) else {
+        let text = if preview.changed { preview.text() } else { format!("revision {} is unchanged", draft.base) };
+        return Ok(output.one(&Outcome { revision: draft.base, preview, in_force: Vec::new(), pending: Vec::new() }, || text)?);
+    };
+    if output.format() == Format::Table {
+        output.one(&(), || preview.text())?;
+    }
+    confirm(&preview, &consent).await?;
+    let Applied { revision, mut in_force, missing } = operator.apply_policy(draft).await?;
+    in_force.sort();
+    for Missing { node, why } in &missing {
+        note(&format!("warning: {node} has not confirmed revision {revision} ({why}), and keeps its rules until it catches up"));
+    }
+    let text = format!(
+        "revision {revision} is in force on {} of {} nodes: {}",
+        in_force.len(),
+        in_force.len() + missing.len(),
+        in_force.join(", ")
+    );
+    Ok(output.one(
+        &Outcome { revision, preview, in_force, pending: missing.into_iter().map(|missing| missing.node).collect() },
+        || text,
+    )?)
+}
+
+fn no_policy() -> Failure {
+    Failure::NotFound("the fleet has no policy: `causeway policy adopt` or `causeway policy apply FILE` creates one".to_owned())
+}
+
+fn get(Revision { number, content, .. }: Revision, dir: Option<&Path>, output: &mut Output<'_>) -> Result<(), Failure> {
+    if number > 0 && content.is_none() {
+        return Err(anyhow!(
+            "revision {number} was sealed with another mesh key: apply the policy again, or run `causeway policy adopt`"
+        )
+        .into());
+    }
+    let content = content.filter(|content| !content.toml.is_empty()).ok_or_else(no_policy)?;
+    let show = |toml: &str| Shown { revision: number, policy: format!("revision = {number}\n{toml}") };
+    let Some(dir) = dir else {
+        let shown = show(&content.toml);
+        return Ok(output.one(&shown, || shown.policy.clone())?);
+    };
+    std::fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
+    for file in content.files.iter().filter(|file| !file.secret) {
+        let name = Path::new(&file.name).file_name().context("the policy has a file without a name")?;
+        write_atomically(&dir.join(name), &String::from_utf8_lossy(&file.data), 0o644)?;
+    }
+    let (file, shown) =
+        (dir.join("policy.toml"), show(&Document::of_content(&content).map_err(Failure::Usage)?.with_local_files()));
+    write_atomically(&file, &shown.policy, 0o644)?;
+    Ok(output.one(&shown, || file.display().to_string())?)
+}
+
+/// Has every node check `document`, or else the previous revision.
+async fn plan(operator: &Operator, current: Revision, document: Option<Document>) -> Result<(Draft, Preview), Failure> {
+    let (base, old) = (current.number, current.content.unwrap_or_default());
+    let outdated = document.as_ref().and_then(|document| document.revision).filter(|revision| *revision != base);
+    let (content, remarks) = document.map(|document| document.into_draft(&old)).unzip();
+    let draft = Draft { base, content };
+    let plan = operator.policy_client()?.plan_policy(draft.clone()).await?.into_inner();
+    if let Some(revision) = outdated.filter(|_| !plan.unchanged) {
+        let remedy = "make your change to a new `causeway policy get`, or delete the line `revision` to overwrite the policy";
+        return Err(anyhow!("the policy is at revision {base}, but this file is based on revision {revision}: {remedy}").into());
+    }
+    if let Some(effect) = plan.effects.iter().find(|effect| !effect.invalid.is_empty()) {
+        return Err(Failure::Usage(format!("node `{}` cannot use it: {}", effect.node, effect.invalid)));
+    }
+    let new: Content = match &draft.content {
+        Some(content) => content.clone(),
+        None => operator.policy(true).await?.content.unwrap_or_default(),
+    };
+    Ok((draft, Preview::new(plan, (&old, &new), remarks.unwrap_or_default())))
+}
+
+async fn confirm(preview: &Preview, consent: &Consent) -> anyhow::Result<()> {
+    let risks = preview.risks().join("; ");
+    if risks.is_empty() || consent.yes || (prompt::is_interactive() && prompt::confirm(&format!("{risks}. Apply it?")).await?) {
+        return Ok(());
+    }
+    Err(anyhow!("the policy was not changed: {risks}. To proceed, add --yes"))
+}
