@@ -1,6 +1,6 @@
 //! What `make bench` runs: measures whole processes and prints medians. Nothing here is a test, and nothing is judged.
 //!
-//! `bench [forward] [flood] [latency] [presence] [scale] [console] [joined] [tunnel] [storm] [upkeep] [quicpipe] [names] [distance] [files] [--derper FILE] [--haproxy FILE] [--croc FILE] [--rounds N] [--case NAME] [--relay NAME]... [--clients N]`;
+//! `bench [forward] [flood] [latency] [presence] [scale] [console] [joined] [tunnel] [storm] [upkeep] [quicpipe] [names] [policy] [distance] [files] [--derper FILE] [--haproxy FILE] [--croc FILE] [--rounds N] [--case NAME] [--relay NAME]... [--clients N]`;
 //! without names, everything but `scale` and `console`, which need many cores, and `distance` and `files`, which need root. With `--derper`, `--haproxy` or `--croc`, the program stands beside ours in the same run, in turns A-B-B-A.
 //! `--case` chooses one line of `forward`, `scale`, `distance`, `files`, `storm`, `upkeep` or `quicpipe`, `--clients` how many come in a storm, are on a node that is drained, or
 //! are registered, named or listed, `--relay` which ones `distance` measures.
@@ -16,6 +16,7 @@ mod forward;
 mod joined;
 mod latency;
 mod names;
+mod policy;
 mod presence;
 mod process;
 mod quicpipe;
@@ -43,9 +44,9 @@ struct Plan {
     clients: Option<usize>,
 }
 
-const NAMES: [&str; 14] = [
-    "forward", "flood", "latency", "presence", "joined", "tunnel", "storm", "upkeep", "quicpipe", "names", "scale", "console",
-    "distance", "files",
+const NAMES: [&str; 15] = [
+    "forward", "flood", "latency", "presence", "joined", "tunnel", "storm", "upkeep", "quicpipe", "names", "policy", "scale",
+    "console", "distance", "files",
 ];
 
 impl Plan {
@@ -81,7 +82,7 @@ impl Plan {
             }
         }
         if plan.names.is_empty() {
-            plan.names = NAMES[..10].iter().map(|name| (*name).to_owned()).collect();
+            plan.names = NAMES[..11].iter().map(|name| (*name).to_owned()).collect();
         }
         Ok(plan)
     }
@@ -116,6 +117,7 @@ async fn main() -> anyhow::Result<()> {
             "files" => tokio::task::block_in_place(|| files::run(plan.croc.as_deref(), plan.rounds, plan.case.as_deref()))?,
             "latency" => latency::run(plan.derper.as_deref(), plan.rounds).await?,
             "names" => names::run(plan.clients).await?,
+            "policy" => policy::run(plan.clients, plan.rounds).await?,
             "console" => console::run(plan.clients).await?,
             "presence" => presence::run().await?,
             "tunnel" => tunnel::run(plan.rounds).await?,

@@ -39,6 +39,7 @@ mod mesh;
 mod monitor;
 mod networks;
 mod operator;
+mod policy;
 mod presence;
 mod prober;
 mod prometheus;

@@ -93,11 +93,17 @@ async fn an_operator_changes_the_fleet_through_any_node_and_nobody_else_does() -
     let [cert_flag, cert, key_flag, key] = alice.identity();
     let signed = cluster.causeway("a-1", &[&[&*cert_flag, &*cert, &*key_flag, &*key], &apply[..]].concat()).await?;
     ensure!(signed.status.success(), "{signed:?}");
+    let policy = alice.file("policy.toml");
+    std::fs::write(&policy, "limits.connections_per_key = 9")?;
+    refused(&cluster.causeway("a-1", &["policy", "apply", &policy]).await?, "--cert FILE --key FILE")?;
+    refused(&victor.ask("a-3", &["policy", "apply", &policy]).await?, "the role operator")?;
+    alice.does("a-3", &["policy", "apply", &policy]).await?;
+    victor.does("a-3", &["policy", "get"]).await?;
     let backup = alice.file("fleet.toml");
     alice.does("a-3", &["cluster", "backup", &backup]).await?;
     ensure!(std::fs::read_to_string(&backup)?.contains("signed_changes = true"));
     refused(&cluster.causeway("a-1", &["cluster", "restore", &backup]).await?, "--cert FILE --key FILE")?;
-    alice.does("a-3", &["cluster", "restore", &backup]).await?;
+    alice.does("a-3", &["cluster", "restore", "--overwrite", &backup]).await?;
     refused(&cluster.causeway("a-1", &["node", "drain", "a-2"]).await?, "--cert FILE --key FILE")?;
     // No retry can fix a missing signature, so this does not wait.
     let unsigned = cluster.causeway("a-1", &["node", "drain", "a-2", "--wait", "1h"]);

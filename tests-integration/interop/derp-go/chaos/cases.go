@@ -28,6 +28,10 @@ var knownCases = []schedule{
 	{name: "bad-rollout", layout: trio, reaches: badRelease, stages: []stage{{do("bad-rollout", 0)}, {do("rollback", 0)}}},
 	{name: "rollback-with-private-ca", layout: layout{3, 3, privateCA}, stages: []stage{{do("rollout", 0)}, {do("rollback", 0)}}},
 
+	{name: "policy-changes", layout: trio, stages: []stage{{do("apply-policy", 0), do("lockout-policy", 0)}, {do("stop", 2), do("apply-policy", 0)}}},
+	{name: "policy-without-quorum", layout: trio, stages: []stage{{do("apply-policy", 0)}, {do("kill", 0, 1), do("full-disk", 2), do("restart", 2)}}},
+	{name: "restarts-while-admission-is-down", layout: pair, suffers: true, stages: []stage{{do("admission-down", 0, 1), do("restart", 0, 1)}, {do("apply-policy", 0)}}},
+
 	{name: "mistaken-recovery", layout: trio, reaches: split, stages: []stage{{do("isolate", 2)}, {do("recover", 2), do("repair", 2)}}},
 	{name: "recovery-beside-stalled-disk", layout: pair, reaches: split, stages: []stage{{do("stalled-disk", 0)}, {do("recover", 1)}}},
 	{name: "two-fleets", layout: pair, reaches: split, stages: []stage{{do("stop", 1), do("rebuild-and-init", 0), do("repair", 1)}, {do("recover", 1)}}},

@@ -49,6 +49,8 @@ var commands = []*command{
 	{name: "rollout", guard: keepsAll, run: func(r *round, _ *node) bool { return r.rollout(nextProgram(), nil) }},
 	{name: "bad-rollout", guard: keepsAll, run: func(r *round, _ *node) bool { return r.rollout(nextProgram(), badRelease) }},
 	{name: "rollback", guard: keepsAll, scriptedOnly: true, run: func(r *round, _ *node) bool { return r.rollout(installedProgram(), nil) }},
+	{name: "apply-policy", guard: keepsAll, run: applyPolicy},
+	{name: "lockout-policy", guard: keepsAll, run: applyLockout},
 	{name: "restart", run: func(r *round, n *node) bool {
 		r.restart(n, func() {})
 		return true

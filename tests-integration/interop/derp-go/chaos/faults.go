@@ -96,8 +96,8 @@ var faults = []*fault{
 	{name: "no-dns-record", part: dnsRecord, inject: pointDNS(0), harms: everything, codes: []string{"dns_no_address"}},
 	{name: "wrong-dns-record", part: dnsRecord, inject: pointDNS(vacantHost), harms: everything, codes: portCodes},
 
-	{name: "admission-down", part: admissionSource, inject: blockAdmission("reject with tcp reset"), harms: uncachedKeys, codes: []string{"admission_unavailable"}},
-	{name: "admission-hangs", part: admissionSource, inject: blockAdmission("drop"), harms: uncachedKeys, codes: []string{"admission_unavailable"}},
+	{name: "admission-down", part: admissionSource, inject: blockAdmission("reject with tcp reset"), harms: only(newLogin), codes: []string{"admission_unavailable"}},
+	{name: "admission-hangs", part: admissionSource, inject: blockAdmission("drop"), harms: only(newLogin), codes: []string{"admission_unavailable"}},
 
 	{name: "cut-link", part: meshLinks, hasPeer: true, inject: dropBetween("tcp dport 7443"), cuts: bothWays, codes: linkCodes, reportedWithin: reactionTime},
 	{name: "link-mtu", part: meshLinks, hasPeer: true, inject: dropBetween("meta length > 1400"), cuts: bothWays, codes: linkCodes, reportedWithin: sufferingTime},
@@ -169,11 +169,6 @@ func relaying(_ *injected, kind serviceKind) bool { return kind != stunRequest }
 
 func only(harmed serviceKind) func(*injected, serviceKind) bool {
 	return func(_ *injected, kind serviceKind) bool { return kind == harmed }
-}
-
-// uncachedKeys spares known keys, unless the process is too new to have seen them before the fault.
-func uncachedKeys(f *injected, kind serviceKind) bool {
-	return kind == newLogin || relaying(f, kind) && f.node.started.After(f.since.Add(-attemptInterval))
 }
 
 func inbound(f *injected, _, to *node) bool     { return to == f.node }

@@ -33,7 +33,6 @@ type node struct {
 
 	process *os.Process // nil while stopped
 	exited  chan struct{}
-	started time.Time
 	paused  bool
 	// removed is set once an operator has evicted the node by name.
 	removed bool
@@ -124,7 +123,7 @@ func (n *node) start() {
 	cmd.Stderr = struct{ io.Writer }{n.log}
 	check(cmd.Start())
 	exited := make(chan struct{})
-	n.process, n.exited, n.started = cmd.Process, exited, time.Now()
+	n.process, n.exited = cmd.Process, exited
 	go func() {
 		_ = cmd.Wait()
 		close(exited)

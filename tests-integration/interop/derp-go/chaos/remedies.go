@@ -9,7 +9,7 @@ import (
 )
 
 // printedCommand matches the commands that the operator copies from a finding.
-var printedCommand = regexp.MustCompile("`causeway (node (?:rejoin|undrain|evict)[^`]*|raft recover --accept-loss)`(?: on node `([^`]+)`)?")
+var printedCommand = regexp.MustCompile("`causeway (node (?:rejoin|undrain|evict)[^`]*|policy adopt|raft recover --accept-loss)`(?: on node `([^`]+)`)?")
 
 // restore repairs what the faults broke, as the remedies for their codes say, and then runs the commands that the status prints.
 // It reports whether the fleet recovered.

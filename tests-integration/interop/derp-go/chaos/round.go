@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"tailscale.com/tailcfg"
+	"tailscale.com/types/key"
 )
 
 const (
@@ -40,6 +41,7 @@ type round struct {
 	verdicts map[*node]status
 	settings settings
 	records  map[*node]record
+	revoked  map[*node]key.NodePrivate
 }
 
 // runRound reports whether the round passed.
@@ -50,7 +52,7 @@ func runRound(s schedule) bool {
 	}()
 	// Nodes inherit this, so that a write beyond the file size limit fails instead of killing them.
 	signal.Ignore(syscall.SIGXFSZ)
-	r := &round{schedule: s, site: newSite(), namedForEviction: map[*node]bool{}}
+	r := &round{schedule: s, site: newSite(), namedForEviction: map[*node]bool{}, revoked: map[*node]key.NodePrivate{}}
 	r.clients = newClients(r.site)
 	if !r.form() {
 		return false
@@ -161,6 +163,7 @@ func (r *round) runStage(steps stage) {
 	})
 	r.checkSurvival(closing)
 	r.checkReports(firingAlerts(scrapes, inParallel(members, (*node).scrape)))
+	r.checkRevocations()
 }
 
 func (r *round) apply(s step) {
@@ -193,6 +196,9 @@ func (r *round) inject(f *fault, n, peer *node) {
 	active := &injected{fault: f, node: n, peer: peer, repair: f.inject(r, n, peer), since: time.Now()}
 	r.active, r.reached = append(r.active, active), append(r.reached, f)
 	note("fault %v", active)
+	if f.part == storedState {
+		delete(r.revoked, n)
+	}
 }
 
 // lift repairs the selected faults.

@@ -123,7 +123,7 @@ func drawStages(rng *rand.Rand) (layout, []stage) {
 	}
 
 	var stages []stage
-	switch first, target := randomFault(), rng.IntN(size); rng.IntN(14) {
+	switch first, target := randomFault(), rng.IntN(size); rng.IntN(16) {
 	case 0, 1, 2:
 		stages = []stage{{first}, {randomFault()}}
 	case 3:
@@ -141,6 +141,8 @@ func drawStages(rng *rand.Rand) (layout, []stage) {
 		stages = []stage{{first, randomFault()}, {randomCommand()}}
 	case 9, 10:
 		stages = []stage{{first, randomFault()}}
+	case 11, 12:
+		stages = []stage{{do("apply-policy", 0)}, {first, do("restart", first.targets[0])}}
 	default:
 		stages = []stage{{first}, {randomCommand()}}
 	}

@@ -173,6 +173,18 @@ fn install_test_of_two_headscale_servers_on_one_fleet() -> anyhow::Result<()> {
         phone.until(&["ping", "--c=1", "--tsmp", "nas"], "pong").await?;
         let budgets = cluster.causeway_json("a-1", &["budget"]).await?;
         ensure!(budgets.to_string().contains("\"spent\""), "{budgets}");
-        Ok(())
+
+        // Every node restarts while Headscale is down.
+        drop((acme, home));
+        for node in NODES {
+            cluster.kill(node).await?;
+            cluster.reconfigure(node, &["limits.egress_bytes_per_month=0"])?;
+        }
+        for node in NODES {
+            cluster.start_node(node).await?;
+        }
+        laptop.until(&ping, "via DERP(").await?;
+        ensure!(TestClient::connect(&cluster, "a-1").await.is_err(), "a stranger was admitted");
+        back_up(&laptop, &hosts[1]).await
     })
 }

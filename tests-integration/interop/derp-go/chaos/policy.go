@@ -1,0 +1,65 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+
+	"tailscale.com/types/key"
+)
+
+const policyFile = workDir + "/policy.toml"
+
+// applyPolicy revokes a key that the admission service allows. No node that confirms the revision may serve it.
+func applyPolicy(r *round, _ *node) bool {
+	revoked := r.site.newKey()
+	writeFile(workDir+"/deny", revoked.Public().String()+"\n")
+	writeFile(policyFile, fmt.Sprintf(`[admission]
+sources = ["deny_file", "verify_url"]
+deny_file = "deny"
+verify_url = "http://%v:%d/verify"
+verify_url_plain = true
+`, ipv4(siteHost), admissionPort))
+	output, err := r.console(nil).cli("-o json policy apply --yes %s", policyFile)
+	if err != nil {
+		if note("causeway policy apply: %v", err); len(r.reached) == 0 {
+			violate(noFalseAlarm, "a valid policy was refused, although nothing is broken")
+		}
+		return false
+	}
+	var applied struct {
+		InForce []string `json:"in_force"`
+	}
+	check(json.Unmarshal(output, &applied))
+	if note("the policy is in force on %v", applied.InForce); len(r.reached) == 0 && len(applied.InForce) != len(r.members()) {
+		violate(survival, "the policy reached only %v, although nothing is broken", applied.InForce)
+	}
+	for _, name := range applied.InForce {
+		r.revoked[r.named(name)] = revoked
+	}
+	r.checkRevocations()
+	return true
+}
+
+// checkRevocations requires that each node still refuses the key that it was last told to.
+func (r *round) checkRevocations() {
+	inParallel(r.observers(), func(n *node) bool {
+		revoked, ok := r.revoked[n]
+		if ok && r.clients.login(service{kind: newLogin, node: n}, revoked) == nil {
+			violate(integrity, "%v serves a key that the policy revokes", n)
+		}
+		return ok
+	})
+}
+
+// applyLockout tries a policy that admits none of the clients, without consenting to that.
+func applyLockout(r *round, _ *node) bool {
+	writeFile(workDir+"/allow", key.NewNode().Public().String()+"\n")
+	writeFile(policyFile, "[admission]\nsources = ['allow_file']\nallow_file = 'allow'\n")
+	console := r.console(nil)
+	// The guard protects connected clients, and other faults may have left none.
+	if preview, _ := console.cli("-o jsonl policy diff %s", policyFile); len(r.active) > 0 && strings.Contains(string(preview), `"clients":0`) {
+		return false
+	}
+	return console.operate("policy apply %s", policyFile)
+}

@@ -1,0 +1,74 @@
+//! A backup brings back the policy, the invitations and the keys that users have pinned.
+
+use causeway_tests_integration::lone::LoneNode;
+
+use super::*;
+
+const ONLY_LISTED: &str = "[admission]\nsources = ['allow_file']\nallow_file = 'keys'\n";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standalone_server_is_rebuilt_from_its_backup_and_its_key() -> anyhow::Result<()> {
+    let (dir, laptop, address) = (tempfile::tempdir()?, NodePrivate::generate(), causeway_test_support::own_loopback());
+    let (dir, data) = (dir.path(), dir.path().join("data"));
+    let text = format!(
+        "name = 'a-1'\ndata_dir = {data:?}\nstandalone = true\nregion = {{ id = 901, code = 'a' }}\ntls.self_signed = true\n\
+         advertise = {{ host_name = '{address}', ipv4 = '{address}' }}\nderp.listen = '{address}:18443'\n\
+         stun.listen = ''\nmesh.listen = ''\nmetrics.listen = ''\n"
+    );
+    let config = write(dir, "node.toml", &text)?;
+    let start = async || {
+        let node = LoneNode::start(Path::new(&config), &[], dir).await?;
+        node.said(&["cluster", "status", "--wait", "healthy=30s"]).await.map(|_| node)
+    };
+    let node = start().await?;
+    write(dir, "keys", &list(&[("laptop", &laptop)]))?;
+    node.said(&["policy", "apply", &write(dir, "policy.toml", ONLY_LISTED)?]).await?;
+    node.said(&["tunnel", "enable"]).await?;
+    let (invitation, map) = (node.said(&["tunnel", "invite", "ann"]).await?, node.said(&["derpmap", "-o", "json"]).await?);
+    // The policy comes back from the checkpoint, although the node has no mesh key.
+    node.stop().await?;
+    fs::remove_dir_all(data.join("raft"))?;
+    let (node, backup) = (start().await?, write(dir, "backup.toml", "")?);
+    expect(&node.causeway(&["cluster", "backup", &backup]).await?, 0, "standalone.key")?;
+    let key = dir.join("kept.key").display().to_string();
+    fs::copy(data.join("standalone.key"), &key)?;
+    node.stop().await?;
+    fs::remove_dir_all(&data)?;
+
+    let node = start().await?;
+    expect(
+        &node.causeway(&["cluster", "restore", &backup]).await?,
+        1,
+        "failed to restore the policy: it was sealed with another key",
+    )?;
+    let restore = ["cluster", "restore", &backup, "--mesh-key-file", &key];
+    expect(&node.causeway(&restore).await?, 0, "the certificate and relay key of node `a-1`")?;
+    wait_for("the old pin", DEADLINE, async || Ok((node.said(&["derpmap", "-o", "json"]).await? == map).then_some(()))).await?;
+    ensure!(node.connect(&laptop).await.is_ok() && node.connect(&NodePrivate::generate()).await.is_err());
+    let mut login = tokio::process::Command::new(causeway_tests_integration::programs::Programs::get()?.causeway());
+    expect(&login.args(["login", invitation.trim()]).env("XDG_CONFIG_HOME", dir).output().await?, 0, "")?;
+
+    // A second restore undoes no revocation.
+    node.said(&["tunnel", "revoke", "ann"]).await?;
+    expect(&node.causeway(&restore).await?, 0, "no setting has changed")?;
+    ensure!(!node.said(&["tunnel", "status"]).await?.contains("ann"));
+    node.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_node_gets_its_certificate_back_from_a_backup_taken_while_it_was_down() -> anyhow::Result<()> {
+    let cluster = Cluster::start(2, 1, &["tls.self_signed=true", "tls.cert_file=''", "tls.key_file=''"]).await?;
+    let (backup, tls) = (write(cluster.dir(), "backup.toml", "")?, cluster.node_dir("b-1").join("data/tls"));
+    let certificate = files_below(&tls)?.pop().context("a certificate")?;
+    let before = fs::read(&certificate)?;
+    ensure!(cluster.causeway_json("a-1", &["cluster", "backup", &backup]).await?["left_out"] == json!([]));
+    cluster.kill("b-1").await?;
+    expect(&cluster.causeway("a-1", &["cluster", "backup", &backup]).await?, 0, "left out: the keys of node `b-1`")?;
+    fs::remove_dir_all(&tls)?;
+    cluster.start_node("b-1").await?;
+    cluster.wait_healthy("a-1", DEADLINE).await?;
+    ensure!(fs::read(&certificate)? != before);
+    expect(&cluster.causeway("a-1", &["cluster", "restore", &backup, "--node=b-1"]).await?, 0, "the certificate of node `b-1`")?;
+    ensure!(fs::read(&certificate)? == before && !fs::read_to_string(&backup)?.contains("PRIVATE"));
+    cluster.wait_healthy("a-1", DEADLINE).await
+}
