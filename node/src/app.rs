@@ -20,6 +20,7 @@ mod reach;
 pub(crate) mod record;
 pub(crate) mod reload;
 pub(crate) mod sections;
+mod spent;
 mod startup;
 
 use std::path::PathBuf;
@@ -149,6 +150,7 @@ async fn live<H: Host>(
     host.serving(&node.serving)?;
     tracing::info!(ready = ?node.serving.ready, "serving");
     let mut restored = std::pin::pin!(node.key_files.replaced.cancelled().then(|()| sleep(REPLY_TIME)).fuse());
+    let handover = node.drainer.handover.clone();
     let mut drainer = std::pin::pin!(node.drainer.run());
     let restart = loop {
         tokio::select! {
@@ -185,6 +187,7 @@ async fn live<H: Host>(
     };
     // Nobody shall wait for a leader while clients find their way.
     tokio::join!(node.control.admin.hand_over_leadership(), node.doors.drain(DrainPlan::default()));
+    handover.before_exit().await;
     Ok(restart)
 }
 

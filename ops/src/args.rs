@@ -325,7 +325,7 @@ pub(crate) enum Command {
     Usage(UsageArgs),
     /// Show each node's monthly egress budget and forecast.
     ///
-    /// A node warns when 80 % of limits.egress_bytes_per_month is used, and throttles data when it is spent.
+    /// A node warns when 80 % of limits.egress_bytes_per_month is used, and moves or throttles its clients when it is spent.
     Budget,
     /// Set admission, networks and limits for the whole fleet.
     #[command(subcommand)]

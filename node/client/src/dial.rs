@@ -171,7 +171,7 @@ where
         if endpoint.plain && !addr.ip().is_loopback() {
             return Err(ConnectError::PlainNotLoopback(addr));
         }
-        match TcpStream::connect(addr).await {
+        match TcpStream::connect(addr).await.inspect(crate::dialled::report) {
             Ok(stream) => {
                 // Frames are batched here already; Nagle's algorithm would only hold them back.
                 stream.set_nodelay(true).map_err(|source| ConnectError::Dial { addr, source })?;

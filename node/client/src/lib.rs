@@ -58,6 +58,8 @@ mod channel;
 mod connection;
 mod derpmap;
 mod dial;
+#[doc(hidden)]
+pub mod dialled;
 mod endpoint;
 pub mod enrolment;
 pub mod error;

@@ -15,6 +15,7 @@ use futures::future::{BoxFuture, Fuse, join_all};
 use super::doors::OpenDoors;
 use crate::admin::operator::{CLIENTS_CHECKED, DrainDesk, DrainOrders, ask_other};
 use crate::admin::prober::Probes;
+use crate::admin::usage::Handover;
 use crate::dataplane::clients::{ClientConnection, Registry};
 use crate::server::protocol::claims::Fleet;
 use crate::server::protocol::contract::DrainPlan;
@@ -29,11 +30,24 @@ const STREAM_GRACE: Duration = Duration::from_secs(30);
 pub(super) struct Drainer {
     pub(super) doors: Arc<OpenDoors>,
     pub(super) admin: Admin,
+    pub(super) orders: DrainOrders,
+    pub(super) desk: DrainDesk,
+    pub(super) takeover: Takeover,
+    pub(super) handover: Handover,
+}
+
+/// The time in which other nodes can accept this many clients.
+pub(super) const fn time_to_move(clients: usize) -> Duration {
+    Duration::from_millis(clients as u64 * 1000 / LOGINS_PER_SECOND)
+}
+
+/// Checks whether other nodes can take over this node's clients.
+#[derive(Clone)]
+pub(super) struct Takeover {
+    pub(super) admin: Admin,
     pub(super) clients: Arc<Registry>,
     pub(super) fleet: Fleet,
     pub(super) peers: PeerChannels,
-    pub(super) orders: DrainOrders,
-    pub(super) desk: DrainDesk,
     pub(super) status: Status,
     pub(super) probes: Probes,
 }
@@ -79,39 +93,55 @@ impl Drainer {
             if drain.reason().is_permanent() && !drain.without_lease {
                 self.admin.signed(drain.signed.clone()).take_lease_for(drain.reason()).await?;
             }
+            self.note_successor(&drain);
             return Ok(None);
         }
-        let clients = self.clients.key_count() as u64;
+        let clients = self.takeover.clients.key_count();
         if !drain.even_if_crowded {
-            self.check_room(clients).await?;
+            // Clients go to this region or, if it has no other node, anywhere.
+            let [near, far] = self.takeover.fleet.others();
+            self.takeover.check_room(if near.is_empty() { far } else { near }).await?;
         }
         if !drain.without_lease {
             let reason = if drain.why.is_empty() { Reason::Maintenance("drained") } else { drain.reason() };
             self.admin.signed(drain.signed.clone()).take_lease_for(reason).await?;
         }
-        let at_others_pace = Duration::from_millis(clients * 1000 / LOGINS_PER_SECOND);
-        let over = if drain.over_ms == 0 { at_others_pace } else { Duration::from_millis(drain.over_ms) };
+        self.note_successor(&drain);
+        let over = if drain.over_ms == 0 { time_to_move(clients) } else { Duration::from_millis(drain.over_ms) };
         tracing::info!(clients, ?over, "draining the node");
         self.orders.stage.send_replace((DrainStage::Draining, drain.why));
-        let (doors, admin) = (Arc::clone(&self.doors), self.admin.clone());
+        let (doors, admin, handover) = (Arc::clone(&self.doors), self.admin.clone(), self.handover.clone());
         let plan = DrainPlan { over, grace: STREAM_GRACE };
-        let leaving = async move { tokio::join!(admin.hand_over_leadership(), doors.drain(plan)).1 };
+        let leaving = async move {
+            let ((), cut_streams) = tokio::join!(admin.hand_over_leadership(), doors.drain(plan));
+            handover.after_drain().await;
+            cut_streams
+        };
         Ok(Some(leaving.boxed()))
+    }
+
+    fn note_successor(&self, drain: &v1::Drain) {
+        if matches!(drain.reason(), Reason::Replace) {
+            self.handover.expect_successor();
+        }
     }
 
     async fn undrain(&self) {
         if self.orders.stage.send_replace((DrainStage::Serving, String::new())).0 != DrainStage::Serving {
             tracing::info!("the node accepts clients again");
+            self.handover.reopen();
             self.doors.take_again();
             if let Err(error) = self.admin.release_lease().await {
                 tracing::warn!(%error, "failed to cancel the removal of this node; keep it running until its maintenance lease has ended");
             }
         }
     }
+}
 
-    /// Checks that working nodes have room where clients go: in this region or, if it has no other node, anywhere.
-    async fn check_room(&self, clients: u64) -> Result<(), AdminError> {
-        let [near, far] = self.fleet.others();
+impl Takeover {
+    /// Checks that those of `others` that work have room for the clients.
+    pub(super) async fn check_room(&self, others: Vec<NodeId>) -> Result<(), AdminError> {
+        let clients = self.clients.key_count() as u64;
         let (unusable, summaries) = (self.status.unusable_nodes(), self.status.node_summaries());
         let summary = |node: NodeId| {
             let is_it = |summary: &&v1::NodeSummary| summary.node.as_ref().is_some_and(|record| record.node_id == node.0);
@@ -138,7 +168,6 @@ impl Drainer {
             // A node that has just been drained fails the probe before its report arrives.
             ((passes && !answer.admission_failed) || answer.stage() != DrainStage::Serving).then_some(answer.room)
         };
-        let others = if near.is_empty() { far } else { near };
         let rooms = join_all(others.iter().copied().map(room_at)).await;
         let failing = others.iter().zip(&rooms).filter(|(_, room)| room.is_none()).filter_map(|(node, _)| summary(*node).node);
         let failing = Vec::from_iter(failing.map(|record| record.name)).join(", ");

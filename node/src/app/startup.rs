@@ -19,13 +19,14 @@ use tonic::service::Routes;
 use super::aside::{self, StepAside};
 use super::config::{Config, FileConfig};
 use super::doors::OpenDoors;
-use super::drain::Drainer;
+use super::drain::{Drainer, Takeover};
 use super::host::{DerpListener, Serving};
 use super::listeners::{Bound, Listeners, Takers};
 use super::packets::PacketPath;
 use super::reach::{self, Reach};
 use super::record;
 use super::reload::metrics::ConfigMetrics;
+use super::spent::SpentNode;
 use super::{bootstrap, disk};
 use crate::admin::fanout::OtherNodes;
 use crate::admin::monitor::{EventLog, Monitor, MonitorService};
@@ -35,7 +36,7 @@ use crate::admin::operator::{
     ReloadHandle, Tx3Service,
 };
 use crate::admin::policy::{Enforcer, PolicySyncService};
-use crate::admin::usage::Usage;
+use crate::admin::usage::{Handover, Owner, Usage, Wire};
 use crate::admin::{prober, sampler};
 use crate::app::mesh_port::{MeshPort, MeshPortParts};
 use crate::base::lifecycle::clock::wall_clock;
@@ -134,16 +135,21 @@ impl Startup<'_> {
         let operator = self.operator_server(operator_parts, &core.control).await?;
 
         let doors = Arc::new(listeners.doors.open(&mut context)?);
-        let drainer = Drainer {
-            doors: Arc::clone(&doors),
+        let takeover = Takeover {
             admin: core.control.admin.clone(),
             clients: Arc::clone(&context.clients),
             fleet: context.fleet(),
             peers: core.control.peers.clone(),
-            orders: drain.open(context.handles.get(), Arc::clone(&context.clients)),
-            desk: drain,
             status: core.control.status.clone(),
             probes,
+        };
+        let drainer = Drainer {
+            doors: Arc::clone(&doors),
+            admin: core.control.admin.clone(),
+            orders: drain.open(context.handles.get(), Arc::clone(&context.clients)),
+            desk: drain,
+            handover: self.share_usage(&core, &context, takeover.clone()),
+            takeover,
         };
         drainer.desk.set_admission(Arc::clone(&core.policy.admission));
         let runtime = self.runtimes.control();
@@ -191,13 +197,14 @@ impl Startup<'_> {
         let health = health(&control, &identity.certificate, reach, &policy);
         let config_metrics = ConfigMetrics::default();
         let exporter = Exporter::new(metrics_registry(&self.metrics, &control, &packets, &policy.admission, &config_metrics));
-        let networks = self.usage_and_names(&control, &packets, &policy, &health, &exporter);
+        let networks = self.usage_and_names(bound, &control, &packets, &policy, &health, &exporter);
         Ok(Core { identity, control, packets, policy, networks, health, exporter, config_metrics })
     }
 
     /// Starts recording usage, loads the pushed machine names, and returns the service that reports both.
     fn usage_and_names(
         &self,
+        bound: &Bound,
         control: &Handles,
         packets: &PacketPath,
         policy: &Enforcer,
@@ -207,12 +214,10 @@ impl Startup<'_> {
         let (node, registry) = (&self.config.node, Arc::clone(&packets.registry));
         let pushed = Arc::new(PushedNames::new(&node.data_dir));
         pushed.load(registry.networks());
-        let usage = Usage::new(
-            &node.data_dir,
-            &policy.enforced().rules.limits,
-            Arc::clone(&registry),
-            Arc::clone(&packets.pump.accounting),
-        );
+        let owner = Owner { node_id: control.identity.node_id.0, name: node.name.clone(), region_id: self.config.region.id.0 };
+        let wire = Wire::new(Arc::clone(&packets.pump.accounting), Arc::clone(registry.networks().egress()))
+            .with_sockets(bound.all.get(METRICS).map(SocketAddr::port));
+        let usage = Usage::new(&node.data_dir, &policy.enforced().rules.limits, Arc::clone(&registry), owner, wire);
         exporter.add(|metrics| usage.budget.register_metrics(metrics));
         let watched = Arc::clone(&usage);
         health.add_check(Code::UsageLost, move || watched.warnings());
@@ -220,6 +225,17 @@ impl Startup<'_> {
         health.add_findings(move || watched.budget.warning().into_iter().collect());
         self.tasks.spawn_on(self.runtimes.control(), Arc::clone(&usage).run(self.tasks.cancel.clone()));
         NetworksService { name: node.name.clone(), registry, usage, pushed, fleet: Some(OtherNodes::new(control)) }
+    }
+
+    /// Starts copying usage to other nodes, and moving clients to them when the budget is spent.
+    fn share_usage(&self, core: &Core, context: &NodeContext, takeover: Takeover) -> Handover {
+        let usage = &core.networks.usage;
+        let handover = Handover::new(Arc::clone(usage), OtherNodes::new(&core.control));
+        let spent =
+            SpentNode { usage: Arc::clone(usage), takeover, gate: Arc::clone(&context.gate), health: core.health.clone() };
+        let both = futures::future::join(handover.clone().run(core.control.status.clone()), spent.run());
+        self.tasks.spawn_on(self.runtimes.control(), self.tasks.cancel.clone().run_until_cancelled_owned(both).map(drop));
+        handover
     }
 
     fn identity(&self, bound: &Bound) -> anyhow::Result<Identity> {

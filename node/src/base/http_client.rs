@@ -143,6 +143,7 @@ impl Service<Uri> for Connector {
                 let connect = self.tcp.call(uri);
                 Box::pin(async move {
                     let tcp = connect.await?.into_inner();
+                    causeway_client::dialled::report(&tcp);
                     if !encrypted {
                         return Ok(Stream::new(tcp));
                     }

@@ -75,7 +75,7 @@ pub(super) fn exit_codes(path: &str) -> &'static [(u8, &'static str)] {
             (0, "The report is complete"),
             (2, "Invalid usage"),
             (3, "The network is unknown"),
-            (4, "A node did not answer; the report of the others is printed"),
+            (4, "A node did not answer, or records are missing; the rest is printed"),
         ],
         "client get" => &[
             (0, "The client is connected"),

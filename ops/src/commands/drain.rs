@@ -12,6 +12,7 @@ use causeway_rpc::wire::v1;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
+use super::usage::warn_unless_handed_over;
 use super::{Names, node_id_text};
 use crate::api::Operator;
 use crate::args::{DrainArgs, GoArgs, LeaveArgs, Unreachable};
@@ -198,6 +199,7 @@ async fn try_to_leave(
         *answered = Instant::now();
         drained?;
         warn_if_alone(&record, &names);
+        warn_unless_handed_over(&operator, &record).await;
         wait_dispensable(&mut operator, &record, how.wait.max(DEFAULT_TIMEOUT)).await?;
         return Ok(Left::Emptied);
     }
@@ -212,6 +214,7 @@ async fn try_to_leave(
         *answered = Instant::now();
         drained?;
     }
+    warn_unless_handed_over(&operator, &record).await;
     let evict = v1::EvictNodeRequest { node: node_id_text(record.node_id), even_if_alive: summary.heard, ..Default::default() };
     let evicted = operator.evict_node(evict).await;
     if started_drain && evicted.as_ref().is_err_and(|refused| refused.code() == tonic::Code::FailedPrecondition) {

@@ -46,23 +46,26 @@ impl Identity {
 pub(super) struct Unanswered {
     node: String,
     why: String,
+    /// Its records are gone, so asking again will not help.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) lost: bool,
 }
 
 impl From<monitor::Unanswered> for Unanswered {
     fn from(monitor::Unanswered { node, why }: monitor::Unanswered) -> Self {
-        Self { node, why }
+        Self { node, why, lost: false }
     }
 }
 
 impl Unanswered {
     pub(super) fn of(nodes: Vec<networks::Unanswered>) -> Vec<Self> {
-        nodes.into_iter().map(|networks::Unanswered { node, why }| Self { node, why }).collect()
+        nodes.into_iter().map(|networks::Unanswered { node, why, lost }| Self { node, why, lost }).collect()
     }
 
     /// `None` if there are none.
     pub(super) fn list(nodes: &[Self]) -> Option<String> {
         let nodes: Vec<String> =
-            nodes.iter().map(|Self { node, why }| format!("{} ({})", clean_name(node), clean_name(why))).collect();
+            nodes.iter().map(|Self { node, why, .. }| format!("{} ({})", clean_name(node), clean_name(why))).collect();
         (!nodes.is_empty()).then(|| nodes.join(", "))
     }
 }

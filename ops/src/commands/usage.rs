@@ -4,15 +4,16 @@ use std::time::SystemTime;
 
 use anyhow::Context;
 use causeway_rpc::report::{DAY_SECONDS, day_of};
-use causeway_rpc::wire::networks::{Budget, GetBudgetsRequest, GetUsageRequest, Grouping, Report, UsageRow};
+use causeway_rpc::wire::networks::{Budget, GetBudgetsRequest, GetUsageRequest, Grouping, ListLedgersRequest, Report, UsageRow};
+use causeway_rpc::wire::v1::NodeRecord;
 use serde::Serialize;
 
 use super::machines::Unanswered;
-use crate::api::receive;
+use crate::api::{Operator, receive};
 use crate::args::{By, UsageArgs};
 use crate::connection::Settings;
 use crate::failure::Failure;
-use crate::output::{Format, Output, Table, bytes};
+use crate::output::{Format, Output, Table, bytes, note};
 
 /// The fields that the grouping does not determine are left out.
 #[derive(Serialize)]
@@ -80,6 +81,8 @@ struct BudgetView {
     /// `None`: the node has no budget.
     limit_bytes: Option<u64>,
     used_bytes: u64,
+    /// The part of it that the node's predecessors sent.
+    inherited_bytes: u64,
     forecast_bytes: u64,
     period_start: String,
     resets_on: String,
@@ -100,12 +103,29 @@ pub(super) async fn run_budget(settings: &Settings, output: &mut Output<'_>) -> 
 }
 
 fn check_complete(unanswered: &[Unanswered]) -> Result<(), Failure> {
-    match Unanswered::list(unanswered) {
-        Some(nodes) => {
-            Err(Failure::Unreachable(format!("the report is incomplete, because these nodes did not answer: {nodes}")))
-        }
-        None => Ok(()),
+    let (lost, silent): (Vec<_>, Vec<_>) = unanswered.iter().cloned().partition(|node| node.lost);
+    let causes = [("these nodes did not answer", silent), ("records of these nodes are missing", lost)];
+    let causes: Vec<_> =
+        causes.iter().filter_map(|(cause, nodes)| Some(format!("{cause}: {}", Unanswered::list(nodes)?))).collect();
+    if causes.is_empty() {
+        return Ok(());
     }
+    Err(Failure::Unreachable(format!("the report is incomplete, because {}", causes.join(", and "))))
+}
+
+/// Warns unless another node has the final usage records of a node that is leaving.
+pub(super) async fn warn_unless_handed_over(operator: &Operator, node: &NodeRecord) {
+    let listed = async { receive(operator.networks()?.list_ledgers(ListLedgersRequest {}).await).await };
+    // A node before 0.3.0 cannot tell.
+    let Ok(Report { holdings, .. }) = listed.await else { return };
+    let copies = holdings.iter().filter(|held| held.node_id != node.node_id).flat_map(|held| held.copies.values());
+    let newest = copies.filter(|ledger| ledger.node_ids.contains(&node.node_id)).max_by_key(|ledger| ledger.version);
+    let lacking = match newest {
+        Some(ledger) if ledger.closed => return,
+        Some(_) => "the latest usage",
+        None => "the usage",
+    };
+    note(&format!("no other node has {lacking} of {}, so reports and its successor's budget will lack it", node.name));
 }
 
 async fn usage(args: &UsageArgs, settings: &Settings, output: &mut Output<'_>) -> Result<Vec<Unanswered>, Failure> {
@@ -121,7 +141,13 @@ async fn usage(args: &UsageArgs, settings: &Settings, output: &mut Output<'_>) -
         By::Node => Grouping::Node,
         By::Protocol => Grouping::Protocol,
     };
-    let request = GetUsageRequest { first_day, last_day, by: by.into(), network: args.network.clone().unwrap_or_default() };
+    let request = GetUsageRequest {
+        first_day,
+        last_day,
+        by: by.into(),
+        network: args.network.clone().unwrap_or_default(),
+        ..GetUsageRequest::default()
+    };
     let Report { usage, unanswered, .. } = receive(settings.open().await?.networks()?.get_usage(request).await).await?;
     let (rows, unanswered) = (usage.iter().map(|row| Row::new(row, args.by)).collect(), Unanswered::of(unanswered));
     let view = UsageView { since: date(first_day), until: date(last_day), by: args.by, rows, unanswered: &unanswered };
@@ -188,6 +214,7 @@ impl BudgetView {
             state: budget.state,
             limit_bytes: Some(budget.limit_bytes).filter(|limit| *limit > 0),
             used_bytes: budget.used_bytes,
+            inherited_bytes: budget.inherited_bytes,
             forecast_bytes: budget.forecast_bytes,
             period_start: date(budget.first_day),
             resets_on: date(budget.reset_day),

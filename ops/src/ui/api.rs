@@ -236,7 +236,7 @@ async fn usage(State(api): State<Arc<Api>>, Query(query): Query<UsageQuery>) -> 
     let (days, limit) = (at_most("days", query.days, MAX_DAYS)?, at_most("limit", query.limit, MAX_ROWS)?);
     let last_day = day_of(SystemTime::now());
     let request =
-        GetUsageRequest { first_day: last_day.saturating_sub(days - 1), last_day, by: by.into(), network: String::new() };
+        GetUsageRequest { first_day: last_day.saturating_sub(days - 1), last_day, by: by.into(), ..GetUsageRequest::default() };
     let report = api.usage.get((by, days), async { Ok(Arc::new(api.client.usage(request).await?)) }).await?;
     let sum = |of: fn(&UsageRow) -> u64| report.usage.iter().map(of).fold(0, u64::saturating_add);
     let rows = report.usage.iter().skip(query.offset).take(limit as usize).map(|row| {

@@ -25,12 +25,14 @@ impl Report {
         self.usage.extend(other.usage);
         self.budgets.extend(other.budgets);
         self.unanswered.extend(other.unanswered);
+        self.holdings.extend(other.holdings);
     }
 
     /// The messages in which to send the report.
     pub fn into_chunks(self) -> impl Iterator<Item = Self> {
-        let Self { clients, usage, budgets, unanswered } = self;
+        let Self { clients, usage, budgets, unanswered, holdings } = self;
         std::iter::once(Self { budgets, unanswered, ..Self::default() })
+            .chain(holdings.into_iter().map(|held| Self { holdings: vec![held], ..Self::default() }))
             .chain(chunks(clients).map(|clients| Self { clients, ..Self::default() }))
             .chain(chunks(usage).map(|usage| Self { usage, ..Self::default() }))
     }

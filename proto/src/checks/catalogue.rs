@@ -95,8 +95,8 @@ catalogue! {
         "a node advertises an address on which it does not listen",
         "correct the listener or `[advertise]`, as the message says";
     NodeFull, "node_full", Warning,
-        "a node has as many connections as it allows, and refuses more",
-        "raise `limits.connections`, or add a node";
+        "a node has reached its connection limit or its egress budget, and refuses new clients",
+        "raise `limits.connections` or the budget, or add a node";
     AdmissionUnavailable, "admission_unavailable", Warning,
         "a node cannot read or query an admission source, so it refuses new clients, admits all, or keeps its last list",
         "fix the file or the service; `/debug/check` shows the error";
@@ -104,7 +104,7 @@ catalogue! {
         "a node has used 80 % of its monthly egress budget",
         "see the forecast in `causeway budget`, and the users in `causeway usage`";
     EgressBudgetSpent, "egress_budget_spent", Warning,
-        "a node has spent its monthly egress budget, and throttles its clients",
+        "a node has spent its monthly egress budget, and moves or throttles its clients",
         "raise `limits.egress_bytes_per_month` and reload, or wait for the billing day";
     PolicyMissing, "policy_missing", Failure,
         "a node lacks the fleet's policy, or cannot use its latest revision",

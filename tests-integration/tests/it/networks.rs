@@ -4,6 +4,7 @@ mod headscale;
 mod limits;
 mod names;
 mod usage;
+mod wire;
 
 use std::fmt::Write as _;
 use std::process::Output;
@@ -80,6 +81,12 @@ fn outcome(output: &Output) -> (Option<i32>, String, String) {
     (output.status.code(), printed, errors)
 }
 
+/// The node's entry in `causeway budget`, even if others do not answer.
+async fn budget_of(cluster: &Cluster, node: &str) -> anyhow::Result<Value> {
+    let report: Value = serde_json::from_slice(&cluster.causeway(node, &["budget", "-o", "json"]).await?.stdout)?;
+    report["nodes"].as_array().into_iter().flatten().find(|budget| budget["node"] == node).cloned().context("no budget")
+}
+
 /// The bytes that the machine or the user called `name` has sent and received, by the fleet's report.
 pub(crate) async fn used_by(cluster: &Cluster, network: &str, name: &str) -> anyhow::Result<[u64; 2]> {
     let report = cluster.causeway_json("a-1", &["usage", "--by=machine", "--network", network]).await?;
@@ -120,7 +127,7 @@ async fn networks_are_isolated_on_one_node_and_across_nodes_unless_they_are_peer
     stranger.ping().await?;
     ensure!(stranger.expect_gone(gone, std::time::Duration::ZERO).await.is_err(), "another network got a presence notice");
 
-    let trace = cluster.causeway_json("b-1", &["trace", "phone", "laptop"]).await?;
+    let trace = cluster.causeway_json("b-1", &["trace", "phone.home.ts.net.", "laptop"]).await?;
     ensure!(trace["delivered"] == false && trace.to_string().contains("home, which is isolated from"), "{trace}");
     let isolated = cluster.metrics("b-1").await?.sum("causeway_network_isolated_packets_total", &[("network", "acme")]);
     ensure!(isolated == Some(4.0), "{isolated:?}");

@@ -123,8 +123,6 @@ async fn probes_pass_closed_admission_uncounted_and_find_a_wrong_port_and_lost_p
     ensure!(seen.healthy && seen.warnings.is_empty() && seen.clients == 0, "{seen:?}");
     let usage = cluster.causeway_json("a-1", &["usage"]).await?;
     ensure!(usage["rows"] == serde_json::json!([]), "{usage}");
-    let budgets = cluster.causeway_json("a-1", &["budget"]).await?;
-    ensure!(budgets["nodes"].as_array().is_some_and(|all| all.iter().all(|one| one["used_bytes"] == 0)), "{budgets}");
     let scrape = cluster.metrics("a-1").await?;
     let is_trace =
         |name: &&str| ["refus", "dropped", "admission_decisions", "derp_logins", "stale"].iter().any(|part| name.contains(part));

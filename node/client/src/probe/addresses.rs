@@ -41,7 +41,7 @@ pub async fn check_port(addresses: &[IpAddr], port: u16) -> Check {
         let server = SocketAddr::new(*ip, port);
         udp_socket_to(server).await?;
         let started = Instant::now();
-        Some((server, within_time(TcpStream::connect(server)).await.map(|_| started.elapsed())))
+        Some((server, within_time(TcpStream::connect(server)).await.inspect(crate::dialled::report).map(|_| started.elapsed())))
     };
     let attempts: Vec<(SocketAddr, io::Result<Duration>)> =
         join_all(addresses.iter().map(attempt)).await.into_iter().flatten().collect();

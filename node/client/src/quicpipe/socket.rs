@@ -34,6 +34,14 @@ const WAITING_MAX: usize = 4 << 20;
 pub struct Port {
     socket: UdpSocket,
     state: UdpSocketState,
+    observer: Option<Arc<dyn SendObserver>>,
+}
+
+/// Counts what a [`Port`] sends.
+#[doc(hidden)]
+pub trait SendObserver: fmt::Debug + Send + Sync + std::panic::RefUnwindSafe {
+    /// The kernel has accepted so many datagrams, with so much payload in all.
+    fn sent(&self, to: SocketAddr, datagrams: u64, bytes: u64);
 }
 
 impl Port {
@@ -44,7 +52,14 @@ impl Port {
     /// Returns an error if the socket cannot be configured or registered with the runtime.
     pub fn new(socket: std::net::UdpSocket) -> io::Result<Self> {
         let state = UdpSocketState::new((&socket).into())?;
-        Ok(Self { socket: UdpSocket::from_std(socket)?, state })
+        Ok(Self { socket: UdpSocket::from_std(socket)?, state, observer: None })
+    }
+
+    /// Reports everything that is sent to `observer`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn observed_by(self, observer: Arc<dyn SendObserver>) -> Self {
+        Self { observer: Some(observer), ..self }
     }
 
     /// Returns the local address.
@@ -73,6 +88,9 @@ impl Port {
                 src_ip: transmit.src_ip,
             };
             self.socket.try_io(Interest::WRITABLE, || self.state.try_send((&self.socket).into(), &part))?;
+            if let Some(observer) = &self.observer {
+                observer.sent(part.destination, contents.len().div_ceil(each) as u64, contents.len() as u64);
+            }
         }
         Ok(())
     }

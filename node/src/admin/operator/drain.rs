@@ -134,7 +134,7 @@ impl DrainDesk {
             node_id: own.0,
             stage: stage.into(),
             clients: owner.clients.key_count() as u64,
-            room: owner.front.as_ref().map_or(0, |front| front.room() as u64),
+            room: owner.front.as_ref().map_or(0, |front| front.room_for_drain() as u64),
             details: Some(details),
             cut_streams,
             admission_failed,

@@ -200,7 +200,9 @@ impl Operator for OperatorService {
 
     async fn get_node_status(&self, _: Request<v1::GetNodeStatusRequest>) -> Result<Response<v1::NodeStatus>, Status> {
         let parts = &self.parts;
-        let not_ready_because = parts.site.health.not_ready_because();
+        let health = &parts.site.health;
+        // Installers wait for `ready`, and must not wait for the billing day.
+        let not_ready_because = if health.is_only_on_standby() { Vec::new() } else { health.not_ready_because() };
         let fleet_ca = if parts.standalone { Vec::new() } else { parts.tls.ca_certificate().to_vec() };
         Ok(Response::new(v1::NodeStatus {
             node: self.own_record(),

@@ -1,6 +1,7 @@
 //! The `Networks` service: machine names, usage and budgets of this node, or of the whole fleet through it.
 
 mod clients;
+mod usage;
 
 use std::sync::Arc;
 
@@ -10,8 +11,8 @@ use causeway_proto::key::{KEY_LEN, NodePublic};
 use causeway_rpc::wire::networks::networks_client::NetworksClient;
 use causeway_rpc::wire::networks::networks_server::{self, NetworksServer};
 use causeway_rpc::wire::networks::{
-    FindClientsRequest, GetBudgetsRequest, GetNamesDigestRequest, GetUsageRequest, NameList, NamesDigest, Report, Unanswered,
-    UsageRow,
+    FindClientsRequest, GetBudgetsRequest, GetNamesDigestRequest, GetUsageRequest, LedgerChunk, ListLedgersRequest, NameList,
+    NamesDigest, PutLedgerResponse, Report, Unanswered,
 };
 use futures::future::join;
 use futures::stream::{self, BoxStream};
@@ -21,7 +22,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::audit;
 use super::server::{Caller, Role};
 use crate::admin::fanout::{BULK, LOOKUP, OtherNodes, Pace, answer_within};
-use crate::admin::usage::{Usage, report};
+use crate::admin::usage::Usage;
 use crate::base::lifecycle::clock::wall_clock;
 use crate::dataplane::clients::Registry;
 use crate::dataplane::networks::Network;
@@ -51,7 +52,10 @@ where
 
 /// The node's report, or one that says why there is none.
 fn report_of(node: &str, answer: Result<Report, String>) -> Report {
-    answer.unwrap_or_else(|why| Report { unanswered: vec![Unanswered { node: node.to_owned(), why }], ..Report::default() })
+    answer.unwrap_or_else(|why| Report {
+        unanswered: vec![Unanswered { node: node.to_owned(), why, lost: false }],
+        ..Report::default()
+    })
 }
 
 async fn received(call: impl Future<Output = Result<Response<Streaming<Report>>, Status>>) -> Result<Report, Status> {
@@ -127,9 +131,6 @@ impl NetworksService {
 
     /// The networks of two connected clients, if packets from `src` to `dst` are dropped because of them.
     pub(super) async fn isolation(&self, [src, dst]: [NodePublic; 2]) -> Option<[String; 2]> {
-        if self.registry.networks().all().len() == 1 {
-            return None;
-        }
         let keys = [src, dst].map(|key| key.as_bytes().to_vec().into()).to_vec();
         let found = self.find(FindClientsRequest { keys, connected_only: true, ..FindClientsRequest::default() }).await.clients;
         let client =
@@ -144,6 +145,7 @@ impl NetworksService {
         let stored = Arc::clone(&list);
         let failed = |error| Status::unavailable(format!("failed to store the names: {error}"));
         let digest = self.here(move |service| service.pushed.replace(&network, &stored).map_err(failed)).await?;
+        self.usage.follow_rosters();
         let Some(fleet) = &self.fleet else { return Ok(Report::default()) };
         let pass_on = |_, mut node: NetworksClient<PeerChannel>| {
             let (list, digest) = (Arc::clone(&list), digest.clone());
@@ -184,6 +186,7 @@ impl networks_server::Networks for NetworksService {
     type FindClientsStream = Reports;
     type GetUsageStream = Reports;
     type GetBudgetsStream = Reports;
+    type ListLedgersStream = Reports;
 
     async fn find_clients(&self, request: Request<FindClientsRequest>) -> Result<Response<Reports>, Status> {
         let request = request.into_inner();
@@ -193,7 +196,8 @@ impl networks_server::Networks for NetworksService {
         if self.fleet.is_some() && !request.network.is_empty() {
             self.network(&request.network)?;
         }
-        Ok(streamed(self.find(request).await))
+        let is_by_name = self.fleet.is_some() && !request.name.is_empty();
+        Ok(streamed(if is_by_name { self.find_by_name(request).await } else { self.find(request).await }))
     }
 
     async fn get_usage(&self, request: Request<GetUsageRequest>) -> Result<Response<Reports>, Status> {
@@ -201,27 +205,33 @@ impl networks_server::Networks for NetworksService {
         if request.first_day > request.last_day {
             return Err(Status::invalid_argument("field first_day: must not be after last_day"));
         }
-        let (by, days, network) = (request.by(), request.first_day..=request.last_day, request.network.clone());
-        let own = move |service: &Self| {
-            let rows = service.usage.rows(days).map_err(Status::unavailable)?.into_iter();
-            let rows = rows.filter(|row| network.is_empty() || row.network == network);
-            let usage = report::group(rows.map(|row| UsageRow { node: service.name.clone(), ..row }), by);
-            Ok(Report { usage, ..Report::default() })
+        let report = match &self.fleet {
+            Some(fleet) => self.fleet_usage(fleet, request).await,
+            None => self.here(move |service| service.own_usage(&request)).await,
         };
-        let ask = |_, mut node: NetworksClient<PeerChannel>| {
-            let request = request.clone();
-            async move { received(node.get_usage(request)).await }
-        };
-        let mut all = self.gather(BULK, own, ask).await;
+        report.map(streamed)
+    }
+
+    async fn list_ledgers(&self, _: Request<ListLedgersRequest>) -> Result<Response<Reports>, Status> {
+        let own = |service: &Self| Ok(Report { holdings: vec![service.usage.holdings()], ..Report::default() });
+        let ask =
+            |_, mut node: NetworksClient<PeerChannel>| async move { received(node.list_ledgers(ListLedgersRequest {})).await };
+        Ok(streamed(self.gather(LOOKUP, own, ask).await))
+    }
+
+    async fn put_ledger(&self, request: Request<Streaming<LedgerChunk>>) -> Result<Response<PutLedgerResponse>, Status> {
         if self.fleet.is_some() {
-            let rows = std::mem::take(&mut all.usage);
-            all.usage = self.here(move |_| Ok(report::group(rows, by))).await?;
+            return Err(Status::permission_denied("only other nodes may store a ledger, through the mesh port"));
         }
-        // A network that was removed still has its records.
-        if self.fleet.is_some() && all.usage.is_empty() && !request.network.is_empty() {
-            self.network(&request.network)?;
+        let mut chunks = request.into_inner();
+        while let Some(chunk) = chunks.message().await? {
+            let is_last = chunk.complete.is_some();
+            self.here(move |service| service.usage.import(&chunk).map_err(Status::unavailable)).await?;
+            if is_last {
+                return Ok(Response::new(PutLedgerResponse {}));
+            }
         }
-        Ok(streamed(all))
+        Err(Status::invalid_argument("field complete: must be set in the last message"))
     }
 
     async fn get_budgets(&self, _: Request<GetBudgetsRequest>) -> Result<Response<Reports>, Status> {

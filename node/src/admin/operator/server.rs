@@ -115,8 +115,10 @@ fn role_needed(method: &str) -> Option<Role> {
         ("causeway.backup.Backup", "Restore") => Some(Role::Operator),
         ("causeway.tunnels.Tunnels", "GetTunnels") => Some(Role::Viewer),
         ("causeway.tunnels.Tunnels", "ChangeTunnels") => Some(Role::Operator),
-        ("causeway.networks.Networks", "FindClients" | "GetUsage" | "GetBudgets" | "GetNamesDigest") => Some(Role::Viewer),
-        ("causeway.networks.Networks", "SetNames") => Some(Role::Operator),
+        ("causeway.networks.Networks", "FindClients" | "GetUsage" | "GetBudgets" | "GetNamesDigest" | "ListLedgers") => {
+            Some(Role::Viewer)
+        }
+        ("causeway.networks.Networks", "SetNames" | "PutLedger") => Some(Role::Operator),
         ("causeway.monitor.Monitor", "GetHealth" | "GetFleet" | "ListClients" | "ListRefusals" | "ListEvents") => {
             Some(Role::Viewer)
         }

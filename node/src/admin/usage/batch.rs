@@ -17,9 +17,10 @@ pub(super) type ClientId = (u64, u32);
 /// Stands for the clients that there is no room to record singly.
 pub(super) const OTHERS: u64 = 0;
 
-/// A DERP client's last disconnect from this node.
+/// A DERP client's last disconnect from a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LastSeen {
+    pub(crate) key: NodePublic,
     pub(crate) at_us: u64,
     pub(crate) reason: String,
     pub(crate) network: String,
@@ -32,14 +33,28 @@ pub(super) fn hash_of(client: &Client) -> u64 {
         Client::Derp(key) => hasher.chain_update(key.as_bytes()),
         Client::Other { id, user, .. } => hasher.chain_update(&**id).chain_update("\n").chain_update(&**user),
     };
+    truncate(hasher)
+}
+
+/// The hash under which a DERP client's traffic counts while it belongs to another user than its first.
+pub(super) fn hash_with_user(client: u64, user: &str) -> u64 {
+    truncate(Sha256::new().chain_update(client.to_be_bytes()).chain_update(user))
+}
+
+fn truncate(hasher: Sha256) -> u64 {
     hasher.finalize().first_chunk().map_or(OTHERS, |bytes| u64::from_be_bytes(*bytes))
 }
+
+/// A client, a day, and the user that the client belonged to.
+type EntryKey = (ClientId, u32, Box<str>);
 
 /// What one client did on one day.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     /// Any of its meters, for its identity.
     pub(super) meter: Arc<Meter>,
+    /// Its names at the time.
+    pub(super) machine: Option<Machine>,
     /// Sent and received.
     pub(super) bytes: [u64; 2],
     /// DERP connections that it opened, less those that it closed.
@@ -50,25 +65,23 @@ pub(super) struct Entry {
 
 #[derive(Debug, Default)]
 pub(super) struct Batch {
-    pub(super) entries: BTreeMap<(ClientId, u32), Entry>,
+    pub(super) entries: BTreeMap<EntryKey, Entry>,
     /// By day.
     pub(super) egress: BTreeMap<u32, u64>,
 }
 
 impl Batch {
-    pub(super) fn is_empty(&self) -> bool {
-        self.entries.is_empty() && self.egress.is_empty()
-    }
-
     pub(super) fn add(&mut self, day: u32, meter: &Arc<Meter>, Reading { bytes, has_opened, has_closed }: Reading) {
         let (connections, closed) = match meter.client {
             Client::Derp(_) => (i64::from(has_opened) - i64::from(has_closed.is_some()), has_closed),
             Client::Other { .. } if bytes == [0; 2] => return,
             Client::Other { .. } => (0, None),
         };
+        let machine = meter.refresh_names();
+        let user = machine.as_ref().map(|machine| machine.user.clone()).unwrap_or_default();
         self.merge(
-            ((hash_of(&meter.client), meter.network.id.0), day),
-            Entry { meter: Arc::clone(meter), bytes, connections, closed },
+            ((hash_of(&meter.client), meter.network.id.0), day, user),
+            Entry { meter: Arc::clone(meter), machine, bytes, connections, closed },
         );
     }
 
@@ -85,9 +98,9 @@ impl Batch {
         self.add_egress(newer.egress);
     }
 
-    fn merge(&mut self, mut key: (ClientId, u32), new: Entry) {
+    fn merge(&mut self, mut key: EntryKey, new: Entry) {
         if self.entries.len() >= ENTRIES_MAX && !self.entries.contains_key(&key) {
-            key.0.0 = OTHERS;
+            (key.0.0, key.2) = (OTHERS, Box::default());
         }
         let merge = |entry: &mut Entry| {
             entry.bytes = [entry.bytes[0] + new.bytes[0], entry.bytes[1] + new.bytes[1]];
@@ -99,11 +112,10 @@ impl Batch {
 
     pub(super) fn last_seen(&self, key: &NodePublic) -> Option<LastSeen> {
         let hash = hash_of(&Client::Derp(*key));
-        let entries = self.entries.range(((hash, 0), 0)..=((hash, u32::MAX), u32::MAX));
-        let seen = entries.filter_map(|(_, Entry { meter, closed, .. })| {
-            let (at_us, reason) = (*closed)?;
-            let machine = meter.machine().unwrap_or_default();
-            Some(LastSeen { at_us, reason: reason.to_owned(), network: meter.network.key.clone(), machine })
+        let entries = self.entries.range(((hash, 0), 0, Box::default())..).take_while(|(((of, _), ..), _)| *of == hash);
+        let seen = entries.filter_map(|(_, Entry { meter, machine, closed, .. })| {
+            let ((at_us, reason), machine) = ((*closed)?, machine.clone().unwrap_or_default());
+            Some(LastSeen { key: *key, at_us, reason: reason.to_owned(), network: meter.network.key.clone(), machine })
         });
         seen.max_by_key(|seen| seen.at_us)
     }

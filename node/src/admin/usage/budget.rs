@@ -12,8 +12,10 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry as MetricsRegistry;
 use time::OffsetDateTime;
+use tokio::sync::watch;
 
 use super::store::EgressHistory;
+use crate::base::lifecycle::clock::wall_clock;
 use crate::dataplane::clients::Registry;
 use crate::dataplane::limits::config::Limits;
 
@@ -26,7 +28,7 @@ const FORECAST_DAYS: u32 = 7;
 const FORECAST_BASE_MIN: Duration = Duration::from_secs(3600);
 
 /// More than a billing period.
-const DAYS_KEPT: u32 = 40;
+pub(super) const DAYS_KEPT: u32 = 40;
 
 /// Tailscale clients show it as a health warning.
 const CLIENT_NOTICE: &str =
@@ -64,6 +66,9 @@ struct State {
     /// Egress by day, saved or not.
     days: BTreeMap<u32, u64>,
     unsaved: BTreeMap<u32, u64>,
+    /// The egress of the nodes that this one has replaced.
+    inherited: BTreeMap<u32, u64>,
+    is_throttle_deferred: bool,
     /// The process's total when it was last counted.
     counted: u64,
     since: SystemTime,
@@ -76,15 +81,26 @@ struct State {
 pub(crate) struct Budget {
     clients: Arc<Registry>,
     state: Mutex<State>,
+    is_spent: watch::Sender<bool>,
     /// Limit, used and forecast.
     gauges: [Gauge; 3],
 }
 
 impl Budget {
     pub(super) fn new(limits: &Limits, clients: Arc<Registry>, now: SystemTime) -> Self {
-        let (days, unsaved) = Default::default();
-        let state = State { settings: limits.into(), days, unsaved, counted: 0, since: now, throttle: 0, level: Level::Ok };
-        Self { clients, state: Mutex::new(state), gauges: Default::default() }
+        let (days, unsaved, inherited) = Default::default();
+        let state = State {
+            settings: limits.into(),
+            days,
+            unsaved,
+            inherited,
+            is_throttle_deferred: false,
+            counted: 0,
+            since: now,
+            throttle: 0,
+            level: Level::Ok,
+        };
+        Self { clients, state: Mutex::new(state), is_spent: watch::Sender::new(false), gauges: Default::default() }
     }
 
     pub(super) fn reload(&self, limits: &Limits, now: SystemTime) {
@@ -97,6 +113,28 @@ impl Budget {
             history.days.into_iter().for_each(|(day, bytes)| *state.days.entry(day).or_default() += bytes);
             state.since = state.since.min(UNIX_EPOCH + Duration::from_micros(history.since_us));
         });
+    }
+
+    /// Sets the egress of the node's predecessors to what its ledger has.
+    pub(super) fn inherit(&self, own: &networks::Ledger, now: SystemTime) {
+        self.update(now, |state| {
+            state.inherited.clear();
+            for (day, bytes) in own.egress.iter().filter(|(id, _)| **id != own.id).flat_map(|(_, egress)| &egress.days) {
+                let sum = state.inherited.entry(*day).or_default();
+                *sum = sum.saturating_add(*bytes);
+            }
+        });
+    }
+
+    /// Keeps a spent budget from starting the throttle, so that clients can be moved first.
+    pub(crate) fn defer_throttle(&self, is_deferred: bool) {
+        self.update(wall_clock(), |state| state.is_throttle_deferred = is_deferred && state.throttle == 0);
+    }
+
+    /// Waits until the budget is spent, or until it is not.
+    pub(crate) async fn until_spent(&self, wanted: bool) {
+        // The sender lives as long as this.
+        drop(self.is_spent.subscribe().wait_for(|is_spent| *is_spent == wanted).await);
     }
 
     /// Takes the egress of this process so far.
@@ -128,7 +166,9 @@ impl Budget {
             gauge.set(i64::try_from(bytes).unwrap_or(i64::MAX));
         }
         state.level = level;
-        let throttle = if level == Level::Spent { state.settings.throttle_bytes_per_second } else { 0 };
+        let is_spent = level == Level::Spent;
+        self.is_spent.send_if_modified(|before| std::mem::replace(before, is_spent) != is_spent);
+        let throttle = if is_spent && !state.is_throttle_deferred { state.settings.throttle_bytes_per_second } else { 0 };
         if std::mem::replace(&mut state.throttle, throttle) != throttle {
             self.clients.networks().throttle(throttle, tokio::time::Instant::now().into_std());
             self.clients.notify_all(if throttle > 0 { CLIENT_NOTICE } else { "" });
@@ -153,8 +193,8 @@ impl Budget {
             }
             Level::Spent => Some(
                 Code::EgressBudgetSpent.of_fleet(
-                    "the monthly egress budget is spent, so relayed data is throttled: raise limits.egress_bytes_per_month, or \
-                     wait for the billing day"
+                    "the monthly egress budget is spent, so clients are moved or throttled: raise \
+                     limits.egress_bytes_per_month, or wait for the billing day"
                         .to_owned(),
                 ),
             ),
@@ -164,8 +204,8 @@ impl Budget {
     pub(crate) fn register_metrics(&self, registry: &mut MetricsRegistry) {
         let [limit, used, forecast] = self.gauges.clone();
         registry.register("causeway_egress_budget_bytes", "The monthly egress budget; 0 if there is none", limit);
-        registry.register("causeway_egress_used_bytes", "Payload bytes sent in this billing period", used);
-        registry.register("causeway_egress_forecast_bytes", "Payload bytes expected by the end of this billing period", forecast);
+        registry.register("causeway_egress_used_bytes", "Bytes sent in this billing period", used);
+        registry.register("causeway_egress_forecast_bytes", "Bytes expected by the end of this billing period", forecast);
     }
 }
 
@@ -173,13 +213,15 @@ impl State {
     fn status(&self, now: SystemTime) -> (networks::Budget, Level) {
         let (today, limit) = (day_of(now), self.settings.limit);
         let period = billing_period(today, self.settings.billing_day);
-        let sum = |days: Range<u32>| self.days.range(days).map(|(_, bytes)| *bytes).sum::<u64>();
-        let used = sum(period.clone());
+        let total =
+            |of: &BTreeMap<u32, u64>, days: Range<u32>| of.range(days).map(|(_, bytes)| *bytes).fold(0, u64::saturating_add);
+        let inherited_bytes = total(&self.inherited, period.clone());
+        let used = total(&self.days, period.clone()).saturating_add(inherited_bytes);
 
         let first_day = today.saturating_sub(FORECAST_DAYS);
         let base = now.duration_since(start_of(first_day).max(self.since)).unwrap_or_default().max(FORECAST_BASE_MIN);
         let left = start_of(period.end).duration_since(now).unwrap_or_default();
-        let to_come = u128::from(sum(first_day..today + 1)) * left.as_millis() / base.as_millis();
+        let to_come = u128::from(total(&self.days, first_day..today + 1)) * left.as_millis() / base.as_millis();
 
         let (level, state) = match limit {
             0 => (Level::Unlimited, "unlimited"),
@@ -191,6 +233,7 @@ impl State {
             node: String::new(),
             limit_bytes: limit,
             used_bytes: used,
+            inherited_bytes,
             forecast_bytes: used.saturating_add(u64::try_from(to_come).unwrap_or(u64::MAX)),
             first_day: period.start,
             reset_day: period.end,

@@ -1,14 +1,21 @@
 //! Records what the meters of [`Networks`] count, and enforces the node's egress budget (`usage.md`).
 //!
-//! Counts go from the meters into a [`Batch`] in memory, and from there into the node's own [`Store`].
+//! Counts go from the meters into a [`Batch`] in memory, and from there into the node's own [`Store`]. What one store has
+//! counted is a *ledger*, of which [`Handover`] keeps copies on other nodes.
 
 mod batch;
 mod budget;
+mod handover;
+mod holdings;
+pub(crate) mod ledgers;
 pub(crate) mod report;
+mod sockets;
 mod store;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod synthetic;
+mod wire;
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,23 +24,30 @@ use std::time::{Duration, SystemTime};
 
 use causeway_proto::key::NodePublic;
 use causeway_rpc::report::day_of;
-use causeway_rpc::wire::networks::{self, UsageRow};
+use causeway_rpc::wire::networks::{self, Holdings, UsageRow};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::base::lifecycle::clock::{wall_clock, wall_clock_us};
 use crate::dataplane::clients::Registry;
-use crate::dataplane::forward::Accounting;
 use crate::dataplane::limits::config::Limits;
 use crate::dataplane::networks::{Networks, Roster};
 use batch::Batch;
 pub(crate) use batch::LastSeen;
 pub(crate) use budget::Budget;
-use store::{Store, StoreError};
+pub(crate) use handover::Handover;
+pub(crate) use holdings::Owner;
+use holdings::Standing;
+use store::{Names, Store, StoreError};
+pub(crate) use wire::Wire;
 
 /// How often the budget is checked, and so how far the node can overshoot it.
 const BUDGET_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The sockets are measured between flushes if this many bytes for each byte of new payload would spend the budget.
+const OVERHEAD_FACTOR: u64 = 8;
 
 /// The meters are read at every so many checks, which updates the metrics.
 const CHECKS_PER_READING: u32 = 5;
@@ -51,33 +65,63 @@ struct Database {
     /// Whether this process has opened it before.
     was_opened: bool,
     /// The rosters by which its records were last named.
-    named_by: Vec<Arc<Roster>>,
+    named_by: Rosters,
+}
+
+/// The rosters of all networks at one moment, each with its network's name.
+#[derive(Debug, Default)]
+struct Rosters(Vec<(String, Arc<Roster>)>);
+
+impl Rosters {
+    /// The current ones, if they differ.
+    fn changed(&self, networks: &Networks) -> Option<Self> {
+        let all = networks.all();
+        let now = all.iter().flat_map(|network| network.rosters().into_iter().map(|roster| (network.name.clone(), roster)));
+        let now = Vec::from_iter(now);
+        let is_same = now.len() == self.0.len() && now.iter().zip(&self.0).all(|(a, b)| a.0 == b.0 && Arc::ptr_eq(&a.1, &b.1));
+        (!is_same).then_some(Self(now))
+    }
 }
 
 #[derive(Debug)]
 pub(crate) struct Usage {
     file: PathBuf,
     networks: Arc<Networks>,
-    accounting: Arc<Accounting>,
+    owner: Owner,
+    wire: Wire,
     pub(crate) budget: Budget,
     retention_days: AtomicU32,
     /// Locked after `database`, and never across I/O.
     batch: Mutex<Batch>,
     database: Mutex<Database>,
+    /// The rosters from which the meters have their names.
+    metered_by: Mutex<Rosters>,
+    /// Changed only while `database` is locked, and never locked across I/O.
+    holdings: Mutex<Holdings>,
+    standing: Mutex<Standing>,
+    /// The IDs of the fleet's current nodes.
+    members: Mutex<BTreeSet<u64>>,
+    copy_wanted: Notify,
     /// Why the last flush failed.
     failure: Mutex<Option<String>>,
 }
 
 impl Usage {
-    pub(crate) fn new(data_dir: &Path, limits: &Limits, clients: Arc<Registry>, accounting: Arc<Accounting>) -> Arc<Self> {
+    pub(crate) fn new(data_dir: &Path, limits: &Limits, clients: Arc<Registry>, owner: Owner, wire: Wire) -> Arc<Self> {
         Arc::new(Self {
             file: data_dir.join(store::FILE),
             networks: Arc::clone(clients.networks()),
-            accounting,
+            owner,
+            wire,
             budget: Budget::new(limits, clients, wall_clock()),
             retention_days: AtomicU32::new(limits.usage_retention_days),
             batch: Mutex::default(),
             database: Mutex::default(),
+            metered_by: Mutex::default(),
+            holdings: Mutex::default(),
+            standing: Mutex::default(),
+            members: Mutex::default(),
+            copy_wanted: Notify::new(),
             failure: Mutex::default(),
         })
     }
@@ -95,10 +139,15 @@ impl Usage {
         let reset = damaged.exists().then(|| {
             let file = damaged.display();
             format!(
-                "the usage database was damaged, so usage and the egress budget restarted from zero: delete {file} to confirm"
+                "the usage database was damaged or deleted, so only the copies on other nodes remain: delete {file} to confirm"
             )
         });
-        failure.into_iter().chain(reset).collect()
+        let unmeasured = self.wire.failure().filter(|_| self.budget.status(wall_clock()).limit_bytes > 0).map(|why| {
+            format!(
+                "failed to read the socket counters ({why}), so the egress budget lacks TCP overhead: allow netlink and /proc"
+            )
+        });
+        failure.into_iter().chain(reset).chain(unmeasured).collect()
     }
 
     /// Reads the meters, checks the budget and writes the database until cancelled, and then once more.
@@ -109,6 +158,13 @@ impl Usage {
             for check in (1..=CHECKS_PER_READING).cycle() {
                 ticks.tick().await;
                 self.count_egress(wall_clock());
+                let budget = self.budget.status(wall_clock());
+                if (1..self.wire.unmeasured().saturating_mul(OVERHEAD_FACTOR))
+                    .contains(&budget.limit_bytes.saturating_sub(budget.used_bytes))
+                {
+                    self.in_background(|usage| usage.measure_egress(wall_clock())).await;
+                }
+                self.follow_rosters();
                 if check == CHECKS_PER_READING {
                     self.read_meters(wall_clock());
                 }
@@ -128,7 +184,7 @@ impl Usage {
                 .await;
             }
         };
-        cancel.run_until_cancelled(futures::future::join(checks, flushes)).await;
+        cancel.run_until_cancelled(futures::future::join3(checks, flushes, self.wire.follow())).await;
         self.in_background(|usage| {
             drop(usage.flush(wall_clock()));
             let store = usage.database.lock().store.take();
@@ -147,9 +203,40 @@ impl Usage {
 
     /// Brings the budget up to date.
     fn count_egress(&self, now: SystemTime) {
-        let derp: u64 = self.accounting.totals().delivered_bytes.iter().sum();
-        let egress = self.networks.egress();
-        self.budget.count(derp.saturating_sub(egress.probe_bytes()) + egress.bytes(), now);
+        self.budget.count(self.wire.total(), now);
+    }
+
+    /// As [`Self::count_egress`], with the current counters of the kernel. Blocks.
+    fn measure_egress(&self, now: SystemTime) {
+        self.networks.update_meters();
+        self.wire.measure();
+        self.count_egress(now);
+    }
+
+    /// After a change of the rosters, books the traffic so far under the old names.
+    pub(crate) fn follow_rosters(&self) {
+        let mut metered_by = self.metered_by.lock();
+        if let Some(rosters) = metered_by.changed(&self.networks) {
+            *metered_by = rosters;
+            self.read_meters(wall_clock());
+            // A concurrent reading would hide the meters.
+            let _batch = self.batch.lock();
+            self.networks.refresh_names();
+        }
+    }
+
+    /// Asks for the copies on other nodes to be updated.
+    pub(crate) fn copy_soon(&self) {
+        self.copy_wanted.notify_one();
+    }
+
+    fn describe(&self, error: &StoreError) -> String {
+        format!("{}: {error}", self.file.display())
+    }
+
+    /// Blocks.
+    fn store(&self) -> Result<Arc<Store>, String> {
+        self.open(&mut self.database.lock()).map_err(|error| self.describe(&error))
     }
 
     fn read_meters(&self, now: SystemTime) {
@@ -160,12 +247,12 @@ impl Usage {
     /// Writes all that has been counted, and returns the store. After a failure the counts stay in memory. Blocks.
     fn flush(&self, now: SystemTime) -> Result<Arc<Store>, String> {
         let mut database = self.database.lock();
-        self.networks.update_meters();
-        self.count_egress(now);
+        self.measure_egress(now);
+        self.follow_rosters();
         self.read_meters(now);
         let mut batch = std::mem::take(&mut *self.batch.lock());
         batch.add_egress(self.budget.take_unsaved());
-        let flushed = self.write(&mut database, &batch).map_err(|error| format!("{}: {error}", self.file.display()));
+        let flushed = self.write(&mut database, &batch).map_err(|error| self.describe(&error));
         if flushed.is_err() {
             // redb must be opened again after an I/O error.
             database.store = None;
@@ -177,15 +264,16 @@ impl Usage {
 
     fn write(&self, database: &mut Database, batch: &Batch) -> Result<Arc<Store>, StoreError> {
         let store = self.open(database)?;
-        let rosters: Vec<_> = self.networks.all().iter().flat_map(|network| network.rosters()).collect();
-        let is_same = |(a, b): (&Arc<Roster>, &Arc<Roster>)| Arc::ptr_eq(a, b);
-        if rosters.len() != database.named_by.len() || !rosters.iter().zip(&database.named_by).all(is_same) {
-            store.rename(&self.networks)?;
+        let now_us = wall_clock_us();
+        let holdings = self.next_holdings(&store, batch, now_us)?;
+        if let Some(rosters) = database.named_by.changed(&self.networks) {
+            let names = Names::new(self.networks.all());
+            store.rename(&names, now_us)?;
+            holdings.copies.keys().try_for_each(|id| store.copy(*id).rename(&names, now_us))?;
             database.named_by = rosters;
         }
-        if !batch.is_empty() || self.networks.has_connections() {
-            store.write(batch, wall_clock_us())?;
-        }
+        store.write(batch, &holdings, now_us)?;
+        *self.holdings.lock() = holdings;
         Ok(store)
     }
 
@@ -194,6 +282,7 @@ impl Usage {
             return Ok(Arc::clone(store));
         }
         let store = Store::open(&self.file, wall_clock_us())?;
+        self.load_holdings(&store)?;
         if !database.was_opened {
             store.close_connections(store::CRASHED)?;
             self.budget.restore(store.egress()?, wall_clock());
@@ -202,29 +291,49 @@ impl Usage {
         Ok(Arc::clone(database.store.insert(Arc::new(store))))
     }
 
+    fn first_day_kept(&self, now: SystemTime) -> u32 {
+        day_of(now).saturating_sub(self.retention_days.load(Ordering::Relaxed))
+    }
+
     fn prune(&self, store: &Store, now: SystemTime) {
-        let first_day = day_of(now).saturating_sub(self.retention_days.load(Ordering::Relaxed));
-        if let Err(error) = store.prune(first_day) {
+        let first_day = self.first_day_kept(now);
+        if let Err(error) = store.prune(first_day).and_then(|()| self.prune_copies(store, first_day)) {
             tracing::warn!(%error, "failed to delete old usage records; retrying in an hour");
         }
     }
 
     /// The traffic of each client on these days, up to this moment. Blocks.
     pub(crate) fn rows(&self, days: RangeInclusive<u32>) -> Result<Vec<UsageRow>, String> {
-        self.flush(wall_clock())?.rows(days).map_err(|error| format!("{}: {error}", self.file.display()))
+        let rows = self.flush(wall_clock())?.rows(days).map_err(|error| self.describe(&error))?;
+        // What a report has shown should outlast this node.
+        self.copy_soon();
+        Ok(rows.into_iter().map(|row| UsageRow { node: self.owner.name.clone(), ..row }).collect())
     }
 
-    /// When and why `key` last disconnected from this node, if that is known. Blocks.
-    pub(crate) fn last_seen(&self, key: &NodePublic) -> Option<LastSeen> {
+    /// Where, when and why `key` last disconnected, from this node or from one that has left. Blocks.
+    pub(crate) fn last_seen(&self, key: &NodePublic) -> Option<(String, LastSeen)> {
         // Held so that no batch is between memory and the database.
         let database = self.database.lock();
         self.read_meters(wall_clock());
-        let unsaved = self.batch.lock().last_seen(key);
-        unsaved.or_else(|| database.store.as_ref()?.last_seen(key).ok()?)
+        let unsaved = self.batch.lock().last_seen(key).map(|seen| (self.owner.name.clone(), seen));
+        let histories = database.store.iter().flat_map(|store| self.histories(store));
+        let saved = histories.filter_map(|(node, store)| Some((node, store.last_seen(key).ok()??)));
+        saved.chain(unsaved).max_by_key(|(_, seen)| seen.at_us)
     }
 
+    /// As [`Self::last_seen`], for each client whose last name `matches`. Blocks.
+    pub(crate) fn named(&self, matches: impl Fn(&str) -> bool) -> Vec<(String, LastSeen)> {
+        let mut found = Vec::new();
+        for (node, store) in self.flush(wall_clock()).iter().flat_map(|store| self.histories(store)) {
+            found.extend(store.named(&matches).unwrap_or_default().into_iter().map(|seen| (node.clone(), seen)));
+        }
+        found
+    }
+
+    /// Blocks.
     pub(crate) fn budget_now(&self, now: SystemTime) -> networks::Budget {
-        self.count_egress(now);
+        self.measure_egress(now);
+        self.copy_soon();
         self.budget.status(now)
     }
 }

@@ -1,21 +1,25 @@
 //! The node's usage database: a record for each client, and its bytes on each UTC day.
 //!
-//! The tables and [`Record`] are a stored format. Later releases must read them; a change needs a new [`FORMAT`].
+//! The tables and [`Record`] are a stored format. Later releases must read them; a change that earlier ones
+//! cannot ignore needs a new [`FORMAT`].
 
-use std::collections::BTreeMap;
+mod copies;
+
+use std::collections::{BTreeMap, HashMap};
 use std::fs::OpenOptions;
 use std::io;
 use std::ops::RangeInclusive;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use causeway_proto::key::NodePublic;
-use causeway_rpc::wire::networks::UsageRow;
+use causeway_rpc::wire::networks::{Holdings, UsageRow};
 use prost::Message;
 use redb::{Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, Table, TableDefinition, WriteTransaction};
 
-use super::batch::{Batch, ClientId, Entry, LastSeen, OTHERS, hash_of};
-use crate::dataplane::networks::{Client, Machine, Networks};
+use super::batch::{Batch, ClientId, Entry, LastSeen, OTHERS, hash_of, hash_with_user};
+use crate::dataplane::networks::{Client, Machine, Network};
 
 /// In the data directory.
 pub(super) const FILE: &str = "usage.redb";
@@ -26,13 +30,9 @@ const FORMAT: u64 = 1;
 pub(super) const STOPPED: &str = "node_stopped";
 pub(super) const CRASHED: &str = "node_crashed";
 
-/// Encoded [`Record`]s.
-const CLIENTS: TableDefinition<'_, ClientId, &[u8]> = TableDefinition::new("clients");
-/// Bytes sent and received, by day and [`ClientId`].
-const TRAFFIC: TableDefinition<'_, (u32, u64, u32), (u64, u64)> = TableDefinition::new("traffic");
 /// The node's egress by day.
 const EGRESS: TableDefinition<'_, u32, u64> = TableDefinition::new("egress");
-/// `format`, and the times `created_us` and `written_us`.
+/// `format`, `follows_loss`, and the times `created_us` and `written_us`.
 const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
 
 const CACHE_BYTES: usize = 4 << 20;
@@ -42,7 +42,7 @@ const CACHE_BYTES: usize = 4 << 20;
 pub(super) struct Capacity {
     /// Further clients are added up as one for each network.
     pub(super) clients: u64,
-    /// Beyond this many rows of [`TRAFFIC`], the oldest days are deleted early.
+    /// Beyond this many rows of traffic, the oldest days are deleted early.
     pub(super) rows: u64,
 }
 
@@ -62,6 +62,7 @@ struct Record {
     machine_id: String,
     #[prost(string, tag = "5")]
     machine: String,
+    /// The user whose traffic this is. It never changes once it is set; a later user gets another record.
     #[prost(string, tag = "6")]
     user: String,
     /// The last day on which it was active.
@@ -75,10 +76,18 @@ struct Record {
     closed_us: u64,
     #[prost(string, tag = "10")]
     reason: String,
+    /// The user that the machine last belonged to, if that is not `user`.
+    #[prost(string, optional, tag = "11")]
+    later_user: Option<String>,
+    /// When `machine` was set, and when anything was. Release 0.2.0 resets them to 0.
+    #[prost(uint64, tag = "12")]
+    named_us: u64,
+    #[prost(uint64, tag = "13")]
+    changed_us: u64,
 }
 
 impl Record {
-    fn new((hash, _): ClientId, Entry { meter, .. }: &Entry) -> Self {
+    fn new((hash, _): ClientId, Entry { meter, machine, .. }: &Entry, now_us: u64) -> Self {
         let (protocol, client, user) = match &meter.client {
             _ if hash == OTHERS => ("(others)", "(others)".to_owned(), ""),
             Client::Derp(key) => (meter.client.protocol(), key.to_text(), ""),
@@ -86,15 +95,60 @@ impl Record {
         };
         let (network, protocol, user) = (meter.network.key.clone(), protocol.to_owned(), user.to_owned());
         let mut record = Self { network, protocol, client, user, ..Self::default() };
-        record.name(meter.machine().filter(|_| hash != OTHERS));
+        if hash != OTHERS {
+            record.name(machine.clone(), now_us);
+            // A name that no roster has any more must not pass for the machine's latest.
+            record.named_us = 0;
+            record.name(meter.machine(), now_us);
+        }
         record
     }
 
     /// Keeps the old names if there are no new ones: a control plane forgets a key as soon as it is replaced.
-    fn name(&mut self, machine: Option<Machine>) {
-        if let Some(Machine { id, name, user }) = machine {
-            (self.machine_id, self.machine, self.user) = (id.into(), name.into(), user.into());
+    fn name(&mut self, machine: Option<Machine>, now_us: u64) {
+        let Some(Machine { id, name, user }) = machine else { return };
+        self.machine_id = id.into();
+        self.set_machine(&name, now_us);
+        if self.user.is_empty() {
+            self.user = user.to_string();
         }
+        self.later_user = (*user != self.user).then(|| user.into());
+    }
+
+    fn set_machine(&mut self, name: &str, now_us: u64) {
+        if !name.is_empty() && (name != self.machine || self.named_us == 0) {
+            (self.machine, self.named_us) = (name.to_owned(), now_us);
+        }
+    }
+
+    fn key(&self) -> Option<NodePublic> {
+        self.client.parse().ok().filter(|_| self.protocol == "derp")
+    }
+
+    fn into_last_seen(self) -> Option<LastSeen> {
+        Some(LastSeen {
+            key: self.key()?,
+            at_us: self.closed_us,
+            machine: Machine::new(&self.machine_id, &self.machine, self.later_user.as_ref().unwrap_or(&self.user)),
+            reason: self.reason,
+            network: self.network,
+        })
+    }
+}
+
+/// The current networks by ID, each with the names of its machines by their IDs.
+pub(super) struct Names(HashMap<u32, (Arc<Network>, MachineNames)>);
+
+type MachineNames = HashMap<Box<str>, Box<str>>;
+
+impl Names {
+    pub(super) fn new(networks: Vec<Arc<Network>>) -> Self {
+        let index = |network: Arc<Network>| {
+            let rosters = network.rosters();
+            let machines = rosters.iter().rev().flat_map(|roster| roster.values()).filter(|machine| !machine.id.is_empty());
+            (network.id.0, (network, machines.map(|machine| (machine.id.clone(), machine.name.clone())).collect()))
+        };
+        Self(networks.into_iter().map(index).collect())
     }
 }
 
@@ -135,9 +189,11 @@ pub(super) fn damaged_copy(file: &Path) -> PathBuf {
     file.with_added_extension("damaged")
 }
 
+/// The database, with the tables of one ledger: the node's own, or a [copy](Self::copy).
 #[derive(Debug)]
 pub(super) struct Store {
-    database: Database,
+    database: Arc<Database>,
+    tables: [String; 2],
     pub(super) capacity: Capacity,
 }
 
@@ -152,19 +208,45 @@ impl Store {
             }
             opened => opened?,
         };
-        let store = Self { database, capacity: CAPACITY };
+        let store = Self { database: Arc::new(database), tables: ["clients", "traffic"].map(str::to_owned), capacity: CAPACITY };
+        // Tells a database that was emptied or deleted from that of a new node.
+        let marker = file.with_extension("created");
         match store.meta("format")? {
             Some(FORMAT) => {}
             Some(format) => return Err(StoreError::Format(format)),
             None => store.change(|transaction| {
-                drop((transaction.open_table(CLIENTS)?, transaction.open_table(TRAFFIC)?, transaction.open_table(EGRESS)?));
+                drop((
+                    transaction.open_table(store.clients())?,
+                    transaction.open_table(store.traffic())?,
+                    transaction.open_table(EGRESS)?,
+                ));
                 let mut meta = transaction.open_table(META)?;
                 meta.insert("format", FORMAT)?;
                 meta.insert("created_us", now_us)?;
+                if marker.exists() || damaged_copy(file).exists() {
+                    touch(&damaged_copy(file))?;
+                    meta.insert("follows_loss", 1)?;
+                }
                 Ok(true)
             })?,
         }
+        touch(&marker)?;
         Ok(store)
+    }
+
+    /// Encoded [`Record`]s.
+    fn clients(&self) -> TableDefinition<'_, ClientId, &'static [u8]> {
+        TableDefinition::new(&self.tables[0])
+    }
+
+    /// Bytes sent and received, by day and [`ClientId`].
+    fn traffic(&self) -> TableDefinition<'_, (u32, u64, u32), (u64, u64)> {
+        TableDefinition::new(&self.tables[1])
+    }
+
+    /// Whether the node had another database before this one.
+    pub(super) fn follows_loss(&self) -> Result<bool> {
+        Ok(self.meta("follows_loss")?.is_some())
     }
 
     fn meta(&self, name: &str) -> Result<Option<u64>> {
@@ -180,11 +262,13 @@ impl Store {
         if change(&transaction)? { Ok(transaction.commit()?) } else { Ok(transaction.abort()?) }
     }
 
-    pub(super) fn write(&self, batch: &Batch, now_us: u64) -> Result<()> {
+    pub(super) fn write(&self, batch: &Batch, holdings: &Holdings, now_us: u64) -> Result<()> {
         self.change(|transaction| {
-            let (mut clients, mut traffic) = (transaction.open_table(CLIENTS)?, transaction.open_table(TRAFFIC)?);
-            for (&(id, day), entry) in &batch.entries {
-                let (hash, network) = self.record(&mut clients, id, day, entry)?;
+            let (mut clients, mut traffic) = (transaction.open_table(self.clients())?, transaction.open_table(self.traffic())?);
+            // A connection may have opened under one user and closed under another.
+            let (closing, others): (Vec<_>, Vec<_>) = batch.entries.iter().partition(|(_, entry)| entry.connections < 0);
+            for (&(id, day, _), entry) in others.into_iter().chain(closing) {
+                let (hash, network) = self.record(&mut clients, id, day, entry, now_us)?;
                 if entry.bytes != [0; 2] {
                     let (sent, received) = traffic.get((day, hash, network))?.map_or((0, 0), |bytes| bytes.value());
                     traffic.insert((day, hash, network), (sent + entry.bytes[0], received + entry.bytes[1]))?;
@@ -196,54 +280,78 @@ impl Store {
                 egress.insert(day, before + bytes)?;
             }
             transaction.open_table(META)?.insert("written_us", now_us)?;
+            copies::save_holdings(transaction, holdings)?;
             Ok(true)
         })
     }
 
     /// Updates the client's record, and returns the ID under which its traffic counts.
-    fn record(&self, clients: &mut Table<'_, ClientId, &[u8]>, id: ClientId, day: u32, entry: &Entry) -> Result<ClientId> {
+    fn record(
+        &self,
+        clients: &mut Table<'_, ClientId, &[u8]>,
+        id: ClientId,
+        day: u32,
+        entry: &Entry,
+        now_us: u64,
+    ) -> Result<ClientId> {
         let before = clients.get(id)?.map(|encoded| decode(encoded.value())).transpose()?;
         if before.is_none() && id.0 != OTHERS && clients.len()? >= self.capacity.clients {
-            return self.record(clients, (OTHERS, id.1), day, entry);
+            return self.record(clients, (OTHERS, id.1), day, entry, now_us);
         }
-        let mut record = before.clone().unwrap_or_else(|| Record::new(id, entry));
+        let mut record = before.clone().unwrap_or_else(|| Record::new(id, entry, now_us));
+        if record.user.is_empty() && record.machine.is_empty() && id.0 != OTHERS {
+            record.name(entry.machine.clone(), now_us);
+        }
         record.last_day = record.last_day.max(day);
         record.connections = record.connections.saturating_add_signed(entry.connections);
         if let Some((at_us, reason)) = entry.closed {
             (record.closed_us, record.reason) = (at_us, reason.to_owned());
         }
         if before.as_ref() != Some(&record) {
+            record.changed_us = now_us;
             clients.insert(id, &record.encode_to_vec()[..])?;
         }
-        Ok(id)
+        match &entry.machine {
+            Some(Machine { user, .. }) if id.0 != OTHERS && !user.is_empty() && **user != record.user => {
+                let traffic = Entry { connections: 0, closed: None, ..entry.clone() };
+                self.record(clients, (hash_with_user(id.0, user), id.1), day, &traffic, now_us)
+            }
+            _ => Ok(id),
+        }
     }
 
-    /// Applies the current names to all records.
-    pub(super) fn rename(&self, networks: &Networks) -> Result<()> {
-        self.edit_records(|record| {
-            let known = networks.find(&record.network).zip(record.client.parse::<NodePublic>().ok());
-            record.name(known.filter(|_| record.protocol == "derp").and_then(|(network, key)| network.machine(&key)));
+    /// Applies the current names to all records, also to those of a machine's earlier keys.
+    pub(super) fn rename(&self, names: &Names, now_us: u64) -> Result<()> {
+        self.edit_records(now_us, |(_, network), record| {
+            let Some((network, by_id)) = names.0.get(&network) else { return };
+            record.network.clone_from(&network.name);
+            match (record.key().and_then(|key| network.machine(&key)), by_id.get(&*record.machine_id)) {
+                (None, Some(name)) => record.set_machine(name, now_us),
+                (machine, _) => record.name(machine, now_us),
+            }
         })
     }
 
     /// Ends the connections that are recorded as open, at the time of the last write.
     pub(super) fn close_connections(&self, reason: &str) -> Result<()> {
         let written_us = self.meta("written_us")?.unwrap_or(0);
-        self.edit_records(|record| {
+        self.edit_records(written_us, |_, record| {
             if record.connections > 0 {
                 (record.connections, record.closed_us, record.reason) = (0, written_us, reason.to_owned());
             }
         })
     }
 
-    fn edit_records(&self, edit: impl Fn(&mut Record)) -> Result<()> {
+    fn edit_records(&self, now_us: u64, edit: impl Fn(ClientId, &mut Record)) -> Result<()> {
         self.change(|transaction| {
-            let (mut clients, mut edited) = (transaction.open_table(CLIENTS)?, Vec::new());
+            let (mut clients, mut edited) = (transaction.open_table(self.clients())?, Vec::new());
             for entry in clients.iter()? {
                 let (id, before) = entry?;
                 let mut record = decode(before.value())?;
-                edit(&mut record);
-                edited.extend(Some((id.value(), record.encode_to_vec())).filter(|(_, after)| after != before.value()));
+                edit(id.value(), &mut record);
+                if record.encode_to_vec() != before.value() {
+                    edited.push((id.value(), Record { changed_us: now_us, ..record }.encode_to_vec()));
+                }
             }
             for (id, encoded) in &edited {
                 clients.insert(id, &encoded[..])?;
@@ -256,7 +364,7 @@ impl Store {
     pub(super) fn prune(&self, mut first_day: u32) -> Result<()> {
         self.change(|transaction| {
             transaction.open_table(EGRESS)?.retain_in(..first_day, |_, _| false)?;
-            let mut traffic = transaction.open_table(TRAFFIC)?;
+            let mut traffic = transaction.open_table(self.traffic())?;
             loop {
                 traffic.retain_in(..(first_day, 0, 0), |_, _| false)?;
                 let oldest = traffic.first()?.map(|(key, _)| key.value().0);
@@ -266,7 +374,7 @@ impl Store {
                 }
             }
             let is_kept = |record: Record| record.last_day >= first_day || record.connections > 0;
-            transaction.open_table(CLIENTS)?.retain(|_, encoded| decode(encoded).is_ok_and(is_kept))?;
+            transaction.open_table(self.clients())?.retain(|_, encoded| decode(encoded).is_ok_and(is_kept))?;
             Ok(true)
         })
     }
@@ -280,9 +388,9 @@ impl Store {
     /// A row for each client that had traffic on these days.
     pub(super) fn rows(&self, days: RangeInclusive<u32>) -> Result<Vec<UsageRow>> {
         let transaction = self.database.begin_read()?;
-        let (traffic, clients) = (transaction.open_table(TRAFFIC)?, transaction.open_table(CLIENTS)?);
+        let (traffic, clients) = (transaction.open_table(self.traffic())?, transaction.open_table(self.clients())?);
         let ids: Vec<ClientId> = clients.iter()?.map(|entry| Ok(entry?.0.value())).collect::<Result<_>>()?;
-        let (mut totals, mut at, mut current_day) = (vec![(0, 0); ids.len()], 0, *days.start());
+        let (mut totals, mut at, mut current_day) = (vec![(0_u64, 0_u64); ids.len()], 0, *days.start());
         // Each day has its clients in the order of `ids`, so a merge needs no lookup.
         for entry in traffic.range((*days.start(), 0, 0)..=(*days.end(), u64::MAX, u32::MAX))? {
             let (key, bytes) = entry?;
@@ -292,30 +400,50 @@ impl Store {
             }
             at += ids[at..].iter().take_while(|id| **id < (hash, network)).count();
             if ids.get(at) == Some(&(hash, network)) {
-                totals[at] = (totals[at].0 + sent, totals[at].1 + received);
+                totals[at] = (totals[at].0.saturating_add(sent), totals[at].1.saturating_add(received));
             }
         }
         let mut rows = Vec::new();
         for (entry, (sent_bytes, received_bytes)) in clients.iter()?.zip(totals).filter(|(_, total)| *total != (0, 0)) {
             let (_, encoded) = entry?;
-            let Record { network, protocol, client, machine_id, machine, user, .. } = decode(encoded.value())?;
+            let Record { network, protocol, client, machine_id, machine, user, named_us, .. } = decode(encoded.value())?;
             let id = if machine_id.is_empty() { client } else { machine_id };
-            rows.push(UsageRow { node: String::new(), network, protocol, user, machine, id, sent_bytes, received_bytes });
+            rows.push(UsageRow {
+                node: String::new(),
+                network,
+                protocol,
+                user,
+                machine,
+                id,
+                sent_bytes,
+                received_bytes,
+                named_us,
+            });
         }
         Ok(rows)
     }
 
     pub(super) fn last_seen(&self, key: &NodePublic) -> Result<Option<LastSeen>> {
-        let (hash, clients) = (hash_of(&Client::Derp(*key)), self.database.begin_read()?.open_table(CLIENTS)?);
+        let (hash, clients) = (hash_of(&Client::Derp(*key)), self.database.begin_read()?.open_table(self.clients())?);
         let records = clients.range((hash, 0)..=(hash, u32::MAX))?.map(|entry| decode(entry?.1.value()));
         let last = records.collect::<Result<Vec<_>>>()?.into_iter().max_by_key(|record| record.closed_us);
-        Ok(last.filter(|record| record.closed_us > 0).map(|record| LastSeen {
-            at_us: record.closed_us,
-            machine: Machine::new(&record.machine_id, &record.machine, &record.user),
-            reason: record.reason,
-            network: record.network,
-        }))
+        Ok(last.filter(|record| record.closed_us > 0).and_then(Record::into_last_seen))
     }
+
+    /// The DERP clients whose last name `matches`.
+    pub(super) fn named(&self, matches: impl Fn(&str) -> bool) -> Result<Vec<LastSeen>> {
+        let mut found = Vec::new();
+        for entry in self.database.begin_read()?.open_table(self.clients())?.iter()? {
+            let record = Some(decode(entry?.1.value())?).filter(|record| matches(&record.machine));
+            found.extend(record.and_then(Record::into_last_seen));
+        }
+        Ok(found)
+    }
+}
+
+/// Creates `file` if it does not exist.
+fn touch(file: &Path) -> io::Result<()> {
+    OpenOptions::new().append(true).create(true).mode(0o600).open(file).map(drop)
 }
 
 fn decode(encoded: &[u8]) -> Result<Record> {
@@ -323,7 +451,7 @@ fn decode(encoded: &[u8]) -> Result<Record> {
 }
 
 fn open_checked(file: &Path) -> std::result::Result<Database, redb::Error> {
-    drop(OpenOptions::new().append(true).create(true).mode(0o600).open(file)?);
+    touch(file)?;
     // Without the check, redb may panic on a damaged page.
     Ok(Database::builder().set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true).create(file)?)
 }

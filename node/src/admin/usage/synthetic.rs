@@ -23,7 +23,7 @@ pub fn write_usage(data_dir: &Path, keys: &[NodePublic], days: u32, bytes: u64) 
     for day in today + 1 - days..=today {
         let mut batch = Batch::default();
         meters.iter().for_each(|meter| batch.add(day, meter, Reading { bytes: [bytes; 2], ..Reading::default() }));
-        store.write(&batch, wall_clock_us())?;
+        store.write(&batch, &store.holdings()?, wall_clock_us())?;
     }
     Ok(())
 }

@@ -28,7 +28,8 @@ impl Run {
         let settings = NetworkSettings::default();
         node.registry.networks().configure(&[(&settings, vec![roster.clone()])], std::time::Instant::now());
         let limits = Limits { egress_bytes_per_month: 1_000, ..Limits::default() };
-        Self { usage: Usage::new(dir.path(), &limits, node.registry, node.pump.accounting), roster }
+        let wire = Wire::new(node.pump.accounting, Arc::clone(node.registry.networks().egress()));
+        Self { usage: Usage::new(dir.path(), &limits, node.registry, Owner::default(), wire), roster }
     }
 
     fn connect(&self, key: NodePublic, sent: u64) -> Membership {
@@ -45,7 +46,7 @@ impl Run {
     }
 
     fn reason(&self, key: NodePublic) -> Option<String> {
-        self.usage.last_seen(&key).map(|seen| seen.reason)
+        self.usage.last_seen(&key).map(|(_, seen)| seen.reason)
     }
 }
 
@@ -57,7 +58,7 @@ fn a_crash_loses_only_what_was_not_flushed() {
     reconnected.meter.close("eof");
     run.connect(key(2), 0).meter.close("not_admitted");
     assert_eq!(run.reason(key(2)).as_deref(), Some("not_admitted"), "before any flush");
-    run.usage.networks.egress().count(1_000);
+    run.usage.networks.egress().datagrams.count(&[], 1, 958);
     run.usage.flush(wall_clock()).unwrap();
     stays.meter.count(Direction::Sent, 3);
     drop(run);
@@ -85,6 +86,55 @@ fn a_machine_keeps_its_usage_when_it_is_named_late_and_gets_a_new_key() {
 }
 
 #[test]
+fn a_machine_has_its_latest_name_and_each_user_keeps_what_they_sent() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = Run::start(&dir);
+    let list = |byte, name, user| {
+        run.roster.replace([(key(byte), Machine::new("7", name, user))].into());
+        run.usage.follow_rosters();
+    };
+    // The first key is replaced before any flush.
+    list(1, "old", "zoe");
+    drop(run.connect(key(1), 100));
+    list(2, "old", "zoe");
+    let connected = run.connect(key(2), 20);
+    list(2, "new", "bob");
+    connected.meter.count(Direction::Sent, 3);
+    drop(connected);
+    for _ in ["listed", "deleted"] {
+        let rows = report::group(run.usage.rows(0..=u32::MAX).unwrap(), Grouping::Machine);
+        let rows: Vec<_> = rows.iter().map(|row| (&*row.machine, &*row.user, row.sent_bytes)).collect();
+        assert_eq!(rows, [("new", "zoe", 120), ("new", "bob", 3)]);
+        run.roster.replace(Roster::new());
+    }
+    let (_, last) = run.usage.named(|name| name == "new").into_iter().max_by_key(|(_, seen)| seen.at_us).unwrap();
+    assert_eq!((last.key, &*last.machine.user), (key(2), "bob"));
+}
+
+#[test]
+fn a_copy_survives_repeated_and_late_transfers_and_ages_out() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    synthetic::write_usage(dirs[0].path(), &[key(1)], 10, 1).unwrap();
+    let [owner, keeper] = dirs.each_ref().map(Run::start);
+    let changes = |since_us| {
+        drop(owner.connect(key(1), 100));
+        let (store, own) = (owner.usage.flush(wall_clock()).unwrap(), owner.usage.holdings().own.unwrap());
+        networks::LedgerChunk { complete: Some(own.clone()), ..store.export(own.id, since_us, |_| false).unwrap().unwrap() }
+    };
+    let whole = changes(0);
+    let rest = changes(whole.complete.as_ref().unwrap().written_us);
+    assert!(rest.traffic.len() <= 2 && keeper.usage.import(&rest).is_err());
+    [&whole, &rest, &rest, &whole].into_iter().for_each(|chunk| keeper.usage.import(chunk).unwrap());
+    drop(keeper);
+
+    let keeper = Run::start(&dirs[1]);
+    assert_eq!(keeper.usage.rows_of_copies(&[whole.id], &(0..=u32::MAX)).unwrap()[0].sent_bytes, 210);
+    assert_eq!((keeper.by_machine(), keeper.usage.holdings().copies.remove(&whole.id)), (Vec::new(), rest.complete));
+    keeper.usage.prune(&keeper.usage.store().unwrap(), wall_clock() + 401 * DAY);
+    assert!(keeper.usage.holdings().copies.is_empty());
+}
+
+#[test]
 fn counts_wait_in_memory_while_the_database_cannot_be_written() {
     let dir = tempfile::tempdir().unwrap();
     let (run, file) = (Run::start(&dir), dir.path().join(store::FILE));
@@ -100,8 +150,8 @@ fn counts_wait_in_memory_while_the_database_cannot_be_written() {
 
 #[test]
 fn a_damaged_database_is_moved_aside_and_reported() {
-    let damages: [fn(&mut Vec<u8>); 3] =
-        [|bytes| bytes[..64].fill(7), |bytes| bytes[4_096..].fill(7), |bytes| bytes.truncate(5_000)];
+    let damages: [fn(&mut Vec<u8>); 4] =
+        [|bytes| bytes[..64].fill(7), |bytes| bytes[4_096..].fill(7), |bytes| bytes.truncate(5_000), Vec::clear];
     for damage in damages {
         let dir = tempfile::tempdir().unwrap();
         synthetic::write_usage(dir.path(), &[key(1)], 1, 100).unwrap();
@@ -114,6 +164,7 @@ fn a_damaged_database_is_moved_aside_and_reported() {
         drop(run.connect(key(2), 5));
         assert_eq!(run.by_machine(), [(String::new(), key(2).to_text(), 5)]);
         assert!(run.usage.warnings()[0].contains("usage.redb.damaged"), "{:?}", run.usage.warnings());
+        assert!(run.usage.holdings().own.unwrap().follows_loss);
     }
 }
 
@@ -136,7 +187,7 @@ fn retention_is_bounded_by_age_and_by_size() {
         networks.meter(Arc::clone(networks.default_network()), Client::Derp(key(byte))).count(Direction::Sent, 10);
     }
     networks.read_meters(|meter, reading| batch.add(today, meter, reading));
-    store.write(&batch, 0).unwrap();
+    store.write(&batch, &Holdings::default(), 0).unwrap();
     let others = store.rows(0..=u32::MAX).unwrap().into_iter().find(|row| row.id == "(others)");
     assert_eq!((sent(&store).len(), others.map(|row| row.sent_bytes)), (3, Some(60)));
 }

@@ -16,7 +16,7 @@ pub enum Cause {
     Certificate,
     /// The same, but a proxy in front may show them its own.
     UnseenCertificate,
-    /// As many clients are connected as there may be.
+    /// The node has reached its connection limit, or leaves clients to other nodes because its egress budget is spent.
     Full,
     /// An operator has emptied the node, or it is about to end.
     Drained,
@@ -64,6 +64,7 @@ type Check = Box<dyn Fn() -> Vec<Finding> + Send + Sync>;
 pub struct Health {
     conditions: Arc<RwLock<Vec<(Cause, Condition)>>>,
     warnings: Arc<RwLock<Vec<Check>>>,
+    standby: Arc<RwLock<Option<&'static str>>>,
 }
 
 impl std::fmt::Debug for Health {
@@ -76,6 +77,17 @@ impl Health {
     /// Adds a condition.
     pub fn add(&self, cause: Cause, condition: impl Fn() -> Vec<String> + Send + Sync + 'static) {
         self.conditions.write().push((cause, Box::new(condition)));
+    }
+
+    /// Makes the node refuse clients as a full one does, although it would serve them if it were needed. `None` ends that.
+    pub(crate) fn set_standby(&self, reason: Option<&'static str>) {
+        *self.standby.write() = reason;
+    }
+
+    /// Whether the node is on standby, and nothing else is amiss.
+    pub(crate) fn is_only_on_standby(&self) -> bool {
+        let standby = *self.standby.read();
+        standby.is_some_and(|reason| self.not_ready_because() == [reason])
     }
 
     /// Adds a condition that leaves the node ready: what clients could have better.
@@ -156,7 +168,9 @@ impl Health {
             let code = cause.code();
             condition().into_iter().map(move |reason| code.of_fleet(reason))
         };
-        self.conditions.read().iter().filter(|(cause, _)| of(*cause)).flat_map(findings).collect()
+        let standby =
+            self.standby.read().filter(|_| of(Cause::Full)).map(|reason| Cause::Full.code().of_fleet(reason.to_owned()));
+        self.conditions.read().iter().filter(|(cause, _)| of(*cause)).flat_map(findings).chain(standby).collect()
     }
 
     fn reasons(&self, of: impl Fn(Cause) -> bool) -> Vec<String> {

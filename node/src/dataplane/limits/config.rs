@@ -68,8 +68,8 @@ section! {
         client_burst_bytes: u64 = CLIENT_QUEUE_BYTES as u64, range: 0..=GIB, live: true;
         /// Maximum STUN responses per second.
         stun_answers_per_second: u64 = 100_000, range: 1..=100_000_000;
-        /// Payload bytes that this node may send in a billing period, to clients and to other nodes. It warns
-        /// at 80 %, and throttles data when they are spent. 0: no budget. See docs/operations/usage.md.
+        /// Bytes that this node may send in a billing period, including headers and mesh traffic. It warns
+        /// at 80 %, and moves or throttles clients at 100 %. 0: no budget. See docs/operations/usage.md.
         egress_bytes_per_month: u64 = 0, live: true;
         /// Day of the month on which a billing period starts, at 00:00 UTC.
         egress_billing_day: u8 = 1, range: 1..=31, live: true;

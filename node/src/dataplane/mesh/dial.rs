@@ -33,6 +33,7 @@ pub(super) async fn dial(
     let connect = |addr: String| async move {
         let socket =
             timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+        causeway_client::dialled::report(&socket);
         tune(&socket)?;
         tls.connect_over(socket, Some(node), alpn).await
     };

@@ -1,28 +1,72 @@
 //! Counts the node's egress, and throttles it once the budget is spent.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::hash::{BuildHasher, Hash, RandomState};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use causeway_client::quicpipe::socket::SendObserver;
 use causeway_proto::key::NodePublic;
+use causeway_proto::network::NetworkId;
 use causeway_proto::packet::{Class, ClientPacket};
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 
+use super::Meter;
+use super::throttle::Throttle;
 use crate::dataplane::limits::bucket::Rate;
 use crate::dataplane::limits::buckets::Buckets;
-use crate::dataplane::limits::shared_rate::SharedRate;
 
 /// Disco packets and handshakes of one sender that bypass the throttle. Clients choose what their packets look like, so further
 /// and longer ones count as data.
 const EXEMPT_PACKETS: Rate = Rate { per_second: 20, burst: 500 };
 const EXEMPT_LEN_MAX: usize = 1_500;
 
+/// What the throttle charges for headers: Ethernet, IPv4 and UDP for a datagram; Ethernet, IPv4, TCP and TLS for each segment of a
+/// stream; and those and DERP for a packet.
+const DATAGRAM_OVERHEAD: u64 = 42;
+const SEGMENT_OVERHEAD: u64 = 88;
+const PACKET_OVERHEAD: u64 = SEGMENT_OVERHEAD + 37;
+const SEGMENT_LEN: u64 = 1_448;
+
+const UDP_HEADER_LEN: u64 = 8;
+
+/// The length of the Ethernet and IP headers of a packet to `ip`.
+pub(crate) const fn frame_header_len(ip: IpAddr) -> u64 {
+    14 + if ip.to_canonical().is_ipv4() { 20 } else { 40 }
+}
+
+/// The bytes of the UDP datagrams that the node has sent, with their headers. The kernel does not count them by socket.
+#[derive(Debug, Default)]
+pub(crate) struct Datagrams(AtomicU64);
+
+impl Datagrams {
+    /// Counts datagrams with `bytes` of payload in all, which went in equal parts to the address families of `to`.
+    pub(crate) fn count(&self, to: &[IpAddr], datagrams: u64, bytes: u64) {
+        let mean = to.iter().copied().map(frame_header_len).sum::<u64>().checked_div(to.len() as u64);
+        let header_len = mean.unwrap_or(frame_header_len(Ipv4Addr::UNSPECIFIED.into())) + UDP_HEADER_LEN;
+        self.0.fetch_add(bytes + datagrams * header_len, Ordering::Relaxed);
+    }
+}
+
+impl SendObserver for Datagrams {
+    fn sent(&self, to: SocketAddr, datagrams: u64, bytes: u64) {
+        self.count(&[to.ip()], datagrams, bytes);
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Egress {
-    /// Payload of all protocols but DERP, whose packet accounting counts it already.
-    bytes: AtomicU64,
-    /// Payload of probes, which the packet accounting counts and the budget does not.
+    pub(crate) datagrams: Arc<Datagrams>,
+    /// Payload of tunnel streams. That of DERP is in the packet accounting.
+    stream_bytes: AtomicU64,
+    /// Payload of probes, which the packet accounting counts although no client sent it.
     probe_bytes: AtomicU64,
-    pub(super) throttle: SharedRate,
+    /// Spares the packet path the lock.
+    is_throttled: AtomicBool,
+    throttle: Mutex<Option<Throttle>>,
+    senders: RandomState,
     exempt: Buckets<NodePublic>,
     pub(super) dropped: Counter,
 }
@@ -31,9 +75,12 @@ impl Default for Egress {
     fn default() -> Self {
         let exempt = Buckets::new(EXEMPT_PACKETS);
         Self {
-            bytes: AtomicU64::new(0),
+            datagrams: Arc::default(),
+            stream_bytes: AtomicU64::new(0),
             probe_bytes: AtomicU64::new(0),
-            throttle: SharedRate::default(),
+            is_throttled: AtomicBool::new(false),
+            throttle: Mutex::default(),
+            senders: RandomState::new(),
             exempt,
             dropped: Counter::default(),
         }
@@ -41,8 +88,12 @@ impl Default for Egress {
 }
 
 impl Egress {
-    pub(crate) fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed)
+    pub(crate) fn datagram_bytes(&self) -> u64 {
+        self.datagrams.0.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn stream_bytes(&self) -> u64 {
+        self.stream_bytes.load(Ordering::Relaxed)
     }
 
     pub(crate) fn probe_bytes(&self) -> u64 {
@@ -54,27 +105,41 @@ impl Egress {
     }
 
     pub(crate) fn is_throttled(&self) -> bool {
-        self.throttle.is_limited()
+        self.is_throttled.load(Ordering::Relaxed)
     }
 
-    /// Counts bytes that bypass the throttle.
-    pub(crate) fn count(&self, bytes: u64) {
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+    /// 0 lifts the throttle.
+    pub(super) fn set_throttle(&self, bytes_per_second: u64, now: Instant) {
+        *self.throttle.lock() = Throttle::new(bytes_per_second, now);
+        self.is_throttled.store(bytes_per_second > 0, Ordering::Relaxed);
     }
 
-    /// Counts bytes of a stream, and returns how long it must pause.
-    pub(crate) fn spend(&self, bytes: u64, now: Instant) -> Duration {
-        self.count(bytes);
-        self.throttle.spend(bytes, now)
+    /// `None` while the node is not throttled.
+    fn with_throttle<T>(&self, sender: impl Hash, apply: impl FnOnce(&mut Throttle, u64) -> T) -> Option<T> {
+        let sender = self.is_throttled().then(|| self.senders.hash_one(sender))?;
+        self.throttle.lock().as_mut().map(|throttle| apply(throttle, sender))
     }
 
-    /// Counts a batch of datagrams, or returns false if they must be dropped.
-    pub(crate) fn admits_datagrams(&self, datagrams: u64, bytes: u64, now: Instant) -> bool {
-        let is_admitted = self.throttle.admits(bytes, now);
-        if is_admitted {
-            self.count(bytes);
-        } else {
-            self.dropped.inc_by(datagrams);
+    /// Counts bytes of a stream, and returns how long it must pause. Streams without a meter are one sender.
+    pub(crate) fn spend(&self, meter: Option<&Meter>, bytes: u64, now: Instant) -> Duration {
+        self.stream_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let spend = |throttle: &mut Throttle, sender| {
+            let network = meter.map_or(NetworkId::DEFAULT, |meter| meter.network.id);
+            throttle.spend(network, sender, bytes + bytes.div_ceil(SEGMENT_LEN) * SEGMENT_OVERHEAD, now)
+        };
+        self.with_throttle(meter.map(|meter| &meter.client), spend).unwrap_or_default()
+    }
+
+    /// Whether a batch of datagrams may be sent.
+    pub(crate) fn admits_datagrams(&self, meter: &Meter, datagrams: u64, bytes: u64, now: Instant) -> bool {
+        self.admits(meter.network.id, &meter.client, datagrams, bytes + datagrams * DATAGRAM_OVERHEAD, now)
+    }
+
+    fn admits(&self, network: NetworkId, sender: impl Hash, packets: u64, bytes: u64, now: Instant) -> bool {
+        let is_admitted =
+            self.with_throttle(sender, |throttle, sender| throttle.admits(network, sender, bytes, now)) != Some(false);
+        if !is_admitted {
+            self.dropped.inc_by(packets);
         }
         is_admitted
     }
@@ -86,10 +151,6 @@ impl Egress {
         }
         let now = now();
         let is_exempt = payload.class() == Class::Liveness && payload.len() <= EXEMPT_LEN_MAX && self.exempt.take(*src, now);
-        let is_admitted = is_exempt || self.throttle.admits(payload.len() as u64, now);
-        if !is_admitted {
-            self.dropped.inc();
-        }
-        is_admitted
+        is_exempt || self.admits(payload.network(), src, 1, payload.len() as u64 + PACKET_OVERHEAD, now)
     }
 }

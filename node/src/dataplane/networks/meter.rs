@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use causeway_proto::key::NodePublic;
 use causeway_proto::network::clean_name;
+use parking_lot::Mutex;
 
 use super::{Machine, Network};
 use crate::base::lifecycle::clock::wall_clock_us;
 
 /// Whose traffic a meter counts.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Client {
     Derp(NodePublic),
     Other { protocol: &'static str, id: Box<str>, user: Box<str> },
@@ -52,6 +53,8 @@ pub(crate) struct Reading {
 pub(crate) struct Meter {
     pub(crate) network: Arc<Network>,
     pub(crate) client: Client,
+    /// The names under which the unread bytes were sent. They outlast the roster's entry.
+    names: Mutex<Option<Machine>>,
     unread: [AtomicU64; 2],
     closed: OnceLock<(u64, &'static str)>,
     is_opening_read: AtomicBool,
@@ -61,7 +64,10 @@ pub(crate) struct Meter {
 impl Meter {
     pub(super) fn new(network: Arc<Network>, client: Client) -> Arc<Self> {
         let [is_opening_read, is_closing_read] = [false; 2].map(AtomicBool::new);
-        Arc::new(Self { network, client, unread: Default::default(), closed: OnceLock::new(), is_opening_read, is_closing_read })
+        let (names, unread, closed) = Default::default();
+        let meter = Self { network, client, names, unread, closed, is_opening_read, is_closing_read };
+        *meter.names.lock() = meter.machine();
+        Arc::new(meter)
     }
 
     pub(crate) fn count(&self, direction: Direction, bytes: u64) {
@@ -71,7 +77,7 @@ impl Meter {
     /// Counts bytes of a relayed stream, also as the node's egress. Returns how long the stream must pause.
     pub(crate) fn spend(&self, direction: Direction, bytes: u64, now: Instant) -> Duration {
         self.count(direction, bytes);
-        self.network.rate.spend(bytes, now).max(self.network.egress.spend(bytes, now))
+        self.network.rate.spend(bytes, now).max(self.network.egress.spend(Some(self), bytes, now))
     }
 
     /// Records why the client was disconnected. The first reason is kept.
@@ -85,6 +91,13 @@ impl Meter {
             Client::Derp(key) => self.network.machine(key),
             Client::Other { .. } => None,
         }
+    }
+
+    /// Returns the names for the traffic so far, and adopts the current ones for what follows.
+    pub(crate) fn refresh_names(&self) -> Option<Machine> {
+        let mut names = self.names.lock();
+        let Some(current) = self.machine() else { return names.clone() };
+        names.replace(current.clone()).filter(|before| !before.user.is_empty()).or(Some(current))
     }
 
     /// `None` if nothing has happened.

@@ -9,6 +9,7 @@ mod metered;
 mod metrics;
 pub(crate) mod pushed;
 mod roster;
+mod throttle;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 
 use crate::dataplane::limits::shared_rate::SharedRate;
-pub(crate) use egress::Egress;
+pub(crate) use egress::{Datagrams, Egress, frame_header_len};
 pub(crate) use meter::{Client, Direction, Membership, Meter, Reading};
 pub(crate) use metered::Metered;
 use metrics::{NetworkCounters, NetworkMetrics};
@@ -191,7 +192,7 @@ impl Networks {
 
     /// Throttles the node's egress to this rate. 0 lifts the throttle.
     pub(crate) fn throttle(&self, bytes_per_second: u64, now: Instant) {
-        self.egress().throttle.set(bytes_per_second, now);
+        self.egress().set_throttle(bytes_per_second, now);
         self.limit_changes.fetch_add(1, Ordering::Release);
     }
 
@@ -286,7 +287,14 @@ impl Networks {
         *meters = open;
     }
 
+    /// Attributes the further traffic of all meters according to the current rosters.
+    pub(crate) fn refresh_names(&self) {
+        let open = self.meters.as_ref().map(|meters| meters.lock().clone()).unwrap_or_default();
+        open.iter().for_each(|meter| drop(meter.refresh_names()));
+    }
+
     /// Whether any meter is in use.
+    #[cfg(test)]
     pub(crate) fn has_connections(&self) -> bool {
         self.meters.as_ref().is_some_and(|meters| !meters.lock().is_empty())
     }

@@ -66,8 +66,9 @@ fn the_throttle_spares_disco_but_not_data_disguised_as_disco() {
         (0..1_000).filter(|_| networks.egress().admits_packet(&packet, || now)).count()
     };
     let disco = |len: usize| [&DISCO_MAGIC[..], &vec![0; len]].concat();
-    assert_eq!(passed(1, &[4; 1_000]), 5);
-    assert_eq!([passed(1, &disco(100)), passed(2, &disco(100)), passed(3, &disco(60_000))], [500, 500, 0]);
+    assert_eq!(passed(1, &[4; 1_000]), 2);
+    assert_eq!([passed(1, &disco(100)), passed(1, &disco(60_000))], [500, 0]);
+    assert_eq!(passed(2, &disco(1_400)), 501, "each sender has its own exemption, and its own share");
     networks.throttle(0, now);
     assert_eq!(passed(1, &[4; 1_000]), 1_000);
 }
@@ -81,6 +82,6 @@ async fn a_metered_stream_is_counted_and_keeps_its_networks_rate() {
     let (mut request, mut response) = (vec![0; 30_000], vec![0; 70_000]);
     tokio::try_join!(client.write_all(&[1; 30_000]), relay.read_exact(&mut request)).unwrap();
     tokio::try_join!(relay.write_all(&[2; 70_000]), client.read_exact(&mut response)).unwrap();
-    assert_eq!((total(&networks), networks.egress().bytes()), ([30_000, 70_000], 100_000));
+    assert_eq!((total(&networks), networks.egress().stream_bytes()), ([30_000, 70_000], 100_000));
     assert!((Duration::from_secs(9)..Duration::from_secs(11)).contains(&start.elapsed()), "{:?}", start.elapsed());
 }

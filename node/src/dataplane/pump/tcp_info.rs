@@ -39,6 +39,29 @@ impl TcpInfo {
     }
 }
 
+/// What a connection has sent, including retransmissions and bare acknowledgements.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TcpSent {
+    pub(crate) bytes: u64,
+    /// Wraps around.
+    pub(crate) segments: u32,
+    /// Of each segment's TCP header.
+    pub(crate) header_len: u64,
+}
+
+impl TcpSent {
+    pub(crate) fn read(info: &[u8]) -> Option<Self> {
+        const TCPI_OPT_TIMESTAMPS: u8 = 1;
+        let field = |at: usize| Some(u64::from_ne_bytes(*info.get(at..)?.first_chunk()?));
+        Some(Self {
+            // Linux has the first since 4.19.
+            bytes: field(offset_of!(tcp_info, tcpi_bytes_sent)).or_else(|| field(offset_of!(tcp_info, tcpi_bytes_acked)))?,
+            segments: u32::from_ne_bytes(*info.get(offset_of!(tcp_info, tcpi_segs_out)..)?.first_chunk()?),
+            header_len: if info.get(offset_of!(tcp_info, tcpi_options))? & TCPI_OPT_TIMESTAMPS == 0 { 20 } else { 32 },
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

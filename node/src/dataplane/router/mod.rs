@@ -114,10 +114,8 @@ impl Router {
         followers: &mut Followers<'_>,
     ) -> Result<(), DropReason> {
         let egress = self.parts.registry.networks().egress();
-        if !egress.admits_packet(&packet, now) {
-            return Err(self.drop_packet(DropReason::QueueTail, &packet));
-        }
-        if egress.is_throttled() {
+        let is_throttled = egress.is_throttled();
+        if is_throttled {
             followers.truncate(0);
         }
         let (src, dst, network) = (packet.src, packet.dst, packet.payload.network());
@@ -126,6 +124,11 @@ impl Router {
             let verdict = self.parts.registry.look_up(&dst, |connection| {
                 let reachable = connection.filter(|to| to.network == network || to.meter.network.accepts(network));
                 let decision = self.decide(&query, network, reachable);
+                // A packet that is dropped anyway costs no egress.
+                if is_throttled && !matches!(decision.action, Action::Drop { .. }) && !egress.admits_packet(&packet, now) {
+                    reachable.inspect(|to| to.outbox().drops().add(DropReason::QueueTail, 1));
+                    return Verdict::Dropped(self.drop_packet(DropReason::QueueTail, &packet));
+                }
                 match self.isolating(&decision, &packet, connection) {
                     Some(isolating) => Verdict::Dropped(self.drop_isolated(isolating, arrival, &packet)),
                     None => self.execute(decision, arrival, packet, followers, reachable),

@@ -133,9 +133,18 @@ impl Frontend {
     /// How many more connections there may be; none while clients cannot use the node.
     #[must_use]
     pub fn room(&self) -> usize {
+        if self.parts.site.health.lets_clients_in() { self.free_slots() } else { 0 }
+    }
+
+    /// The room for the clients of another node that is drained, which ends a standby.
+    pub(crate) fn room_for_drain(&self) -> usize {
+        if self.parts.site.health.is_only_on_standby() { self.free_slots() } else { self.room() }
+    }
+
+    fn free_slots(&self) -> usize {
         let [connections, files] =
             [self.parts.gate.occupancy(), Descriptor::occupancy()].map(|(used, limit)| limit.saturating_sub(used));
-        if self.parts.site.health.lets_clients_in() { connections.min(files) } else { 0 }
+        connections.min(files)
     }
 
     /// Takes a socket that came in by `port`.

@@ -82,7 +82,8 @@ impl Door for QuicpipeDoor {
         let ports: Vec<_> = {
             // Their datagrams are read there.
             let _in_runtime = node.packet.enter();
-            sockets.into_iter().map(|socket| Port::new(socket).map(Arc::new)).collect::<io::Result<_>>()?
+            let counted = |port: Port| Arc::new(port.observed_by(node.networks.egress().datagrams.clone()));
+            sockets.into_iter().map(|socket| Port::new(socket).map(counted)).collect::<io::Result<_>>()?
         };
         let Some(first) = ports.first().cloned() else { anyhow::bail!("the quicpipe listener has no socket") };
         // Asks for it, so that it is allowed before the first peer comes.

@@ -61,7 +61,7 @@ impl Fleet {
     pub(super) fn count_kernel(&self) {
         let [datagrams, bytes] = self.xdp.news();
         self.metrics.count_kernel(datagrams, bytes);
-        self.registrations.account_for_xdp(bytes);
+        self.registrations.account_for_xdp(datagrams, bytes);
     }
 
     /// Ends what is over, and tells what could not be told before.

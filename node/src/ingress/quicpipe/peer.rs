@@ -111,7 +111,7 @@ fn meter(ends: [Option<&Registered>; 2], packets: u64, bytes: u64, now: Instant)
     if from.is_some_and(|from| !from.network.rate.admits(bytes, now)) {
         return Err(Lost::TenantRate);
     }
-    if from.or(to).is_some_and(|end| !end.network.egress.admits_datagrams(packets, bytes, now)) {
+    if from.or(to).is_some_and(|end| !end.network.egress.admits_datagrams(end, packets, bytes, now)) {
         return Err(Lost::Throttled);
     }
     from.inspect(|from| from.count(Direction::Sent, bytes));

@@ -92,8 +92,10 @@ impl Registrations {
 
     /// Counts what XDP has forwarded as the node's egress. XDP knows no limits, so a change of them removes all flow entries; the
     /// next datagram of each flow that is still unlimited adds its entry again.
-    pub(super) fn account_for_xdp(&self, bytes: u64) {
-        self.networks.egress().count(bytes);
+    pub(super) fn account_for_xdp(&self, datagrams: u64, bytes: u64) {
+        // XDP does not count by address family, so a sample of its flows stands for all.
+        let sample: Vec<_> = self.table.read().ways.all().take(FLOWS_AT_ONCE).map(|(_, from)| from.ip()).collect();
+        self.networks.egress().datagrams.count(&sample, datagrams, bytes);
         let changes = self.networks.limit_changes();
         if self.limit_changes.swap(changes, Ordering::Relaxed) != changes {
             self.table.write().ways.end_all();

@@ -18,6 +18,7 @@ use tokio::net::UdpSocket;
 use tokio_util::sync::CancellationToken;
 
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
+use crate::dataplane::networks::Datagrams;
 use crate::server::listener::gate::Gate;
 use crate::server::listener::socket;
 use crate::server::listener::tcp::BindError;
@@ -56,6 +57,7 @@ pub struct StunServer {
     limiter: TokenBucket,
     sources: Sources,
     metrics: StunMetrics,
+    sent: Arc<Datagrams>,
 }
 
 /// What the door needs of the configuration.
@@ -92,6 +94,7 @@ impl Door for StunServer {
             limiter: TokenBucket::new(rate, now),
             sources: Sources::new(now),
             metrics: StunMetrics::default(),
+            sent: Arc::default(),
         })
     }
 
@@ -99,7 +102,8 @@ impl Door for StunServer {
         vec![(NAME, self.local_addr)]
     }
 
-    fn open(self, node: &mut NodeContext) -> anyhow::Result<()> {
+    fn open(mut self, node: &mut NodeContext) -> anyhow::Result<()> {
+        self.sent = Arc::clone(&node.networks.egress().datagrams);
         node.exporter.add(|registry| self.metrics.register(registry));
         node.health.add_check(Code::StunAddressPrivate, self.sources.hidden_clients(&node.advertise));
         let run = self.run(node.tasks.cancel.clone(), Arc::clone(&node.gate), Instant::now);
@@ -173,7 +177,12 @@ impl StunServer {
         let answer = Transmit { destination: from, ecn: None, contents: response.as_ref(), segment_size: None, src_ip: asked };
         // A full socket buffer drops the answer: the client asks again.
         let sent = self.socket.try_io(Interest::WRITABLE, || self.state.try_send((&self.socket).into(), &answer));
-        if sent.is_ok() { &self.metrics.answered } else { &self.metrics.unsent }.inc();
+        if sent.is_ok() {
+            self.metrics.answered.inc();
+            self.sent.count(&[from.ip()], 1, answer.contents.len() as u64);
+        } else {
+            self.metrics.unsent.inc();
+        }
     }
 }
 

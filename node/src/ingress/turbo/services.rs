@@ -49,6 +49,7 @@ impl Service {
         }
         let descriptor = Descriptor::reserve().ok_or_else(|| io::Error::other("the limit on open files is reached"))?;
         let socket = timeout(CONNECT_DEADLINE, TcpStream::connect(place)).await??;
+        causeway_client::dialled::report(&socket);
         socket.set_nodelay(true)?;
         Ok(Self::Socket(socket, descriptor))
     }

@@ -47,7 +47,7 @@ impl Flow {
         self.written[usize::from(direction == Direction::Sent)].inc_by(bytes);
         let by_node = match (&self.meter, &self.egress) {
             (Some(meter), _) => meter.spend(direction, bytes, now),
-            (None, egress) => egress.as_ref().map(|egress| egress.spend(bytes, now)).unwrap_or_default(),
+            (None, egress) => egress.as_ref().map(|egress| egress.spend(None, bytes, now)).unwrap_or_default(),
         };
         by_node.max(self.own.spend(bytes, now)).max(self.target.spend(bytes, now))
     }

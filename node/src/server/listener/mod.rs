@@ -9,6 +9,7 @@ pub mod plaintext;
 pub mod proxy_header;
 pub mod refusal;
 pub mod round_trips;
+pub(crate) mod sock_diag;
 pub mod socket;
 pub mod tcp;
 

@@ -1,7 +1,5 @@
 //! How long packets take to clients and back, as the kernel's TCP measures it anyway: read every 10 s for all of them together.
 
-mod sock_diag;
-
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
@@ -15,6 +13,7 @@ use tokio::net::TcpStream;
 use tokio::time::{MissedTickBehavior, interval_at};
 use tokio_util::sync::CancellationToken;
 
+use super::sock_diag;
 use crate::dataplane::clients::Registry;
 use crate::dataplane::pump::tcp_info::TcpInfo;
 

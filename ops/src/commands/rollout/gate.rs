@@ -111,8 +111,17 @@ impl Before {
         let words = |proofs: &BTreeSet<Proof>| proofs.iter().map(|proof| proof.word()).collect::<Vec<_>>().join(", ");
         let unverified =
             |why: &str| format!("there is no proof that clients can use {name}, because {why}; check it with `causeway doctor`");
+        let has = |code: Code| {
+            status
+                .health
+                .iter()
+                .flat_map(|health| &health.findings)
+                .any(|found| found.node == *name && found.code == code.entry().name)
+        };
         let proof = if summary.verdict() == Verdict::Unspecified {
             unverified("the connected node runs a release before 0.3.0")
+        } else if has(Code::EgressBudgetSpent) && has(Code::NodeFull) {
+            unverified("it refuses them while its egress budget is spent")
         } else if !self.proofs.is_subset(&proofs) {
             return Err(format!(
                 "the new process has not passed these probes, which the old one did: {}",

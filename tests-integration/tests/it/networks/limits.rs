@@ -47,16 +47,16 @@ async fn a_networks_limits_do_not_affect_the_others() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_budget_warns_and_then_throttles_data_without_quorum() -> anyhow::Result<()> {
-    let sets = ["limits.egress_bytes_per_month=1000000", "limits.egress_throttle_bits_per_second=80000"];
+    let sets = ["limits.egress_bytes_per_month=10000000", "limits.egress_throttle_bits_per_second=80000"];
     let fleet = Fleet::start(2, &[("acme", "", &["laptop", "nas"])], &sets).await?;
     let cluster = &fleet.cluster;
     let (laptop, mut nas) = (fleet.connect("acme/laptop", "a-1").await?, fleet.connect("acme/nas", "a-1").await?);
-    for _ in 0..17 {
+    for _ in 0..160 {
         fleet.delivers(&laptop, &mut nas, &[4; 50_000]).await?;
     }
     let budget = &cluster.causeway_json("b-1", &["budget"]).await?["nodes"][0];
-    ensure!(budget["state"] == "warning" && budget["used_bytes"] == 850_000, "{budget}");
-    ensure!(budget["forecast_bytes"].as_u64() >= Some(850_000), "{budget}");
+    ensure!(budget["state"] == "warning" && budget["used_bytes"].as_u64() > Some(8_000_000), "{budget}");
+    ensure!(budget["forecast_bytes"].as_u64() >= Some(8_000_000), "{budget}");
     wait_for("the warning", DEADLINE, async || {
         let (_, status, _) = outcome(&cluster.causeway("b-1", &["cluster", "status"]).await?);
         Ok((status.contains("80 % of the monthly egress budget") && status.contains("[egress_budget_low]")).then_some(()))
@@ -64,9 +64,11 @@ async fn a_budget_warns_and_then_throttles_data_without_quorum() -> anyhow::Resu
     .await?;
 
     cluster.kill("b-1").await?;
-    for _ in 0..3 {
+    for _ in 0..40 {
         laptop.send(nas.key(), &[4; 50_000]).await?;
-        nas.packet().await?;
+        // Unlike the packet, this passes the throttle.
+        laptop.send(nas.key(), &disco()).await?;
+        while nas.packet().await?.1 != disco() {}
     }
     wait_health(&mut nas, Some("spent its monthly traffic budget")).await?;
 
@@ -91,4 +93,36 @@ async fn a_budget_warns_and_then_throttles_data_without_quorum() -> anyhow::Resu
 
     cluster.start_node("b-1").await?;
     fleet.cluster.finish(&["a-1", "b-1"], &Expected::default().line("monthly egress budget")).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_spent_node_sends_clients_away_only_while_its_region_has_budget() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, 2, &[]).await?;
+    let set_budget = async |node: &str, bytes: u64| {
+        let file = cluster.node_dir(node).join("node.toml");
+        let config = std::fs::read_to_string(&file)?;
+        let rest = config.split("\n[limits]").next().unwrap_or_default();
+        std::fs::write(&file, format!("{rest}\n[limits]\negress_bytes_per_month = {bytes}\n"))?;
+        cluster.causeway_json(node, &["node", "reload"]).await
+    };
+    let accepted = async || wait_for("a login", DEADLINE, async || Ok(TestClient::connect(&cluster, "a-1").await.ok())).await;
+    let sent_away = async |client: &mut TestClient| {
+        wait_for("the disconnect", DEADLINE, async || Ok(client.ping().await.err())).await?;
+        ensure!(TestClient::connect(&cluster, "a-1").await.is_err(), "the spent node accepts clients");
+        Ok(())
+    };
+    let mut client = accepted().await?;
+    set_budget("a-1", 1).await?;
+    sent_away(&mut client).await?;
+    ensure!(client.health().is_empty(), "it was throttled first");
+    cluster.wait_healthy("a-2", DEADLINE).await?;
+
+    set_budget("a-1", 1 << 40).await?;
+    let mut client = accepted().await?;
+    set_budget("a-1", 1).await?;
+    sent_away(&mut client).await?;
+
+    set_budget("a-2", 1).await?;
+    wait_health(&mut accepted().await?, Some("spent its monthly traffic budget")).await?;
+    cluster.finish(&["a-1", "a-2"], &Expected::default().line("monthly egress budget")).await
 }

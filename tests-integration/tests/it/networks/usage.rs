@@ -50,3 +50,43 @@ async fn usage_is_exact_while_connections_last_and_across_restarts() -> anyhow::
     ensure!(past["rows"] == json!([]), "{past}");
     fleet.cluster.finish(&["a-1", "b-1", "c-1"], &Expected::default()).await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn usage_and_budget_outlast_their_node_and_a_loss_is_reported() -> anyhow::Result<()> {
+    let fleet = Fleet::start(3, &[("acme", "", &["laptop, ann", "nas, bob"])], &[]).await?;
+    let cluster = &fleet.cluster;
+    let (laptop, mut nas) = (fleet.connect("acme/laptop", "c-1").await?, fleet.connect("acme/nas", "c-1").await?);
+    for _ in 0..40 {
+        fleet.delivers(&laptop, &mut nas, &[4; 50_000]).await?;
+    }
+    let replace = async || {
+        let (code, _, warnings) = outcome(&cluster.causeway("a-1", &["node", "leave", "c-1"]).await?);
+        ensure!(code == Some(0), "{warnings}");
+        // It may have exited already.
+        drop(cluster.kill("c-1").await);
+        std::fs::remove_dir_all(cluster.node_dir("c-1").join("data"))?;
+        cluster.start_node("c-1").await?;
+        cluster.wait_members("a-1", &["a-1", "b-1", "c-1"]).await?;
+        cluster.wait_healthy("a-1", DEADLINE).await?;
+        let inherited = async || Ok(budget_of(cluster, "c-1").await?["inherited_bytes"].as_u64().filter(|bytes| *bytes > 0));
+        let inherited = wait_for("the budget", DEADLINE, inherited).await?;
+        ensure!((2_000_000..4_000_000).contains(&inherited), "{inherited}");
+        let (code, printed, errors) = outcome(&cluster.causeway("b-1", &["usage", "--by=node", "--csv"]).await?);
+        ensure!(printed == "node,sent_bytes,received_bytes\nc-1,2000000,2000000\n", "{printed}{errors}");
+        Ok((code, warnings + &errors))
+    };
+    let (code, errors) = replace().await?;
+    ensure!(code == Some(0) && !errors.contains("usage"), "{errors}");
+    let (_, printed, _) = outcome(&cluster.causeway("a-1", &["presence", "get", "nas"]).await?);
+    ensure!(printed.contains("last seen on c-1"), "{printed}");
+
+    // The successor is lost without a handover.
+    cluster.kill("c-1").await?;
+    wait_for("its absence", DEADLINE, async || {
+        Ok((cluster.causeway_json("a-1", &["node", "get", "c-1"]).await?["fenced"] == true).then_some(()))
+    })
+    .await?;
+    let (code, errors) = replace().await?;
+    ensure!(code == Some(4) && errors.contains("no other node has") && errors.contains("are missing: c-1"), "{errors}");
+    cluster.causeway_json("a-1", &["usage", "--since=2020-01-01", "--until=2020-01-31"]).await.map(drop)
+}

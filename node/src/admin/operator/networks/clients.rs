@@ -1,11 +1,14 @@
 //! Answers `FindClients` from this node's connections, rosters and usage records.
 
+use std::cmp::Reverse;
 use std::collections::HashSet;
+use std::net::IpAddr;
 
 use causeway_proto::key::NodePublic;
-use causeway_rpc::wire::networks::{self, Client, FindClientsRequest};
+use causeway_rpc::wire::networks::{self, Client, FindClientsRequest, Report};
 
 use super::NetworksService;
+use crate::admin::usage::LastSeen;
 use crate::dataplane::networks::{Machine, Network};
 
 fn is_same(typed: &str, name: &str) -> bool {
@@ -13,11 +16,37 @@ fn is_same(typed: &str, name: &str) -> bool {
 }
 
 impl NetworksService {
+    /// Searches the rosters, and then the usage records: each for the name as typed, and then as a MagicDNS name.
+    pub(super) async fn find_by_name(&self, request: FindClientsRequest) -> Report {
+        let typed = request.name.as_str();
+        let label =
+            typed.split_once('.').map(|(label, _)| label).filter(|label| !label.is_empty() && typed.parse::<IpAddr>().is_err());
+        let mut report = Report::default();
+        for with_last_seen in [false, true] {
+            for name in std::iter::once(typed).chain(label) {
+                report = self.find(FindClientsRequest { name: name.to_owned(), with_last_seen, ..request.clone() }).await;
+                if with_last_seen {
+                    // Ephemeral machines reuse names, so only the latest of each network counts.
+                    let mut networks = HashSet::new();
+                    report.clients.sort_by_key(|client| Reverse((client.connected, client.last_seen_us)));
+                    report.clients.retain(|client| networks.insert(client.network.clone()));
+                }
+                if !report.clients.is_empty() {
+                    return report;
+                }
+            }
+        }
+        report
+    }
+
     /// Blocks if the request asks when clients were last seen.
     pub(super) fn clients(&self, request: &FindClientsRequest) -> Vec<Client> {
         let keys: Vec<NodePublic> =
             request.keys.iter().filter_map(|key| Some(NodePublic::from_bytes(key[..].try_into().ok()?))).collect();
-        let mut clients = if !request.name.is_empty() {
+        let mut clients = if !request.name.is_empty() && request.with_last_seen {
+            let recorded = self.usage.named(|name| is_same(&request.name, name)).into_iter();
+            recorded.map(|(node, seen)| self.connected(&seen.key).unwrap_or_else(|| self.recorded(node, seen))).collect()
+        } else if !request.name.is_empty() {
             self.named(&request.name)
         } else if keys.is_empty() {
             self.registry.keys().iter().filter_map(|key| self.connected(key)).collect()
@@ -59,12 +88,17 @@ impl NetworksService {
             return None;
         }
         let networks = self.registry.networks();
-        let Some(seen) = request.with_last_seen.then(|| self.usage.last_seen(key)).flatten() else {
+        let Some((node, seen)) = request.with_last_seen.then(|| self.usage.last_seen(key)).flatten() else {
             return networks.all().iter().find_map(|network| Some(self.describe(key, network, &network.machine(key)?)));
         };
+        Some(self.recorded(node, seen))
+    }
+
+    fn recorded(&self, node: String, seen: LastSeen) -> Client {
+        let (networks, key) = (self.registry.networks(), &seen.key);
         let machine = networks.find(&seen.network).and_then(|network| network.machine(key)).unwrap_or(seen.machine);
         let client = self.describe(key, &networks.of_tenant(&seen.network), &machine);
-        Some(Client { network: seen.network, last_seen_us: seen.at_us, disconnect_reason: seen.reason, ..client })
+        Client { node, network: seen.network, last_seen_us: seen.at_us, disconnect_reason: seen.reason, ..client }
     }
 
     fn describe(&self, key: &NodePublic, network: &Network, Machine { id, name, user }: &Machine) -> Client {

@@ -2,19 +2,29 @@
 //! sockets themselves, which TLS and the packet pump own by then.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use rustix::net::sockopt::{Timeout, set_socket_timeout};
-use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with};
+use rustix::io::Errno;
+use rustix::net::sockopt::{Timeout, set_socket_recv_buffer_size, set_socket_timeout};
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, bind, netlink, recv, send, socket_with};
 
-use crate::dataplane::pump::tcp_info::TcpInfo;
+use crate::dataplane::pump::tcp_info::{TcpInfo, TcpSent};
 
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
 const IPPROTO_TCP: u8 = 6;
 /// Bit of `TCP_ESTABLISHED`.
 const ESTABLISHED: u32 = 1 << 1;
+/// The states from `TCP_ESTABLISHED` to `TCP_CLOSING`, except `TCP_SYN_RECV` and `TCP_TIME_WAIT`, which have no counters.
+const WITH_COUNTERS: u32 = 0xffe & !(1 << 3 | 1 << 6);
+const TCP_LISTEN: u8 = 10;
+
+/// Bits of `SKNLGRP_INET_TCP_DESTROY` and `SKNLGRP_INET6_TCP_DESTROY`.
+const DESTROY_GROUPS: u32 = 0b101;
+/// For many connections that close at once. `net.core.rmem_max` may lower it.
+const DESTROY_QUEUE_BYTES: usize = 8 << 20;
 
 const NLMSG_ERROR: u16 = 2;
 const NLMSG_DONE: u16 = 3;
@@ -27,9 +37,13 @@ const INET_DIAG_INFO: u16 = 2;
 
 const HEADER_LEN: usize = 16;
 const REQUEST_LEN: usize = HEADER_LEN + 56;
-/// `struct inet_diag_msg`, and where it holds the cookie.
+/// `struct inet_diag_msg`, and where it holds its fields.
 const DIAG_LEN: usize = 72;
+const PORTS_AT: usize = 4;
+const ADDRESSES_AT: usize = 8;
 const COOKIE_AT: usize = 44;
+const UID_AT: usize = 64;
+const INODE_AT: usize = 68;
 const ATTRIBUTE_HEADER_LEN: usize = 4;
 
 /// The kernel fills at most 32 KiB at a time.
@@ -38,11 +52,57 @@ const BUFFER_LEN: usize = 64 * 1024;
 /// It answers while it is read from; this only keeps a fault from holding the thread.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
 
+/// A TCP socket of any process in this network namespace.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Socket {
+    pub(crate) cookie: u64,
+    pub(crate) local: SocketAddr,
+    pub(crate) remote: SocketAddr,
+    pub(crate) is_listening: bool,
+    pub(crate) uid: u32,
+    /// 0 if no process has it open.
+    pub(crate) inode: u32,
+    pub(crate) sent: Option<TcpSent>,
+    info: TcpInfo,
+}
+
+fn open() -> io::Result<OwnedFd> {
+    Ok(socket_with(AddressFamily::NETLINK, SocketType::DGRAM, SocketFlags::CLOEXEC, Some(netlink::SOCK_DIAG))?)
+}
+
+/// Opens a socket for [`read_closed`]. This needs no privilege.
+pub(crate) fn subscribe() -> io::Result<OwnedFd> {
+    let socket = open()?;
+    set_socket_recv_buffer_size(&socket, DESTROY_QUEUE_BYTES)?;
+    bind(&socket, &netlink::SocketAddrNetlink::new(0, DESTROY_GROUPS))?;
+    Ok(socket)
+}
+
+/// Calls `found` with the final state of the next socket that has closed, or fails with `WouldBlock`.
+pub(crate) fn read_closed(subscription: &OwnedFd, mut found: impl FnMut(Socket)) -> io::Result<()> {
+    let mut buffer = [0; 2048];
+    match recv(subscription, &mut buffer[..], RecvFlags::DONTWAIT) {
+        // The queue has overflowed, but the subscription continues.
+        Err(Errno::NOBUFS) => Ok(()),
+        received => take(&buffer[..received?.0], &mut found).map(drop),
+    }
+}
+
+/// Calls `found` with every listener and connection. Blocks.
+pub(crate) fn read_all(mut found: impl FnMut(Socket)) -> io::Result<()> {
+    [AF_INET, AF_INET6].into_iter().try_for_each(|family| dump(&request(family, WITH_COUNTERS, 0), &mut found))
+}
+
 /// Calls `found` with the cookie and the state of every established connection of `listener`'s port and family. Blocks.
 pub(super) fn read(listener: &SocketAddr, mut found: impl FnMut(u64, TcpInfo)) -> io::Result<()> {
-    let socket = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, SocketFlags::CLOEXEC, Some(netlink::SOCK_DIAG))?;
+    let family = if listener.is_ipv4() { AF_INET } else { AF_INET6 };
+    dump(&request(family, ESTABLISHED, listener.port()), |socket| found(socket.cookie, socket.info))
+}
+
+fn dump(request: &[u8], mut found: impl FnMut(Socket)) -> io::Result<()> {
+    let socket = open()?;
     set_socket_timeout(&socket, Timeout::Recv, Some(ANSWER_DEADLINE))?;
-    send(&socket, &request(listener), SendFlags::empty())?;
+    send(&socket, request, SendFlags::empty())?;
     let mut buffer = vec![0; BUFFER_LEN];
     loop {
         let (len, sent) = recv(&socket, &mut buffer[..], RecvFlags::TRUNC)?;
@@ -55,8 +115,8 @@ pub(super) fn read(listener: &SocketAddr, mut found: impl FnMut(u64, TcpInfo)) -
     }
 }
 
-fn request(listener: &SocketAddr) -> [u8; REQUEST_LEN] {
-    let family = if listener.is_ipv4() { AF_INET } else { AF_INET6 };
+/// Port 0 matches all.
+fn request(family: u8, states: u32, port: u16) -> [u8; REQUEST_LEN] {
     let mut request = [0; REQUEST_LEN];
     let mut at = 0;
     let mut put = |bytes: &[u8]| {
@@ -69,14 +129,14 @@ fn request(listener: &SocketAddr) -> [u8; REQUEST_LEN] {
     // Sequence and port: the only request of its socket.
     put(&[0; 8]);
     put(&[family, IPPROTO_TCP, WANT_INFO, 0]);
-    put(&ESTABLISHED.to_ne_bytes());
+    put(&states.to_ne_bytes());
     // Of the socket's identity only its own port is asked for.
-    put(&listener.port().to_be_bytes());
+    put(&port.to_be_bytes());
     request
 }
 
 /// Reads the messages of one datagram. True if the last one was among them.
-fn take(mut datagram: &[u8], found: &mut impl FnMut(u64, TcpInfo)) -> io::Result<bool> {
+fn take(mut datagram: &[u8], found: &mut impl FnMut(Socket)) -> io::Result<bool> {
     while !datagram.is_empty() {
         let len = u32_at(datagram, 0).ok_or_else(malformed)? as usize;
         let kind = u16_at(datagram, 4).ok_or_else(malformed)?;
@@ -88,8 +148,8 @@ fn take(mut datagram: &[u8], found: &mut impl FnMut(u64, TcpInfo)) -> io::Result
                 return Err(io::Error::from_raw_os_error(errno.saturating_neg()));
             }
             SOCK_DIAG_BY_FAMILY => {
-                if let Some((cookie, info)) = connection(body) {
-                    found(cookie, info);
+                if let Some(socket) = connection(body) {
+                    found(socket);
                 }
             }
             _ => {}
@@ -99,15 +159,29 @@ fn take(mut datagram: &[u8], found: &mut impl FnMut(u64, TcpInfo)) -> io::Result
     Ok(false)
 }
 
-/// Cookie and state of a connection.
-fn connection(body: &[u8]) -> Option<(u64, TcpInfo)> {
+fn connection(body: &[u8]) -> Option<Socket> {
+    let &[family, state] = body.first_chunk()?;
+    let end = |nth: usize| {
+        let ip = body.get(ADDRESSES_AT + 16 * nth..)?;
+        let ip = if family == AF_INET { IpAddr::from(*ip.first_chunk::<4>()?) } else { IpAddr::from(*ip.first_chunk::<16>()?) };
+        Some(SocketAddr::new(ip, u16::from_be(u16_at(body, PORTS_AT + 2 * nth)?)))
+    };
     let cookie = u64::from(u32_at(body, COOKIE_AT)?) | u64::from(u32_at(body, COOKIE_AT + 4)?) << 32;
     let mut attributes = body.get(DIAG_LEN..)?;
     while !attributes.is_empty() {
         let len = usize::from(u16_at(attributes, 0)?);
         let value = attributes.get(ATTRIBUTE_HEADER_LEN..len)?;
         if u16_at(attributes, 2)? == INET_DIAG_INFO {
-            return Some((cookie, TcpInfo::read(value)?));
+            return Some(Socket {
+                cookie,
+                local: end(0)?,
+                remote: end(1)?,
+                is_listening: state == TCP_LISTEN,
+                uid: u32_at(body, UID_AT)?,
+                inode: u32_at(body, INODE_AT)?,
+                sent: TcpSent::read(value),
+                info: TcpInfo::read(value)?,
+            });
         }
         attributes = attributes.get(aligned(len)..).unwrap_or_default();
     }
@@ -161,7 +235,7 @@ mod tests {
 
     fn all(datagram: &[u8]) -> io::Result<(Vec<(u64, Duration)>, bool)> {
         let mut all = Vec::new();
-        let last = take(datagram, &mut |cookie, info| all.push((cookie, info.round_trip)))?;
+        let last = take(datagram, &mut |Socket { cookie, info, .. }| all.push((cookie, info.round_trip)))?;
         Ok((all, last))
     }
 

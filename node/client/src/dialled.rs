@@ -1,0 +1,19 @@
+//! Lets a node attribute outgoing TCP connections to itself, however briefly they last.
+
+use std::sync::OnceLock;
+
+use tokio::net::TcpStream;
+
+static OBSERVER: OnceLock<fn(&TcpStream)> = OnceLock::new();
+
+/// Sets the process's observer. Only the first call has an effect.
+pub fn observe(observer: fn(&TcpStream)) {
+    OBSERVER.get_or_init(|| observer);
+}
+
+/// Passes a connection that this process has just opened to the observer, if there is one.
+pub fn report(socket: &TcpStream) {
+    if let Some(observer) = OBSERVER.get() {
+        observer(socket);
+    }
+}

@@ -1,0 +1,71 @@
+//! Answers `GetUsage` from the nodes' own ledgers, and from the copies of those whose node cannot answer.
+
+use causeway_control::PeerChannel;
+use causeway_proto::id::NodeId;
+use causeway_rpc::wire::networks::networks_client::NetworksClient;
+use causeway_rpc::wire::networks::{GetUsageRequest, Report, Unanswered};
+use tonic::Status;
+
+use super::{NetworksService, received};
+use crate::admin::fanout::{BULK, OtherNodes};
+use crate::admin::usage::ledgers::{Catalogue, Response};
+use crate::admin::usage::report;
+
+impl NetworksService {
+    /// This node's part. Blocks.
+    pub(super) fn own_usage(&self, request: &GetUsageRequest) -> Result<Report, Status> {
+        let (days, is_own) = (request.first_day..=request.last_day, request.copies.is_empty());
+        let rows = if is_own { self.usage.rows(days) } else { self.usage.rows_of_copies(&request.copies, &days) };
+        let rows = rows.map_err(Status::unavailable)?.into_iter();
+        let usage = report::group(rows.filter(|row| request.network.is_empty() || row.network == request.network), request.by());
+        let (mut report, holdings) = (Report { usage, ..Report::default() }, self.usage.holdings());
+        if request.with_holdings {
+            report.holdings.push(holdings);
+        } else if is_own {
+            // The asking node runs release 0.2.0, and will not ask for the copies.
+            let left = holdings.copies.into_values().filter(|ledger| ledger.version > 0 && !self.usage.is_of_member(ledger));
+            let why = format!("it has left; run the command at {}, which has its records", self.name);
+            report.unanswered.extend(left.map(|ledger| Unanswered { node: ledger.node, why: why.clone(), lost: false }));
+        }
+        Ok(report)
+    }
+
+    pub(super) async fn fleet_usage(&self, fleet: &OtherNodes, request: GetUsageRequest) -> Result<Report, Status> {
+        let (nodes, by) = (fleet.all(), request.by());
+        let request = GetUsageRequest { with_holdings: false, copies: Vec::new(), ..request };
+        let mut all = self.ask_usage(nodes.own(), |_| Some(GetUsageRequest { with_holdings: true, ..request.clone() })).await;
+
+        let holdings = std::mem::take(&mut all.holdings);
+        let silent: Vec<String> = all.unanswered.iter().map(|silent| silent.node.clone()).collect();
+        let response = |name| if silent.contains(name) { Response::Silent } else { Response::Answered };
+        let current = nodes.iter().map(|node| (node.id().0, response(&node.record.name))).collect();
+        let plan = Catalogue::new(&holdings).plan(&current, &(request.first_day..=request.last_day));
+        let for_holder = |node: NodeId| Some(GetUsageRequest { copies: plan.copies.get(&node.0)?.clone(), ..request.clone() });
+        let mut copied = self.ask_usage(nodes.own(), for_holder).await;
+        copied.unanswered.retain(|holder| !silent.contains(&holder.node));
+        all.append(copied);
+        all.unanswered.extend(plan.gaps);
+
+        let rows = std::mem::take(&mut all.usage);
+        all.usage = self.here(move |_| Ok(report::group(rows, by))).await?;
+        // A network that was removed still has its records.
+        if all.usage.is_empty() && !request.network.is_empty() {
+            self.network(&request.network)?;
+        }
+        Ok(all)
+    }
+
+    /// Asks each node for which there is a request.
+    async fn ask_usage(&self, own: NodeId, request_for: impl Fn(NodeId) -> Option<GetUsageRequest>) -> Report {
+        let request = request_for(own);
+        let own = move |service: &Self| request.map_or(Ok(Report::default()), |request| service.own_usage(&request));
+        let ask = |id, mut node: NetworksClient<PeerChannel>| {
+            let request = request_for(id);
+            async move {
+                let Some(request) = request else { return Ok(Report::default()) };
+                received(node.get_usage(request)).await
+            }
+        };
+        self.gather(BULK, own, ask).await
+    }
+}

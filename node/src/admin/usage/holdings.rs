@@ -1,0 +1,146 @@
+//! Maintains the description of the node's own ledger, and its copies of others.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use causeway_rpc::report::day_of;
+use causeway_rpc::wire::networks::{DailyBytes, Holdings, Ledger, LedgerChunk, Member, UsageRow};
+
+use super::Usage;
+use super::budget::DAYS_KEPT;
+use super::ledgers::{Catalogue, day_of_us, note_member};
+use super::store::{Store, StoreError};
+use crate::base::lifecycle::clock::{wall_clock, wall_clock_us};
+
+/// Keeps [`Holdings`] within one gRPC message.
+const COPIES_MAX: usize = 2_000;
+
+/// The node that writes the ledger.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Owner {
+    pub(crate) node_id: u64,
+    pub(crate) name: String,
+    pub(crate) region_id: u64,
+}
+
+/// Whether more traffic may follow, as in [`Ledger`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Standing {
+    pub(super) closed: bool,
+    pub(super) vacated_us: u64,
+}
+
+impl Usage {
+    /// What is on the disk. `own` is absent until the database has been opened.
+    pub(crate) fn holdings(&self) -> Holdings {
+        self.holdings.lock().clone()
+    }
+
+    /// Reads the holdings from a database that has just been opened.
+    pub(super) fn load_holdings(&self, store: &Store) -> Result<(), StoreError> {
+        let (mut holdings, Owner { node_id, name, region_id }) = (store.holdings()?, self.owner.clone());
+        let (created_us, follows_loss) = (store.egress()?.since_us, store.follows_loss()?);
+        let own =
+            holdings.own.get_or_insert_with(|| Ledger { id: rand::random(), created_us, follows_loss, ..Ledger::default() });
+        own.node_ids.retain(|id| *id != node_id);
+        own.node_ids.push(node_id);
+        (own.node, own.region_id, holdings.node_id) = (name, region_id, node_id);
+        self.budget.inherit(own, wall_clock());
+        *self.holdings.lock() = holdings;
+        Ok(())
+    }
+
+    /// The holdings as they are after a write at `now_us`.
+    pub(super) fn next_holdings(&self, store: &Store, unsaved: &super::Batch, now_us: u64) -> Result<Holdings, StoreError> {
+        let (mut holdings, Standing { closed, vacated_us }) = (self.holdings(), *self.standing.lock());
+        let mut days = store.egress()?.days;
+        unsaved.egress.iter().for_each(|(day, bytes)| *days.entry(*day).or_default() += bytes);
+        let own = holdings.own.get_or_insert_default();
+        (own.version, own.written_us, own.closed, own.vacated_us) = (now_us.max(own.version + 1), now_us, closed, vacated_us);
+        own.egress.insert(own.id, DailyBytes { days: days.into_iter().rev().take(DAYS_KEPT as usize).collect() });
+        Ok(holdings)
+    }
+
+    /// Whether the node that wrote `ledger` is still in the fleet.
+    pub(crate) fn is_of_member(&self, ledger: &Ledger) -> bool {
+        ledger.node_ids.last().is_some_and(|id| self.members.lock().contains(id))
+    }
+
+    /// Records the fleet's members, of which `running` are up and `older` run a release without handover, and takes over the
+    /// egress of this node's predecessors. Blocks.
+    pub(super) fn learn(&self, all: &[Holdings], running: Vec<(u64, String)>, older: &[u64]) {
+        let (_database, catalogue, today) = (self.database.lock(), Catalogue::new(all), day_of(wall_clock()));
+        let Holdings { own: Some(own), members, copies, .. } = &mut *self.holdings.lock() else { return };
+        // A node that was rolled back keeps counting, but no longer updates its copies.
+        copies.values_mut().for_each(|copy| copy.closed &= !copy.node_ids.iter().any(|id| older.contains(id)));
+        // The nodes that are there when an older database gets its first members are probably as old as it is.
+        let first_day = if members.len() <= 1 { day_of_us(own.created_us) } else { today };
+        for (id, name) in running {
+            note_member(members, id, &Member { name, first_day, last_day: today });
+        }
+        catalogue.members.iter().for_each(|(id, member)| note_member(members, *id, member));
+        members.retain(|_, member| member.last_day >= self.first_day_kept(wall_clock()));
+        for (id, egress) in catalogue.predecessors(own, |ledger| self.is_of_member(ledger)).iter().flat_map(|old| &old.egress) {
+            for (day, bytes) in &egress.days {
+                let known = own.egress.entry(*id).or_default().days.entry(*day).or_default();
+                *known = (*known).max(*bytes);
+            }
+        }
+        own.egress.retain(|_, egress| egress.days.keys().any(|day| day.saturating_add(DAYS_KEPT) > today));
+        self.budget.inherit(own, wall_clock());
+    }
+
+    /// Stores part of another node's ledger. Blocks.
+    pub(crate) fn import(&self, chunk: &LedgerChunk) -> Result<(), String> {
+        let mut database = self.database.lock();
+        let (store, mut holdings) = (self.open(&mut database).map_err(|error| self.describe(&error))?, self.holdings());
+        if holdings.copies.len() >= COPIES_MAX && !holdings.copies.contains_key(&chunk.id) {
+            return Err(format!("it already holds {COPIES_MAX} ledgers"));
+        }
+        let held = holdings.copies.entry(chunk.id).or_insert_with(|| Ledger { id: chunk.id, ..Ledger::default() });
+        if chunk.since_us > held.written_us {
+            return Err("field since_us: this node's copy is older".to_owned());
+        }
+        if let Some(complete) = chunk.complete.as_ref().filter(|complete| complete.version > held.version) {
+            *held = Ledger { id: chunk.id, ..complete.clone() };
+        }
+        // Keeps an unfinished copy from being pruned.
+        if held.version == 0 {
+            held.created_us = wall_clock_us();
+        }
+        store.copy(chunk.id).import(chunk, &holdings).map_err(|error| self.describe(&error))?;
+        *self.holdings.lock() = holdings;
+        Ok(())
+    }
+
+    /// The traffic of each client in the copies of these ledgers. Blocks.
+    pub(crate) fn rows_of_copies(&self, ids: &[u64], days: &RangeInclusive<u32>) -> Result<Vec<UsageRow>, String> {
+        let (store, holdings, mut all) = (self.store()?, self.holdings(), Vec::new());
+        for id in ids {
+            let ledger = holdings.copies.get(id).ok_or_else(|| format!("field copies: it has no ledger {id:016x}"))?;
+            let rows = store.copy(*id).rows(days.clone()).map_err(|error| self.describe(&error))?;
+            all.extend(rows.into_iter().map(|row| UsageRow { node: ledger.node.clone(), ..row }));
+        }
+        Ok(all)
+    }
+
+    /// The records of this node and of those that have left, each with the node's name.
+    pub(super) fn histories(&self, store: &Arc<Store>) -> Vec<(String, Arc<Store>)> {
+        let left = self.holdings().copies.into_values().filter(|ledger| ledger.version > 0 && !self.is_of_member(ledger));
+        let left = left.map(|ledger| (ledger.node, Arc::new(store.copy(ledger.id))));
+        left.chain([(self.owner.name.clone(), Arc::clone(store))]).collect()
+    }
+
+    pub(super) fn prune_copies(&self, store: &Store, first_day: u32) -> Result<(), StoreError> {
+        let _database = self.database.lock();
+        for (id, ledger) in self.holdings().copies {
+            if day_of_us(ledger.written_us.max(ledger.created_us)) >= first_day {
+                store.copy(id).prune(first_day)?;
+            } else {
+                self.holdings.lock().copies.remove(&id);
+                store.copy(id).delete(&self.holdings())?;
+            }
+        }
+        Ok(())
+    }
+}
