@@ -126,10 +126,13 @@ async fn an_alert_fires_and_clears_and_every_panel_has_data() -> anyhow::Result<
     let (prometheus, config) = (Prometheus::start(&cluster)?, fs::read_to_string(cluster.node_dir("a-1").join("node.toml"))?);
     let (alice, mut bob) = (TestClient::connect(&cluster, "a-1").await?, TestClient::connect(&cluster, "b-1").await?);
     cluster.wait_route("a-1", bob.key()).await?;
-    alice.send(bob.key(), &[4; 900]).await?;
-    bob.packet().await?;
+    // Far more than the mesh traffic, which counts too.
+    for _ in 0..160 {
+        alice.send(bob.key(), &[4; 50_000]).await?;
+        bob.packet().await?;
+    }
 
-    set_budget(&cluster, &config, 1_000).await?;
+    set_budget(&cluster, &config, 10_000_000).await?;
     prometheus.wait_alerts("firing", &["CausewayEgressBudgetRunningOut a-1"]).await?;
     set_budget(&cluster, &config, 900).await?;
     prometheus.wait_alerts("firing", &["CausewayEgressBudgetSpent a-1"]).await?;
