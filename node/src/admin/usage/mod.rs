@@ -68,7 +68,7 @@ struct Database {
     named_by: Rosters,
 }
 
-/// The rosters of all networks at one moment, each with its network's name.
+/// The rosters of all networks at one moment, each with its network's key.
 #[derive(Debug, Default)]
 struct Rosters(Vec<(String, Arc<Roster>)>);
 
@@ -76,7 +76,7 @@ impl Rosters {
     /// The current ones, if they differ.
     fn changed(&self, networks: &Networks) -> Option<Self> {
         let all = networks.all();
-        let now = all.iter().flat_map(|network| network.rosters().into_iter().map(|roster| (network.name.clone(), roster)));
+        let now = all.iter().flat_map(|network| network.rosters().into_iter().map(|roster| (network.key.clone(), roster)));
         let now = Vec::from_iter(now);
         let is_same = now.len() == self.0.len() && now.iter().zip(&self.0).all(|(a, b)| a.0 == b.0 && Arc::ptr_eq(&a.1, &b.1));
         (!is_same).then_some(Self(now))

@@ -217,6 +217,11 @@ impl Networks {
         self.get(NetworkId::of(key)).filter(|network| network.key == key)
     }
 
+    /// The name of the network with this key. One that was removed is known by its key.
+    pub(crate) fn name_of(&self, key: String) -> String {
+        self.by_key(&key).map_or(key, |network| network.name())
+    }
+
     /// The network of this name, or else the one that was renamed from it.
     pub(crate) fn find(&self, name: &str) -> Option<Arc<Network>> {
         self.named.load().values().find(|network| network.current.load().name == name).cloned().or_else(|| self.by_key(name))

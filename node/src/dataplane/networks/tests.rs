@@ -10,7 +10,7 @@ use super::*;
 const CLIENT: Client = Client::Derp(NodePublic::from_bytes([1; 32]));
 
 fn named(name: &str) -> NetworkSettings {
-    NetworkSettings { name: name.to_owned(), ..NetworkSettings::default() }
+    NetworkSettings { key: name.to_owned(), name: name.to_owned(), ..NetworkSettings::default() }
 }
 
 fn configure(networks: &Networks, settings: &[NetworkSettings]) {

@@ -158,13 +158,14 @@ impl NetworkRules {
             Rule::Devices(api) => api.source().decide_by_list(&applicant.key) == Decision::Allow,
             Rule::VerifyUrl(_) | Rule::Tailscaled(_) => false,
         };
-        self.identifies_clients && (self.has_member(applicant) || self.sources.iter().any(lists))
+        self.has_member(applicant) || self.sources.iter().any(lists)
     }
 
     /// Decides on a client, and records its membership.
     pub(super) async fn judge(&self, applicant: Applicant, app_name: &str, occasion: Occasion) -> Decision {
         let (decision, member) = (self.ask_sources(applicant, app_name, occasion).await, applicant.anywhere());
-        if !self.identifies_clients {
+        // No network comes after the default one.
+        if self.id == NetworkId::DEFAULT {
             return decision;
         }
         match (decision, self.members.approval(member)) {

@@ -187,7 +187,8 @@ impl Recheck<'_> {
         for other in self.rules.networks.iter().skip_while(|other| other.id != network.id).skip(1) {
             let is_connected = network.peers.contains(&other.name) || other.peers.contains(&network.name);
             let is_news = !is_connected && !network.overlaps.lock().contains_key(&other.name);
-            if is_news && other.knows(applicant(connection)) && self.judge(other, connection).await == Decision::Allow {
+            let may_admit = other.identifies_clients && (other.id == connection.network || other.knows(applicant(connection)));
+            if is_news && may_admit && self.judge(other, connection).await == Decision::Allow {
                 network.overlaps.lock().insert(other.name.clone(), name_of(connection));
             }
         }

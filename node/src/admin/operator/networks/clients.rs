@@ -96,9 +96,15 @@ impl NetworksService {
 
     fn recorded(&self, node: String, seen: LastSeen) -> Client {
         let (networks, key) = (self.registry.networks(), &seen.key);
-        let machine = networks.find(&seen.network).and_then(|network| network.machine(key)).unwrap_or(seen.machine);
+        let machine = networks.by_key(&seen.network).and_then(|network| network.machine(key)).unwrap_or(seen.machine);
         let client = self.describe(key, &networks.of_tenant(&seen.network), &machine);
-        Client { node, network: seen.network, last_seen_us: seen.at_us, disconnect_reason: seen.reason, ..client }
+        Client {
+            node,
+            network: networks.name_of(seen.network),
+            last_seen_us: seen.at_us,
+            disconnect_reason: seen.reason,
+            ..client
+        }
     }
 
     fn describe(&self, key: &NodePublic, network: &Network, Machine { id, name, user }: &Machine) -> Client {

@@ -3,7 +3,7 @@
 use causeway_control::PeerChannel;
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::networks::networks_client::NetworksClient;
-use causeway_rpc::wire::networks::{GetUsageRequest, Report, Unanswered};
+use causeway_rpc::wire::networks::{GetUsageRequest, Report, Unanswered, UsageRow};
 use tonic::Status;
 
 use super::{NetworksService, received};
@@ -32,7 +32,9 @@ impl NetworksService {
 
     pub(super) async fn fleet_usage(&self, fleet: &OtherNodes, request: GetUsageRequest) -> Result<Report, Status> {
         let (nodes, by) = (fleet.all(), request.by());
-        let request = GetUsageRequest { with_holdings: false, copies: Vec::new(), ..request };
+        // Between nodes, a network goes by its key.
+        let network = self.registry.networks().find(&request.network).map_or(request.network, |network| network.key.clone());
+        let request = GetUsageRequest { network, with_holdings: false, copies: Vec::new(), ..request };
         let mut all = self.ask_usage(nodes.own(), |_| Some(GetUsageRequest { with_holdings: true, ..request.clone() })).await;
 
         let holdings = std::mem::take(&mut all.holdings);
@@ -47,7 +49,9 @@ impl NetworksService {
         all.unanswered.extend(plan.gaps);
 
         let rows = std::mem::take(&mut all.usage);
-        all.usage = self.here(move |_| Ok(report::group(rows, by))).await?;
+        let named = |service: &Self, row: UsageRow| UsageRow { network: service.registry.networks().name_of(row.network), ..row };
+        all.usage =
+            self.here(move |service| Ok(report::group(rows, by).into_iter().map(|row| named(service, row)).collect())).await?;
         // A network that was removed still has its records.
         if all.usage.is_empty() && !request.network.is_empty() {
             self.network(&request.network)?;
