@@ -43,7 +43,7 @@ async fn admits(cluster: &Cluster, node: &str, key: &NodePrivate) -> bool {
 
 /// Waits for a finding at `node`, and returns its message.
 async fn finding(cluster: &Cluster, node: &str, code: &str) -> anyhow::Result<String> {
-    wait_for(code, DEADLINE * 2, async || {
+    wait_for(code, DEADLINE, async || {
         let status: Value = serde_json::from_slice(&cluster.causeway(node, &["cluster", "status", "-o", "json"]).await?.stdout)?;
         Ok(status["findings"]
             .as_array()
@@ -158,8 +158,9 @@ async fn nodes_with_their_own_rules_report_differences_and_adopt_a_policy() -> a
     ensure!(finding(&cluster, "a-1", "networks_overlap").await?.contains("acme and home both admit phone"));
     ensure!(admits(&cluster, "b-1", &laptop).await);
 
+    cluster.stop("b-1").await?;
     cluster.reconfigure("b-1", &["admission.require_policy=true", "admission.networks=[]"])?;
-    cluster.causeway_json("b-1", &["node", "reload"]).await?;
+    cluster.start_node("b-1").await?;
     ensure!(finding(&cluster, "a-1", "policy_missing").await?.contains("b-1") && !admits(&cluster, "b-1", &laptop).await);
     expect(&cluster.causeway("b-1", &["policy", "adopt", "--yes"]).await?, 4, "does not vote")?;
     let adopted = cluster.causeway_json("a-1", &["policy", "adopt", "--yes"]).await?;

@@ -219,7 +219,10 @@ async fn restore_settings(
         ..super::joining(Some(backup.join))
     };
     // Access comes first, because it needs at least the authority that the map needs: if it is refused, nothing has changed.
-    super::change_access(&mut operator, access).await?;
+    // A standalone node refuses the request even if it changes nothing.
+    if closed != is_closed(fleet) || new_ca.is_some() || backup.signed_changes {
+        super::change_access(&mut operator, access).await?;
+    }
     let applied = if may_sign { operator } else { operator.unsigned() }.set_derp_map_settings(map).await;
     let changes = [
         (closed != is_closed(fleet), if closed { "joining is closed" } else { "joining is open" }),
