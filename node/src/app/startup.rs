@@ -224,7 +224,14 @@ impl Startup<'_> {
         let watched = Arc::clone(&usage);
         health.add_findings(move || watched.budget.warning().into_iter().collect());
         self.tasks.spawn_on(self.runtimes.control(), Arc::clone(&usage).run(self.tasks.cancel.clone()));
-        NetworksService { name: node.name.clone(), registry, usage, pushed, fleet: Some(OtherNodes::new(control)) }
+        NetworksService {
+            name: node.name.clone(),
+            registry,
+            admission: Arc::clone(&policy.admission),
+            usage,
+            pushed,
+            fleet: Some(OtherNodes::new(control)),
+        }
     }
 
     /// Starts copying usage to other nodes, and moving clients to them when the budget is spent.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use causeway_control::{PeerChannel, PeerIdentity};
 use causeway_proto::id::NodeId;
 use causeway_proto::key::{KEY_LEN, NodePublic};
+use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_rpc::wire::networks::networks_client::NetworksClient;
 use causeway_rpc::wire::networks::networks_server::{self, NetworksServer};
 use causeway_rpc::wire::networks::{
@@ -27,6 +28,7 @@ use crate::base::lifecycle::clock::wall_clock;
 use crate::dataplane::clients::Registry;
 use crate::dataplane::networks::Network;
 use crate::dataplane::networks::pushed::{MACHINES_MAX, PushedNames};
+use crate::server::admission::Policy;
 
 type Reports = BoxStream<'static, Result<Report, Status>>;
 
@@ -35,6 +37,7 @@ type Reports = BoxStream<'static, Result<Report, Status>>;
 pub(crate) struct NetworksService {
     pub(crate) name: String,
     pub(crate) registry: Arc<Registry>,
+    pub(crate) admission: Arc<Policy>,
     pub(crate) usage: Arc<Usage>,
     pub(crate) pushed: Arc<PushedNames>,
     /// `None` on the mesh port, where a node answers for itself.
@@ -253,6 +256,14 @@ impl networks_server::Networks for NetworksService {
         let list = read_names(request.into_inner()).await?;
         let details = format!("network={:?} machines={}", list.network, list.machines.len());
         let network = self.network(&list.network)?;
+        let admitting = self.admission.network_names();
+        if self.fleet.is_some() && list.network == DEFAULT_NETWORK && admitting.last().is_some_and(|last| last != DEFAULT_NETWORK)
+        {
+            let names = admitting.join(", ");
+            return Err(Status::invalid_argument(format!(
+                "the default network admits no client: pass --network with one of: {names}"
+            )));
+        }
         let before = network.rosters();
         let done = self.replace_names(list).await;
         // `derpmap sync --watch` repeats the same list all day.

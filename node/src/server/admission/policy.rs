@@ -117,6 +117,11 @@ impl Policy {
         Rules { networks: networks.collect(), default: Some(default), recheck: config.recheck }
     }
 
+    /// The networks that admit DERP clients, in order.
+    pub(crate) fn network_names(&self) -> Vec<String> {
+        self.rules().networks.iter().map(|network| network.name.clone()).collect()
+    }
+
     /// Identifies each network's rules, for comparison with other nodes.
     pub(crate) fn digests(&self) -> Vec<NetworkDigest> {
         self.rules().digests()
