@@ -1,9 +1,11 @@
 //! Empties the node at an operator's wish, and lets it serve again. Its end is the same at full speed, and asks nobody.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use causeway_control::{Admin, AdminError, PeerChannels, Status};
+use causeway_proto::checks::{Code, Finding};
 use causeway_proto::id::NodeId;
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
@@ -154,6 +156,11 @@ impl Takeover {
         let sample: Vec<_> = self.clients.connections().iter().take(CLIENTS_CHECKED).map(moving).collect();
         // Its own fault may make its probes fail.
         let is_broken = unusable.contains(&self.status.own());
+        let is_cause = |finding: &Finding| {
+            finding.code == Code::AdmissionUnavailable
+                && finding.node.is_some_and(|node| others.contains(&node) && unusable.contains(&node))
+        };
+        let is_admission_failing = AtomicBool::new(self.status.cluster_with_findings().1.iter().any(is_cause));
         // The verdict may be half a minute old.
         let room_at = async |node: NodeId| {
             let (is_usable, own) = (!unusable.contains(&node), summary(self.status.own()));
@@ -165,12 +172,14 @@ impl Takeover {
             let (answer, passes) =
                 tokio::join!(asked, async { is_usable && (is_broken || !self.probes.fails_now(&summary(node), &own).await) });
             let answer = answer.unwrap_or_default();
+            is_admission_failing.fetch_or(answer.admission_failed, Ordering::Relaxed);
             // A node that has just been drained fails the probe before its report arrives.
             ((passes && !answer.admission_failed) || answer.stage() != DrainStage::Serving).then_some(answer.room)
         };
         let rooms = join_all(others.iter().copied().map(room_at)).await;
         let failing = others.iter().zip(&rooms).filter(|(_, room)| room.is_none()).filter_map(|(node, _)| summary(*node).node);
-        let failing = Vec::from_iter(failing.map(|record| record.name)).join(", ");
+        let cause = if is_admission_failing.load(Ordering::Relaxed) { ": admission fails for new clients" } else { "" };
+        let failing = Vec::from_iter(failing.map(|record| record.name)).join(", ") + cause;
         if !rooms.is_empty() && rooms.iter().all(Option::is_none) && !is_broken {
             return Err(AdminError::Refused(format!(
                 "clients cannot use any of the nodes that would take over ({failing}): repair one (`causeway cluster status` shows \

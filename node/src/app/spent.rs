@@ -20,6 +20,8 @@ const CHECK_PERIOD: Duration = Duration::from_millis(500);
 /// The pause before nodes that could not take over are probed again.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
+/// A new policy can spend all budgets at once. The others have reported that within this time.
+const REPORT_DELAY: Duration = Duration::from_secs(2);
 const REASON: &str = "it has spent its monthly egress budget, so clients use the other nodes of its region";
 
 pub(super) struct SpentNode {
@@ -43,6 +45,9 @@ impl SpentNode {
     }
 
     async fn while_spent(&self) {
+        if !self.with_budget().is_empty() {
+            tokio::time::sleep(REPORT_DELAY).await;
+        }
         let (status, mut retry_at) = (&self.takeover.status, Instant::now());
         loop {
             let others = self.with_budget();

@@ -218,6 +218,7 @@ impl Startup<'_> {
         let wire = Wire::new(Arc::clone(&packets.pump.accounting), Arc::clone(registry.networks().egress()))
             .with_sockets(bound.all.get(METRICS).map(SocketAddr::port));
         let usage = Usage::new(&node.data_dir, &policy.enforced().rules.limits, Arc::clone(&registry), owner, wire);
+        policy.usage.get_or_init(|| Arc::clone(&usage));
         exporter.add(|metrics| usage.budget.register_metrics(metrics));
         let watched = Arc::clone(&usage);
         health.add_check(Code::UsageLost, move || watched.warnings());

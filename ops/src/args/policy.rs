@@ -42,7 +42,7 @@ pub(crate) enum PolicyCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct Consent {
-    /// Proceed even if connected clients are refused or moved, a new source does not answer, or the relay opens to everybody.
+    /// Proceed even if connected clients are refused or moved, a new source does not answer, a limit is used up, or the relay opens to everybody.
     #[arg(long)]
     pub(crate) yes: bool,
 }

@@ -204,6 +204,15 @@ async fn try_to_leave(
         return Ok(Left::Emptied);
     }
     check_may_evict(&mut operator, &fleet, asked.node.unwrap_or_default().node_id, &names).await?;
+    // The eviction would be refused, but only after the drain has disconnected the clients.
+    if fleet.voters == [record.node_id] && names.0.len() == 2 {
+        let remedy = "first move its vote with `causeway cluster voters OTHER-NODE`";
+        return Err(anyhow::anyhow!(
+            "removing {}, the only voter, would leave the fleet without a quorum: {remedy}",
+            record.name
+        )
+        .into());
+    }
     let mut started_drain = false;
     if summary.heard {
         let before = operator.drain_status(&node_id_text(record.node_id)).await?;

@@ -94,6 +94,11 @@ async fn a_policy_is_previewed_applied_renamed_and_undone() -> anyhow::Result<()
     exchange_all(&cluster, &mut clients, "before").await?;
     let used = used_by(&cluster, "acme", "laptop").await?;
 
+    let typo = write(dir, "typo.toml", &fs::read_to_string(&file)?.replace("8_000_000_000", "8"))?;
+    expect(&policy("a-1", &["apply", &typo]).await?, 1, "on b-1: limits.egress_bytes_per_month = 8 is used up")?;
+    cluster.causeway_json("a-1", &["tunnel", "enable"]).await?;
+    cluster.causeway_json("a-1", &["tunnel", "invite", "ann", "--network=acme"]).await?;
+
     // Two operators edit the same revision. The rename disconnects nobody.
     let shown = expect(&policy("c-1", &["get"]).await?, 0, "# the office")?;
     let [first, second] = ["corp", "firm"].map(|name| write(dir, name, &shown.replace("'acme'", &format!("'{name}'"))).unwrap());
@@ -101,6 +106,7 @@ async fn a_policy_is_previewed_applied_renamed_and_undone() -> anyhow::Result<()
     expect(&policy("c-1", &["apply", &second]).await?, 1, "based on revision 1")?;
     ensure!(used[0] > 0 && used_by(&cluster, "corp", "laptop").await? == used);
     exchange_all(&cluster, &mut clients, "after").await?;
+    expect(&cluster.causeway("a-1", &["tunnel", "revoke", "corp/ann"]).await?, 0, "acme/ann is revoked")?;
 
     // A revocation, and its undoing.
     let copy = dir.join("copy");

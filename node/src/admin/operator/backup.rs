@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use causeway_control::on_disk;
 use causeway_proto::id::NodeId;
-use causeway_rpc::policy::MESSAGE_LEN_MAX;
+use causeway_rpc::policy::{MESSAGE_LEN_MAX, POLICY_ITEM};
 use causeway_rpc::wire::backup::backup_client::BackupClient;
 use causeway_rpc::wire::backup::backup_server::{Backup, BackupServer};
 use causeway_rpc::wire::backup::{ExportRequest, Exported, Restoration, RestoreRequest, Restored};
-use causeway_rpc::wire::policy::Missing;
+use causeway_rpc::wire::policy::{Content, Missing};
 use causeway_secret_file::atomic_file::{self, Mode};
+use prost::Message;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
@@ -19,6 +20,7 @@ use zeroize::Zeroizing;
 use super::policy::sort_out;
 use super::{OperatorParts, asked_by, audit};
 use crate::admin::fanout::{BULK, OtherNodes};
+use crate::admin::policy::Enforcer;
 use crate::server::certificates::self_signed;
 
 const CERTIFICATE: &str = "certificate";
@@ -122,11 +124,33 @@ impl Serving {
         done.map(|()| Restored { replaced }).map_err(Status::failed_precondition)
     }
 
+    /// Refuses a policy that this release cannot use, or that would open a relay which the current one closes.
+    async fn check_policy(&self, encoded: &[u8]) -> Result<(), Status> {
+        let (Some(enforcer), Ok(content)) = (self.parts.handles.get::<Arc<Enforcer>>(), Content::decode(encoded)) else {
+            return Err(Status::invalid_argument("this node cannot read it"));
+        };
+        match enforcer.preview(content).await {
+            effect if !effect.invalid.is_empty() => Err(Status::failed_precondition(effect.invalid)),
+            effect if effect.opens && enforcer.store.number() > 0 => Err(Status::failed_precondition(
+                "it would open the relay to everybody; if you want that, first apply a policy with an empty [admission]",
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Restores the items of the node of this name, or of the fleet if that is empty.
     async fn restore_at(&self, node: &str, request: RestoreRequest) -> Result<Restored, Status> {
         if node.is_empty() {
             let restoration = request.restoration.unwrap_or_default();
-            self.unseal(&restoration)?;
+            for (_, value) in restoration
+                .items
+                .iter()
+                .zip(self.unseal(&restoration)?)
+                .filter(|(item, _)| item.kind == POLICY_ITEM)
+                .collect::<Vec<_>>()
+            {
+                self.check_policy(&value).await?;
+            }
             self.parts.admin.signed(request.signed).restore(restoration).await?;
             return Ok(Restored::default());
         }

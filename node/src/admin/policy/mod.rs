@@ -8,7 +8,7 @@ pub(crate) mod document;
 mod peers;
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use causeway_control::{Handles, PolicyStore, Status};
@@ -21,10 +21,13 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use super::fanout::OtherNodes;
+use super::usage::Usage;
 use crate::base::config::{Check, Files};
+use crate::base::lifecycle::clock::wall_clock;
 use crate::base::lifecycle::file_stamp::FileStamp;
 use crate::base::lifecycle::tasks::Tasks;
 use crate::dataplane::clients::Registry;
+use crate::dataplane::limits::config::Limits;
 use crate::server::admission::Policy;
 use document::Document;
 pub(crate) use document::{Local, Rules};
@@ -94,6 +97,8 @@ pub(crate) struct Enforcer {
     pub(crate) admission: Arc<Policy>,
     pub(crate) store: PolicyStore,
     pub(crate) others: OtherNodes,
+    /// Set later, because it starts with the limits in force.
+    pub(crate) usage: OnceLock<Arc<Usage>>,
     status: Status,
     clients: Arc<Registry>,
     enforced: watch::Sender<Arc<Enforced>>,
@@ -124,6 +129,7 @@ impl Enforcer {
             ),
             store,
             others: OtherNodes::new(control),
+            usage: OnceLock::new(),
             status: control.status.clone(),
             clients: Arc::clone(clients),
             enforced: watch::Sender::new(Arc::new(enforced)),
@@ -247,10 +253,23 @@ impl Enforcer {
             Ok(new) => {
                 let mut effect = self.admission.preview(&new.rules.admission, &self.clients.connections()).await;
                 effect.faults.extend(new.closed_because().map(|why| format!("it would admit no client: {why}")));
+                effect.faults.extend(self.exceeded_limits(&new.rules.limits));
                 Effect { node, ..effect }
             }
             Err(invalid) => Effect { node, invalid, ..Effect::default() },
         }
+    }
+
+    /// The limits that this node is within now, and would exceed at once.
+    fn exceeded_limits(&self, new: &Limits) -> Vec<String> {
+        let (old, clients) = (&self.enforced().rules.limits, self.clients.key_count() as u64);
+        let sent = self.usage.get().map_or(0, |usage| usage.budget.status(wall_clock()).used_bytes);
+        let limits = [
+            ("egress_bytes_per_month", sent, old.egress_bytes_per_month, new.egress_bytes_per_month),
+            ("connections", clients, old.connections as u64, new.connections as u64),
+        ];
+        let exceeded = limits.into_iter().filter(|(_, used, old, new)| (1..=*used).contains(new) && !(1..=*used).contains(old));
+        exceeded.map(|(name, .., new)| format!("limits.{name} = {new} is used up already")).collect()
     }
 
     /// Waits until this revision or a later one is in force.

@@ -139,7 +139,7 @@ impl Usage {
         let reset = damaged.exists().then(|| {
             let file = damaged.display();
             format!(
-                "the usage database was damaged or deleted, so only the copies on other nodes remain: delete {file} to confirm"
+                "the usage database was damaged or deleted, so reports and the budget lack what no other node has a copy of: delete {file} to confirm"
             )
         });
         let unmeasured = self.wire.failure().filter(|_| self.budget.status(wall_clock()).limit_bytes > 0).map(|why| {

@@ -227,9 +227,9 @@ impl Networks {
         self.named.load().values().find(|network| network.current.load().name == name).cloned().or_else(|| self.by_key(name))
     }
 
-    /// The network of a quicpipe tenant or of an invitation: the one of that name, or else the default network.
+    /// The network of a quicpipe tenant or of an invitation: the one with that key or name, or else the default network.
     pub(crate) fn of_tenant(&self, name: &str) -> Arc<Network> {
-        self.find(name).unwrap_or_else(|| Arc::clone(&self.default))
+        self.by_key(name).or_else(|| self.find(name)).unwrap_or_else(|| Arc::clone(&self.default))
     }
 
     /// As [`Self::find`], with an error that lists the networks.

@@ -239,6 +239,7 @@ impl NetworkRules {
         let applicant = Applicant { key, source: IpAddr::V4(Ipv4Addr::LOCALHOST) };
         let faults = join_all(self.sources.iter().map(|rule| rule.fault(applicant))).await.into_iter().flatten();
         faults
+            .chain(self.unusable_file().map(Problem::to_string))
             .map(|fault| if self.id == NetworkId::DEFAULT { fault } else { format!("network {}: {fault}", self.name) })
             .collect()
     }

@@ -54,9 +54,10 @@ struct Backup {
     /// What the backup should have had, and lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     left_out: Vec<String>,
-    derp_map: MapSettings,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     sealed: Vec<Sealed>,
+    /// Required and last, so that a file which is cut off before it is refused.
+    derp_map: MapSettings,
 }
 
 #[derive(Serialize)]
@@ -85,8 +86,7 @@ pub(super) async fn save(file: &Path, settings: &Settings, output: &mut Output<'
     }
     let map = operator.get_derp_map_settings(v1::GetDerpMapSettingsRequest {}).await?.into_inner();
     let closed = is_closed(&status);
-    let earlier = file.is_file().then(|| read(file).ok()).flatten().filter(|earlier| earlier.fleet_id == status.fleet_id);
-    let earlier = earlier.map(|earlier| earlier.sealed).unwrap_or_default();
+    let earlier = earlier_items(file, &status.fleet_id)?;
     let (sealed, left_out) = sealed::export(&settings.open_for_replication().await?, &earlier).await?;
     let backup = Backup {
         version: if sealed.is_empty() { 1 } else { VERSION },
@@ -112,6 +112,24 @@ pub(super) async fn save(file: &Path, settings: &Settings, output: &mut Output<'
     left_out.iter().for_each(|what| note(&format!("warning: left out: {what}")));
     note(&format!("not included: {NEVER_INCLUDED}"));
     Ok(output.one(&Saved { file, confirmed, left_out: &left_out }, || format!("{}\n", file.display()))?)
+}
+
+/// The sealed items in `file`, if it is a backup of this fleet. Any other content is first copied aside: a scheduled backup of a
+/// rebuilt fleet must not destroy the one that it is to be restored from.
+fn earlier_items(file: &Path, fleet_id: &str) -> anyhow::Result<Vec<Sealed>> {
+    if !file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0) {
+        return Ok(Vec::new());
+    }
+    if let Some(earlier) = read(file).ok().filter(|earlier| earlier.fleet_id == fleet_id) {
+        return Ok(earlier.sealed);
+    }
+    let aside = (1..u32::MAX)
+        .map(|number| file.with_added_extension(format!("old{number}")))
+        .find(|aside| !aside.exists())
+        .unwrap_or_default();
+    std::fs::copy(file, &aside).with_context(|| format!("failed to copy {} to {}", file.display(), aside.display()))?;
+    note(&format!("warning: {} was not a backup of this fleet, and is kept as {}", file.display(), aside.display()));
+    Ok(Vec::new())
 }
 
 /// Waits until the node has applied all that the fleet has committed. Returns false if no leader with a quorum answers.

@@ -28,7 +28,7 @@ pub(super) struct Preview {
     refused_examples: Vec<String>,
     /// A node would begin to admit any key.
     opens: bool,
-    /// New sources that do not work.
+    /// New sources that do not work, and limits that are used up.
     faults: Vec<String>,
     warnings: Vec<String>,
 }

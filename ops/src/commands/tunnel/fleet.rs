@@ -39,7 +39,7 @@ pub(crate) async fn run(command: FleetTunnelCommand, settings: &Settings, output
     let operator = &mut settings.open().await?;
     let (status, done) = match command {
         FleetTunnelCommand::Invite { name, network, relay } => {
-            let name = if network == DEFAULT_NETWORK { name } else { format!("{network}/{name}") };
+            let name = if network == DEFAULT_NETWORK { name } else { in_network(operator, &network, &name).await };
             return invite(operator, name, relay, settings.timeout, output).await;
         }
         FleetTunnelCommand::Status => (operator.tunnels().await?, None),
@@ -52,6 +52,12 @@ pub(crate) async fn run(command: FleetTunnelCommand, settings: &Settings, output
             (operator.change_tunnels(Action::Enabled(false)).await?, Some("tunnels are disabled".to_owned()))
         }
         FleetTunnelCommand::Revoke { name } => {
+            let name = match name.split_once('/') {
+                Some((network, user)) if !operator.tunnels().await?.invitations.contains(&name) => {
+                    in_network(operator, network, user).await
+                }
+                _ => name,
+            };
             let done = format!("the invitation {name} is revoked");
             (operator.change_tunnels(Action::Revoke(name)).await?, Some(done))
         }
@@ -60,6 +66,12 @@ pub(crate) async fn run(command: FleetTunnelCommand, settings: &Settings, output
     let table =
         Table::properties().property("enabled", yes_no(enabled)).property("invitations", invitations.join(", ")).to_string();
     Ok(output.one(&StatusView { enabled, invitations }, || done.unwrap_or(table))?)
+}
+
+/// The name of a user's invitation. It has the network's `id`, so that it follows a rename.
+async fn in_network(operator: &Operator, network: &str, user: &str) -> String {
+    let id = operator.policy(false).await.ok().and_then(|revision| crate::policy::network_id(&revision.content?, network));
+    format!("{}/{user}", id.as_deref().unwrap_or(network))
 }
 
 async fn invite(

@@ -35,14 +35,18 @@ async fn a_standalone_server_is_rebuilt_from_its_backup_and_its_key() -> anyhow:
     node.stop().await?;
     fs::remove_dir_all(&data)?;
 
+    // A scheduled backup comes before the restore.
     let node = start().await?;
+    node.said(&["policy", "apply", &write(dir, "open.toml", "limits.connections_per_key = 9")?]).await?;
+    expect(&node.causeway(&["cluster", "backup", &backup]).await?, 0, "is kept as")?;
+    let (open, backup) = (backup.clone(), format!("{backup}.old1"));
     expect(
-        &node.causeway(&["cluster", "restore", &backup]).await?,
+        &node.causeway(&["cluster", "restore", &backup, "--overwrite"]).await?,
         1,
         "failed to restore the policy: it was sealed with another key",
     )?;
     let restore = ["cluster", "restore", &backup, "--mesh-key-file", &key];
-    expect(&node.causeway(&restore).await?, 0, "the certificate and relay key of node `a-1`")?;
+    expect(&node.causeway(&[&restore[..], &["--overwrite"]].concat()).await?, 0, "the certificate and relay key of node `a-1`")?;
     wait_for("the old pin", DEADLINE, async || Ok((node.said(&["derpmap", "-o", "json"]).await? == map).then_some(()))).await?;
     ensure!(node.connect(&laptop).await.is_ok() && node.connect(&NodePrivate::generate()).await.is_err());
     let mut login = tokio::process::Command::new(causeway_tests_integration::programs::Programs::get()?.causeway());
@@ -52,6 +56,7 @@ async fn a_standalone_server_is_rebuilt_from_its_backup_and_its_key() -> anyhow:
     node.said(&["tunnel", "revoke", "ann"]).await?;
     expect(&node.causeway(&restore).await?, 0, "no setting has changed")?;
     ensure!(!node.said(&["tunnel", "status"]).await?.contains("ann"));
+    expect(&node.causeway(&["cluster", "restore", &open, "--overwrite"]).await?, 1, "would open the relay")?;
     node.stop().await
 }
 
