@@ -48,8 +48,28 @@ tls:
   # An existing kubernetes.io/tls Secret that is valid for every POD.DOMAIN.
   secretName: ""
 
-# Any other configuration key, such as {admission: {sources: [verify_url], verify_url: "https://…/verify"}}.
+# The fleet policy, which must have [admission]. Set `secretName`, `text`, or both; all files share one directory.
+policy:
+  # An existing Secret with `policy.toml` and the files that it names. Use it for secrets: Helm stores values in its release.
+  secretName: ""
+  # The TOML, as with `--set-file policy.text=policy.toml`.
+  text: ""
+  # The contents of files that the policy names, by name.
+  files: {}
+  # Pods admit no client until they have the policy. Turn this off only while adding a policy to a running fleet.
+  required: true
+  # For a fleet that requires signed changes: a kubernetes.io/tls Secret with an operator's certificate and key.
+  operatorSecretName: ""
+  # Of the container that applies the policy.
+  resources:
+    requests: { cpu: 5m, memory: 16Mi }
+
+# Any other configuration key, such as {log: {format: json}}.
 config: {}
+
+# For files that `config` names. Mount a Secret with `defaultMode: 288` (0440): nodes refuse world-readable secrets.
+extraVolumes: []
+extraVolumeMounts: []
 
 # How long a stopping pod may wait for its turn and move its clients.
 drainSeconds: 90
@@ -73,4 +93,6 @@ resources:
 podAnnotations: {}
 nodeSelector: {}
 tolerations: []
+affinity: {}
+priorityClassName: ""
 clusterDomain: cluster.local

@@ -18,6 +18,44 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{ .Values.tls.secretName | default (ternary (printf "%s-tls" .Release.Name) "" (not (empty .Values.tls.issuerRef))) }}
 {{- end }}
 
+{{/* Not empty if the chart manages the fleet policy. `--reuse-values` from an earlier chart leaves `policy` unset. */}}
+{{- define "causeway.hasPolicy" -}}
+{{ if or (.Values.policy).text (.Values.policy).secretName }}true{{ end }}
+{{- end }}
+
+{{- define "causeway.image" -}}
+image: {{ required "image.repository is required: push the image of `make image` to your registry" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+{{- end }}
+
+{{/* Every container needs the capability, because the executable has it as a file capability. */}}
+{{- define "causeway.securityContext" -}}
+securityContext:
+  readOnlyRootFilesystem: true
+  allowPrivilegeEscalation: false
+  capabilities: { drop: [ALL], add: [NET_BIND_SERVICE] }
+{{- end }}
+
+{{/* A value as inline TOML. `toToml` would write integers as floats. */}}
+{{- define "causeway.toml" -}}
+{{- $items := list }}
+{{- if kindIs "map" . }}
+  {{- range $key, $value := . }}
+    {{- if not (kindIs "invalid" $value) }}
+      {{- $items = append $items (printf "%s=%s" (toRawJson $key) (include "causeway.toml" $value)) }}
+    {{- end }}
+  {{- end }}
+  {{- printf "{%s}" (join "," $items) }}
+{{- else if kindIs "slice" . }}
+  {{- range . }}
+    {{- $items = append $items (include "causeway.toml" .) }}
+  {{- end }}
+  {{- printf "[%s]" (join "," $items) }}
+{{- else }}
+  {{- toRawJson . }}
+{{- end }}
+{{- end }}
+
 {{/* Adds the keys of .config to the dict .into, as variables that start with .prefix. */}}
 {{- define "causeway.addVariables" -}}
 {{- range $key, $value := .config }}
@@ -26,7 +64,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
     {{- include "causeway.addVariables" (dict "into" $.into "prefix" $name "config" $value) }}
   {{- else }}
     {{- /* Kubernetes would expand $(NAME). */}}
-    {{- $_ := set $.into $name (toRawJson $value | replace "$" "$$") }}
+    {{- $_ := set $.into $name (include "causeway.toml" $value | replace "$" "$$") }}
   {{- end }}
 {{- end }}
 {{- end }}
@@ -55,6 +93,9 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 {{- range list (dict "region" .Values.region "tls" $tls) .Values.config }}
   {{- include "causeway.addVariables" (dict "into" $variables "prefix" "CAUSEWAYD" "config" .) }}
+{{- end }}
+{{- if and (include "causeway.hasPolicy" .) (dig "required" true (.Values.policy | default dict)) }}
+  {{- $_ := set $variables "CAUSEWAYD_ADMISSION_REQUIRE_POLICY" "true" }}
 {{- end }}
 {{- range $name, $value := $variables }}
 - name: {{ $name }}

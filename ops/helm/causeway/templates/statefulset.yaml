@@ -1,4 +1,9 @@
 {{- $hostNetwork := eq .Values.exposure "hostNetwork" }}
+{{- $hasPolicy := include "causeway.hasPolicy" . }}
+{{- $annotations := .Values.podAnnotations }}
+{{- if $hasPolicy }}
+  {{- $annotations = merge (dict "kubectl.kubernetes.io/default-container" "causeway") ($annotations | default dict) }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -18,7 +23,7 @@ spec:
   template:
     metadata:
       labels: {{- include "causeway.labels" . | nindent 8 }}
-      annotations: {{- toYaml .Values.podAnnotations | nindent 8 }}
+      annotations: {{- toYaml $annotations | nindent 8 }}
     spec:
       hostNetwork: {{ $hostNetwork }}
       dnsPolicy: {{ ternary "ClusterFirstWithHostNet" "ClusterFirst" $hostNetwork }}
@@ -29,6 +34,12 @@ spec:
       imagePullSecrets: {{- toYaml .Values.image.pullSecrets | nindent 8 }}
       nodeSelector: {{- toYaml .Values.nodeSelector | nindent 8 }}
       tolerations: {{- toYaml .Values.tolerations | nindent 8 }}
+      {{- with .Values.affinity }}
+      affinity: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
       topologySpreadConstraints:
         {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
         - topologyKey: {{ . }}
@@ -46,8 +57,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: causeway
-          image: {{ required "image.repository is required: push the image of `make image` to your registry" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "causeway.image" . | nindent 10 }}
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
@@ -75,10 +85,7 @@ spec:
             preStop:
               exec:
                 command: [causeway, --timeout, {{ .Values.drainSeconds }}s, node, drain, ., --why, the pod is stopping, --wait, {{ .Values.drainSeconds }}s]
-          securityContext:
-            readOnlyRootFilesystem: true
-            allowPrivilegeEscalation: false
-            capabilities: { drop: [ALL], add: [NET_BIND_SERVICE] }
+          {{- include "causeway.securityContext" . | nindent 10 }}
           resources: {{- toYaml .Values.resources | nindent 12 }}
           # No subPath: renewed Secrets would not reach the pod.
           volumeMounts:
@@ -87,6 +94,29 @@ spec:
             {{- if include "causeway.tlsSecret" . }}
             - { name: tls, mountPath: /etc/causeway/tls, readOnly: true }
             {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+        {{- if $hasPolicy }}
+        # It has no probe: a policy that is refused must not take the node out of service.
+        - name: policy
+          {{- include "causeway.image" . | nindent 10 }}
+          args: [causeway, container, --follow-policy, /etc/causeway/policy.toml]
+          {{- if .Values.policy.operatorSecretName }}
+          env:
+            - { name: CAUSEWAY_CERT, value: /etc/causeway-operator/tls.crt }
+            - { name: CAUSEWAY_KEY, value: /etc/causeway-operator/tls.key }
+          {{- end }}
+          {{- include "causeway.securityContext" . | nindent 10 }}
+          resources: {{- toYaml (.Values.policy.resources | default dict) | nindent 12 }}
+          volumeMounts:
+            # For the operator socket.
+            - { name: data, mountPath: /var/lib/causeway, readOnly: true }
+            - { name: policy, mountPath: /etc/causeway, readOnly: true }
+            {{- if .Values.policy.operatorSecretName }}
+            - { name: operator, mountPath: /etc/causeway-operator, readOnly: true }
+            {{- end }}
+        {{- end }}
       volumes:
         - name: mesh-key
           secret:
@@ -97,6 +127,27 @@ spec:
           secret:
             secretName: {{ . }}
             defaultMode: 288
+        {{- end }}
+        {{- if $hasPolicy }}
+        - name: policy
+          projected:
+            defaultMode: 288
+            sources:
+              {{- if or .Values.policy.text .Values.policy.files }}
+              - secret: { name: {{ .Release.Name }}-policy-values }
+              {{- end }}
+              {{- with .Values.policy.secretName }}
+              - secret: { name: {{ quote . }} }
+              {{- end }}
+        {{- with .Values.policy.operatorSecretName }}
+        - name: operator
+          secret:
+            secretName: {{ quote . }}
+            defaultMode: 288
+        {{- end }}
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
   volumeClaimTemplates:
     - metadata:
