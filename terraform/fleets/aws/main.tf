@@ -14,6 +14,20 @@ module "release" {
   release = var.release
 }
 
+module "policy" {
+  source = "../../modules/policy"
+
+  policy = var.policy
+}
+
+module "settings" {
+  source = "../../modules/settings"
+
+  config         = var.config
+  regions        = { for code in keys(var.regions) : code => try(var.machines[code], var.machines.all, {}) }
+  require_policy = var.policy != null
+}
+
 module "topology" {
   source = "../../modules/topology"
 
@@ -29,7 +43,7 @@ module "region" {
   code     = each.key
   region   = each.value
   nodes    = module.topology.nodes_by_region[each.key]
-  settings = try(var.machines[each.key], var.machines.all, {})
+  settings = module.settings.regions[each.key]
   operator = local.operator
   cli      = var.cli
 }
@@ -69,6 +83,7 @@ module "operate" {
   machines      = local.machines
   ssh           = merge([for region in module.region : region.ssh]...)
   derp_map      = var.derp_map
+  policy        = module.policy.policy
   plan          = { voters = module.plan.voters, digest = module.plan.digest }
   mesh_key_file = var.mesh_key_file
   release       = module.release.release

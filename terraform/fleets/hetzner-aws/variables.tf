@@ -106,6 +106,18 @@ variable "ssh_key_file" {
   default     = null
 }
 
+variable "config" {
+  description = "Extra configuration sections for every node (see `node/config.example.toml`), such as { limits = { connections = 50000 } }. A region's `config` in `machines` is merged into them."
+  type        = any
+  default     = {}
+}
+
+variable "policy" {
+  description = "Path of the local fleet policy (TOML), which must have `[admission]`. A change to it, or to a file that it names, is applied without restarts. If null, the policy is not managed."
+  type        = string
+  default     = null
+}
+
 variable "derp_map" {
   description = "DERP map settings, with the fields of `causeway derpmap settings`; `regions` is keyed by code. If null, the settings are not managed; a new fleet uses mode `plain`."
   type        = any

@@ -7,14 +7,30 @@ locals {
     ports     = { for name, port in var.fleet.ports : name => port + local.port_shift }
     listeners = { for name, listener in var.fleet.listeners : name => merge(listener, { port = listener.port + local.port_shift }) }
   })
+
+  fields = merge([for name, section in var.config : try({ for key in keys(section) : "${name}.${key}" => section[key] }, { (name) = section })]...)
+  # JSON is inline TOML once each colon outside a string is an equals sign.
+  overrides = [
+    for field, value in local.fields : join("", [field, "="], [
+      for token in regexall("\"(?:[^\"\\\\]|\\\\.)*\"|.", jsonencode(value)) : token == ":" ? "=" : token
+    ]) if value != null
+  ]
+
   settings = {
-    state_dir     = local.state_dir
-    network       = var.network
-    leash         = var.leash == null ? null : abspath(var.leash)
-    set           = var.set
-    release       = var.release
-    mesh_key_file = var.mesh_key_file
+    state_dir      = local.state_dir
+    network        = var.network
+    leash          = var.leash == null ? null : abspath(var.leash)
+    set            = concat(local.overrides, var.set)
+    require_policy = var.policy != null
+    release        = var.release
+    mesh_key_file  = var.mesh_key_file
   }
+}
+
+module "policy" {
+  source = "../../modules/policy"
+
+  policy = var.policy
 }
 
 module "topology" {
@@ -50,6 +66,7 @@ module "operate" {
   fleet     = local.fleet
   machines  = merge([for region in module.region : region.machines]...)
   derp_map  = var.derp_map
+  policy    = module.policy.policy
   plan      = { voters = module.plan.voters, digest = module.plan.digest }
   cli       = var.cli
   state_dir = local.state_dir

@@ -9,7 +9,6 @@ locals {
     release       = local.release
     mesh_key_file = local.mesh_key_file
     key_file      = var.ssh_key_file == null ? null : abspath(pathexpand(var.ssh_key_file))
-    config        = var.config
   }
 }
 
@@ -17,6 +16,20 @@ module "release" {
   source = "../../modules/release"
 
   release = var.release
+}
+
+module "policy" {
+  source = "../../modules/policy"
+
+  policy = var.policy
+}
+
+module "settings" {
+  source = "../../modules/settings"
+
+  config         = var.config
+  regions        = { for code in keys(var.regions) : code => local.settings }
+  require_policy = var.policy != null
 }
 
 module "topology" {
@@ -34,7 +47,7 @@ module "region" {
   code     = each.key
   region   = each.value
   nodes    = module.topology.nodes_by_region[each.key]
-  settings = local.settings
+  settings = module.settings.regions[each.key]
   cli      = var.cli
 }
 
@@ -53,6 +66,7 @@ module "operate" {
   machines      = merge([for region in module.region : region.machines]...)
   ssh           = merge([for region in module.region : region.ssh]...)
   derp_map      = var.derp_map
+  policy        = module.policy.policy
   plan          = { voters = module.plan.voters, digest = module.plan.digest }
   mesh_key_file = local.mesh_key_file
   release       = local.release

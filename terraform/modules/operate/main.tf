@@ -8,6 +8,11 @@ locals {
   reach  = var.ssh == null ? ["local"] : ["machine"]
   places = var.ssh == null ? ["--state-dir", var.state_dir] : ["--machines", "[${join(",", values(var.ssh)[*].machine)}]"]
 
+  nodes = { for name, ssh in var.ssh == null ? {} : var.ssh : name => jsonencode(merge(jsondecode(ssh.node), { seeds = values(var.machines)[*].internal })) }
+
+  before_policy = var.policy == null ? [] : ["--before-policy"]
+  apply_policy  = concat([var.cli.path], local.reach, ["policy"], local.places, ["--wait", var.wait])
+
   # The nodes know regions by number.
   region_ids = { for machine in var.machines : machine.region => machine.derp_region_id... }
 
@@ -62,8 +67,8 @@ resource "terraform_data" "configuration" {
   triggers_replace = [var.machines[each.key].id, jsondecode(each.value.node).config]
 
   provisioner "local-exec" {
-    interpreter = [var.cli.path, "machine", "configure", "--machine", each.value.machine, "--node"]
-    command     = jsonencode(merge(jsondecode(each.value.node), { seeds = values(var.machines)[*].internal }))
+    interpreter = concat([var.cli.path, "machine", "configure"], local.before_policy, ["--machine", each.value.machine, "--node"])
+    command     = local.nodes[each.key]
   }
 }
 
@@ -99,8 +104,19 @@ resource "terraform_data" "initialise" {
   triggers_replace = [var.fleet.name, var.state_dir, var.plan.voters, { for name, machine in var.machines : name => machine.id }]
 
   provisioner "local-exec" {
-    interpreter = concat([var.cli.path], local.reach, ["init"], local.places, ["--wait", var.wait, "--voters"])
+    interpreter = concat([var.cli.path], local.reach, ["init"], local.places, local.before_policy, ["--wait", var.wait, "--voters"])
     command     = join(",", var.plan.voters)
+  }
+}
+
+# Precedes every step that waits for health, because a missing or wrong policy makes the fleet unhealthy. Removing the variable leaves the policy in place.
+resource "terraform_data" "policy" {
+  count            = var.policy == null ? 0 : 1
+  triggers_replace = [terraform_data.initialise.id, var.policy.digest]
+
+  provisioner "local-exec" {
+    interpreter = concat(local.apply_policy, ["--if-supported", "--file"])
+    command     = var.policy.file
   }
 }
 
@@ -108,11 +124,33 @@ resource "terraform_data" "initialise" {
 resource "terraform_data" "rollout" {
   count            = var.release == null ? 0 : 1
   triggers_replace = [var.release.sha256]
-  depends_on       = [terraform_data.initialise]
+  depends_on       = [terraform_data.initialise, terraform_data.policy]
 
   provisioner "local-exec" {
     interpreter = concat([var.cli.path], local.reach, ["rollout"], local.places, ["--watch", var.watch, "--release"])
     command     = jsonencode(var.release)
+  }
+}
+
+# A fleet whose release had no policies gets its first one after the upgrade.
+resource "terraform_data" "first_policy" {
+  count      = var.policy == null ? 0 : 1
+  depends_on = [terraform_data.policy, terraform_data.rollout]
+
+  provisioner "local-exec" {
+    interpreter = concat(local.apply_policy, ["--file"])
+    command     = var.policy.file
+  }
+}
+
+# Nodes that are older than the policy have kept their own rules until here, so they were neither open nor closed to their clients.
+resource "terraform_data" "require_policy" {
+  for_each   = var.ssh == null || var.policy == null ? {} : var.ssh
+  depends_on = [terraform_data.first_policy]
+
+  provisioner "local-exec" {
+    interpreter = [var.cli.path, "machine", "configure", "--machine", each.value.machine, "--node"]
+    command     = local.nodes[each.key]
   }
 }
 
@@ -128,8 +166,12 @@ resource "terraform_data" "derp_map" {
 }
 
 resource "terraform_data" "status" {
-  input            = local.status_file
-  triggers_replace = [terraform_data.initialise.id, terraform_data.rollout[*].id, terraform_data.derp_map[*].id, values(terraform_data.configuration)[*].id, var.plan.digest]
+  input = local.status_file
+  triggers_replace = concat(
+    [terraform_data.initialise.id, terraform_data.rollout[*].id, terraform_data.derp_map[*].id, values(terraform_data.configuration)[*].id, var.plan.digest],
+    terraform_data.policy[*].id,
+  )
+  depends_on = [terraform_data.first_policy, terraform_data.require_policy]
 
   provisioner "local-exec" {
     interpreter = concat([var.cli.path], local.reach, ["status"], local.places, ["--json", "--wait", "healthy=${var.wait}", "--file"])

@@ -75,6 +75,12 @@ variable "derp_map" {
   }
 }
 
+variable "policy" {
+  description = "Output of the `policy` module. If null, the policy is not managed."
+  type        = object({ file = string, digest = string })
+  default     = null
+}
+
 variable "cli" {
   description = "Path of the `causeway` program, or its name on the PATH."
   type        = object({ path = string })

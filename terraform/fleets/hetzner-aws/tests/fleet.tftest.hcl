@@ -51,9 +51,12 @@ run "a_fleet" {
 
 run "another_region_touches_no_machine" {
   variables {
-    # Nor do a door and a release.
-    fleet   = merge(var.fleet, { listeners = { tx3 = { port = 7000 } } })
-    release = { version = "2.0.0", source = "causeway.deb", sha256 = "02" }
+    # Nor do a listener, a release, a policy and a configuration.
+    policy   = "../../modules/policy/tests/policy.toml"
+    config   = { limits = { connections = 5 } }
+    machines = merge(var.machines, { new = merge(var.machines.new, { config = { limits = { egress_billing_day = 2 } } }) })
+    fleet    = merge(var.fleet, { listeners = { tx3 = { port = 7000 } } })
+    release  = { version = "2.0.0", source = "causeway.deb", sha256 = "02" }
     regions = {
       hel = { derp_region_id = 902, title = "hel", target = "hetzner", location = "hel1", nodes = 1, voters = 1 }
       nbg = { derp_region_id = 901, title = "nbg", target = "hetzner", location = "nbg1", nodes = 1, voters = 1 }
@@ -65,6 +68,13 @@ run "another_region_touches_no_machine" {
   assert {
     condition     = length(output.nodes) == 5 && alltrue([for name, node in run.a_fleet.nodes : output.nodes[name].first_boot == node.first_boot])
     error_message = "machines were made anew: ${jsonencode([run.a_fleet.nodes, output.nodes])}"
+  }
+  assert {
+    condition = alltrue([
+      for name, ssh in merge(values(local.regions)[*].ssh...) :
+      jsondecode(ssh.node).config.admission.require_policy && length(jsondecode(ssh.node).config.limits) == (startswith(name, "new") ? 2 : 1)
+    ])
+    error_message = "a node lacks the policy or a limit"
   }
 }
 

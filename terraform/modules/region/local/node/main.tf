@@ -28,6 +28,9 @@ locals {
   # How the region is called and where it lies can change while the node runs.
   process = merge(local.config, { region = { id = var.node.derp_region_id, code = var.region.code } })
 
+  # Not a trigger: a running node keeps its clients until the policy reaches it, and then stores the policy.
+  require_policy = var.settings.require_policy ? ["admission.require_policy=true"] : []
+
   leash = var.settings.leash == null ? [] : ["--leash", var.settings.leash]
   birth = concat(
     ["--rebirth", var.node.birth.generation - terraform_data.directory.triggers_replace[2]],
@@ -61,7 +64,7 @@ resource "terraform_data" "process" {
 
   provisioner "local-exec" {
     interpreter = concat([var.cli.path, "local", "start", "--state-dir", var.settings.state_dir], local.leash, local.birth, ["--config"])
-    command     = jsonencode(local.config)
+    command     = jsonencode(merge(local.config, { set = concat(local.config.set, local.require_policy) }))
   }
 
   provisioner "local-exec" {
