@@ -25,6 +25,7 @@ pub mod fleet;
 pub mod guard;
 mod headscale;
 pub mod machine;
+mod map_file;
 mod monitor;
 pub mod output;
 mod platform;

@@ -10,7 +10,7 @@ use super::parse_duration;
 
 /// Publish the fleet's DERP map to Headscale or Tailscale.
 ///
-/// Takes the map from a node that is ready: first one of --from, and later any node in the map. If there is none, the
+/// Takes the map from a node that is ready: one of --from, or else any node of the last map. If there is none, the
 /// published map stays as it is.
 ///
 /// --tailscale needs TAILSCALE_API_KEY, or TAILSCALE_OAUTH_CLIENT_ID and TAILSCALE_OAUTH_CLIENT_SECRET. --names needs
@@ -33,7 +33,7 @@ pub(crate) struct SyncArgs {
     /// CA certificate (PEM) to verify Headscale with [default: the system's roots].
     #[arg(long, value_name = "FILE", requires = "names")]
     pub(crate) names_ca: Option<PathBuf>,
-    /// A node's /derpmap URL, or a JSON map file whose nodes to ask; repeatable [default: the connected node].
+    /// A node's /derpmap URL, or a map file whose nodes to ask; repeatable [default: the connected node].
     #[arg(long, value_name = "URL|FILE")]
     pub(crate) from: Vec<String>,
     /// CA certificate (PEM) to verify nodes with [default: the system's roots].

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use causeway_client::{MapError, Trust, load_map_json};
-use causeway_proto::derpmap::lint::{Finding, Level, lint, lint_file, lint_yaml};
+use causeway_proto::derpmap::lint::{Finding, Level, lint};
 use causeway_proto::limits::DERP_MAP_LEN_MAX;
 use causeway_rpc::wire::v1;
 use serde::Serialize;
@@ -19,6 +19,7 @@ use crate::args::DerpmapCommand;
 use crate::connection::Settings;
 use crate::failure::Failure;
 use crate::headscale::for_headscale;
+use crate::map_file::MapFile;
 use crate::output::{Output, Table};
 use crate::text;
 use settings::MapSettings;
@@ -161,9 +162,7 @@ async fn check(source: &str, tls_ca: Option<&Path>, output: &mut Output<'_>) -> 
     } else {
         load_map_json(source, trust.as_ref()).await.map_err(|error| not_loaded(&error))?
     };
-    // What clients and Headscale load from a URL must be JSON as it stands.
-    let judge = if source.contains("://") { lint } else { lint_file_called(source) };
-    let findings = judge(&text);
+    let findings = MapFile { source, bytes: &text }.findings();
     let count = |level: Level| findings.iter().filter(|finding| finding.level == level).count();
     let (errors, warnings, notes) = (count(Level::Error), count(Level::Warning), count(Level::Note));
     let checked = Checked { source, errors, warnings, notes, findings };
@@ -172,12 +171,6 @@ async fn check(source: &str, tls_ca: Option<&Path>, output: &mut Output<'_>) -> 
         0 => Ok(()),
         _ => Err(Failure::Failed(anyhow::anyhow!("{source} has errors"))),
     }
-}
-
-/// Headscale reads files as YAML, which a file's name may say.
-fn lint_file_called(source: &str) -> fn(&[u8]) -> Vec<Finding> {
-    let is_yaml = Path::new(source).extension().is_some_and(|extension| extension == "yaml" || extension == "yml");
-    if is_yaml { lint_yaml } else { lint_file }
 }
 
 fn not_loaded(error: &MapError) -> Failure {

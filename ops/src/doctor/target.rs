@@ -6,11 +6,12 @@ use std::path::Path;
 use causeway_client::probe::{self, Check, Step};
 use causeway_client::{ClientBuilder, Endpoint, MapError, load_map_json, parse_http_url};
 use causeway_proto::checks::Code;
-use causeway_proto::derpmap::lint::{Level, is_yaml, lint};
-use causeway_proto::derpmap::{DERP_PORT_DEFAULT, DerpMap, Node, is_host_name};
+use causeway_proto::derpmap::lint::Level;
+use causeway_proto::derpmap::{DERP_PORT_DEFAULT, Node, is_host_name};
 use causeway_proto::limits::DERP_MAP_LEN_MAX;
 
 use crate::failure::Failure;
+use crate::map_file::MapFile;
 use crate::text;
 
 #[derive(Debug)]
@@ -23,7 +24,7 @@ pub(crate) enum Target {
     },
     /// Read for each attempt, since `--wait` may be waiting for it to change.
     File(String),
-    Json(String),
+    Stdin(String),
 }
 
 impl Target {
@@ -31,8 +32,9 @@ impl Target {
         let invalid =
             || Failure::Usage(format!("invalid target {typed:?}: expected HOST[:PORT], or the URL or file of a DERP map"));
         let path = Path::new(typed);
-        let is_file =
-            typed.contains(['/', '\\']) || path.extension().is_some_and(|end| end == "json" || end == "yaml") || path.is_file();
+        let is_file = typed.contains(['/', '\\'])
+            || path.extension().is_some_and(|end| ["json", "hujson", "yaml", "yml"].iter().any(|known| end == *known))
+            || path.is_file();
         let target = if typed.contains("://") {
             match parse_http_url(typed).ok_or_else(invalid)? {
                 (endpoint, path) if !endpoint.plain && matches!(&*path, "/" | "/derp") => {
@@ -41,7 +43,7 @@ impl Target {
                 (endpoint, path) => Self::Url { url: typed.to_owned(), endpoint, path },
             }
         } else if typed == "-" {
-            Self::Json(text::read_stdin(DERP_MAP_LEN_MAX).map_err(|error| Failure::Usage(format!("standard input: {error}")))?)
+            Self::Stdin(text::read_stdin(DERP_MAP_LEN_MAX).map_err(|error| Failure::Usage(format!("standard input: {error}")))?)
         } else if is_file {
             Self::File(typed.to_owned())
         } else {
@@ -72,36 +74,39 @@ impl Target {
     /// The check of the map, if there is one, and the nodes of each region.
     pub(super) async fn load(&self, client: &ClientBuilder) -> (Option<Check>, Vec<Vec<Node>>) {
         let unavailable = |why: String| Step::Map.found(Code::MapUnavailable, why);
-        let json = match self {
+        let (source, bytes) = match self {
             Self::Server(node) => return (None, vec![vec![node.clone()]]),
-            Self::Json(json) => Ok(json.clone().into_bytes()),
-            Self::File(file) => read(file).await.map_err(|why| unavailable(format!("{file}: {why}"))),
-            Self::Url { url, endpoint, path } => match probe::get(client, endpoint, path, url).await {
-                Ok((200, json)) => Ok(json),
-                Ok((status, _)) => Err(unavailable(format!("HTTP status {status}"))),
-                Err(MapError::Connect { source, .. }) => Err(Step::Map.found(probe::classify(&source, endpoint), source)),
-                Err(error) => Err(unavailable(error.to_string())),
-            },
+            Self::Stdin(text) => ("-", Ok(text.clone().into_bytes())),
+            Self::File(file) => (&**file, read(file).await.map_err(|why| unavailable(format!("{file}: {why}")))),
+            Self::Url { url, endpoint, path } => (
+                &**url,
+                match probe::get(client, endpoint, path, url).await {
+                    Ok((200, json)) => Ok(json),
+                    Ok((status, _)) => Err(unavailable(format!("HTTP status {status}"))),
+                    Err(MapError::Connect { source, .. }) => Err(Step::Map.found(probe::classify(&source, endpoint), source)),
+                    Err(error) => Err(unavailable(error.to_string())),
+                },
+            ),
         };
-        let (check, regions) = json.map_or_else(|check| (check, Vec::new()), |json| examine(&json));
+        let (check, regions) =
+            bytes.map_or_else(|check| (check, Vec::new()), |bytes| examine(&MapFile { source, bytes: &bytes }));
         (Some(check), regions)
     }
 }
 
-/// The file as UTF-8, however it was saved.
 async fn read(file: &str) -> Result<Vec<u8>, String> {
-    let bytes = load_map_json(file, None).await.map_err(|error| match error {
+    load_map_json(file, None).await.map_err(|error| match error {
         MapError::File { source, .. } => source.to_string(),
         error => error.to_string(),
-    })?;
-    Ok(causeway_proto::text::decode(&bytes).map_err(|error| error.to_string())?.as_bytes().to_vec())
+    })
 }
 
-fn examine(json: &[u8]) -> (Check, Vec<Vec<Node>>) {
-    let map = DerpMap::from_json(json).ok().filter(|map| map.validate().is_ok()).unwrap_or_default();
-    let regions: Vec<Vec<Node>> = map.regions.into_values().map(|region| region.nodes).collect();
-    let check = match lint(json).into_iter().min_by_key(|finding| finding.level) {
-        _ if is_yaml(json) => Step::Map.found(Code::MapInvalid, "expected JSON, but this is YAML"),
+fn examine(file: &MapFile<'_>) -> (Check, Vec<Vec<Node>>) {
+    let regions: Vec<Vec<Node>> = match file.map() {
+        Ok(map) => map.regions.into_values().map(|region| region.nodes).collect(),
+        Err(error) => return (Step::Map.found(Code::MapInvalid, error), Vec::new()),
+    };
+    let check = match file.findings().into_iter().next() {
         Some(finding) if finding.level == Level::Error => Step::Map.found(Code::MapInvalid, finding),
         _ if regions.iter().flatten().all(|node| node.stun_only) => Step::Map.found(Code::MapInvalid, "it has no usable relay"),
         Some(finding) if finding.level == Level::Warning => Step::Map.found(Code::MapDoubtful, finding),
@@ -113,6 +118,17 @@ fn examine(json: &[u8]) -> (Check, Vec<Vec<Node>>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_files_that_sync_writes_are_examined() {
+        let node = serde_json::json!({ "Name": "a", "RegionID": 901, "HostName": "a.example.com" });
+        let json = serde_json::json!({ "Regions": { "901": { "RegionID": 901, "RegionCode": "a", "RegionName": "A", "Nodes": [node] } } });
+        let policy = crate::tailscale::policy::with_regions("{}", "relay", &serde_json::from_value(json.clone()).expect("a map"));
+        for text in [crate::headscale::for_headscale(&json), policy.expect("a policy")] {
+            let (check, regions) = examine(&MapFile { source: "-", bytes: text.as_bytes() });
+            assert!(check.code != Some(Code::MapInvalid) && regions[0][0].name == "a", "{check:?}");
+        }
+    }
 
     #[test]
     fn servers_are_read_as_people_type_them() {

@@ -51,6 +51,19 @@ pub(crate) fn with_regions(policy: &str, fleet: &str, map: &DerpMap) -> Result<S
     Ok(root.to_string())
 }
 
+/// Returns the regions of `policy` that are marked as those of `fleet`.
+pub(crate) fn regions_of(policy: &str, fleet: &str) -> Option<DerpMap> {
+    let root = CstRootNode::parse(policy, &ParseOptions::default()).ok()?;
+    let mut regions = object_in(&object_in(&root.object_value()?, "derpMap").ok()?, "Regions").ok()?.properties();
+    regions.retain(|region| marker_of(region).is_some_and(|found| found.starts_with(&format!("{MARKER}{fleet}`"))));
+    let regions = regions.iter().filter_map(region_in).map(|region| (region.region_id, region));
+    Some(DerpMap { regions: regions.collect(), ..DerpMap::default() })
+}
+
+fn region_in(property: &CstObjectProp) -> Option<Region> {
+    serde_json::from_value(property.value()?.to_serde_value()?).ok()
+}
+
 /// The object at `name`, which Tailscale matches without regard to case. It is created if it is missing or null.
 fn object_in(parent: &CstObject, name: &str) -> Result<CstObject, String> {
     let mut found = parent.properties();
@@ -71,8 +84,7 @@ fn marker_of(region: &CstObjectProp) -> Option<String> {
 /// Fails unless the region in the policy is the fleet's: marked as such, or pasted by hand with one of its host names.
 fn is_up_to_date(property: &CstObjectProp, region: &Region, marker: &str) -> Result<bool, String> {
     let id = region.region_id.0;
-    let present =
-        property.value().and_then(|value| value.to_serde_value()).and_then(|value| serde_json::from_value::<Region>(value).ok());
+    let present = region_in(property);
     let shares_a_host = present
         .iter()
         .flat_map(|present| &present.nodes)

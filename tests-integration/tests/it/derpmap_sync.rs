@@ -13,8 +13,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
 
 fn sync(cluster: &Cluster, from: &str) -> Command {
+    sync_from(cluster, &cluster.node(from).listeners.derp)
+}
+
+fn sync_from(cluster: &Cluster, address: &str) -> Command {
     let mut command = Command::new(cluster.programs().causeway());
-    let url = format!("https://{}/derpmap", cluster.node(from).listeners.derp);
+    let url = format!("https://{address}/derpmap");
     command.args(["derpmap", "sync", "--from", &url, "--tls-ca"]).arg(&cluster.ready().ca_file).env_remove("TAILSCALE_API_KEY");
     command.kill_on_drop(true);
     command
@@ -51,6 +55,13 @@ async fn headscales_file_follows_any_node_and_keeps_the_last_good_map() -> anyho
     wait_for("a new leader", DEADLINE, async || Ok(cluster.causeway("b-1", &apply).await?.status.success().then_some(())))
         .await?;
     let last_good = until(&file, "avoid: true").await?;
+
+    // A new process finds the other nodes in the published file, which every command reads.
+    let (code, printed) = outcome(&sync(&cluster, "a-1").arg("--headscale").arg(&file).output().await?);
+    ensure!(code == Some(0) && printed.contains("using a node of the published map"), "{printed}");
+    let copy = dir.path().join("copy.yaml");
+    let (code, printed) = outcome(&sync(&cluster, "a-1").arg("--from").arg(&file).arg("--headscale").arg(&copy).output().await?);
+    ensure!(code == Some(0) && fs::read_to_string(&copy)?.contains("903:"), "{printed}");
 
     // The last node still serves a map, but cannot know whether it is current.
     cluster.kill("b-1").await?;
@@ -126,8 +137,8 @@ async fn a_tailnet_policy_gets_the_regions_and_keeps_a_concurrent_edit() -> anyh
     const POLICY: &str = "{\n\t// Everyone.\n\t\"acls\": [{\"action\": \"accept\", \"src\": [\"*\"], \"dst\": [\"*:*\"]}],\n}\n";
     let (cluster, listener) = (Cluster::start(1, 1, &[]).await?, TcpListener::bind("127.0.0.1:0").await?);
     let tailnet = Mutex::new(Tailnet { policy: POLICY.to_owned(), ..Tailnet::default() });
-    let run = async |secret: &str, arguments: &[&str]| {
-        let mut command = sync(&cluster, "a-1");
+    let run_from = async |address: &str, secret: &str, arguments: &[&str]| {
+        let mut command = sync_from(&cluster, address);
         command.arg("--tailscale").args(arguments).env("TAILSCALE_BASE_URL", format!("http://{}", listener.local_addr()?));
         command
             .env("TAILSCALE_OAUTH_CLIENT_ID", "id")
@@ -141,6 +152,7 @@ async fn a_tailnet_policy_gets_the_regions_and_keeps_a_concurrent_edit() -> anyh
             }
         }
     };
+    let run = async |secret: &str, arguments: &[&str]| run_from(&cluster.node("a-1").listeners.derp, secret, arguments).await;
     let (code, printed) = run("wr0ng", &[]).await?;
     ensure!(code == Some(2) && printed.contains("API token invalid") && !printed.contains("wr0ng"), "{printed}");
     let (code, printed) = run("s&cret", &["--dry-run"]).await?;
@@ -154,6 +166,11 @@ async fn a_tailnet_policy_gets_the_regions_and_keeps_a_concurrent_edit() -> anyh
     for expected in ["updated", "up to date"] {
         let (code, printed) = run("s&cret", &[]).await?;
         ensure!(code == Some(0) && printed == format!("tailnet policy: {expected}, regions 901\n"), "{printed}");
+    }
+    // This source fails, for want of TLS. Only the regions of the same fleet stand in for it.
+    for (fleet, expected) in [("relay", 0), ("other", 4)] {
+        let (code, printed) = run_from(&cluster.node("a-1").listeners.plain_http, "s&cret", &["--fleet", fleet]).await?;
+        ensure!(code == Some(expected), "{printed}");
     }
     let Tailnet { policy, writes, .. } = tailnet.into_inner();
     ensure!(writes == 1 && policy.starts_with(&format!("// A colleague's edit.\n{}", &POLICY[..POLICY.len() - 2])), "{policy}");

@@ -1,5 +1,6 @@
 //! `causeway derpmap sync --names`: pushes the names of Headscale's machines to the fleet.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use causeway_proto::text::printable;
@@ -33,15 +34,11 @@ impl NamePusher<'_> {
         }
     }
 
-    /// Pushes the whole list each time, which also supplies new nodes. Ends only at a mistake that shows before the first success.
-    pub(super) async fn keep_pushing(&self, interval: Duration) -> Failure {
-        let (mut news, mut has_succeeded) = (News::default(), false);
+    /// Pushes the whole list each time, which also supplies new nodes. Never ends, because that would stop the map too.
+    pub(super) async fn keep_pushing(&self, interval: Duration) -> Infallible {
+        let mut news = News::default();
         loop {
-            let outcome = match self.push().await {
-                Err(mistake @ (Failure::Usage(_) | Failure::NotFound(_))) if !has_succeeded => return mistake,
-                outcome => outcome,
-            };
-            has_succeeded |= outcome.is_ok();
+            let outcome = self.push().await;
             news.tell(outcome.unwrap_or_else(|failure| format!("{}; retrying", printable(&failure.to_string()))));
             sleep(interval).await;
         }

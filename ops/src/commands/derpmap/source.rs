@@ -3,13 +3,16 @@
 //! A node without a quorum serves the last map that it saw, which may be older than the published one.
 
 use anyhow::{Context, bail, ensure};
-use causeway_client::{Endpoint, Trust, http_get, load_map, parse_http_url};
+use causeway_client::{Endpoint, Trust, http_get, load_map_json, parse_http_url};
 use causeway_proto::derpmap::DerpMap;
+use causeway_proto::text::printable;
 use causeway_rpc::wire::v1;
 
 use super::not_loaded;
 use crate::connection::Settings;
 use crate::failure::Failure;
+use crate::map_file::MapFile;
+use crate::output::News;
 
 const MAP_PATH: &str = "/derpmap";
 
@@ -27,13 +30,13 @@ enum Source {
 }
 
 /// The sources that the operator named, and the nodes of the last map.
-#[derive(Debug)]
 pub(super) struct Sources<'a> {
     settings: &'a Settings,
     trust: Option<Trust>,
     named: Vec<Source>,
     /// Starts with the source that answered last.
     known: Vec<Source>,
+    fallback: News,
 }
 
 impl<'a> Sources<'a> {
@@ -45,18 +48,22 @@ impl<'a> Sources<'a> {
                 let (endpoint, path) = parse_http_url(source).ok_or_else(invalid)?;
                 named.push(Source::Http { endpoint, path: if path == "/" { MAP_PATH.to_owned() } else { path } });
             } else {
-                named.extend(nodes_of(&load_map(source, None).await.map_err(|error| not_loaded(&error))?));
+                let bytes = load_map_json(source, None).await.map_err(|error| not_loaded(&error))?;
+                named.extend(nodes_of(&MapFile { source, bytes: &bytes }.map().with_context(|| format!("--from {source}"))?));
             }
         }
         if named.is_empty() {
             return Err(Failure::Usage("--from: the map lists no node with a certificate that can be verified".to_owned()));
         }
-        Ok(Self { settings, trust, known: named.clone(), named })
+        Ok(Self { settings, trust, known: named.clone(), named, fallback: News::default() })
     }
 
+    /// Asks the known sources, and then the nodes of the `published` map. Those do not become known, because the operator may have
+    /// named another fleet, which must win once it answers.
+    ///
     /// # Errors
     /// [`Failure::Unreachable`] if no node is ready and has a usable map.
-    pub(super) async fn fetch(&mut self) -> Result<DerpMap, Failure> {
+    pub(super) async fn fetch(&mut self, published: impl Future<Output = Option<DerpMap>>) -> Result<DerpMap, Failure> {
         let mut failures = Vec::new();
         for source in self.known.clone() {
             match self.fetch_from(&source).await {
@@ -73,6 +80,13 @@ impl<'a> Sources<'a> {
             }
         }
         failures.truncate(FAILURES_SHOWN);
+        let others: Vec<Source> = published.await.iter().flat_map(nodes_of).filter(|node| !self.known.contains(node)).collect();
+        for source in others {
+            if let Ok(map) = self.fetch_from(&source).await {
+                self.fallback.tell(format!("{}; using a node of the published map", printable(&failures.join("; "))));
+                return Ok(map);
+            }
+        }
         Err(Failure::Unreachable(format!("no node has a current DERP map, so nothing was published: {}", failures.join("; "))))
     }
 

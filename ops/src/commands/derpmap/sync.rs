@@ -20,9 +20,10 @@ use crate::commands::interrupted;
 use crate::connection::Settings;
 use crate::failure::Failure;
 use crate::headscale::{self, HEADER, for_headscale};
+use crate::map_file::MapFile;
 use crate::output::{News, Output, note};
 use crate::tailscale::api::Api;
-use crate::tailscale::policy::with_regions;
+use crate::tailscale::policy::{regions_of, with_regions};
 use crate::text;
 
 /// How often a policy that somebody edits at the same time is read again.
@@ -65,10 +66,10 @@ pub(in crate::commands) async fn run(args: &SyncArgs, settings: &Settings, outpu
         return tokio::select! {
             () = stop.cancelled() => Ok(()),
             ended = watch(args, sources, &destination, output) => ended,
-            Some(mistake) = OptionFuture::from(names.as_ref().map(|names| names.keep_pushing(args.interval))) => Err(mistake),
+            Some(never) = OptionFuture::from(names.as_ref().map(|names| names.keep_pushing(args.interval))) => match never {},
         };
     }
-    let published = destination.publish(&sources.fetch().await?, args).await?;
+    let published = destination.publish(&sources.fetch(destination.published(args)).await?, args).await?;
     output.one(&published, || if args.dry_run { format!("{}{published}", published.diff) } else { published.to_string() })?;
     if let Some(names) = names {
         note(&names.push().await?);
@@ -87,7 +88,7 @@ async fn watch(
     let recheck = if args.tailscale { POLICY_RECHECK } else { Duration::ZERO };
     loop {
         let round = async {
-            let map = sources.fetch().await?;
+            let map = sources.fetch(destination.published(args)).await?;
             if last.as_ref().is_some_and(|(published, at)| *published == map && at.elapsed() < recheck) {
                 return Ok(None);
             }
@@ -109,6 +110,17 @@ async fn watch(
 }
 
 impl Destination<'_> {
+    /// The fleet's regions, as they were last published here.
+    async fn published(&self, args: &SyncArgs) -> Option<DerpMap> {
+        match self {
+            Self::Headscale(file) => {
+                let text = text::read(file).ok().filter(|text| text.starts_with(HEADER))?;
+                MapFile { source: &file.to_string_lossy(), bytes: text.as_bytes() }.map().ok()
+            }
+            Self::Tailscale(api) => regions_of(&api.log_in().await.ok()?.policy().await.ok()?.text, &args.fleet),
+        }
+    }
+
     async fn publish(&self, map: &DerpMap, args: &SyncArgs) -> Result<Published, Failure> {
         let (destination, (old, new)) = match self {
             Self::Headscale(file) => (file.display().to_string(), write_file(file, map, args.dry_run)?),

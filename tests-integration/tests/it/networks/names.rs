@@ -3,6 +3,7 @@
 use causeway_tests_integration::metrics::http_get;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
+use tokio_util::task::TaskTracker;
 
 use super::*;
 
@@ -36,6 +37,16 @@ async fn names_work_wherever_keys_do() -> anyhow::Result<()> {
     let home = cluster.causeway_json("b-1", &["presence", "ls", "--network", "home"]).await?;
     ensure!(home.as_array().is_some_and(|list| list.len() == 1) && home[0]["user"] == "carol", "{home}");
 
+    // Names for the closed default network would never show.
+    let api = TcpListener::bind("127.0.0.1:0").await?;
+    let url = format!("http://{}", api.local_addr()?);
+    TaskTracker::new().spawn(axum::serve(api, axum::Router::new().fallback(r#"{"nodes":[]}"#)).into_future());
+    let mut sync = tokio::process::Command::new(cluster.programs().causeway());
+    sync.arg("--socket").arg(&cluster.node("a-1").listeners.operator_socket).env("HEADSCALE_API_KEY", "unused");
+    sync.args(["derpmap", "sync", "--names", &url, "--headscale"]).arg(cluster.dir().join("derp.yaml"));
+    let (code, _, errors) = outcome(&sync.output().await?);
+    ensure!(code == Some(2) && errors.contains("--network with one of: acme, home"), "{errors}");
+
     let page = http_get(&cluster.node("b-1").listeners.metrics.replace("/metrics", "/debug/clients/?all")).await?;
     ensure!(page.contains("&lt;script&gt;") && !page.contains("<script>"), "{page}");
 
@@ -54,20 +65,26 @@ async fn sync_pushes_headscales_names_which_outlast_a_restart() -> anyhow::Resul
     let key = NodePrivate::generate();
     let nodes =
         json!({ "nodes": [{ "id": "7", "nodeKey": key.public().to_text(), "givenName": "nas", "user": { "name": "ann" } }] });
-    let sync = async |api_key: &str, network: &str| {
+    let file = cluster.dir().join("derp.yaml");
+    let command = |api_key: &str, network: &str| {
         let mut command = tokio::process::Command::new(cluster.programs().causeway());
         command.arg("--socket").arg(&cluster.node("a-1").listeners.operator_socket).env("HEADSCALE_API_KEY", api_key);
         command.args(["derpmap", "sync", "--network", network, "--names", &format!("http://{}", api.local_addr()?)]);
-        let serve = async {
-            let (mut stream, mut request) = (api.accept().await?.0, Vec::new());
-            while !request.ends_with(b"\r\n\r\n") {
-                request.push(stream.read_u8().await?);
-            }
-            let request = String::from_utf8(request)?;
-            let status = if request.starts_with("GET /api/v1/node ") && request.contains("hskey-api-secret") { 200 } else { 401 };
-            anyhow::Ok(stream.write_all(format!("HTTP/1.1 {status} -\r\nConnection: close\r\n\r\n{nodes}").as_bytes()).await?)
-        };
-        let (output, served) = tokio::join!(command.arg("--headscale").arg(cluster.dir().join("derp.yaml")).output(), serve);
+        command.arg("--headscale").arg(&file).kill_on_drop(true);
+        anyhow::Ok(command)
+    };
+    let serve = async || {
+        let (mut stream, mut request) = (api.accept().await?.0, Vec::new());
+        while !request.ends_with(b"\r\n\r\n") {
+            request.push(stream.read_u8().await?);
+        }
+        let request = String::from_utf8(request)?;
+        let status = if request.starts_with("GET /api/v1/node ") && request.contains("hskey-api-secret") { 200 } else { 401 };
+        anyhow::Ok(stream.write_all(format!("HTTP/1.1 {status} -\r\nConnection: close\r\n\r\n{nodes}").as_bytes()).await?)
+    };
+    let sync = async |api_key: &str, network: &str| {
+        let mut command = command(api_key, network)?;
+        let (output, served) = tokio::join!(command.output(), serve());
         served.and(Ok(outcome(&output?)))
     };
     let (code, _, errors) = sync("expired", "default").await?;
@@ -76,6 +93,15 @@ async fn sync_pushes_headscales_names_which_outlast_a_restart() -> anyhow::Resul
     ensure!(code == Some(3) && errors.contains("acme"), "{errors}");
     let (code, _, errors) = sync("hskey-api-secret", "default").await?;
     ensure!(code == Some(0) && errors.contains("pushed the names of 1 machines"), "{errors}");
+
+    // With an expired key, a watch keeps asking and keeps publishing the map.
+    let mut watch = command("expired", "default")?.args(["--watch", "--interval=50ms"]).spawn()?;
+    for _ in 0..2 {
+        tokio::time::timeout(DEADLINE, serve()).await??;
+    }
+    std::fs::remove_file(&file)?;
+    wait_for("the map", DEADLINE, async || Ok(file.exists().then_some(()))).await?;
+    watch.kill().await?;
 
     cluster.kill("b-1").await?;
     cluster.start_node("b-1").await?;
