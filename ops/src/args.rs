@@ -54,8 +54,8 @@ pub(crate) use fleet::{
 };
 pub use machine::DemoBy;
 pub(crate) use machine::{
-    BirthArgs, DemoArgs, DevAction, DevArgs, DevNode, DevRunArgs, GoArgs, LocalCommand, MeshKeyArgs, ReleaseArgs, StateDir,
-    StatusArgs,
+    BirthArgs, DemoArgs, DevAction, DevArgs, DevNode, DevRunArgs, GoArgs, InstallPolicyArgs, LocalCommand, MeshKeyArgs,
+    ReleaseArgs, StateDir, StatusArgs,
 };
 pub(crate) use monitor::{EventsArgs, InspectCommand};
 pub(crate) use policy::{Consent, PolicyCommand};

@@ -45,6 +45,7 @@ impl Plan {
             (Rule::Address, rules::addresses(self)),
             (Rule::Rolling, rules::rolling(self)),
             (Rule::Rolling, rules::mesh_key(self)),
+            (Rule::Rolling, rules::first_policy(self)),
             (Rule::Region, rules::regions(self)),
             (Rule::Ca, rules::authorities(self)),
         ];

@@ -3,7 +3,7 @@
 //! A machine sees this system's files, and what it changes is in memory and its own. All of it ends with the machine, however the test ends.
 
 use std::io::Read as _;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -55,10 +55,13 @@ pub struct Site {
 pub struct Machine {
     /// Where all others reach it.
     pub address: Ipv4Addr,
+    /// Where [`Self::run`] connects.
+    ssh_address: IpAddr,
     host_key: String,
     key_file: PathBuf,
     system: System,
-    host: Host,
+    /// Its network namespace.
+    pub host: Host,
 }
 
 /// The processes and files of a machine, with its SSH server. They end on drop.
@@ -129,7 +132,7 @@ impl Site {
     pub fn boot(&mut self) -> anyhow::Result<Machine> {
         let (host, address) = self.network.neighbour()?;
         let (system, host_key) = self.boot_on(&host, &address.to_string())?;
-        Ok(Machine { address, host_key, key_file: self.key_file(), system, host })
+        Ok(Machine { address, ssh_address: address.into(), host_key, key_file: self.key_file(), system, host })
     }
 
     /// Boots a system on any host, and returns it with its host key.
@@ -165,7 +168,7 @@ impl Machine {
     pub fn run(&self, command: &str) -> anyhow::Result<String> {
         let mut ssh = Command::new("ssh");
         ssh.args(["-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null", "-o", "LogLevel=ERROR", "-i"]);
-        ssh.arg(&self.key_file).arg(format!("root@{}", self.address)).arg(command).stdin(Stdio::null());
+        ssh.arg(&self.key_file).arg(format!("root@{}", self.ssh_address)).arg(command).stdin(Stdio::null());
         let output = ssh.output()?;
         let said = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "{}# {command}: {}", self.address, said.trim());
@@ -176,8 +179,9 @@ impl Machine {
     ///
     /// # Errors
     /// `ip` failed.
-    pub fn keep_only_ipv6(&self) -> anyhow::Result<Ipv6Addr> {
+    pub fn keep_only_ipv6(&mut self) -> anyhow::Result<Ipv6Addr> {
         self.host.ip(&format!("-4 addr flush dev {UPLINK}"))?;
+        self.ssh_address = ipv6_of(self.address).into();
         Ok(ipv6_of(self.address))
     }
 

@@ -1,5 +1,7 @@
 //! `causeway container`.
 
+use std::path::PathBuf;
+
 use clap::Args;
 
 /// Run a node from its environment, as the container image does.
@@ -8,6 +10,9 @@ use clap::Args;
 /// causewayd. CAUSEWAYD_* variables override any configuration key.
 #[derive(Debug, Args)]
 pub(crate) struct ContainerArgs {
+    /// Run beside a node instead: apply this fleet policy, and again whenever it or one of its files changes.
+    #[arg(long, value_name = "FILE", conflicts_with = "arguments")]
+    pub(crate) follow_policy: Option<PathBuf>,
     /// A derper command line, options of causewayd, or a `causeway` command to run instead.
     #[arg(last = true, value_name = "ARGUMENT")]
     pub(crate) arguments: Vec<String>,

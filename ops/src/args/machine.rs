@@ -152,6 +152,20 @@ pub(crate) struct MeshKeyArgs {
     pub(crate) wait: Duration,
 }
 
+/// Options of `local policy` and `machine policy`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct InstallPolicyArgs {
+    /// Local file with the policy, which must have an `admission` section.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) file: PathBuf,
+    /// Do nothing if a node runs a release without policies.
+    #[arg(long)]
+    pub(crate) if_supported: bool,
+    /// Time to wait for the fleet to accept the policy.
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
+    pub(crate) wait: Duration,
+}
+
 /// Options for removing a node permanently.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct GoArgs {
@@ -296,9 +310,20 @@ pub(crate) enum LocalCommand {
         /// Operator CA certificate (PEM).
         #[arg(long, value_name = "FILE")]
         operator_ca: Option<PathBuf>,
+        /// Do not wait for health, which needs the policy that is applied next.
+        #[arg(long)]
+        before_policy: bool,
         /// Time to wait for the fleet to form and become healthy.
         #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
         wait: Duration,
+    },
+    /// Apply the fleet policy, as `causeway policy apply --yes` does.
+    Policy {
+        /// The state directory.
+        #[command(flatten)]
+        state: StateDir,
+        #[command(flatten)]
+        policy: InstallPolicyArgs,
     },
     /// Set the DERP map settings, as `causeway derpmap apply` does.
     Derpmap {

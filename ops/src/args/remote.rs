@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::machine::{GoArgs, MeshKeyArgs, ReleaseArgs, StatusArgs};
+use super::machine::{GoArgs, InstallPolicyArgs, MeshKeyArgs, ReleaseArgs, StatusArgs};
 use super::values::parse_duration;
 
 /// One machine.
@@ -51,6 +51,9 @@ pub(crate) enum MachineCommand {
         /// The node, as in `machine install`.
         #[arg(long, value_name = "JSON")]
         node: String,
+        /// Keep the admission rules and limits of a node that does not require the fleet policy yet.
+        #[arg(long)]
+        before_policy: bool,
         /// Time to wait for the maintenance lease, and then for the node to serve.
         #[arg(long, value_name = "TIME", default_value = "30m", value_parser = parse_duration)]
         wait: Duration,
@@ -73,9 +76,19 @@ pub(crate) enum MachineCommand {
         /// Comma-separated names of the voters.
         #[arg(long, value_delimiter = ',', required = true)]
         voters: Vec<String>,
+        /// Do not wait for health, which needs the policy that is applied next.
+        #[arg(long)]
+        before_policy: bool,
         /// Time to wait for the fleet to form and become healthy.
         #[arg(long, value_name = "TIME", default_value = "120s", value_parser = parse_duration)]
         wait: Duration,
+    },
+    /// Apply the fleet policy, as `causeway policy apply --yes` does.
+    Policy {
+        #[command(flatten)]
+        machines: MachinesArg,
+        #[command(flatten)]
+        policy: InstallPolicyArgs,
     },
     /// Set the DERP map settings, as `causeway derpmap apply` does.
     Derpmap {

@@ -7,7 +7,7 @@ use causeway_proto::text::with_causes;
 use super::derpmap::settings::MapSettings;
 use super::fleet_status::{self, FleetStatus};
 use super::provisioning::{Named, tell_mesh_key, text_or_file};
-use super::{drain, rollout};
+use super::{drain, install_policy, rollout};
 use crate::args::{GoArgs, LocalCommand};
 use crate::ca;
 use crate::connection::Settings;
@@ -82,10 +82,13 @@ pub(crate) async fn run(command: LocalCommand, settings: &Settings, output: &mut
             let nodes: Vec<LocalNode> = fleet.nodes()?.iter().map(local::describe).collect::<anyhow::Result<_>>()?;
             Ok(output.list(&nodes, table)?)
         }
-        LocalCommand::Init { state, voters, operator_ca, wait } => {
+        LocalCommand::Init { state, voters, operator_ca, before_policy, wait } => {
             let operator_ca_der = operator_ca.map(|file| ca::read_certificate(&file)).transpose().map_err(usage)?;
             let fleet = FleetDir::new(&state.state_dir)?;
-            init(&fleet, voters, operator_ca_der.map(|der| der.to_vec()).unwrap_or_default(), wait, output).await
+            init(&fleet, voters, operator_ca_der.map(|der| der.to_vec()).unwrap_or_default(), before_policy, wait, output).await
+        }
+        LocalCommand::Policy { state, policy } => {
+            install_policy::apply(&local::asked(&FleetDir::new(&state.state_dir)?)?, &policy, settings, output).await
         }
         LocalCommand::Derpmap { state, settings, wait } => {
             let text = text_or_file("--settings", &settings)?;
@@ -128,6 +131,7 @@ async fn init(
     fleet: &FleetDir,
     voters: Vec<String>,
     operator_ca_der: Vec<u8>,
+    before_policy: bool,
     wait: Duration,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
@@ -143,7 +147,12 @@ async fn init(
     let first = nodes.iter().find(|node| voters.iter().any(|voter| voter == node.name()));
     let first = first.ok_or_else(|| Failure::NotFound(format!("{}: no voter found", fleet.path().display())))?;
     let members = Members::of(fleet, &voters)?;
-    members::form(&local::asked(fleet)?, &members, Init { voters, nodes: specs.len(), operator_ca_der, wait }).await?;
+    let (asked, request) = (local::asked(fleet)?, Init { voters, nodes: specs.len(), operator_ca_der, wait });
+    if before_policy {
+        members::reconcile(&asked, &members, request).await?;
+    } else {
+        members::form(&asked, &members, request).await?;
+    }
     formation::export_fleet_ca(fleet, first.socket()).await?;
     let status = local::status(fleet).await?;
     Ok(output.one(&status, || text(&status))?)

@@ -9,13 +9,14 @@ use std::time::Duration;
 use anyhow::Context;
 use causeway_proto::enrolment::Nonce;
 use causeway_proto::time::whole_ms;
+use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::derpmap::settings::MapSettings;
 use super::enrol::{Secrets, enrol};
 use super::fleet_status::{self, FleetStatus};
 use super::provisioning::{Named, tell_mesh_key, text_or_file};
-use super::{drain, note, rollout};
+use super::{drain, install_policy, note, rollout};
 use crate::args::{GoArgs, MachineCommand};
 use crate::connection::Settings;
 use crate::failure::Failure;
@@ -51,10 +52,14 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
             install(&machine, &parse("--node", &node)?, wait).await?;
             Ok(output.one(&Named { node: &machine.name }, || format!("{} is running", machine.name))?)
         }
-        MachineCommand::Configure { machine, node, wait } => {
+        MachineCommand::Configure { machine, node, before_policy, wait } => {
             let machine: Machine = parse("--machine", &machine.machine)?;
-            let wanted = wanted(&machine, &parse("--node", &node)?, wait)?;
-            Ssh::to(&machine).await?.settle(&wanted).await?;
+            let mut node: NodeWanted = parse("--node", &node)?;
+            let ssh = Ssh::to(&machine).await?;
+            if before_policy {
+                node.keep_own_rules(&ssh.config().await?).with_context(|| machine.name.clone())?;
+            }
+            ssh.settle(&wanted(&machine, &node, wait)?).await?;
             Ok(output.one(&Named { node: &machine.name }, || format!("{} is configured", machine.name))?)
         }
         MachineCommand::Remove { machine, how } => {
@@ -62,17 +67,29 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
             remove(&machine, how).await?;
             Ok(output.one(&Named { node: &machine.name }, || format!("{} is removed", machine.name))?)
         }
-        MachineCommand::Init { machines, voters, wait } => {
+        MachineCommand::Init { machines, voters, before_policy, wait } => {
             let machines: Vec<Machine> = parse("--machines", &machines.machines)?;
             if let Some(voter) = voters.iter().find(|voter| machines.iter().all(|machine| machine.name != **voter)) {
                 return Err(Failure::NotFound(format!("--voters: there is no machine {voter:?}")));
             }
             let fleet = Fleet::reach(&machines).await?;
             let present = fleet.members(&voters).await?;
-            members::form(&fleet.asked, &present, Init { voters, nodes: machines.len(), operator_ca_der: Vec::new(), wait })
-                .await?;
+            let request = Init { voters, nodes: machines.len(), operator_ca_der: Vec::new(), wait };
+            if before_policy {
+                members::reconcile(&fleet.asked, &present, request).await?;
+            } else {
+                members::form(&fleet.asked, &present, request).await?;
+            }
             let status = fleet.status().await;
             Ok(output.one(&status, || told(&status))?)
+        }
+        MachineCommand::Policy { machines, policy } => {
+            let machines: Vec<Machine> = parse("--machines", &machines.machines)?;
+            // A machine that is down must not hold up a revocation.
+            let reached = join_all(machines.chunks(1).map(Fleet::reach)).await;
+            reached.iter().filter_map(|fleet| fleet.as_ref().err()).for_each(|failure| note(&failure.to_string()));
+            let nodes: Vec<_> = reached.iter().flatten().flat_map(|fleet| fleet.asked.clone()).collect();
+            install_policy::apply(&nodes, &policy, settings, output).await
         }
         MachineCommand::Derpmap { machines, settings, wait } => {
             let text = text_or_file("--settings", &settings)?;

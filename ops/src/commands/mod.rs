@@ -17,6 +17,7 @@ pub(crate) mod enrol;
 mod events;
 mod fleet_status;
 pub(crate) mod import;
+mod install_policy;
 pub(crate) mod keys;
 #[cfg(target_os = "linux")]
 pub(crate) mod local;
@@ -72,7 +73,10 @@ pub async fn invoke(Invocation(Cli { global, command }): Invocation, out: &mut d
         #[cfg(target_os = "linux")]
         Command::Local(command) => local::run(command, &settings, output).await,
         #[cfg(target_os = "linux")]
-        Command::Container(args) => container::run(&args.arguments),
+        Command::Container(args) => match &args.follow_policy {
+            Some(file) => install_policy::follow(file, &settings, output).await,
+            None => container::run(&args.arguments),
+        },
         #[cfg(not(target_os = "linux"))]
         Command::Dev(_) | Command::Demo(_) | Command::Local(_) | Command::Container(_) => Err(needs_linux()),
         Command::Machine(command) => machine::run(command, &settings, output).await,

@@ -80,6 +80,12 @@ pub async fn voter(nodes: &[Asked]) -> Result<&Asked, Failure> {
 /// What is in the way when the time is over.
 pub async fn form(nodes: &[Asked], members: &Members, request: Init) -> anyhow::Result<()> {
     let deadline = Instant::now() + request.wait;
+    reconcile(nodes, members, request).await?;
+    formation::wait_healthy(nodes, deadline.saturating_duration_since(Instant::now())).await.map(drop)
+}
+
+/// As [`form`], without waiting for health.
+pub(crate) async fn reconcile(nodes: &[Asked], members: &Members, request: Init) -> anyhow::Result<()> {
     let first = nodes.iter().find(|node| request.voters.contains(&node.name)).context("none of the nodes is among the voters")?;
     let (inside, outside): (Vec<_>, Vec<_>) =
         statuses(nodes).await.into_iter().partition(|(_, status)| !status.fleet_id.is_empty());
@@ -91,8 +97,7 @@ pub async fn form(nodes: &[Asked], members: &Members, request: Init) -> anyhow::
         drain::end_abandoned(&mut open(&Target::Socket(member.socket.clone()), DEFAULT_TIMEOUT).await?).await;
         members.settle(nodes, request.wait).await?;
     }
-    formation::init(first.socket.clone(), request).await?;
-    formation::wait_healthy(nodes, deadline.saturating_duration_since(Instant::now())).await.map(drop)
+    formation::init(first.socket.clone(), request).await.map(drop)
 }
 
 /// Lets these nodes vote, and no others.

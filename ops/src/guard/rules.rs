@@ -181,6 +181,19 @@ pub(super) fn mesh_key(plan: &Plan) -> Vec<String> {
     .collect()
 }
 
+/// A new machine refuses clients until the fleet has its policy, which is applied once all machines exist.
+pub(super) fn first_policy(plan: &Plan) -> Vec<String> {
+    let is_policy = |resource: &&ResourceChange| resource.kind == "terraform_data" && resource.name == "first_policy";
+    let is_added = plan.resource_changes.iter().filter(is_policy).any(|policy| policy.change.creates());
+    let is_running =
+        plan.resource_changes.iter().any(|resource| resource.name == "initialise" && !resource.change.before.is_null());
+    let new = plan.machines().filter(|(_, machine)| is_added && is_running && machine.change.creates());
+    new.map(|(node, _)| {
+        format!("{node} would refuse its clients until the fleet has its first policy: add the policy separately")
+    })
+    .collect()
+}
+
 pub(super) fn authorities(plan: &Plan) -> Vec<String> {
     let told = plan.resource_changes.iter().filter(|resource| {
         let kept = AUTHORITY_TYPES.contains(&&*resource.kind) && resource.change.alters();

@@ -115,6 +115,14 @@ fn a_new_region_or_mesh_key_comes_in_an_apply_of_its_own() {
 }
 
 #[test]
+fn a_running_fleet_gets_its_first_policy_in_an_apply_of_its_own() {
+    let step = |name: &str, change: Value| json!({ "address": name, "type": "terraform_data", "name": name, "change": change });
+    let steps = [step("first_policy", json!({ "actions": ["create"] })), step("initialise", json!({ "before": {} }))];
+    assert_eq!(rules(&cloud("fleet", &[], true, &steps)), []);
+    assert_eq!(rules(&cloud("fleet", &["fra-1"], true, &steps)), [Rule::Rolling]);
+}
+
+#[test]
 fn each_node_that_waits_needs_a_worker() {
     assert_eq!([NOTHING, TWO].map(|plan| Plan::read(plan).expect("a plan").parallelism()), [10, 12]);
 }

@@ -145,6 +145,17 @@ impl Machine {
 }
 
 impl NodeWanted {
+    /// Takes the sections that a fleet policy replaces from the `current` configuration, unless that requires a policy already.
+    ///
+    /// Until the fleet has a policy, requiring one would disconnect the node's clients, and dropping its rules would admit everyone.
+    pub(crate) fn keep_own_rules(&mut self, current: &str) -> anyhow::Result<()> {
+        let current: Value = toml::from_str(current).context(paths::CONFIG)?;
+        if let Some(config) = self.config.as_object_mut().filter(|_| current["admission"]["require_policy"] != true) {
+            config.extend(["admission", "limits"].map(|section| (section.to_owned(), current[section].clone())));
+        }
+        Ok(())
+    }
+
     /// The configuration file, with the places where `causeway machine` puts other files.
     ///
     /// # Errors

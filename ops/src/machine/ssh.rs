@@ -216,6 +216,12 @@ impl<'a> Ssh<'a> {
         Ok(serde_json::from_str(&done.ok_or_else(gone)?).with_context(|| format!("{}: invalid response", self.machine.name))?)
     }
 
+    /// The node's configuration file.
+    pub(crate) async fn config(&self) -> Result<String, Failure> {
+        let text = self.run(&["cat", super::paths::CONFIG], Input::Nothing).await?;
+        Ok(text.with_context(|| format!("{}: cat is not installed", self.machine.name))?)
+    }
+
     /// The release that is installed there; empty if there is none.
     ///
     /// # Errors

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,10 +22,12 @@ use causeway_tests_integration::metrics::http_get;
 use causeway_tests_integration::netns::Network;
 use causeway_tests_integration::programs::{Programs, repository};
 use kubelet::{Kubernetes, shell};
+use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::terraform::packet_across;
+use crate::example_policy::{ExamplePolicy, SECRET};
+use crate::terraform::packet_between;
 use crate::three_servers::{Block, blocks};
 
 const REGION: RegionId = RegionId(900);
@@ -44,13 +47,14 @@ async fn run(dir: &Path, script: &str) -> anyhow::Result<String> {
 
 /// Two reconnecting clients exchange numbered packets until `work` is done. Returns the numbers that were sent and did not arrive.
 async fn lost_during(
+    [sender_key, key]: [NodePrivate; 2],
     map: Arc<DerpMap>,
     trust: &Trust,
     work: impl Future<Output = anyhow::Result<String>>,
 ) -> anyhow::Result<Vec<u32>> {
-    let (tasks, cancel, key) = (TaskTracker::new(), CancellationToken::new(), NodePrivate::generate());
+    let (tasks, cancel) = (TaskTracker::new(), CancellationToken::new());
     let start = |key| ClientBuilder::new(key).region(Arc::clone(&map), REGION).trust(trust.clone()).start(&tasks, &cancel);
-    let (mut sender, mut receiver) = (start(NodePrivate::generate())?, start(key.clone())?);
+    let (mut sender, mut receiver) = (start(sender_key)?, start(key.clone())?);
     receiver.handle().connected().await.context("a connection")?;
     let (handle, mut work) = (sender.handle().clone(), std::pin::pin!(work));
     let (mut ticks, mut next, mut missing, mut last) =
@@ -75,14 +79,16 @@ async fn lost_during(
     }
 }
 
-async fn follow_the_page(dir: &Path, cluster: &mut Kubernetes<'_>) -> anyhow::Result<()> {
+async fn follow_the_page(dir: &Path, policy: &ExamplePolicy, cluster: &mut Kubernetes<'_>) -> anyhow::Result<()> {
     let page = fs::read_to_string(repository().join("docs/operations/kubernetes.md"))?;
     for block in blocks(&page, &[])? {
         let Block::File(path, text) = block else { continue };
         fs::write(dir.join(path), text + "clusterDomain: test\n")?;
     }
     let scripts: Vec<&str> = page.split("```sh\n").skip(1).filter_map(|block| block.split("```").next()).collect();
-    let [install, restart, scale_up, scale_down] = scripts[..] else { anyhow::bail!("the page has other commands") };
+    let [install, change_policy, restart, scale_up, scale_down] = scripts[..] else {
+        anyhow::bail!("the page has other commands")
+    };
     symlink(repository().join("ops"), dir.join("ops"))?;
     symlink(Programs::get()?.causeway(), dir.join("bin/causeway"))?;
 
@@ -111,11 +117,20 @@ async fn follow_the_page(dir: &Path, cluster: &mut Kubernetes<'_>) -> anyhow::Re
     )
     .await?;
 
+    policy.is_enforced(&map, &trust).await?;
+    policy.revoke_home()?;
+    run(dir, change_policy).await?;
+    cluster.refresh_volumes()?;
+    wait_for("the new key list", DEADLINE, async || Ok(policy.is_enforced(&map, &trust).await.ok())).await?;
+    let visible = run(dir, "kubectl get configmaps,pods -o json; helm get all relay").await? + &cluster.logs();
+    ensure!(!visible.contains(SECRET) && !visible.contains("admission is open"));
+
     let ids = "kubectl exec relay-0 -- causeway cluster status --wait healthy=2m -o json | grep -E '\"(node|fleet)_id\"' | tr -d ' ,' | sort -u";
     let before = run(dir, ids).await?;
     // On a thread of its own, because the kubelet blocks this one.
     let (owned, rolling) = ((Arc::clone(&map), trust.clone(), dir.to_owned()), restart.to_owned());
-    let traffic = TaskTracker::new().spawn(async move { lost_during(owned.0, &owned.1, run(&owned.2, &rolling)).await });
+    let keys = policy.acme.clone();
+    let traffic = TaskTracker::new().spawn(async move { lost_during(keys, owned.0, &owned.1, run(&owned.2, &rolling)).await });
     let lost = cluster.during(async { traffic.await? }).await?;
     ensure!(lost.is_empty(), "the restart lost the packets {lost:?}");
     ensure!(cluster.hooks.len() == 3 && cluster.hooks.iter().all(|hook| hook.contains("is drained")), "{:?}", cluster.hooks);
@@ -123,6 +138,8 @@ async fn follow_the_page(dir: &Path, cluster: &mut Kubernetes<'_>) -> anyhow::Re
     ensure!(cluster.kubectl("get pdb relay -o 'jsonpath={.status.desiredHealthy}'")? == "2");
 
     ensure!(cluster.during(run(dir, scale_up)).await?.contains("relay-3"));
+    let grown = DerpMap::from_json(run(dir, "kubectl exec relay-3 -- causeway derpmap -o json").await?.as_bytes())?;
+    policy.is_enforced(&grown, &trust).await?;
     cluster.during(run(dir, scale_down)).await?;
     ensure!(cluster.hooks.len() <= 4 && run(dir, ids).await? == before, "scaling restarted pods: {:?}", cluster.hooks);
 
@@ -132,7 +149,7 @@ async fn follow_the_page(dir: &Path, cluster: &mut Kubernetes<'_>) -> anyhow::Re
     let readyz = format!("http://{}:9469/readyz", map.regions[&REGION].nodes[0].ipv4);
     cluster.during(wait_for("the loss of the quorum", DEADLINE, async || Ok(http_get(&readyz).await.err()))).await?;
     cluster.during(run(dir, "kubectl wait --for=condition=Ready pod/relay-0 --timeout=0")).await?;
-    packet_across(&map, &trust, REGION, REGION).await
+    packet_between(&policy.acme, &map, &trust, REGION, REGION).await
 }
 
 #[test]
@@ -145,6 +162,37 @@ fn install_test_of_the_chart_through_a_restart_and_scaling() -> anyhow::Result<(
     let hosts = (0..4).map(|_| network.neighbour()).collect::<anyhow::Result<Vec<_>>>()?;
     network.hub().run_within(Duration::from_secs(600), async || {
         let mut cluster = Kubernetes::start(dir.path(), &image, &hosts).await?;
-        follow_the_page(dir.path(), &mut cluster).await.with_context(|| cluster.logs())
+        let policy = ExamplePolicy::write(&dir.path().join("policy"), hosts.iter().map(|(host, _)| host))?;
+        follow_the_page(dir.path(), &policy, &mut cluster).await.with_context(|| cluster.logs())
     })
+}
+
+#[test]
+fn the_chart_passes_lists_of_tables_and_keeps_the_policy_in_a_secret() -> anyhow::Result<()> {
+    if Command::new("helm").arg("version").output().is_err() {
+        causeway_test_support::skip("helm is not installed");
+        return Ok(());
+    }
+    let networks =
+        json!([{ "name": "acme", "verify_url": "https://a.example/\":", "rate_bits_per_second": 100_000_000, "peers": ["b"] }]);
+    let render = |policy: &str| {
+        let mut helm = Command::new("helm");
+        helm.args(["template", "--set=image.repository=causeway,domain=example.com,meshKey.secretName=key", "--set", policy]);
+        helm.arg(format!("--set-json=config.admission.networks={networks}")).arg(repository().join("ops/helm/causeway"));
+        container::output_of(&mut helm)
+    };
+    let [one, two] = ["one", "two"].map(|keys| render(&format!("policy.text=[admission] # {keys},policy.files.keys={keys}")));
+    let (one, two) = (one?, two?);
+    let changed: Vec<_> = one.split("\n---").zip(two.split("\n---")).filter(|(one, two)| one != two).collect();
+    ensure!(matches!(changed[..], [(only, _)] if only.contains("kind: Secret")), "{changed:?}");
+    let variable = |name: &str| {
+        let line = one.lines().skip_while(|line| !line.ends_with(name)).nth(1).context(name.to_owned())?;
+        let text: String = serde_json::from_str(line.trim().trim_start_matches("value: "))?;
+        anyhow::Ok(toml::from_str::<Value>(&format!("value = {text}"))?["value"].take())
+    };
+    ensure!(variable("ADMISSION_NETWORKS")? == networks && variable("ADMISSION_REQUIRE_POLICY")? == true);
+    for incomplete in ["policy.text=policy.toml", "policy.files.keys=one"] {
+        ensure!(render(incomplete).is_err_and(|error| error.to_string().contains("--set-file")));
+    }
+    Ok(())
 }

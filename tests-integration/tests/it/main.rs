@@ -25,6 +25,7 @@ mod embed;
 mod embed_server;
 mod enrolment;
 mod evict;
+mod example_policy;
 mod failover;
 mod first_program;
 mod interop;

@@ -27,6 +27,7 @@ use tokio_util::task::TaskTracker;
 
 use self::day_two::Target;
 use self::root::Root;
+use crate::example_policy::{ExamplePolicy, SECRET};
 
 /// The local root, and its nodes.
 struct Workspace {
@@ -129,15 +130,24 @@ impl Drop for Workspace {
 }
 
 pub(crate) async fn packet_across(map: &DerpMap, trust: &Trust, from: RegionId, to: RegionId) -> anyhow::Result<()> {
+    packet_between(&[NodePrivate::generate(), NodePrivate::generate()], map, trust, from, to).await
+}
+
+pub(crate) async fn packet_between(
+    [sender_key, receiver_key]: &[NodePrivate; 2],
+    map: &DerpMap,
+    trust: &Trust,
+    from: RegionId,
+    to: RegionId,
+) -> anyhow::Result<()> {
     let (tasks, cancel) = (TaskTracker::new(), CancellationToken::new());
     let map = std::sync::Arc::new(map.clone());
     let connect = async |key: &NodePrivate, region| {
         let builder = ClientBuilder::new(key.clone()).region(map.clone(), region).trust(trust.clone());
         builder.connect(&tasks, &cancel).await
     };
-    let (sender_key, receiver_key) = (NodePrivate::generate(), NodePrivate::generate());
-    let sender = connect(&sender_key, from).await?;
-    let receiver = connect(&receiver_key, to).await?;
+    let sender = connect(sender_key, from).await?;
+    let receiver = connect(receiver_key, to).await?;
     let (sender, _sender_events) = sender.split();
     let (_sender, mut receiver) = receiver.split();
     // The sender's node may not know the receiver's claim yet, and the map gives no access to ask it.
@@ -156,12 +166,13 @@ pub(crate) async fn packet_across(map: &DerpMap, trust: &Trust, from: RegionId, 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_local_fleet_is_applied_unchanged_by_a_second_plan_and_destroyed_without_a_trace() -> anyhow::Result<()> {
-    let Some(workspace) = Workspace::new()? else { return Ok(()) };
+    let Some(mut workspace) = Workspace::new()? else { return Ok(()) };
+    let policy = ExamplePolicy::write(&workspace.path(), [])?;
+    workspace.root.set("policy", &"policy.toml".into());
     let mut printed = workspace.apply(&[])?;
     let pids = workspace.running()?;
     ensure!(pids.len() == 6, "six nodes run: {pids:?}");
     workspace.plan_is_empty(&[])?;
-    ensure!(workspace.running()? == pids, "a plan touches nothing");
 
     let outputs = workspace.outputs()?;
     let text = |name: &str| outputs.get(name).and_then(Value::as_str).with_context(|| format!("output {name}"));
@@ -169,7 +180,15 @@ async fn a_local_fleet_is_applied_unchanged_by_a_second_plan_and_destroyed_witho
     let served = load_map(text("derpmap_url")?, Some(&trust)).await?;
     let planned = DerpMap::from_json(text("derp_map_json")?.as_bytes())?;
     assert_eq!(served.regions, planned.regions, "the map the fleet serves is the map that was planned");
-    packet_across(&served, &trust, RegionId(901), RegionId(903)).await?;
+    packet_between(&policy.acme, &served, &trust, RegionId(901), RegionId(903)).await?;
+    policy.is_enforced(&served, &trust).await?;
+    policy.revoke_home()?;
+    printed += &workspace.succeed(&["plan", "-out=plan"])?;
+    printed += &workspace.shell("terraform show -json plan")?;
+    printed += &workspace.succeed(&["apply", "plan"])?;
+    policy.is_enforced(&served, &trust).await?;
+    ensure!(workspace.running()? == pids, "a plan or a key list restarted a node");
+    assert_eq!(workspace.files_holding("admission is open")?, [""; 0].map(PathBuf::from));
     let sockets = outputs["operator_sockets"].as_object().context("operator_sockets")?;
     for (node, socket) in sockets {
         let socket = socket.as_str().context("path")?;
@@ -182,7 +201,8 @@ async fn a_local_fleet_is_applied_unchanged_by_a_second_plan_and_destroyed_witho
         |nodes: &[Value]| -> Vec<Value> { nodes.iter().map(|node| serde_json::json!([node["name"], node["node_id"]])).collect() };
     let before = ids(&workspace.nodes()?);
     let fleet = "fleet={name=\"local\",domain=\"causeway.test\",listeners={operator={port=7444}}}";
-    let set = ["-var", "set=[\"log.format=\\\"json\\\"\"]", "-var", fleet];
+    let config = r#"config={admission={networks=[{name="own",verify_url="http://127.0.0.1:1/",connections=5}]}}"#;
+    let set = ["-var", "set=[\"log.format=\\\"json\\\"\"]", "-var", fleet, "-var", config];
     printed += &workspace.apply(&set)?;
     workspace.plan_is_empty(&set)?;
     let nodes = workspace.nodes()?;
@@ -207,6 +227,8 @@ async fn a_local_fleet_is_applied_unchanged_by_a_second_plan_and_destroyed_witho
     ensure!(mesh_key.len() == 64);
     assert_eq!(workspace.files_holding(&mesh_key)?, [mesh_key_file]);
     ensure!(!printed.contains(&mesh_key), "Terraform printed the mesh key");
+    assert_eq!(workspace.files_holding(SECRET)?, [policy.file.with_file_name("home.secret")]);
+    ensure!(!printed.contains(SECRET), "Terraform printed the OAuth secret");
 
     // As people type it: local nodes need not be told that all of them go.
     let destroyed = workspace.succeed(&["destroy", "-auto-approve"])?;

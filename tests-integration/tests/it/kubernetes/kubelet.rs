@@ -35,8 +35,8 @@ pub(super) struct Kubernetes<'a> {
     image: &'a Image,
     hosts: &'a [(Host, Ipv4Addr)],
     dns: DnsServer,
-    /// By the pod's name.
-    containers: BTreeMap<String, Container>,
+    /// By the pod's name; the node's comes first.
+    containers: BTreeMap<String, Vec<Container>>,
     /// The output of each stop hook.
     pub(super) hooks: Vec<String>,
     _control_plane: Vec<tokio::process::Child>,
@@ -111,7 +111,10 @@ impl<'a> Kubernetes<'a> {
 
     /// The logs of all pods.
     pub(super) fn logs(&self) -> String {
-        self.containers.iter().map(|(name, container)| format!("{name}:\n{}", container.log())).collect()
+        self.containers
+            .iter()
+            .map(|(name, all)| format!("{name}:\n{}", all.iter().map(Container::log).collect::<String>()))
+            .collect()
     }
 
     /// Cuts the power of a pod's host: its container ends, and the control plane is not told.
@@ -149,8 +152,21 @@ impl<'a> Kubernetes<'a> {
     }
 
     fn start_pod(&mut self, pod: &Value, host: &Host, address: Ipv4Addr) -> anyhow::Result<()> {
-        let (name, container, security) =
-            (text(&pod["metadata"]["name"]), &pod["spec"]["containers"][0], &pod["spec"]["securityContext"]);
+        let name = text(&pod["metadata"]["name"]);
+        let specs = items(&pod["spec"]["containers"])
+            .map(|container| self.spec(pod, container, address))
+            .collect::<anyhow::Result<Vec<_>>>()?;
+        let containers = specs.iter().map(|spec| self.image.run(spec, host)).collect::<anyhow::Result<Vec<_>>>()?;
+        let exec: Vec<String> = containers[0].exec().get_args().map(|argument| argument.display().to_string()).collect();
+        write_program(&self.dir.join(format!("bin/exec-{name}")), &format!("#!/bin/sh\nexec runc {} \"$@\"\n", exec.join(" ")))?;
+        self.containers.insert(name.to_owned(), containers);
+        let binding = json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": name}, "target": {"name": address}});
+        self.kubectl(&format!("create --raw=/api/v1/namespaces/default/pods/{name}/binding -f - <<'END'\n{binding}\nEND"))
+            .map(drop)
+    }
+
+    fn spec(&self, pod: &Value, container: &Value, address: Ipv4Addr) -> anyhow::Result<Spec> {
+        let (name, security) = (text(&pod["metadata"]["name"]), &pod["spec"]["securityContext"]);
         ensure!(pod["spec"]["hostNetwork"] == true && container["command"].is_null());
         ensure!(container["securityContext"]["readOnlyRootFilesystem"] == true && security["fsGroup"] == security["runAsGroup"]);
         let (uid, gid) = (number(&security["runAsUser"]), number(&security["runAsGroup"]));
@@ -176,29 +192,38 @@ impl<'a> Kubernetes<'a> {
                 .insert(text(&mount["mountPath"]).to_owned(), (self.volume(name, volume, gid)?, mount["readOnly"] == true));
         }
         spec.mounts.insert("/etc/resolv.conf".into(), (self.dir.join("resolv.conf"), true));
-        let container = self.image.run(&spec, host)?;
-        let exec: Vec<String> = container.exec().get_args().map(|argument| argument.display().to_string()).collect();
-        write_program(&self.dir.join(format!("bin/exec-{name}")), &format!("#!/bin/sh\nexec runc {} \"$@\"\n", exec.join(" ")))?;
-        self.containers.insert(name.to_owned(), container);
-        let binding = json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": name}, "target": {"name": address}});
-        self.kubectl(&format!("create --raw=/api/v1/namespaces/default/pods/{name}/binding -f - <<'END'\n{binding}\nEND"))
-            .map(drop)
+        Ok(spec)
     }
 
     /// Prepares a volume as with `fsGroup`: root owns it, and the group gets access at every mount.
     fn volume(&self, pod: &str, volume: &Value, group: u32) -> anyhow::Result<PathBuf> {
         let dir = self.dir.join(format!("{pod}-{}", text(&volume["name"])));
         fs::create_dir_all(&dir)?;
-        let Some(secret) = volume["secret"]["secretName"].as_str() else {
+        let projected = items(&volume["projected"]["sources"]).map(|source| (text(&source["secret"]["name"]), "projected"));
+        let secrets: Vec<_> = projected.chain(volume["secret"]["secretName"].as_str().map(|name| (name, "secret"))).collect();
+        if secrets.is_empty() {
             output_of(&mut shell(&dir, &format!("chgrp -R {group} . && chmod -R g+rwX . && chmod g+s ."))?)?;
-            return Ok(dir);
-        };
-        for (key, value) in self.get(&format!("secret {secret}"))?["data"].as_object().context("data")? {
-            fs::write(dir.join(key), data_encoding::BASE64.decode(text(value).as_bytes())?)?;
-            fs::set_permissions(dir.join(key), fs::Permissions::from_mode(number(&volume["secret"]["defaultMode"]) | 0o440))?;
-            chown(dir.join(key), None, Some(group))?;
+        }
+        for (secret, kind) in secrets {
+            for (key, value) in self.get(&format!("secret {secret}"))?["data"].as_object().context("data")? {
+                let new = dir.join("..new");
+                fs::write(&new, data_encoding::BASE64.decode(text(value).as_bytes())?)?;
+                fs::set_permissions(&new, fs::Permissions::from_mode(number(&volume[kind]["defaultMode"]) | 0o440))?;
+                chown(&new, None, Some(group))?;
+                fs::rename(new, dir.join(key))?;
+            }
         }
         Ok(dir)
+    }
+
+    /// Delivers changed Secrets to the projected volumes of all pods, which a kubelet does about once a minute.
+    pub(super) fn refresh_volumes(&self) -> anyhow::Result<()> {
+        for pod in items(&self.get("pods")?["items"]) {
+            for volume in items(&pod["spec"]["volumes"]).filter(|volume| volume["projected"].is_object()) {
+                self.volume(text(&pod["metadata"]["name"]), volume, number(&pod["spec"]["securityContext"]["fsGroup"]))?;
+            }
+        }
+        Ok(())
     }
 
     async fn probe(&self, pod: &Value, address: Ipv4Addr) -> anyhow::Result<()> {
@@ -221,7 +246,11 @@ impl<'a> Kubernetes<'a> {
 
     async fn stop(&mut self, pod: &Value) -> anyhow::Result<()> {
         let name = text(&pod["metadata"]["name"]);
-        let mut container = self.containers.remove(name).context("the pod's container")?;
+        let mut containers = self.containers.remove(name).context("the pod's containers")?;
+        let mut container = containers.remove(0);
+        for sidecar in containers {
+            sidecar.stop().await?;
+        }
         if container.exit_status()?.is_none() {
             let hook = strings(&pod["spec"]["containers"][0]["lifecycle"]["preStop"]["exec"]["command"]);
             let output = tokio::process::Command::from(container.exec()).args(hook).output().await?;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use causeway_client::Trust;
 use causeway_proto::id::RegionId;
+use causeway_proto::key::NodePrivate;
 use causeway_tests_integration::programs::{Programs, repository};
 use causeway_tests_integration::ssh::{Machine, Site};
 use serde_json::{Value, json};
@@ -15,6 +16,7 @@ use serde_json::{Value, json};
 use super::day_two::Target;
 use super::packet_across;
 use super::root::Root;
+use crate::example_policy::{ExamplePolicy, SECRET, is_connected, log_in};
 use crate::three_servers::{Block, blocks, outline};
 
 /// Where nothing may be left of a node.
@@ -184,18 +186,50 @@ async fn check_applied(fleet: &Fleet, printed: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// A running fleet that requires signed changes gets its first policy, and a client that the policy admits stays connected.
+async fn add_a_policy(fleet: &mut Fleet) -> anyhow::Result<()> {
+    let (dir, map, trust) = (fleet.root.path(), fleet.root.derp_map()?, Trust::system()?);
+    fleet.root.shell("causeway operator-ca new --dir ca && causeway operator-ca issue ann --role operator --dir ca")?;
+    let copy = fleet.root.shell("cd ca && tar -c operator-ca.pem ann.pem ann-key.pem | base64 -w0")?;
+    fleet.machines["fra-1"].run(&format!(
+        "cd /tmp && echo {copy} | base64 -d | tar -x && causeway cluster access --operator-ca operator-ca.pem && \
+         causeway --cert ann.pem --key ann-key.pem cluster access --changes signed"
+    ))?;
+    for (variable, file) in [("CAUSEWAY_CERT", "ca/ann.pem"), ("CAUSEWAY_KEY", "ca/ann-key.pem")] {
+        fleet.root.variables.insert(variable.to_owned(), dir.join(file).display().to_string());
+    }
+
+    // This client stays in the default network: one that moves to another has to log in again.
+    let (policy, key) =
+        (ExamplePolicy::write(&dir, fleet.machines.values().map(|machine| &machine.host))?, NodePrivate::generate());
+    let text = std::fs::read_to_string(&policy.file)?.replace("default_network = false", "allow_file = 'allow'");
+    std::fs::write(&policy.file, text.replace("['deny_file']", "['deny_file', 'allow_file']"))?;
+    std::fs::write(dir.join("allow"), key.public().to_text())?;
+    let connection = log_in(&map.regions[&RegionId(902)].nodes[0], &trust, &key).await?;
+
+    fleet.root.set("policy", &json!(policy.file));
+    ensure!(!fleet.root.apply(&[])?.contains(SECRET), "Terraform printed the OAuth secret");
+    fleet.root.plan_is_empty(&[])?;
+    assert_eq!(fleet.root.files_holding(SECRET)?, [dir.join("home.secret")]);
+    for machine in fleet.machines.values() {
+        machine.run("grep -x 'require_policy = true' /etc/causeway/causewayd.toml")?;
+    }
+    is_connected(connection, &key).await?;
+    policy.is_enforced(&map, &trust).await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_page_leads_from_three_servers_to_a_fleet_and_leaves_them_as_they_were() -> anyhow::Result<()> {
     Site::run(Duration::from_secs(150), follow_the_page)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hosts_with_only_ipv6_and_a_sudo_user_become_a_fleet() -> anyhow::Result<()> {
+async fn hosts_with_only_ipv6_and_a_sudo_user_become_a_fleet_and_get_a_policy() -> anyhow::Result<()> {
     Site::run_dual_stack(Duration::from_secs(240), async |site| {
         let Some(mut fleet) = Fleet::new(site, &["fra-1", "nyc-1"])? else { return Ok(()) };
         fleet.root.set("regions", &json!({ "fra": region(901, 1, 1), "nyc": region(902, 1, 0) }));
         let mut hosts = BTreeMap::new();
-        for (name, machine) in &fleet.machines {
+        for (name, machine) in &mut fleet.machines {
             machine.run("useradd --password '*' admin && echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin")?;
             let mut host = machine.for_terraform();
             (host["user"], host["host"]) = (json!("admin"), json!(machine.keep_only_ipv6()?));
@@ -204,6 +238,7 @@ async fn hosts_with_only_ipv6_and_a_sudo_user_become_a_fleet() -> anyhow::Result
         fleet.root.set("hosts", &json!(hosts));
         fleet.root.shell("terraform init && terraform apply")?;
         packet_across(&fleet.root.derp_map()?, &Trust::system()?, RegionId(901), RegionId(902)).await?;
+        add_a_policy(&mut fleet).await?;
         fleet.root.shell("CAUSEWAY_TEARDOWN=1 terraform destroy").map(drop)
     })
 }

@@ -1,0 +1,128 @@
+//! Applies the fleet policy without an operator: for Terraform, and beside each node of the Helm chart.
+
+use std::convert::Infallible;
+use std::path::Path;
+use std::slice;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use causeway_rpc::wire::v1;
+use tokio::time::{Instant, sleep};
+
+use super::interrupted;
+use crate::args::{Consent, InstallPolicyArgs, PolicyCommand};
+use crate::connection::{Settings, Target};
+use crate::failure::Failure;
+use crate::fleet::formation::Asked;
+use crate::fleet::members;
+use crate::output::{News, Output, note};
+use crate::policy;
+
+/// The feature level that introduced policies.
+const POLICY_LEVEL: u32 = 7;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest pause before a refused policy is submitted again. Each attempt makes every node check its clients.
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+
+/// Applies the policy through a voter among `nodes`, and retries while that can help.
+pub(super) async fn apply(
+    nodes: &[Asked],
+    args: &InstallPolicyArgs,
+    settings: &Settings,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    read(&args.file)?;
+    let (deadline, mut news) = (Instant::now() + args.wait, News::default());
+    loop {
+        let attempt = async {
+            let settings = Settings { target: Ok(reachable_voter(nodes).await?), ..settings.clone() };
+            match check_releases(&settings.open().await?.cluster_status().await?) {
+                Ok(()) => submit(&args.file, &settings, output).await?,
+                Err(outdated) if args.if_supported => note(&outdated.to_string()),
+                Err(outdated) => return Err(outdated),
+            }
+            Ok(())
+        };
+        let Err(failure) = attempt.await else { return Ok(()) };
+        if matches!(failure, Failure::Usage(_)) || failure.is_unauthorised() || nodes.is_empty() || Instant::now() >= deadline {
+            return Err(failure);
+        }
+        news.tell(format!("{failure}; retrying"));
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Applies each version of the policy once, so that a pod whose copy lags does not keep reverting the others.
+///
+/// Ends only at a signal, because a container that exits takes its pod out of service.
+pub(super) async fn follow(file: &Path, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    interrupted()?.run_until_cancelled(keep_applying(file, settings, output)).await;
+    Ok(())
+}
+
+async fn keep_applying(file: &Path, settings: &Settings, output: &mut Output<'_>) -> Infallible {
+    let (mut seen, mut due, mut backoff, mut news) = (String::new(), None, POLL_INTERVAL, News::default());
+    loop {
+        let round = async {
+            let bundle = read(file)?;
+            if bundle != seen {
+                (seen, due, backoff) = (bundle, Some(Instant::now()), POLL_INTERVAL);
+            }
+            if due.is_none_or(|due| Instant::now() < due) {
+                return Ok(());
+            }
+            let fleet = settings.open().await?.cluster_status().await?;
+            if fleet.leader == 0 {
+                return Err(Failure::Unreachable("the fleet has no leader".to_owned()));
+            }
+            check_releases(&fleet)?;
+            (due, backoff) = (Some(Instant::now() + backoff), BACKOFF_MAX.min(backoff * 2));
+            // Each attempt prints its diff, which would bury an earlier refusal.
+            news = News::default();
+            submit(file, settings, output).await?;
+            due = None;
+            Ok(())
+        };
+        if let Err(failure) = round.await {
+            news.tell(format!("failed to apply the policy: {failure}; retrying"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the policy with its files, if it suits an installer.
+fn read(file: &Path) -> Result<String, Failure> {
+    let document = policy::read(file)?;
+    let bundle = document.bundle();
+    let problem = if document.revision.is_some() {
+        "remove the line `revision`, which would refuse every later change of this file"
+    } else if bundle.parse::<toml::Table>().is_ok_and(|policy| !policy.contains_key("admission")) {
+        "add an [admission] section, because the nodes admit no client without one; an empty section admits every client"
+    } else {
+        return Ok(bundle);
+    };
+    Err(Failure::Usage(format!("{}: {problem}", file.display())))
+}
+
+async fn submit(file: &Path, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    super::policy::run(PolicyCommand::Apply { file: file.to_owned(), consent: Consent { yes: true } }, settings, output).await
+}
+
+async fn reachable_voter(nodes: &[Asked]) -> Result<Target, Failure> {
+    for node in nodes {
+        if members::voter(slice::from_ref(node)).await.is_ok() {
+            return Ok(Target::Socket(node.socket.clone()));
+        }
+    }
+    Err(anyhow!("no voter is reachable, so the policy was not applied").into())
+}
+
+fn check_releases(fleet: &v1::ClusterStatus) -> Result<(), Failure> {
+    let outdated = fleet.nodes.iter().find(|node| (1..POLICY_LEVEL).contains(&node.feature_level));
+    match outdated.and_then(|summary| summary.node.as_ref()).filter(|_| fleet.feature_level < POLICY_LEVEL) {
+        Some(node) => {
+            Err(Failure::Usage(format!("the policy needs an upgrade first: {} runs release {}", node.name, node.version)))
+        }
+        None => Ok(()),
+    }
+}
