@@ -88,7 +88,8 @@ causeway usage --by machine
 # One month by user, for a spreadsheet
 causeway usage --by user --since 2026-11-01 --until 2026-11-30 --csv"
         }
-        "policy" | "policy apply" => "causeway policy apply policy.toml",
+        "policy" => "causeway policy apply policy.toml",
+        "policy apply" => "causeway policy apply policy.toml --yes",
         "policy get" => "causeway policy get --dir policy",
         "policy diff" => "causeway policy diff policy.toml",
         "budget" => "causeway budget",

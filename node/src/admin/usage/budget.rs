@@ -178,7 +178,7 @@ impl Budget {
         }
     }
 
-    pub(super) fn status(&self, now: SystemTime) -> networks::Budget {
+    pub(crate) fn status(&self, now: SystemTime) -> networks::Budget {
         self.state.lock().status(now).0
     }
 
