@@ -228,6 +228,7 @@ func (w *workspace) usePageVariables(deb, publicKey string) {
 	variables = regexp.MustCompile(`ssh-ed25519 [^"]*`).ReplaceAllLiteralString(variables, publicKey)
 	variables = regexp.MustCompile(`[^"]*\.deb`).ReplaceAllLiteralString(variables, deb)
 	write(w.t, filepath.Join(w.root, "fleet.auto.tfvars"), variables)
+	write(w.t, filepath.Join(w.root, "policy.toml"), "[admission]\n")
 	w.vars = object{"cli": w.vars["cli"]}
 }
 

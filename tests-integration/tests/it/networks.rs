@@ -137,5 +137,5 @@ async fn networks_are_isolated_on_one_node_and_across_nodes_unless_they_are_peer
     std::fs::write(list("acme"), format!("{} laptop\n{} phone\n", laptop.key().to_text(), phone.key().to_text()))?;
     ensure!(phone.packet_within(DEADLINE).await.is_err(), "the client stays in its old network");
     fleet.delivers(&fleet.connect("home/phone", "a-1").await?, &mut laptop, b"moved").await?;
-    fleet.cluster.finish(&["a-1", "b-1"], &Expected::default()).await
+    fleet.cluster.finish(&["a-1", "b-1"], &Expected::default().line("networks_overlap")).await
 }

@@ -56,10 +56,9 @@ async fn a_refused_drain_or_leave_names_its_cause_and_changes_nothing() -> anyho
     cluster.causeway_json("a-1", &["local", "init", "--state-dir", &state_dir, "--voters", "a-1"]).await?;
     ensure!(cluster.causeway_json("a-1", &["cluster", "status"]).await?["join_policy"] == "closed");
 
-    // The eviction of the only voter is refused after its drain, which is then undone.
-    failed(&cluster.causeway("a-1", &["node", "leave", "a-1"]).await?, 1, &["--lose-quorum", "accepts clients again"])?;
-    let client =
-        wait_for("a-1 to accept clients", DEADLINE, async || Ok(TestClient::connect(&cluster, "a-1").await.ok())).await?;
+    // The eviction of the only voter is refused before its drain.
+    failed(&cluster.causeway("a-1", &["node", "leave", "a-1"]).await?, 1, &["the only voter", "causeway cluster voters"])?;
+    let client = TestClient::connect(&cluster, "a-1").await?;
 
     cluster.causeway_json("a-1", &["node", "drain", "a-2", "--why", "a new disk", "--wait", "60s"]).await?;
     let second = cluster.causeway("a-2", &["node", "drain", "a-2", "--why", "a new kernel"]).await?;

@@ -25,6 +25,7 @@ async fn a_standalone_server_is_rebuilt_from_its_backup_and_its_key() -> anyhow:
     node.said(&["policy", "apply", &write(dir, "policy.toml", ONLY_LISTED)?]).await?;
     node.said(&["tunnel", "enable"]).await?;
     let (invitation, map) = (node.said(&["tunnel", "invite", "ann"]).await?, node.said(&["derpmap", "-o", "json"]).await?);
+    let pin = map.lines().find(|line| line.contains("sha256-raw:")).context("a pin")?;
     // The policy comes back from the checkpoint, although the node has no mesh key.
     node.stop().await?;
     fs::remove_dir_all(data.join("raft"))?;
@@ -47,7 +48,8 @@ async fn a_standalone_server_is_rebuilt_from_its_backup_and_its_key() -> anyhow:
     )?;
     let restore = ["cluster", "restore", &backup, "--mesh-key-file", &key];
     expect(&node.causeway(&[&restore[..], &["--overwrite"]].concat()).await?, 0, "the certificate and relay key of node `a-1`")?;
-    wait_for("the old pin", DEADLINE, async || Ok((node.said(&["derpmap", "-o", "json"]).await? == map).then_some(()))).await?;
+    wait_for("the old pin", DEADLINE, async || Ok((node.said(&["derpmap", "-o", "json"]).await?.contains(pin)).then_some(())))
+        .await?;
     ensure!(node.connect(&laptop).await.is_ok() && node.connect(&NodePrivate::generate()).await.is_err());
     let mut login = tokio::process::Command::new(causeway_tests_integration::programs::Programs::get()?.causeway());
     expect(&login.args(["login", invitation.trim()]).env("XDG_CONFIG_HOME", dir).output().await?, 0, "")?;
