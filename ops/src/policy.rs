@@ -117,6 +117,16 @@ impl Document {
         self.toml.to_string()
     }
 
+    /// Replaces the embedded names of `draft` in a node's `message` with those that the operator wrote.
+    pub(crate) fn with_own_names(&self, draft: &Content, message: String) -> String {
+        draft.files.iter().filter(|file| file.copy_of.is_empty()).fold(message, |message, file| {
+            match self.files.iter().find(|(_, text)| file.data == **text) {
+                Some((name, _)) => message.replace(&format!("{EMBEDDED}{}", file.name), name),
+                None => message,
+            }
+        })
+    }
+
     fn file(&self, reference: &str) -> Option<&String> {
         self.files.get(reference.strip_prefix(EMBEDDED).unwrap_or(reference))
     }

@@ -71,8 +71,34 @@ impl OtherNodes {
     where
         F: Future<Output = Result<T, Status>>,
     {
+        let nodes = self.all().others().cloned().collect();
+        self.ask_each(nodes, pace, ask).await
+    }
+
+    /// As [`Self::ask`], without the nodes that have not joined the fleet.
+    pub(crate) async fn ask_members<T, F>(
+        &self,
+        pace: Pace,
+        ask: impl Fn(NodeId, PeerChannel) -> F,
+    ) -> Vec<(NodeEntry, Result<T, String>)>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let members = self.all().others().filter(|node| node.admitted).cloned().collect();
+        self.ask_each(members, pace, ask).await
+    }
+
+    async fn ask_each<T, F>(
+        &self,
+        nodes: Vec<NodeEntry>,
+        pace: Pace,
+        ask: impl Fn(NodeId, PeerChannel) -> F,
+    ) -> Vec<(NodeEntry, Result<T, String>)>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
         let ((channel, deadline), mut calls) = (pace, Vec::new());
-        for node in self.all().others().cloned() {
+        for node in nodes {
             let open = self.is_up(&node).then(|| self.peers.channel(node.id(), channel).ok()).flatten();
             let call = open.map(|channel| ask(node.id(), channel));
             let call = async move { call.ok_or_else(|| Status::unavailable("unreachable"))?.await };

@@ -5,7 +5,8 @@ mod preview;
 use std::path::Path;
 
 use anyhow::{Context, anyhow};
-use causeway_rpc::wire::policy::{Applied, Content, Draft, ExportRulesRequest, Missing, Revision};
+use causeway_rpc::policy::EMBEDDED;
+use causeway_rpc::wire::policy::{Applied, Content, Draft, ExportRulesRequest, File, Missing, Revision};
 use serde::Serialize;
 
 use super::prompt;
@@ -116,9 +117,14 @@ fn get(Revision { number, content, .. }: Revision, dir: Option<&Path>, output: &
 async fn plan(operator: &Operator, current: Revision, document: Option<Document>) -> Result<(Draft, Preview), Failure> {
     let (base, old) = (current.number, current.content.unwrap_or_default());
     let outdated = document.as_ref().and_then(|document| document.revision).filter(|revision| *revision != base);
-    let (content, remarks) = document.map(|document| document.into_draft(&old)).unzip();
+    let (content, remarks) = document.clone().map(|document| document.into_draft(&old)).unzip();
     let draft = Draft { base, content };
-    let plan = operator.policy_client()?.plan_policy(draft.clone()).await?.into_inner();
+    let explain = |failure| match (failure, &document, &draft.content) {
+        (Failure::Usage(why), Some(document), Some(content)) => Failure::Usage(document.with_own_names(content, why)),
+        (failure, ..) => failure,
+    };
+    draft.content.iter().try_for_each(|new| check_not_emptied(&old, new)).map_err(explain)?;
+    let plan = operator.policy_client()?.plan_policy(draft.clone()).await.map_err(|status| explain(status.into()))?.into_inner();
     if let Some(revision) = outdated.filter(|_| !plan.unchanged) {
         let remedy = "make your change to a new `causeway policy get`, or delete the line `revision` to overwrite the policy";
         return Err(anyhow!("the policy is at revision {base}, but this file is based on revision {revision}: {remedy}").into());
@@ -131,6 +137,17 @@ async fn plan(operator: &Operator, current: Revision, document: Option<Document>
         None => operator.policy(true).await?.content.unwrap_or_default(),
     };
     Ok((draft, Preview::new(plan, (&old, &new), remarks.unwrap_or_default())))
+}
+
+/// A file that has become empty is probably the work of a failed script. As a deny list, it would readmit every revoked key.
+fn check_not_emptied(old: &Content, new: &Content) -> Result<(), Failure> {
+    let is_blank = |file: &File| file.copy_of.is_empty() && file.data.trim_ascii().is_empty();
+    match new.files.iter().find(|file| is_blank(file) && old.file(&file.name).is_some_and(|old| !is_blank(old))) {
+        Some(File { name, .. }) => Err(Failure::Usage(format!(
+            "{EMBEDDED}{name} has become empty: restore it, or write a comment such as `# nobody` to confirm an empty list"
+        ))),
+        None => Ok(()),
+    }
 }
 
 async fn confirm(preview: &Preview, consent: &Consent) -> anyhow::Result<()> {

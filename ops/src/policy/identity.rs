@@ -49,7 +49,11 @@ pub(super) fn carry_over(new: &mut Document, old: &Document) -> Vec<String> {
                 ));
             }
             if id_of(&**network) != id_of(before) {
-                set_text(&mut **network, "id", id_of(before));
+                let (name, id) = (text_of(&**network, "name"), id_of(before));
+                remarks.push(format!(
+                    "network {name} has `id = \"{id}\"`: add that to your file, in case you apply it to a rebuilt fleet"
+                ));
+                set_text(&mut **network, "id", id);
             }
             false
         });

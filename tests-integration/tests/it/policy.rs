@@ -72,7 +72,7 @@ async fn a_policy_is_previewed_applied_renamed_and_undone() -> anyhow::Result<()
 
     expect(&policy("a-1", &["apply", &file]).await?, 2, "keys.csv")?;
     write(dir, "keys.csv", &format!("{keys}typo;nodekey:12\r\n"))?;
-    expect(&policy("a-1", &["apply", &file]).await?, 2, "line 4")?;
+    expect(&policy("a-1", &["apply", &file]).await?, 2, "keys.csv, line 4")?;
     write(dir, "keys.csv", &"#".repeat(16 << 20))?;
     expect(&policy("a-1", &["apply", &file]).await?, 2, "16 MiB")?;
     // It takes several log entries.
@@ -111,6 +111,8 @@ async fn a_policy_is_previewed_applied_renamed_and_undone() -> anyhow::Result<()
     // A revocation, and its undoing.
     let copy = dir.join("copy");
     let file = expect(&policy("a-1", &["get", "--dir", &copy.display().to_string()]).await?, 0, "policy.toml")?;
+    write(&copy, "acme.allow", "")?;
+    expect(&policy("c-1", &["apply", "--yes", file.trim()]).await?, 2, "acme.allow has become empty")?;
     write(&copy, "acme.allow", &list(&[("laptop", &laptop)]))?;
     expect(&policy("c-1", &["apply", "--yes", file.trim()]).await?, 0, "would be refused, such as nas")?;
     ensure!(!admits(&cluster, "a-1", &nas).await);

@@ -173,7 +173,7 @@ impl Backup for Serving {
             return self.others.member_behind(&request).map(|_| Response::new(self.export_files()));
         }
         let ask = |_, channel| async move { BackupClient::new(channel).export(ExportRequest {}).await };
-        let (answered, missing) = sort_out(self.others.ask(BULK, ask).await);
+        let (answered, missing) = sort_out(self.others.ask_members(BULK, ask).await);
         let key_file = self.files.standalone_key.as_ref().map(|file| file.display().to_string()).unwrap_or_default();
         let mut all = Exported { items: Vec::new(), missing, key_file };
         for part in [self.parts.admin.export(), self.export_files()].into_iter().chain(answered.into_iter().map(|(_, part)| part))

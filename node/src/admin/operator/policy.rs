@@ -43,7 +43,7 @@ impl PolicyService {
 /// Each node's name and answer, and the nodes without one.
 pub(super) fn sort_out<T>(answers: Vec<(NodeEntry, Result<Response<T>, String>)>) -> (Vec<(String, T)>, Vec<Missing>) {
     let (mut answered, mut missing) = (Vec::new(), Vec::new());
-    for (node, answer) in answers.into_iter().filter(|(node, _)| node.admitted) {
+    for (node, answer) in answers {
         match answer {
             Ok(answer) => answered.push((node.record.name, answer.into_inner())),
             Err(why) => missing.push(Missing { node: node.record.name, why }),
@@ -90,14 +90,20 @@ impl Policy for PolicyService {
         }
         let (nodes, current) = (others.all(), current.unwrap_or_default());
         let document = Document::parse(&content).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let warnings = document.unused_overrides(&nodes.iter().map(|node| &node.record).collect::<Vec<_>>());
+        let mut warnings = document.unused_overrides(&nodes.iter().map(|node| &node.record).collect::<Vec<_>>());
+        warnings.extend(
+            nodes
+                .others()
+                .filter(|node| !node.admitted)
+                .map(|node| format!("{} gets the policy only once it has joined", node.record.name)),
+        );
         let changed_files =
             content.files.iter().filter(|file| !current.files.contains(file)).map(|file| file.name.clone()).collect();
         let ask = |_, channel| {
             let content = content.clone();
             async move { sync_client(channel).preview(content).await }
         };
-        let (own, answers) = tokio::join!(self.enforcer.preview(content.clone()), others.ask(PREVIEW, ask));
+        let (own, answers) = tokio::join!(self.enforcer.preview(content.clone()), others.ask_members(PREVIEW, ask));
         if !own.invalid.is_empty() {
             return Err(Status::invalid_argument(own.invalid));
         }
@@ -130,7 +136,7 @@ impl Policy for PolicyService {
             Ok(Response::new(Default::default()))
         };
         let ask = |_, channel| async move { sync_client(channel).await_revision(AwaitRevisionRequest { number }).await };
-        let (own, mut answers) = tokio::join!(answer_within(SPREAD.1, here), self.enforcer.others.ask(SPREAD, ask));
+        let (own, mut answers) = tokio::join!(answer_within(SPREAD.1, here), self.enforcer.others.ask_members(SPREAD, ask));
         let nodes = self.enforcer.others.all();
         answers.extend(nodes.get(nodes.own()).map(|node| (node.clone(), own)));
         let (answered, missing) = sort_out(answers);

@@ -28,7 +28,7 @@ var knownCases = []schedule{
 	{name: "bad-rollout", layout: trio, reaches: badRelease, stages: []stage{{do("bad-rollout", 0)}, {do("rollback", 0)}}},
 	{name: "rollback-with-private-ca", layout: layout{3, 3, privateCA}, stages: []stage{{do("rollout", 0)}, {do("rollback", 0)}}},
 
-	{name: "policy-changes", layout: trio, stages: []stage{{do("apply-policy", 0), do("lockout-policy", 0)}, {do("stop", 2), do("apply-policy", 0)}}},
+	{name: "policy-changes", layout: trio, stages: []stage{{do("apply-policy", 0), do("lockout-policy", 0)}, {do("stop", 2)}, {do("apply-policy", 0)}}},
 	{name: "policy-without-quorum", layout: trio, stages: []stage{{do("apply-policy", 0)}, {do("kill", 0, 1), do("full-disk", 2), do("restart", 2)}}},
 	{name: "restarts-while-admission-is-down", layout: pair, suffers: true, stages: []stage{{do("admission-down", 0, 1), do("restart", 0, 1)}, {do("apply-policy", 0)}}},
 
