@@ -155,6 +155,8 @@ impl PolicySync for PolicySyncService {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
     use causeway_rpc::wire::policy::NetworkDigest;
 
     use super::*;
