@@ -159,6 +159,9 @@ mod rare {
         the_loss_of_every_log_has_a_remedy(2, Expect): DamageLog(N1), WipeDisk(N0), Await(Finds(N1, RaftFault));
         a_new_fleet_is_not_behind_the_log_of_a_lost_one(2, Init):
             Await(Healthy) => 40, DamageLog(N0) => 5, WipeDisk(N1), Await(Finds(N0, RaftFault));
+        a_recovered_node_that_the_majority_has_evicted_is_reported_by_all(3, Init):
+            Partition(0b001) => 10, Evict(N0) => 3, Recover(N0) => 3, HealNetwork => 22, Await(Finds(N1, FleetSplit)),
+            Await(Finds(N2, FleetSplit));
         a_rejoin_ends_when_the_other_side_is_gone(2, Init):
             Kill(N1), WipeDisk(N0) => 3, InitAlone(N0), Await(Quorum(N0)), Start(1), Await(Finds(N0, FleetSplit)), Rejoin(N0) => 5,
             WipeDisk(N1);

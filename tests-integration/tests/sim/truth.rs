@@ -1,6 +1,7 @@
 //! Compares what nodes report and decide with the [facts](crate::facts). Invariant 4: truthful status.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use causeway_control::testing::sim;
 use causeway_control::{Fatal, StartError};
@@ -10,6 +11,9 @@ use causeway_proto::id::NodeId;
 use crate::clients::BOUND;
 use crate::process::{Exit, Process};
 use crate::world::{Checked, SETTLE_TIME, World, invariant};
+
+/// An evicted node gets time to exit before it is reported as a split, which takes up to three rounds of introductions.
+const EXIT_BOUND: Duration = Duration::from_secs(20);
 
 /// A fault, and the codes of which a status must have one.
 type Expected = (String, Vec<Code>);
@@ -96,8 +100,9 @@ impl World {
             let is_current = !sim::is_rebuilding(&by.handles) && !by.is_on_checkpoint();
             is_current && history(by) >= history(node) && by.replica().removed.contains(&node.id())
         };
+        let may_exit = self.operator.has_evicted(another.id()) && self.stable_for() < EXIT_BOUND;
         let is_split = ours.side?.fleet_id != theirs.side?.fleet_id || has_removed(&one, &another) || has_removed(&another, &one);
-        (is_split && self.can_connect(observer, other) && self.can_connect(other, observer))
+        (is_split && !may_exit && self.can_connect(observer, other) && self.can_connect(other, observer))
             .then(|| (format!("n{other} is on another side"), vec![Code::FleetSplit]))
     }
 
