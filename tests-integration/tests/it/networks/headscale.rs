@@ -119,14 +119,15 @@ fn install_test_of_two_headscale_servers_on_one_fleet() -> anyhow::Result<()> {
     let hosts = [network.client()?, network.client()?, network.client()?, network.client()?];
     network.hub().run_within(Duration::from_secs(400), async || {
         let tables = NETWORKS.map(|(name, port)| format!("{{ name = '{name}', verify_url = 'http://127.0.0.1:{port}/verify' }}"));
-        let (networks, bind) = (format!("admission.networks=[{}]", tables.join(",")), format!("--bind={}", netns::address(1)));
-        let arguments =
-            ["--regions=2", "--nodes-per-region=1", &bind, "--set=admission.default_network=false", "--set", &networks];
+        let arguments = ["--regions=2", "--nodes-per-region=1", &format!("--bind={}", netns::address(1))];
         let cluster = Cluster::start_with(&arguments.map(str::to_owned)).await?;
         let acme = Headscale::start(&program, &cluster, NETWORKS[0]).await?;
         let home = Headscale::start(&program, &cluster, NETWORKS[1]).await?;
 
         // Admission.
+        let policy = cluster.dir().join("policy.toml");
+        fs::write(&policy, format!("[admission]\ndefault_network = false\nnetworks = [{}]\n", tables.join(",")))?;
+        cluster.causeway_json("a-1", &["policy", "apply", &policy.display().to_string()]).await?;
         let (laptop, nas) = (acme.join(&cluster, &hosts[0], "laptop").await?, acme.join(&cluster, &hosts[1], "nas").await?);
         let (phone, _nas) = (home.join(&cluster, &hosts[2], "phone").await?, home.join(&cluster, &hosts[3], "nas").await?);
         let ping = ["ping", "--c=1", "--until-direct=false", "nas"];
