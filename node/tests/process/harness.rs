@@ -224,10 +224,10 @@ async fn try_get(address: &str, path: &str) -> std::io::Result<String> {
     Ok(answer)
 }
 
-/// Waits until a node that was short of descriptors answers again.
-pub(crate) async fn until_served(address: &str) {
+/// Waits for an answer that is `wanted`. A node that was short of descriptors may refuse connections until its backlog is empty.
+pub(crate) async fn until_served(address: &str, path: &str, wanted: impl Fn(&str) -> bool) {
     let served = async {
-        while !try_get(address, "/healthz").await.is_ok_and(|answer| answer.ends_with("ok\n")) {
+        while !try_get(address, path).await.is_ok_and(|answer| wanted(&answer)) {
             sleep(POLL).await;
         }
     };

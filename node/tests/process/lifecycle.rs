@@ -96,8 +96,9 @@ async fn without_descriptors_the_node_stands_and_serves_again_afterwards() {
     });
     refused.await.expect("a connection is accepted and closed");
     drop(crowd);
-    until_served(&plain).await;
-    node.until_metric("causeway_ingress_shed_connections_total", |shed| shed >= 1.0).await;
+    until_served(&plain, "/healthz", |answer| answer.ends_with("ok\n")).await;
+    let counts_shed = |line: &str| line.starts_with("causeway_ingress_shed_connections_total") && !line.ends_with(" 0");
+    until_served(node.metrics_address(), "/metrics", |answer| answer.lines().any(counts_shed)).await;
     node.stop().await;
 }
 
