@@ -15,6 +15,8 @@ struct Local<'a> {
     fleet_id: &'a str,
     /// The newest history that it has met.
     history: HistoryId,
+    /// That history began with a recovery that gave up the peer.
+    gave_up_peer: bool,
 }
 
 /// What this node's state says about a peer.
@@ -35,6 +37,8 @@ pub(super) enum Standing {
 pub(crate) enum Presented<'a> {
     /// Its fleet ID, which is empty if it is in no fleet.
     Fleet(&'a str),
+    /// The same, if its side ranks above this node's.
+    PrevailingFleet(&'a str),
     History(&'a History),
     /// It has evicted this node.
     Eviction,
@@ -59,14 +63,17 @@ pub(crate) enum Action {
 fn decide(local: Local<'_>, standing: Standing, presented: Presented<'_>) -> Action {
     let is_foreign = |fleet_id: &str| !local.fleet_id.is_empty() && !fleet_id.is_empty() && fleet_id != local.fleet_id;
     match (standing, presented) {
-        // It may be compromised, so nothing that it presents has an effect.
+        // Each side refuses the other, and only the one that recovered knows that there are two histories.
+        (Standing::Evicted, Presented::Eviction) if local.gave_up_peer => Action::Yield,
+        // It may be compromised, so nothing else that it presents has an effect.
         (Standing::Evicted, _) => Action::Report,
         (Standing::Member, Presented::Eviction) => Action::Exit,
         // The other side refuses all connections from this one, so it cannot learn of the recovery and stand down.
         (Standing::GivenUp, Presented::Eviction) => Action::Yield,
         (Standing::Stranger, Presented::Eviction) => Action::Report,
         (_, Presented::Fleet(fleet_id)) if is_foreign(fleet_id) => Action::Report,
-        (_, Presented::Fleet(_)) => Action::None,
+        (_, Presented::PrevailingFleet(fleet_id)) if is_foreign(fleet_id) => Action::Yield,
+        (_, Presented::Fleet(_) | Presented::PrevailingFleet(_)) => Action::None,
         (_, Presented::History(history)) if is_foreign(&history.fleet_id) => Action::Report,
         (_, Presented::History(history)) if history.id() <= local.history => Action::None,
         (_, Presented::History(history)) if history.has_lost(local.id) => Action::StandDown,
@@ -100,7 +107,8 @@ impl Fleet {
 
     /// Decides about what `peer` presents, and changes history or stops the process accordingly. The caller records a split.
     pub(crate) fn encounter(&self, peer: NodeId, presented: Presented<'_>) -> Action {
-        let local = Local { id: self.own.id(), fleet_id: &self.fleet_id(), history: self.consensus.newest_history().id() };
+        let newest = self.consensus.newest_history();
+        let local = Local { id: self.own.id(), fleet_id: &self.fleet_id(), history: newest.id(), gave_up_peer: newest.has_lost(peer) };
         let action = decide(local, self.standing_of(peer), presented);
         match (action, presented) {
             (Action::Exit, _) => self.fatal.raise(Fatal::Evicted),
@@ -132,6 +140,8 @@ mod tests {
             ("f", Presented::Fleet("f"), [None; 3]),
             ("f", Presented::Fleet(""), [None; 3]),
             ("f", Presented::Fleet("g"), [Report; 3]),
+            ("f", Presented::PrevailingFleet("f"), [None; 3]),
+            ("f", Presented::PrevailingFleet("g"), [Yield; 3]),
             ("f", Presented::History(&older), [None; 3]),
             ("f", Presented::History(&newer), [Follow; 3]),
             ("f", Presented::History(&without_us), [StandDown; 3]),
@@ -141,7 +151,7 @@ mod tests {
             ("", Presented::History(&without_us), [StandDown; 3]),
         ];
         for (fleet_id, presented, expected) in table {
-            let action = |standing| decide(Local { id: NodeId(1), fleet_id, history: (2, 7) }, standing, presented);
+            let action = |standing| decide(Local { id: NodeId(1), fleet_id, history: (2, 7), gave_up_peer: false }, standing, presented);
             assert_eq!([Standing::Member, Standing::Stranger, Standing::GivenUp].map(action), expected, "{presented:?}");
             assert_eq!(action(Standing::Evicted), Report, "{presented:?}");
         }

@@ -33,7 +33,8 @@ pub(super) enum Rift {
     EvictedThere {
         yields: bool,
     },
-    EvictedMutually,
+    EvictedMutually {
+ yields: bool },
     /// It is evicted by name, and keeps running.
     EvictedHere,
     /// It has begun a recovery that gave up this node.
@@ -78,7 +79,7 @@ impl Rival {
             ),
             Rift::EvictedThere { .. } => rejoin("has evicted this node", own),
             Rift::EvictedHere => rejoin("is evicted, but still runs", name),
-            Rift::EvictedMutually => {
+            Rift::EvictedMutually { .. } => {
                 format!("{name} and this node have evicted each other. Choose a side, and run {REJOIN} on each node of the other")
             }
             Rift::Recovered => given_up(own),
@@ -126,14 +127,17 @@ impl Fleet {
     pub(super) fn sight(&self, theirs: &v1::Introduction) -> bool {
         let Some(record) = &theirs.record else { return self.is_of_ours(&theirs.fleet_id) };
         let node = NodeId(record.node_id);
-        if self.encounter(node, Presented::Fleet(&theirs.fleet_id)) == Action::None {
+        let rank = |side: &v1::Introduction| (side.generation, side.members, side.fleet_id.clone());
+        let prevails = !self.is_of_ours(&theirs.fleet_id) && rank(theirs) > rank(&self.introduction());
+        let presented = if prevails { Presented::PrevailingFleet } else { Presented::Fleet };
+        let action = self.encounter(node, presented(&theirs.fleet_id));
+        if action == Action::None {
             self.sightings.record(&record.mesh_addr, None, now());
             return true;
         }
         self.directory.forget(node);
         if !self.is_of_ours(&theirs.fleet_id) && crate::raft::fleet_state::check_record(record).is_ok() {
-            let rank = |side: &v1::Introduction| (side.generation, side.members, side.fleet_id.clone());
-            let rift = Rift::OtherFleet { prevails: rank(theirs) > rank(&self.introduction()) };
+            let rift = Rift::OtherFleet { prevails: action == Action::Yield };
             self.sightings.record(&record.mesh_addr, Some(Rival { rift, name: format!("node `{}`", record.name) }), now());
         }
         false
@@ -144,7 +148,7 @@ impl Fleet {
         let (node, rift) = match *error {
             DialError::EvictedBy(node) => match self.encounter(node, Presented::Eviction) {
                 Action::Exit => return,
-                _ if self.standing_of(node) == Standing::Evicted => (node, Rift::EvictedMutually),
+                action if self.standing_of(node) == Standing::Evicted => (node, Rift::EvictedMutually { yields: action == Action::Yield }),
                 action => (node, Rift::EvictedThere { yields: action == Action::Yield }),
             },
             DialError::Evicted(node) => (node, Rift::EvictedHere),
@@ -185,8 +189,10 @@ impl Fleet {
 
     /// The split because of which this side must not accept changes, if there is one.
     pub(super) fn frozen_by_split(&self) -> Option<String> {
-        let freezes = |rival: &Rival| {
-            matches!(rival.rift, Rift::Recovered | Rift::LeaderBehind | Rift::MemberAhead | Rift::EvictedThere { yields: true })
+        let freezes = |rival: &Rival| match rival.rift {
+            Rift::Recovered | Rift::LeaderBehind | Rift::MemberAhead => true,
+            Rift::OtherFleet { prevails: yields } | Rift::EvictedThere { yields } | Rift::EvictedMutually { yields } => yields,
+            Rift::EvictedHere | Rift::GivenUp => false,
         };
         self.rivals().into_iter().find(freezes).map(|rival| rival.describe(&self.name_of(self.own.id())))
     }

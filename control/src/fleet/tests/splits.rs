@@ -121,6 +121,8 @@ async fn two_fleets_with_one_mesh_key_both_advise_joining_the_recovered_one() {
     for node in [&rebuilt, &survivor] {
         assert_advises(node, "node rejoin", "a1").await;
     }
+    assert_frozen(&rebuilt).await;
+    set_derp_map(std::slice::from_ref(&survivor), settings(77)).await;
     let nodes = [rejoin(&fleet, rebuilt).await, survivor];
     all_healthy(&nodes).await;
     eventually("one map", async || nodes.iter().all(|node| mapped(node) == ["a1", "b1"])).await;
@@ -223,6 +225,8 @@ async fn an_evicted_seed_that_refuses_a_member_neither_stops_nor_freezes_it() {
     let nodes = [fleet.restart(member).await, evicted];
     assert!(nodes[0].finds(Code::FleetSplit).await.contains("evicted each other"));
     set_derp_map(&nodes[..1], settings(77)).await;
+    nodes[1].finds(Code::FleetSplit).await;
+    assert_frozen(&nodes[1]).await;
     assert_eq!(*nodes[0].handles.fatal.borrow(), None);
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
