@@ -7,7 +7,7 @@ mod quorum;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use causeway_proto::checks::{Finding, Severity};
+use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::{NodeId, RegionId};
 use causeway_proto::presence::KeySpace;
 use causeway_proto::time::whole_ms;
@@ -154,6 +154,15 @@ impl Status {
             .filter(|(_, verdict)| matches!(verdict.service, Service::Broken | Service::Doubtful))
             .map(|(node, _)| node)
             .collect()
+    }
+
+    /// Whether the fleet has several relays, and all that run refuse clients for this reason.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_shared_refusal(&self, code: Code) -> bool {
+        let mut relays = self.fleet.evidence();
+        relays.retain(|node| !node.is_stun_only && node.reach > Reach::Down);
+        relays.len() > 1 && relays.iter().all(|node| node.refusals.iter().any(|refusal| refusal.code == code))
     }
 
     fn summary(&self, node: &NodeEntry, seen: &Seen, owner: Option<&OwnerStatus>, verdict: &Verdict) -> v1::NodeSummary {

@@ -108,7 +108,8 @@ impl Fleet {
     /// Decides about what `peer` presents, and changes history or stops the process accordingly. The caller records a split.
     pub(crate) fn encounter(&self, peer: NodeId, presented: Presented<'_>) -> Action {
         let newest = self.consensus.newest_history();
-        let local = Local { id: self.own.id(), fleet_id: &self.fleet_id(), history: newest.id(), gave_up_peer: newest.has_lost(peer) };
+        let local =
+            Local { id: self.own.id(), fleet_id: &self.fleet_id(), history: newest.id(), gave_up_peer: newest.has_lost(peer) };
         let action = decide(local, self.standing_of(peer), presented);
         match (action, presented) {
             (Action::Exit, _) => self.fatal.raise(Fatal::Evicted),
@@ -151,7 +152,8 @@ mod tests {
             ("", Presented::History(&without_us), [StandDown; 3]),
         ];
         for (fleet_id, presented, expected) in table {
-            let action = |standing| decide(Local { id: NodeId(1), fleet_id, history: (2, 7), gave_up_peer: false }, standing, presented);
+            let action =
+                |standing| decide(Local { id: NodeId(1), fleet_id, history: (2, 7), gave_up_peer: false }, standing, presented);
             assert_eq!([Standing::Member, Standing::Stranger, Standing::GivenUp].map(action), expected, "{presented:?}");
             assert_eq!(action(Standing::Evicted), Report, "{presented:?}");
         }

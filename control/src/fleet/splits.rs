@@ -34,7 +34,8 @@ pub(super) enum Rift {
         yields: bool,
     },
     EvictedMutually {
- yields: bool },
+        yields: bool,
+    },
     /// It is evicted by name, and keeps running.
     EvictedHere,
     /// It has begun a recovery that gave up this node.
@@ -148,7 +149,9 @@ impl Fleet {
         let (node, rift) = match *error {
             DialError::EvictedBy(node) => match self.encounter(node, Presented::Eviction) {
                 Action::Exit => return,
-                action if self.standing_of(node) == Standing::Evicted => (node, Rift::EvictedMutually { yields: action == Action::Yield }),
+                action if self.standing_of(node) == Standing::Evicted => {
+                    (node, Rift::EvictedMutually { yields: action == Action::Yield })
+                }
                 action => (node, Rift::EvictedThere { yields: action == Action::Yield }),
             },
             DialError::Evicted(node) => (node, Rift::EvictedHere),

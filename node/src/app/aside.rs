@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use causeway_control::{Published, UsabilityBoard};
+use causeway_control::{Handles, Published, Status, UsabilityBoard};
 use causeway_proto::checks::{Code, Finding};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -21,6 +21,7 @@ const LOOK_PERIOD: Duration = Duration::from_millis(500);
 pub(super) struct StepAside {
     health: Health,
     board: Arc<UsabilityBoard>,
+    status: Status,
     gate: Arc<Gate>,
     published: watch::Receiver<Published>,
     /// As last reported.
@@ -30,18 +31,14 @@ pub(super) struct StepAside {
 
 impl StepAside {
     /// Looks for the first time: before anybody is served.
-    pub(super) fn new(
-        health: Health,
-        board: Arc<UsabilityBoard>,
-        gate: Arc<Gate>,
-        published: watch::Receiver<Published>,
-    ) -> Self {
+    pub(super) fn new(health: Health, control: &Handles, gate: Arc<Gate>, published: watch::Receiver<Published>) -> Self {
         let door = Arc::clone(&gate);
         health.add(Cause::Door, move || {
             let is_open = door.is_for_clients() && door.is_listening();
             if is_open { Vec::new() } else { vec!["the DERP listener is not open yet".to_owned()] }
         });
-        let mut this = Self { health, board, gate, published, faults: Vec::new(), warnings: Vec::new() };
+        let (board, status) = (Arc::clone(&control.usability), control.status.clone());
+        let mut this = Self { health, board, status, gate, published, faults: Vec::new(), warnings: Vec::new() };
         this.look();
         this
     }
@@ -79,6 +76,8 @@ impl StepAside {
         }
         (self.faults, self.warnings) = (faults, [warnings, self.health.doubt_findings()].concat());
         self.board.report(self.faults.clone(), self.warnings.clone(), self.published.borrow().clone());
+        let is_shared = !self.faults.is_empty() && self.status.is_shared_refusal(Code::CertificateUnusable);
+        self.health.set_certificate_fault_shared(is_shared);
     }
 }
 

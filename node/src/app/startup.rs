@@ -115,8 +115,8 @@ impl Startup<'_> {
     pub(super) async fn run(self, listeners: Listeners, reload: ReloadHandle) -> anyhow::Result<Node> {
         let core = self.core(&listeners.bound).await?;
         let mut context = self.context(&core, self.site(&core, &listeners.bound))?;
-        let usability = Arc::clone(&core.control.usability);
-        let step_aside = StepAside::new(core.health.clone(), usability, Arc::clone(&context.gate), context.published.subscribe());
+        let step_aside =
+            StepAside::new(core.health.clone(), &core.control, Arc::clone(&context.gate), context.published.subscribe());
         let listing = Listing::new(addresses(self.config, &listeners), context.published.subscribe());
 
         // The operator socket can fail to bind, so it comes before the first client.

@@ -196,17 +196,22 @@ async fn behind_a_balancer_clients_land_anywhere_and_are_reached() -> anyhow::Re
     cluster.finish(&["a-1", "b-1", "b-2"], &Expected::default()).await
 }
 
+/// Restarts a node with an expired certificate.
+pub(crate) async fn expire_certificate(cluster: &Cluster, node: &str) -> anyhow::Result<()> {
+    let mut expired = rcgen::CertificateParams::new(vec![format!("{node}.causeway.test")])?;
+    (expired.not_before, expired.not_after) = (rcgen::date_time_ymd(2000, 1, 1), rcgen::date_time_ymd(2001, 1, 1));
+    let key = rcgen::KeyPair::generate()?;
+    cluster.stop(node).await?;
+    std::fs::write(cluster.node_dir(node).join("cert.pem"), expired.self_signed(&key)?.pem())?;
+    std::fs::write(cluster.node_dir(node).join("key.pem"), key.serialize_pem())?;
+    cluster.start_node(node).await
+}
+
 /// A node whose certificate has expired steps aside, and comes back with a good one.
 async fn check_stepping_aside(cluster: &Cluster, original: &Arc<DerpMap>) -> anyhow::Result<()> {
     let files = ["cert.pem", "key.pem"].map(|file| cluster.node_dir("b-1").join(file));
     let good = [std::fs::read(&files[0])?, std::fs::read(&files[1])?];
-    let mut expired = rcgen::CertificateParams::new(vec!["b-1.causeway.test".to_owned()])?;
-    (expired.not_before, expired.not_after) = (rcgen::date_time_ymd(2000, 1, 1), rcgen::date_time_ymd(2001, 1, 1));
-    let key = rcgen::KeyPair::generate()?;
-    cluster.stop("b-1").await?;
-    std::fs::write(&files[0], expired.self_signed(&key)?.pem())?;
-    std::fs::write(&files[1], key.serialize_pem())?;
-    cluster.start_node("b-1").await?;
+    expire_certificate(cluster, "b-1").await?;
     // Whoever has the map of before meets a refusal, and goes on.
     let client = TestClient::connect_region(cluster, original, B, NodePrivate::generate()).await?;
     assert_eq!(client.node(), "b-2");

@@ -8,11 +8,12 @@ use causeway_rpc::wire::v1::{ClusterStatus, NodeSummary, Verdict};
 use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, PROBES, wait_for};
 use causeway_tests_integration::logs::Expected;
+use causeway_tests_integration::metrics::http_status;
 use causeway_tests_integration::ports;
 use causeway_tests_integration::proxy::MeshProxies;
 use tokio::process::Command;
 
-use crate::derpmap::{apply, wait_shown};
+use crate::derpmap::{apply, expire_certificate, wait_shown};
 use crate::prober::{restart_with, status};
 use crate::rollout::other_build;
 
@@ -151,4 +152,20 @@ async fn a_bad_rollout_stops_at_the_first_node_which_leaves_the_map_until_it_is_
     wait_verdicts(&cluster, &[Verdict::Verified; 3], &[]).await?;
     wait_shown(&cluster, &nodes, "901: a-1 a-2 a-3").await?;
     cluster.finish(&nodes, &Expected::default()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expiry_that_all_nodes_share_fails_the_status_but_not_servingz() -> anyhow::Result<()> {
+    let cluster = Cluster::start(2, 1, &[]).await?;
+    let answers = async |node: &str, code: u16| {
+        let url = cluster.node(node).listeners.metrics.replace("/metrics", "/servingz");
+        wait_for(&format!("{code} from {url}"), DEADLINE, async || Ok((http_status(&url).await?.0 == code).then_some(()))).await
+    };
+    expire_certificate(&cluster, "b-1").await?;
+    answers("b-1", 503).await?;
+    expire_certificate(&cluster, "a-1").await?;
+    answers("a-1", 200).await?;
+    answers("b-1", 200).await?;
+    ensure!(!status(&cluster).await?.healthy);
+    wait_shown(&cluster, &["a-1", "b-1"], "901: a-1 | 902: b-1").await.map(drop)
 }

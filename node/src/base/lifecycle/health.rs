@@ -1,6 +1,7 @@
 //! Whether this node is ready for traffic, and if not, why, in sentences, and what that means for clients.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use causeway_proto::checks::{Code, Finding};
 use parking_lot::RwLock;
@@ -65,6 +66,7 @@ pub struct Health {
     conditions: Arc<RwLock<Vec<(Cause, Condition)>>>,
     warnings: Arc<RwLock<Vec<Check>>>,
     standby: Arc<RwLock<Option<&'static str>>>,
+    is_certificate_fault_shared: Arc<AtomicBool>,
 }
 
 impl std::fmt::Debug for Health {
@@ -135,8 +137,16 @@ impl Health {
         self.reasons_or_closed_listener(|cause| cause != Cause::Door)
     }
 
-    /// Why the node refuses new clients; empty if it accepts them.
+    /// Records whether this node has peers, and neither it nor any of them has a usable certificate.
+    pub(crate) fn set_certificate_fault_shared(&self, is_shared: bool) {
+        self.is_certificate_fault_shared.store(is_shared, Ordering::Relaxed);
+    }
+
+    /// Why a load balancer should prefer other nodes. A fault that all of them share is no reason.
     pub(crate) fn not_serving_because(&self) -> Vec<String> {
+        if self.is_certificate_fault_shared.load(Ordering::Relaxed) {
+            return self.reasons(|cause| cause.keeps_clients_out() && cause != Cause::Certificate);
+        }
         self.reasons_or_closed_listener(Cause::keeps_clients_out)
     }
 
