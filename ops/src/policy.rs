@@ -161,12 +161,6 @@ impl Document {
     }
 }
 
-/// The `id` of the network called `name` in a policy.
-pub(crate) fn network_id(content: &Content, name: &str) -> Option<String> {
-    let mut toml = content.toml.parse().ok()?;
-    named_networks(&mut toml).into_iter().find(|network| text_of(&**network, "name") == name).map(|network| id_of(network))
-}
-
 /// The tables of the named networks, in either of TOML's notations.
 fn named_networks(toml: &mut DocumentMut) -> Vec<&mut dyn TableLike> {
     match admission(toml).and_then(|table| table.get_mut("networks")) {

@@ -25,6 +25,7 @@ impl TunnelsService {
             enabled: settings.enabled,
             invitations: settings.invitations.into_keys().collect(),
             relay_digest: digest.map(|digest| digest.to_string()).unwrap_or_default(),
+            network_ids: self.0.registry.networks().all().iter().map(|network| (network.name(), network.key.clone())).collect(),
         })
     }
 }

@@ -39,7 +39,7 @@ pub(crate) async fn run(command: FleetTunnelCommand, settings: &Settings, output
     let operator = &mut settings.open().await?;
     let (status, done) = match command {
         FleetTunnelCommand::Invite { name, network, relay } => {
-            let name = if network == DEFAULT_NETWORK { name } else { in_network(operator, &network, &name).await };
+            let name = if network == DEFAULT_NETWORK { name } else { in_network(&operator.tunnels().await?, &network, &name) };
             return invite(operator, name, relay, settings.timeout, output).await;
         }
         FleetTunnelCommand::Status => (operator.tunnels().await?, None),
@@ -52,10 +52,9 @@ pub(crate) async fn run(command: FleetTunnelCommand, settings: &Settings, output
             (operator.change_tunnels(Action::Enabled(false)).await?, Some("tunnels are disabled".to_owned()))
         }
         FleetTunnelCommand::Revoke { name } => {
+            let status = operator.tunnels().await?;
             let name = match name.split_once('/') {
-                Some((network, user)) if !operator.tunnels().await?.invitations.contains(&name) => {
-                    in_network(operator, network, user).await
-                }
+                Some((network, user)) if !status.invitations.contains(&name) => in_network(&status, network, user),
                 _ => name,
             };
             let done = format!("the invitation {name} is revoked");
@@ -69,9 +68,8 @@ pub(crate) async fn run(command: FleetTunnelCommand, settings: &Settings, output
 }
 
 /// The name of a user's invitation. It has the network's `id`, so that it follows a rename.
-async fn in_network(operator: &Operator, network: &str, user: &str) -> String {
-    let id = operator.policy(false).await.ok().and_then(|revision| crate::policy::network_id(&revision.content?, network));
-    format!("{}/{user}", id.as_deref().unwrap_or(network))
+fn in_network(status: &TunnelStatus, network: &str, user: &str) -> String {
+    format!("{}/{user}", status.network_ids.get(network).map_or(network, String::as_str))
 }
 
 async fn invite(
