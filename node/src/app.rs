@@ -131,12 +131,12 @@ async fn live<H: Host>(
         Listeners::bind(if may_have_policy { &closed } else { &config }, &source.file, mesh_port, host.derp_listener())?;
     let (reload, mut reloads) = ReloadHandle::new();
     let mut node = Startup { config: &config, file: &source.file, runtimes, tasks, metrics }.run(listeners, reload).await?;
-    let mut rules = node.policy.subscribe();
     let mut reloader = Reloader {
         source,
         doors: Arc::clone(&node.doors),
         config,
         policy: Arc::clone(&node.policy),
+        rules: node.policy.subscribe(),
         was_open: false,
         networks: node.networks.clone(),
         certificate: Arc::clone(&node.certificate),
@@ -168,7 +168,7 @@ async fn live<H: Host>(
                 node.serving.ready.listeners = node.listing.now();
                 host.listeners_changed(&node.serving.ready)?;
             }
-            Ok(()) = rules.changed() => reloader.apply_rules(),
+            Ok(()) = reloader.rules.changed() => reloader.apply_rules(),
             () = &mut restored => {
                 tracing::info!("restored keys from a backup; they take effect with a restart");
                 if host.restarting() {

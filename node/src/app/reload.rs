@@ -5,11 +5,12 @@ pub(crate) mod metrics;
 use std::sync::Arc;
 
 use causeway_control::{Admin, MeshKeys};
+use tokio::sync::watch;
 
 use super::config::{Config, Source};
 use super::doors::OpenDoors;
 use crate::admin::operator::{NetworksService, Reloaded};
-use crate::admin::policy::{Enforcer, Rules};
+use crate::admin::policy::{Enforced, Enforcer, Rules};
 use crate::base::telemetry::logs::LogFilter;
 use crate::server::certificates::ServerCertificate;
 use metrics::ConfigMetrics;
@@ -21,6 +22,8 @@ pub(super) struct Reloader {
     /// Of `source`, without the fleet's policy.
     pub(super) config: Config,
     pub(super) policy: Arc<Enforcer>,
+    /// Changes when `policy` has rules that [`Self::apply_rules`] has not passed on.
+    pub(super) rules: watch::Receiver<Arc<Enforced>>,
     pub(super) was_open: bool,
     pub(super) networks: NetworksService,
     pub(super) certificate: Arc<ServerCertificate>,
@@ -64,7 +67,6 @@ impl Reloader {
 
     fn take_up(&mut self, config: Config, changed: &[String]) {
         self.admin.describe_region(&config.region.name, config.region.latitude, config.region.longitude);
-        // Otherwise no client needs a recheck.
         if changed.iter().any(|field| field.starts_with("admission.") || field.starts_with("limits.")) {
             self.policy.set_local(config.local(&self.source.file));
         }
@@ -77,7 +79,7 @@ impl Reloader {
 
     /// Passes the configuration, with the rules in force, to the protocols and the usage records.
     pub(super) fn apply_rules(&mut self) {
-        let Rules { admission, limits } = self.policy.enforced().rules.clone();
+        let Rules { admission, limits } = self.rules.borrow_and_update().rules.clone();
         self.networks.usage.reload(&limits);
         self.networks.pushed.load(self.networks.registry.networks());
         self.doors.reload(&Config { admission, limits, ..self.config.clone() }, &self.source.file);

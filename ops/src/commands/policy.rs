@@ -73,6 +73,11 @@ pub(crate) async fn run(command: PolicyCommand, settings: &Settings, output: &mu
     for Missing { node, why } in &missing {
         note(&format!("warning: {node} has not confirmed revision {revision} ({why}), and keeps its rules until it catches up"));
     }
+    if in_force.is_empty() {
+        return Err(
+            anyhow!("revision {revision} is committed, but no node has confirmed it: see `causeway cluster status`").into()
+        );
+    }
     let text = format!(
         "revision {revision} is in force on {} of {} nodes: {}",
         in_force.len(),

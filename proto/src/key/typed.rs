@@ -88,8 +88,10 @@ fn is_beside(c: char) -> bool {
         || matches!(c, '\u{ab}' | '\u{bb}' | '\u{2018}'..='\u{201f}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' | '\u{ad}')
 }
 
+/// `prefix` ends with a colon.
 fn contains(text: &str, prefix: &str) -> bool {
-    text.as_bytes().windows(prefix.len()).any(|part| part.eq_ignore_ascii_case(prefix.as_bytes()))
+    let mut candidates = text.match_indices(':').filter_map(|(at, _)| text.get((at + 1).checked_sub(prefix.len())?..=at));
+    candidates.any(|candidate| candidate.eq_ignore_ascii_case(prefix))
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 
 use super::fanout::OtherNodes;
 use super::usage::Usage;
@@ -36,6 +37,8 @@ pub(crate) use peers::{PolicySyncService, sync_client};
 const TICK: Duration = Duration::from_secs(1);
 /// Every so many ticks, what has failed is tried again.
 const RETRY_TICKS: u32 = 5;
+/// How long a previewed draft is kept for its commit.
+const DRAFT_LIFETIME: Duration = Duration::from_secs(120);
 
 /// What a node enforces, and why.
 #[derive(Clone, Debug)]
@@ -104,6 +107,8 @@ pub(crate) struct Enforcer {
     enforced: watch::Sender<Arc<Enforced>>,
     /// Held from reading `enforced` until it is replaced.
     changing: Mutex<()>,
+    /// The last draft that was interpreted under `enforced`, and when. It saves parsing the key lists again.
+    draft: Mutex<Option<(Instant, Enforced)>>,
     faults: Mutex<Faults>,
 }
 
@@ -134,6 +139,7 @@ impl Enforcer {
             clients: Arc::clone(clients),
             enforced: watch::Sender::new(Arc::new(enforced)),
             changing: Mutex::default(),
+            draft: Mutex::default(),
             faults: Mutex::default(),
         });
         enforcer.take_successor();
@@ -156,8 +162,22 @@ impl Enforcer {
 
     fn enforce(&self, new: Enforced) {
         self.admission.set(&new.rules.admission);
-        self.enforced.send_replace(Arc::new(new));
+        self.publish(new);
         self.admission.approvals.announce();
+    }
+
+    fn publish(&self, new: Enforced) {
+        *self.draft.lock() = None;
+        self.enforced.send_replace(Arc::new(new));
+    }
+
+    /// What this node would enforce under `revision`. Blocks. The caller holds `changing`.
+    fn prepare(&self, revision: Revision) -> Result<Enforced, String> {
+        let draft = self.draft.lock().take_if(|(_, draft)| draft.revision.content == revision.content);
+        match draft {
+            Some((_, draft)) => Ok(Enforced { revision, ..draft }),
+            None => Enforced::new(revision, self.enforced().local.clone()),
+        }
     }
 
     /// Applies a change of the node's own file. Blocks.
@@ -167,7 +187,17 @@ impl Enforcer {
         let is_edited =
             local.section.identifies_clients() && (old.is_edited || !local.section.has_sources_of(&old.local.section));
         let new = old.lost.clone().map_or_else(|| Enforced::new(old.revision.clone(), local.clone()), Err);
-        self.enforce(Enforced { is_edited, ..new.unwrap_or_else(|why| Enforced::lost(why, local)) });
+        let mut new = Enforced { is_edited, ..new.unwrap_or_else(|why| Enforced::lost(why, local)) };
+        if new.local.section.overridable_lists().eq(old.local.section.overridable_lists()) {
+            new.list_stamps.clone_from(&old.list_stamps);
+        }
+        if (&new.local.section, &new.lost) == (&old.local.section, &old.lost) {
+            // Only limits have changed, so no client needs a recheck.
+            (new.local.rules.admission, new.rules.admission) = (old.local.rules.admission.clone(), old.rules.admission.clone());
+            self.publish(new);
+        } else {
+            self.enforce(new);
+        }
     }
 
     /// Enforces the committed revision, if it is due. Blocks.
@@ -175,7 +205,7 @@ impl Enforcer {
         let _changing = self.changing.lock();
         let old = self.enforced();
         let Some(id) = self.store.successor(&old.revision) else { return };
-        let new = self.store.committed(0).and_then(|revision| Enforced::new(revision, old.local.clone()));
+        let new = self.store.committed(0).and_then(|revision| self.prepare(revision));
         self.faults.lock().rejected = new.as_ref().err().map(|why| (id, why.clone()));
         match new {
             Ok(new) => {
@@ -215,6 +245,7 @@ impl Enforcer {
             if is_retry && self.enforced().rules.admission.unusable_files().count() > 0 {
                 self.blocking(Self::retry_files).await;
             }
+            self.draft.lock().take_if(|(at, _)| at.elapsed() > DRAFT_LIFETIME);
             tokio::select! {
                 () = self.store.changed_from(number) => {}
                 () = self.status.tick(TICK) => {}
@@ -241,13 +272,19 @@ impl Enforcer {
     }
 
     /// What this node would enforce under `content`, or why that is invalid.
-    pub(crate) async fn interpret(&self, content: Content) -> Result<Enforced, String> {
-        let (revision, local) = (Revision { content: Some(content), ..Revision::default() }, self.enforced().local.clone());
-        spawn_blocking(|| Enforced::new(revision, local)).await.map_err(|error| error.to_string())?
+    pub(crate) async fn interpret(self: &Arc<Self>, content: Content) -> Result<Enforced, String> {
+        let this = Arc::clone(self);
+        let interpret = move || {
+            let _changing = this.changing.lock();
+            let draft = this.prepare(Revision { content: Some(content), ..Revision::default() })?;
+            *this.draft.lock() = Some((Instant::now(), draft.clone()));
+            Ok(draft)
+        };
+        spawn_blocking(interpret).await.map_err(|error| error.to_string())?
     }
 
     /// What `content` would do to this node and its clients.
-    pub(crate) async fn preview(&self, content: Content) -> Effect {
+    pub(crate) async fn preview(self: &Arc<Self>, content: Content) -> Effect {
         let node = self.enforced().local.name.clone();
         match self.interpret(content).await {
             Ok(new) => {

@@ -324,7 +324,6 @@ impl Store {
     pub(super) fn rename(&self, names: &Names, now_us: u64) -> Result<()> {
         self.edit_records(now_us, |(_, network), record| {
             let Some((network, by_id)) = names.0.get(&network) else { return };
-            record.network.clone_from(&network.key);
             match (record.key().and_then(|key| network.machine(&key)), by_id.get(&*record.machine_id)) {
                 (None, Some(name)) => record.set_machine(name, now_us),
                 (machine, _) => record.name(machine, now_us),
