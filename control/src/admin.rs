@@ -3,6 +3,7 @@
 mod backup;
 mod derp_map;
 pub(crate) mod policy;
+mod tokens;
 mod tunnels;
 
 use std::sync::Arc;

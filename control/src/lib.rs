@@ -67,6 +67,8 @@ pub use config::{Config, Deps, RaftProfile, Tracing, WallClock};
 pub use derpmap::build::{balancer_entry, entry as derp_map_entry};
 pub use discovery::{NodeEntry, NodeSet, Seeds};
 pub use error::{AdminError, Fatal, StartError};
+#[doc(hidden)]
+pub use fleet::clocks::OFFSET_MAX_US as CLOCK_OFFSET_MAX_US;
 pub use fleet::{MeshKeys, Secret, Secrets};
 #[doc(hidden)]
 pub use fleet::{TunnelSettings, TunnelWatch};

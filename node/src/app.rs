@@ -9,6 +9,7 @@ mod doors;
 mod drain;
 mod dual_stack;
 mod enrol;
+mod growth;
 pub(crate) mod host;
 mod limits;
 mod listeners;

@@ -1,8 +1,8 @@
-//! Seals the fleet's policy and tunnel settings for a backup, and commits them again from one.
+//! Seals the fleet's policy, tunnel settings and link tokens for a backup, and commits them again from one.
 
 use causeway_proto::id::NodeId;
 use causeway_proto::key::MeshKey;
-use causeway_rpc::policy::{POLICY_ITEM, TUNNELS_ITEM};
+use causeway_rpc::policy::{LINKS_ITEM, POLICY_ITEM, TUNNELS_ITEM};
 use causeway_rpc::wire::backup::{Exported, Item, Records, Restoration};
 use causeway_rpc::wire::policy::{Content, Draft, Missing};
 use causeway_rpc::wire::v1;
@@ -52,9 +52,14 @@ impl Fleet {
                 None => missing.push(format!("the relay key {} was sealed with another mesh key", secret.name)),
             }
         }
-        records.extend(secrets.into_iter().filter(is_tunnel_record));
-        if !records.is_empty() {
-            items.push(self.seal_item(TUNNELS_ITEM, "", &Records { records }.encode_to_vec()));
+        records.extend(secrets.iter().filter(|secret| is_tunnel_record(secret)).cloned());
+        // A restored join token would regain its uses.
+        let links = secrets.into_iter().filter_map(|secret| {
+            let token = self.open_token(&secret).filter(|token| !token.network.is_empty())?;
+            Some(v1::Secret { sealed: token.encode_to_vec().into(), ..secret })
+        });
+        for (kind, records) in [(TUNNELS_ITEM, records), (LINKS_ITEM, links.collect())] {
+            items.extend((!records.is_empty()).then(|| self.seal_item(kind, "", &Records { records }.encode_to_vec())));
         }
         let missing = missing.into_iter().map(|why| Missing { node: String::new(), why }).collect();
         Exported { items, missing, ..Exported::default() }
@@ -70,7 +75,7 @@ impl Fleet {
                     let content = Some(Content::decode(&value[..]).map_err(|_| invalid())?);
                     self.commit_policy(&Draft { base: self.policy_number(), content }).await?
                 }
-                TUNNELS_ITEM => self.commit_records(Records::decode(&value[..]).map_err(|_| invalid())?).await?,
+                TUNNELS_ITEM | LINKS_ITEM => self.commit_records(Records::decode(&value[..]).map_err(|_| invalid())?).await?,
                 _ => return Err(invalid()),
             };
             if matches!(proposed, Proposed::NotLeader(_)) {

@@ -12,13 +12,14 @@ use causeway_rpc::policy::REPLICATION_TIMEOUT;
 use causeway_rpc::quorum::Tally;
 use causeway_rpc::wire::backup::Restoration;
 use causeway_rpc::wire::policy::Draft;
+use causeway_rpc::wire::tokens::TokenChange;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::change_request::Change;
 use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use tonic::Code;
 
 use super::orders::Order;
-use super::{Fleet, PROPOSE_TIMEOUT, choose_voters, majority_without, within};
+use super::{Fleet, PROPOSE_TIMEOUT, choose_voters, majority_without, tokens, within};
 use crate::error::AdminError;
 use crate::level::Feature;
 use crate::peers::ChannelUse;
@@ -46,6 +47,7 @@ enum Means {
     /// By a series of commands.
     Policy(Draft),
     Restore(Restoration),
+    Tokens(TokenChange),
 }
 
 fn means(change: Change) -> Means {
@@ -53,6 +55,7 @@ fn means(change: Change) -> Means {
         Change::Voters(voters) => return Means::Members(voters.node_ids.into_iter().map(NodeId).collect()),
         Change::Policy(draft) => return Means::Policy(draft),
         Change::Restore(restoration) => return Means::Restore(restoration),
+        Change::Tokens(change) => return Means::Tokens(change),
         Change::EvictNode(node_id) | Change::EvictAtAnyCost(node_id) => {
             Kind::EvictNode(v1::EvictNode { node_id, given_up: false })
         }
@@ -69,6 +72,7 @@ fn means(change: Change) -> Means {
 pub(super) fn is_for_voters(change: &Change, from: NodeId) -> bool {
     match change {
         Change::FirstSecret(_) => false,
+        Change::Tokens(change) => !tokens::is_redemption(change),
         Change::Lease(lease) => lease.node_id != from.0,
         _ => true,
     }
@@ -97,6 +101,7 @@ impl Fleet {
             Change::Lease(lease) => format!("grant a maintenance lease to {}: {}", name(&lease.node_id), lease.why),
             Change::Policy(draft) => format!("replace revision {} of the policy", draft.base),
             Change::Restore(_) => "restore a backup".to_owned(),
+            Change::Tokens(_) => "create, use or revoke a token".to_owned(),
         }
     }
 
@@ -109,6 +114,7 @@ impl Fleet {
         let level = match means(change.clone()) {
             Means::Command(command) => self.level_needed(&command),
             Means::Policy(_) => Feature::Policy.level(),
+            Means::Tokens(_) => Feature::Secrets.level(),
             Means::Members(_) | Means::Restore(_) => self.level(),
         };
         self.check_all_know(level).map_err(|error| AdminError::Unavailable(error.to_string()))?;
@@ -137,7 +143,10 @@ impl Fleet {
             Change::EvictNode(node) | Change::EvictAtAnyCost(node) => Some(NodeId(node)),
             _ => None,
         };
-        let is_new = matches!(change, Change::Voters(_) | Change::EvictAtAnyCost(_) | Change::Access(_) | Change::Lease(_));
+        let is_new = matches!(
+            change,
+            Change::Voters(_) | Change::EvictAtAnyCost(_) | Change::Access(_) | Change::Lease(_) | Change::Tokens(_)
+        );
         let (channel, timeout) = match change {
             // Megabytes must not delay heartbeats.
             Change::Policy(_) | Change::Restore(_) => (ChannelUse::RaftSnapshot, REPLICATION_TIMEOUT),
@@ -224,6 +233,7 @@ impl Fleet {
             Means::Members(voters) => self.set_voters(&voters).await.map(|()| Proposed::Done),
             Means::Policy(draft) => self.commit_policy(&draft).await,
             Means::Restore(restoration) => self.commit_restoration(&restoration).await,
+            Means::Tokens(change) => self.commit_tokens(change).await,
         }
     }
 

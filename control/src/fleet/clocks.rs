@@ -1,7 +1,7 @@
 //! Whose clock is wrong when clocks differ: the one that most others disagree with.
 
 /// Clocks that differ by more than this disagree.
-pub(super) const OFFSET_MAX_US: u64 = 5_000_000;
+pub const OFFSET_MAX_US: u64 = 5_000_000;
 
 /// The peer's wall clock less ours, assuming that it read its clock halfway through the round trip.
 pub(super) fn offset_us(sent_us: u64, theirs_us: u64, received_us: u64) -> i64 {

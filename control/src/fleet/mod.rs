@@ -5,7 +5,7 @@ mod backup;
 mod bootstrap;
 pub(crate) mod change;
 mod checked;
-mod clocks;
+pub(crate) mod clocks;
 pub(crate) mod conflicts;
 mod encounter;
 mod evidence;
@@ -32,6 +32,7 @@ mod relay;
 mod secrets;
 mod service;
 mod splits;
+mod tokens;
 pub(crate) mod tunnels;
 mod votes;
 

@@ -20,7 +20,7 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 
 use super::bootstrap::{access_wanted, named_voters};
-use super::{Fleet, secrets, tunnels};
+use super::{Fleet, secrets, tokens, tunnels};
 use crate::error::AdminError;
 use crate::identity::signer;
 use crate::level::Feature;
@@ -70,6 +70,7 @@ fn needs_signature(state: &FleetState, change: &Change) -> bool {
         Change::Access(access) => access.signed_changes == Some(true) || state.signed_changes,
         // Cancelling an eviction is part of an undrain.
         Change::Lease(lease) if cancels_eviction(state, lease) => false,
+        Change::Tokens(change) if tokens::is_redemption(change) => false,
         _ => state.signed_changes,
     }
 }
@@ -168,6 +169,7 @@ impl Fleet {
                 dropped.kind == secrets::TX3 && wanted.is_ok_and(|wanted| wanted.to_string() == dropped.name)
             }
             (Wish::ApplyPolicy(digest), Change::Policy(draft)) => *digest == Sha256::digest(draft.encode_to_vec())[..],
+            (Wish::ChangeTokens(digest), Change::Tokens(change)) => *digest == Sha256::digest(change.encode_to_vec())[..],
             (Wish::Restore(digest), Change::Restore(items)) => *digest == Sha256::digest(items.encode_to_vec())[..],
             _ => false,
         }

@@ -11,11 +11,11 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
-use super::{Fleet, PROPOSE_TIMEOUT, tunnels};
+use super::{Fleet, PROPOSE_TIMEOUT, tokens, tunnels};
 use crate::error::AdminError;
 use crate::identity::{Keyring, SealingKey};
+use crate::raft::Consensus;
 use crate::raft::state_machine::{FleetView, Replicated};
-use crate::raft::{Consensus, policy_state};
 
 /// The kind of the certificates that the fleet's tx3 relays share.
 pub(crate) const TX3: &str = "tx3";
@@ -67,7 +67,11 @@ pub(super) fn check(state: &Replicated, put: &v1::PutSecret) -> Result<(), Strin
         return Err(format!("a secret has at most {SEALED_LEN_MAX} bytes"));
     }
     let others = state.fleet.secrets.iter().filter(|other| other.kind == secret.kind && other.name != secret.name);
-    let limit = if secret.kind == tunnels::INVITATION { tunnels::INVITATIONS_MAX } else { OF_KIND_MAX };
+    let limit = match secret.kind.as_str() {
+        tunnels::INVITATION => tunnels::INVITATIONS_MAX,
+        tokens::TOKEN => tokens::TOKENS_MAX,
+        _ => OF_KIND_MAX,
+    };
     if others.count() >= limit {
         return Err(format!("the fleet keeps {limit} secrets of this kind already: remove one first"));
     }
@@ -226,8 +230,7 @@ impl SecretStore {
 
     /// A problem for each certificate that this node cannot read. The node reports an unreadable policy itself.
     pub(crate) fn unreadable(&self) -> Vec<String> {
-        let unreadable =
-            self.sealed().into_iter().filter(|secret| secret.kind != policy_state::KEY_KIND && self.unseal(secret).is_none());
+        let unreadable = self.sealed().into_iter().filter(|secret| secret.kind == TX3 && self.unseal(secret).is_none());
         let problem = |secret: v1::Secret| {
             format!(
                 "this node cannot unseal the {} certificate {}, which another mesh key sealed: start the leader once with that key as `mesh_key_file` and the current key as its next key, or remove the certificate (`causeway tx3 certificates --help`)",

@@ -84,9 +84,10 @@ impl Endpoint {
         if node.stun_only {
             return None;
         }
+        let address = [&node.ipv4, &node.ipv6].into_iter().find(|address| address.parse::<IpAddr>().is_ok());
         Some(Self {
             name: node.name.clone(),
-            host_name: node.host_name.clone(),
+            host_name: address.filter(|_| node.host_name.is_empty()).unwrap_or(&node.host_name).clone(),
             ipv4: node.ipv4(),
             ipv6: node.ipv6(),
             port: node.derp_port()?,

@@ -12,7 +12,7 @@ use causeway_proto::enrolment::{ALPN, Binding, Message, message};
 use rustls::server::{ClientHello, NoServerSessionStorage};
 use rustls::{ProtocolVersion, ServerConfig};
 use rustls_pki_types::{PrivatePkcs8KeyDer, ServerName};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, TlsStream};
 use zeroize::Zeroizing;
@@ -53,6 +53,26 @@ pub fn is_wanted(hello: &ClientHello<'_>) -> bool {
     offers_alpn(hello, ALPN.as_bytes())
 }
 
+/// Starts TLS as the client, without authenticating the server.
+pub(crate) async fn handshake<Io: AsyncRead + AsyncWrite + Unpin>(io: Io) -> io::Result<TlsStream<Io>> {
+    let mut config = config_for_anybody().map_err(io::Error::other)?;
+    config.alpn_protocols = vec![ALPN.into()];
+    let name = ServerName::try_from(NAME).map_err(io::Error::other)?;
+    Ok(TlsConnector::from(Arc::new(config)).connect(name, io).await?.into())
+}
+
+pub(crate) fn binding_of<Io>(stream: &TlsStream<Io>) -> io::Result<Binding> {
+    let (_, tls) = stream.get_ref();
+    if tls.alpn_protocol() != Some(ALPN.as_bytes()) || tls.protocol_version() != Some(ProtocolVersion::TLSv1_3) {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the peer does not support causeway-enrol/1"));
+    }
+    let binding = match &stream {
+        TlsStream::Client(stream) => stream.get_ref().1.export_keying_material([0; 32], Binding::EXPORTER_LABEL, None),
+        TlsStream::Server(stream) => stream.get_ref().1.export_keying_material([0; 32], Binding::EXPORTER_LABEL, None),
+    };
+    binding.map(Binding).map_err(io::Error::other)
+}
+
 impl Channel {
     /// Connects to `HOST:PORT` without authenticating the server.
     ///
@@ -62,10 +82,7 @@ impl Channel {
     pub async fn dial(address: &str) -> io::Result<Self> {
         let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
-        let mut config = config_for_anybody().map_err(io::Error::other)?;
-        config.alpn_protocols = vec![ALPN.into()];
-        let name = ServerName::try_from(NAME).map_err(io::Error::other)?;
-        Self::new(TlsConnector::from(Arc::new(config)).connect(name, socket).await?)
+        Self::new(handshake(socket).await?)
     }
 
     /// Wraps an established TLS connection, on either side.
@@ -75,15 +92,7 @@ impl Channel {
     /// Returns an error unless the connection negotiated TLS 1.3 and the enrolment protocol.
     pub fn new(stream: impl Into<TlsStream<TcpStream>>) -> io::Result<Self> {
         let stream = stream.into();
-        let (_, tls) = stream.get_ref();
-        if tls.alpn_protocol() != Some(ALPN.as_bytes()) || tls.protocol_version() != Some(ProtocolVersion::TLSv1_3) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the peer does not support causeway-enrol/1"));
-        }
-        let binding = match &stream {
-            TlsStream::Client(stream) => stream.get_ref().1.export_keying_material([0; 32], Binding::EXPORTER_LABEL, None),
-            TlsStream::Server(stream) => stream.get_ref().1.export_keying_material([0; 32], Binding::EXPORTER_LABEL, None),
-        };
-        Ok(Self { binding: Binding(binding.map_err(io::Error::other)?), stream })
+        Ok(Self { binding: binding_of(&stream)?, stream })
     }
 
     /// Returns the channel binding, which ties proofs to this connection.

@@ -127,7 +127,7 @@ pub enum ConnectError {
     #[error("{0} is not a loopback address: DERP without TLS is for loopback only")]
     PlainNotLoopback(SocketAddr),
     /// The TLS handshake failed.
-    #[error("TLS handshake with {server_name} failed: {source}")]
+    #[error("TLS handshake with {server_name} failed: {}", tls_cause(source))]
     Tls {
         /// The name expected in the certificate.
         server_name: String,
@@ -354,4 +354,14 @@ pub enum MapError {
         /// The underlying error.
         source: DerpMapError,
     },
+}
+
+/// rustls prints a verifier's own error in its debug form.
+fn tls_cause(error: &io::Error) -> String {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(rustls::CertificateError::Other(cause))) => {
+            format!("invalid peer certificate: {cause}")
+        }
+        _ => error.to_string(),
+    }
 }

@@ -79,6 +79,8 @@ mod sender;
 mod shared;
 mod sync;
 mod tls;
+#[doc(hidden)]
+pub mod token;
 mod transport;
 #[doc(hidden)]
 pub mod tunnel;

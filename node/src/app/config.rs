@@ -84,7 +84,7 @@ sections! {
         /// File with the next mesh key during a rotation (docs/operations/rotation.md). Empty:
         /// mesh_key_file with `.next` appended, if that file exists.
         mesh_key_next_file: String, live: true;
-        /// Form a single-node fleet automatically; it can grow later (docs/operations/standalone.md).
+        /// Form a single-node fleet automatically; it can grow later (docs/operations/start.md).
         /// Otherwise run `causeway cluster init` once to form the fleet.
         standalone: bool = false;
     }
@@ -138,7 +138,7 @@ impl FileConfig {
             data_dir: PathBuf::from(&self.data_dir),
             host_name: self.advertise.host_name.clone(),
             standalone: self.standalone,
-            has_mesh_key: !self.mesh_key_place().is_empty(),
+            has_mesh_key: !self.mesh_key_place(files).is_empty(),
             tolerated: (has_run && !self.admission.networks.is_empty() || self.has_policy(files)).then(Vec::new),
             ..Check::new(files)
         }
@@ -174,17 +174,18 @@ impl FileConfig {
         path
     }
 
-    /// Where the mesh key is: in the file that is named, or where an enrolled machine keeps it. Empty: there is none.
-    pub(super) fn mesh_key_place(&self) -> String {
+    /// Where the mesh key is: in the file that is named, or where an enrolled or grown node keeps it. Empty: there is none.
+    pub(super) fn mesh_key_place(&self, files: Files) -> String {
+        let kept = mesh_key_file(Path::new(&self.data_dir));
         match (self.mesh_key_file.as_str(), self.enrolment.nonce_file.as_str()) {
-            ("", "") => String::new(),
-            ("", _) => mesh_key_file(Path::new(&self.data_dir)).display().to_string(),
+            ("", "") if !(self.standalone && files.exists(&kept)) => String::new(),
+            ("", _) => kept.display().to_string(),
             (named, _) => named.to_owned(),
         }
     }
 
     fn mesh_key(&self, check: &mut Check) -> MeshKey {
-        let (place, waits) = (self.mesh_key_place(), !self.enrolment.nonce_file.is_empty());
+        let (place, waits) = (self.mesh_key_place(check.files), !self.enrolment.nonce_file.is_empty());
         if place.is_empty() && !self.standalone {
             let message = "is missing: set the path of the fleet's mesh key (64 hex digits), or set `standalone = true`";
             check.wrong("mesh_key_file", message);
@@ -202,7 +203,7 @@ impl FileConfig {
     }
 
     fn mesh_key_next(&self, check: &mut Check) -> Option<MeshKey> {
-        let place = self.mesh_key_place();
+        let place = self.mesh_key_place(check.files);
         let beside = format!("{place}.next");
         let is_beside = !place.is_empty() && check.files.exists(Path::new(&beside));
         let file = if self.mesh_key_next_file.is_empty() && is_beside { &beside } else { &self.mesh_key_next_file };

@@ -108,6 +108,15 @@ pub(super) fn ends_tls_elsewhere(config: &Config) -> bool {
     config.derp.plain_http_serves_derp || !config.http.trusted_proxies.is_empty() || !config.proxy_protocol.plain_http.is_empty()
 }
 
+/// Whether clients arrive only through such a proxy, and so never see the node's own certificate.
+pub(super) fn hides_certificate(config: &Config, bound: &Bound) -> bool {
+    ends_tls_elsewhere(config)
+        && config.derp.plain_http_listen.is_some()
+        && config.proxy_protocol.derp.is_empty()
+        && bound.derp.ip().is_loopback()
+        && config.advertise.derp_port.is_some_and(|port| port != bound.derp.port())
+}
+
 /// Whether an address is this machine's and no program has the port there. Nothing is sent for that.
 fn nobody_listens(address: Ipv6Addr, port: u16) -> bool {
     let is_own = || {

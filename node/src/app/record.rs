@@ -1,6 +1,6 @@
 //! What this node says of itself to its peers and, through the DERP map, to clients; and the control plane's part of the configuration.
 
-use std::net::{Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ pub(super) fn node_record(
             latitude: region.latitude,
             longitude: region.longitude,
         }),
-        mesh_addr: mesh_addr(advertise, bound),
+        mesh_addr: mesh_addr(advertise, bound.get(mesh::LABEL)),
         relay: Some(v1::RelayEndpoint {
             host_name: advertise.host_name.clone(),
             ipv4: advertise.ipv4.clone(),
@@ -60,9 +60,9 @@ pub(super) fn node_record(
 }
 
 /// Where peers dial this node; port 0 if it has no mesh port, because it stands alone.
-fn mesh_addr(advertise: &Advertise, bound: &Bound) -> String {
+pub(super) fn mesh_addr(advertise: &Advertise, bound: Option<SocketAddr>) -> String {
     let host = mesh_host(advertise, has_ipv4_route);
-    let Some(mesh) = bound.get(mesh::LABEL) else { return format!("{host}:0") };
+    let Some(mesh) = bound else { return format!("{host}:0") };
     advertise.mesh.clone().unwrap_or_else(|| format!("{host}:{}", mesh.port()))
 }
 

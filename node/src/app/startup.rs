@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use causeway_control::{ControlPlane, Handles, Published, incarnation, standalone_key, standalone_key_file};
+use causeway_control::{ControlPlane, Handles, Published, incarnation, mesh_key_file, standalone_key, standalone_key_file};
 use causeway_proto::checks::Code;
 use causeway_proto::key::{NodePrivate, NodePublic};
 use causeway_rpc::wire::v1;
@@ -20,6 +20,7 @@ use super::aside::{self, StepAside};
 use super::config::{Config, FileConfig};
 use super::doors::OpenDoors;
 use super::drain::{Drainer, Takeover};
+use super::growth::ClosedMeshPort;
 use super::host::{DerpListener, Serving};
 use super::listeners::{Bound, Listeners, Takers};
 use super::packets::PacketPath;
@@ -33,12 +34,13 @@ use crate::admin::monitor::{EventLog, Monitor, MonitorService};
 use crate::admin::operator::server::{OperatorPort, OperatorServer, OperatorSocket, SocketError};
 use crate::admin::operator::{
     BackupService, ConfigurationService, KeyFiles, MaintenanceService, NetworksService, OperatorParts, OperatorService,
-    ReloadHandle, Tx3Service,
+    ReloadHandle, TokenPort, Tx3Service,
 };
 use crate::admin::policy::{Enforcer, PolicySyncService};
 use crate::admin::usage::{Handover, Owner, Usage, Wire};
 use crate::admin::{prober, sampler};
 use crate::app::mesh_port::{MeshPort, MeshPortParts};
+use crate::base::config::Files;
 use crate::base::lifecycle::clock::wall_clock;
 use crate::base::lifecycle::health::{Cause, Health};
 use crate::base::lifecycle::ready_file::{self, Ready};
@@ -132,9 +134,10 @@ impl Startup<'_> {
         context.handles.register(backup.clone());
         let routes = mesh_routes(&core, &operator_parts, monitor, backup);
         let drain = operator_parts.drain.clone();
-        let operator = self.operator_server(operator_parts, &core.control).await?;
+        let operator = self.operator_server(operator_parts.clone(), &core.control).await?;
 
         let doors = Arc::new(listeners.doors.open(&mut context)?);
+        TokenPort::mount(operator_parts, core.control.mesh_keys.clone(), self.runtimes.control().clone())?;
         let takeover = Takeover {
             admin: core.control.admin.clone(),
             clients: Arc::clone(&context.clients),
@@ -155,6 +158,9 @@ impl Startup<'_> {
         let runtime = self.runtimes.control();
         let metrics = MetricsPort::new(context.site, runtime.clone(), self.tasks.clone());
         let mesh = self.mesh_port(&core.control, routes, context.protocols)?;
+        if self.config.mesh.listen.is_none() {
+            context.handles.register(self.closed_mesh_port(&core.control, &mesh).spawn());
+        }
         listeners.own.serve(self.tasks, runtime, &self.metrics, Takers { metrics, mesh, operator });
         self.maintain_certificate(&core, step_aside);
         if self.file.enrolment.bootstrap_expect > 0 {
@@ -251,7 +257,9 @@ impl Startup<'_> {
         let names = record::certificate_names(&self.config.advertise);
         let certificate = ServerCertificate::load(&self.config.tls, &names, &server_key.public(), wall_clock())?;
         let tls = TlsAcceptor::from(certificate.server_config()?);
-        let pin = certificate.pin().filter(|_| bound.derp_listener == DerpListener::Node);
+        let pin = certificate
+            .pin()
+            .filter(|_| bound.derp_listener == DerpListener::Node && !reach::hides_certificate(self.config, bound));
         Ok(Identity { server_key, certificate, pin, tls })
     }
 
@@ -280,7 +288,7 @@ impl Startup<'_> {
 
     /// The key that stands in for the mesh key, if the node has none.
     fn standalone_key_file(&self) -> Option<PathBuf> {
-        self.file.mesh_key_place().is_empty().then(|| standalone_key_file(&self.config.node.data_dir))
+        self.file.mesh_key_place(Files::Here).is_empty().then(|| standalone_key_file(&self.config.node.data_dir))
     }
 
     fn key_files(&self) -> KeyFiles {
@@ -440,6 +448,20 @@ impl Startup<'_> {
         })?)
     }
 
+    fn closed_mesh_port(&self, control: &Handles, port: &Arc<MeshPort>) -> ClosedMeshPort {
+        ClosedMeshPort {
+            listen: self.file.mesh.listen.clone(),
+            advertise: self.config.advertise.clone(),
+            key_file: mesh_key_file(&self.config.node.data_dir),
+            keys: control.mesh_keys.clone(),
+            admin: control.admin.clone(),
+            port: Arc::clone(port),
+            runtime: self.runtimes.control().clone(),
+            tasks: self.tasks.clone(),
+            metrics: self.metrics.clone(),
+        }
+    }
+
     /// Watches and renews the certificate. The listeners must be open, because an ACME server validates through them.
     fn maintain_certificate(&self, core: &Core, step_aside: StepAside) {
         let (runtime, tasks) = (self.runtimes.control(), self.tasks);
@@ -459,11 +481,16 @@ fn restrict_files(data_dir: &Path) {
 }
 
 fn health(control: &Handles, certificate: &Arc<ServerCertificate>, reach: Reach, policy: &Arc<Enforcer>) -> Health {
-    let health = Health::default();
+    let (health, own) = (Health::default(), control.identity.node_id);
     let status = control.status.clone();
     health.add(Cause::Fleet, move || status.not_ready_because());
     let status = control.status.clone();
     health.add(Cause::MeshKey, move || status.wrong_mesh_key().into_iter().collect());
+    let status = control.status.clone();
+    health.set_quorum_check(move || {
+        let (fleet, findings) = status.cluster_with_findings();
+        fleet.quorum && !findings.iter().any(|finding| finding.code == Code::RaftFault && finding.node == Some(own))
+    });
     aside::add_certificate(&health, certificate);
     health.add_check(Code::ListenerMismatch, move || reach.warnings.clone());
     let policy = Arc::clone(policy);

@@ -16,6 +16,7 @@ pub const EMBEDDED: &str = "fleet:";
 /// The kinds of backup items that belong to the fleet rather than to a node.
 pub const POLICY_ITEM: &str = "policy";
 pub const TUNNELS_ITEM: &str = "tunnels";
+pub const LINKS_ITEM: &str = "link tokens";
 
 /// Checks the size of a policy with its files.
 ///

@@ -28,6 +28,10 @@ pub mod policy {
     tonic::include_proto!("causeway.policy");
 }
 
+pub mod tokens {
+    tonic::include_proto!("causeway.tokens");
+}
+
 pub mod tunnels {
     tonic::include_proto!("causeway.tunnels");
 }

@@ -158,7 +158,7 @@ catalogue! {
         "issue one for the name that clients use, or correct that name";
     CertificateNotPinned, "certificate_not_pinned", Failure,
         "the certificate is not the one that the map pins",
-        "publish the current map; if that does not help, a proxy is intercepting TLS";
+        "publish the current map; if a proxy terminates TLS, set `advertise.cert_name` to the host name first";
     CertificateExpired, "certificate_expired", Failure,
         "the certificate has expired, or is not valid yet",
         "renew it, and check the server's log for why renewal failed";
@@ -191,7 +191,7 @@ catalogue! {
         "preserve source addresses: use host networking, and no UDP proxy";
     LoginRefused, "login_refused", Failure,
         "the server refuses the login",
-        "if it admits only your tailnet, pass `--expect-refusal`, or admit the key of `--node-key`; otherwise check its log";
+        "admit the key of `--node-key`, or check the server's log";
     LoginOpen, "login_open", Failure,
         "the server admits a client that it should refuse",
         "configure `[admission]`, or derper's `-verify-clients`";

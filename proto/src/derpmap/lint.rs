@@ -18,6 +18,8 @@ use crate::limits::{DERP_MAP_LEN_MAX, DERP_MAP_NODES_MAX, DERP_MAP_REGIONS_MAX, 
 
 pub use pasted::lint_file;
 pub use yaml::lint_yaml;
+#[doc(hidden)]
+pub use {pasted::read_file, yaml::read_yaml};
 
 /// Whether a text that shall be a map is YAML rather than JSON, which begins with a brace.
 #[must_use]
@@ -69,11 +71,26 @@ impl fmt::Display for Finding {
     }
 }
 
+/// A map and its problems.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Reading {
+    /// `None` if its consumer would reject the text, or find no map in it.
+    pub map: Option<DerpMap>,
+    /// Errors come first.
+    pub findings: Vec<Finding>,
+}
+
 /// The findings so far.
 #[derive(Debug, Default)]
 struct Findings(Vec<Finding>);
 
 impl Findings {
+    fn of(mut self, map: Option<DerpMap>) -> Reading {
+        self.0.sort_by_key(|finding| finding.level);
+        Reading { map, findings: self.0 }
+    }
+
     fn add(&mut self, level: Level, path: impl Into<String>, problem: impl Into<String>, advice: impl Into<String>) {
         self.0.push(Finding { level, path: path.into(), problem: problem.into(), advice: advice.into() });
     }
@@ -94,24 +111,28 @@ impl Findings {
 /// Lints the JSON of a DERP map. Returns errors first, and otherwise follows the map's order.
 #[must_use]
 pub fn lint(json: &[u8]) -> Vec<Finding> {
+    read_json(json).findings
+}
+
+/// As [`lint`], with the map.
+#[doc(hidden)]
+#[must_use]
+pub fn read_json(json: &[u8]) -> Reading {
     let mut findings = Findings::default();
     if json.len() > DERP_MAP_LEN_MAX {
         findings.error("", format!("has {} bytes", json.len()), format!("keep it below {DERP_MAP_LEN_MAX}"));
-        return findings.0;
+        return findings.of(None);
     }
     if !crate::json::depth_is_bounded(json) {
         findings.error("", "is nested too deeply", format!("a DERP map has 5 levels, and the limit is {JSON_DEPTH_MAX}"));
-        return findings.0;
+        return findings.of(None);
     }
-    if shape::check(json, &mut findings) {
-        match DerpMap::from_json(json) {
-            Ok(map) => check_map(&map, &mut findings),
-            // What the shape lets through, the map takes; should it not, its own words are better than silence.
-            Err(error) => findings.error("", error.to_string(), "fix the reported field"),
-        }
+    if !shape::check(json, &mut findings) {
+        return findings.of(None);
     }
-    findings.0.sort_by_key(|finding| finding.level);
-    findings.0
+    let map = DerpMap::from_json(json).map_err(|error| findings.error("", error.to_string(), "fix the reported field")).ok();
+    map.iter().for_each(|map| check_map(map, &mut findings));
+    findings.of(map)
 }
 
 fn check_map(map: &DerpMap, findings: &mut Findings) {
@@ -171,7 +192,7 @@ fn check_region(key: RegionId, region: &Region, omits_default_regions: bool, fin
         ),
     }
     if region.region_code.is_empty() {
-        findings.error(
+        findings.warning(
             at("RegionCode"),
             "is missing",
             "set a short code, such as `fra`: clients and metrics identify the region by it",
@@ -259,7 +280,14 @@ fn check_node(node: &Node, region: RegionId, path: &str, findings: &mut Findings
 
 fn check_host_name(node: &Node, path: &str, findings: &mut Findings) {
     let at = |field: &str| format!("{path}.{field}");
-    if node.host_name.is_empty() {
+    let has_address = [&node.ipv4, &node.ipv6].iter().any(|address| address.parse::<IpAddr>().is_ok());
+    if node.host_name.is_empty() && has_address && (node.insecure_for_tests || node.stun_only) {
+        findings.warning(
+            at("HostName"),
+            "is missing: clients behind an HTTPS proxy cannot connect",
+            "set it to the node's address",
+        );
+    } else if node.host_name.is_empty() {
         findings.error(at("HostName"), "is missing", "set the node's DNS name, which must match its certificate");
     } else if !is_host_name(&node.host_name) {
         let problem = format!("`{}` is not a DNS name", node.host_name);

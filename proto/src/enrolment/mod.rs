@@ -16,3 +16,7 @@ pub use proof::{Binding, Proof, Prover};
 
 /// The protocol's name in the TLS handshake.
 pub const ALPN: &str = "causeway-enrol/1";
+
+/// The path of the WebSocket for the holders of join and link tokens, on the DERP port.
+#[doc(hidden)]
+pub const TOKEN_PATH: &str = "/derp/token";

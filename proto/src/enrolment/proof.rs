@@ -82,6 +82,13 @@ impl Prover<'_> {
         self.prove(key.expose_bytes(), b"enrolled", &incarnation.0)
     }
 
+    /// A node has the hash of a token's secret.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn issuer(&self, secret_hash: &[u8; 32]) -> Proof {
+        self.prove(secret_hash, b"issuer", &[])
+    }
+
     fn prove(&self, secret: &[u8; 32], role: &[u8], about: &[u8]) -> Proof {
         let mut mac = <Hmac<Sha256> as Mac>::new_from_slice(secret).expect("HMAC takes keys of any length");
         // Role and what it is about have a length of their own for each role; the name comes last.

@@ -567,7 +567,7 @@ pub fn transfer_manifest(data: &[u8]) {
 /// Invitations, service addresses and their relays parse as they are printed.
 pub fn tunnel_ticket(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
-    for kind in [ticket::Kind::Invitation, ticket::Kind::Address] {
+    for kind in [ticket::Kind::Invitation, ticket::Kind::Address, ticket::Kind::Join, ticket::Kind::Link] {
         let created = ticket::parse_relay(text).and_then(|relay| Ticket::new(kind, [7; 16], CertDigest::of(data), &[relay]));
         for ticket in created.into_iter().chain(Ticket::parse(kind, text)) {
             assert_eq!(Ticket::parse(kind, &ticket.expose_text()), Ok(ticket));

@@ -1,4 +1,4 @@
-//! The strings that people paste: invitations and service addresses. Both hold a secret, a certificate digest and relays.
+//! The strings that people paste: invitations, service addresses and tokens. Each holds a secret, a digest and relays.
 
 use std::fmt;
 
@@ -26,6 +26,10 @@ pub enum Kind {
     Invitation,
     /// Lets its holder connect to an exposed service. The digest is that of `causeway expose`.
     Address,
+    /// Lets its holder add a node to a fleet. The digest is that of the fleet's ID.
+    Join,
+    /// Lets its holder read the DERP map, and push one network's names. The digest is as in `Join`.
+    Link,
 }
 
 impl Kind {
@@ -33,6 +37,8 @@ impl Kind {
         match self {
             Self::Invitation => "cwi1:",
             Self::Address => "cw1:",
+            Self::Join => "cwj1:",
+            Self::Link => "cwl1:",
         }
     }
 
@@ -40,6 +46,8 @@ impl Kind {
         match self {
             Self::Invitation => "an invitation from `causeway tunnel invite`",
             Self::Address => "an address from `causeway expose`",
+            Self::Join => "a join token from `causeway token join`",
+            Self::Link => "a link token from `causeway token link`",
         }
     }
 }
@@ -55,7 +63,7 @@ pub enum TicketError {
     Mistyped(Kind),
 }
 
-/// An invitation or a service address. `Debug` is redacted.
+/// An invitation, a service address or a token. `Debug` is redacted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Ticket {
     kind: Kind,
@@ -104,6 +112,12 @@ impl Ticket {
         &self.secret
     }
 
+    /// Whether the fleet with this ID issued the token.
+    #[must_use]
+    pub fn is_of_fleet(&self, fleet_id: &str) -> bool {
+        self.digest == CertDigest::of(fleet_id.as_bytes())
+    }
+
     /// Returns the digest and the relays as a tx3 address.
     #[must_use]
     pub const fn address(&self) -> &Address {
@@ -138,10 +152,16 @@ pub fn parse_relay(text: &str) -> Option<Place> {
     Place::parse(Stack::Relay, text).or_else(|_| with_default_port()).ok().filter(|place| place.port() != 0)
 }
 
-/// Returns what a fleet stores of an invitation's secret.
+/// Returns what a fleet stores of the secret of an invitation or a token.
 #[must_use]
 pub fn secret_hash(secret: &[u8]) -> [u8; 32] {
     Sha256::new_with_prefix("causeway invitation").chain_update(secret).finalize().into()
+}
+
+/// Returns the public name of the token with this [`secret_hash`].
+#[must_use]
+pub fn token_id(secret_hash: &[u8]) -> String {
+    data_encoding::HEXLOWER.encode(&Sha256::digest(secret_hash)[..6])
 }
 
 #[cfg(test)]

@@ -19,6 +19,11 @@ pub(super) fn with_events(events: Arc<EventLog>, routes: Routes) -> Routes {
     Routes::from(routes.into_axum_router().layer(layer))
 }
 
+/// As [`with_events`], for a request that does not arrive by gRPC.
+pub(super) async fn in_events<T>(events: Arc<EventLog>, request: impl Future<Output = T>) -> T {
+    EVENTS.scope(events, request).await
+}
+
 /// The parameters of an action.
 pub(super) struct Details {
     /// All of them as `key=value`, for the audit log.

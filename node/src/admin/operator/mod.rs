@@ -10,6 +10,7 @@ mod policy;
 mod presence;
 mod reload;
 pub(crate) mod server;
+mod tokens;
 mod trace;
 mod tunnels;
 mod tx3;
@@ -53,6 +54,7 @@ pub(crate) use drain::CLIENTS_CHECKED;
 pub use drain::{DrainDesk, DrainOrders, MaintenanceService, ask_other};
 pub(crate) use networks::NetworksService;
 pub use reload::{ConfigurationService, ReloadHandle, Reloaded};
+pub(crate) use tokens::{OpenMeshPort, TokenPort};
 pub use tx3::Tx3Service;
 
 /// Largest message of an operator.
@@ -100,7 +102,7 @@ pub struct OperatorParts {
     pub reload: ReloadHandle,
     /// When the process began to serve.
     pub started: Instant,
-    /// A fleet of one, which peers cannot join.
+    /// The node forms its fleet by itself.
     pub standalone: bool,
     /// Where streams run, and what ends them.
     pub tracker: TaskTracker,
@@ -134,6 +136,7 @@ impl OperatorService {
             .build_v1()?;
         let parts = Arc::new(parts);
         let tunnels = TunnelsServer::new(tunnels::TunnelsService(Arc::clone(&parts))).max_decoding_message_size(MESSAGE_LEN_MAX);
+        let tokens = tokens::TokensService(Arc::clone(&parts)).server();
         let networks = parts.handles.get().map(NetworksService::server);
         let policy = parts.handles.get().map(|enforcer| policy::PolicyService { parts: Arc::clone(&parts), enforcer }.server());
         let backup = parts.handles.get::<BackupService>().map(|service| service.server(Arc::clone(&parts), false));
@@ -141,7 +144,7 @@ impl OperatorService {
         let service = OperatorServer::new(Self { parts })
             .max_decoding_message_size(MESSAGE_LEN_MAX)
             .max_encoding_message_size(ANSWER_LEN_MAX);
-        let routes = Routes::new(service).add_service(tunnels).add_service(health).add_service(reflection);
+        let routes = Routes::new(service).add_service(tunnels).add_service(tokens).add_service(health).add_service(reflection);
         let routes = networks.into_iter().fold(routes, Routes::add_service);
         let routes = policy.into_iter().fold(routes, Routes::add_service);
         let routes = backup.into_iter().fold(routes, Routes::add_service);
@@ -174,8 +177,7 @@ impl OperatorService {
 }
 
 fn standalone() -> AdminError {
-    let message =
-        "this node is `standalone`, so no other node can join it: see docs/operations/standalone.md to grow it into a fleet";
+    let message = "this node is `standalone`, so it has formed its fleet already: add nodes with `causeway token join`";
     AdminError::Invalid(message.to_owned())
 }
 
@@ -203,7 +205,6 @@ impl Operator for OperatorService {
         let health = &parts.site.health;
         // Installers wait for `ready`, and must not wait for the billing day.
         let not_ready_because = if health.is_only_on_standby() { Vec::new() } else { health.not_ready_because() };
-        let fleet_ca = if parts.standalone { Vec::new() } else { parts.tls.ca_certificate().to_vec() };
         Ok(Response::new(v1::NodeStatus {
             node: self.own_record(),
             epoch: parts.epoch,
@@ -218,7 +219,7 @@ impl Operator for OperatorService {
             fleet_id: parts.status.fleet_id(),
             pid: std::process::id(),
             peers: self.peers(),
-            fleet_ca_der: fleet_ca.into(),
+            fleet_ca_der: parts.tls.ca_certificate().to_vec().into(),
         }))
     }
 
@@ -226,7 +227,11 @@ impl Operator for OperatorService {
         let caller = asked_by(&self.parts, &request, request.get_ref().signed.as_ref());
         let request = legacy::from_request(request)?;
         let formed = self.parts.admin.form_fleet(request.clone());
-        let done = if self.parts.standalone { Err(standalone()) } else { formed.await };
+        let done = if self.parts.standalone && !request.change_access && !request.change_voters {
+            Err(standalone())
+        } else {
+            formed.await
+        };
         let (action, details) = audit::init_cluster(&request);
         Ok(Response::new(audit::record(&caller, action, details, done)?))
     }

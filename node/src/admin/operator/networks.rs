@@ -142,6 +142,30 @@ impl NetworksService {
         (from.network != to.network && !to.peers.contains(&from.network)).then(|| [from.network.clone(), to.network.clone()])
     }
 
+    /// The network of that name, unless names for it would be a mistake.
+    pub(super) fn network_for_names(&self, name: &str) -> Result<Arc<Network>, Status> {
+        let admitting = self.admission.network_names();
+        if self.fleet.is_some() && name == DEFAULT_NETWORK && admitting.last().is_some_and(|last| last != DEFAULT_NETWORK) {
+            let names = admitting.join(", ");
+            return Err(Status::invalid_argument(format!(
+                "the default network admits no client: pass --network with one of: {names}"
+            )));
+        }
+        self.network(name)
+    }
+
+    /// Checks and stores a whole list, and records a change in the audit log.
+    pub(super) async fn push_names(&self, caller: &Caller, list: NameList) -> Result<Report, Status> {
+        let list = checked_names(list)?;
+        let details = format!("network={:?} machines={}", list.network, list.machines.len());
+        let network = self.network_for_names(&list.network)?;
+        let before = network.rosters();
+        let done = self.replace_names(list).await;
+        // `derpmap sync --watch` repeats the same list all day.
+        let is_unchanged = done.is_ok() && before.first().zip(network.rosters().first()).is_some_and(|(a, b)| Arc::ptr_eq(a, b));
+        if is_unchanged { done } else { audit::record(caller, "set_names", &details, done) }
+    }
+
     /// Stores the names, and passes them on to the nodes that have others.
     async fn replace_names(&self, list: NameList) -> Result<Report, Status> {
         let (network, list) = (self.network(&list.network)?, Arc::new(list));
@@ -174,6 +198,10 @@ async fn read_names(mut chunks: Streaming<NameList>) -> Result<NameList, Status>
     {
         list.machines.extend(chunk.machines);
     }
+    Ok(list)
+}
+
+fn checked_names(mut list: NameList) -> Result<NameList, Status> {
     if list.machines.len() > MACHINES_MAX {
         return Err(Status::invalid_argument(format!("field machines: a network can have at most {MACHINES_MAX}")));
     }
@@ -253,22 +281,7 @@ impl networks_server::Networks for NetworksService {
             Some(peer) => Caller { role: Role::Operator, local: false, who: format!("node {}", peer.node_id).into() },
             None => Caller::of(&request),
         };
-        let list = read_names(request.into_inner()).await?;
-        let details = format!("network={:?} machines={}", list.network, list.machines.len());
-        let network = self.network(&list.network)?;
-        let admitting = self.admission.network_names();
-        if self.fleet.is_some() && list.network == DEFAULT_NETWORK && admitting.last().is_some_and(|last| last != DEFAULT_NETWORK)
-        {
-            let names = admitting.join(", ");
-            return Err(Status::invalid_argument(format!(
-                "the default network admits no client: pass --network with one of: {names}"
-            )));
-        }
-        let before = network.rosters();
-        let done = self.replace_names(list).await;
-        // `derpmap sync --watch` repeats the same list all day.
-        let is_unchanged = done.is_ok() && before.first().zip(network.rosters().first()).is_some_and(|(a, b)| Arc::ptr_eq(a, b));
-        if is_unchanged { done } else { audit::record(&caller, "set_names", &details, done) }.map(Response::new)
+        self.push_names(&caller, read_names(request.into_inner()).await?).await.map(Response::new)
     }
 
     async fn get_names_digest(&self, request: Request<GetNamesDigestRequest>) -> Result<Response<NamesDigest>, Status> {

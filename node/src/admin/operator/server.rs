@@ -113,6 +113,8 @@ fn role_needed(method: &str) -> Option<Role> {
         ("causeway.policy.Policy", "GetPolicy") | ("causeway.backup.Backup", "Export") => Some(Role::Viewer),
         ("causeway.policy.Policy", "ExportRules" | "PlanPolicy" | "ApplyPolicy") => Some(Role::Operator),
         ("causeway.backup.Backup", "Restore") => Some(Role::Operator),
+        ("causeway.tokens.Tokens", "ListTokens") => Some(Role::Viewer),
+        ("causeway.tokens.Tokens", "ChangeTokens") => Some(Role::Operator),
         ("causeway.tunnels.Tunnels", "GetTunnels") => Some(Role::Viewer),
         ("causeway.tunnels.Tunnels", "ChangeTunnels") => Some(Role::Operator),
         ("causeway.networks.Networks", "FindClients" | "GetUsage" | "GetBudgets" | "GetNamesDigest" | "ListLedgers") => {

@@ -324,6 +324,20 @@ impl Enforcer {
         }
     }
 
+    /// Whether a new node gets its admission rules from the fleet. If not, the fleet is open.
+    ///
+    /// # Errors
+    /// The rules are in this node's file, so the new node would admit everybody.
+    pub(crate) fn supplies_new_nodes(&self) -> Result<bool, &'static str> {
+        let enforced = self.enforced();
+        if enforced.sets_admission || enforced.rules.admission.is_open() {
+            return Ok(enforced.sets_admission);
+        }
+        Err(
+            "the fleet's admission rules are not in a policy, so a new node would lack them: run `causeway policy adopt` on the fleet first",
+        )
+    }
+
     /// The worst state of any admission source.
     pub(crate) fn state(&self) -> peer::Admission {
         if self.enforced().closed_because().is_some() { peer::Admission::Unverified } else { self.admission.state() }

@@ -1,7 +1,7 @@
 //! Whether this node is ready for traffic, and if not, why, in sentences, and what that means for clients.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use causeway_proto::checks::{Code, Finding};
 use parking_lot::RwLock;
@@ -67,6 +67,7 @@ pub struct Health {
     warnings: Arc<RwLock<Vec<Check>>>,
     standby: Arc<RwLock<Option<&'static str>>>,
     is_certificate_fault_shared: Arc<AtomicBool>,
+    quorum: Arc<OnceLock<Box<dyn Fn() -> bool + Send + Sync>>>,
 }
 
 impl std::fmt::Debug for Health {
@@ -135,6 +136,15 @@ impl Health {
     #[must_use]
     pub fn not_ready_because(&self) -> Vec<String> {
         self.reasons_or_closed_listener(|cause| cause != Cause::Door)
+    }
+
+    pub(crate) fn set_quorum_check(&self, check: impl Fn() -> bool + Send + Sync + 'static) {
+        self.quorum.get_or_init(|| Box::new(check));
+    }
+
+    /// Whether the node follows a leader that has a quorum, so that its DERP map is current.
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.quorum.get().is_some_and(|check| check())
     }
 
     /// Records whether this node has peers, and neither it nor any of them has a usable certificate.

@@ -9,7 +9,7 @@ use crate::base::config::{Check, Section, section};
 section! {
     pub struct MeshSection {
         /// TCP address for connections from other nodes (mutual TLS). May be empty on a standalone node. A
-        /// standalone node without mesh_key_file does not open it.
+        /// standalone node without mesh_key_file opens it with its first join token.
         listen: String = "[::]:7443".into();
         /// TCP connections per packet link between two nodes, {range}.
         stripes: u8 = 2, range: 1..=16;

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 
 use super::balancers::Balancers;
 use super::frontend::{Frontend, FrontendParts};
-use super::{DerpParts, DerpServer, KEEP_ALIVE};
+use super::{DerpParts, DerpServer, KEEP_ALIVE, KEEP_ALIVE_PROXIED};
 use crate::base::config::Cidr;
 use crate::base::lifecycle::descriptors::Descriptor;
 use crate::base::lifecycle::health::Cause;
@@ -91,9 +91,13 @@ impl Door for DerpDoor {
     }
 
     fn open(self, node: &mut NodeContext) -> anyhow::Result<OpenDerpDoor> {
-        let listeners = self.listeners().into_iter().map(|(_, address)| address).collect();
+        let listeners: Vec<SocketAddr> = self.listeners().into_iter().map(|(_, address)| address).collect();
         let Self { tls, plain_http, settings } = self;
         node.clients.set_limits(settings.clients);
+        let is_proxied = node.site.plain_serves_derp
+            || !node.site.trusted_proxies.is_empty()
+            || !settings.balancers.of(http::Port::Derp).is_empty()
+            || listeners.iter().all(|listener| listener.port() != node.site.https_port);
         let parts = DerpParts {
             identity: Arc::new(ServerIdentity::new(node.server_key.clone(), settings.mesh_keys)),
             mesh_sources: settings.mesh_sources,
@@ -103,7 +107,7 @@ impl Door for DerpDoor {
             accounting: Arc::clone(&node.accounting),
             spawner: node.spawner.clone(),
             cancel: node.tasks.cancel.clone(),
-            keep_alive: KEEP_ALIVE,
+            keep_alive: if is_proxied { KEEP_ALIVE_PROXIED } else { KEEP_ALIVE },
         };
         let server = DerpServer::with_probers(parts, node.handles.get());
         node.exporter.add(|registry| server.metrics().register(registry));

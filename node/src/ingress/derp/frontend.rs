@@ -160,6 +160,12 @@ impl Frontend {
         acceptor.accept(socket, remote, serve, move |reason| metrics.refused(port.label(), reason));
     }
 
+    /// Runs another protocol's `authentication` under the limits for DERP clients that have not logged in.
+    pub(crate) async fn before_login<T>(&self, remote: SocketAddr, authentication: impl Future<Output = T>) -> Option<T> {
+        let permit = Turn::of(&self.parts.gate, remote.ip()).ok()?.taken().await.ok()?;
+        permit.evicted().run_until_cancelled(timeout(HANDSHAKE_DEADLINE, authentication)).await?.ok()
+    }
+
     /// Takes a client whose stream came in by another door, which has seen to TLS.
     pub async fn serve_tunnelled(&self, io: Transport, remote: SocketAddr) {
         let served = async {

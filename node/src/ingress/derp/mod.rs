@@ -65,6 +65,8 @@ impl std::fmt::Debug for DerpParts {
 
 /// Default of [`DerpParts::keep_alive`] (`derp.md` section 5.2).
 pub const KEEP_ALIVE: Duration = Duration::from_secs(60);
+/// Proxies close idle connections: nginx and AWS after 60 s, and Debian's HAProxy after 50 s.
+const KEEP_ALIVE_PROXIED: Duration = Duration::from_secs(40);
 
 /// The DERP door of a node.
 #[derive(Debug)]

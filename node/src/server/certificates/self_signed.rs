@@ -28,13 +28,13 @@ const CLOCK_MIN: Duration = Duration::from_secs(1_767_225_600);
 /// The certificate in `file`, made if there is none for these names that lasts. One that is replaced stays beside it.
 pub(super) fn kept(file: &Path, names: &[String], now: SystemTime) -> Result<Pair, CertificateError> {
     if let Some(pair) = stored(file)? {
-        if Leaf::of(&pair.chain).is_some_and(|leaf| leaf.names() == canonical(names) && lasts(&leaf.validity, now)) {
+        if Leaf::of(&pair.chain).is_some_and(|leaf| covers_host(&leaf.names(), names) && lasts(&leaf.validity, now)) {
             return Ok(pair);
         }
         let aside = file.with_added_extension("old");
         tracing::warn!(
             file = %file.display(), old = %aside.display(),
-            "replacing the self-signed certificate because its names differ or its validity is too short; its pin changes"
+            "replacing the self-signed certificate because it lacks the host name or its validity is too short; its pin changes"
         );
         let old = fs::read_to_string(file);
         let old = old.map_err(|source| CertificateError::Read { field: FIELD, path: file.to_owned(), source })?;
@@ -45,15 +45,16 @@ pub(super) fn kept(file: &Path, names: &[String], now: SystemTime) -> Result<Pai
     Ok(minted.into_pair())
 }
 
-fn canonical(names: &[String]) -> BTreeSet<String> {
-    names.iter().map(|name| name.parse::<IpAddr>().map_or_else(|_| name.clone(), |address| address.to_string())).collect()
+/// Clients verify only the host name, which is the first of `names`.
+fn covers_host(covered: &BTreeSet<String>, names: &[String]) -> bool {
+    names.first().is_some_and(|host| covered.contains(&host.parse::<IpAddr>().map_or_else(|_| host.clone(), |ip| ip.to_string())))
 }
 
 /// Checks that a node with these names would keep the certificate in `pem`.
 pub(crate) fn check_names(pem: &[u8], names: &[String]) -> Result<(), String> {
     let chain = Vec::from_iter(CertificateDer::from_pem_slice(pem));
     let found = Leaf::of(&chain).map(|leaf| leaf.names()).unwrap_or_default();
-    if found == canonical(names) {
+    if covers_host(&found, names) {
         return Ok(());
     }
     Err(format!(

@@ -462,8 +462,10 @@ async fn a_self_signed_certificate_is_kept_and_pinned_as_clients_count_it() {
     let mode = |path: &Path| std::os::unix::fs::PermissionsExt::mode(&fs::metadata(path).unwrap().permissions()) & 0o777;
     assert_eq!((mode(file), mode(file.parent().unwrap())), (0o600, 0o700));
 
-    // Other names, or little time left: a new one. A file that holds something else is not overwritten.
-    let renamed = load(&tls, &["node.example"]).unwrap().pin().unwrap();
+    assert_eq!(load(&tls, &["node.example", "192.0.2.9"]).unwrap().pin().unwrap(), pin);
+
+    // Another host name, or little time left: a new one. A file that holds something else is not overwritten.
+    let renamed = load(&tls, &["other.example", "node.example"]).unwrap().pin().unwrap();
     assert_ne!(renamed, pin);
     let late = not_after - self_signed::LEFT_MIN + Duration::from_secs(60);
     let key = NodePrivate::generate().public();

@@ -1,6 +1,7 @@
 //! Which request gets which answer (`http.md` section 1). Pure: a request and the site in, a value out.
 
 use causeway_proto::derp::upgrade::{DERP_PATH, RequestHead, Upgrade};
+use causeway_proto::enrolment::TOKEN_PATH;
 use causeway_proto::tunnel::TX3_PATH;
 use causeway_proto::turbo::dialect::WEBSOCKET_PATH;
 use causeway_proto::websocket::Handshake;
@@ -60,6 +61,7 @@ fn derp_port(port: Port, site: &Site, head: &RequestHead, path: &str, visitor: &
         "/bootstrap-dns" => ("bootstrap_dns", bootstrap_dns(site, head, visitor)),
         "/derpmap" => ("derpmap", readable_from_any_origin(derp_map(site, head))),
         "/healthz" => ("healthz", Response::new(200, TEXT, "ok\n")),
+        "/readyz" if head.query == "quorum" && site.health.has_quorum() => ("readyz", state("ready", &[], false)),
         "/readyz" => ("readyz", ready(site, false)),
         "/servingz" => ("servingz", serving(site, false)),
         "/robots.txt" => ("robots", guarded(Response::new(200, TEXT, "User-agent: *\nDisallow: /\n"))),
@@ -85,9 +87,9 @@ pub(crate) fn derp_upgrade(head: &RequestHead) -> Result<Option<Handshake>, Resp
     }
 }
 
-/// Whether the request asks for the WebSocket of a tunnel protocol.
+/// Whether the request asks for the WebSocket of a tunnel protocol, or that for tokens.
 pub(crate) fn is_tunnel(head: &RequestHead) -> bool {
-    [TX3_PATH, WEBSOCKET_PATH].contains(&head.path.as_str()) && head.lists("Upgrade", "websocket")
+    [TX3_PATH, WEBSOCKET_PATH, TOKEN_PATH].contains(&head.path.as_str()) && head.lists("Upgrade", "websocket")
 }
 
 fn websocket(head: &RequestHead) -> Result<Handshake, Response> {

@@ -3,7 +3,7 @@
 
 use serde::de::IgnoredAny;
 
-use super::{Finding, Level, is_yaml, lint, lint_yaml};
+use super::{Finding, Findings, Level, Reading, is_yaml, read_json, read_yaml};
 use crate::json::same_field;
 use crate::text;
 
@@ -14,54 +14,70 @@ const POLICY_FIELDS: [&str; 8] = ["acls", "grants", "groups", "hosts", "nodeAttr
 /// JSON forms. Paths begin at the map.
 #[must_use]
 pub fn lint_file(file: &[u8]) -> Vec<Finding> {
-    let text = match text::decode(file) {
-        Ok(text) => text,
-        Err(error) => return vec![error_at("", error.to_string(), "expected a DERP map as text")],
+    read_file(file).findings
+}
+
+/// As [`lint_file`], with the map.
+#[must_use]
+pub fn read_file(file: &[u8]) -> Reading {
+    let mut findings = Findings::default();
+    let Ok(text) = text::decode(file).map_err(|error| findings.error("", error.to_string(), "expected a DERP map as text"))
+    else {
+        return findings.of(None);
     };
     let plain = without_comments(&text);
     let whole = plain.trim().trim_end_matches(',');
     let braced = if whole.starts_with('"') { format!("{{{whole}}}") } else { whole.to_owned() };
     if serde_json::from_str::<IgnoredAny>(&braced).is_err() {
-        return if is_yaml(text.as_bytes()) { lint_yaml(text.as_bytes()) } else { lint(plain.as_bytes()) };
+        return if is_yaml(text.as_bytes()) { read_yaml(text.as_bytes()) } else { read_json(plain.as_bytes()) };
     }
-    let mut findings = match Piece::of(&braced) {
+    let reading = match Piece::of(&braced) {
         Piece::Map(map) if map.len() == braced.len() => {
-            let mut findings = lint(map.as_bytes());
             if plain != text {
                 let problem = "has comments or trailing commas: clients and Headscale reject them";
-                let advice = "remove them, unless this is part of a policy file";
-                findings.push(Finding {
-                    level: Level::Warning,
-                    path: String::new(),
-                    problem: problem.into(),
-                    advice: advice.into(),
-                });
+                findings.warning("", problem, "remove them, unless this is part of a policy file");
             }
-            findings
+            read_overrides(map)
         }
         Piece::Map(map) => {
-            let inner = Piece::of(map);
-            let mut findings = if let Piece::Regions(regions) = &inner { lint(regions.as_bytes()) } else { lint(map.as_bytes()) };
-            // Policy files are written so.
-            findings.retain(|finding| finding.level != Level::Note || finding.path != "OmitDefaultRegions");
-            if let Piece::Regions(_) = inner {
-                let problem = "has its regions outside `Regions`: clients find none";
-                findings.push(error_at("derpMap", problem.to_owned(), "move them into `\"Regions\": { }`"));
-            }
-            findings
+            let mut reading = if let Piece::Regions(regions) = Piece::of(map) {
+                findings.error(
+                    "derpMap",
+                    "has its regions outside `Regions`: clients find none",
+                    "move them into `\"Regions\": { }`",
+                );
+                read_overrides(&regions)
+            } else {
+                read_overrides(map)
+            };
+            // Policy files spell it this way.
+            reading.findings.retain(|finding| finding.level != Level::Note || finding.path != "OmitDefaultRegions");
+            reading
         }
-        Piece::Regions(map) => lint(map.as_bytes()),
+        Piece::Regions(map) => read_overrides(&map),
         Piece::PolicyWithoutMap => {
             let problem = "is a policy file without `derpMap`: clients use Tailscale's default relays";
-            vec![error_at("derpMap", problem.to_owned(), "add `derpMap` with your regions")]
+            findings.error("derpMap", problem, "add `derpMap` with your regions");
+            return findings.of(None);
         }
     };
-    findings.sort_by_key(|finding| finding.level);
-    findings
+    Findings([reading.findings, findings.0].concat()).of(reading.map)
 }
 
-fn error_at(path: &str, problem: String, advice: &str) -> Finding {
-    Finding { level: Level::Error, path: path.to_owned(), problem, advice: advice.to_owned() }
+/// Reads a map that the control server merges into its own, where a null region removes a default one.
+fn read_overrides(json: &str) -> Reading {
+    let regions = members(json).into_iter().find(|(name, _)| same_field(name, "Regions")).map_or("", |(_, regions)| regions);
+    let (removed, kept): (Vec<_>, Vec<_>) =
+        members(regions).into_iter().partition(|(id, region)| *region == "null" && id.parse::<u64>().is_ok());
+    if removed.is_empty() {
+        return read_json(json.as_bytes());
+    }
+    let kept: Vec<String> = kept.iter().map(|(id, region)| format!("\"{id}\":{region}")).collect();
+    let mut reading = read_json(json.replacen(regions, &format!("{{{}}}", kept.join(",")), 1).as_bytes());
+    if reading.map.as_ref().is_some_and(|map| map.regions.is_empty() && !map.omit_default_regions) {
+        reading.findings.retain(|finding| finding.path != "Regions");
+    }
+    reading
 }
 
 enum Piece<'a> {
@@ -92,7 +108,7 @@ impl<'a> Piece<'a> {
         }
         match value_of("RegionID").filter(|id| id.bytes().all(|byte| byte.is_ascii_digit())) {
             Some(id) if has(&["Nodes"]) => Self::Regions(format!("{{\"Regions\":{{\"{id}\":{json}}}}}")),
-            Some(id) if has(&["HostName"]) => {
+            Some(id) if has(&["HostName", "IPv4", "IPv6"]) => {
                 let region = format!("{{\"RegionID\":{id},\"RegionCode\":\"r\",\"RegionName\":\"r\",\"Nodes\":[{json}]}}");
                 Self::Regions(format!("{{\"Regions\":{{\"{id}\":{region}}}}}"))
             }
@@ -243,6 +259,18 @@ mod tests {
         assert!(lint_file(b"K\xe4the").first().is_some_and(|finding| finding.problem.contains("UTF-8")));
         let commented = format!("{{\"Regions\": {{\"901\": {} }} }}", REGION.replace("902", "901"));
         assert!(told(&commented).contains("clients and Headscale reject"), "{}", told(&commented));
+    }
+
+    #[test]
+    fn a_policy_turns_default_regions_off_with_null() {
+        let ours = format!("\"901\": {}", REGION.replace("902", "901"));
+        for (regions, count) in [(format!("\"4\": null, {ours}"), 1), ("\"4\": null".to_owned(), 0)] {
+            for text in [format!("{{\"derpMap\": {{\"Regions\": {{{regions}}}}}}}"), regions] {
+                let Reading { map, findings } = read_file(text.as_bytes());
+                assert!(findings.iter().all(|finding| finding.level != Level::Error), "{text}: {findings:?}");
+                assert_eq!(map.map(|map| map.regions.len()), Some(count));
+            }
+        }
     }
 
     proptest! {

@@ -85,7 +85,7 @@ fn each_fault_is_found_where_it_is() {
             "Regions[7].RegionID",
             "replace one of Tailscale's default regions",
         ),
-        (|m| region(m, "RegionCode", json!("")), Error, "Regions[900].RegionCode", "is missing"),
+        (|m| region(m, "RegionCode", json!("")), Warning, "Regions[900].RegionCode", "is missing"),
         (|m| region(m, "RegionCode", json!("hel")), Warning, "Regions[901].RegionCode", "also the code of region 900"),
         (|m| region(m, "RegionName", json!("")), Note, "Regions[900].RegionName", "is missing"),
         (|m| region(m, "Latitude", json!(91)), Warning, "Regions[900].Latitude", "91"),

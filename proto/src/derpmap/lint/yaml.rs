@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use super::shape::{Fields, Kind, MAP, all_fields, is_in_range};
-use super::{DerpMap, Finding, Findings, Level, check_map};
+use super::{DerpMap, Finding, Findings, Level, Reading, check_map};
 use crate::json::same_field;
 use crate::limits::DERP_MAP_LEN_MAX;
 use crate::text;
@@ -13,14 +13,20 @@ use crate::yaml::{self, Scalar, Yaml};
 /// Judges a DERP map in YAML as Headscale reads files; errors first, else in the map's order. Paths are spelt as in the file.
 #[must_use]
 pub fn lint_yaml(yaml: &[u8]) -> Vec<Finding> {
+    read_yaml(yaml).findings
+}
+
+/// As [`lint_yaml`], with the map.
+#[must_use]
+pub fn read_yaml(yaml: &[u8]) -> Reading {
     let mut findings = Findings::default();
-    if let Some(map) = read(yaml, &mut findings) {
+    let map = read(yaml, &mut findings);
+    if let Some(map) = &map {
         let mut judged = Findings::default();
-        check_map(&map, &mut judged);
+        check_map(map, &mut judged);
         findings.0.extend(judged.0.into_iter().map(in_lower_case));
     }
-    findings.0.sort_by_key(|finding| finding.level);
-    findings.0
+    findings.of(map)
 }
 
 /// The map, unless Headscale would refuse the file or there is nothing further to judge.

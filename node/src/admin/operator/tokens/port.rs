@@ -1,0 +1,179 @@
+//! Answers the holders of tokens, on the DERP port (`enrolment.md`).
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use causeway_client::enrolment::server_config;
+use causeway_client::token::Session;
+use causeway_control::{CLOCK_OFFSET_MAX_US, MeshKeys};
+use causeway_proto::derpmap::is_host_name;
+use causeway_proto::enrolment::TOKEN_PATH;
+use causeway_proto::tunnel::ticket::{secret_hash, token_id};
+use causeway_rpc::wire::networks::NameList;
+use causeway_rpc::wire::tokens::request::Kind;
+use causeway_rpc::wire::tokens::{Answer, Join, Offer, Redemption, Request, Use};
+use futures::future::try_join_all;
+use prost::Message;
+use rustls::ServerConfig;
+use tokio::net::TcpStream;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+use crate::admin::monitor::MonitorService;
+use crate::admin::operator::server::{Caller, Role};
+use crate::admin::operator::{NetworksService, OperatorParts, audit};
+use crate::base::lifecycle::clock::wall_clock_us;
+use crate::base::lifecycle::descriptors::Descriptor;
+use crate::ingress::derp::frontend::Frontend;
+use crate::server::protocol::websocket::{Upgrade, WebSocketService};
+
+/// Authenticated requests that are handled at once.
+const REQUESTS_MAX: usize = 8;
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
+/// The DERP port and the mesh port.
+const PORTS_MAX: usize = 2;
+const NAME_LEN_MAX: usize = 63;
+
+pub(crate) struct TokenPort {
+    parts: OperatorParts,
+    mesh_keys: MeshKeys,
+    runtime: Handle,
+    tls: Arc<ServerConfig>,
+    requests: Semaphore,
+}
+
+impl WebSocketService for TokenPort {
+    fn is_enabled(&self) -> bool {
+        true
+    }
+
+    fn take_websocket(self: Arc<Self>, upgrade: Upgrade, client: SocketAddr, descriptor: Option<Descriptor>) {
+        let port = Arc::clone(&self);
+        let exchange = async move {
+            let _descriptor = descriptor;
+            if let Ok(Err(error)) = timeout(EXCHANGE_TIMEOUT, port.serve(upgrade, client)).await {
+                tracing::debug!(%client, %error, "a request with a token failed");
+            }
+        };
+        self.parts.tracker.spawn_on(self.parts.cancel.clone().run_until_cancelled_owned(exchange), &self.runtime);
+    }
+}
+
+impl TokenPort {
+    /// Serves until the node shuts down.
+    pub(crate) fn mount(parts: OperatorParts, mesh_keys: MeshKeys, runtime: Handle) -> anyhow::Result<()> {
+        let port = Arc::new(Self { parts, mesh_keys, runtime, tls: server_config()?, requests: Semaphore::new(REQUESTS_MAX) });
+        let owner = Arc::clone(&port);
+        port.parts.handle::<Arc<Frontend>>()?.mount(TOKEN_PATH, Arc::<Self>::downgrade(&port));
+        port.parts.tracker.spawn_on(async move { owner.parts.cancel.cancelled().await }, &port.runtime);
+        Ok(())
+    }
+
+    async fn serve(&self, upgrade: Upgrade, client: SocketAddr) -> anyhow::Result<()> {
+        let hash_of = |id: &str| self.parts.admin.token(id)?.secret_hash[..].try_into().ok();
+        let authentication = async { Session::accept(upgrade.accept("").await?, Arc::clone(&self.tls), hash_of).await };
+        let authenticated = self.parts.handle::<Arc<Frontend>>()?.before_login(client, authentication).await;
+        let (mut session, secret) = authenticated.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))?;
+        let turn = self.requests.try_acquire()?;
+        let request = Request::decode(&session.receive().await?[..])?;
+        let answer =
+            audit::in_events(self.parts.handle::<MonitorService>()?.events(), self.answer(request, &secret, client)).await;
+        let answer = answer.unwrap_or_else(|status| Answer {
+            error: status.message().to_owned(),
+            try_another: status.code() == Code::Unavailable,
+            ..Answer::default()
+        });
+        session.send(&answer.encode_to_vec()).await?;
+        drop(turn);
+        Ok(())
+    }
+
+    async fn answer(&self, request: Request, secret: &[u8], client: SocketAddr) -> Result<Answer, Status> {
+        let token = self.parts.admin.token(&token_id(&secret_hash(secret)));
+        let token = token.ok_or_else(|| Status::not_found("the token is revoked"))?;
+        // Without a quorum, its map may be outdated, and the token revoked.
+        if !self.parts.site.health.has_quorum() {
+            return Err(Status::unavailable("it has no quorum"));
+        }
+        let address = client.ip().to_canonical();
+        let caller = Caller { role: Role::Operator, local: false, who: format!("token {} from {address}", token.id).into() };
+        match (request.kind, token.network.as_str()) {
+            (Some(Kind::Join(join)), "") => {
+                let mut wanted = Use { attempt: rand::random(), ..join.wanted.clone().unwrap_or_default() };
+                if wanted.host.is_empty() {
+                    wanted.host = address.to_string();
+                }
+                Ok(Answer { offer: Some(self.offer(&join, wanted, secret, &caller).await?), ..Answer::default() })
+            }
+            (_, "") | (Some(Kind::Join(_)) | None, _) => Err(Status::permission_denied("this token does not allow the request")),
+            (Some(Kind::GetMap(_)), network) => {
+                let map =
+                    self.parts.site.derp_map.current().ok().flatten().ok_or_else(|| Status::unavailable("it has no map yet"))?;
+                Ok(Answer { map: map.body, network: network.to_owned(), ..Answer::default() })
+            }
+            (Some(Kind::Names(list)), key) => {
+                let network = self.parts.registry.networks().all().into_iter().find(|network| network.key == key);
+                let network =
+                    network.ok_or_else(|| Status::not_found(format!("the fleet no longer has the network {key}")))?.name();
+                let list = NameList { network: network.clone(), ..list };
+                let unanswered = self.parts.handle::<NetworksService>()?.push_names(&caller, list).await?.unanswered;
+                Ok(Answer { network, unanswered, ..Answer::default() })
+            }
+        }
+    }
+
+    /// Checks all that could stop the machine from joining, before a use is recorded.
+    async fn offer(&self, join: &Join, wanted: Use, secret: &[u8], caller: &Caller) -> Result<Offer, Status> {
+        if !is_host_name(&wanted.host) || wanted.node.len().max(wanted.region_code.len()) > NAME_LEN_MAX {
+            return Err(Status::invalid_argument("field wanted: invalid host, name or region code"));
+        }
+        let (admin, redemption) = (&self.parts.admin, Redemption { secret: secret.to_vec().into(), wanted: Some(wanted) });
+        let (mut place, mut mesh_keys) = (admin.plan_redemption(&redemption)?, Vec::new());
+        let has_policy = self.parts.has_policy_for_new_nodes()?;
+        check_clock(join.clock_us)?;
+        try_join_all(join.ports.iter().take(PORTS_MAX).map(|port| dial_back(&place.host, *port))).await?;
+        if join.redeem {
+            let details = format!("region={:?} host={:?}", place.region_code, place.host);
+            place = audit::record(caller, "use_join_token", &details, admin.redeem(&redemption).await)?;
+            let (key, next) = self.mesh_keys.given();
+            mesh_keys.extend([Some(key), next].into_iter().flatten().map(|key| key.expose_hex()));
+        }
+        let (fleet, _) = self.parts.status.cluster_with_findings();
+        let running = || fleet.nodes.iter().filter(|node| node.heard).filter_map(|node| node.node.as_ref());
+        Ok(Offer {
+            region: running().filter_map(|node| node.region.clone()).find(|region| region.id == place.region_id),
+            seeds: running().map(|node| node.mesh_addr.clone()).collect(),
+            fleet_id: fleet.fleet_id.clone(),
+            place: Some(place),
+            has_policy,
+            mesh_keys,
+        })
+    }
+}
+
+fn check_clock(theirs_us: u64) -> Result<(), Status> {
+    let ours_us = wall_clock_us();
+    if theirs_us.abs_diff(ours_us) <= CLOCK_OFFSET_MAX_US {
+        return Ok(());
+    }
+    let (seconds, side) = (theirs_us.abs_diff(ours_us) / 1_000_000, if theirs_us < ours_us { "behind" } else { "ahead of" });
+    Err(Status::failed_precondition(format!(
+        "this machine's clock is {seconds} s {side} the fleet's: enable time synchronisation (`timedatectl set-ntp true`)"
+    )))
+}
+
+async fn dial_back(host: &str, port: u32) -> Result<(), Status> {
+    let port = u16::try_from(port).map_err(|_| Status::invalid_argument("field ports: expected TCP ports"))?;
+    let dialled = timeout(DIAL_TIMEOUT, TcpStream::connect((host, port))).await;
+    dialled.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(drop).map_err(|error| {
+        Status::failed_precondition(format!(
+            "the fleet cannot reach this machine at {host}, port {port}/tcp ({error}): open that port in its firewalls, or give \
+             its public name or address after the token"
+        ))
+    })
+}
