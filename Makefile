@@ -70,7 +70,7 @@ script-check:
 	@$(CC) -fsyntax-only -Wall -Wextra -Werror tests-integration/bench/scale/slow_clock.c
 	if command -v actionlint >/dev/null; then actionlint; else echo "skipped: actionlint is not installed"; fi
 	if ! command -v shellcheck >/dev/null; then echo "skipped: shellcheck is not installed"; exit 0; fi
-	shellcheck .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/interop/clouds-go/build ops/package/rootfs ops/systemd/tune ops/web/{install,tests/run}
+	shellcheck .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/interop/clouds-go/build ops/package/{rootfs,tests/journey} ops/systemd/tune ops/web/{install,tests/run}
 	shellcheck --shell=sh ops/src/machine/first-boot.sh
 	if command -v helm >/dev/null; then helm lint --quiet --strict ops/helm/causeway --set image.repository=causeway,domain=example.com,meshKey.secretName=key; else echo "skipped: helm is not installed"; fi
 
@@ -220,7 +220,7 @@ fleet-test: ## Runs the long Terraform and package tests, on machines that boot 
 	@$(SCRIPTS)/test 'test(fleet_test_)' --run-ignored only
 
 .PHONY: install-test
-install-test: ## Runs the Compose file and two networks with Headscale and tailscaled, and the Helm chart (needs root and `.ci/packages all`)
+install-test: ## Runs the README's commands, the Compose file and two networks with Headscale and tailscaled, and the Helm chart (needs root and `.ci/packages all`)
 	@$(SCRIPTS)/fixtures headscale tailscaled tailscale >/dev/null
 	$(SCRIPTS)/test 'test(install_test_)' --run-ignored only
 

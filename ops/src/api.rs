@@ -19,6 +19,8 @@ use causeway_rpc::wire::networks::Report;
 use causeway_rpc::wire::networks::networks_client::NetworksClient;
 use causeway_rpc::wire::policy::policy_client::PolicyClient;
 use causeway_rpc::wire::policy::{Applied, ApplyPolicyRequest, Draft, GetPolicyRequest, Revision};
+use causeway_rpc::wire::tokens::tokens_client::TokensClient;
+use causeway_rpc::wire::tokens::{ChangeTokensRequest, ListTokensRequest, TokenChange, TokenList, token_change};
 use causeway_rpc::wire::tunnels::tunnels_client::TunnelsClient;
 use causeway_rpc::wire::tunnels::{
     ChangeTunnelsRequest, GetTunnelsRequest, TunnelChange, TunnelOrder, TunnelStatus, tunnel_change,
@@ -260,6 +262,18 @@ impl Operator {
             "sealed backups",
             self.backup_client()?.restore(RestoreRequest { restoration: Some(restoration), signed }).await,
         )
+    }
+
+    pub(crate) async fn tokens(&self) -> Result<TokenList, Status> {
+        supported("tokens", TokensClient::new(self.channel()?).list_tokens(ListTokensRequest {}).await)
+    }
+
+    /// Creates or revokes a token, with a signature if there is a certificate.
+    pub(crate) async fn change_tokens(&mut self, action: token_change::Action) -> Result<TokenList, Status> {
+        let change = TokenChange { action: Some(action) };
+        let signed = self.sign(Wish::ChangeTokens(Sha256::digest(change.encode_to_vec()).to_vec().into())).await?;
+        let request = ChangeTokensRequest { change: Some(change), signed };
+        supported("tokens", TokensClient::new(self.channel()?).change_tokens(request).await)
     }
 
     /// The same client, which no longer signs.

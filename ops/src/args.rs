@@ -20,6 +20,7 @@ mod reference;
 mod remote;
 mod rollout;
 mod separated;
+mod setup;
 mod sync;
 mod terraform;
 mod transfer;
@@ -62,6 +63,7 @@ pub(crate) use policy::{Consent, PolicyCommand};
 pub(crate) use quicpipe::{QuicpipeCommand, TokenArgs, XdpCommand};
 pub(crate) use remote::{HereCommand, MachineArg, MachineCommand, MachinesArg};
 pub(crate) use rollout::RolloutArgs;
+pub(crate) use setup::{InitArgs, JoinArgs, LinkArgs, NodeArgs, Proxy, TokenCommand, UpgradeArgs};
 pub(crate) use sync::SyncArgs;
 pub(crate) use terraform::TerraformCommand;
 pub(crate) use transfer::{EndArgs, ReceiveArgs, SendArgs};
@@ -98,7 +100,9 @@ impl Invocation {
 /// Parses a command line, or exits the process after printing help, the version or a usage error.
 pub(crate) fn parse<T: Parser>(arguments: impl Iterator<Item = OsString>) -> T {
     let matches = help::lay_out(T::command()).try_get_matches_from(separated::separate(arguments.collect()));
-    matches.and_then(|matches| T::from_arg_matches(&matches)).unwrap_or_else(|error| end(&error))
+    matches
+        .and_then(|matches| help::check_ssh(&matches).and_then(|()| T::from_arg_matches(&matches)))
+        .unwrap_or_else(|error| end(&error))
 }
 
 /// Writes a man page for each command.
@@ -135,6 +139,9 @@ pub(crate) struct Global {
     /// Output format [default: table].
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT")]
     pub(crate) output: Option<Format>,
+    /// Connect to the node on this server, with your own ssh; needs root or passwordless sudo there.
+    #[arg(long, global = true, value_name = "[USER@]HOST", conflicts_with = "endpoint")]
+    pub(crate) ssh: Option<String>,
     /// Operator socket of a node on this machine [env: CAUSEWAY_SOCKET] [default: /var/lib/causeway/operator.sock].
     #[arg(long, global = true, value_name = "PATH", conflicts_with = "endpoint")]
     pub(crate) socket: Option<PathBuf>,
@@ -159,6 +166,17 @@ pub(crate) struct Global {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    Init(InitArgs),
+    Link(LinkArgs),
+    Join(JoinArgs),
+    /// Show whether and where clients can connect.
+    ///
+    /// Prints what to do about each finding. `causeway cluster status` has the details.
+    Status,
+    Upgrade(UpgradeArgs),
+    /// Create, list and revoke tokens for `join` and `link`.
+    #[command(subcommand)]
+    Token(TokenCommand),
     /// Run a fleet on this machine for development and tests.
     ///
     /// The fleet runs in the foreground until Ctrl-C, with all protocols enabled. The subcommands act on one node of a running

@@ -1,6 +1,7 @@
 //! A DERP map as a file for Headscale's `derp.paths`: YAML, the names of fields in lower case, region ids without quotes.
 
 pub(crate) mod api;
+pub(crate) mod local;
 
 use serde_json::Value;
 

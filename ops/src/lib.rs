@@ -5,6 +5,7 @@
 //! | `args`, `commands`, `output` | parse a command line, run it, and print the result |
 //! | `connection`, `api`, `monitor` | connect to a node, call it, and read a whole fleet with failover |
 //! | `fleet`, `machine` | run nodes as local processes, and on machines over SSH |
+//! | `setup`, `token` | set up the node on this machine, and call a fleet with a join or link token |
 //! | `derper`, `policy`, `guard` | read a derper's flags and policy files, and check Terraform plans |
 //! | `released` | the adapters behind [`cli`], [`command`] and [`connect`] |
 
@@ -31,8 +32,11 @@ pub mod output;
 mod platform;
 mod policy;
 mod released;
+#[cfg(target_os = "linux")]
+mod setup;
 mod tailscale;
 pub mod text;
+mod token;
 mod ui;
 mod web;
 

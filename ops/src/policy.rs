@@ -69,7 +69,7 @@ pub(crate) fn read(path: &Path) -> Result<Document, Failure> {
 }
 
 impl Document {
-    fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         // The line is not quoted, because it may hold a secret.
         let mut toml: DocumentMut = text.parse().map_err(|error: toml_edit::TomlError| {
             let at = error.span().map_or(0, |span| span.start);

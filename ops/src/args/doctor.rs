@@ -15,14 +15,15 @@ use super::values::number;
 /// remedy, and then exits with 1. Uses HTTPS_PROXY, as Tailscale does.
 #[derive(Debug, Args)]
 pub(crate) struct DoctorArgs {
-    /// A server as `HOST[:PORT]`, or a DERP map in JSON: a URL, a file, or `-` for standard input.
+    /// A server as `HOST[:PORT]`, or a DERP map: a URL, a file, or `-` for standard input [default: the connected
+    /// node's map].
     #[arg(value_name = "HOST|MAP")]
-    pub(crate) target: String,
+    pub(crate) target: Option<String>,
     /// CA certificate (PEM) to verify the servers with [default: the system's roots].
     #[arg(long, value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
     /// The STUN port of HOST, or 0 if it has none [default: 3478].
-    #[arg(long, value_name = "PORT", value_parser = number::<u16>(0..=u16::MAX))]
+    #[arg(long, value_name = "PORT", requires = "target", value_parser = number::<u16>(0..=u16::MAX))]
     pub(crate) stun_port: Option<u16>,
     /// Log in with the key in this file, which is created if it is missing [default: a random key].
     #[arg(long, value_name = "FILE")]

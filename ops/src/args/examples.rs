@@ -5,13 +5,29 @@ pub(super) fn examples(path: &str) -> &'static str {
     match path {
         "" => {
             r"
-# Check the fleet, on one of its nodes
-causeway cluster status
+# Start a relay on this server
+causeway init relay.example.com --headscale https://hs.example.com
 
-# List the nodes, from another machine
-causeway --endpoint relay1.example.com:7444 --ca fleet-ca.pem \
-  --cert alice.pem --key alice-key.pem node ls"
+# Check the fleet, from another machine
+causeway status --ssh root@relay.example.com"
         }
+        "init" => {
+            r"
+causeway init relay.example.com --headscale https://hs.example.com
+
+# Without a DNS name, for a tailnet
+causeway init 203.0.113.7 --region fra --tailscale"
+        }
+        "join" => {
+            r"
+causeway join $TOKEN --region nyc
+
+# With a DNS name, behind a reverse proxy
+causeway join $TOKEN sin.example.com --proxy caddy"
+        }
+        "link" => "causeway link $TOKEN",
+        "token join" => "causeway token join --uses 1 --ttl 10m",
+        "upgrade" => "causeway upgrade --ssh root@fra causeway_0.3.0_amd64.deb",
         "cluster init" => {
             r"
 # Wait for three nodes, then form the fleet

@@ -1,7 +1,8 @@
 //! The layout of `--help`: command groups, the connection options of each command, examples and exit codes.
 
 use clap::builder::StyledStr;
-use clap::{Arg, ArgAction, Command};
+use clap::error::ErrorKind;
+use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::examples::examples;
 
@@ -9,12 +10,13 @@ use super::examples::examples;
 const WIDTH_MAX: usize = 100;
 
 /// The top-level commands by group, in the order of the help.
-pub(super) const GROUPS: [(&str, &[&str]); 6] = [
+pub(super) const GROUPS: [(&str, &[&str]); 7] = [
+    ("Everyday", &["init", "link", "join", "status", "ui", "doctor", "upgrade"]),
     (
         "Operate a fleet",
-        &["cluster", "node", "region", "policy", "presence", "usage", "budget", "derpmap", "tunnel", "rollout", "raft"],
+        &["cluster", "node", "region", "token", "policy", "presence", "usage", "budget", "derpmap", "tunnel", "rollout", "raft"],
     ),
-    ("Monitor and diagnose", &["ui", "top", "events", "client", "doctor", "trace", "ping"]),
+    ("Monitor and diagnose", &["top", "events", "client", "trace", "ping"]),
     ("Provision nodes", &["import", "container", "mesh-key", "operator-ca", "machine", "local", "terraform"]),
     ("Tunnels and files", &["login", "expose", "connect", "send", "receive", "tx3", "turbo", "quicpipe"]),
     ("Try Causeway", &["demo", "dev"]),
@@ -22,7 +24,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 6] = [
 ];
 
 pub(super) const CONNECTION_HEADING: &str = "Connection options";
-const CONNECTION: &[&str] = &["socket", "endpoint", "cert", "key", "ca", "timeout"];
+const CONNECTION: &[&str] = &["ssh", "socket", "endpoint", "cert", "key", "ca", "timeout"];
 const SIGNING: &[&str] = &["cert", "key", "timeout"];
 const TIMEOUT: &[&str] = &["timeout"];
 
@@ -31,7 +33,7 @@ pub(super) const EXIT_CODE_NOTE: &str = "`causeway node enrol` gives exit codes 
 /// Paragraphs that apply to all commands.
 pub(super) const NOTES: [&str; 2] = [
     "TIME is a duration with units, such as 500ms, 30s, 1h30m or 7d.",
-    "The connected node is the one at --socket or --endpoint. Flags override environment variables, which override \
+    "The connected node is the one at --ssh, --socket or --endpoint. Flags override environment variables, which override \
      ~/.config/causeway/config.toml (or the file in CAUSEWAY_CONFIG).",
 ];
 
@@ -40,11 +42,25 @@ fn connection_options(path: &str) -> Option<&'static [&'static str]> {
     Some(match path {
         "node enrol" | "derpmap check" | "tx3 digest" | "tx3 import-config" | "turbo id" | "quicpipe token" => &[],
         "dev" | "demo" | "local" | "machine" | "operator-ca" | "mesh-key" | "terraform" | "import" | "container" => &[],
-        "version" | "completion" | "man" | "login" | "expose" | "doctor" => &[],
+        "version" | "completion" | "man" | "login" | "expose" => &[],
+        "init" | "join" | "link" => &[],
+        "upgrade" => &["ssh", "cert", "key", "timeout"],
         "receive" | "connect" | "tx3 connect" | "turbo connect" => TIMEOUT,
         "local leave" | "local rollout" | "machine rollout" => SIGNING,
         _ => return None,
     })
+}
+
+/// Refuses `--ssh` where it has no effect, because the command would then change this machine instead of that server.
+pub(super) fn check_ssh(matches: &ArgMatches) -> Result<(), clap::Error> {
+    let names: Vec<&str> =
+        std::iter::successors(matches.subcommand(), |(_, inner)| inner.subcommand()).map(|(name, _)| name).collect();
+    let options = (1..=names.len()).rev().find_map(|len| connection_options(&names[..len].join(" "))).unwrap_or(CONNECTION);
+    if options.contains(&"ssh") || !matches.try_contains_id("ssh").unwrap_or(false) {
+        return Ok(());
+    }
+    let problem = format!("`causeway {}` acts on this machine, so it takes no --ssh: run it on the server\n", names.join(" "));
+    Err(clap::Error::raw(ErrorKind::ArgumentConflict, problem))
 }
 
 /// The exit codes of all commands (for the empty path), or those of a command that gives them its own meanings.
@@ -63,6 +79,11 @@ pub(super) fn exit_codes(path: &str) -> &'static [(u8, &'static str)] {
             (2, "Invalid usage, or the machine already has the key as another incarnation"),
             (3, "The machine could not be enrolled within --wait"),
             (4, "Authentication failed: the machine has another nonce, name or mesh key"),
+        ],
+        "status" => &[
+            (0, "Clients can connect, and nothing has failed"),
+            (1, "Something has failed, or no node accepts clients"),
+            (4, "The connected node is unreachable"),
         ],
         "node leave" => &[
             (0, "The node has left, now or earlier; with --ends, it is drained"),

@@ -10,11 +10,14 @@ use super::parse_duration;
 
 /// Publish the fleet's DERP map to Headscale or Tailscale.
 ///
-/// Takes the map from a node that is ready: one of --from, or else any node of the last map. If there is none, the
-/// published map stays as it is.
+/// Takes the map from a node that has a quorum: one of --from, or else any node of the last map. If there is none, the
+/// published map stays as it is. With a link token in CAUSEWAY_LINK_TOKEN, it needs neither --from nor a connected node.
+///
+/// Each changed entry is first verified as a client would. One that answers but fails is held back, and the command exits
+/// with 1. One that is unreachable is published with a warning.
 ///
 /// --tailscale needs TAILSCALE_API_KEY, or TAILSCALE_OAUTH_CLIENT_ID and TAILSCALE_OAUTH_CLIENT_SECRET. --names needs
-/// HEADSCALE_API_KEY, and a connected node.
+/// HEADSCALE_API_KEY, and a connected node or a link token.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("destination").required(true))]
 pub(crate) struct SyncArgs {
@@ -39,6 +42,9 @@ pub(crate) struct SyncArgs {
     /// CA certificate (PEM) to verify nodes with [default: the system's roots].
     #[arg(long, value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
+    /// Publish changed entries without verifying them.
+    #[arg(long)]
+    pub(crate) no_verify: bool,
     /// Keep running, and publish every change.
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) watch: bool,

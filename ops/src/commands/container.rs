@@ -60,6 +60,13 @@ fn configuration(derper_arguments: &[String], variables: &Variables) -> Result<P
         (false, _) => {}
     }
     if !replaces_derper && !variables.contains_key("CAUSEWAYD_ADVERTISE_HOST_NAME") {
+        if image::lacks_only_host(variables) {
+            note("DERP_HOST is not set, so your own map works, but the node's lists 127.0.0.1: set it before you publish that");
+            return configuration(
+                &[],
+                &variables.clone().into_iter().chain([("DERP_HOST".into(), "127.0.0.1".into())]).collect(),
+            );
+        }
         return Err(Failure::Usage(format!(
             "the node has no host name: set DERP_DOMAIN for a standalone node, set CAUSEWAYD_ADVERTISE_HOST_NAME and the other \
              required keys, or mount {CONFIG}"

@@ -4,6 +4,7 @@ mod names;
 pub(super) mod settings;
 mod source;
 mod sync;
+mod verify;
 
 use std::io::{self, Read};
 use std::path::Path;
@@ -162,7 +163,7 @@ async fn check(source: &str, tls_ca: Option<&Path>, output: &mut Output<'_>) -> 
     } else {
         load_map_json(source, trust.as_ref()).await.map_err(|error| not_loaded(&error))?
     };
-    let findings = MapFile { source, bytes: &text }.findings();
+    let findings = MapFile { source, bytes: &text }.read().findings;
     let count = |level: Level| findings.iter().filter(|finding| finding.level == level).count();
     let (errors, warnings, notes) = (count(Level::Error), count(Level::Warning), count(Level::Note));
     let checked = Checked { source, errors, warnings, notes, findings };

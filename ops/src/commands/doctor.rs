@@ -3,20 +3,22 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
+use causeway_client::Trust;
 use causeway_client::probe::{self, Check, Status, Step};
-use causeway_client::{ClientBuilder, NodePrivate, Trust};
+use causeway_rpc::wire::v1::GetDerpMapRequest;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use crate::args::DoctorArgs;
-use crate::doctor::{Doctor, Target};
+use crate::connection::Settings;
+use crate::doctor::{self, Doctor, Target};
 use crate::failure::Failure;
 use crate::output::{News, Output, Table};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 const RELAY_UNCHECKED: &str = "No check failed, but relaying was not checked: a server that refuses every client looks the same.\n\
-    Run `causeway cluster status` on the server, or replace `--expect-refusal` with the `--node-key` of an admitted client.";
+    Run `causeway status` on the server, or log in with the `--node-key` of an admitted client.";
 
 #[derive(Serialize)]
 struct Diagnosis<'a> {
@@ -60,15 +62,14 @@ impl<'a> Diagnosis<'a> {
     }
 }
 
-pub(super) async fn run(args: &DoctorArgs, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) async fn run(args: &DoctorArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let usage = |flag: &'static str| move |error| Failure::Usage(format!("{flag}: {error}"));
     let key = args.node_key.as_deref().map(probe::load_or_make_key).transpose().map_err(usage("--node-key"))?;
-    let mut client = ClientBuilder::new(NodePrivate::generate()).preferred(false).prober(true).app_name(probe::DOCTOR_APP_NAME);
-    if let Some(file) = &args.tls_ca {
-        client = client.trust(Trust::ca_file(file).map_err(usage("--tls-ca"))?);
-    }
-    let client = client.proxy_from_environment().map_err(|error| Failure::Usage(error.to_string()))?;
-    let target = Target::parse(&args.target, args.stun_port)?;
+    let client = doctor::client(args.tls_ca.as_ref().map(Trust::ca_file).transpose().map_err(usage("--tls-ca"))?)?;
+    let target = match &args.target {
+        Some(target) => Target::parse(target, args.stun_port)?,
+        None => Target::Text(settings.open().await?.get_derp_map(GetDerpMapRequest {}).await?.into_inner().json),
+    };
     let doctor = Doctor { client, key, expects_refusal: args.expect_refusal, measures_speed: args.speed };
 
     let (started, mut news) = (Instant::now(), News::default());

@@ -17,8 +17,14 @@ pub(crate) mod enrol;
 mod events;
 mod fleet_status;
 pub(crate) mod import;
+#[cfg(target_os = "linux")]
+mod init;
 mod install_policy;
+#[cfg(target_os = "linux")]
+mod join;
 pub(crate) mod keys;
+#[cfg(target_os = "linux")]
+mod link;
 #[cfg(target_os = "linux")]
 pub(crate) mod local;
 pub(crate) mod machine;
@@ -36,15 +42,18 @@ mod rejoin;
 pub(crate) mod rollout;
 pub(crate) mod routing;
 mod signals;
+mod status;
 mod stdio;
 mod target;
 pub(crate) mod terraform;
+mod token;
 mod top;
 pub(crate) mod transfer;
 mod tunnel;
 pub(crate) mod turbo;
 pub(crate) mod tx3;
 mod ui;
+mod upgrade;
 mod usage;
 
 use std::io::Write;
@@ -55,6 +64,7 @@ use self::signals::interrupted;
 use crate::args::{self, AnyNodeCommand, Cli, Command, DerpmapCommand, InspectCommand, Invocation};
 use crate::connection::Settings;
 use crate::failure::Failure;
+use crate::machine::ssh::Ssh;
 use crate::output::{Output, note};
 
 /// Runs a command line. Results go to `out`.
@@ -63,9 +73,30 @@ use crate::output::{Output, note};
 /// See [`Failure`].
 pub async fn invoke(Invocation(Cli { global, command }): Invocation, out: &mut dyn Write) -> Result<(), Failure> {
     let settings = Settings::resolve(&global, &|name| std::env::var_os(name))?;
-    let mut output = Output::new(settings.format, out);
-    let output = &mut output;
+    let output = &mut Output::new(settings.format, out);
+    match (command, &global.ssh) {
+        (Command::Upgrade(args), Some(destination)) => upgrade::run(args, destination, &settings, output).await,
+        (command, Some(destination)) => {
+            let run = async |settings| Box::pin(run(command, settings, output)).await;
+            Ssh::as_user(destination)?.connected(global.socket.as_deref(), &settings, run).await
+        }
+        (command, None) => run(command, settings, output).await,
+    }
+}
+
+async fn run(command: Command, settings: Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     match command {
+        #[cfg(target_os = "linux")]
+        Command::Init(args) => init::run(&args, output).await,
+        #[cfg(target_os = "linux")]
+        Command::Join(args) => join::run(&args, output).await,
+        #[cfg(target_os = "linux")]
+        Command::Link(args) => link::run(&args, output).await,
+        #[cfg(not(target_os = "linux"))]
+        Command::Init(_) | Command::Join(_) | Command::Link(_) => Err(needs_linux()),
+        Command::Status => status::run(&settings, output).await,
+        Command::Token(command) => token::run(command, &settings, output).await,
+        Command::Upgrade(_) => Err(Failure::Usage("--ssh is missing: name any node's server, as in --ssh root@fra".to_owned())),
         #[cfg(target_os = "linux")]
         Command::Dev(args) => dev::run(args, output).await,
         #[cfg(target_os = "linux")]
@@ -105,7 +136,7 @@ pub async fn invoke(Invocation(Cli { global, command }): Invocation, out: &mut d
         Command::Import(command) => import::run(command, output),
         Command::Version => completion::version(output),
         Command::Completion { shell } => completion::print(shell, output),
-        Command::Doctor(args) => doctor::run(&args, output).await,
+        Command::Doctor(args) => doctor::run(&args, &settings, output).await,
         Command::Tunnel(command) => tunnel::fleet::run(command, &settings, output).await,
         Command::Login { invitation } => tunnel::invitation::login(invitation, &settings, output).await,
         Command::Expose(args) => tunnel::expose::run(args, &settings, output).await,

@@ -90,6 +90,15 @@ pub(crate) async fn run(command: PolicyCommand, settings: &Settings, output: &mu
     )?)
 }
 
+/// Gives a new fleet its first policy, provided that its sources answer.
+pub(super) async fn apply_first(operator: &mut Operator, document: Document) -> Result<(), Failure> {
+    let (draft, preview) = plan(operator, Revision::default(), Some(document)).await?;
+    if !preview.faults.is_empty() {
+        return Err(anyhow!("no client could be admitted: {}", preview.faults.join("; ")).into());
+    }
+    Ok(operator.apply_policy(draft).await.map(drop)?)
+}
+
 fn no_policy() -> Failure {
     Failure::NotFound("the fleet has no policy: `causeway policy adopt` or `causeway policy apply FILE` creates one".to_owned())
 }

@@ -7,7 +7,7 @@ mod gate;
 mod lock;
 mod order;
 
-use std::process::{ExitStatus, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -56,6 +56,27 @@ pub(crate) async fn run(args: RolloutArgs, settings: &Settings, output: &mut Out
     if !args.dry_run && !args.command.iter().any(|part| part.contains(PLACE)) {
         return Err(Failure::Usage(format!("COMMAND must contain {PLACE}, which is replaced by the name of each node")));
     }
+    let command = args.command.clone();
+    run_with(args, async |node: &str| run_command(&command, node).await, "--to", settings, output).await
+}
+
+/// Runs the operator's command. Its output is not a result of ours, so it goes to standard error.
+async fn run_command(command: &[String], node: &str) -> Result<(), Failure> {
+    let mut parts = command.iter().map(|part| part.replace(PLACE, node));
+    let program = parts.next().unwrap_or_default();
+    let ended = tokio::process::Command::new(&program).args(parts).stdout(Stdio::from(std::io::stderr())).status().await;
+    let ended = ended.with_context(|| format!("failed to run {program}"))?;
+    if ended.success() { Ok(()) } else { Err(anyhow!("COMMAND failed ({ended})").into()) }
+}
+
+/// A rollout in which `install` upgrades and restarts the named node. `way_back` says what to roll back with.
+pub(super) async fn run_with(
+    args: RolloutArgs,
+    install: impl AsyncFn(&str) -> Result<(), Failure>,
+    way_back: &str,
+    settings: &Settings,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let mut operator = settings.open().await?;
     let names = Names::fetch(&mut operator).await?;
     let only = args.only.iter().map(|node| names.find(node).map(|found| found.node.as_ref().map_or(0, |node| node.node_id)));
@@ -73,9 +94,9 @@ pub(crate) async fn run(args: RolloutArgs, settings: &Settings, output: &mut Out
     }
     let mut lock = Lock::new(operator.clone(), &rollout.to);
     lock.acquire().await?;
-    let mut at_work = AtWork { operator, rollout, args, lock: lock.clone(), replaced: Vec::new(), is_rollback: false };
+    let mut at_work = AtWork { operator, rollout, args, install, lock: lock.clone(), replaced: Vec::new(), is_rollback: false };
     let done = tokio::select! {
-        done = at_work.replace_all() => done,
+        done = at_work.replace_all(way_back) => done,
         never = lock.clone().keep() => match never {},
     };
     lock.release().await;
@@ -107,7 +128,8 @@ pub(super) async fn run_own(
     run(args, &Settings { target: Ok(voter), ..settings.clone() }, output).await
 }
 
-struct AtWork {
+struct AtWork<F> {
+    install: F,
     operator: Operator,
     rollout: Rollout,
     args: RolloutArgs,
@@ -118,14 +140,14 @@ struct AtWork {
     is_rollback: bool,
 }
 
-impl AtWork {
-    async fn replace_all(&mut self) -> Result<(), Failure> {
+impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
+    async fn replace_all(&mut self, way_back: &str) -> Result<(), Failure> {
         while let Some((next, turn)) = self.next().await? {
             self.lock.acquire().await?;
             self.replace(&next, turn).await.map_err(|failure| {
                 Failure::Failed(anyhow!(
                     "the rollout stopped at {}, and the remaining nodes are unchanged: {failure}; fix the cause and run the \
-                     command again to resume, or roll back with --to",
+                     command again to resume, or roll back with {way_back}",
                     next.name
                 ))
             })?;
@@ -186,10 +208,7 @@ impl AtWork {
         if node.is_heard {
             self.empty(node, turn).await?;
         }
-        let ended = self.install(&node.name).await?;
-        if !ended.success() {
-            return Err(Failure::Failed(anyhow!("COMMAND failed ({ended})")));
-        }
+        (self.install)(&node.name).await?;
         self.wait_restored(node, &before).await
     }
 
@@ -230,15 +249,6 @@ impl AtWork {
             }
             Err(refused) => Err(refused.into()),
         }
-    }
-
-    /// Runs the operator's command. What it prints is no result of ours.
-    async fn install(&self, node: &str) -> anyhow::Result<ExitStatus> {
-        let mut parts = self.args.command.iter().map(|part| part.replace(PLACE, node));
-        let program = parts.next().unwrap_or_default();
-        let said = Stdio::from(std::io::stderr());
-        let ended = tokio::process::Command::new(&program).args(parts).stdout(said).status().await;
-        ended.with_context(|| format!("failed to run {program}"))
     }
 
     /// Waits until the node has run the release for long enough, with nothing worse than `before`.

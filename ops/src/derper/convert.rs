@@ -102,7 +102,7 @@ fn convert_flags(flags: &Flags, environment: Environment<'_>, options: &Options)
     work.pages()?;
     work.timeouts();
     work.variables();
-    work.container();
+    work.container()?;
     work.finish()
 }
 
@@ -161,13 +161,20 @@ impl Work<'_> {
     }
 
     /// Reports what a container has that no flag accounts for.
-    fn container(&mut self) {
+    fn container(&mut self) -> Result<(), String> {
         for (subject, text) in self.flags.mappings.untranslated() {
             self.differs(subject, text);
         }
         for name in image::unknown_variables(&self.flags.variables).filter(|_| self.flags.is_from_image) {
+            if name.contains("VERIFY") && !self.flags.variables[name].is_empty() {
+                return Err(format!(
+                    "{name} is unknown, and ignoring it could admit strangers: use DERP_VERIFY_CLIENTS, DERP_VERIFY_CLIENT_URL or \
+                     DERP_VERIFY_CLIENT_URL_FAIL_OPEN"
+                ));
+            }
             self.differs(name, "is ignored: it corresponds to no flag of derper");
         }
+        Ok(())
     }
 
     fn finish(mut self) -> Result<Imported, String> {

@@ -7,7 +7,8 @@ use super::known::{VARIABLES, known_flags};
 type Variables = BTreeMap<String, String>;
 
 /// The variables that are not named after their flag. Any other flag is `DERP_` and its name, such as `DERP_HTTP_PORT`.
-const NAMES: [(&str, &[&str]); 4] = [
+const NAMES: [(&str, &[&str]); 5] = [
+    ("verify-client-url-fail-open", &["DERP_VERIFY_CLIENT_URL_FAIL_OPEN", "DERP_VERIFY_CLIENT_URL_FAILOPEN"]),
     ("hostname", &["DERP_DOMAIN", "DERP_HOST"]),
     ("certmode", &["DERP_CERT_MODE"]),
     ("certdir", &["DERP_CERT_DIR", "DERP_CERTS"]),
@@ -28,14 +29,24 @@ fn value<'a>(variables: &'a Variables, flag: &str) -> Option<&'a String> {
     variables_of(flag).find_map(|name| variables.get(&name).filter(|value| !value.is_empty()))
 }
 
-/// Whether the variables name the host, without which no image works.
+/// Whether the variables name the host.
 pub(crate) fn is_configured(variables: &Variables) -> bool {
     value(variables, "hostname").is_some()
 }
 
+/// Whether these are the variables of an IP-only image, which needs no host name.
+pub(crate) fn lacks_only_host(variables: &Variables) -> bool {
+    !is_configured(variables) && ["DERP_ADDR", "DERP_CERTS"].iter().any(|name| variables.contains_key(*name))
+}
+
 /// Adds the defaults of the images, to which a command may also refer.
 pub(super) fn add_defaults(variables: &mut Variables) {
-    let mode = if variables.contains_key("DERP_HOST") { "manual" } else { "letsencrypt" };
+    let is_address = value(variables, "hostname").is_some_and(|host| host.parse::<std::net::IpAddr>().is_ok());
+    let mode = if variables.contains_key("DERP_HOST") || (is_address && variables.contains_key("DERP_CERTS")) {
+        "manual"
+    } else {
+        "letsencrypt"
+    };
     let of_images = [("certmode", mode), ("certdir", "/app/certs")];
     let of_derper = ["a", "stun", "stun-port", "http-port", "verify-clients", "verify-client-url"];
     let of_derper = known_flags().filter(|flag| of_derper.contains(&flag.name)).map(|flag| (flag.name, flag.default));

@@ -6,11 +6,13 @@ mod target;
 use std::collections::{BTreeSet, HashMap};
 
 use causeway_client::probe::{self, Check, Status, Step};
-use causeway_client::{ClientBuilder, Endpoint, NodePrivate};
+use causeway_client::{ClientBuilder, Endpoint, NodePrivate, Trust};
+use causeway_proto::checks::Code;
 use causeway_proto::derpmap::Node;
 use causeway_proto::network::clean_name;
 use futures::{StreamExt, stream};
 
+use crate::failure::Failure;
 pub(crate) use target::Target;
 
 const NODES_AT_ONCE: usize = 16;
@@ -35,6 +37,7 @@ impl Doctor {
         let mut checks: Vec<Vec<Check>> =
             stream::iter(&nodes).map(|node| self.examine_node(node)).buffered(at_once).collect().await;
 
+        doubt_udp(&mut checks);
         let relays = |index: usize| {
             checks[index].iter().any(|check| check.step == Step::Relay && matches!(check.status, Status::Ok | Status::Warning))
         };
@@ -88,6 +91,38 @@ impl Doctor {
         checks.sort_by_key(|check| check.step);
         checks
     }
+}
+
+/// If no server answers STUN, this machine's network may block UDP, which is the usual reason for needing a relay.
+fn doubt_udp(checks: &mut [Vec<Check>]) {
+    let is_stun = |check: &Check| matches!(check.step, Step::Stun4 | Step::Stun6);
+    if checks.iter().flatten().any(|check| is_stun(check) && matches!(check.status, Status::Ok | Status::Warning)) {
+        return;
+    }
+    for check in checks.iter_mut().flatten().filter(|check| is_stun(check) && check.has_failed()) {
+        check.status = Status::Warning;
+        check.detail += "; this network may block UDP";
+    }
+}
+
+/// Whether a check has failed before any server answered.
+pub(crate) const fn is_unreachable(check: &Check) -> bool {
+    matches!(check.code, Some(Code::DnsNoAddress | Code::PortRefused | Code::PortUnreachable | Code::HttpsProxyFailed))
+}
+
+/// The cause of a finding, with its details and its remedy.
+pub(crate) fn explain(check: &Check) -> String {
+    check.code.map(Code::entry).map(|entry| format!("{} ({}): {}", entry.cause, check.detail, entry.remedy)).unwrap_or_default()
+}
+
+/// A client for checks, which uses `HTTPS_PROXY` as Tailscale does. Without `trust`, it has the system's roots.
+pub(crate) fn client(trust: Option<Trust>) -> Result<ClientBuilder, Failure> {
+    let client = ClientBuilder::new(NodePrivate::generate()).preferred(false).prober(true).app_name(probe::DOCTOR_APP_NAME);
+    trust
+        .into_iter()
+        .fold(client, ClientBuilder::trust)
+        .proxy_from_environment()
+        .map_err(|error| Failure::Usage(error.to_string()))
 }
 
 /// The nodes of `regions` without those that are listed again under another name, and the pairs of them that form a ring in each region.

@@ -2,12 +2,13 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
+use std::time::Duration;
 
 use causeway_client::probe::{self, Check, Step};
 use causeway_client::{ClientBuilder, Endpoint, MapError, load_map_json, parse_http_url};
 use causeway_proto::checks::Code;
-use causeway_proto::derpmap::lint::Level;
-use causeway_proto::derpmap::{DERP_PORT_DEFAULT, Node, is_host_name};
+use causeway_proto::derpmap::lint::{Level, Reading};
+use causeway_proto::derpmap::{DERP_PORT_DEFAULT, DerpMap, Node, is_host_name};
 use causeway_proto::limits::DERP_MAP_LEN_MAX;
 
 use crate::failure::Failure;
@@ -24,7 +25,9 @@ pub(crate) enum Target {
     },
     /// Read for each attempt, since `--wait` may be waiting for it to change.
     File(String),
-    Stdin(String),
+    Text(String),
+    /// One entry of a map.
+    Entry(Node),
 }
 
 impl Target {
@@ -43,7 +46,7 @@ impl Target {
                 (endpoint, path) => Self::Url { url: typed.to_owned(), endpoint, path },
             }
         } else if typed == "-" {
-            Self::Stdin(text::read_stdin(DERP_MAP_LEN_MAX).map_err(|error| Failure::Usage(format!("standard input: {error}")))?)
+            Self::Text(text::read_stdin(DERP_MAP_LEN_MAX).map_err(|error| Failure::Usage(format!("standard input: {error}")))?)
         } else if is_file {
             Self::File(typed.to_owned())
         } else {
@@ -74,24 +77,51 @@ impl Target {
     /// The check of the map, if there is one, and the nodes of each region.
     pub(super) async fn load(&self, client: &ClientBuilder) -> (Option<Check>, Vec<Vec<Node>>) {
         let unavailable = |why: String| Step::Map.found(Code::MapUnavailable, why);
+        let mut pin = None;
         let (source, bytes) = match self {
-            Self::Server(node) => return (None, vec![vec![node.clone()]]),
-            Self::Stdin(text) => ("-", Ok(text.clone().into_bytes())),
+            Self::Entry(node) => return (None, vec![vec![node.clone()]]),
+            Self::Server(node) => {
+                let pin = async { own_pin(client, &Endpoint::of_node(node)?).await }.await;
+                return (
+                    pin.as_ref().map(|_| self_signed()),
+                    vec![vec![Node { cert_name: pin.unwrap_or_default(), ..node.clone() }]],
+                );
+            }
+            Self::Text(text) => ("-", Ok(text.clone().into_bytes())),
             Self::File(file) => (&**file, read(file).await.map_err(|why| unavailable(format!("{file}: {why}")))),
-            Self::Url { url, endpoint, path } => (
-                &**url,
-                match probe::get(client, endpoint, path, url).await {
+            Self::Url { url, endpoint, path } => {
+                pin = own_pin(client, endpoint).await;
+                let endpoint = &endpoint.clone().cert_name(pin.as_deref().unwrap_or_default());
+                let bytes = match probe::get(client, endpoint, path, url).await {
                     Ok((200, json)) => Ok(json),
                     Ok((status, _)) => Err(unavailable(format!("HTTP status {status}"))),
                     Err(MapError::Connect { source, .. }) => Err(Step::Map.found(probe::classify(&source, endpoint), source)),
                     Err(error) => Err(unavailable(error.to_string())),
-                },
-            ),
+                };
+                (&**url, bytes)
+            }
         };
         let (check, regions) =
             bytes.map_or_else(|check| (check, Vec::new()), |bytes| examine(&MapFile { source, bytes: &bytes }));
-        (Some(check), regions)
+        (Some(if pin.is_some() && !check.has_failed() { self_signed() } else { check }), regions)
     }
+}
+
+/// The pin that a server's own map has for it. Nothing vouches for that pin, so it serves only to run the other checks.
+async fn own_pin(client: &ClientBuilder, endpoint: &Endpoint) -> Option<String> {
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    let (lenient, unverified) = probe::without_verification(client, endpoint);
+    let (_, json) = tokio::time::timeout(TIMEOUT, probe::get(&lenient, &unverified, "/derpmap", "")).await.ok()?.ok()?;
+    let map = DerpMap::from_json(&json).ok().filter(|_| !endpoint.plain)?;
+    let is_it = |node: &Node| {
+        node.derp_port() == Some(endpoint.port) && [&node.host_name, &node.ipv4, &node.ipv6].contains(&&endpoint.host_name)
+    };
+    let node = map.regions.into_values().flat_map(|region| region.nodes).find(is_it)?;
+    node.cert_name.starts_with("sha256-raw:").then_some(node.cert_name)
+}
+
+fn self_signed() -> Check {
+    Step::Map.skipped("the certificate is self-signed, and its pin is taken from the server: check the map that clients get too")
 }
 
 async fn read(file: &str) -> Result<Vec<u8>, String> {
@@ -102,11 +132,9 @@ async fn read(file: &str) -> Result<Vec<u8>, String> {
 }
 
 fn examine(file: &MapFile<'_>) -> (Check, Vec<Vec<Node>>) {
-    let regions: Vec<Vec<Node>> = match file.map() {
-        Ok(map) => map.regions.into_values().map(|region| region.nodes).collect(),
-        Err(error) => return (Step::Map.found(Code::MapInvalid, error), Vec::new()),
-    };
-    let check = match file.findings().into_iter().next() {
+    let Reading { map, findings } = file.read();
+    let regions: Vec<Vec<Node>> = map.unwrap_or_default().regions.into_values().map(|region| region.nodes).collect();
+    let check = match findings.into_iter().next() {
         Some(finding) if finding.level == Level::Error => Step::Map.found(Code::MapInvalid, finding),
         _ if regions.iter().flatten().all(|node| node.stun_only) => Step::Map.found(Code::MapInvalid, "it has no usable relay"),
         Some(finding) if finding.level == Level::Warning => Step::Map.found(Code::MapDoubtful, finding),

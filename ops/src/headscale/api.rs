@@ -15,7 +15,7 @@ use crate::failure::Failure;
 use crate::web;
 
 const API: &str = "Headscale's API";
-const KEY_VARIABLE: &str = "HEADSCALE_API_KEY";
+pub(crate) const KEY_VARIABLE: &str = "HEADSCALE_API_KEY";
 const RESPONSE_LEN_MAX: usize = 512 << 20;
 
 pub(crate) struct Api {
@@ -49,10 +49,14 @@ struct User {
 
 impl Api {
     pub(crate) fn from_environment(url: &str, trust: Option<Trust>, timeout: Duration) -> Result<Self, Failure> {
+        Self::new(url, &Zeroizing::new(std::env::var(KEY_VARIABLE).unwrap_or_default()), trust, timeout)
+    }
+
+    pub(crate) fn new(url: &str, key: &str, trust: Option<Trust>, timeout: Duration) -> Result<Self, Failure> {
         let usage = |problem: &str| Failure::Usage(format!("--names: {problem}"));
         let base =
             web::secure_url(url).ok_or_else(|| usage("expected Headscale's https URL, such as https://headscale.example.com"))?;
-        let key = std::env::var(KEY_VARIABLE).map(|key| Zeroizing::new(key.trim().to_owned())).ok().filter(|key| !key.is_empty());
+        let key = Some(Zeroizing::new(key.trim().to_owned())).filter(|key| !key.is_empty());
         let key = key.ok_or_else(|| usage(&format!("set {KEY_VARIABLE} to a key from `headscale apikeys create`")))?;
         Ok(Self { client: web::client(&base, trust, timeout)?, nodes: web::below(&base, ["api", "v1", "node"]), key })
     }

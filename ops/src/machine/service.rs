@@ -50,7 +50,7 @@ async fn run(program: &str, arguments: &[&str]) -> anyhow::Result<Output> {
     output.with_context(|| format!("failed to run {program}"))
 }
 
-async fn succeed(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
+pub(crate) async fn succeed(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
     let output = run(program, arguments).await?;
     let said = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{program} {}: {}", arguments.join(" "), said.trim());

@@ -1,8 +1,9 @@
-//! The way to a machine: the `ssh` program, which has the operator's agent, keys and jump hosts. Whoever answers must have the machine's own key.
+//! Reaches a machine through the `ssh` program, which has the operator's agent, keys and jump hosts.
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use causeway_proto::enrolment::Nonce;
@@ -12,9 +13,9 @@ use tokio::process::{Child, Command};
 
 use super::spec::{HostKey, Machine, Settled, Wanted};
 use super::voucher::Voucher;
-use crate::connection::DEFAULT_SOCKET;
+use crate::connection::{DEFAULT_SOCKET, Settings, Target};
 use crate::failure::Failure;
-use crate::fleet::layout::{make_private_dir, write_atomically};
+use crate::fleet::layout::{make_private_dir, remove_file, write_atomically};
 use crate::fleet::mesh_key;
 use crate::fleet::release::Release;
 
@@ -27,6 +28,7 @@ const CONNECT_SECONDS: u32 = 10;
 
 /// Runs its arguments as root. The inner shell keeps the exit code of a missing program, which sudo would turn into 1.
 const AS_ROOT: &str = r#"[ "$(id -u)" = 0 ] || set -- sudo -n sh -c 'exec "$@"' sh "$@"; exec "$@""#;
+const RECONNECT_PAUSE: Duration = Duration::from_secs(2);
 const FIRST_BOOT: &str = include_str!("first-boot.sh");
 
 /// What a command on a machine reads.
@@ -40,7 +42,12 @@ enum Input<'a> {
 /// The way to one machine.
 #[derive(Debug)]
 pub struct Ssh<'a> {
-    machine: &'a Machine,
+    /// Pins the host key. `None` leaves everything to the user's configuration.
+    machine: Option<&'a Machine>,
+    /// For messages.
+    name: &'a str,
+    /// The destination for `ssh`.
+    host: &'a str,
     dir: TempDir,
     is_known: bool,
 }
@@ -101,13 +108,25 @@ impl<'a> Ssh<'a> {
         if let Some(key) = key {
             std::fs::write(dir.path().join("known_hosts"), format!("{} {}\n", machine.name, key.trim()))?;
         }
-        Ok(Self { machine, dir, is_known: key.is_some() })
+        Ok(Self { machine: Some(machine), name: &machine.name, host: &machine.ssh.host, dir, is_known: key.is_some() })
+    }
+
+    /// Connects as `ssh DESTINATION` would.
+    pub(crate) fn as_user(destination: &'a str) -> anyhow::Result<Self> {
+        let dir = tempfile::Builder::new().prefix("causeway").tempdir()?;
+        Ok(Self { machine: None, name: destination, host: destination, dir, is_known: true })
+    }
+
+    fn is_root(&self) -> bool {
+        self.machine.map_or_else(|| self.host.starts_with("root@"), |machine| machine.ssh.user == "root")
     }
 
     /// `ssh` with what concerns the machine; what it runs there comes last.
     fn command(&self) -> Command {
-        let access = &self.machine.ssh;
         let mut command = Command::new("ssh");
+        command.args(["-T", "-o", &format!("ConnectTimeout={CONNECT_SECONDS}"), "-o", "ServerAliveInterval=15"]);
+        command.kill_on_drop(true).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let Some(Machine { ssh: access, .. }) = self.machine else { return command };
         for (option, value) in [
             ("BatchMode", "yes".to_owned()),
             ("StrictHostKeyChecking", if self.is_known { "yes" } else { "accept-new" }.to_owned()),
@@ -116,10 +135,8 @@ impl<'a> Ssh<'a> {
             ("ForwardAgent", "no".to_owned()),
             ("UserKnownHostsFile", self.dir.path().join("known_hosts").display().to_string()),
             ("GlobalKnownHostsFile", "/dev/null".to_owned()),
-            ("HostKeyAlias", self.machine.name.clone()),
+            ("HostKeyAlias", self.name.to_owned()),
             ("UpdateHostKeys", "no".to_owned()),
-            ("ConnectTimeout", CONNECT_SECONDS.to_string()),
-            ("ServerAliveInterval", "15".to_owned()),
             ("LogLevel", "ERROR".to_owned()),
         ] {
             command.arg("-o").arg(format!("{option}={value}"));
@@ -127,20 +144,19 @@ impl<'a> Ssh<'a> {
         if let Some(key) = &access.key_file {
             command.arg("-o").arg("IdentitiesOnly=yes").arg("-i").arg(key);
         }
-        command.args(["-T", "-l", &access.user, "-p", &access.port.to_string()]);
-        command.kill_on_drop(true).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.args(["-l", &access.user, "-p", &access.port.to_string()]);
         command
     }
 
     /// The command line that runs `arguments` as root, for the remote shell.
     fn as_root(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        let wrapper: &[&str] = if self.machine.ssh.user == "root" { &[] } else { &["sh", "-c", AS_ROOT, "sh"] };
+        let wrapper: &[&str] = if self.is_root() { &[] } else { &["sh", "-c", AS_ROOT, "sh"] };
         shlex::try_join(wrapper.iter().chain(arguments).copied()).map_err(|error| anyhow!("{arguments:?}: {error}"))
     }
 
     /// Whether the user that logs in is not root.
     async fn needs_sudo(&self) -> Result<bool, Failure> {
-        Ok(self.machine.ssh.user != "root"
+        Ok(!self.is_root()
             && self.run(&["sh", "-c", "echo $SUDO_UID"], Input::Nothing).await?.is_some_and(|uid| !uid.trim().is_empty()))
     }
 
@@ -166,7 +182,7 @@ impl<'a> Ssh<'a> {
     /// Runs a command there, and returns what it prints; `None` if there is no such program.
     async fn run(&self, arguments: &[&str], input: Input<'_>) -> Result<Option<String>, Failure> {
         let mut command = self.command();
-        command.args(["--", &self.machine.ssh.host, &self.as_root(arguments)?]);
+        command.args(["--", self.host, &self.as_root(arguments)?]);
         let (stdin, text) = match input {
             Input::Nothing => (Stdio::piped(), None),
             Input::Text(text) => (Stdio::piped(), Some(text)),
@@ -184,15 +200,13 @@ impl<'a> Ssh<'a> {
         };
         let (ended, ()) = tokio::join!(running.wait_with_output(), writing);
         let ended = ended.context("ssh")?;
-        let (name, host) = (&self.machine.name, &self.machine.ssh.host);
+        let (name, host) = (self.name, self.host);
         let said = String::from_utf8_lossy(&ended.stderr).trim().to_owned();
         match ended.status.code() {
             Some(0) => Ok(Some(String::from_utf8_lossy(&ended.stdout).into_owned())),
             Some(NO_PROGRAM) => Ok(None),
             Some(NO_WAY) => Err(Failure::Unreachable(format!("{name}: SSH connection to {host} failed: {said}"))),
-            _ if said.starts_with("sudo:") => {
-                Err(Failure::Failed(anyhow!("{name}: {said}: the user `{}` needs passwordless sudo", self.machine.ssh.user)))
-            }
+            _ if said.starts_with("sudo:") => Err(Failure::Failed(anyhow!("{name}: {said}: the user needs passwordless sudo"))),
             _ => Err(Failure::Failed(anyhow!("{name}: {}", said.trim_start_matches("causeway: ")))),
         }
     }
@@ -212,14 +226,14 @@ impl<'a> Ssh<'a> {
     pub async fn settle(&self, wanted: &Wanted) -> Result<Settled, Failure> {
         let text = serde_json::to_string(wanted).context("failed to encode the machine specification")?;
         let done = self.run(&["/usr/bin/causeway", "machine", "here", "settle"], Input::Text(&text)).await?;
-        let gone = || anyhow!("{}: /usr/bin/causeway no longer exists", self.machine.name);
-        Ok(serde_json::from_str(&done.ok_or_else(gone)?).with_context(|| format!("{}: invalid response", self.machine.name))?)
+        let gone = || anyhow!("{}: /usr/bin/causeway no longer exists", self.name);
+        Ok(serde_json::from_str(&done.ok_or_else(gone)?).with_context(|| format!("{}: invalid response", self.name))?)
     }
 
     /// The node's configuration file.
     pub(crate) async fn config(&self) -> Result<String, Failure> {
         let text = self.run(&["cat", super::paths::CONFIG], Input::Nothing).await?;
-        Ok(text.with_context(|| format!("{}: cat is not installed", self.machine.name))?)
+        Ok(text.with_context(|| format!("{}: cat is not installed", self.name))?)
     }
 
     /// The release that is installed there; empty if there is none.
@@ -236,9 +250,19 @@ impl<'a> Ssh<'a> {
     /// # Errors
     /// As [`Self::causeway`]; also if the release is none, or another one than its digest says.
     pub async fn install(&self, release: &Release) -> Result<(), Failure> {
-        let (command, file) = release.installation("/usr/bin")?;
+        self.install_into(release, "/usr/bin").await
+    }
+
+    /// Runs a shell script as root, and returns its output.
+    pub(crate) async fn script(&self, script: &str, arguments: &[&str]) -> Result<String, Failure> {
+        let output = self.run(&[&["sh", "-ec", script, "sh"], arguments].concat(), Input::Nothing).await?;
+        Ok(output.with_context(|| format!("{}: Causeway is not installed", self.name))?)
+    }
+
+    pub(crate) async fn install_into(&self, release: &Release, folder: &str) -> Result<(), Failure> {
+        let (command, file) = release.installation(folder)?;
         let done = self.run(&command, file.map_or(Input::Nothing, Input::File)).await?;
-        let lacks = || Failure::Failed(anyhow!("{}: tar, sha256sum or (for a URL) curl is not installed", self.machine.name));
+        let lacks = || Failure::Failed(anyhow!("{}: tar, sha256sum or (for a URL) curl is not installed", self.name));
         done.map(drop).ok_or_else(lacks)
     }
 
@@ -247,26 +271,66 @@ impl<'a> Ssh<'a> {
     /// # Errors
     /// [`Failure::Unreachable`] if the machine does not answer.
     pub async fn operator(self) -> Result<Tunnel, Failure> {
-        let socket = self.dir.path().join("operator.sock");
+        let ssh = self.forward(None).await?;
+        Ok(Tunnel { socket: self.local_socket(), _ssh: ssh, _dir: self.dir })
+    }
+
+    /// Runs `work` with settings that lead to the operator socket there, or to `socket`. Reconnects when ssh exits.
+    pub(crate) async fn connected<T>(
+        &self,
+        socket: Option<&Path>,
+        settings: &Settings,
+        work: impl AsyncFnOnce(Settings) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let mut ssh = Some(self.forward(socket).await?);
+        let settings = Settings { target: Ok(Target::Socket(self.local_socket())), ..settings.clone() };
+        if let Err(Failure::Unreachable(_)) = async { Ok(settings.open().await?.cluster_status().await?) }.await {
+            let socket = socket.unwrap_or(Path::new(DEFAULT_SOCKET)).display();
+            return Err(Failure::Unreachable(format!(
+                "{}: no node answers at {socket}: check `systemctl status causeway`, and that sshd allows forwarding",
+                self.name
+            )));
+        }
+        let reconnect = async {
+            loop {
+                if let Some(mut ssh) = ssh {
+                    // Waiting would close it, which ends the session.
+                    let _input = ssh.stdin.take();
+                    drop(ssh.wait_with_output().await);
+                }
+                tokio::time::sleep(RECONNECT_PAUSE).await;
+                ssh = self.forward(socket).await.ok();
+            }
+        };
+        tokio::select! { done = work(settings) => done, never = reconnect => never }
+    }
+
+    fn local_socket(&self) -> PathBuf {
+        self.dir.path().join("operator.sock")
+    }
+
+    async fn forward(&self, remote: Option<&Path>) -> Result<Child, Failure> {
+        let socket = self.local_socket();
+        remove_file(&socket)?;
         // sshd opens the remote socket as the user, who may not open the node's own.
         let forwarded = format!("/run/causeway-operator-{:016x}.sock", rand::random::<u64>());
-        let (remote_socket, remote_command) = if self.needs_sudo().await? {
+        let (remote_socket, remote_command) = if remote.is_none() && self.needs_sudo().await? {
             (forwarded.as_str(), self.as_root(&["/usr/bin/causeway", "machine", "here", "forward", &forwarded])?)
         } else {
-            (DEFAULT_SOCKET, "echo && exec cat".to_owned())
+            (remote.and_then(Path::to_str).unwrap_or(DEFAULT_SOCKET), "echo && exec cat".to_owned())
         };
         let mut command = self.command();
         command.args(["-o", "ExitOnForwardFailure=yes", "-L", &format!("{}:{remote_socket}", socket.display())]);
         // It ends with its standard input, so also if this program is killed.
-        command.args(["--", &self.machine.ssh.host, &remote_command]).stdin(Stdio::piped());
+        command.args(["--", self.host, &remote_command]).stdin(Stdio::piped());
         let mut ssh = command.spawn().context("failed to run ssh")?;
         // Both commands print a line once the remote socket exists. ssh binds the local one before it runs them.
         if ssh.stdout.as_mut().context("ssh has no output")?.read_u8().await.is_err() {
             let said = ssh.wait_with_output().await.context("ssh")?.stderr;
             let said = String::from_utf8_lossy(&said).trim().to_owned();
-            return Err(Failure::Unreachable(format!("{}: SSH connection failed: {said}", self.machine.name)));
+            return Err(Failure::Unreachable(format!("{}: SSH connection failed: {said}", self.name)));
         }
-        Ok(Tunnel { socket, _ssh: ssh, _dir: self.dir })
+        Ok(ssh)
     }
 }
 

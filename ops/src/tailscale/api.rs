@@ -8,6 +8,7 @@ use reqwest::{Client, Method, RequestBuilder, StatusCode, Url};
 use serde_json::Value;
 
 use crate::failure::Failure;
+use crate::output::note;
 use crate::web;
 
 const BASE_URL: &str = "https://api.tailscale.com";
@@ -91,10 +92,10 @@ impl Session<'_> {
     pub(crate) async fn validate(&self, text: &str) -> Result<(), Failure> {
         let request = self.request(Method::POST, &["validate"]).header(CONTENT_TYPE, HUJSON).body(text.to_owned());
         // An invalid policy also has status 200.
-        match send(request).await?.success("validate the policy")?.field("message").filter(|message| !message.is_empty()) {
-            Some(message) => Err(Failure::Failed(anyhow!("Tailscale rejects the new policy: {message}"))),
-            None => Ok(()),
-        }
+        let warnings = warnings_in(&send(request).await?.success("validate the policy")?.body);
+        let warnings = warnings.map_err(|why| anyhow!("Tailscale rejects the new policy: {why}"))?;
+        warnings.iter().for_each(|warning| note(&format!("warning from Tailscale: {warning}")));
+        Ok(())
     }
 
     /// Replaces `old`. Returns false if the policy has changed since `old` was read.
@@ -134,4 +135,34 @@ async fn send(request: RequestBuilder) -> Result<Response, Failure> {
     let (status, headers, body) = web::send("Tailscale's API", request, RESPONSE_LEN_MAX).await?;
     let body = String::from_utf8(body).context("Tailscale's API: the response is not UTF-8")?;
     Ok(Response { status, etag: headers.get(ETAG).cloned(), body })
+}
+
+/// The warnings in an answer of `acl/validate`, with which a policy can still be saved, or else its errors.
+fn warnings_in(body: &str) -> Result<Vec<String>, String> {
+    let answer: Value = serde_json::from_str(body).unwrap_or_default();
+    let [errors, warnings] = ["errors", "warnings"].map(|kind| {
+        let of_entry = |entry: &Value| {
+            let texts = entry[kind].as_array().into_iter().flatten().filter_map(Value::as_str);
+            texts.map(|text| format!("{}: {text}", entry["user"].as_str().unwrap_or("policy"))).collect::<Vec<_>>()
+        };
+        answer["data"].as_array().into_iter().flatten().flat_map(of_entry).collect::<Vec<_>>()
+    });
+    match answer["message"].as_str().unwrap_or_default() {
+        message if errors.is_empty() && (message.is_empty() || !warnings.is_empty()) => Ok(warnings),
+        message => Err([vec![message.to_owned()], errors].concat().join("; ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_passes_and_an_error_names_its_cause() {
+        let answer =
+            |kind: &str| warnings_in(&format!(r#"{{"message": "found", "data": [{{"user": "group:a", "{kind}": ["why"]}}]}}"#));
+        assert_eq!(answer("warnings"), Ok(vec!["group:a: why".to_owned()]));
+        assert_eq!(answer("errors"), Err("found; group:a: why".to_owned()));
+        assert_eq!((warnings_in("{}"), answer("other")), (Ok(Vec::new()), Err("found".to_owned())));
+    }
 }

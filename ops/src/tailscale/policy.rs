@@ -4,7 +4,7 @@
 
 use std::ops::RangeInclusive;
 
-use causeway_proto::derpmap::{DerpMap, Region};
+use causeway_proto::derpmap::{DerpMap, Node, Region};
 use jsonc_parser::ParseOptions;
 use jsonc_parser::cst::{CstInputValue, CstObject, CstObjectProp, CstRootNode};
 use serde::Serialize;
@@ -54,10 +54,47 @@ pub(crate) fn with_regions(policy: &str, fleet: &str, map: &DerpMap) -> Result<S
 /// Returns the regions of `policy` that are marked as those of `fleet`.
 pub(crate) fn regions_of(policy: &str, fleet: &str) -> Option<DerpMap> {
     let root = CstRootNode::parse(policy, &ParseOptions::default()).ok()?;
-    let mut regions = object_in(&object_in(&root.object_value()?, "derpMap").ok()?, "Regions").ok()?.properties();
+    let mut regions = region_properties(&root)?;
     regions.retain(|region| marker_of(region).is_some_and(|found| found.starts_with(&format!("{MARKER}{fleet}`"))));
     let regions = regions.iter().filter_map(region_in).map(|region| (region.region_id, region));
     Some(DerpMap { regions: regions.collect(), ..DerpMap::default() })
+}
+
+/// A warning for each hand-written value that adopting a region of `policy` replaces.
+pub(crate) fn lost_values(policy: &str, map: &DerpMap) -> Vec<String> {
+    let root = CstRootNode::parse(policy, &ParseOptions::default()).ok();
+    let regions = root.as_ref().and_then(region_properties).unwrap_or_default();
+    let mut losses = Vec::new();
+    for old in regions.iter().filter(|region| marker_of(region).is_none()).filter_map(region_in) {
+        let Some(new) = map.regions.get(&old.region_id) else { continue };
+        let mut values =
+            vec![("region.code", &old.region_code, &new.region_code), ("region.name", &old.region_name, &new.region_name)];
+        for node in &old.nodes {
+            match new.nodes.iter().find(|new| is_same_server(new, node)) {
+                Some(new) => {
+                    values.extend([("advertise.ipv4", &node.ipv4, &new.ipv4), ("advertise.ipv6", &node.ipv6, &new.ipv6)])
+                }
+                None => losses
+                    .push(format!("warning: region {} loses the node {:?}, which is not in the fleet", old.region_id, node.name)),
+            }
+        }
+        for (key, value, _) in values.into_iter().filter(|(_, old, new)| !old.is_empty() && old != new) {
+            losses.push(format!("warning: region {} loses {value:?}: to keep it, set `{key}` on the node", old.region_id));
+        }
+    }
+    losses
+}
+
+fn region_properties(root: &CstRootNode) -> Option<Vec<CstObjectProp>> {
+    Some(object_in(&object_in(&root.object_value()?, "derpMap").ok()?, "Regions").ok()?.properties())
+}
+
+fn is_same_server(ours: &Node, theirs: &Node) -> bool {
+    let mut addresses =
+        [&theirs.host_name, &theirs.ipv4, &theirs.ipv6].into_iter().filter(|address| !matches!(address.as_str(), "" | "none"));
+    ours.host_name.eq_ignore_ascii_case(&theirs.host_name)
+        || ours.derp_port() == theirs.derp_port()
+            && addresses.any(|address| [&ours.host_name, &ours.ipv4, &ours.ipv6].contains(&address))
 }
 
 fn region_in(property: &CstObjectProp) -> Option<Region> {
@@ -81,14 +118,14 @@ fn marker_of(region: &CstObjectProp) -> Option<String> {
     comments.find(|comment| comment.starts_with(MARKER))
 }
 
-/// Fails unless the region in the policy is the fleet's: marked as such, or pasted by hand with one of its host names.
+/// Fails unless the region in the policy is the fleet's: marked as such, or pasted by hand with one of its servers.
 fn is_up_to_date(property: &CstObjectProp, region: &Region, marker: &str) -> Result<bool, String> {
     let id = region.region_id.0;
     let present = region_in(property);
     let shares_a_host = present
         .iter()
         .flat_map(|present| &present.nodes)
-        .any(|present| region.nodes.iter().any(|node| node.host_name.eq_ignore_ascii_case(&present.host_name)));
+        .any(|present| region.nodes.iter().any(|node| is_same_server(node, present)));
     match marker_of(property) {
         Some(found) if found.starts_with(marker) => Ok(present.as_ref() == Some(region)),
         Some(found) => Err(format!("region {id} belongs to another fleet ({found}): pass that --fleet, or change region.id")),
@@ -135,6 +172,20 @@ mod tests {
 
     fn parsed(policy: &str) -> Value {
         CstRootNode::parse(policy, &ParseOptions::default()).expect("HuJSON").to_serde_value().expect("a value")
+    }
+
+    #[test]
+    fn a_region_is_adopted_by_its_address_and_its_lost_values_are_named() {
+        let map = |code: &str, node: &str| {
+            format!(
+                r#"{{"Regions": {{"900": {{"RegionID": 900, "RegionCode": "{code}", "Nodes": [{{"DERPPort": 9443, {node}}}]}}}}}}"#
+            )
+        };
+        let policy = format!(r#"{{"derpMap": {}}}"#, map("home", r#""IPv4": "203.0.113.7""#));
+        let ours = DerpMap::from_json(map("derp", r#""HostName": "203.0.113.7""#).as_bytes()).expect("a map");
+        let losses = lost_values(&policy, &ours);
+        assert!(matches!(&losses[..], [code, ip] if code.contains("region.code") && ip.contains("advertise.ipv4")), "{losses:?}");
+        assert_eq!(lost_values(&with_regions(&policy, "relay", &ours).expect("adopted"), &ours), [""; 0]);
     }
 
     #[test]

@@ -72,6 +72,52 @@ async fn headscales_file_follows_any_node_and_keeps_the_last_good_map() -> anyho
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_entry_that_fails_is_held_back_and_an_unreachable_one_is_published() -> anyhow::Result<()> {
+    let cluster = Cluster::start(2, 1, &[]).await?;
+    let publish = async |name: &str| {
+        let file = cluster.dir().join(name);
+        let (code, printed) = outcome(&sync(&cluster, "a-1").arg("--headscale").arg(&file).output().await?);
+        anyhow::Ok((code, printed, fs::read_to_string(file)?))
+    };
+    let move_to = async |address: &str| {
+        let port = address.rsplit(':').next().context("a port")?;
+        crate::prober::restart_with(&cluster, "b-1", &format!("advertise.derp_port={port}")).await?;
+        let is_mapped = async || {
+            Ok(cluster.causeway_json("a-1", &["derpmap"]).await?["Regions"]["902"].to_string().contains(port).then_some(()))
+        };
+        wait_for("the new port", DEADLINE, is_mapped).await
+    };
+    let (_, _, before) = publish("old.yaml").await?;
+
+    // This port answers, but not with TLS.
+    move_to(&cluster.node("a-1").listeners.plain_http).await?;
+    let (code, printed, map) = publish("old.yaml").await?;
+    ensure!(code == Some(1) && printed.contains("is held back") && map == before, "{printed}");
+    let (code, printed, map) = publish("new.yaml").await?;
+    ensure!(code == Some(1) && map.contains("901:") && !map.contains("902:"), "{printed}");
+
+    let ip = *cluster.node("b-1").listeners.derp.parse::<std::net::SocketAddrV4>()?.ip();
+    move_to(&causeway_tests_integration::ports::spare(ip)?.to_string()).await?;
+    let (code, printed, map) = publish("new.yaml").await?;
+    ensure!(code == Some(0) && printed.contains("cannot be verified from here") && map.contains("902:"), "{printed}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_map_is_published_while_headscale_is_down() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, 1, &[]).await?;
+    let [policy, map] = ["policy.toml", "derp.yaml"].map(|name| cluster.dir().join(name).display().to_string());
+    fs::write(&policy, "[admission]\nsources = ['verify_url']\nverify_url = 'http://127.0.0.1:1/verify'\n")?;
+    cluster.causeway_json("a-1", &["policy", "apply", "--yes", &policy]).await?;
+    let is_down = async || Ok((cluster.causeway_json("a-1", &["node", "get"]).await?["ready"] == false).then_some(()));
+    wait_for("the outage", 2 * DEADLINE, is_down).await?;
+    cluster.causeway_json("a-1", &["derpmap", "sync", "--no-verify", "--dry-run", "--headscale", &map]).await?;
+    let (code, printed) = outcome(&sync(&cluster, "a-1").args(["--headscale", &map]).output().await?);
+    ensure!(code == Some(0), "{printed}");
+    Ok(())
+}
+
 /// The policy file endpoints, as Tailscale documents them.
 #[derive(Default)]
 struct Tailnet {

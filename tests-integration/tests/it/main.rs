@@ -52,6 +52,7 @@ mod rotation;
 mod runbooks;
 mod scripts;
 mod self_signed;
+mod setup;
 mod signed;
 mod silent_regions;
 mod standalone;

@@ -62,3 +62,25 @@ fn fleet_test_of_a_cloud_fleet_on_booted_machines() -> anyhow::Result<()> {
 fn aws_modules_work_with_the_real_provider() -> anyhow::Result<()> {
     cloud_suite("aws")
 }
+
+fn journey(variant: &str) -> anyhow::Result<()> {
+    run(Command::new(repository().join("ops/package/tests/journey")).arg(Programs::get()?.dir()).arg(variant))
+}
+
+#[test]
+#[ignore = "takes minutes: make install-test"]
+fn install_test_of_the_readme_with_a_domain() -> anyhow::Result<()> {
+    journey("domain")
+}
+
+#[test]
+#[ignore = "takes minutes: make install-test"]
+fn install_test_of_the_readme_with_a_bare_address() -> anyhow::Result<()> {
+    journey("address")
+}
+
+#[test]
+#[ignore = "takes minutes: make install-test"]
+fn install_test_of_the_readme_behind_nginx() -> anyhow::Result<()> {
+    journey("nginx")
+}

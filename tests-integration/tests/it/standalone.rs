@@ -80,7 +80,7 @@ async fn the_documented_file_runs_one_node_that_every_command_understands() -> a
     ensure!(node.said(&["ping", "derp.example.com"]).await?.contains("answered"));
     let init = node.causeway(&["cluster", "init"]).await?;
     let said = String::from_utf8_lossy(&init.stderr).into_owned();
-    ensure!(init.status.code() == Some(2) && said.contains("docs/operations/standalone.md"), "{said}");
+    ensure!(init.status.code() == Some(2) && said.contains("causeway token join"), "{said}");
 
     let audit = node.log().lines().filter(|line| line.contains("audit")).map(str::to_owned).collect::<Vec<_>>();
     let uid = rustix::process::getuid().as_raw();

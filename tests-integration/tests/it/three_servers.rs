@@ -1,4 +1,4 @@
-//! The page `docs/operations/three-servers.md`, done as it says: its files written, its commands typed on hosts with a network and folders of their
+//! The page `docs/operations/discovery.md`, done as it says: its files written, its commands typed on hosts with a network and folders of their
 //! own, what they print held against what the page shows, and stock clients at the end.
 
 use std::collections::BTreeMap;
@@ -186,7 +186,7 @@ async fn the_page_leads_from_three_fresh_servers_to_a_fleet_that_stock_clients_u
     let holder = leash::hold(&site.dir.path().join("leash"))?;
     let mut otherwise = Vec::new();
     let prompts = [&SERVERS[..], &["all"]].concat();
-    for block in blocks(&fs::read_to_string(repository().join("docs/operations/three-servers.md"))?, &prompts)? {
+    for block in blocks(&fs::read_to_string(repository().join("docs/operations/discovery.md"))?, &prompts)? {
         match block {
             Block::File(path, text) => fs::write(site.path("fra", path), text)?,
             Block::Command { host, command, shown } if host == "all" => {

@@ -167,5 +167,7 @@ async fn an_expiry_that_all_nodes_share_fails_the_status_but_not_servingz() -> a
     answers("a-1", 200).await?;
     answers("b-1", 200).await?;
     ensure!(!status(&cluster).await?.healthy);
-    wait_shown(&cluster, &["a-1", "b-1"], "901: a-1 | 902: b-1").await.map(drop)
+    let map = cluster.causeway_json("a-1", &["derpmap"]).await?;
+    ensure!(map["Regions"]["901"]["Nodes"][0]["Name"] == "a-1" && map["Regions"]["902"]["Nodes"][0]["Name"] == "b-1", "{map}");
+    Ok(())
 }

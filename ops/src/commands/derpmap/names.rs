@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use causeway_proto::text::printable;
 use causeway_rpc::wire::networks::NameList;
+use causeway_rpc::wire::tokens::request::Kind;
 use tokio::time::sleep;
 
 use crate::api::explain;
@@ -13,22 +14,31 @@ use crate::connection::Settings;
 use crate::failure::Failure;
 use crate::headscale::api::Api;
 use crate::output::News;
+use crate::token::TokenClient;
 
 pub(super) struct NamePusher<'a> {
     pub(super) headscale: Api,
     pub(super) network: &'a str,
     pub(super) settings: &'a Settings,
+    /// If set, it replaces the connected node, and decides the network.
+    pub(super) token: Option<&'a TokenClient>,
 }
 
 impl NamePusher<'_> {
     /// Returns what was done, once every node has the names.
     pub(super) async fn push(&self) -> Result<String, Failure> {
         let machines = self.headscale.machines().await?;
-        let done = format!("pushed the names of {} machines to the network {}", machines.len(), self.network);
-        let chunks: Vec<NameList> =
-            NameList { network: self.network.to_owned(), machines, ..NameList::default() }.into_chunks().collect();
-        let report = self.settings.open().await?.networks()?.set_names(futures::stream::iter(chunks)).await.map_err(explain)?;
-        match Unanswered::list(&Unanswered::of(report.into_inner().unanswered)) {
+        let count = u32::try_from(machines.len()).unwrap_or(u32::MAX);
+        let list = NameList { network: self.network.to_owned(), machines, count };
+        let (network, unanswered) = if let Some(token) = self.token {
+            token.call(|| Kind::Names(list.clone())).await.map(|answer| (answer.network, answer.unanswered))?
+        } else {
+            let chunks = futures::stream::iter(list.into_chunks().collect::<Vec<_>>());
+            let report = self.settings.open().await?.networks()?.set_names(chunks).await.map_err(explain)?;
+            (self.network.to_owned(), report.into_inner().unanswered)
+        };
+        let done = format!("pushed the names of {count} machines to the network {network}");
+        match Unanswered::list(&Unanswered::of(unanswered)) {
             Some(nodes) => Err(Failure::Unreachable(format!("{done}, except on {nodes}"))),
             None => Ok(done),
         }

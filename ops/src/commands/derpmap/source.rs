@@ -1,11 +1,16 @@
-//! Fetches the fleet's current DERP map from any node that is ready.
+//! Fetches the fleet's current DERP map from any node that has a quorum.
 //!
-//! A node without a quorum serves the last map that it saw, which may be older than the published one.
+//! A node without a quorum serves the last map that it saw, which may be older than the published one. A node that is not ready
+//! for another reason still counts: Headscale cannot start without a map, and nodes are not ready without Headscale.
 
 use anyhow::{Context, bail, ensure};
 use causeway_client::{Endpoint, Trust, http_get, load_map_json, parse_http_url};
+use causeway_proto::checks::Code;
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::text::printable;
+use causeway_rpc::wire::monitor::Health;
+use causeway_rpc::wire::tokens::GetMap;
+use causeway_rpc::wire::tokens::request::Kind;
 use causeway_rpc::wire::v1;
 
 use super::not_loaded;
@@ -13,6 +18,7 @@ use crate::connection::Settings;
 use crate::failure::Failure;
 use crate::map_file::MapFile;
 use crate::output::News;
+use crate::token::TokenClient;
 
 const MAP_PATH: &str = "/derpmap";
 
@@ -32,6 +38,8 @@ enum Source {
 /// The sources that the operator named, and the nodes of the last map.
 pub(super) struct Sources<'a> {
     settings: &'a Settings,
+    /// If set, it is the only source.
+    token: Option<&'a TokenClient>,
     trust: Option<Trust>,
     named: Vec<Source>,
     /// Starts with the source that answered last.
@@ -40,7 +48,12 @@ pub(super) struct Sources<'a> {
 }
 
 impl<'a> Sources<'a> {
-    pub(super) async fn new(from: &[String], trust: Option<Trust>, settings: &'a Settings) -> Result<Self, Failure> {
+    pub(super) async fn new(
+        from: &[String],
+        token: Option<&'a TokenClient>,
+        trust: Option<Trust>,
+        settings: &'a Settings,
+    ) -> Result<Self, Failure> {
         let mut named = if from.is_empty() { vec![Source::Connected] } else { Vec::new() };
         for source in from {
             if source.contains("://") {
@@ -55,7 +68,14 @@ impl<'a> Sources<'a> {
         if named.is_empty() {
             return Err(Failure::Usage("--from: the map lists no node with a certificate that can be verified".to_owned()));
         }
-        Ok(Self { settings, trust, known: named.clone(), named, fallback: News::default() })
+        Ok(Self {
+            settings,
+            token: token.filter(|_| from.is_empty()),
+            trust,
+            known: named.clone(),
+            named,
+            fallback: News::default(),
+        })
     }
 
     /// Asks the known sources, and then the nodes of the `published` map. Those do not become known, because the operator may have
@@ -63,7 +83,11 @@ impl<'a> Sources<'a> {
     ///
     /// # Errors
     /// [`Failure::Unreachable`] if no node is ready and has a usable map.
-    pub(super) async fn fetch(&mut self, published: impl Future<Output = Option<DerpMap>>) -> Result<DerpMap, Failure> {
+    pub(super) async fn fetch(&mut self, published: &DerpMap) -> Result<DerpMap, Failure> {
+        if let Some(token) = self.token {
+            token.learn(published);
+            return Ok(parse(&token.call(|| Kind::GetMap(GetMap {})).await?.map).context("the fleet")?);
+        }
         let mut failures = Vec::new();
         for source in self.known.clone() {
             match self.fetch_from(&source).await {
@@ -80,7 +104,7 @@ impl<'a> Sources<'a> {
             }
         }
         failures.truncate(FAILURES_SHOWN);
-        let others: Vec<Source> = published.await.iter().flat_map(nodes_of).filter(|node| !self.known.contains(node)).collect();
+        let others: Vec<Source> = nodes_of(published).filter(|node| !self.known.contains(node)).collect();
         for source in others {
             if let Ok(map) = self.fetch_from(&source).await {
                 self.fallback.tell(format!("{}; using a node of the published map", printable(&failures.join("; "))));
@@ -95,16 +119,13 @@ impl<'a> Sources<'a> {
             Source::Connected => ("the connected node".to_owned(), self.ask_connected().await?),
             Source::Http { endpoint, path } => (endpoint.to_string(), self.get(endpoint, path).await?),
         };
-        let map = DerpMap::from_json(&json).and_then(|map| map.validate().map(|()| map)).context(origin.clone())?;
-        // Any JSON object, such as a proxy's error, reads as an empty map.
-        ensure!(map.regions.values().any(|region| !region.nodes.is_empty()), "{origin}: the map has no nodes");
-        Ok(map)
+        parse(&json).context(origin)
     }
 
     async fn ask_connected(&self) -> Result<Vec<u8>, Failure> {
         let mut operator = self.settings.open().await?;
         let status = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner();
-        if !status.ready {
+        if !status.ready && !is_current(operator.cluster_health().await?) {
             return Err(Failure::Unreachable(format!(
                 "the connected node is not ready: {}",
                 status.not_ready_because.join(", ")
@@ -118,13 +139,26 @@ impl<'a> Sources<'a> {
         let get = async |path| {
             http_get(endpoint, path, &format!("of {name}"), self.trust.as_ref()).await.map_err(|error| not_loaded(&error))
         };
-        if path == MAP_PATH && get("/readyz").await?.0 == 503 {
+        if path == MAP_PATH && get("/readyz?quorum").await?.0 == 503 {
             bail!("{name} is not ready");
         }
         let (status, body) = get(path).await?;
         ensure!(status == 200, "{name}: HTTP status {status}");
         Ok(body)
     }
+}
+
+fn is_current((fleet, health): (v1::ClusterStatus, Health)) -> bool {
+    fleet.quorum
+        && !health.findings.iter().any(|finding| finding.node == health.view_of && finding.code == Code::RaftFault.entry().name)
+}
+
+fn parse(json: &[u8]) -> anyhow::Result<DerpMap> {
+    let map = DerpMap::from_json(json)?;
+    map.validate()?;
+    // Any JSON object, such as a proxy's error, reads as an empty map.
+    ensure!(map.regions.values().any(|region| !region.nodes.is_empty()), "the map has no nodes");
+    Ok(map)
 }
 
 /// The nodes of `map` whose certificates can be verified, by a pin or by the trusted roots.

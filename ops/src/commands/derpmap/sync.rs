@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
-use causeway_client::Trust;
+use causeway_client::{ClientBuilder, Trust};
 use causeway_proto::derpmap::DerpMap;
+use causeway_proto::tunnel::ticket::Kind;
 use causeway_secret_file::atomic_file::{self, Mode};
 use futures::future::OptionFuture;
 use serde::Serialize;
@@ -15,6 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::names::NamePusher;
 use super::source::Sources;
+use super::verify::{Verified, verify};
 use crate::args::SyncArgs;
 use crate::commands::interrupted;
 use crate::connection::Settings;
@@ -23,8 +25,9 @@ use crate::headscale::{self, HEADER, for_headscale};
 use crate::map_file::MapFile;
 use crate::output::{News, Output, note};
 use crate::tailscale::api::Api;
-use crate::tailscale::policy::{regions_of, with_regions};
-use crate::text;
+use crate::tailscale::policy::{lost_values, regions_of, with_regions};
+use crate::token::{LINK_TOKEN_VARIABLE, TokenClient};
+use crate::{doctor, text};
 
 /// How often a policy that somebody edits at the same time is read again.
 const POLICY_ATTEMPTS: usize = 3;
@@ -53,42 +56,73 @@ pub(in crate::commands) async fn run(args: &SyncArgs, settings: &Settings, outpu
         file.as_ref().map(Trust::ca_file).transpose().map_err(|error| Failure::Usage(format!("{flag}: {error}")))
     };
     let headscale = |url| headscale::api::Api::from_environment(url, trust("--names-ca", &args.names_ca)?, settings.timeout);
+    let token = std::env::var(LINK_TOKEN_VARIABLE).ok().filter(|token| !token.is_empty());
+    let token = token.map(|token| TokenClient::new(Kind::Link, &token)).transpose()?;
     let names = args.names.as_deref().map(headscale).transpose()?;
-    let names = names.map(|headscale| NamePusher { headscale, network: &args.network, settings });
+    let names = names.map(|headscale| NamePusher { headscale, network: &args.network, settings, token: token.as_ref() });
     let destination = match &args.headscale {
         Some(file) => Destination::Headscale(file),
         None => Destination::Tailscale(Api::from_environment(settings.timeout)?),
     };
-    let mut sources = Sources::new(&args.from, trust("--tls-ca", &args.tls_ca)?, settings).await?;
+    let trust = trust("--tls-ca", &args.tls_ca.clone().or_else(|| settings.tls_ca.clone()))?;
+    let client = (!args.no_verify).then(|| doctor::client(trust.clone())).transpose()?;
+    let mut feed = Feed { sources: Sources::new(&args.from, token.as_ref(), trust, settings).await?, client };
     if args.watch {
         // Side by side, so that an outage of Headscale's API does not hold up the map.
         let stop = interrupted()?;
         return tokio::select! {
             () = stop.cancelled() => Ok(()),
-            ended = watch(args, sources, &destination, output) => ended,
+            ended = watch(args, feed, &destination, output) => ended,
             Some(never) = OptionFuture::from(names.as_ref().map(|names| names.keep_pushing(args.interval))) => match never {},
         };
     }
-    let published = destination.publish(&sources.fetch(destination.published(args)).await?, args).await?;
+    let Verified { map, held_back, warnings } = feed.next(&destination.published(args).await?).await?;
+    warnings.iter().for_each(|warning| note(warning));
+    let published = destination.publish(&map, args).await?;
     output.one(&published, || if args.dry_run { format!("{}{published}", published.diff) } else { published.to_string() })?;
     if let Some(names) = names {
         note(&names.push().await?);
     }
-    Ok(())
+    if held_back.is_empty() { Ok(()) } else { Err(anyhow::anyhow!(held_back.join("; ")).into()) }
+}
+
+/// Supplies maps that are fit to be published.
+struct Feed<'a> {
+    sources: Sources<'a>,
+    /// `None` with `--no-verify`.
+    client: Option<ClientBuilder>,
+}
+
+impl Feed<'_> {
+    async fn next(&mut self, published: &DerpMap) -> Result<Verified, Failure> {
+        let map = self.sources.fetch(published).await?;
+        let Some(client) = &self.client else { return Ok(Verified { map, ..Verified::default() }) };
+        let verified = verify(client, map, published).await;
+        if verified.map.regions.is_empty() {
+            return Err(anyhow::anyhow!("nothing was published: {}", verified.held_back.join("; ")).into());
+        }
+        Ok(verified)
+    }
 }
 
 /// Retries every failure, except a usage error before the first success.
 async fn watch(
     args: &SyncArgs,
-    mut sources: Sources<'_>,
+    mut feed: Feed<'_>,
     destination: &Destination<'_>,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let (mut last, mut failures): (Option<(DerpMap, Instant)>, _) = (None, News::default());
     let recheck = if args.tailscale { POLICY_RECHECK } else { Duration::ZERO };
+    let mut remarks = Vec::new();
     loop {
         let round = async {
-            let map = sources.fetch(destination.published(args)).await?;
+            let Verified { map, held_back, warnings } = match &last {
+                Some((published, _)) => feed.next(published).await?,
+                None => feed.next(&destination.published(args).await?).await?,
+            };
+            let told = std::mem::replace(&mut remarks, [held_back, warnings].concat());
+            remarks.iter().filter(|remark| !told.contains(remark)).for_each(|remark| note(remark));
             if last.as_ref().is_some_and(|(published, at)| *published == map && at.elapsed() < recheck) {
                 return Ok(None);
             }
@@ -111,14 +145,15 @@ async fn watch(
 
 impl Destination<'_> {
     /// The fleet's regions, as they were last published here.
-    async fn published(&self, args: &SyncArgs) -> Option<DerpMap> {
-        match self {
+    async fn published(&self, args: &SyncArgs) -> Result<DerpMap, Failure> {
+        let map = match self {
             Self::Headscale(file) => {
-                let text = text::read(file).ok().filter(|text| text.starts_with(HEADER))?;
-                MapFile { source: &file.to_string_lossy(), bytes: text.as_bytes() }.map().ok()
+                let text = text::read(file).ok().filter(|text| text.starts_with(HEADER));
+                text.and_then(|text| MapFile { source: &file.to_string_lossy(), bytes: text.as_bytes() }.map().ok())
             }
-            Self::Tailscale(api) => regions_of(&api.log_in().await.ok()?.policy().await.ok()?.text, &args.fleet),
-        }
+            Self::Tailscale(api) => regions_of(&api.log_in().await?.policy().await?.text, &args.fleet),
+        };
+        Ok(map.unwrap_or_default())
     }
 
     async fn publish(&self, map: &DerpMap, args: &SyncArgs) -> Result<Published, Failure> {
@@ -165,6 +200,7 @@ async fn update_policy(api: &Api, map: &DerpMap, args: &SyncArgs) -> Result<(Str
                 continue;
             }
         }
+        lost_values(&policy.text, map).iter().for_each(|loss| note(loss));
         return Ok((policy.text, new));
     }
     Err(Failure::Failed(anyhow::anyhow!("the tailnet policy keeps changing, so nothing was published: try again later")))

@@ -29,7 +29,7 @@ pub(super) struct Preview {
     /// A node would begin to admit any key.
     opens: bool,
     /// New sources that do not work, and limits that are used up.
-    faults: Vec<String>,
+    pub(super) faults: Vec<String>,
     warnings: Vec<String>,
 }
 

@@ -114,7 +114,7 @@ async fn relay_digest(operator: &mut Operator, limit: Duration) -> Result<CertDi
 }
 
 /// The DERP ports of up to [`RELAYS_MAX`] nodes.
-async fn derp_ports(operator: &mut Operator) -> Result<Vec<Place>, Failure> {
+pub(in crate::commands) async fn derp_ports(operator: &mut Operator) -> Result<Vec<Place>, Failure> {
     let nodes = operator.list_nodes(v1::ListNodesRequest {}).await?.into_inner().nodes;
     Ok(join_all(choose(nodes).iter().map(derp_port)).await.into_iter().flatten().collect())
 }

@@ -47,7 +47,9 @@ impl Headscale {
         };
         let headscale = |arguments: &[&str]| command(program, "--config", &config, arguments);
         let socket = PathBuf::from(&cluster.node("a-1").listeners.operator_socket);
-        let sync = || command(&cluster.programs().causeway(), "--socket", &socket, &["derpmap", "sync", "--headscale=derp.yaml"]);
+        let ca = format!("--tls-ca={}", cluster.ready().ca_file.display());
+        let sync =
+            || command(&cluster.programs().causeway(), "--socket", &socket, &["derpmap", "sync", &ca, "--headscale=derp.yaml"]);
         let spawn = |command: Command, log: &str| {
             anyhow::Ok(
                 tokio::process::Command::from(command).stderr(fs::File::create(dir.join(log))?).kill_on_drop(true).spawn()?,

@@ -43,7 +43,7 @@ async fn names_work_wherever_keys_do() -> anyhow::Result<()> {
     TaskTracker::new().spawn(axum::serve(api, axum::Router::new().fallback(r#"{"nodes":[]}"#)).into_future());
     let mut sync = tokio::process::Command::new(cluster.programs().causeway());
     sync.arg("--socket").arg(&cluster.node("a-1").listeners.operator_socket).env("HEADSCALE_API_KEY", "unused");
-    sync.args(["derpmap", "sync", "--names", &url, "--headscale"]).arg(cluster.dir().join("derp.yaml"));
+    sync.args(["derpmap", "sync", "--no-verify", "--names", &url, "--headscale"]).arg(cluster.dir().join("derp.yaml"));
     let (code, _, errors) = outcome(&sync.output().await?);
     ensure!(code == Some(2) && errors.contains("--network with one of: acme, home"), "{errors}");
 
@@ -69,7 +69,15 @@ async fn sync_pushes_headscales_names_which_outlast_a_restart() -> anyhow::Resul
     let command = |api_key: &str, network: &str| {
         let mut command = tokio::process::Command::new(cluster.programs().causeway());
         command.arg("--socket").arg(&cluster.node("a-1").listeners.operator_socket).env("HEADSCALE_API_KEY", api_key);
-        command.args(["derpmap", "sync", "--network", network, "--names", &format!("http://{}", api.local_addr()?)]);
+        command.args([
+            "derpmap",
+            "sync",
+            "--no-verify",
+            "--network",
+            network,
+            "--names",
+            &format!("http://{}", api.local_addr()?),
+        ]);
         command.arg("--headscale").arg(&file).kill_on_drop(true);
         anyhow::Ok(command)
     };

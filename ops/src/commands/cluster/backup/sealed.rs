@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use causeway_proto::text::with_causes;
-use causeway_rpc::policy::POLICY_ITEM;
+use causeway_rpc::policy::{LINKS_ITEM, POLICY_ITEM};
 use causeway_rpc::wire::backup::{ExportRequest, Exported, Item, Restoration};
 use causeway_rpc::wire::policy::Missing;
 use data_encoding::{BASE64, HEXLOWER};
@@ -127,6 +127,8 @@ impl Restorer {
             let mut operator = open().await?;
             let (what, has_own) = if item[0].kind == POLICY_ITEM {
                 ("the policy", operator.policy(false).await?.content.is_some())
+            } else if item[0].kind == LINKS_ITEM {
+                ("the link tokens", is_same_fleet)
             } else {
                 (
                     "the tunnel settings, invitations and relay key",

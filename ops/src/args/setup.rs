@@ -1,0 +1,214 @@
+//! The commands that set up and upgrade a fleet: `init`, `join`, `link`, `token` and `upgrade`.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use causeway_proto::derpmap::is_host_name;
+use causeway_proto::network::DEFAULT_NETWORK;
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+
+use super::values::{number, parse_duration, parse_set};
+
+/// Start a relay on this server, as a fleet of one.
+///
+/// Writes the configuration, starts the service, checks the relay as a client would, and prints the commands that link it
+/// and add regions. If a check fails, nothing is left installed. It never overwrites an installation, and is safe to rerun.
+///
+/// A DNS name gets a certificate from Let's Encrypt, whose terms you thereby accept. An address gets a self-signed one.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("admission").required(true))]
+pub(crate) struct InitArgs {
+    /// The DNS name or IP address at which clients reach this server.
+    #[arg(value_parser = parse_host)]
+    pub(crate) host: String,
+    /// Admit the clients of the Headscale server at this URL.
+    #[arg(long, value_name = "URL", group = "admission")]
+    pub(crate) headscale: Option<String>,
+    /// Admit the devices of a tailnet; needs TAILSCALE_OAUTH_CLIENT_ID and TAILSCALE_OAUTH_CLIENT_SECRET with the scope
+    /// devices:core:read.
+    #[arg(long, group = "admission")]
+    pub(crate) tailscale: bool,
+    /// Admit everybody.
+    #[arg(long, group = "admission")]
+    pub(crate) open: bool,
+    /// Accept an http URL in --headscale, although anyone on the path could then admit clients.
+    #[arg(long, requires = "headscale")]
+    pub(crate) allow_http: bool,
+    #[command(flatten)]
+    pub(crate) node: NodeArgs,
+}
+
+/// Add this server to a fleet.
+///
+/// Checks the token, the clock and the ports, gets the mesh key, starts the service, and checks the relay as a client would.
+/// Safe to rerun. A standalone node can join too, and keeps its name and certificate.
+#[derive(Debug, Args)]
+pub(crate) struct JoinArgs {
+    /// A token from `causeway token join`, or `-` to read it from standard input.
+    pub(crate) token: String,
+    /// The DNS name or IP address at which clients reach this server [default: its address, as the fleet sees it].
+    #[arg(value_parser = parse_host)]
+    pub(crate) host: Option<String>,
+    /// Let a standalone node discard its own policy, tokens and invitations.
+    #[arg(long)]
+    pub(crate) accept_loss: bool,
+    #[command(flatten)]
+    pub(crate) node: NodeArgs,
+}
+
+/// How a node is set up.
+#[derive(Debug, Default, Args)]
+pub(crate) struct NodeArgs {
+    /// The region's code; a city code such as fra or nyc brings a name and coordinates [default: the city code that starts
+    /// HOST or this machine's name; for `init`, otherwise home].
+    #[arg(long, value_name = "CODE", value_parser = parse_region)]
+    pub(crate) region: Option<String>,
+    /// The node's name [default: the region's code and a number].
+    #[arg(long)]
+    pub(crate) name: Option<String>,
+    /// The TCP port that clients dial [default: 443, or 8443 if that is taken].
+    #[arg(long, value_name = "PORT", value_parser = number::<u16>(1..=u16::MAX))]
+    pub(crate) port: Option<u16>,
+    /// Run behind this reverse proxy, which has the certificate, and print the block for its configuration.
+    #[arg(long, value_enum, group = "certificate")]
+    pub(crate) proxy: Option<Proxy>,
+    /// Use a self-signed certificate for a DNS name too.
+    #[arg(long, group = "certificate")]
+    pub(crate) self_signed: bool,
+    /// Use this certificate chain (PEM), which the node reloads when it changes.
+    #[arg(long, value_name = "FILE", group = "certificate", requires = "key_file")]
+    pub(crate) cert_file: Option<PathBuf>,
+    /// The private key (PEM) of --cert-file.
+    #[arg(long, value_name = "FILE", requires = "cert_file")]
+    pub(crate) key_file: Option<PathBuf>,
+    /// Add a field to the configuration; repeatable.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_set)]
+    pub(crate) set: Vec<String>,
+    /// Keep all files in this directory, and run in the foreground; needs no root.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) dir: Option<PathBuf>,
+    /// Time for the relay to pass its checks.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "2m")]
+    pub(crate) wait: Duration,
+    /// Print the configuration without changing anything.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Proxy {
+    Nginx,
+    Caddy,
+}
+
+/// Keep Headscale or Tailscale supplied with the fleet's map.
+///
+/// Run it on the Headscale server. It publishes the map, and installs a service that runs `causeway derpmap sync --watch`.
+/// Without systemd it runs in the foreground. Safe to rerun.
+///
+/// The service also pushes the names of Headscale's machines to the fleet, with the key in HEADSCALE_API_KEY or a new one from
+/// `headscale apikeys create`. That key stays on this machine.
+#[derive(Debug, Args)]
+pub(crate) struct LinkArgs {
+    /// A token from `causeway token link`, or `-` to read it from standard input.
+    pub(crate) token: String,
+    /// Update the tailnet policy file instead; needs the variables of `derpmap sync --tailscale`.
+    #[arg(long)]
+    pub(crate) tailscale: bool,
+    /// Headscale's URL, for the names [default: server_url in /etc/headscale/config.yaml].
+    #[arg(long, value_name = "URL", conflicts_with = "tailscale")]
+    pub(crate) names: Option<String>,
+    /// Publish only the map.
+    #[arg(long, conflicts_with = "names")]
+    pub(crate) no_names: bool,
+    /// Keep all files in this directory, and run in the foreground; needs no root.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) dir: Option<PathBuf>,
+    /// Print the change of the map without changing anything.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+}
+
+/// The subcommands of `causeway token`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TokenCommand {
+    /// Create a token for `causeway join`.
+    ///
+    /// Whoever has it can get the mesh key. On a standalone node, this opens the mesh port.
+    Join {
+        /// How long it is valid.
+        #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "1h")]
+        ttl: Duration,
+        /// How many servers can join with it.
+        #[arg(long, value_name = "N", value_parser = number::<u32>(1..=32), default_value_t = 5)]
+        uses: u32,
+    },
+    /// Create a token for `causeway link`.
+    ///
+    /// It can read the DERP map and push one network's names, until it is revoked.
+    Link {
+        /// The network whose names it may push.
+        #[arg(long, value_name = "NAME", default_value = DEFAULT_NETWORK)]
+        network: String,
+    },
+    /// List the tokens that have not expired.
+    Ls,
+    /// Revoke a token.
+    ///
+    /// The nodes that have joined with it stay.
+    Revoke {
+        /// An ID from `causeway token ls`, or the token itself.
+        id: String,
+    },
+}
+
+/// Install a release on every node, over SSH.
+///
+/// Needs --ssh. Checks that it can log in to every node, and then upgrades one at a time, as `causeway rollout` does. Safe to
+/// interrupt and rerun. To roll back, run it with the earlier release.
+#[derive(Debug, Args)]
+pub(crate) struct UpgradeArgs {
+    /// A Debian package or a static archive of Causeway.
+    pub(crate) file: PathBuf,
+    /// Where ssh reaches a node; repeatable [default: a host in ~/.ssh/config with its name or region code, or else the user
+    /// of --ssh at its address].
+    #[arg(long, value_name = "NODE=DESTINATION", value_parser = parse_destination)]
+    pub(crate) host: Vec<(String, String)>,
+    /// Check the file and the logins, and list the nodes in upgrade order.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Time limit for each step of a node.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10m")]
+    pub(crate) wait: Duration,
+    /// Time that the fleet must stay healthy before the next node is upgraded.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10s")]
+    pub(crate) watch: Duration,
+    /// Drain a node even if the others lack the capacity for all its clients.
+    #[arg(long)]
+    pub(crate) even_if_crowded: bool,
+    /// Continue while the fleet is unhealthy. A new failure still stops the upgrade.
+    #[arg(long)]
+    pub(crate) even_if_unhealthy: bool,
+}
+
+fn parse_host(text: &str) -> Result<String, &'static str> {
+    let host =
+        text.trim().trim_start_matches("https://").trim_matches(['[', ']', '/']).trim_end_matches('.').to_ascii_lowercase();
+    match host.parse::<IpAddr>() {
+        Ok(ip) if ip.is_unspecified() || ip.is_multicast() => Err("expected an address that clients can dial"),
+        Ok(ip) => Ok(ip.to_string()),
+        Err(_) if is_host_name(&host) => Ok(host),
+        Err(_) => Err("expected a DNS name or an IP address, with any port in --port"),
+    }
+}
+
+fn parse_region(code: &str) -> Result<String, &'static str> {
+    let is_valid = (1..=32).contains(&code.len()) && code.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    is_valid.then(|| code.to_ascii_lowercase()).ok_or("expected up to 32 ASCII letters, digits, `-`, `_` and `.`, such as fra")
+}
+
+fn parse_destination(text: &str) -> Result<(String, String), &'static str> {
+    let (node, destination) = text.split_once('=').ok_or("expected NODE=DESTINATION, such as nyc-1=root@192.0.2.7")?;
+    Ok((node.to_owned(), destination.to_owned()))
+}
