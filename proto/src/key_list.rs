@@ -13,6 +13,8 @@ use crate::text::{self, NotText};
 const SEPARATORS: [u8; 4] = *b"\t,;|";
 /// The most lines that a row with quoted line breaks may span.
 const ROW_LINES_MAX: usize = 20;
+/// What spreadsheets put into a cell whose formula fails.
+const FORMULA_ERRORS: [&str; 7] = ["#N/A", "#REF!", "#VALUE!", "#NAME?", "#NUM!", "#DIV/0!", "#ERROR!"];
 /// Column titles in lower case and without punctuation, the most specific first.
 const KEY_TITLES: [&str; 5] = ["nodekey", "publickey", "pubkey", "key", "keys"];
 const NAME_TITLES: [&str; 8] = ["machinename", "devicename", "givenname", "name", "hostname", "machine", "device", "host"];
@@ -72,8 +74,22 @@ pub fn rows(text: &str) -> impl Iterator<Item = Row<'_>> {
 
 /// Whether a line is empty, a row of empty cells, a comment, or Excel's `sep=;`.
 fn is_blank(line: &str) -> bool {
-    let rest = line.trim_start_matches(|c: char| c.is_whitespace() || matches!(c, ',' | ';' | '"' | '\u{feff}'));
-    rest.is_empty() || rest.starts_with('#') || (rest.starts_with("sep=") && rest.len() <= "sep=;\"".len())
+    let rest = without_empty_cells(line);
+    rest.is_empty() || is_comment(rest) || (rest.starts_with("sep=") && rest.len() <= "sep=;\"".len())
+}
+
+fn without_empty_cells(line: &str) -> &str {
+    line.trim_start_matches(|c: char| c.is_whitespace() || matches!(c, ',' | ';' | '"' | '\u{feff}'))
+}
+
+fn is_comment(text: &str) -> bool {
+    text.starts_with('#') && !FORMULA_ERRORS.iter().any(|error| text.starts_with(error))
+}
+
+/// Whether a list has neither a row nor a comment, as after a failed script or export.
+#[must_use]
+pub fn is_vacant(text: &str) -> bool {
+    rows(text).next().is_none() && !text.split(['\n', '\r']).map(without_empty_cells).any(is_comment)
 }
 
 /// How many of the `following` lines continue a quoted cell of `first`. A stray quote never swallows another key.
@@ -82,13 +98,14 @@ fn continuation_len<'a>(first: &str, following: impl Iterator<Item = &'a str>) -
     if !toggles(first) {
         return 0;
     }
-    let has_key = |line: &str| hex_run(line, KEY_LEN).is_some();
-    let mut keys = usize::from(has_key(first));
-    let mut following = following.take(ROW_LINES_MAX).take_while(|line| {
-        keys += usize::from(has_key(line));
-        keys <= 1
-    });
-    following.position(toggles).map_or(0, |last| last + 1)
+    let following: Vec<&str> = following.take(ROW_LINES_MAX).collect();
+    let Some(last) = following.iter().position(|line| toggles(line)) else { return 0 };
+    let keys = following[..=last].iter().chain([&first]).filter(|line| hex_run(line, KEY_LEN).is_some()).count();
+    let is_edge = |byte: Option<u8>| byte.is_none_or(|byte| SEPARATORS.contains(&byte));
+    let [opening, closing] = [first, following[last]].map(|line| line.replace("\"\"", ""));
+    let is_cell = opening.rsplit_once('"').is_some_and(|(before, _)| is_edge(before.bytes().last()))
+        && closing.split_once('"').is_some_and(|(_, after)| is_edge(after.bytes().next()));
+    if is_cell || keys <= 1 { last + 1 } else { 0 }
 }
 
 /// The positions and bytes outside double quotes.
@@ -233,10 +250,17 @@ mod tests {
             ("Schlüssel;Name\nKEY;nas", &["nas/"]),
             ("KEY 27\" screen\nKEY 24\" screen", &["27\" screen/", "24\" screen/"]),
             ("\"# KEY\",old\n\"old # KEY\"\nname,key", &["!", "!"]),
+            ("key,name,note\nKEY,pc,\"replaces\nKEY\nstolen\"\nKEY,nas,\"or\nKEY\"", &["pc/", "nas/"]),
+            ("name,key\n#N/A,KEY\n#old,KEY", &["#N/A/"]),
             ("nodekey:\nKEY", &["!", "/"]),
         ] {
             assert_eq!(read(text), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn a_header_alone_confirms_no_empty_list() {
+        assert_eq!(["", "name;key\n;\n", "name,key\n# nobody", "x"].map(is_vacant), [true, true, false, false]);
     }
 
     #[test]

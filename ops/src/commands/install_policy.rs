@@ -94,14 +94,25 @@ async fn keep_applying(file: &Path, settings: &Settings, output: &mut Output<'_>
 fn read(file: &Path) -> Result<String, Failure> {
     let document = policy::read(file)?;
     let bundle = document.bundle();
+    let admission = bundle.parse::<toml::Table>().ok().and_then(|mut policy| policy.remove("admission"));
     let problem = if document.revision.is_some() {
         "remove the line `revision`, which would refuse every later change of this file"
-    } else if bundle.parse::<toml::Table>().is_ok_and(|policy| !policy.contains_key("admission")) {
+    } else if admission.is_none() {
         "add an [admission] section, because the nodes admit no client without one; an empty section admits every client"
+    } else if admission.as_ref().is_some_and(is_open_by_omission) {
+        "beside its networks it admits everybody: set `default_network` in [admission] to false, or to true if that is intended"
     } else {
         return Ok(bundle);
     };
     Err(Failure::Usage(format!("{}: {problem}", file.display())))
+}
+
+/// An installer cannot ask whether the relay is meant to be open.
+fn is_open_by_omission(admission: &toml::Value) -> bool {
+    let list = |key| admission.get(key).and_then(toml::Value::as_array).into_iter().flatten();
+    admission.get("default_network").is_none()
+        && list("networks").next().is_some()
+        && list("sources").all(|source| source.as_str() == Some("deny_file"))
 }
 
 async fn submit(file: &Path, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -124,5 +135,18 @@ fn check_releases(fleet: &v1::ClusterStatus) -> Result<(), Failure> {
             Err(Failure::Usage(format!("the policy needs an upgrade first: {} runs release {}", node.name, node.version)))
         }
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_installer_opens_the_default_network_only_on_request() -> anyhow::Result<()> {
+        let file = tempfile::NamedTempFile::new()?;
+        for (line, is_accepted) in [("", false), ("default_network = true", true), ("sources = ['tailscaled']", true)] {
+            std::fs::write(&file, format!("[admission]\n{line}\nnetworks = [{{ name = 'lab' }}]"))?;
+            assert_eq!(super::read(file.path()).is_ok(), is_accepted, "{line}");
+        }
+        Ok(())
     }
 }

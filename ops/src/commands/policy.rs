@@ -5,6 +5,7 @@ mod preview;
 use std::path::Path;
 
 use anyhow::{Context, anyhow};
+use causeway_proto::key_list::is_vacant;
 use causeway_rpc::policy::EMBEDDED;
 use causeway_rpc::wire::policy::{Applied, Content, Draft, ExportRulesRequest, File, Missing, Revision};
 use serde::Serialize;
@@ -155,7 +156,7 @@ async fn plan(operator: &Operator, current: Revision, document: Option<Document>
 
 /// A file that has become empty is probably the work of a failed script. As a deny list, it would readmit every revoked key.
 fn check_not_emptied(old: &Content, new: &Content) -> Result<(), Failure> {
-    let is_blank = |file: &File| file.copy_of.is_empty() && file.data.trim_ascii().is_empty();
+    let is_blank = |file: &File| file.copy_of.is_empty() && is_vacant(&String::from_utf8_lossy(&file.data));
     match new.files.iter().find(|file| is_blank(file) && old.file(&file.name).is_some_and(|old| !is_blank(old))) {
         Some(File { name, .. }) => Err(Failure::Usage(format!(
             "{EMBEDDED}{name} has become empty: restore it, or write a comment such as `# nobody` to confirm an empty list"

@@ -302,7 +302,7 @@ fn decode(path: &Path, bytes: &[u8], kind: ListKind) -> Result<Content, ListErro
 }
 
 fn parse(path: &Path, text: &str, kind: ListKind) -> Result<Content, ListError> {
-    let mut content = Content { says_anything: !text.trim().is_empty(), ..Content::default() };
+    let mut content = Content { says_anything: !key_list::is_vacant(text), ..Content::default() };
     for Row { line, text, key, names: [name, user], is_last } in key_list::rows(text) {
         let entry = text.split('#').next().unwrap_or_default().trim();
         // A spreadsheet adds quotes and empty cells.
