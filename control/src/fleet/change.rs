@@ -265,7 +265,9 @@ impl Fleet {
         let numbers = majority_without(&group, node, |voter| self.liveness(voter).is_available())?;
         let nodes = self.directory.nodes();
         let others = choose_voters(nodes.iter().filter(|other| other.id() != node && self.liveness(other.id()).is_available()));
-        let remedy = if !group.tally(|voter| self.liveness(voter).is_available()).is_majority() {
+        let remedy = if group.voters.len() == 1 && !self.liveness(node).is_available() {
+            "start it, or if it is gone permanently, run `causeway raft recover`".to_owned()
+        } else if !group.tally(|voter| self.liveness(voter).is_available()).is_majority() {
             let lost = group.voters.iter().filter(|voter| **voter != node && !self.liveness(**voter).is_available());
             format!("start or repair the other voters first: {}", nodes.typed(lost))
         } else if others.is_empty() {

@@ -2,6 +2,7 @@
 
 use causeway_proto::checks::{Code, Finding};
 use causeway_proto::id::NodeId;
+use causeway_rpc::wire::v1;
 
 use super::{Seen, Status};
 use crate::discovery::NodeEntry;
@@ -56,7 +57,16 @@ impl Status {
 
     /// Until the fleet stores this node's new ports or addresses, the DERP map sends clients to the old ones.
     fn stale_record(&self) -> Option<String> {
-        (self.fleet.is_own_record_stored() == Some(false)).then(|| {
+        let without_key = |mut record: v1::NodeRecord| {
+            record.relay.iter_mut().for_each(|relay| relay.derp_public_key.clear());
+            record
+        };
+        // Every start brings a new server key, which is not in the map.
+        let only_awaits_quorum = || {
+            let stored = self.fleet.consensus.machine().read(|state| state.fleet.nodes.get(&self.own()).cloned());
+            !self.group().quorum && stored.map(without_key) == Some(without_key(self.fleet.directory.own_record()))
+        };
+        (self.fleet.is_own_record_stored() == Some(false) && !only_awaits_quorum()).then(|| {
             let cause = self.fleet.joining.problem().map(|problem| format!(": {problem}")).unwrap_or_default();
             format!("the fleet and its DERP map do not have this node's changed configuration yet{cause}")
         })

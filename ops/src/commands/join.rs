@@ -1,6 +1,6 @@
 //! `causeway join`.
 
-use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, anyhow};
@@ -8,7 +8,7 @@ use causeway_proto::time::whole_us;
 use causeway_proto::tunnel::ticket::Kind;
 use causeway_rpc::wire::tokens::{Join, Offer, Use, request};
 use futures::future::try_join_all;
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use toml_edit::{Item, Value};
@@ -40,11 +40,11 @@ pub(super) async fn run(args: &JoinArgs, output: &mut Output<'_>) -> Result<(), 
     }
     match plan {
         Some(plan) => plan.carry_out(args, &fleet, &mut installation, &stop).await?,
-        None => note("this node is in the fleet already, so its configuration stays as it is"),
+        None => note(&format!("this node is in the fleet already, so {} stays as it is", installation.file.display())),
     }
     let check = async {
         let verified = verify(&mut installation.start().await?, false, args.node.wait).await;
-        let remedy = "The node has joined. Fix this and run the command again, or remove the node with `causeway node leave`.";
+        let remedy = "The node has joined. Fix this, and run the command again to check it.";
         Ok(verified.map_err(|failure| anyhow!("{failure}\n{remedy}"))?)
     };
     let relay = stop.run_until_cancelled(check).await;
@@ -85,20 +85,7 @@ impl Plan {
         };
         config.set_all(&args.node.set);
 
-        let [derp, _, mesh] = config.ports();
-        // Only the node can answer through a proxy or a port mapping, so those are checked once it runs.
-        let ports =
-            [(mesh, "advertise.mesh"), (derp, "advertise.derp_port")].into_iter().filter(|(_, key)| config.get(key).is_none());
-        let ports: Vec<u16> = ports.map(|(port, _)| port).filter(|port| *port != 0).collect();
-        let listen =
-            |port| TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).or_else(|_| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)));
-        let listeners: Vec<_> = ports.iter().copied().map(listen).collect();
-        let offer = ask(
-            fleet,
-            Join { wanted: Some(wanted.clone()), ports: ports.into_iter().map(u32::from).collect(), ..Join::default() },
-        )
-        .await?;
-        drop(listeners);
+        let offer = check_from_fleet(fleet, &wanted, &config, args.node.proxy.is_some()).await?;
         try_join_all(offer.seeds.iter().map(|seed| check_seed(seed))).await?;
 
         let wanted = Use { host: offer.place.clone().unwrap_or_default().host, ..wanted };
@@ -147,6 +134,9 @@ async fn is_member(
     installation: &mut Installation,
     config: &Config,
 ) -> Result<bool, Failure> {
+    if installation.has_left() {
+        return check_options(args, installation, config).map(|()| false);
+    }
     if installation.origin().is_some_and(|origin| origin.strip_prefix(ORIGIN).is_some_and(|id| fleet.ticket.is_of_fleet(id))) {
         return Ok(true);
     }
@@ -165,22 +155,52 @@ async fn is_member(
             anyhow!("{file} belongs to a node of another fleet: first run `causeway node leave` there, then {removal}").into()
         );
     }
-    let node = &args.node;
-    let differs = |given: &Option<String>, key| given.as_ref().is_some_and(|given| given != config.text(key));
-    let sets_listener = node.port.is_some() || node.proxy.is_some() || node.self_signed || node.cert_file.is_some();
-    if sets_listener || differs(&args.host, "advertise.host_name") || differs(&node.name, "name") {
-        return Err(Failure::Usage(
-            "the installed node keeps its name, address and certificate: pass only --region or --set".to_owned(),
-        ));
-    }
-    if !args.accept_loss && !node.dry_run {
+    check_options(args, installation, config)?;
+    if !args.accept_loss && !args.node.dry_run {
         return Err(anyhow!(
             "this standalone node would restart and take the fleet's policy. It keeps its name, certificate and usage records, and \
-             loses its own policy, tokens and invitations. To proceed, add --accept-loss"
+             loses its own policy, tokens and invitations, and its region ID if that is taken. To proceed, add --accept-loss"
         )
         .into());
     }
     Ok(false)
+}
+
+fn check_options(JoinArgs { host, node, .. }: &JoinArgs, installation: &Installation, config: &Config) -> Result<(), Failure> {
+    let differs = |given: &Option<String>, key| given.as_ref().is_some_and(|given| given != config.text(key));
+    let sets_listener = node.port.is_some() || node.proxy.is_some() || node.self_signed || node.cert_file.is_some();
+    if sets_listener || differs(host, "advertise.host_name") || differs(&node.name, "name") {
+        return Err(Failure::Usage(format!(
+            "the installed node keeps its name, address and certificate, so pass only --region or --set. To start over, {}",
+            installation.removal()
+        )));
+    }
+    Ok(())
+}
+
+/// Has the fleet check the token and the clock, and dial this machine.
+async fn check_from_fleet(fleet: &TokenClient, wanted: &Use, config: &Config, is_proxied: bool) -> Result<Offer, Failure> {
+    let [derp, _, mesh] = config.ports();
+    // A port mapping is checked once the node runs.
+    let own = [(mesh, "advertise.mesh"), (derp, "advertise.derp_port")].into_iter().filter(|(_, key)| config.get(key).is_none());
+    let own: Vec<u16> = own.map(|(port, _)| port).filter(|port| *port != 0).collect();
+    let mut listeners = Vec::new();
+    for port in &own {
+        let addresses: [SocketAddr; 2] = [(Ipv6Addr::UNSPECIFIED, *port).into(), (Ipv4Addr::UNSPECIFIED, *port).into()];
+        // A standalone node has the port already.
+        listeners.extend(TcpListener::bind(&addresses[..]).await.map(|listener| (port, listener)));
+    }
+    let ports = own.iter().copied().chain(is_proxied.then_some(derp)).map(u32::from).collect();
+    let offer = ask(fleet, Join { wanted: Some(wanted.clone()), ports, ..Join::default() }).await?;
+    for (port, listener) in listeners {
+        if timeout(DIAL_TIMEOUT, listener.accept()).await.is_err() {
+            let host = offer.place.unwrap_or_default().host;
+            return Err(Failure::Usage(format!(
+                "port {port} of {host} leads to another server: HOST must be this server's name or address"
+            )));
+        }
+    }
+    Ok(offer)
 }
 
 async fn ask(fleet: &TokenClient, join: Join) -> Result<Offer, Failure> {

@@ -94,7 +94,8 @@ pub(super) async fn run(args: &LinkArgs, output: &mut Output<'_>) -> Result<(), 
         headscale.next_step(&map_file)
     };
     let linked = serde_json::json!({ "network": network, "service": unit, "map_file": (!args.tailscale).then_some(&map_file) });
-    output.event(&linked, || format!("{keeper} keeps the map current.\n{next}"))?;
+    let task = if first.is_ok() { "keeps the map current" } else { "keeps retrying what has failed" };
+    output.event(&linked, || format!("{keeper} {task}.\n{next}"))?;
     if is_service { first } else { Err(exec(sync(&options, &variables)?.arg("--watch").stdout(std::io::stderr()))) }
 }
 
@@ -102,12 +103,12 @@ pub(super) async fn run(args: &LinkArgs, output: &mut Output<'_>) -> Result<(), 
 async fn network_of(fleet: &TokenClient, settings_dir: &Path) -> Result<String, Failure> {
     let mut files = fs::read_dir(settings_dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let has_token = |file: &Path| read_variables(file).get(LINK_TOKEN_VARIABLE) == Some(&fleet.ticket.expose_text());
-    if let Some(network) =
-        files.find_map(|file| Some(file.file_name()?.to_str()?.strip_suffix(".env").filter(|_| has_token(&file))?.to_owned()))
-    {
-        return Ok(network);
-    }
-    let network = fleet.call(|| request::Kind::GetMap(GetMap {})).await?.network;
+    let known =
+        files.find_map(|file| Some(file.file_name()?.to_str()?.strip_suffix(".env").filter(|_| has_token(&file))?.to_owned()));
+    let network = match (fleet.call(|| request::Kind::GetMap(GetMap {})).await, known) {
+        (Err(Failure::Unreachable(_)), Some(network)) => network,
+        (answer, _) => answer?.network,
+    };
     let is_name = !network.is_empty() && network.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
     Ok(is_name.then_some(network).context("the fleet has sent an invalid network name")?)
 }

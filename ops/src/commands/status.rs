@@ -38,7 +38,12 @@ struct Finding {
 }
 
 pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let mut operator = settings.open().await?;
+    let mut operator = settings.open().await.map_err(|failure| match failure {
+        Failure::Unreachable(why) => Failure::Unreachable(format!(
+            "{why}. On the server, see `systemctl status causeway`; from elsewhere, add --ssh root@HOST"
+        )),
+        other => other,
+    })?;
     let (status, health) = operator.cluster_health().await?;
     let fleet = operator.monitor()?.get_fleet(GetFleetRequest::default()).await.map(|fleet| fleet.into_inner().nodes);
     let relays: Vec<Relay> = status.nodes.iter().filter_map(relay).collect();
@@ -77,13 +82,15 @@ fn relay(summary: &NodeSummary) -> Option<Relay> {
 
 impl Summary {
     fn text(&self) -> String {
-        let accepting = || self.relays.iter().filter(|relay| relay.accepts_clients);
-        let headline = match (accepting().count(), self.relays.len()) {
-            (0, _) => "New clients cannot connect.".to_owned(),
-            _ if accepting().all(|relay| relay.state == "unverified") => {
-                "No check has shown yet that clients can connect.".to_owned()
+        let (unverified, working): (Vec<_>, Vec<_>) =
+            self.relays.iter().filter(|relay| relay.accepts_clients).partition(|relay| relay.state == "unverified");
+        let headline = match (working.len(), unverified.len(), self.relays.len()) {
+            (0, 0, _) => "New clients cannot connect.".to_owned(),
+            (0, ..) => "No check has shown yet that clients can connect.".to_owned(),
+            (working, 0, all) => format!("Clients can connect to {working} of {all} relays."),
+            (working, unverified, all) => {
+                format!("Clients can connect to {working} of {all} relays; {unverified} could not be verified.")
             }
-            (accepting, all) => format!("Clients can connect to {accepting} of {all} relays."),
         };
         let mut table = Table::new(["REGION", "NODE", "ADDRESS", "STATE", "CLIENTS"]);
         for Relay { region, node, address, state, clients, .. } in &self.relays {

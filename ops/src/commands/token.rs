@@ -16,6 +16,7 @@ use crate::args::TokenCommand;
 use crate::connection::Settings;
 use crate::failure::Failure;
 use crate::output::{Output, Table, note, timestamp};
+use crate::web;
 
 const TTL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
@@ -80,6 +81,11 @@ async fn create(operator: &mut Operator, kind: Kind, token: Token) -> Result<Cre
     let secret: [u8; SECRET_LEN] = rand::random();
     let fleet = CertDigest::of(operator.cluster_status().await?.fleet_id.as_bytes());
     let ticket = Ticket::new(kind, secret, fleet, &derp_ports(operator).await?).context("the fleet has no DERP port")?;
+    if ticket.address().places().iter().all(|relay| web::is_loopback(relay.host())) {
+        note(
+            "warning: the token works only on this machine: set `advertise.host_name`, or a container's DERP_HOST, to a public address",
+        );
+    }
     let hash = secret_hash(&secret);
     let id = token_id(&hash);
     operator.change_tokens(Action::Create(Token { id: id.clone(), secret_hash: hash.to_vec().into(), ..token })).await?;

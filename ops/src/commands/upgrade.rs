@@ -25,6 +25,9 @@ systemctl --quiet is-enabled causeway 2>/dev/null || [ -d /run/causeway ] ||
 uname -m
 /usr/bin/causeway node get -o json 2>/dev/null || cat /var/lib/causeway/identity/name
 "#;
+/// A node whose configuration has become invalid would not come back. After a failed installation, a rollback may be the fix.
+const CHECK: &str = r#"[ "$(dpkg-query -W -f '${db:Status-Status}' causeway 2>/dev/null)" != installed ] ||
+    /usr/bin/causewayd --config /etc/causeway/causewayd.toml --check"#;
 /// The package restarts the service by itself.
 const RESTART: &str =
     r#"case $1 in *.deb) systemctl --quiet is-active causeway && exit ;; esac; /usr/bin/causeway machine here restart"#;
@@ -51,6 +54,9 @@ pub(super) async fn run(args: UpgradeArgs, first: &str, settings: &Settings, out
         match locate(node, candidates).await {
             Ok((destination, architecture)) => {
                 note(&format!("{} is at {destination}", node.name));
+                if *is_running {
+                    Ssh::as_user(&destination)?.script(CHECK, &[]).await?;
+                }
                 destinations.insert(node.name.as_str(), destination);
                 architectures.insert(architecture, node.name.as_str());
             }

@@ -137,7 +137,9 @@ fn examine(file: &MapFile<'_>) -> (Check, Vec<Vec<Node>>) {
     let check = match findings.into_iter().next() {
         Some(finding) if finding.level == Level::Error => Step::Map.found(Code::MapInvalid, finding),
         _ if regions.iter().flatten().all(|node| node.stun_only) => Step::Map.found(Code::MapInvalid, "it has no usable relay"),
-        Some(finding) if finding.level == Level::Warning => Step::Map.found(Code::MapDoubtful, finding),
+        Some(finding) if finding.level == Level::Warning => {
+            Step::Map.found(Code::MapDoubtful, finding.to_string().trim_start_matches("warning: "))
+        }
         _ => Step::Map.ok(format_args!("regions: {}", regions.len())),
     };
     (check, regions)

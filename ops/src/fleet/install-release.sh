@@ -18,7 +18,10 @@ case $bin:$name in
 /usr/bin:*.deb)
     # Unlike dpkg, apt waits for the lock that unattended upgrades hold. It reads the file as a user of its own.
     chmod a+rX "$dir" "$dir/$name"
-    DEBIAN_FRONTEND=noninteractive apt-get install --yes --reinstall --allow-downgrades --allow-change-held-packages \
+    # apt cannot reinstall a package whose last installation has failed, but it completes that one.
+    reinstall=false
+    [ "$(dpkg-query -W -f '${db:Status-Status}' causeway 2>/dev/null)" != installed ] || reinstall=true
+    DEBIAN_FRONTEND=noninteractive apt-get install -qq -o Dpkg::Use-Pty=0 -o APT::Get::ReInstall=$reinstall --allow-downgrades --allow-change-held-packages \
         --no-install-recommends -o DPkg::Lock::Timeout=300 -o Dpkg::Options::=--force-confold "$dir/$name" >&2
     exit
     ;;

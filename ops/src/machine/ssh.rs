@@ -201,7 +201,7 @@ impl<'a> Ssh<'a> {
         let (ended, ()) = tokio::join!(running.wait_with_output(), writing);
         let ended = ended.context("ssh")?;
         let (name, host) = (self.name, self.host);
-        let said = String::from_utf8_lossy(&ended.stderr).trim().to_owned();
+        let said = String::from_utf8_lossy(&ended.stderr).trim().replace('\r', "");
         match ended.status.code() {
             Some(0) => Ok(Some(String::from_utf8_lossy(&ended.stdout).into_owned())),
             Some(NO_PROGRAM) => Ok(None),
@@ -327,7 +327,7 @@ impl<'a> Ssh<'a> {
         // Both commands print a line once the remote socket exists. ssh binds the local one before it runs them.
         if ssh.stdout.as_mut().context("ssh has no output")?.read_u8().await.is_err() {
             let said = ssh.wait_with_output().await.context("ssh")?.stderr;
-            let said = String::from_utf8_lossy(&said).trim().to_owned();
+            let said = String::from_utf8_lossy(&said).trim().replace('\r', "");
             return Err(Failure::Unreachable(format!("{}: SSH connection failed: {said}", self.name)));
         }
         Ok(ssh)

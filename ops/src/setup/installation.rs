@@ -81,6 +81,11 @@ impl Installation {
         self.existing.as_ref()?.0.to_string().lines().find_map(|line| line.strip_prefix(ORIGIN)).map(str::to_owned)
     }
 
+    /// Whether the node has left its fleet or was evicted, so that it does not start.
+    pub(crate) fn has_left(&self) -> bool {
+        self.data_dir.join("identity/evicted").exists()
+    }
+
     /// The files of the mesh key and of the next one.
     pub(super) fn key_files(&self) -> [PathBuf; 2] {
         ["mesh.key", "mesh.key.next"].map(|name| self.file.with_file_name(name))

@@ -91,5 +91,5 @@ impl Snapshot {
 
 /// Starts the node that was there before, if there was one.
 async fn resume(installation: &mut Installation) -> anyhow::Result<()> {
-    if installation.existing.is_some() { installation.start().await.map(drop) } else { Ok(()) }
+    if installation.existing.is_some() && !installation.has_left() { installation.start().await.map(drop) } else { Ok(()) }
 }

@@ -75,7 +75,7 @@ catalogue! {
         "finish the work, then start it or run `causeway node undrain`";
     VotersFragile, "voters_fragile", Warning,
         "the fleet has one voter, or an even number",
-        "let three or five nodes vote (`causeway cluster voters`)";
+        "add a third node, or let three or five vote (`causeway cluster voters`)";
     NodesConflict, "nodes_conflict", Warning,
         "two nodes share a name, or disagree on a region's number or code",
         "correct `name`, `region.id` or `region.code`";
@@ -137,7 +137,7 @@ catalogue! {
         "create its A or AAAA record, or wait for caches to expire";
     PortRefused, "port_refused", Failure,
         "nothing listens on the DERP port",
-        "start the server, and compare its port with the map's; publish a container's port";
+        "start the server and any reverse proxy, and compare its port with the map's; publish a container's port";
     PortUnreachable, "port_unreachable", Failure,
         "the DERP port does not answer",
         "check the address, and allow the TCP port in the host's and the provider's firewalls";

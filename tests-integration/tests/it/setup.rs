@@ -115,6 +115,7 @@ async fn one_server_grows_to_three_regions_and_a_refused_join_leaves_nothing() -
         ("", &link, 2, "expected a join token"),
         ("", &revoked, 1, "is revoked"),
         ("", &expired, 1, "has expired"),
+        ("", &format!("{token} {ip}"), 2, "leads to another server"),
         ("DONT_FAKE_MONOTONIC=1 faketime -f +1h", &token, 1, "ahead of the fleet's"),
         (&block("input"), &token, 1, "cannot reach this machine"),
         (&block("output"), &token, 4, "cannot reach the mesh port"),
@@ -177,11 +178,18 @@ async fn a_standalone_node_grows_without_a_restart_and_another_joins_it_with_its
         (format!("causeway join {token} --dir node"), word(&b.run("causeway derpmap -o json", 0, "").await?, "sha256-raw:")?);
     b.run(&join, 1, "--accept-loss").await?;
     b.stop(second).await?;
-    let _second = b.start(&format!("{join} --accept-loss"), VERIFIED).await?;
+    let (second, _) = b.start(&format!("{join} --accept-loss"), VERIFIED).await?;
     a.run("causeway derpmap -o json", 0, &pin).await?;
     a.stop(first).await?;
+    b.stop(second).await?;
+    let (mut second, _) = b.start(node, "serving").await?;
+    ensure!(!b.run("causeway status", 1, "unreachable").await?.contains("changed configuration"));
     let _first = a.start(node, "serving").await?;
-    a.until("causeway status", 0, "2 of 2").await.map(drop)
+    a.until("causeway status", 0, "2 of 2").await?;
+
+    a.until("causeway node leave b", 0, "").await?;
+    tokio::time::timeout(DEADLINE, second.wait()).await??;
+    b.start(&join, VERIFIED).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
