@@ -122,6 +122,9 @@ pub(crate) struct LinkArgs {
     /// Publish only the map.
     #[arg(long, conflicts_with = "names")]
     pub(crate) no_names: bool,
+    /// Replace this machine's link to another fleet, or switch between Headscale and Tailscale.
+    #[arg(long)]
+    pub(crate) replace: bool,
     /// Keep all files in this directory, and run in the foreground; needs no root.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
@@ -204,6 +207,9 @@ fn parse_host(text: &str) -> Result<String, &'static str> {
 }
 
 fn parse_region(code: &str) -> Result<String, &'static str> {
+    if code == "CODE" {
+        return Err("replace CODE with a code for the server's location, such as nyc");
+    }
     let is_valid = (1..=32).contains(&code.len()) && code.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     is_valid.then(|| code.to_ascii_lowercase()).ok_or("expected up to 32 ASCII letters, digits, `-`, `_` and `.`, such as fra")
 }

@@ -55,7 +55,7 @@ pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), 
         first_policy(args)?;
         let config = configure(args).await?;
         let text = installation.render(config.clone(), &args.node.set, &origin).await?;
-        config.print_proxy_block(args.node.proxy);
+        config.print_proxy_block(args.node.proxy, &args.host);
         if args.node.dry_run {
             return print_dry_run(&text, output);
         }

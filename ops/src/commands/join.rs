@@ -84,6 +84,7 @@ impl Plan {
             )
         };
         config.set_all(&args.node.set);
+        config.print_proxy_block(args.node.proxy, args.host.as_deref().unwrap_or("this server"));
 
         let offer = check_from_fleet(fleet, &wanted, &config, args.node.proxy.is_some()).await?;
         try_join_all(offer.seeds.iter().map(|seed| check_seed(seed))).await?;
@@ -93,7 +94,6 @@ impl Plan {
             config.set_host(&wanted.host);
         }
         let text = render(config.clone(), &offer, args, installation).await?;
-        config.print_proxy_block(args.node.proxy);
         if !offer.has_policy {
             note("warning: the fleet has no policy, and admits everybody");
         }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, anyhow};
-use causeway_proto::tunnel::ticket::Kind;
+use causeway_proto::tunnel::ticket::{Kind, Ticket};
 use causeway_rpc::wire::tokens::{GetMap, request};
 
 use crate::args::LinkArgs;
@@ -39,6 +39,9 @@ pub(super) async fn run(args: &LinkArgs, output: &mut Output<'_>) -> Result<(), 
     let network = network_of(&fleet, &settings_dir).await?;
     let (settings_file, map_file) = (settings_dir.join(format!("{network}.env")), map_dir.join(format!("{network}.yaml")));
     let mut variables = read_variables(&settings_file);
+    if let Some(other) = other_link(&variables, &fleet.ticket, args.tailscale).filter(|_| !args.replace) {
+        return Err(anyhow!("{} already links {other}. To end that link, add --replace", settings_file.display()).into());
+    }
     let is_passed_on = |name: &str| {
         name.starts_with(if args.tailscale { "TAILSCALE_" } else { KEY_VARIABLE })
             || ["HTTPS_PROXY", "NO_PROXY", "SSL_CERT_FILE"].contains(&name)
@@ -97,6 +100,15 @@ pub(super) async fn run(args: &LinkArgs, output: &mut Output<'_>) -> Result<(), 
     let task = if first.is_ok() { "keeps the map current" } else { "keeps retrying what has failed" };
     output.event(&linked, || format!("{keeper} {task}.\n{next}"))?;
     if is_service { first } else { Err(exec(sync(&options, &variables)?.arg("--watch").stdout(std::io::stderr()))) }
+}
+
+/// What the stored `variables` link, if it is another fleet or another kind of control server.
+fn other_link(variables: &Variables, ticket: &Ticket, is_tailscale: bool) -> Option<String> {
+    let stored = Ticket::parse(Kind::Link, variables.get(LINK_TOKEN_VARIABLE)?).ok()?;
+    let was_tailscale = variables.get("OPTIONS")?.starts_with("--tailscale");
+    let (relay, server) = (stored.address().places().first()?, if was_tailscale { "Tailscale" } else { "Headscale" });
+    (stored.address().digest != ticket.address().digest || was_tailscale != is_tailscale)
+        .then(|| format!("the fleet at {relay} to {server}"))
 }
 
 /// The token's network, which names the files and the service. A rerun finds it there, even if the token's relays are gone.

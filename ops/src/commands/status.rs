@@ -40,7 +40,7 @@ struct Finding {
 pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let mut operator = settings.open().await.map_err(|failure| match failure {
         Failure::Unreachable(why) => Failure::Unreachable(format!(
-            "{why}. On the server, see `systemctl status causeway`; from elsewhere, add --ssh root@HOST"
+            "{why}. On the server, see `systemctl status causeway`, or set up a relay with `causeway init`; from elsewhere, add --ssh root@HOST"
         )),
         other => other,
     })?;

@@ -42,9 +42,10 @@ pub(super) async fn run(command: TokenCommand, settings: &Settings, output: &mut
         TokenCommand::Join { ttl, uses } => {
             (create_join(operator, ttl, uses).await?, "on each new server, run `causeway join TOKEN --region CODE`")
         }
-        TokenCommand::Link { network } => {
-            (create_link(operator, &network).await?, "on the Headscale server, run `causeway link TOKEN`")
-        }
+        TokenCommand::Link { network } => (
+            create_link(operator, &network).await?,
+            "on the Headscale server, run `causeway link TOKEN`; for Tailscale, add --tailscale",
+        ),
         TokenCommand::Ls => {
             return Ok(output.list(&operator.tokens().await?.tokens.into_iter().map(listed).collect::<Vec<_>>(), table)?);
         }

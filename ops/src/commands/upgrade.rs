@@ -28,6 +28,7 @@ uname -m
 /// A node whose configuration has become invalid would not come back. After a failed installation, a rollback may be the fix.
 const CHECK: &str = r#"[ "$(dpkg-query -W -f '${db:Status-Status}' causeway 2>/dev/null)" != installed ] ||
     /usr/bin/causewayd --config /etc/causeway/causewayd.toml --check"#;
+const IS_PACKAGED: &str = "if dpkg-query -S /usr/bin/causewayd >/dev/null 2>&1; then echo yes; fi";
 /// The package restarts the service by itself.
 const RESTART: &str =
     r#"case $1 in *.deb) systemctl --quiet is-active causeway && exit ;; esac; /usr/bin/causeway machine here restart"#;
@@ -54,9 +55,7 @@ pub(super) async fn run(args: UpgradeArgs, first: &str, settings: &Settings, out
         match locate(node, candidates).await {
             Ok((destination, architecture)) => {
                 note(&format!("{} is at {destination}", node.name));
-                if *is_running {
-                    Ssh::as_user(&destination)?.script(CHECK, &[]).await?;
-                }
+                check_installation(&destination, *is_running, &release).await?;
                 destinations.insert(node.name.as_str(), destination);
                 architectures.insert(architecture, node.name.as_str());
             }
@@ -84,6 +83,20 @@ pub(super) async fn run(args: UpgradeArgs, first: &str, settings: &Settings, out
     let voter = voter.and_then(|(node, _)| destinations.get(node.name.as_str())).map_or(first, String::as_str);
     let roll = async |settings| rollout::run_with(args, install, "the earlier release", &settings, output).await;
     Ssh::as_user(voter)?.connected(None, settings, roll).await
+}
+
+async fn check_installation(destination: &str, is_running: bool, release: &Release) -> Result<(), Failure> {
+    let ssh = Ssh::as_user(destination)?;
+    if is_running {
+        ssh.script(CHECK, &[]).await?;
+    }
+    // Only warnings, because one file has to serve a fleet with both kinds.
+    match (ssh.script(IS_PACKAGED, &[]).await?.contains("yes"), release.source.ends_with(".deb")) {
+        (true, false) => note(&format!("warning: {destination} has the package, so dpkg will keep reporting the old version")),
+        (false, true) => note(&format!("warning: {destination} was installed from an archive, and will get the package")),
+        _ => {}
+    }
+    Ok(())
 }
 
 fn release_in(file: &Path) -> io::Result<Release> {

@@ -180,8 +180,8 @@ impl Config {
     }
 
     /// Prints what to add to the configuration of `proxy`.
-    pub(crate) fn print_proxy_block(&self, proxy: Option<Proxy>) {
-        let (host, upstream) = (self.text("advertise.host_name"), self.text("derp.plain_http_listen"));
+    pub(crate) fn print_proxy_block(&self, proxy: Option<Proxy>, host: &str) {
+        let upstream = self.text("derp.plain_http_listen");
         match proxy {
             None => {}
             Some(Proxy::Caddy) => note(&format!(

@@ -117,7 +117,7 @@ impl Installation {
             ""
         };
         let text = format!("{ORIGIN}{origin}\n{hint}{body}");
-        check(&text).await.map_err(|error| Failure::Usage(format!("{error:#}")))?;
+        check(&text, self.has_left()).await.map_err(|error| Failure::Usage(format!("{error:#}")))?;
         Ok(text)
     }
 
@@ -230,12 +230,16 @@ fn lock(dir: &Path) -> anyhow::Result<File> {
 }
 
 /// Runs `causewayd --check` on a configuration whose mesh key does not exist yet.
-async fn check(config: &str) -> anyhow::Result<()> {
+async fn check(config: &str, has_left: bool) -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let [file, key] = ["causewayd.toml", "mesh.key"].map(|name| dir.path().join(name));
     write_atomically(&file, config, 0o600)?;
     write_atomically(&key, &MeshKey::generate().expose_hex(), 0o600)?;
     let mut command = Command::new(causewayd()?);
+    if has_left {
+        // The check refuses the old identity, which joining discards.
+        command.env("CAUSEWAYD_DATA_DIR", dir.path());
+    }
     let checked = command.arg("--config").arg(&file).arg("--check").env("CAUSEWAYD_MESH_KEY_FILE", key).output().await?;
     let said = String::from_utf8_lossy(&checked.stderr).replace(&*file.to_string_lossy(), "the configuration");
     ensure!(checked.status.success(), "{}", said.trim().trim_start_matches("causewayd: "));

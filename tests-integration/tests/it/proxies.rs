@@ -148,6 +148,8 @@ fn adapted(program: Program, mode: &str, cluster: &Cluster, dir: &Path, address:
         ("/etc/ssl/relay.key", key.display().to_string()),
         ("/etc/ssl/relay-with-key.pem", both.display().to_string()),
         ("http {", format!("http {{\n    access_log off;\n    client_body_temp_path {};", dir.display())),
+        // The default of 60 s has to be enough.
+        ("proxy_read_timeout 10m;", String::new()),
         // Without the right to open that many files they refuse to start.
         ("maxconn 16384", "maxconn 64".to_owned()),
         ("worker_connections 16384", "worker_connections 64".to_owned()),
@@ -241,6 +243,9 @@ async fn stands_in_front(program: Program, mode: &str) -> anyhow::Result<()> {
         // It still takes the node for healthy.
         let mut late = client(&cluster, proxy.address, None).await?;
         exchange(&mut a, &mut late).await?;
+    } else if mode == "http" {
+        let keepalive = timeout(4 * DEADLINE, a.0.recv()).await?.context("nginx has closed an idle connection")?;
+        ensure!(matches!(keepalive, Event::KeepAlive), "{keepalive:?}");
     }
     drop((a, b, watcher, proxy));
     cluster.finish(&["a-1"], &Expected::default()).await

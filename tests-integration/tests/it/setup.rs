@@ -170,6 +170,13 @@ async fn a_standalone_node_grows_without_a_restart_and_another_joins_it_with_its
         "BEGIN",
     )
     .await?;
+    let link = async |shell: &Shell| {
+        let token = word(&shell.run("causeway token link", 0, "").await?, "cwl1:")?;
+        anyhow::Ok(format!("causeway link {token} --no-names --dir ."))
+    };
+    a.start(&link(&b).await?, "up to date").await?;
+    a.run(&link(&a).await?, 1, "add --replace").await?;
+    a.start(&format!("{} --replace", link(&a).await?), "up to date").await?;
     a.run("causeway token join", 1, "policy adopt").await?;
     a.run("causeway policy adopt --yes; ! ss -ltn | grep :7443", 0, "").await?;
     let token = word(&a.run("causeway token join; ss -ltn", 0, ":7443").await?, "cwj1:")?;
