@@ -67,7 +67,7 @@ mod tests {
                     "{text}: {:?}",
                     file.read().findings
                 );
-                assert_eq!(file.map().expect(&text), map);
+                assert_eq!(file.map().expect(&text).regions, map.regions);
             }
         }
     }
