@@ -68,7 +68,7 @@ pub(super) async fn run(args: &DoctorArgs, settings: &Settings, output: &mut Out
     let client = doctor::client(args.tls_ca.as_ref().map(Trust::ca_file).transpose().map_err(usage("--tls-ca"))?)?;
     let target = match &args.target {
         Some(target) => Target::parse(target, args.stun_port)?,
-        None => Target::Text(settings.open().await?.get_derp_map(GetDerpMapRequest {}).await?.into_inner().json),
+        None => Target::Text(super::status::open(settings).await?.get_derp_map(GetDerpMapRequest {}).await?.into_inner().json),
     };
     let doctor = Doctor { client, key, expects_refusal: args.expect_refusal, measures_speed: args.speed };
 

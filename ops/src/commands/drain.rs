@@ -205,8 +205,11 @@ async fn try_to_leave(
     }
     check_may_evict(&mut operator, &fleet, asked.node.unwrap_or_default().node_id, &names).await?;
     // The eviction would be refused, but only after the drain has disconnected the clients.
-    if fleet.voters == [record.node_id] && names.0.len() == 2 {
-        let remedy = "first move its vote with `causeway cluster voters OTHER-NODE`";
+    if fleet.voters == [record.node_id] && names.0.len() <= 2 {
+        let remedy = match names.0.len() {
+            2 => "first move its vote with `causeway cluster voters OTHER-NODE`",
+            _ => "it is the last node, so stop its service instead",
+        };
         return Err(anyhow::anyhow!(
             "removing {}, the only voter, would leave the fleet without a quorum: {remedy}",
             record.name

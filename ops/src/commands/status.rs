@@ -5,6 +5,7 @@ use causeway_rpc::wire::monitor::GetFleetRequest;
 use causeway_rpc::wire::v1::{NodeSummary, Verdict};
 use serde::Serialize;
 
+use crate::api::Operator;
 use crate::connection::Settings;
 use crate::failure::Failure;
 use crate::output::{Output, Table, one_line};
@@ -37,13 +38,19 @@ struct Finding {
     remedy: String,
 }
 
-pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let mut operator = settings.open().await.map_err(|failure| match failure {
+/// Connects to the node. The error has advice for a machine that runs none.
+pub(super) async fn open(settings: &Settings) -> Result<Operator, Failure> {
+    settings.open().await.map_err(|failure| match failure {
         Failure::Unreachable(why) => Failure::Unreachable(format!(
-            "{why}. On the server, see `systemctl status causeway`, or set up a relay with `causeway init`; from elsewhere, add --ssh root@HOST"
+            "{why}. From another machine, add --ssh root@HOST. On the server, see `systemctl status causeway`; one that is in no \
+             fleet needs `causeway init` or `causeway join`"
         )),
         other => other,
-    })?;
+    })
+}
+
+pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let mut operator = open(settings).await?;
     let (status, health) = operator.cluster_health().await?;
     let fleet = operator.monitor()?.get_fleet(GetFleetRequest::default()).await.map(|fleet| fleet.into_inner().nodes);
     let relays: Vec<Relay> = status.nodes.iter().filter_map(relay).collect();
