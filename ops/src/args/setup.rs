@@ -138,7 +138,7 @@ pub(crate) struct LinkArgs {
 pub(crate) enum TokenCommand {
     /// Create a token for `causeway join`.
     ///
-    /// Whoever has it can get the mesh key. On a standalone node, this opens the mesh port.
+    /// Its holder can get the mesh key. On a standalone node, this opens the mesh port.
     Join {
         /// How long it is valid.
         #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "1h")]
