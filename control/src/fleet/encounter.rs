@@ -15,8 +15,6 @@ struct Local<'a> {
     fleet_id: &'a str,
     /// The newest history that it has met.
     history: HistoryId,
-    /// That history began with a recovery that gave up the peer.
-    gave_up_peer: bool,
 }
 
 /// What this node's state says about a peer.
@@ -63,9 +61,7 @@ pub(crate) enum Action {
 fn decide(local: Local<'_>, standing: Standing, presented: Presented<'_>) -> Action {
     let is_foreign = |fleet_id: &str| !local.fleet_id.is_empty() && !fleet_id.is_empty() && fleet_id != local.fleet_id;
     match (standing, presented) {
-        // Each side refuses the other, and only the one that recovered knows that there are two histories.
-        (Standing::Evicted, Presented::Eviction) if local.gave_up_peer => Action::Yield,
-        // It may be compromised, so nothing else that it presents has an effect.
+        // It may be compromised, so nothing that it presents has an effect.
         (Standing::Evicted, _) => Action::Report,
         (Standing::Member, Presented::Eviction) => Action::Exit,
         // The other side refuses all connections from this one, so it cannot learn of the recovery and stand down.
@@ -107,9 +103,7 @@ impl Fleet {
 
     /// Decides about what `peer` presents, and changes history or stops the process accordingly. The caller records a split.
     pub(crate) fn encounter(&self, peer: NodeId, presented: Presented<'_>) -> Action {
-        let newest = self.consensus.newest_history();
-        let local =
-            Local { id: self.own.id(), fleet_id: &self.fleet_id(), history: newest.id(), gave_up_peer: newest.has_lost(peer) };
+        let local = Local { id: self.own.id(), fleet_id: &self.fleet_id(), history: self.consensus.newest_history().id() };
         let action = decide(local, self.standing_of(peer), presented);
         match (action, presented) {
             (Action::Exit, _) => self.fatal.raise(Fatal::Evicted),
@@ -152,8 +146,7 @@ mod tests {
             ("", Presented::History(&without_us), [StandDown; 3]),
         ];
         for (fleet_id, presented, expected) in table {
-            let action =
-                |standing| decide(Local { id: NodeId(1), fleet_id, history: (2, 7), gave_up_peer: false }, standing, presented);
+            let action = |standing| decide(Local { id: NodeId(1), fleet_id, history: (2, 7) }, standing, presented);
             assert_eq!([Standing::Member, Standing::Stranger, Standing::GivenUp].map(action), expected, "{presented:?}");
             assert_eq!(action(Standing::Evicted), Report, "{presented:?}");
         }

@@ -33,9 +33,7 @@ pub(super) enum Rift {
     EvictedThere {
         yields: bool,
     },
-    EvictedMutually {
-        yields: bool,
-    },
+    EvictedMutually,
     /// It is evicted by name, and keeps running.
     EvictedHere,
     /// It has begun a recovery that gave up this node.
@@ -80,7 +78,7 @@ impl Rival {
             ),
             Rift::EvictedThere { .. } => rejoin("has evicted this node", own),
             Rift::EvictedHere => rejoin("is evicted, but still runs", name),
-            Rift::EvictedMutually { .. } => {
+            Rift::EvictedMutually => {
                 format!("{name} and this node have evicted each other. Choose a side, and run {REJOIN} on each node of the other")
             }
             Rift::Recovered => given_up(own),
@@ -149,9 +147,7 @@ impl Fleet {
         let (node, rift) = match *error {
             DialError::EvictedBy(node) => match self.encounter(node, Presented::Eviction) {
                 Action::Exit => return,
-                action if self.standing_of(node) == Standing::Evicted => {
-                    (node, Rift::EvictedMutually { yields: action == Action::Yield })
-                }
+                _ if self.standing_of(node) == Standing::Evicted => (node, Rift::EvictedMutually),
                 action => (node, Rift::EvictedThere { yields: action == Action::Yield }),
             },
             DialError::Evicted(node) => (node, Rift::EvictedHere),
@@ -194,8 +190,8 @@ impl Fleet {
     pub(super) fn frozen_by_split(&self) -> Option<String> {
         let freezes = |rival: &Rival| match rival.rift {
             Rift::Recovered | Rift::LeaderBehind | Rift::MemberAhead => true,
-            Rift::OtherFleet { prevails: yields } | Rift::EvictedThere { yields } | Rift::EvictedMutually { yields } => yields,
-            Rift::EvictedHere | Rift::GivenUp => false,
+            Rift::OtherFleet { prevails: yields } | Rift::EvictedThere { yields } => yields,
+            Rift::EvictedHere | Rift::EvictedMutually | Rift::GivenUp => false,
         };
         self.rivals().into_iter().find(freezes).map(|rival| rival.describe(&self.name_of(self.own.id())))
     }

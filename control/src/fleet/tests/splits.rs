@@ -226,7 +226,8 @@ async fn an_evicted_seed_that_refuses_a_member_neither_stops_nor_freezes_it() {
     assert!(nodes[0].finds(Code::FleetSplit).await.contains("evicted each other"));
     set_derp_map(&nodes[..1], settings(77)).await;
     nodes[1].finds(Code::FleetSplit).await;
-    assert_frozen(&nodes[1]).await;
+    // That also holds for a seed that a recovery gave up before it was evicted.
+    set_derp_map(&nodes[1..], settings(78)).await;
     assert_eq!(*nodes[0].handles.fatal.borrow(), None);
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
