@@ -43,7 +43,8 @@ impl Fleet {
     }
 
     pub(crate) fn token(&self, id: &str) -> Option<Token> {
-        self.open_token(self.token_records().iter().find(|record| record.name == id)?)
+        let is_it = |record: &&v1::Secret| record.kind == TOKEN && record.name == id;
+        self.open_token(&self.consensus.machine().read(|state| state.fleet.secrets.iter().find(is_it).cloned())?)
     }
 
     pub(crate) fn has_expired(&self, token: &Token) -> bool {
@@ -154,7 +155,7 @@ fn assign(mut wanted: Use, taken: &[Use]) -> Result<Use, String> {
         wanted.node = (1..=taken.len() + 1).map(|number| format!("{prefix}-{number}")).find(is_free).unwrap_or_default();
     } else if !is_free(&wanted.node) {
         return Err(format!(
-            "the fleet has a node named {0}: choose another --name, or run `causeway node evict {0}`",
+            "the fleet has a node named {0}: choose another --name, or if this server replaces it, run `causeway node evict {0}`",
             wanted.node
         ));
     }

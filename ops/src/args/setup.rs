@@ -141,10 +141,10 @@ pub(crate) enum TokenCommand {
     /// Its holder can get the mesh key. On a standalone node, this opens the mesh port.
     Join {
         /// How long it is valid.
-        #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "1h")]
+        #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = JOIN_TTL)]
         ttl: Duration,
         /// How many servers can join with it.
-        #[arg(long, value_name = "N", value_parser = number::<u32>(1..=32), default_value_t = 5)]
+        #[arg(long, value_name = "N", value_parser = number::<u32>(1..=32), default_value_t = JOIN_USES)]
         uses: u32,
     },
     /// Create a token for `causeway link`.
@@ -194,6 +194,10 @@ pub(crate) struct UpgradeArgs {
     #[arg(long)]
     pub(crate) even_if_unhealthy: bool,
 }
+
+/// The defaults of a join token.
+pub(crate) const JOIN_TTL: &str = "1h";
+pub(crate) const JOIN_USES: u32 = 5;
 
 fn parse_host(text: &str) -> Result<String, &'static str> {
     let host =

@@ -1,7 +1,5 @@
 //! `causeway init`.
 
-use std::time::Duration;
-
 use anyhow::anyhow;
 use causeway_proto::key::MeshKey;
 use causeway_proto::network::DEFAULT_NETWORK;
@@ -11,7 +9,7 @@ use toml_edit::Value;
 
 use super::join::await_fleet;
 use super::{interrupted, policy, token};
-use crate::args::InitArgs;
+use crate::args::{InitArgs, JOIN_TTL, JOIN_USES};
 use crate::failure::Failure;
 use crate::output::{Output, note};
 use crate::policy::Document;
@@ -21,8 +19,6 @@ use crate::web;
 
 /// 900 is the usual ID of a hand-written region, which may stay in use beside this fleet.
 const REGION_ID: u64 = 901;
-const JOIN_TTL: Duration = Duration::from_secs(3600);
-const JOIN_USES: u32 = 5;
 
 #[derive(Serialize)]
 struct Started {
@@ -161,7 +157,8 @@ async fn start(args: &InitArgs, installation: &mut Installation) -> Result<Start
     let mut started = Started { relay, link_token: None, join_token: None };
     if is_new {
         started.link_token = Some(token::create_link(operator, DEFAULT_NETWORK).await?.token);
-        started.join_token = Some(token::create_join(operator, JOIN_TTL, JOIN_USES).await?.token);
+        let ttl = humantime::parse_duration(JOIN_TTL).map_err(anyhow::Error::new)?;
+        started.join_token = Some(token::create_join(operator, ttl, JOIN_USES).await?.token);
     }
     Ok(started)
 }
