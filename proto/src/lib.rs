@@ -45,6 +45,7 @@ pub mod netcheck;
 #[doc(hidden)]
 pub mod network;
 pub mod packet;
+mod pasted;
 pub mod presence;
 pub mod proxy_protocol;
 pub mod quicpipe;

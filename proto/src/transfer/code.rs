@@ -12,13 +12,14 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
 use crate::derpmap::{DERP_PORT_DEFAULT, is_host_name};
 use crate::key::NodePrivate;
+use crate::pasted;
 
 /// Maximum number of relays in a code.
-pub const RELAYS_MAX: usize = 4;
+pub const RELAYS_MAX: usize = pasted::RELAYS_MAX;
 /// The default UDP port of a quicpipe relay.
 pub const RELAY_PORT_DEFAULT: u16 = 7443;
 /// Longest text that may be a code.
-pub const CODE_LEN_MAX: usize = 2048;
+pub const CODE_LEN_MAX: usize = pasted::LEN_MAX;
 
 const SECRET_LEN: usize = 16;
 /// Behind the secret: they tell a code that was mistyped.
@@ -113,18 +114,16 @@ impl Code {
         (!relays.is_empty()).then_some(Self { secret, relays })
     }
 
-    /// Parses a code, ignoring case and surrounding whitespace.
+    /// Parses a code, ignoring case, quotes and whitespace.
     ///
     /// # Errors
     /// [`CodeError`].
     pub fn parse(text: &str) -> Result<Self, CodeError> {
-        let text = text.trim();
-        let (secret, relays) = text.split_once('@').filter(|_| text.len() <= CODE_LEN_MAX).ok_or(CodeError::Form)?;
+        let text = pasted::clean(text).filter(|text| text.contains('@')).ok_or(CodeError::Form)?;
+        let (secret, relays) = pasted::split(&text, parse_relay).ok_or(CodeError::Mistyped)?;
         let secret = Zeroizing::new(secret.to_ascii_uppercase());
         let bytes = BASE32_NOPAD.decode(secret.as_bytes()).map(Zeroizing::new).map_err(|_| CodeError::Mistyped)?;
         let (secret, check) = bytes.split_first_chunk().ok_or(CodeError::Mistyped)?;
-        let relays: Result<Vec<Relay>, _> = relays.split(',').map(str::parse).collect();
-        let relays = relays.ok().filter(|relays| relays.len() <= RELAYS_MAX).ok_or(CodeError::Mistyped)?;
         let code = Self { secret: Secret(*secret), relays };
         if code.check() == check { Ok(code) } else { Err(CodeError::Mistyped) }
     }
@@ -217,7 +216,7 @@ mod tests {
         let code = Code::new(relays()).expect("a code");
         let text = code.expose_text();
         assert!(text.ends_with("@a.example.com,[::1]:5+6") && text.find('@') == Some(29), "{text}");
-        let read = Code::parse(&format!(" {}\n", text.to_uppercase())).expect("the code");
+        let read = Code::parse(&format!(" '{}\r\n{}'\n", &text[..20], text[20..].to_uppercase())).expect("the code");
         assert_eq!((read.relays(), read.called().public(), read.tag()), (code.relays(), code.called().public(), code.tag()));
         assert_eq!(read.proof(), code.proof());
         assert_ne!(Code::new(relays()).expect("another").tag(), code.tag());

@@ -7,14 +7,15 @@ use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
 use crate::derpmap::DERP_PORT_DEFAULT;
+use crate::pasted;
 use crate::tx3::{Address, CertDigest, Place, Stack};
 
 /// The length of a ticket's secret.
 pub const SECRET_LEN: usize = 16;
 /// The most relays in a ticket.
-pub const RELAYS_MAX: usize = 4;
+pub const RELAYS_MAX: usize = pasted::RELAYS_MAX;
 /// The longest text that can be a ticket.
-pub const TICKET_LEN_MAX: usize = 2048;
+pub const TICKET_LEN_MAX: usize = pasted::LEN_MAX;
 
 const DIGEST_LEN: usize = 32;
 const CHECKSUM_LEN: usize = 3;
@@ -80,21 +81,20 @@ impl Ticket {
         Some(Self { kind, secret: Zeroizing::new(secret), digest, address })
     }
 
-    /// Parses a ticket. Whitespace is ignored anywhere, because mail and chat programs wrap long lines.
+    /// Parses a ticket, ignoring quotes and whitespace.
     ///
     /// # Errors
     /// [`TicketError`].
     pub fn parse(kind: Kind, text: &str) -> Result<Self, TicketError> {
-        let text = Zeroizing::new(text.replace(|c: char| c.is_whitespace() || c == '\u{feff}', ""));
-        let rest = text.strip_prefix(kind.prefix()).filter(|_| text.len() <= TICKET_LEN_MAX).ok_or(TicketError::Format(kind))?;
+        let text = pasted::clean(text).ok_or(TicketError::Format(kind))?;
+        let rest = text.strip_prefix(kind.prefix()).ok_or(TicketError::Format(kind))?;
         let parse = || {
-            let (encoded, relays) = rest.split_once('@')?;
+            let (encoded, relays) = pasted::split(rest, parse_relay)?;
             let bytes = Zeroizing::new(BASE64URL_NOPAD.decode(encoded.as_bytes()).ok()?);
             let (secret, rest) = bytes.split_first_chunk()?;
             let (digest, checksum) = rest.split_first_chunk::<DIGEST_LEN>()?;
-            let relays: Vec<Place> = relays.split(',').map(parse_relay).collect::<Option<_>>()?;
             let ticket = Self::new(kind, *secret, CertDigest::from_bytes(*digest), &relays)?;
-            (ticket.checksum() == checksum && relays.len() <= RELAYS_MAX).then_some(ticket)
+            (ticket.checksum() == checksum).then_some(ticket)
         };
         parse().ok_or(TicketError::Mistyped(kind))
     }
