@@ -69,9 +69,9 @@ pub use discovery::{NodeEntry, NodeSet, Seeds};
 pub use error::{AdminError, Fatal, StartError};
 #[doc(hidden)]
 pub use fleet::clocks::OFFSET_MAX_US as CLOCK_OFFSET_MAX_US;
-pub use fleet::{MeshKeys, Secret, Secrets};
 #[doc(hidden)]
-pub use fleet::{TunnelSettings, TunnelWatch};
+pub use fleet::{Invited, TunnelSettings, TunnelWatch};
+pub use fleet::{MeshKeys, Secret, Secrets};
 #[doc(hidden)]
 pub use identity::standalone_key::{standalone_key, standalone_key_file};
 pub use identity::{Alpn, MeshStream, MeshTls, MeshTlsError, PeerIdentity, PeerStream};

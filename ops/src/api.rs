@@ -281,9 +281,9 @@ impl Operator {
         Self { identity: None, ..self }
     }
 
-    /// The fleet's tunnel settings.
-    pub(crate) async fn tunnels(&mut self) -> Result<TunnelStatus, Status> {
-        supported("tunnels", self.tunnels_client()?.get_tunnels(GetTunnelsRequest {}).await)
+    /// The fleet's tunnel settings. `with_active` also asks every node for its tunnels.
+    pub(crate) async fn tunnels(&mut self, with_active: bool) -> Result<TunnelStatus, Status> {
+        supported("tunnels", self.tunnels_client()?.get_tunnels(GetTunnelsRequest { with_active }).await)
     }
 
     /// Changes the fleet's tunnel settings, with a signature if there is a certificate.

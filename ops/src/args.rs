@@ -38,6 +38,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use causeway_proto::text::printable;
+use causeway_proto::tx3::Place;
 use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
 
 use self::values::{number, parse_socket_address};
@@ -254,27 +255,30 @@ pub(crate) enum Command {
         #[arg(short, long, value_name = "N", default_value_t = 1, value_parser = number::<u32>(1..=1000))]
         count: u32,
     },
-    /// Use or inspect the tx3 relay.
+    /// Work with programs built on the tx3 crate.
     ///
-    /// Its streams are encrypted end to end and work with upstream tx3 programs, but end with their connection. A peer that registers at a relay to accept
+    /// Otherwise use `expose` and `connect`: tx3 streams are encrypted end to end too, but end with their connection.
+    /// A peer that registers at a relay to accept
     /// connections is called a target.
     #[command(subcommand)]
     Tx3(Tx3Command),
-    /// Tunnel TCP through networks that drop connections.
+    /// Reach a node's services as a Turbo Tunnel client.
     ///
     /// A Turbo Tunnel session survives the loss of its TCP connection: the client reconnects and its streams continue.
+    /// To reach a machine behind NAT, use `expose` and `connect`.
     #[command(subcommand)]
     Turbo(TurboCommand),
-    /// Inspect the QUIC relay and issue its access tokens.
+    /// List quicpipe clients and issue their tokens.
     ///
     /// quicpipe relays QUIC between peers that cannot reach each other directly. The relay cannot read the traffic.
+    /// `send` needs it only for direct paths.
     #[command(subcommand)]
     Quicpipe(QuicpipeCommand),
     /// Send files, directories or standard input.
     ///
     /// Prints a single-use code for `causeway receive`, and exits when everything has been received. Anyone who has the
-    /// code can receive it. The transfer is encrypted end to end, and keeps modes and modification times. It fails if a
-    /// file changes meanwhile.
+    /// code can receive it. The transfer is encrypted end to end, and keeps modes and modification times. An entry that
+    /// cannot be read, or that changes meanwhile, is reported and makes both commands exit with 1; the others arrive.
     Send(SendArgs),
     /// Receive files from `causeway send`.
     ///
@@ -315,9 +319,12 @@ pub(crate) enum Command {
     ///
     /// Checks the invitation with its fleet, and stores it in ~/.config/causeway/invitation.
     Login {
-        /// Invitation from `causeway tunnel invite` [default: read from standard input, which hides it from other users of
+        /// Invitation from `causeway tunnel invite`, or @FILE [default: read from standard input, which hides it from other users of
         /// this machine].
         invitation: Option<String>,
+        /// Relays to try instead of those in the invitation, if the fleet's nodes were replaced. They are remembered.
+        #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',', value_parser = tunnel::parse_derp_port)]
+        relay: Vec<Place>,
     },
     /// Make a local TCP service reachable from anywhere.
     ///
@@ -335,6 +342,9 @@ pub(crate) enum Command {
         /// Accept and forward local TCP connections instead of using standard input and output.
         #[arg(long, value_name = "ADDRESS:PORT", value_parser = parse_socket_address)]
         listen: Option<SocketAddr>,
+        /// Relays to try instead of those in the address, if the fleet's nodes were replaced. They are remembered.
+        #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',', value_parser = tunnel::parse_derp_port)]
+        relay: Vec<Place>,
     },
     /// Show who has used the fleet's traffic.
     ///

@@ -86,6 +86,11 @@ impl Failure {
         ))
     }
 
+    /// A command that only prints succeeds when its reader has had enough. The result of this method never counts as that.
+    pub(crate) fn even_if_output_is_closed(self) -> Self {
+        if matches!(self, Self::Failed(_)) { Self::Failed(anyhow::anyhow!(self.to_string())) } else { self }
+    }
+
     /// Whether a change was refused for a missing or invalid signature, so that retrying cannot help.
     pub(crate) fn is_unauthorised(&self) -> bool {
         causeway_rpc::order::is_unauthorised(&self.to_string())

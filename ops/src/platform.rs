@@ -21,6 +21,10 @@ pub(crate) use windows::*;
 mod unix {
     pub(crate) use std::os::unix::fs::symlink;
     use std::os::unix::fs::{MetadataExt, PermissionsExt};
+    use std::sync::LazyLock;
+
+    use rustix::fs::Mode;
+    use rustix::process::umask;
 
     use super::{File, Metadata, Path, Permissions, io};
 
@@ -29,9 +33,23 @@ mod unix {
         Some(metadata.mode() & 0o777)
     }
 
-    /// The permissions with these bits, never with set-user-ID or the like.
+    /// The permissions with these bits, as far as the umask allows, and never with set-user-ID or the like.
     pub(crate) fn permissions(mode: u32) -> Option<Permissions> {
-        Some(Permissions::from_mode(mode & 0o777))
+        // It can be read only by setting it.
+        static UMASK: LazyLock<Mode> = LazyLock::new(|| {
+            let mask = umask(Mode::RWXG | Mode::RWXO);
+            umask(mask);
+            mask
+        });
+        Some(Permissions::from_mode(mode & 0o777 & !(u64::from(UMASK.bits()) as u32)))
+    }
+
+    /// Gives the owner full use of a file or directory. If that fails, the operation that needs it reports the error.
+    pub(crate) fn make_writable(path: &Path, metadata: &Metadata) {
+        let mode = metadata.mode() | if metadata.is_dir() { 0o700 } else { 0o600 };
+        if mode != metadata.mode() {
+            drop(std::fs::set_permissions(path, Permissions::from_mode(mode)));
+        }
     }
 
     /// What differs after any change of a file, even if its modification time was put back.
@@ -55,7 +73,7 @@ mod windows {
     use super::{File, Metadata, Path, Permissions, io};
 
     /// Needs developer mode, or the privilege to create symbolic links.
-    pub(crate) fn symlink(target: impl AsRef<Path>, link: std::path::PathBuf) -> io::Result<()> {
+    pub(crate) fn symlink(target: impl AsRef<Path>, link: &Path) -> io::Result<()> {
         let target: std::path::PathBuf = target.as_ref().components().collect();
         if link.with_file_name(&target).is_dir() {
             std::os::windows::fs::symlink_dir(target, link)
@@ -71,6 +89,8 @@ mod windows {
     pub(crate) const fn permissions(_: u32) -> Option<Permissions> {
         None
     }
+
+    pub(crate) const fn make_writable(_: &Path, _: &Metadata) {}
 
     pub(crate) const fn change_marker(_: &Metadata) -> (u64, i64, i64) {
         (0, 0, 0)

@@ -12,7 +12,7 @@ use prost::Message;
 use zeroize::Zeroizing;
 
 use super::change::Proposed;
-use super::tunnels::is_tunnel_record;
+use super::tunnels::{INVITATION, SETTING, is_tunnel_record};
 use super::{Fleet, TX3};
 use crate::error::AdminError;
 use crate::identity::SealingKey;
@@ -45,14 +45,20 @@ impl Fleet {
             Err(why) => missing.push(why),
         }
         let secrets = self.consensus.machine().read(|state| state.fleet.secrets.clone());
-        // The relay keys come first, because a fleet that enables tunnels without one generates another.
-        for secret in secrets.iter().filter(|secret| secret.kind == TX3) {
+        // Their order says which relay key an invitation pins.
+        for secret in secrets.iter().filter(|secret| secret.kind == TX3 || secret.kind == INVITATION) {
             match self.secrets.unseal(secret) {
+                _ if secret.kind == INVITATION => records.push(secret.clone()),
                 Some(value) => records.push(v1::Secret { sealed: value.to_vec().into(), ..secret.clone() }),
                 None => missing.push(format!("the relay key {} was sealed with another mesh key", secret.name)),
             }
         }
-        records.extend(secrets.iter().filter(|secret| is_tunnel_record(secret)).cloned());
+        // Invitations that precede all keys must not seem to pin a key of the fleet that restores them.
+        if let Some(first_key) = records.iter().position(|record| record.kind == TX3) {
+            records[..=first_key].rotate_right(1);
+        }
+        // Last, because a fleet that enables tunnels without a key generates another.
+        records.extend(secrets.iter().filter(|secret| secret.kind == SETTING).cloned());
         // A restored join token would regain its uses.
         let links = secrets.into_iter().filter_map(|secret| {
             let token = self.open_token(&secret).filter(|token| !token.network.is_empty())?;

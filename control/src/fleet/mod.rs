@@ -63,7 +63,7 @@ pub(crate) use proposer::propose_own_log;
 pub use secrets::{Secret, Secrets};
 pub(crate) use secrets::{TX3, keep_secrets_readable};
 pub(crate) use service::FleetService;
-pub use tunnels::{TunnelSettings, TunnelWatch};
+pub use tunnels::{Invited, TunnelSettings, TunnelWatch};
 
 use crate::config::{Config, Deps, WallClock};
 use crate::data_dir::{DataDir, SEALING_KEYS_FILE};

@@ -11,11 +11,12 @@ use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::change_request::Change;
 use tokio::sync::watch;
 
+use super::secrets::TX3;
 use super::{Fleet, PROPOSE_TIMEOUT};
 use crate::raft::fleet_state::FleetState;
 use crate::raft::state_machine::FleetView;
 
-const SETTING: &str = "tunnels";
+pub(super) const SETTING: &str = "tunnels";
 const ENABLED: &str = "enabled";
 pub(super) const INVITATION: &str = "invitation";
 pub(super) const INVITATIONS_MAX: usize = 1000;
@@ -25,25 +26,55 @@ pub(super) const INVITATIONS_MAX: usize = 1000;
 pub struct TunnelSettings {
     /// Whether invitations are accepted.
     pub enabled: bool,
-    /// The hash of each invitation's secret, by name.
-    pub invitations: BTreeMap<String, [u8; 32]>,
+    /// By name, including those that have expired.
+    pub invitations: BTreeMap<String, Invited>,
+}
+
+/// A stored invitation.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Invited {
+    /// The hash of its secret.
+    pub hash: [u8; 32],
+    /// In microseconds since the Unix epoch.
+    pub expires_at_us: Option<u64>,
+    /// The digest of the relay key that it pins. Empty on a standalone node, whose key is in a file.
+    pub relay_digest: String,
+}
+
+impl Invited {
+    /// An expiry follows the hash. Release 0.2.0 ignores such a record, so it never accepts an expired invitation.
+    fn decode(record: &[u8], relay_digest: &str) -> Option<Self> {
+        let (hash, expiry) = record.split_first_chunk()?;
+        let expires_at_us = if expiry.is_empty() { None } else { Some(u64::from_be_bytes(expiry.try_into().ok()?)) };
+        Some(Self { hash: *hash, expires_at_us, relay_digest: relay_digest.to_owned() })
+    }
 }
 
 impl TunnelSettings {
+    /// Records keep the order of their creation, so an invitation pins the last key before it. One from a standalone node precedes
+    /// all keys, and pins the first.
     fn of(state: &FleetState) -> Self {
-        let invitations = state.secrets.iter().filter(|record| record.kind == INVITATION);
-        Self {
-            enabled: state.secrets.iter().any(|record| record.kind == SETTING && record.name == ENABLED),
-            invitations: invitations
-                .filter_map(|record| Some((record.name.clone(), record.sealed[..].try_into().ok()?)))
-                .collect(),
+        let mut settings = Self::default();
+        let mut key = state.secrets.iter().find(|record| record.kind == TX3).map_or("", |record| &record.name);
+        for record in &state.secrets {
+            match record.kind.as_str() {
+                TX3 => key = &record.name,
+                SETTING => settings.enabled |= record.name == ENABLED,
+                INVITATION => {
+                    settings
+                        .invitations
+                        .extend(Invited::decode(&record.sealed, key).map(|invited| (record.name.clone(), invited)));
+                }
+                _ => {}
+            }
         }
+        settings
     }
 
     fn reflects(&self, action: &Action) -> bool {
         match action {
             Action::Enabled(enabled) => self.enabled == *enabled,
-            Action::Invite(new) => self.invitations.get(&new.name).is_some_and(|hash| hash[..] == new.secret_hash),
+            Action::Invite(new) => self.invitations.get(&new.name).is_some_and(|stored| stored.hash[..] == new.secret_hash),
             Action::Revoke(name) => !self.invitations.contains_key(name),
         }
     }
@@ -62,7 +93,10 @@ pub(crate) fn change_for(action: &Action) -> Change {
     match action {
         Action::Enabled(true) => put(SETTING, ENABLED, bytes::Bytes::new()),
         Action::Enabled(false) => remove(SETTING, ENABLED),
-        Action::Invite(new) => put(INVITATION, &new.name, new.secret_hash.clone()),
+        Action::Invite(new) => {
+            let expiry = new.expires_at_us.into_iter().flat_map(u64::to_be_bytes);
+            put(INVITATION, &new.name, new.secret_hash.iter().copied().chain(expiry).collect())
+        }
         Action::Revoke(name) => remove(INVITATION, name),
     }
 }

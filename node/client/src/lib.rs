@@ -76,6 +76,8 @@ pub mod quicpipe;
 mod reconnect;
 mod region;
 mod sender;
+#[doc(hidden)]
+pub mod session;
 mod shared;
 mod sync;
 mod tls;

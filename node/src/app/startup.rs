@@ -34,7 +34,7 @@ use crate::admin::monitor::{EventLog, Monitor, MonitorService};
 use crate::admin::operator::server::{OperatorPort, OperatorServer, OperatorSocket, SocketError};
 use crate::admin::operator::{
     BackupService, ConfigurationService, KeyFiles, MaintenanceService, NetworksService, OperatorParts, OperatorService,
-    ReloadHandle, TokenPort, Tx3Service,
+    ReloadHandle, TokenPort, TunnelsService, Tx3Service,
 };
 use crate::admin::policy::{Enforcer, PolicySyncService};
 use crate::admin::usage::{Handover, Owner, Usage, Wire};
@@ -401,6 +401,7 @@ impl Startup<'_> {
             protocols: packets.protocols()?,
             tx3_identities: control.tx3_identities.clone(),
             tunnels: control.admin.tunnels(),
+            nodes: control.nodes.clone(),
             status: control.status.clone(),
             streams: Arc::clone(&packets.streams),
             clients: Arc::clone(&packets.registry),
@@ -524,6 +525,7 @@ fn mesh_routes(core: &Core, operator: &OperatorParts, monitor: MonitorService, b
         .add_service(core.networks.mesh_server())
         .add_service(PolicySyncService(Arc::clone(&core.policy)).server())
         .add_service(backup.server(Arc::new(operator.clone()), true))
+        .add_service(TunnelsService(Arc::new(operator.clone())).mesh_server())
         .add_service(Tx3Service::new(operator.handles.clone(), control.status.clone()).server());
     monitor.serve_peers(TraceLayer::CONTINUES.on(routes))
 }

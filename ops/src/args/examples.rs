@@ -224,7 +224,10 @@ causeway tunnel invite alice"
         "expose" => {
             r"
 # Expose this machine's SSH server
-causeway expose 22"
+causeway expose 22
+
+# Give one guest an address for a day
+causeway expose 22 --add-guest bob --expires 1d"
         }
         "connect" => {
             r#"
@@ -238,6 +241,9 @@ causeway connect $ADDRESS --listen 127.0.0.1:8080"#
             r"
 # Send a file and a directory, after logging in
 causeway send report.pdf photos
+
+# Leave out some entries
+causeway send project --exclude .git --exclude '*.log'
 
 # Send a command's output, through a relay with quicpipe
 pg_dump shop | causeway send - --relay relay.example.com"

@@ -10,7 +10,7 @@ use super::examples::examples;
 const WIDTH_MAX: usize = 100;
 
 /// The top-level commands by group, in the order of the help.
-pub(super) const GROUPS: [(&str, &[&str]); 7] = [
+pub(super) const GROUPS: [(&str, &[&str]); 8] = [
     ("Everyday", &["init", "link", "join", "status", "ui", "doctor", "upgrade"]),
     (
         "Operate a fleet",
@@ -18,7 +18,8 @@ pub(super) const GROUPS: [(&str, &[&str]); 7] = [
     ),
     ("Monitor and diagnose", &["top", "events", "client", "trace", "ping"]),
     ("Provision nodes", &["import", "container", "mesh-key", "operator-ca", "machine", "local", "terraform"]),
-    ("Tunnels and files", &["login", "expose", "connect", "send", "receive", "tx3", "turbo", "quicpipe"]),
+    ("Tunnels and files", &["login", "expose", "connect", "send", "receive"]),
+    ("For the clients of other protocols", &["tx3", "turbo", "quicpipe"]),
     ("Try Causeway", &["demo", "dev"]),
     ("Other commands", &["completion", "version"]),
 ];

@@ -28,6 +28,10 @@ pub(crate) struct SendArgs {
     /// Further files and directories.
     #[arg(id = "more-files", value_name = "MORE")]
     pub(crate) more: Vec<PathBuf>,
+    /// Leave out matching entries; repeatable. A pattern such as '*.log' matches names at any depth, and one with a slash, such
+    /// as build/cache, matches paths in the directory being sent.
+    #[arg(long, value_name = "PATTERN")]
+    pub(crate) exclude: Vec<String>,
     /// Relay that both sides can reach, or a comma-separated list for failover. :PORT is the quicpipe port (7443) and
     /// +PORT the DERP port (443) [env: CAUSEWAY_RELAY] [default: those of `causeway login`, else the node at --socket or
     /// --endpoint].
@@ -41,7 +45,7 @@ pub(crate) struct SendArgs {
 /// Options of `causeway receive`.
 #[derive(Debug, Args)]
 pub(crate) struct ReceiveArgs {
-    /// Code printed by `causeway send` [default: read from standard input, which hides it from other users of this
+    /// Code printed by `causeway send`, or @FILE [default: read from standard input, which hides it from other users of this
     /// machine].
     pub(crate) code: Option<String>,
     /// Destination: a new name, an existing directory, a named pipe, or - for standard output [default: the current

@@ -64,7 +64,8 @@ pub(crate) enum Tx3Command {
         /// Add a new certificate first; existing addresses remain valid.
         #[arg(long)]
         add: bool,
-        /// Remove this certificate first; targets that register with its digest are then rejected.
+        /// Remove this certificate first; targets that register with its digest are then rejected. The invitations that
+        /// pin it are listed and revoked.
         #[arg(long, value_name = "DIGEST", conflicts_with = "add", allow_hyphen_values = true)]
         remove: Option<CertDigest>,
     },

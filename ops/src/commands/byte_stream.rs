@@ -19,8 +19,8 @@ use tokio_util::io::StreamReader;
 use tokio_util::sync::CancellationToken;
 
 use super::note;
-use super::signals::{Stop, stop_requested};
-use super::stdio::{close_standard_output, standard_input};
+use super::signals::{Signals, Stop};
+use super::stdio::{close_standard_output, complete_input};
 use crate::failure::Failure;
 
 /// Open streams of one listener, which is below the default limits of a node. Further connections wait in the kernel's backlog.
@@ -32,8 +32,10 @@ const OPENING_MAX: usize = 8;
 /// The delay after a failure to accept, which may mean that no file descriptor is left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long a stream may take to finish after the parent process has gone.
-const HANGUP_GRACE: Duration = Duration::from_secs(1);
+/// How long data still flows after a hangup, for the last message of ssh.
+const HANGUP_GRACE: Duration = Duration::from_millis(300);
+
+const STOPPED: &str = "`causeway connect` was stopped";
 
 /// Opens streams to one remote service.
 pub(super) trait Remote {
@@ -43,28 +45,36 @@ pub(super) trait Remote {
 
     /// Names the cause of a stream's failure. `was_silent`: the stream is a plain one, on which nothing has arrived.
     fn explain(&self, error: &io::Error, was_silent: bool) -> String;
+
+    /// Ends what the streams share, and reports a `failure` to the other end.
+    async fn close(&self, _failure: Option<&str>) {}
 }
 
 /// Forwards the connections to `listen` until interrupted, or else standard input and output until both have ended.
 pub(super) async fn run(remote: impl Remote, listen: Option<SocketAddr>) -> Result<(), Failure> {
-    let stop = stop_requested().map_err(anyhow::Error::new)?;
-    if let Some(listen) = listen {
-        return tokio::select! {
-            failed = serve(&remote, listen) => failed,
-            _ = stop => Ok(()),
-        };
+    let signals = Signals::install()?;
+    let mut forwarding = pin!(async {
+        match listen {
+            Some(listen) => serve(&remote, listen).await,
+            None => forward_stdio(&remote, signals.clone()).await,
+        }
+    });
+    let signal = tokio::select! {
+        forwarded = &mut forwarding => {
+            remote.close(forwarded.as_ref().err().map(ToString::to_string).as_deref()).await;
+            return signals.conclude(forwarded);
+        }
+        signal = signals.stopped() => signal,
+    };
+    if signal == Stop::Hangup {
+        drop(timeout(HANGUP_GRACE, &mut forwarding).await);
     }
-    let mut forwarding = pin!(forward_stdio(&remote));
-    tokio::select! {
-        forwarded = &mut forwarding => forwarded,
-        signal = stop => match signal {
-            Stop::Interrupt => Err(Failure::Failed(anyhow::anyhow!("interrupted before the end of the stream"))),
-            Stop::Hangup => match timeout(HANGUP_GRACE, forwarding).await {
-                Ok(Ok(())) => Ok(()),
-                // The process that could read a message has gone.
-                Ok(Err(_)) | Err(_) => Err(Failure::Other { code: 1, text: String::new() }),
-            },
-        },
+    remote.close(Some(STOPPED)).await;
+    match signal {
+        _ if listen.is_some() => Ok(()),
+        Stop::Interrupt => Err(Failure::Failed(anyhow::anyhow!("interrupted before the end of the stream"))),
+        // The process that could read a message has gone.
+        Stop::Hangup => Err(Failure::Other { code: 1, text: String::new() }),
     }
 }
 
@@ -80,9 +90,16 @@ async fn serve(remote: &impl Remote, listen: SocketAddr) -> Result<(), Failure> 
             Err(_) => sleep(ACCEPT_PAUSE).await,
         }
     };
+    let mut was_full = false;
     loop {
+        was_full &= streams.len() > STREAMS_MAX / 2;
         tokio::select! {
-            socket = accept(), if streams.len() < STREAMS_MAX => streams.push(forward_socket(remote, socket, &opening)),
+            socket = accept(), if streams.len() < STREAMS_MAX => {
+                streams.push(forward_socket(remote, socket, &opening));
+                if streams.len() == STREAMS_MAX && !std::mem::replace(&mut was_full, true) {
+                    note(&format!("{STREAMS_MAX} connections are open, which is the limit: further ones wait until one closes"));
+                }
+            }
             Some(forwarded) = streams.next() => if let Err(why) = forwarded {
                 note(&printable(&why));
             },
@@ -110,16 +127,15 @@ async fn forward_socket(remote: &impl Remote, mut socket: TcpStream, opening: &S
     forwarded.map_err(|error| format!("a connection was reset: {}", remote.explain(&error, false)))
 }
 
-async fn forward_stdio(remote: &impl Remote) -> Result<(), Failure> {
+async fn forward_stdio(remote: &impl Remote, signals: Signals) -> Result<(), Failure> {
     let channel = remote.open().await?;
     let is_plain = matches!(channel, Channel::Plain(_));
     let mut output = Output { stdout: tokio::io::stdout(), is_empty: true, closed: CancellationToken::new() };
     // At a terminal, nobody should have to end the input of a service that has finished.
     let ends_input = if io::stdin().is_terminal() { output.closed.clone() } else { CancellationToken::new() };
-    let chunks = ReceiverStream::new(standard_input().map_err(anyhow::Error::new)?).map(|chunk| chunk.map(Bytes::from));
+    let chunks = ReceiverStream::new(complete_input(signals).map_err(anyhow::Error::new)?).map(|chunk| chunk.map(Bytes::from));
     let input = pin!(StreamReader::new(chunks.take_until(ends_input.cancelled())));
     let forwarded = channel.forward(input, &mut output).await;
-    // As text, because `main` takes a broken pipe for success.
     forwarded.map_err(|error| Failure::Failed(anyhow::anyhow!(remote.explain(&error, is_plain && output.is_empty))))
 }
 

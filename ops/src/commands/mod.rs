@@ -30,6 +30,7 @@ pub(crate) mod local;
 pub(crate) mod machine;
 pub(crate) mod machines;
 pub(crate) mod node;
+mod pasted;
 pub(crate) mod policy;
 pub(crate) mod presence;
 mod prompt;
@@ -39,6 +40,7 @@ pub(crate) mod raft;
 mod refusals;
 mod registered;
 mod rejoin;
+mod relays;
 pub(crate) mod rollout;
 pub(crate) mod routing;
 mod signals;
@@ -138,9 +140,9 @@ async fn run(command: Command, settings: Settings, output: &mut Output<'_>) -> R
         Command::Completion { shell } => completion::print(shell, output),
         Command::Doctor(args) => doctor::run(&args, &settings, output).await,
         Command::Tunnel(command) => tunnel::fleet::run(command, &settings, output).await,
-        Command::Login { invitation } => tunnel::invitation::login(invitation, &settings, output).await,
+        Command::Login { invitation, relay } => tunnel::invitation::login(invitation, relay, &settings, output).await,
         Command::Expose(args) => tunnel::expose::run(args, &settings, output).await,
-        Command::Connect { address, listen } => tunnel::connect::run(&address, listen, &settings).await,
+        Command::Connect { address, listen, relay } => tunnel::connect::run(&address, listen, relay, &settings).await,
         Command::Usage(args) => usage::run(&args, &settings, output).await,
         Command::Policy(command) => policy::run(command, &settings, output).await,
         Command::Budget => usage::run_budget(&settings, output).await,

@@ -1,25 +1,44 @@
 //! Standard input and output, for commands that pass data through them.
 
-use std::io::{self, BufRead, IsTerminal, Read};
+use std::io::{self, Read};
+use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::note;
-use crate::failure::Failure;
+use super::signals::Signals;
 
 /// The size of one read, and how many reads may be queued.
 const CHUNK_LEN: usize = 32 * 1024;
 const CHUNKS_MAX: usize = 4;
 
-/// Reads standard input on a thread of its own, which the process does not wait for when it exits: nothing can interrupt a read.
-pub(super) fn standard_input() -> io::Result<mpsc::Receiver<io::Result<Vec<u8>>>> {
+/// A signal to a pipeline reaches all its processes within this time.
+const SIGNAL_SKEW: Duration = Duration::from_millis(100);
+
+pub(super) type Chunks = mpsc::Receiver<io::Result<Vec<u8>>>;
+
+pub(super) fn standard_input() -> io::Result<Chunks> {
+    read_on_thread(|| true)
+}
+
+/// Standard input whose end means that the data is complete. It never ends after a signal, which has also killed the producer.
+pub(super) fn complete_input(signals: Signals) -> io::Result<Chunks> {
+    read_on_thread(move || {
+        #[expect(clippy::disallowed_methods, reason = "no event says that a signal will not come")]
+        std::thread::sleep(SIGNAL_SKEW);
+        !signals.is_pending()
+    })
+}
+
+/// The process does not wait for this thread when it exits, because nothing can interrupt a read.
+fn read_on_thread(may_end: impl Fn() -> bool + Send + 'static) -> io::Result<Chunks> {
     let (chunks, input) = mpsc::channel(CHUNKS_MAX);
     std::thread::Builder::new().name("stdin".to_owned()).spawn(move || {
         let mut stdin = io::stdin().lock();
         loop {
             let mut chunk = vec![0; CHUNK_LEN];
             let read = match stdin.read(&mut chunk) {
-                Ok(0) => return,
+                Ok(0) if may_end() => return,
+                Ok(0) => return std::mem::forget(chunks),
                 Ok(len) => {
                     chunk.truncate(len);
                     Ok(chunk)
@@ -34,24 +53,6 @@ pub(super) fn standard_input() -> io::Result<mpsc::Receiver<io::Result<Vec<u8>>>
         }
     })?;
     Ok(input)
-}
-
-/// Reads a pasted secret: one line from a terminal, or up to `len_max` bytes from a pipe or file.
-pub(super) fn read_secret(what: &str, len_max: usize) -> Result<String, Failure> {
-    let read = if io::stdin().is_terminal() {
-        note(&format!("enter the {what}:"));
-        read_line(len_max)
-    } else {
-        crate::text::read_stdin(len_max)
-    };
-    read.map_err(|error| Failure::Usage(format!("standard input: {error}")))
-}
-
-/// Reads one line of at most `len_max` bytes.
-pub(super) fn read_line(len_max: usize) -> io::Result<String> {
-    let mut line = String::new();
-    io::stdin().lock().take(len_max as u64).read_line(&mut line)?;
-    Ok(line)
 }
 
 /// Lets the reader of standard output see its end while this process still runs.

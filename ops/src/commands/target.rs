@@ -1,34 +1,39 @@
 //! What the commands that accept connections through a tx3 relay share: registering, and staying registered.
 
+use std::collections::HashSet;
 use std::fs::{File, TryLockError};
 use std::io;
+use std::mem::discriminant;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context;
+use causeway_client::session::{PROBE_ALPN, retry};
 use causeway_client::tx3::{Address, Caller, ConnectError, Event, Framing, Inbound, LostReason, Options, Peer, Stream};
 use causeway_client::{Proxy, Trust};
 use causeway_proto::text::{printable, with_causes};
-use causeway_proto::time::whole_ms;
 use causeway_proto::tx3::RefusalCode;
 use sha2::{Digest, Sha256};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::connection::Settings;
 use crate::failure::Failure;
-use crate::output::milliseconds;
 
-/// The ALPN name by which one process asks whether another serves an address.
-const PROBE_ALPN: &str = "causeway-probe";
 /// A registration that does not answer for this long is left over from a lost connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connections at the same time; a relay allows fewer by default.
 const CONNECTIONS_MAX: usize = 1024;
+
+/// A credential counts as revoked after so many rejections in a row. One may come from a node that lags.
+const REJECTIONS_MAX: u32 = 5;
+/// Keeps a relay that ends every registration at once from causing a busy loop.
+const REBIND_DELAY: Duration = Duration::from_millis(100);
 
 const SERVICE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -60,7 +65,7 @@ pub(super) fn failed(error: &ConnectError) -> Failure {
             Failure::Failed(anyhow::anyhow!("{text}: ask the relay's operator for a new one"))
         }
         ConnectError::Refused { code: RefusalCode::CREDENTIAL_REQUIRED, .. } => {
-            Failure::Usage(format!("{text}: ask the relay's operator for one, run `causeway login`, and leave out --relay"))
+            Failure::Usage(format!("{text}: ask the relay's operator for one, and run `causeway login`"))
         }
         ConnectError::Transport(causeway_client::ConnectError::Tls { .. }) if text.contains("certificate") => {
             Failure::Unreachable(format!("{text}: set CAUSEWAY_TLS_CA, or use the address from `causeway tx3 relay-address`"))
@@ -91,29 +96,35 @@ pub(super) struct Target {
 impl Target {
     /// Registers `peer`, which selects the first of `protocols` that an initiator offers.
     pub(super) async fn register(peer: Peer, protocols: Vec<String>, relay: &Address) -> Result<Self, ConnectError> {
-        let peer = peer.prefer(protocols.into_iter().chain([PROBE_ALPN.to_owned()]));
+        let peer = serving(peer, protocols);
         Ok(Self { inbound: peer.bind(relay).await?, peer, relay: relay.clone(), _lock: None })
     }
 
     /// As [`Self::register`], unless another process serves the address of the identity in `file`. `replace` takes it over.
+    /// If it `waits`, it retries until a relay accepts it or rejects its credential.
     pub(super) async fn register_unique(
         peer: Peer,
         protocols: Vec<String>,
         relay: &Address,
         file: &Path,
         replace: bool,
+        waits: bool,
     ) -> Result<Self, Failure> {
         // The lock also covers a process of this user that is cut off from the relay; the probe covers other machines.
-        let lock = lock(file, relay);
-        if !replace && (lock.is_err() || is_served(&peer, relay).await) {
-            return Err(Failure::Usage(format!(
+        let (lock, peer) = (lock(file, relay), serving(peer, protocols));
+        let inbound = if replace || lock.is_ok() { bind(&peer, relay, replace, waits).await? } else { None };
+        let inbound = inbound.ok_or_else(|| {
+            Failure::Usage(format!(
                 "another process is already exposing a service with the identity {}, and has its address: pass --identity \
                  with a new file for an address of its own, or --replace to take the address over",
                 file.display()
-            )));
-        }
-        let registered = Self::register(peer, protocols, relay).await.map_err(|error| failed(&error))?;
-        Ok(Self { _lock: lock.ok().flatten(), ..registered })
+            ))
+        })?;
+        Ok(Self { peer, relay: relay.clone(), inbound, _lock: lock.ok().flatten() })
+    }
+
+    pub(super) const fn peer(&self) -> &Peer {
+        &self.peer
     }
 
     pub(super) const fn address(&self) -> &Address {
@@ -145,6 +156,8 @@ impl Target {
                 match caller.accept().await {
                     Ok(stream) if stream.service() == Some(PROBE_ALPN) => {}
                     Ok(stream) => serve(stream, from).await,
+                    // Initiators try several relays at once, and abandon the slower attempts.
+                    Err(ConnectError::Closed { .. }) => {}
                     Err(error) => note(&format!("refused {from}: {}", with_causes(&error))),
                 }
                 drop(slot);
@@ -153,40 +166,47 @@ impl Target {
     }
 
     async fn next_caller(&mut self) -> Result<Caller, Failure> {
-        let mut is_reported = false;
         loop {
-            match self.inbound.recv().await {
+            let why = match self.inbound.recv().await {
                 Event::Incoming(caller) => return Ok(caller),
-                Event::Lost { why: LostReason::Refused(RefusalCode::REPLACED), .. } => self.reclaim().await?,
-                Event::Lost { why, .. } if is_revoked(&why) => return Err(Failure::Failed(anyhow::anyhow!(with_causes(&why)))),
-                // Reported once for each outage, not for each attempt.
-                Event::Lost { why, retry_in } if !is_reported => {
-                    let pause = milliseconds(whole_ms(retry_in));
-                    note(&format!("the address is unreachable: {}; retrying in {pause}", with_causes(&why)));
-                    is_reported = true;
-                }
-                Event::Regained => {
-                    note("the address is reachable again");
-                    is_reported = false;
-                }
-                _ => {}
+                Event::Lost { why, .. } => why,
+                _ => continue,
+            };
+            if matches!(why, LostReason::Refused(RefusalCode::CREDENTIAL_REJECTED)) {
+                return Err(Failure::Failed(anyhow::anyhow!(with_causes(&why))));
             }
+            note(&format!("the address is unreachable: {}; retrying", with_causes(&why)));
+            sleep(REBIND_DELAY).await;
+            // What has replaced this registration may be only a late attempt of our own.
+            let is_replaced = matches!(why, LostReason::Refused(RefusalCode::REPLACED));
+            let inbound = bind(&self.peer, &self.relay, !is_replaced, true).await?;
+            self.inbound = inbound.context("another process with the same identity has taken over the address")?;
+            note("the address is reachable again");
         }
-    }
-
-    /// Registers again if what replaced this registration was only a late attempt of our own.
-    async fn reclaim(&mut self) -> Result<(), Failure> {
-        if is_served(&self.peer, &self.relay).await {
-            return Err(Failure::Failed(anyhow::anyhow!("another process with the same identity has taken over the address")));
-        }
-        self.inbound = self.peer.bind(&self.relay).await.map_err(|error| failed(&error))?;
-        Ok(())
     }
 }
 
-const fn is_revoked(why: &LostReason) -> bool {
-    let (LostReason::Refused(code) | LostReason::Connect(ConnectError::Refused { code, .. })) = why else { return false };
-    matches!(*code, RefusalCode::CREDENTIAL_REJECTED)
+fn serving(peer: Peer, protocols: Vec<String>) -> Peer {
+    peer.prefer(protocols.into_iter().chain([PROBE_ALPN.to_owned()]))
+}
+
+/// Registers `peer`. Returns `None` if another process serves its address, unless this one is to `replace` that.
+async fn bind(peer: &Peer, relay: &Address, replace: bool, waits: bool) -> Result<Option<Inbound>, Failure> {
+    let attempt = || async { if !replace && is_served(peer, relay).await { Ok(None) } else { peer.bind(relay).await.map(Some) } };
+    let (mut rejections, mut announced) = (0, HashSet::new());
+    let limit = |error: &ConnectError| {
+        let is_rejected = matches!(error, ConnectError::Refused { code: RefusalCode::CREDENTIAL_REJECTED, .. });
+        rejections = if is_rejected { rejections + 1 } else { 0 };
+        if !waits || rejections == REJECTIONS_MAX {
+            return Duration::ZERO;
+        }
+        // Once for each kind of cause, not for each attempt.
+        if !is_rejected && announced.insert(discriminant(error)) {
+            note(&format!("waiting for a relay: {}", with_causes(error)));
+        }
+        Duration::MAX
+    };
+    retry(attempt, limit).await.map_err(|error| failed(&error))
 }
 
 async fn is_served(peer: &Peer, relay: &Address) -> bool {

@@ -74,7 +74,7 @@ pub(super) async fn create_link(operator: &mut Operator, network: &str) -> Resul
     if network.is_empty() {
         return Err(Failure::Usage("--network: expected the name of a network".to_owned()));
     }
-    let network = operator.tunnels().await?.network_ids.remove(network).unwrap_or_else(|| network.to_owned());
+    let network = operator.tunnels(false).await?.network_ids.remove(network).unwrap_or_else(|| network.to_owned());
     create(operator, Kind::Link, Token { network, ..Token::default() }).await
 }
 

@@ -16,6 +16,8 @@ pub mod policy;
 pub mod quorum;
 #[doc(hidden)]
 pub mod reason;
+#[doc(hidden)]
+pub mod relays;
 mod released;
 #[doc(hidden)]
 pub mod report;

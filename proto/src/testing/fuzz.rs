@@ -453,6 +453,7 @@ pub fn tx3_control(data: &[u8]) {
         let (records, _, error) = decode_pieces(bytes, &[], |buf| whole.decode(buf));
         let in_pieces = decode_pieces(bytes, &cuts, |buf| split.decode(buf));
         assert_eq!((&in_pieces.0, &in_pieces.2), (&records, &error), "a split changes what is decoded");
+        assert_eq!(whole.take_relays(), split.take_relays());
         let mut again = BytesMut::new();
         for record in &records {
             assert!(dialect.encode(record, &mut again), "{record:?} cannot be written");
@@ -561,7 +562,7 @@ pub fn transfer_manifest(data: &[u8]) {
     for entry in manifest.entries() {
         assert!(std::path::Path::new(&entry.path).components().all(|part| matches!(part, std::path::Component::Normal(_))));
     }
-    assert_eq!(manifest.files().map(|(_, len)| len).sum::<u64>(), manifest.bytes());
+    assert_eq!(manifest.entries().iter().map(|entry| entry.bytes()).sum::<u64>(), manifest.bytes());
 }
 
 /// Invitations, service addresses and their relays parse as they are printed.

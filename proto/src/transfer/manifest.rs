@@ -1,4 +1,4 @@
-//! The list of files, directories and symbolic links in a transfer. A valid manifest cannot reach outside its destination.
+//! The list of files, directories and symbolic links in a transfer. No path in a valid manifest is absolute, climbs, or leads through a link.
 
 use std::collections::HashMap;
 
@@ -26,6 +26,26 @@ pub struct Entry {
     pub modified_ns: Option<i64>,
 }
 
+impl Entry {
+    /// Returns the last part of the path.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.path.rsplit('/').next().unwrap_or_default()
+    }
+
+    /// Returns the length of its content, which is 0 unless it is a file.
+    #[must_use]
+    pub const fn bytes(&self) -> u64 {
+        if let Content::File(len) = self.content { len } else { 0 }
+    }
+
+    /// Whether this is a link that may point outside its tree.
+    #[must_use]
+    pub fn leads_outside(&self) -> bool {
+        matches!(&self.content, Content::Link(target) if !stays_inside(&self.path, target))
+    }
+}
+
 /// The type of an [`Entry`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -45,7 +65,7 @@ pub enum ManifestError {
     #[error("a transfer holds at most {ENTRIES_MAX} entries, with {} MiB of paths", PATHS_LEN_MAX >> 20)]
     TooLarge,
     /// The path is absolute, contains `..`, or is otherwise invalid.
-    #[error("the path is not a valid relative path on this system")]
+    #[error("the path is not a relative path of at most {PATH_LEN_MAX} bytes")]
     Path,
     /// The parent is missing, or is not a directory.
     #[error("the path is not inside a directory of the transfer")]
@@ -53,8 +73,8 @@ pub enum ManifestError {
     /// The path is listed twice.
     #[error("the transfer already has an entry with this name")]
     Duplicate,
-    /// The link could lead out of its tree.
-    #[error("the symbolic link may point outside the directory being sent")]
+    /// The link is not in a directory, or its target is empty or too long.
+    #[error("the symbolic link is invalid")]
     Link,
 }
 
@@ -62,7 +82,7 @@ pub enum ManifestError {
 #[derive(Clone, Debug, Default)]
 pub struct Manifest {
     entries: Vec<Entry>,
-    is_directory: HashMap<String, bool>,
+    indices: HashMap<String, usize>,
     paths_len: usize,
     bytes: u64,
 }
@@ -76,39 +96,38 @@ impl Manifest {
         if entry.path.len() > PATH_LEN_MAX || !entry.path.split('/').all(is_name) {
             return Err(ManifestError::Path);
         }
-        if entry.path.rsplit_once('/').is_some_and(|(parent, _)| self.is_directory.get(parent) != Some(&true)) {
+        let is_root = !entry.path.contains('/');
+        if !is_root && self.parent(&entry).is_none_or(|parent| self.entries[parent].content != Content::Directory) {
             return Err(ManifestError::Parent);
         }
-        if self.is_directory.contains_key(&entry.path) {
+        if self.indices.contains_key(&entry.path) {
             return Err(ManifestError::Duplicate);
         }
         let (len, target_len) = match &entry.content {
             Content::File(len) => (*len, 0),
             Content::Directory => (0, 0),
-            Content::Link(target) if stays_inside(&entry.path, target) => (0, target.len()),
+            Content::Link(target) if !is_root && (1..=PATH_LEN_MAX).contains(&target.len()) => (0, target.len()),
             Content::Link(_) => return Err(ManifestError::Link),
         };
         let paths_len = self.paths_len + entry.path.len() + target_len;
         let fits = self.entries.len() < ENTRIES_MAX && paths_len <= PATHS_LEN_MAX;
         self.bytes = self.bytes.checked_add(len).filter(|_| fits).ok_or(ManifestError::TooLarge)?;
         self.paths_len = paths_len;
-        self.is_directory.insert(entry.path.clone(), entry.content == Content::Directory);
+        self.indices.insert(entry.path.clone(), self.entries.len());
         self.entries.push(entry);
         Ok(())
+    }
+
+    /// Returns the index of the directory that contains `entry`.
+    #[must_use]
+    pub fn parent(&self, entry: &Entry) -> Option<usize> {
+        self.indices.get(entry.path.rsplit_once('/')?.0).copied()
     }
 
     /// Returns all entries, in the order in which they were added.
     #[must_use]
     pub fn entries(&self) -> &[Entry] {
         &self.entries
-    }
-
-    /// Returns the regular files with their lengths, in the order in which their contents are sent.
-    pub fn files(&self) -> impl Iterator<Item = (&Entry, u64)> {
-        self.entries.iter().filter_map(|entry| match entry.content {
-            Content::File(len) => Some((entry, len)),
-            Content::Directory | Content::Link(_) => None,
-        })
     }
 
     /// Returns the entries that have no parent.
@@ -123,8 +142,14 @@ impl Manifest {
     }
 }
 
+/// Whether `name` means a plain directory entry on this system. A manifest may hold names that do not.
+#[must_use]
+pub fn is_local_name(name: &str) -> bool {
+    is_name(name) && (!cfg!(windows) || is_windows_name(name))
+}
+
 fn is_name(name: &str) -> bool {
-    !matches!(name, "" | "." | "..") && !name.contains('\0') && (!cfg!(windows) || is_windows_name(name))
+    !matches!(name, "" | "." | "..") && !name.contains(['\0', '/'])
 }
 
 /// Windows gives a meaning to drive letters, streams, trailing dots and device names.
@@ -139,10 +164,7 @@ fn is_windows_name(name: &str) -> bool {
 fn stays_inside(path: &str, target: &str) -> bool {
     let parts = || target.split('/').filter(|part| !matches!(*part, "" | "."));
     let levels_up = parts().take_while(|part| *part == "..").count();
-    (1..=PATH_LEN_MAX).contains(&target.len())
-        && !target.starts_with('/')
-        && levels_up < path.matches('/').count()
-        && parts().skip(levels_up).all(is_name)
+    !target.starts_with('/') && levels_up < path.matches('/').count() && parts().skip(levels_up).all(is_local_name)
 }
 
 #[cfg(test)]
@@ -167,9 +189,9 @@ mod tests {
             ("d/e/up", link("../.hidden"), Ok(())),
             ("d/here", link("."), Ok(())),
             ("d/here/file", file(), Err(Parent)),
-            ("d/out", link("here/.."), Err(Link)),
-            ("d/out", link("../other"), Err(Link)),
-            ("d/out", link("/etc/passwd"), Err(Link)),
+            ("d/out", link(""), Err(Link)),
+            ("d/out", link("/etc"), Ok(())),
+            ("d/out/passwd", file(), Err(Parent)),
             ("top", link("d"), Err(Link)),
             ("d/e", link("."), Err(Duplicate)),
             ("d/../x", file(), Err(Path)),
@@ -179,7 +201,7 @@ mod tests {
         ] {
             assert_eq!(manifest.push(entry(path, content)), expected, "{path}");
         }
-        assert_eq!((manifest.entries().len(), manifest.roots().count(), manifest.bytes()), (5, 1, 1));
+        assert_eq!((manifest.entries().len(), manifest.roots().count(), manifest.bytes()), (6, 1, 1));
     }
 
     #[test]
@@ -208,15 +230,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_chain_of_accepted_links_leaves_the_tree(
+        fn no_chain_of_inside_links_leaves_the_tree(
             links in prop::collection::vec(("d(/a)?(/b)?/[xyz]", r"(\.\.|\.|[abxyz])(/(\.\.|[abxyz])){0,2}"), 0..12),
         ) {
             let mut manifest = Manifest::default();
             for directory in ["d", "d/a", "d/a/b"] {
                 manifest.push(entry(directory, Content::Directory)).expect("valid");
             }
-            for (path, target) in links {
-                manifest.push(entry(&path, Content::Link(target))).ok();
+            for link in links.into_iter().map(|(path, target)| entry(&path, Content::Link(target))).filter(|link| !link.leads_outside()) {
+                manifest.push(link).ok();
             }
             for entry in &manifest.entries()[3..] {
                 prop_assert!(resolve(&manifest, vec!["d".to_owned()], &entry.path[2..], 4).is_some(), "{:?}", entry);

@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 
 use bytes::{Buf, BufMut, BytesMut};
 
+use super::address::Place;
 use super::digest::{DIGEST_LEN, Token};
+use super::relay_list;
 use crate::codec::{ADDRESS_LEN, Reader, UnexpectedEnd, address_bytes};
 use crate::limits::TX3_RECORD_LEN_MAX;
 
@@ -27,6 +29,7 @@ const PING: u8 = 2;
 const PONG: u8 = 3;
 const GO_AWAY: u8 = 4;
 const REFUSAL: u8 = 5;
+const RELAYS: u8 = 6;
 
 /// The protocol variant of a control stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -63,10 +66,12 @@ impl RefusalCode {
     pub const ENDING: Self = Self(4);
     /// A newer registration with the same certificate has replaced this one. Sent to a target that was registered.
     pub const REPLACED: Self = Self(5);
-    /// Its invitation or token is invalid or has been revoked, or tunnels are disabled.
+    /// Its invitation or token is invalid, expired or revoked. Release 0.2.0 also sends this while tunnels are disabled.
     pub const CREDENTIAL_REJECTED: Self = Self(6);
     /// The relay requires an invitation or token.
     pub const CREDENTIAL_REQUIRED: Self = Self(7);
+    /// Tunnels are disabled. The invitation may work again later.
+    pub const DISABLED: Self = Self(8);
 }
 
 impl std::fmt::Display for RefusalCode {
@@ -77,7 +82,8 @@ impl std::fmt::Display for RefusalCode {
             Self::NOT_ALLOWED => "this certificate is not allowed to register at the relay",
             Self::ENDING => "the relay is shutting down",
             Self::REPLACED => "another target has registered with the same certificate",
-            Self::CREDENTIAL_REJECTED => "the invitation or token is invalid or revoked, or tunnels are disabled",
+            Self::CREDENTIAL_REJECTED => "the invitation or token is invalid, expired or revoked",
+            Self::DISABLED => "the operator has disabled tunnels",
             Self::CREDENTIAL_REQUIRED => "the relay requires an invitation",
             Self(code) => return write!(f, "reason {code}"),
         })
@@ -118,6 +124,15 @@ impl Dialect {
         }
         true
     }
+}
+
+/// Appends the dialect C record that lists the fleet's relays. [`Record`] is released and exhaustive, so it has no variant for it.
+#[doc(hidden)]
+pub fn encode_relays(relays: &[Place], out: &mut BytesMut) {
+    let list = relay_list::encode(relays);
+    out.put_u8(RELAYS);
+    out.put_u16(list.len() as u16);
+    out.put_slice(list.as_bytes());
 }
 
 fn encode_framed(record: &Record, out: &mut BytesMut) -> bool {
@@ -164,13 +179,20 @@ pub struct ControlDecoder {
     dialect: Dialect,
     /// So many bytes of a record of unknown type are still to come.
     skip: usize,
+    relays: Option<Vec<Place>>,
 }
 
 impl ControlDecoder {
     /// Creates a decoder for a stream whose first byte, the all-clear, has been consumed.
     #[must_use]
     pub const fn new(dialect: Dialect) -> Self {
-        Self { dialect, skip: 0 }
+        Self { dialect, skip: 0, relays: None }
+    }
+
+    /// Returns the newest list of relays that [`Self::decode`] has passed since the last call.
+    #[doc(hidden)]
+    pub const fn take_relays(&mut self) -> Option<Vec<Place>> {
+        self.relays.take()
     }
 
     /// Decodes the next record, or returns `None` if more bytes are needed. In that case `buf` retains at most a header and
@@ -203,7 +225,7 @@ impl ControlDecoder {
             self.skip -= skipped;
             let Some(&[kind, high, low]) = buf.first_chunk::<HEADER_LEN>() else { return Ok(None) };
             let len = usize::from(u16::from_be_bytes([high, low]));
-            if !(NOTICE..=REFUSAL).contains(&kind) {
+            if !(NOTICE..=RELAYS).contains(&kind) {
                 self.skip = HEADER_LEN + len;
                 continue;
             }
@@ -214,7 +236,11 @@ impl ControlDecoder {
                 return Ok(None);
             }
             buf.advance(HEADER_LEN);
-            return read_framed(kind, &buf.split_to(len)).map(Some);
+            let payload = buf.split_to(len);
+            if kind != RELAYS {
+                return read_framed(kind, &payload).map(Some);
+            }
+            self.relays = Some(relay_list::decode(&payload));
         }
     }
 }

@@ -7,6 +7,8 @@ pub mod digest;
 pub mod mesh;
 pub mod opening;
 pub mod relay_file;
+#[doc(hidden)]
+pub mod relay_list;
 
 pub use address::{Address, AddressError, Place, Stack};
 pub use control::{ControlDecoder, ControlError, Dialect, Notice, Record, RefusalCode};

@@ -25,6 +25,14 @@ pub enum Frame<'a> {
 #[error("{0}")]
 pub struct PeerReset(String);
 
+impl PeerReset {
+    /// Returns the peer's reason if a reset frame has caused `error`.
+    #[must_use]
+    pub fn reason(error: &io::Error) -> Option<String> {
+        Some(error.get_ref()?.downcast_ref::<Self>()?.0.clone())
+    }
+}
+
 /// The receiving half of a checked stream.
 #[derive(Debug)]
 pub struct FrameReader<R> {

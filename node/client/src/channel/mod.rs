@@ -2,6 +2,7 @@
 
 pub(crate) mod frames;
 
+use std::future::pending;
 use std::io;
 use std::time::Duration;
 
@@ -9,19 +10,28 @@ use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, Notify};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio::{join, try_join};
 
 use self::frames::{Frame, FrameReader, FrameWriter, PAYLOAD_LEN_MAX, invalid};
 
 /// How long the last frame may take to reach the peer.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// On a supervised stream: the interval of keepalive frames, and how long the peer may be silent.
+pub const KEEPALIVE: Duration = Duration::from_secs(2);
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// The size of reads on a supervised stream, which has a connection to itself.
+const BULK_LEN: usize = 4 * PAYLOAD_LEN_MAX;
 
 /// A tunnel stream, and the framing that both ends have agreed on.
 #[derive(Debug)]
 pub enum Channel<S> {
     /// With frames that mark and acknowledge its end.
     Checked(S),
+    /// The same with keepalives, for a connection that is replaced when it goes silent.
+    Supervised(S),
     /// Bare bytes, for upstream programs and older releases.
     Plain(S),
 }
@@ -30,6 +40,7 @@ pub enum Channel<S> {
 enum Failed {
     /// The peer does not know yet.
     Local(io::Error),
+    Aborted(String),
     Tunnel(io::Error),
 }
 
@@ -51,15 +62,33 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
     /// # Errors
     /// As [`Self::forward_socket`].
     pub async fn forward(self, input: impl AsyncRead + Unpin, output: impl AsyncWrite + Unpin) -> io::Result<()> {
+        self.forward_until(input, output, pending()).await
+    }
+
+    /// As [`Self::forward`], but resets the stream as soon as `abort` gives a reason.
+    ///
+    /// # Errors
+    /// As [`Self::forward_socket`], or that reason.
+    pub async fn forward_until(
+        self,
+        input: impl AsyncRead + Unpin,
+        output: impl AsyncWrite + Unpin,
+        abort: impl Future<Output = String>,
+    ) -> io::Result<()> {
         match self {
-            Self::Checked(stream) => forward_checked(stream, input, output).await,
-            Self::Plain(stream) => forward_plain(stream, input, output).await,
+            Self::Checked(stream) => forward_checked(stream, input, output, abort, false).await,
+            Self::Supervised(stream) => forward_checked(stream, input, output, abort, true).await,
+            Self::Plain(stream) => tokio::select! {
+                biased;
+                reason = abort => Err(io::Error::other(reason)),
+                forwarded = forward_plain(stream, input, output) => forwarded,
+            },
         }
     }
 
     /// Fails the stream. The peer learns the reason if the stream is checked.
     pub async fn reset(self, reason: &str) {
-        if let Self::Checked(stream) = self {
+        if let Self::Checked(stream) | Self::Supervised(stream) = self {
             let (from, to) = split(stream);
             close(FrameReader::new(from), FrameWriter::new(to), Some(reason)).await;
         }
@@ -70,16 +99,24 @@ async fn forward_checked(
     stream: impl AsyncRead + AsyncWrite,
     mut input: impl AsyncRead + Unpin,
     mut output: impl AsyncWrite + Unpin,
+    abort: impl Future<Output = String>,
+    is_supervised: bool,
 ) -> io::Result<()> {
+    let (keepalive, silence_max) = if is_supervised { (KEEPALIVE, SILENCE_MAX) } else { (Duration::MAX, Duration::MAX) };
     let (from, to) = split(stream);
     let (mut reader, writer, delivered) = (FrameReader::new(from), Mutex::new(FrameWriter::new(to)), Notify::new());
     let send = async {
-        let mut buffer = vec![0; PAYLOAD_LEN_MAX];
+        let mut buffer = vec![0; if is_supervised { BULK_LEN } else { PAYLOAD_LEN_MAX }];
         loop {
-            let len = input.read(&mut buffer).await.map_err(Failed::Local)?;
-            let frame = if len == 0 { Frame::End } else { Frame::Data(&buffer[..len]) };
-            writer.lock().await.send(frame).await.map_err(Failed::Tunnel)?;
-            if len == 0 {
+            let len = timeout(keepalive, input.read(&mut buffer)).await.ok().transpose().map_err(Failed::Local)?;
+            let frame = if len == Some(0) { Frame::End } else { Frame::Data(&buffer[..len.unwrap_or(0)]) };
+            let sent = writer.lock().await.send(frame).await;
+            if sent.is_err() && is_supervised {
+                // The peer's reason may still be unread.
+                sleep(SILENCE_MAX).await;
+            }
+            sent.map_err(Failed::Tunnel)?;
+            if len == Some(0) {
                 return Ok(());
             }
         }
@@ -87,7 +124,8 @@ async fn forward_checked(
     let receive = async {
         let (mut has_ended, mut is_acknowledged) = (false, false);
         while !(has_ended && is_acknowledged) {
-            match reader.next().await.map_err(Failed::Tunnel)? {
+            let silent = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "the peer does not respond"));
+            match timeout(silence_max, reader.next()).await.unwrap_or_else(silent).map_err(Failed::Tunnel)? {
                 Frame::Data([]) => {}
                 Frame::Data(data) if !has_ended => write(&mut output, data).await.map_err(Failed::Local)?,
                 Frame::End if !has_ended => {
@@ -106,13 +144,18 @@ async fn forward_checked(
         delivered.notified().await;
         writer.lock().await.send(Frame::Ack).await.map_err(Failed::Tunnel)
     };
-    // `receive` comes first, so that a reset frame is reported rather than the write error that follows it.
-    let failure = match try_join!(biased; receive, send, acknowledge) {
-        Ok(_) => None,
-        Err(Failed::Local(error)) => Some(error),
+    let forwarded = tokio::select! {
+        biased;
+        reason = abort => Err(Failed::Aborted(reason)),
+        // `receive` comes first, so that a reset frame is reported rather than the write error that follows it.
+        forwarded = async { try_join!(biased; receive, send, acknowledge) } => forwarded,
+    };
+    let (reason, failure) = match forwarded {
+        Ok(_) => (None, None),
+        Err(Failed::Local(error)) => (Some(format!("the connection at the other end failed: {error}")), Some(error)),
+        Err(Failed::Aborted(reason)) => (Some(reason.clone()), Some(io::Error::other(reason))),
         Err(Failed::Tunnel(error)) => return Err(error),
     };
-    let reason = failure.as_ref().map(|error| format!("the connection at the other end failed: {error}"));
     close(reader, writer.into_inner(), reason.as_deref()).await;
     failure.map_or(Ok(()), Err)
 }

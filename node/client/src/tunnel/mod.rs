@@ -1,8 +1,12 @@
 //! The parts of `causeway expose` and `causeway connect` (`tunnels.md`). Internal: public only for the node and the CLI.
 
-mod session;
+mod connector;
+mod host;
+mod protocol;
 
-pub use session::{Connector, OpenError, SESSION_ALPN, SessionTable};
+pub use connector::{Connector, OpenError};
+pub use host::{Accepted, Host};
+pub use protocol::SESSION_ALPN;
 
 pub use crate::channel::Channel;
 pub use crate::channel::frames::{Frame, FrameReader, FrameWriter, PAYLOAD_LEN_MAX, PeerReset};

@@ -20,7 +20,7 @@ const FIRST_ATTEMPTS: u32 = 5;
 
 /// How one attempt to carry a session ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Attempt {
+pub(super) enum Attempt {
     /// The peer was heard before the carrier ended.
     Carried,
     Failed,
@@ -28,17 +28,17 @@ pub(crate) enum Attempt {
     Fatal,
 }
 
-/// Calls `carry` until the session ends. Its argument says whether an earlier attempt has reached the peer.
-pub(crate) async fn keep_carried<F: Future<Output = Attempt>>(
+/// Calls `carry` until the session ends.
+pub(super) async fn keep_carried<F: Future<Output = Attempt>>(
     carriers: &Carriers,
     give_up_after: Duration,
-    carry: impl Fn(bool) -> F,
+    carry: impl Fn() -> F,
 ) {
     let retry = async {
         let (mut was_carried, mut lost_at, mut failures) = (false, Instant::now(), 0);
         loop {
             let begun = Instant::now();
-            match carry(was_carried).await {
+            match carry().await {
                 Attempt::Carried => {
                     (was_carried, lost_at) = (true, Instant::now());
                     // Backing off does not help in a network that cuts working connections.

@@ -26,7 +26,7 @@
 mod carrier;
 mod dial;
 mod driver;
-pub(crate) mod keeper;
+mod keeper;
 mod key;
 mod memory;
 mod moving;

@@ -249,7 +249,7 @@ impl Tunnel {
 /// Gives a session one carrier after another until it ends.
 async fn keep_connected(setup: TunnelBuilder, carriers: Carriers, state: watch::Sender<Reached>) {
     let id = SessionId::generate();
-    let carry = |_| async {
+    let carry = || async {
         let Err(error) = carry_once(&setup.dialler, &id, &carriers, &state).await else { return Attempt::Carried };
         tracing::debug!(node = %setup.dialler.endpoint, %error, "failed to connect a carrier");
         let attempt = if error.is_permanent() { Attempt::Fatal } else { Attempt::Failed };

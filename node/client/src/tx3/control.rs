@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use bytes::{BufMut, BytesMut};
+use bytes::{Buf, BufMut, BytesMut};
 use causeway_proto::tunnel::CREDENTIAL_ALPN;
 use causeway_proto::tx3::control::{ALPN, REFUSED};
 use causeway_proto::tx3::{Address, ControlDecoder, Dialect, Notice, Record, Stack};
@@ -25,6 +25,7 @@ const QUIET_MAX: Duration = Duration::from_secs(5);
 const READ_LEN: usize = 4096;
 
 const NOT_TAKEN: &str = "it is not a tx3 relay with that digest, or it has too many targets";
+const OTHER_KEY: &str = "it may lack the key that the invitation pins; if that key was replaced, ask for a new invitation";
 
 /// What a relay tells.
 pub(super) enum Told {
@@ -54,9 +55,13 @@ pub(super) struct Control {
 }
 
 impl Control {
-    /// Registers at the first relay of the address that answers.
+    /// Registers at the nearest of the peer's relays, or else at the first relay of the address that answers.
     pub(super) async fn register(peer: &Peer, relay: &Address) -> Result<Self, ConnectError> {
-        let hops = peer.options.hops(relay.places().iter().filter(|place| place.stack == Stack::Relay));
+        let places = match peer.relays() {
+            Some(relays) => peer.options.nearest(relays, relays.all()).await,
+            None => relay.places().to_vec(),
+        };
+        let hops = peer.options.hops(places.iter().filter(|place| place.stack == Stack::Relay));
         let attempts: Vec<_> = hops.into_iter().map(|hop| Self::register_at(peer, relay, hop)).collect();
         timeout(REGISTER_TIMEOUT, first_success(attempts)).await.unwrap_or(Err(ConnectError::Timeout(REGISTER_TIMEOUT)))
     }
@@ -71,7 +76,8 @@ impl Control {
         let digest = address.digest.or(relay_digest).ok_or(ConnectError::NoDigest)?;
         let credential = peer.options.credential.as_deref();
         let config = peer.profile.client(digest, if credential.is_some() { &[CREDENTIAL_ALPN, ALPN] } else { &[ALPN] })?;
-        let failed = |error| failed_handshake(error, relay, NOT_TAKEN);
+        let hint = if credential.is_some() && address.digest.is_some() { OTHER_KEY } else { NOT_TAKEN };
+        let failed = |error| failed_handshake(error, relay, hint);
         let mut tls = handshake(link, digest.as_bytes(), &config).await.map_err(failed)?;
         let protocol = tls.get_ref().1.alpn_protocol();
         let dialect = if protocol.is_some() { Dialect::C } else { address.dialect() };
@@ -81,23 +87,31 @@ impl Control {
             output.put_slice(credential);
             send(&mut tls, &mut output).await.map_err(failed)?;
         }
-        let all_clear = tls.read_u8().await.map_err(failed)?;
-        let (hop, decoder, input, heard_at) =
-            (Hop { pinned: Some(relay), ..hop }, ControlDecoder::new(dialect), BytesMut::new(), Instant::now());
+        let mut input = BytesMut::with_capacity(READ_LEN);
+        tls.read_buf(&mut input).await.map_err(failed)?;
+        let all_clear = input.try_get_u8().map_err(|_| ConnectError::Closed { addr: relay, hint })?;
+        let (hop, decoder, heard_at) = (Hop { pinned: Some(relay), ..hop }, ControlDecoder::new(dialect), Instant::now());
         let mut control = Self { tls, hop, dialect, decoder, input, output, unsent: false, heard_at, asked: false };
         if dialect != Dialect::C || all_clear != REFUSED {
+            if let Some(relays) = peer.relays() {
+                // The list arrives with the all-clear, and the caller may need it before it polls for notices.
+                let mut lookahead = control.decoder.clone();
+                drop(lookahead.decode(&mut control.input.clone()));
+                relays.set_working(&control.hop.place);
+                relays.set_fleet(lookahead.take_relays().unwrap_or_default());
+            }
             return Ok(control);
         }
-        match control.next().await {
+        match control.next(peer).await {
             Err(LostReason::Refused(code)) => Err(ConnectError::Refused { addr: relay, code }),
             _ => Err(ConnectError::Closed { addr: relay, hint: NOT_TAKEN }),
         }
     }
 
-    /// The next that the relay tells. Answers pings meanwhile. Cancel safe.
-    pub(super) async fn next(&mut self) -> Result<Told, LostReason> {
+    /// Returns the relay's next message. Answers pings and updates the peer's relays meanwhile. Cancel safe.
+    pub(super) async fn next(&mut self, peer: &Peer) -> Result<Told, LostReason> {
         loop {
-            while let Some(record) = self.decoder.decode(&mut self.input)? {
+            while let Some(record) = self.decode(peer)? {
                 match record {
                     Record::Notice(notice) => return Ok(Told::Notice(notice)),
                     Record::GoAway { reason, .. } => return Ok(Told::GoAway(reason)),
@@ -130,6 +144,14 @@ impl Control {
                 }
             }
         }
+    }
+
+    fn decode(&mut self, peer: &Peer) -> Result<Option<Record>, LostReason> {
+        let record = self.decoder.decode(&mut self.input)?;
+        if let Some((relays, fleet)) = peer.relays().zip(self.decoder.take_relays()) {
+            relays.set_fleet(fleet);
+        }
+        Ok(record)
     }
 
     fn say(&mut self, record: &Record) {

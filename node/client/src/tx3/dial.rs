@@ -18,6 +18,7 @@ use tokio_util::either::Either;
 
 use super::error::ConnectError;
 use super::options::{Framing, Options};
+use super::relays::Relays;
 use crate::dial::Route;
 use crate::endpoint::Endpoint;
 use crate::tls::Trust;
@@ -66,7 +67,7 @@ pub(super) fn plain_link(socket: Socket) -> Link {
 pub(super) struct Hop {
     pub(super) place: Place,
     pub(super) is_websocket: bool,
-    /// The IP address that answered before. Of a name with several, only that one knows a registration.
+    /// The IP address that answered before. Of a name with several, only that one may know a token.
     pub(super) pinned: Option<SocketAddr>,
 }
 
@@ -93,6 +94,14 @@ impl Options {
             kinds.iter().map(|is_websocket| Hop { place: place.clone(), is_websocket: *is_websocket, pinned: None })
         };
         places.into_iter().flat_map(of_place).collect()
+    }
+
+    /// Orders `places`, which are among `relays`, by the time that a handshake takes.
+    pub(super) async fn nearest(&self, relays: &Relays, places: Vec<Place>) -> Vec<Place> {
+        let probe = |place| async move {
+            self.dial(&Hop { place, is_websocket: true, pinned: None }, Keepalive::CONTROL, false).await.is_ok()
+        };
+        relays.rank(places, probe).await
     }
 
     /// Connects. The outer certificate of a WebSocket is verified only on request: the TLS inside is pinned to a digest anyway.

@@ -9,11 +9,11 @@ use futures::future::BoxFuture;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, Sleep, sleep, timeout};
-use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 use tokio_util::either::Either;
 
 use super::control::{Control, Told};
-use super::dial::{Dialed, Hop, Keepalive, plain_link};
+use super::dial::{Dialed, Hop, Keepalive, Link, plain_link};
 use super::error::{ConnectError, LostReason};
 use super::peer::{Peer, failed_handshake};
 use super::stream::Stream;
@@ -28,6 +28,9 @@ const REPLACED_PAUSE: Duration = Duration::from_secs(60);
 
 /// Pause after the system could not take a connection: it may be out of descriptors.
 const LISTEN_PAUSE: Duration = Duration::from_millis(100);
+
+/// A load balancer may take a claim to a node that has just stopped, or that cannot forward it.
+const CLAIM_ATTEMPTS: u32 = 3;
 
 const GONE: &str = "the initiator disconnected or timed out";
 
@@ -155,7 +158,7 @@ impl Registration {
         loop {
             match &mut self.state {
                 State::Registered { control, since } => {
-                    let why = match control.next().await {
+                    let why = match control.next(peer).await {
                         Ok(Told::Notice(notice)) => {
                             let way = Way::Relay { hop: control.hop.clone(), token: notice.token };
                             return Event::Incoming(Caller { peer: peer.clone(), origin: notice.origin, way });
@@ -231,22 +234,22 @@ impl Caller {
     }
 
     async fn connect(self) -> Result<Stream, ConnectError> {
-        let (link, addr) = match self.way {
+        let (start, addr) = match self.way {
             Way::Direct(socket) => {
-                (plain_link(Either::Left(socket)), self.origin.unwrap_or_else(|| SocketAddr::from(([0, 0, 0, 0], 0))))
+                read_hello(plain_link(Either::Left(socket)), self.origin.unwrap_or_else(|| SocketAddr::from(([0, 0, 0, 0], 0))))
+                    .await?
             }
             Way::Relay { hop, token } => {
-                let Dialed { mut link, addr, .. } = self.peer.options.dial(&hop, Keepalive::DATA, false).await?;
-                let sent = async {
-                    link.write_all(token.expose_bytes()).await?;
-                    link.flush().await
-                };
-                sent.await.map_err(|error| failed_handshake(error, addr, GONE))?;
-                (link, addr)
+                let mut attempts = if hop.is_websocket { CLAIM_ATTEMPTS } else { 1 };
+                loop {
+                    match claim(&self.peer, &hop, &token).await {
+                        Err(_) if attempts > 1 => attempts -= 1,
+                        claimed => break claimed?,
+                    }
+                }
             }
         };
         let failed = |error| failed_handshake(error, addr, GONE);
-        let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), link).await.map_err(failed)?;
         let is_offered = |name: &&String| offers_alpn(&start.client_hello(), name.as_bytes());
         let names = self.peer.preferred.iter().find(is_offered).map_or(&*self.peer.services, std::slice::from_ref);
         let config =
@@ -254,4 +257,20 @@ impl Caller {
         let tls = start.into_stream(config).await.map_err(failed)?;
         Stream::new(tls.into()).ok_or(ConnectError::Closed { addr, hint: GONE })
     }
+}
+
+/// Connects to the initiator that waits for `token`.
+async fn claim(peer: &Peer, hop: &Hop, token: &Token) -> Result<(StartHandshake<Link>, SocketAddr), ConnectError> {
+    let Dialed { mut link, addr, .. } = peer.options.dial(hop, Keepalive::DATA, false).await?;
+    let sent = async {
+        link.write_all(token.expose_bytes()).await?;
+        link.flush().await
+    };
+    sent.await.map_err(|error| failed_handshake(error, addr, GONE))?;
+    read_hello(link, addr).await
+}
+
+async fn read_hello(link: Link, addr: SocketAddr) -> Result<(StartHandshake<Link>, SocketAddr), ConnectError> {
+    let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), link).await;
+    Ok((start.map_err(|error| failed_handshake(error, addr, GONE))?, addr))
 }

@@ -33,6 +33,7 @@ mod inbound;
 mod options;
 mod peer;
 mod profile;
+mod relays;
 mod stream;
 
 pub use causeway_proto::tx3::{Address, CertDigest, Dialect, Place, RefusalCode, Stack};
@@ -44,4 +45,6 @@ pub use inbound::{Caller, Event, Inbound};
 pub use options::{Framing, Options};
 pub use peer::{CONNECT_TIMEOUT, Peer};
 pub use profile::{Admitted, SERVER_NAME, TlsProfile};
+#[doc(hidden)]
+pub use relays::{Learned, Relays};
 pub use stream::Stream;

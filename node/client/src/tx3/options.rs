@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use zeroize::Zeroizing;
 
+use super::relays::Relays;
 use crate::proxy::Proxy;
 use crate::tls::Trust;
 
@@ -33,6 +34,8 @@ pub struct Options {
     pub credential: Option<Zeroizing<Vec<u8>>>,
     /// Whether the application reconnects by itself, so that a relay that shuts down need not wait for its streams.
     pub is_resumable: bool,
+    /// If set, these are dialled instead of the hosts of an address.
+    pub relays: Option<Arc<Relays>>,
 }
 
 impl fmt::Debug for Options {

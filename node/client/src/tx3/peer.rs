@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use causeway_proto::tx3::{Address, CertDigest, Stack};
+use causeway_proto::tx3::{Address, CertDigest, Place, Stack};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncWriteExt;
@@ -19,6 +19,7 @@ use super::error::ConnectError;
 use super::identity::Identity;
 use super::options::Options;
 use super::profile::{Admitted, SERVER_NAME, TlsProfile, has_no_service, wrong_peer};
+use super::relays::Relays;
 use super::stream::Stream;
 
 /// The time limit of [`Peer::connect`], for all hosts of an address together.
@@ -115,10 +116,19 @@ impl Peer {
             };
             let Dialed { link, addr, .. } = self.options.dial(&hop, Keepalive::DATA, false).await?;
             let tls = handshake(link, opening, config).await.map_err(|error| failed_handshake(error, addr, hint))?;
+            self.options.relays.iter().for_each(|relays| relays.set_working(&hop.place));
             Stream::new(tls.into()).ok_or(ConnectError::Closed { addr, hint })
         };
-        let attempts: Vec<_> = self.options.hops(address.places()).into_iter().map(attempt).collect();
-        timeout(limit, first_success(attempts)).await.unwrap_or(Err(ConnectError::Timeout(limit)))
+        let try_all = |places: &[Place]| first_success(self.options.hops(places).into_iter().map(attempt).collect::<Vec<_>>());
+        let connect = async {
+            let Some(relays) = &self.options.relays else { return try_all(address.places()).await };
+            // Measuring takes round trips, so the likeliest relay gets a head start.
+            let mut likeliest = relays.all();
+            let others = likeliest.split_off(likeliest.len().min(1));
+            let try_nearest = |places| async move { try_all(&self.options.nearest(relays, places).await).await };
+            first_success([try_nearest(likeliest), try_nearest(others)]).await
+        };
+        timeout(limit, connect).await.unwrap_or(Err(ConnectError::Timeout(limit)))
     }
 
     /// Sets how relays are reached.
@@ -126,6 +136,10 @@ impl Peer {
     #[must_use]
     pub fn with_options(self, options: Options) -> Self {
         Self { options: Arc::new(options), ..self }
+    }
+
+    pub(crate) fn relays(&self) -> Option<&Relays> {
+        self.options.relays.as_deref()
     }
 
     /// Selects the first of these ALPN names that an initiator offers. Other initiators are treated as before.

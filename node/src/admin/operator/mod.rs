@@ -55,6 +55,7 @@ pub use drain::{DrainDesk, DrainOrders, MaintenanceService, ask_other};
 pub(crate) use networks::NetworksService;
 pub use reload::{ConfigurationService, ReloadHandle, Reloaded};
 pub(crate) use tokens::{OpenMeshPort, TokenPort};
+pub(crate) use tunnels::TunnelsService;
 pub use tx3::Tx3Service;
 
 /// Largest message of an operator.
@@ -135,7 +136,7 @@ impl OperatorService {
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
             .build_v1()?;
         let parts = Arc::new(parts);
-        let tunnels = TunnelsServer::new(tunnels::TunnelsService(Arc::clone(&parts))).max_decoding_message_size(MESSAGE_LEN_MAX);
+        let tunnels = TunnelsServer::new(TunnelsService(Arc::clone(&parts))).max_decoding_message_size(MESSAGE_LEN_MAX);
         let tokens = tokens::TokensService(Arc::clone(&parts)).server();
         let networks = parts.handles.get().map(NetworksService::server);
         let policy = parts.handles.get().map(|enforcer| policy::PolicyService { parts: Arc::clone(&parts), enforcer }.server());

@@ -8,14 +8,17 @@ use causeway_control::{TunnelSettings, TunnelWatch};
 use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_proto::tunnel::ticket::{SECRET_LEN, secret_hash};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::metrics::Refused;
-use crate::base::lifecycle::clock::wall_clock;
+use crate::base::lifecycle::clock::{wall_clock, wall_clock_us};
 use crate::ingress::quicpipe::TokenKeys;
 
 /// A token that is valid for longer counts as valid for this long.
 const TOKEN_LIFE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// Timers do not follow the wall clock, so an expiry is checked at least this often.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The port on which a connection arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +77,7 @@ impl Policy {
             (Grant::Anonymous(_) | Grant::Token(_), _) => Ok(()),
             (Grant::Invitation(hash), Invitations::Enabled(valid)) if valid.contains_key(&hash) => Ok(()),
             (Grant::Invitation(_), Invitations::Unknown) => Err(Refused::Ending),
+            (Grant::Invitation(_), Invitations::Disabled) => Err(Refused::Disabled),
             (Grant::Invitation(_), _) => Err(Refused::Credential),
         }
     }
@@ -97,19 +101,28 @@ impl Access {
         self.0.send_modify(|policy| (policy.settings, policy.allow) = (settings, allow));
     }
 
-    /// Applies the fleet's tunnel settings whenever they change. Never returns.
+    /// Applies the fleet's tunnel settings whenever they change or an invitation expires. Never returns.
     pub(super) async fn follow(&self, mut tunnels: TunnelWatch) {
+        let mut settings = None;
         loop {
             // While a node reloads the fleet's state, the last known settings stay in force.
-            if let Some(settings) = tunnels.current() {
-                self.set_tunnels(settings);
+            settings = tunnels.current().or(settings);
+            let (now_us, mut next_expiry) = (wall_clock_us(), None);
+            if let Some(settings) = &mut settings {
+                settings.invitations.retain(|_, invited| invited.expires_at_us.is_none_or(|at| at > now_us));
+                next_expiry = settings.invitations.values().filter_map(|invited| invited.expires_at_us).min();
+                self.set_tunnels(settings.clone());
             }
-            tunnels.changed().await;
+            let left = next_expiry.map_or(Duration::MAX, |at| Duration::from_micros(at - now_us));
+            tokio::select! {
+                () = tunnels.changed() => {}
+                () = sleep(left.min(EXPIRY_CHECK_INTERVAL)) => {}
+            }
         }
     }
 
     pub(super) fn set_tunnels(&self, TunnelSettings { enabled, invitations }: TunnelSettings) {
-        let by_hash = invitations.into_iter().map(|(name, hash)| (hash, name));
+        let by_hash = invitations.into_iter().map(|(name, invited)| (invited.hash, name));
         let new = if enabled { Invitations::Enabled(by_hash.collect()) } else { Invitations::Disabled };
         self.0.send_if_modified(|policy| std::mem::replace(&mut policy.invitations, new) != policy.invitations);
     }
@@ -151,28 +164,32 @@ impl Access {
         policy.check(target, grant).map(|()| grant)
     }
 
-    /// The network and the user that the traffic of a registration counts for.
-    pub(super) fn holder(&self, grant: Grant, credential: Option<&[u8]>) -> (String, String) {
-        let policy = self.0.borrow();
-        let holder = match (grant, &policy.invitations) {
-            (Grant::Invitation(hash), Invitations::Enabled(names)) => {
-                names.get(&hash).map(|name| invitation_holder(name)).map(|(network, user)| (network.to_owned(), user.to_owned()))
-            }
-            (Grant::Token(_), _) => {
-                let token = credential.and_then(|token| str::from_utf8(token).ok());
-                policy.settings.tokens.as_ref().zip(token).and_then(|(keys, token)| keys.holder(token))
-            }
+    /// The name of the invitation behind `grant`.
+    pub(super) fn invitation(&self, grant: Grant) -> Option<String> {
+        match (grant, &self.0.borrow().invitations) {
+            (Grant::Invitation(hash), Invitations::Enabled(names)) => names.get(&hash).cloned(),
             _ => None,
-        };
-        holder.unwrap_or_else(|| (DEFAULT_NETWORK.to_owned(), String::new()))
+        }
     }
 
-    /// Waits until `grant` is no longer valid.
-    pub(super) async fn withdrawn(&self, target: &CertDigest, grant: Grant) {
+    /// The network and the user that the traffic of a registration counts for.
+    pub(super) fn holder(&self, grant: Grant, credential: Option<&[u8]>) -> (String, String) {
+        let token = credential.filter(|_| matches!(grant, Grant::Token(_))).and_then(|token| str::from_utf8(token).ok());
+        token.and_then(|token| self.0.borrow().settings.tokens.as_ref()?.holder(token)).unwrap_or_else(|| {
+            let name = self.invitation(grant).unwrap_or_default();
+            let (network, user) = invitation_holder(&name);
+            (network.to_owned(), user.to_owned())
+        })
+    }
+
+    /// Waits until `grant` is no longer valid, and returns why.
+    pub(super) async fn withdrawn(&self, target: &CertDigest, grant: Grant) -> Refused {
+        let mut why = Refused::Credential;
         match grant {
             Grant::Token(expiry) => sleep_until(expiry).await,
-            _ => self.until(|policy| policy.check(target, grant).is_err()).await,
+            _ => self.until(|policy| policy.check(target, grant).map_err(|refused| why = refused).is_err()).await,
         }
+        why
     }
 
     async fn until(&self, condition: impl FnMut(&Policy) -> bool) {
@@ -232,7 +249,8 @@ mod tests {
     #[tokio::test]
     async fn an_invitation_is_valid_until_it_is_revoked_or_tunnels_are_disabled() {
         let (target, secret) = (CertDigest::of(b"target"), [7; SECRET_LEN]);
-        let invited = TunnelSettings { enabled: true, invitations: [("ann".to_owned(), secret_hash(&secret))].into() };
+        let stored = causeway_control::Invited { hash: secret_hash(&secret), ..Default::default() };
+        let invited = TunnelSettings { enabled: true, invitations: [("ann".to_owned(), stored)].into() };
         for withdrawn in
             [TunnelSettings { enabled: false, ..invited.clone() }, TunnelSettings { enabled: true, invitations: [].into() }]
         {
@@ -242,9 +260,10 @@ mod tests {
             assert_eq!(access.grant(&target, Some(&[8; SECRET_LEN]), Port::Derp), Err(Refused::Credential));
             let grant = access.grant(&target, Some(&secret), Port::Derp).expect("invited, though not in tx3.allow");
             assert!(access.withdrawn(&target, grant).now_or_never().is_none());
+            let why = if withdrawn.enabled { Refused::Credential } else { Refused::Disabled };
             access.set_tunnels(withdrawn);
-            assert!(access.withdrawn(&target, grant).now_or_never().is_some());
-            assert_eq!(access.grant(&target, Some(&secret), Port::Derp), Err(Refused::Credential));
+            assert_eq!(access.withdrawn(&target, grant).now_or_never(), Some(why));
+            assert_eq!(access.grant(&target, Some(&secret), Port::Derp), Err(why));
         }
     }
 }

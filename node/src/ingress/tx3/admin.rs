@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use causeway_client::tx3::CertDigest;
+use causeway_rpc::wire::tunnels::ActiveTunnel;
 
 use super::relay::Relay;
 
@@ -15,6 +16,10 @@ impl Tx3Admin {
     #[must_use]
     pub fn pinned_digest(&self) -> Option<CertDigest> {
         *self.0.pinned.lock()
+    }
+
+    pub(crate) fn active_tunnels(&self) -> Vec<ActiveTunnel> {
+        self.0.active_tunnels()
     }
 
     /// Closes a target's registration and streams on this node. Returns whether it was registered.

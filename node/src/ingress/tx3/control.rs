@@ -4,9 +4,10 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
-use causeway_proto::tx3::control::{ALL_CLEAR, REFUSED};
-use causeway_proto::tx3::{ControlDecoder, Dialect, Notice, Record, RefusalCode};
+use causeway_proto::tx3::control::{ALL_CLEAR, REFUSED, encode_relays};
+use causeway_proto::tx3::{ControlDecoder, Dialect, Notice, Place, Record, RefusalCode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::server::TlsStream;
 
@@ -49,7 +50,7 @@ impl ControlEnd {
             Self::Io => "io",
             Self::Farewell(Farewell::Replaced) => "replaced",
             Self::Farewell(Farewell::NotAllowed) => "not_allowed",
-            Self::Farewell(Farewell::Revoked) => "revoked",
+            Self::Farewell(Farewell::Revoked | Farewell::Disabled) => "revoked",
             Self::Farewell(Farewell::Kicked) => "kicked",
             Self::Farewell(Farewell::GoAway(_)) => "go_away",
         }
@@ -74,16 +75,19 @@ pub(super) struct Control {
     decoder: ControlDecoder,
     input: BytesMut,
     output: BytesMut,
+    /// The fleet's DERP ports, if the target may learn them.
+    relays: Option<watch::Receiver<Vec<Place>>>,
 }
 
 impl Control {
-    pub(super) fn new(tls: Box<TlsStream<Transport>>, dialect: Dialect) -> Self {
-        Self { tls, dialect, decoder: ControlDecoder::new(dialect), input: BytesMut::new(), output: BytesMut::new() }
+    pub(super) fn new(tls: Box<TlsStream<Transport>>, dialect: Dialect, relays: Option<watch::Receiver<Vec<Place>>>) -> Self {
+        Self { tls, dialect, decoder: ControlDecoder::new(dialect), input: BytesMut::new(), output: BytesMut::new(), relays }
     }
 
-    /// Gives the all-clear, tells of those who wait already, and then of whoever comes.
+    /// Sends the all-clear and the `missed` notices, and then serves the stream until it ends.
     pub(super) async fn run(mut self, missed: Vec<Notice>, mailbox: MailboxReceiver) -> ControlEnd {
         self.output.put_u8(ALL_CLEAR);
+        self.queue_relays();
         missed.into_iter().for_each(|notice| self.say(&Record::Notice(notice)));
         match self.keep(&mailbox).await {
             Ok(farewell) => {
@@ -116,6 +120,7 @@ impl Control {
                         next = mailbox.try_next();
                     }
                 }
+                Some(()) = async { self.relays.as_mut()?.changed().await.ok() } => self.queue_relays(),
                 read = self.tls.read_buf(&mut self.input) => {
                     match read {
                         Ok(0) => return Err(ControlEnd::Closed),
@@ -149,6 +154,12 @@ impl Control {
             }
         }
         Ok(())
+    }
+
+    fn queue_relays(&mut self) {
+        if let Some(relays) = &mut self.relays {
+            encode_relays(&relays.borrow_and_update(), &mut self.output);
+        }
     }
 
     fn say(&mut self, record: &Record) {

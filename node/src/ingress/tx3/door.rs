@@ -4,17 +4,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use causeway_client::tx3::{Address, Identity, Place, Stack};
+use causeway_control::NodeSet;
 use causeway_proto::checks::Code;
 use causeway_proto::presence::KeySpace;
 use causeway_proto::tunnel::TX3_PATH;
 use causeway_proto::tx3::AddressError;
-use futures::future::{BoxFuture, join};
+use causeway_rpc::relays::derp_ports;
+use futures::future::{BoxFuture, join3};
+use tokio::sync::watch;
 
 use super::NAME;
 use super::access::{AccessSettings, Port};
 use super::admin::Tx3Admin;
 use super::config::Tx3;
-use super::fleet::{HANDOVER, LEGACY_HANDOVER, only_port_by};
+use super::fleet::{CLAIM, HANDOVER, LEGACY_HANDOVER, only_port_by};
 use super::identities::{Identities, Missing};
 use super::relay::{Relay, RelayParts};
 use super::served::Served;
@@ -104,8 +107,11 @@ impl Door for Tx3Door {
         let identities = Identities { relay: Arc::clone(&relay), own, own_file: section.identity_file, fleet, missing, publish };
         identities.serve(&[]);
         let (cancel, followed, tunnels) = (node.tasks.cancel.clone(), Arc::clone(&relay), node.tunnels.clone());
+        let nodes = node.nodes.clone();
         node.tasks.spawn_on(&node.control, async move {
-            cancel.run_until_cancelled(join(identities.keep(), followed.access.follow(tunnels))).await;
+            cancel
+                .run_until_cancelled(join3(identities.keep(), followed.access.follow(tunnels), follow_nodes(&followed, nodes)))
+                .await;
         });
         if let Some(listener) = listener {
             listen(listener, &relay, node);
@@ -123,6 +129,9 @@ fn attach(relay: &Arc<Relay>, node: &mut NodeContext) -> anyhow::Result<()> {
     let taker = Arc::clone(relay);
     node.protocols.add_streams(LEGACY_HANDOVER, move |stream, peer| taker.take_legacy_call(stream, peer.node_id))?;
     node.streams.tolerate_pauses(LEGACY_HANDOVER);
+    let taker = Arc::clone(relay);
+    node.protocols.add_streams(CLAIM, move |stream, _| taker.take_claim(stream))?;
+    node.streams.tolerate_pauses(CLAIM);
     if let Some(derp) = node.handles.get::<Arc<Frontend>>() {
         derp.mount(TX3_PATH, Arc::<Relay>::downgrade(relay));
     }
@@ -133,6 +142,15 @@ fn attach(relay: &Arc<Relay>, node: &mut NodeContext) -> anyhow::Result<()> {
     });
     node.tasks.spawn_on(&node.control, Arc::clone(relay).keep_time());
     Ok(())
+}
+
+/// Keeps the DERP ports that invited targets learn current.
+async fn follow_nodes(relay: &Relay, mut nodes: watch::Receiver<Arc<NodeSet>>) {
+    nodes.mark_changed();
+    while nodes.changed().await.is_ok() {
+        let ports = derp_ports(nodes.borrow().iter().map(|node| &node.record));
+        relay.derp_ports.send_if_modified(|known| std::mem::replace(known, ports) != *known);
+    }
 }
 
 fn listen(listener: Listener, relay: &Arc<Relay>, node: &NodeContext) {

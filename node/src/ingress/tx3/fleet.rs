@@ -5,8 +5,9 @@ use std::io;
 use causeway_control::{Alpn, PeerStream, Status};
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::{ClaimKey, Rank};
-use causeway_proto::tx3::CertDigest;
 use causeway_proto::tx3::mesh::{Answer, CALL_LEN, Call};
+use causeway_proto::tx3::opening::OPENING_LEN;
+use causeway_proto::tx3::{CertDigest, Token};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::NAME;
@@ -19,6 +20,9 @@ pub(super) const HANDOVER: Alpn = Alpn("causeway-tx3-call/1");
 
 /// The same without the port. Releases before 0.3.0 speak only this.
 pub(super) const LEGACY_HANDOVER: Alpn = Alpn("causeway-tx3/1");
+
+/// The mesh protocol that forwards a target's connection to the node of its token: the token, and 1 if the stream is resumable.
+pub(super) const CLAIM: Alpn = Alpn("causeway-tx3-claim/1");
 
 const PORT_LISTENER: u8 = 0;
 const PORT_DERP: u8 = 1;
@@ -107,6 +111,20 @@ pub(super) async fn read_call(stream: &mut PeerStream, legacy_port: Option<Port>
         None => Port::Derp,
     };
     Some((Call::from_bytes(&call)?, port))
+}
+
+/// Opens a stream to the initiator that waits for `token` at `node`.
+pub(super) async fn forward_claim(fleet: &Fleet, node: NodeId, token: &Token, is_resumable: bool) -> Option<PeerStream> {
+    let mut stream = fleet.streams.open(node, CLAIM).await.ok()?;
+    stream.write_all(&[&token.expose_bytes()[..], &[is_resumable.into()]].concat()).await.ok()?;
+    stream.flush().await.ok().map(|()| stream)
+}
+
+/// Reads what [`forward_claim`] sends.
+pub(super) async fn read_claim(stream: &mut PeerStream) -> io::Result<(Token, bool)> {
+    let mut token = [0; OPENING_LEN];
+    stream.read_exact(&mut token).await?;
+    Ok((Token::from_bytes(token), stream.read_u8().await? != 0))
 }
 
 /// Answers a node that forwards an initiator.

@@ -20,6 +20,8 @@ pub(super) enum Farewell {
     NotAllowed,
     /// Its invitation or token is no longer valid.
     Revoked,
+    /// Tunnels are disabled.
+    Disabled,
     /// An operator sent the target away.
     Kicked,
     /// The relay ends; streams may go on for so long.
@@ -32,6 +34,7 @@ impl Farewell {
             Self::Replaced => Record::Refused(RefusalCode::REPLACED),
             Self::NotAllowed => Record::Refused(RefusalCode::NOT_ALLOWED),
             Self::Revoked => Record::Refused(RefusalCode::CREDENTIAL_REJECTED),
+            Self::Disabled => Record::Refused(RefusalCode::DISABLED),
             Self::Kicked => Record::GoAway { grace_ms: 0, reason: "an operator disconnected this target".to_owned() },
             Self::GoAway(grace) => Record::GoAway {
                 grace_ms: u32::try_from(grace.as_millis()).unwrap_or(u32::MAX),

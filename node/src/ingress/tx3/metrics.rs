@@ -33,6 +33,8 @@ pub(super) enum Refused {
     Credential,
     /// The target has none, and needs one.
     NoCredential,
+    /// The target has an invitation, but tunnels are disabled.
+    Disabled,
     /// The initiator is on the DERP port, and the target registered on `tx3.listen` or may have.
     PrivateTarget,
     /// The target's network has as many connections as it may.
@@ -65,7 +67,7 @@ impl Refused {
             Self::TlsFailed => "tls_failed",
             Self::TlsTimeout => "tls_timeout",
             Self::NotAllowed => "not_allowed",
-            Self::Credential => "credential",
+            Self::Credential | Self::Disabled => "credential",
             Self::NoCredential => "no_credential",
             Self::PrivateTarget => "private_target",
             Self::Rule(Refusal::Targets) => "targets",

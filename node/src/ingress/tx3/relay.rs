@@ -10,9 +10,10 @@ use arc_swap::ArcSwap;
 use causeway_control::PeerStream;
 use causeway_proto::id::NodeId;
 use causeway_proto::tx3::mesh::{Answer, Call};
-use causeway_proto::tx3::{CertDigest, Dialect, Notice, Token};
+use causeway_proto::tx3::{CertDigest, Dialect, Notice, Place, Token};
+use causeway_rpc::wire::tunnels::ActiveTunnel;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -77,6 +78,7 @@ struct Target {
     /// Where it registered.
     port: Port,
     meter: Arc<Meter>,
+    since_us: u64,
 }
 
 /// A caller that waits. He is not read from: what he has sent stays in the kernel.
@@ -95,14 +97,12 @@ impl Caller {
         }
     }
 
-    /// Joins him with his target, until that is over.
-    async fn join(self, target: Connection, flow: &Flow) -> Parted {
-        // The permits are held until the stream has ended.
-        let Connection { io: target, permit: _permit, .. } = target;
+    /// Splices it to its target until the stream ends.
+    async fn join(self, target: Leg, flow: &Flow) -> Parted {
         match self {
-            Self::Here(Connection { io, permit: _permit, .. }) => splice(target.into(), io.into(), flow).await,
+            Self::Here(Connection { io, permit: _permit, .. }) => splice(target, io.into(), flow).await,
             Self::Elsewhere(mut stream, _) => match answer(&mut stream, Answer::Joined).await {
-                Ok(()) => splice(target.into(), Leg::Layered(stream), flow).await,
+                Ok(()) => splice(target, Leg::Layered(stream), flow).await,
                 Err(_) => Parted::Io,
             },
         }
@@ -132,6 +132,8 @@ pub(super) struct Relay {
     /// The certificate that invitations pin.
     pub(super) pinned: Mutex<Option<CertDigest>>,
     pub(super) access: Access,
+    /// The fleet's DERP ports, which invited targets learn.
+    pub(super) derp_ports: watch::Sender<Vec<Place>>,
     acceptor: Arc<Acceptor>,
     rules: Mutex<Rules<Target, Caller>>,
     live: ArcSwap<Live>,
@@ -167,8 +169,9 @@ impl Relay {
             ephemeral,
             pinned: Mutex::default(),
             access: Access::new(access, live.allow.clone()),
+            derp_ports: watch::Sender::default(),
             acceptor: Arc::new(acceptor),
-            rules: Mutex::new(Rules::new(live.limits)),
+            rules: Mutex::new(Rules::new(fleet.view.own(), live.limits)),
             live: ArcSwap::from_pointee(live),
             called: Notify::new(),
             metrics: Tx3Metrics::default(),
@@ -208,6 +211,15 @@ impl Relay {
     /// Ends a target's registration and its streams. Whether it was registered.
     pub(super) fn kick(&self, target: &CertDigest) -> bool {
         self.rules.lock().kick(target).inspect(|target| target.mailbox.close(Farewell::Kicked)).is_some()
+    }
+
+    /// The targets that are registered here with an invitation. The caller fills in the node's name.
+    pub(super) fn active_tunnels(&self) -> Vec<ActiveTunnel> {
+        let describe = |(digest, target): (&CertDigest, &Target)| {
+            let invitation = self.access.invitation(target.grant)?;
+            Some(ActiveTunnel { invitation, digest: digest.to_string(), node: String::new(), registered_us: target.since_us })
+        };
+        self.rules.lock().registered().filter_map(describe).collect()
     }
 
     /// Lets a caller wait for his target where that is: here, or at another node.
@@ -288,9 +300,8 @@ impl Relay {
         if deaf.is_some() { Err(Refused::Deaf) } else { Ok(()) }
     }
 
-    /// Joins a target with the caller it has come for.
-    fn join(self: &Arc<Self>, token: &Token, mut target: Connection) -> Result<(), Refused> {
-        target.permit.authenticate().map_err(Refused::Limit)?;
+    /// Splices a target to the initiator that waits for `token`. A connection through another node has its `permit` there.
+    fn join(self: &Arc<Self>, token: &Token, target: Leg, is_resumable: bool, permit: Option<Permit>) -> Result<(), Refused> {
         let mut rules = self.rules.lock();
         let claimed = rules.claim(token, Instant::now().into_std());
         let registered = claimed.as_ref().ok().and_then(|claimed| rules.told(&claimed.target));
@@ -315,9 +326,9 @@ impl Relay {
             meter: Some(meter),
             egress: None,
         };
-        let ((drained, counted), kicked, caller) = (self.drain_handles(&target), claimed.cut, claimed.caller);
+        let ((drained, counted), kicked, caller) = (self.drain_handles(is_resumable), claimed.cut, claimed.caller);
         self.tasks.spawn_on(&self.acceptor.packet, async move {
-            let _until_over = counted;
+            let _until_over = (counted, permit);
             let withdrawn = async {
                 joined.relay.access.withdrawn(&joined.target, grant).await;
                 sleep(WITHDRAWAL_GRACE).await;
@@ -334,9 +345,9 @@ impl Relay {
         Ok(())
     }
 
-    /// Passes bytes on between a caller here and the node that has his target: there they are counted, and keep their pace.
-    fn pass_on(&self, stream: PeerStream, caller: Connection) {
-        let ((drained, counted), Connection { io, permit, .. }) = (self.drain_handles(&caller), caller);
+    /// Forwards between a client and the target's node, which counts and limits the bytes.
+    fn pass_on(&self, stream: PeerStream, Connection { io, permit, is_resumable, .. }: Connection) {
+        let (drained, counted) = self.drain_handles(is_resumable);
         let flow = Flow { egress: Some(Arc::clone(self.networks.egress())), ..Flow::default() };
         self.tasks.spawn_on(&self.acceptor.packet, async move {
             let _until_over = (counted, permit);
@@ -344,10 +355,10 @@ impl Relay {
         });
     }
 
-    /// Returns what cuts the stream of `connection` during a drain, and what makes the drain wait for it.
-    fn drain_handles(&self, connection: &Connection) -> (CancellationToken, TaskTrackerToken) {
+    /// Returns what cuts a stream during a drain, and what makes the drain wait for it.
+    fn drain_handles(&self, is_resumable: bool) -> (CancellationToken, TaskTrackerToken) {
         let cuts = self.cuts.load();
-        (if connection.is_resumable { &cuts.resumable } else { &cuts.all }.clone(), self.splices.token())
+        (if is_resumable { &cuts.resumable } else { &cuts.all }.clone(), self.splices.token())
     }
 
     /// Closes callers whose target does not come. One task for all of them.

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
+use causeway_proto::id::NodeId;
 use causeway_proto::tx3::opening::OPENING_LEN;
 use causeway_proto::tx3::{CertDigest, Notice, Opening, Token};
 use tokio_util::sync::CancellationToken;
@@ -97,6 +98,7 @@ struct Waiting<C> {
 
 #[derive(Debug)]
 pub(super) struct Rules<T, C> {
+    node: NodeId,
     limits: Limits,
     last_generation: u64,
     registered: usize,
@@ -107,8 +109,9 @@ pub(super) struct Rules<T, C> {
 }
 
 impl<T, C> Rules<T, C> {
-    pub(super) fn new(limits: Limits) -> Self {
+    pub(super) fn new(node: NodeId, limits: Limits) -> Self {
         Self {
+            node,
             limits,
             last_generation: 0,
             registered: 0,
@@ -221,7 +224,7 @@ impl<T, C> Rules<T, C> {
                 return Err(Refusal::WaitingOfSource);
             }
         }
-        let token = Token::generate();
+        let token = token_of(self.node);
         target.waiting.insert(token.clone());
         self.deadlines.insert((until, token.clone()));
         self.waiting.insert(token.clone(), Waiting { target: digest, source, origin, until, caller });
@@ -287,6 +290,18 @@ impl<T, C> Rules<T, C> {
             self.targets.remove(digest);
         }
     }
+}
+
+/// A token begins with its node's ID, because a load balancer may take the target's connection to another node.
+fn token_of(node: NodeId) -> Token {
+    let mut bytes = *Token::generate().expose_bytes();
+    bytes[..size_of::<u64>()].copy_from_slice(&node.0.to_be_bytes());
+    Token::from_bytes(bytes)
+}
+
+/// The node that has issued `opening`, if that is a token.
+pub(super) fn issuer(opening: &[u8; OPENING_LEN]) -> NodeId {
+    NodeId(u64::from_be_bytes(std::array::from_fn(|at| opening[at])))
 }
 
 #[cfg(test)]

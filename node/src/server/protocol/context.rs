@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use causeway_control::presence::{OwnerLog, PresenceView};
-use causeway_control::{Published, Secrets, Status, TunnelWatch};
+use causeway_control::{NodeSet, Published, Secrets, Status, TunnelWatch};
 use causeway_proto::key::NodePrivate;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -84,6 +84,8 @@ pub struct NodeContext {
     pub tunnels: TunnelWatch,
     /// The fleet's nodes, as this node sees them.
     pub(crate) status: Status,
+    /// Their records, as they change.
+    pub(crate) nodes: watch::Receiver<Arc<NodeSet>>,
     /// The DERP clients here.
     pub clients: Arc<Registry>,
     /// Where packets go.

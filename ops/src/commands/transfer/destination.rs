@@ -1,25 +1,25 @@
 //! Where a transfer goes: files that appear only when they are complete, or a pipe. It keeps its progress across connections.
 
-use std::collections::HashSet;
 use std::fs::OpenOptions;
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 
+use causeway_proto::transfer::Offer;
 use causeway_proto::transfer::manifest::Manifest;
-use causeway_proto::transfer::{Offer, file_name};
 use sha2::{Digest, Sha256};
 
-use super::staging::{SUFFIX, Staging, check_free};
-use super::{Hash, STDIO, file_failure};
+use super::hash::{Hash, Hasher};
+use super::notice::Stored;
+use super::placement::{Target, check_free};
+use super::progress::{Progress, show_offer};
+use super::staging::Staging;
+use super::wire::{Stopped, Wire};
+use super::{STDIO, and_more, file_failure};
 use crate::failure::Failure;
 
-/// A complete transfer.
-#[derive(Clone, Debug)]
-pub(super) struct Received {
-    /// Where it is, for people.
-    pub(super) name: String,
-    pub(super) hash: Hash,
-}
+/// A complete transfer, after where it is. Set even if the sender has not heard so.
+pub(super) type Received = Arc<OnceLock<(String, Stored)>>;
 
 pub(super) struct Destination {
     to: Option<PathBuf>,
@@ -27,7 +27,7 @@ pub(super) struct Destination {
     /// Identifies the code in the name of a partial download of release 0.1.0.
     code_tag: Option<String>,
     content: Option<Incoming>,
-    received: Option<Received>,
+    pub(super) received: Received,
 }
 
 /// The content that has arrived so far.
@@ -36,8 +36,9 @@ pub(super) struct Incoming {
     id: Hash,
     name: String,
     sink: Sink,
+    is_stream: bool,
     len: u64,
-    hash: Sha256,
+    hash: Hasher,
 }
 
 enum Sink {
@@ -49,7 +50,7 @@ enum Sink {
 impl Destination {
     /// Fails early if `to` cannot be used.
     pub(super) fn new(to: Option<PathBuf>, overwrite: bool) -> Result<Self, Failure> {
-        let destination = Self { to, overwrite, code_tag: None, content: None, received: None };
+        let destination = Self { to, overwrite, code_tag: None, content: None, received: Received::default() };
         if let Some(path) = destination.to.as_ref().filter(|path| !path.is_dir() && !destination.is_pipe()) {
             if path.as_os_str().as_encoded_bytes().ends_with(b"/") {
                 return Err(Failure::NotFound(format!("--to {}: no such directory", path.display())));
@@ -69,79 +70,83 @@ impl Destination {
         self.to.as_ref().is_some_and(|to| to.as_os_str() == STDIO || to.metadata().is_ok_and(|metadata| is_stream(&metadata)))
     }
 
-    /// Set once the transfer is complete, even if the sender has not heard so.
-    pub(super) fn received(&self) -> Option<Received> {
-        self.received.clone()
-    }
-
-    /// Continues with what an earlier connection or process has left of the same manifest, or begins.
-    pub(super) fn open(&mut self, offer: &Offer, manifest: Manifest) -> Result<&mut Incoming, Failure> {
+    /// Continues with what an earlier connection or process has left, or begins.
+    pub(super) fn open(
+        &mut self,
+        offer: &Offer,
+        manifest: Manifest,
+        wire: &Wire,
+        progress: &Progress,
+    ) -> Result<&mut Incoming, Stopped> {
         let mut id = Sha256::new();
-        serde_json::to_writer(&mut id, manifest.entries()).map_err(anyhow::Error::new)?;
+        serde_json::to_writer(&mut id, manifest.entries()).map_err(|error| Failure::Failed(error.into()))?;
         let id = id.finalize().into();
         let content = match self.content.take() {
+            Some(Incoming { sink: Sink::Files(staging), .. }) if !staging.lock.reacquire() => return Err(taken_over().into()),
             Some(content) if content.id == id => content,
-            Some(_) => return Err(Failure::Failed(anyhow::anyhow!("the sender now offers other files than before"))),
-            None => self.begin(offer, manifest, id)?,
+            Some(_) => return Err(Failure::Failed(anyhow::anyhow!("the sender now offers other files than before")).into()),
+            None => {
+                show_offer(offer, &manifest);
+                self.begin(offer, manifest, id, wire, progress)?
+            }
         };
         Ok(self.content.insert(content))
     }
 
-    fn begin(&self, offer: &Offer, manifest: Manifest, id: Hash) -> Result<Incoming, Failure> {
-        let (mut len, mut hash) = (0, Sha256::new());
+    fn begin(&self, offer: &Offer, manifest: Manifest, id: Hash, wire: &Wire, progress: &Progress) -> Result<Incoming, Stopped> {
+        let incoming = |name, sink| Incoming { id, name, sink, is_stream: offer.is_stream, len: 0, hash: Hasher::default() };
         if let Some(pipe) = self.to.as_ref().filter(|_| self.is_pipe()) {
             if offer.entries.is_some() {
-                let to = pipe.display();
-                return Err(Failure::Usage(format!(
-                    "--to {to} takes a single file, but the sender offers more: name a directory"
-                )));
+                let why = format!("--to {} takes a single file, but the sender offers more: name a directory", pipe.display());
+                return Err(Failure::Usage(why).into());
             }
             let name = if pipe.as_os_str() == STDIO { "standard output".to_owned() } else { pipe.display().to_string() };
-            return Ok(Incoming { id, name, sink: Sink::Pipe(open_pipe(pipe)?), len, hash });
+            progress.set_activity("waiting for a reader of the named pipe");
+            return Ok(incoming(name, Sink::Pipe(open_pipe(pipe)?)));
         }
-        let targets = self.targets(&manifest)?;
-        let name = match targets.as_slice() {
-            [first, rest @ ..] if !rest.is_empty() => format!("{} and {} more", first.display(), rest.len()),
-            targets => targets.iter().map(|target| target.display().to_string()).collect(),
+        let target = match &self.to {
+            Some(path) if !path.is_dir() && manifest.roots().count() == 1 => Target::Path(path.clone()),
+            directory => {
+                let directory = directory.clone().unwrap_or_default();
+                std::fs::create_dir_all(&directory).map_err(|error| file_failure(&directory, error))?;
+                Target::Directory(directory)
+            }
         };
-        let legacy = self.code_tag.as_ref().zip(targets.first()).filter(|_| offer.entries.is_none());
-        let legacy = legacy.map(|(tag, target)| target.with_added_extension(format!("{tag}.part")));
-        let mut staging = Staging::open(manifest, targets, &id)?;
-        staging.read_kept(&mut len, &mut hash)?;
-        staging.check_space(offer.bytes.saturating_sub(len), len == 0)?;
-        let mut incoming = Incoming { id, name, sink: Sink::Files(Box::new(staging)), len, hash };
-        if let Some(path) = legacy {
-            incoming.adopt(&path, offer.bytes)?;
+        let staging = Staging::open(manifest, target, self.overwrite, wire, progress)?.check_space(offer.bytes)?;
+        progress.report(&staging.notices);
+        let targets = staging.targets();
+        let mut incoming = incoming(and_more(&targets), Sink::Files(Box::new(staging)));
+        progress.set_activity("reading what has already arrived");
+        while incoming.keep(wire)? > 0 {}
+        if let Some((tag, target)) = self.code_tag.as_ref().zip(targets.first()).filter(|_| offer.entries.is_none()) {
+            incoming.adopt(&target.with_added_extension(format!("{tag}.part")), offer.bytes)?;
         }
         Ok(incoming)
     }
 
-    /// The final path of each root of `manifest`.
-    fn targets(&self, manifest: &Manifest) -> Result<Vec<PathBuf>, Failure> {
-        let targets: Vec<PathBuf> = match &self.to {
-            Some(path) if !path.is_dir() && manifest.roots().count() == 1 => vec![path.clone()],
-            directory => {
-                let directory = directory.clone().unwrap_or_default();
-                std::fs::create_dir_all(&directory).map_err(|error| file_failure(&directory, error))?;
-                manifest.roots().map(|root| directory.join(root_name(&root.path))).collect()
-            }
-        };
-        let mut seen = HashSet::new();
-        for target in &targets {
-            check_free(target, self.overwrite)?;
-            if !seen.insert(target) {
-                return Err(file_failure(target, "two of the sender's files would get this name"));
-            }
+    /// Lets another receiver take over while this one has no connection. Fails once one has.
+    pub(super) fn release(&self) -> Result<(), Failure> {
+        match &self.content {
+            Some(Incoming { sink: Sink::Files(staging), .. }) if !staging.lock.release() => Err(taken_over()),
+            _ => Ok(()),
         }
-        Ok(targets)
     }
 
-    /// Puts the content in its place if it has the sender's hash, and discards it otherwise.
-    pub(super) fn complete(&mut self, expected: Hash) -> Result<Received, Failure> {
+    /// Removes the part of a stream whose sender has ended, because nothing can resume it.
+    pub(super) fn abandon(&mut self) {
+        if let Some(Incoming { sink: Sink::Files(staging), is_stream: true, .. }) = self.content.take()
+            && staging.lock.reacquire()
+        {
+            staging.discard();
+        }
+    }
+
+    /// Puts the content in its place if it has the hash of what was `sent`, and discards it otherwise.
+    pub(super) fn complete(&mut self, mut sent: Stored) -> Result<&Stored, Failure> {
         let content = self.content.as_mut().ok_or_else(|| anyhow::anyhow!("no transfer has begun"))?;
-        let is_intact = content.hash() == expected;
+        let is_intact = content.hash() == sent.hash;
         match std::mem::replace(&mut content.sink, Sink::Complete) {
-            Sink::Files(staging) if is_intact => staging.commit(self.overwrite)?,
+            Sink::Files(staging) if is_intact => sent.notices.append(&mut staging.commit()?),
             Sink::Files(staging) => staging.discard(),
             Sink::Pipe(_) | Sink::Complete => {}
         }
@@ -150,8 +155,12 @@ impl Destination {
                 "checksum mismatch: the file may have changed during the transfer; the received copy was deleted, so try again";
             return Err(Failure::Failed(anyhow::anyhow!(why)));
         }
-        Ok(self.received.insert(Received { name: content.name.clone(), hash: expected }).clone())
+        Ok(&self.received.get_or_init(|| (content.name.clone(), sent)).1)
     }
+}
+
+fn taken_over() -> Failure {
+    Failure::Failed(anyhow::anyhow!("the partial download was taken over by another `causeway receive`, or removed"))
 }
 
 impl Incoming {
@@ -160,7 +169,7 @@ impl Incoming {
     }
 
     pub(super) fn hash(&self) -> Hash {
-        self.hash.clone().finalize().into()
+        self.hash.hash()
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
@@ -194,20 +203,35 @@ impl Incoming {
         std::fs::remove_file(path).map_err(failed)
     }
 
-    /// Discards what has arrived, because it is not the start of what the sender has.
+    /// Starts again at offset 0, because what has arrived is not the start of what the sender has.
     pub(super) fn restart(&mut self) -> Result<(), Failure> {
-        let Sink::Files(staging) = &mut self.sink else {
-            return Err(file_failure(Path::new(&self.name), "the sender cannot resume, and the output cannot be taken back"));
-        };
-        (self.len, self.hash) = (0, Sha256::new());
-        staging.clear()
+        (self.len, self.hash) = (0, Hasher::default());
+        self.sink.files()?.rewind()
+    }
+
+    /// See [`Staging::kept_files`].
+    pub(super) fn kept_files(&mut self, wire: &Wire) -> Result<Vec<(usize, u64, Hash)>, Stopped> {
+        self.sink.files().map_or(Ok(Vec::new()), |staging| staging.kept_files(wire))
+    }
+
+    /// See [`Staging::keep`].
+    pub(super) fn keep(&mut self, wire: &Wire) -> Result<u64, Stopped> {
+        self.sink.files()?.keep(&mut self.hash, wire).inspect(|len| self.len += len)
+    }
+
+    /// See [`Staging::skip`].
+    pub(super) fn skip(&mut self, why: &str) -> Result<u64, Failure> {
+        self.sink.files()?.skip(why).inspect(|len| self.len += len)
     }
 }
 
-/// A sender must not be able to plant a directory that a later transfer takes for its own staging area.
-fn root_name(name: &str) -> String {
-    let name = file_name(name);
-    if name.to_lowercase().ends_with(SUFFIX) { name + "_" } else { name }
+impl Sink {
+    fn files(&mut self) -> Result<&mut Staging, Failure> {
+        match self {
+            Self::Files(staging) => Ok(staging),
+            _ => Err(Failure::Failed(anyhow::anyhow!("the sender cannot resume, and the output cannot be taken back"))),
+        }
+    }
 }
 
 fn open_pipe(path: &Path) -> Result<Box<dyn Write + Send>, Failure> {

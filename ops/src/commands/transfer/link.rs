@@ -1,35 +1,40 @@
 //! One connection between sender and receiver, over QUIC or TCP: runs the protocol on it, and reports how that ended.
 
+use std::future::pending;
 use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_client::TaskTracker;
 use causeway_client::quicpipe::quinn::{Connection, ConnectionError, RecvStream, SendStream};
-use causeway_client::tunnel::{Frame, FrameReader, FrameWriter, PeerReset};
+use causeway_client::session::{Abort, Session};
+use causeway_client::tunnel::{Channel, PeerReset};
 use causeway_client::tx3::Stream;
-use tokio::io::{ReadHalf, WriteHalf, split};
-use tokio::time::{sleep, timeout};
+use futures::StreamExt;
+use tokio::io::{AsyncRead, join};
+use tokio::time::sleep;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::io::{InspectReader, StreamReader};
+use tokio_util::sync::PollSender;
 
-use super::quic::is_version_1;
-use super::wire::{Queues, Stopped, Wire};
+use super::quic;
+use super::wire::{IncomingWriter, Queues, Stopped, Version, Wire};
 use crate::failure::Failure;
-
-/// Over TCP: the interval of keepalive frames, and how long the peer may be silent.
-const KEEPALIVE: Duration = Duration::from_secs(2);
-const SILENCE_MAX: Duration = Duration::from_secs(10);
-
-/// How long the last message may take to arrive.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Over QUIC: the error code of a failed transfer. The reason phrase says why.
 const GIVEN_UP: u32 = 1;
 /// Packets in flight are acknowledged within this time and two round trips.
 const DRAIN_TIME: Duration = Duration::from_millis(100);
 
+const REFUSED: &str = "a file with that name already exists, or the destination cannot take this transfer";
+
 pub(super) enum Link {
     Quic(Connection, SendStream, RecvStream),
-    Tcp(FrameReader<ReadHalf<Stream>>, FrameWriter<WriteHalf<Stream>>),
+    /// With the number of bytes that have arrived.
+    Tcp(Stream, Arc<AtomicU64>),
 }
 
 /// Why a connection did not complete the transfer.
@@ -57,23 +62,22 @@ impl From<ConnectionError> for Broken {
 
 impl From<io::Error> for Broken {
     fn from(error: io::Error) -> Self {
-        match error.get_ref().and_then(|cause| cause.downcast_ref::<PeerReset>()) {
-            Some(reason) => Self::by_peer(reason),
+        match PeerReset::reason(&error) {
+            Some(reason) => Self::by_peer(&reason),
             None => Self::Lost(format!("connection lost ({error})")),
         }
     }
 }
 
 impl Broken {
-    fn by_peer(reason: &impl std::fmt::Display) -> Self {
+    pub(super) fn by_peer(reason: &impl std::fmt::Display) -> Self {
         Self::ByPeer(format!("the peer closed the connection: {reason}"))
     }
 }
 
 impl Link {
     pub(super) fn tcp(stream: Stream) -> Self {
-        let (from, to) = split(stream);
-        Self::Tcp(FrameReader::new(from), FrameWriter::new(to))
+        Self::Tcp(stream, Arc::default())
     }
 
     /// The name of the transport, as programs see it.
@@ -84,114 +88,107 @@ impl Link {
         }
     }
 
-    /// Runs `protocol` on a blocking thread until it ends, the connection does, or `stop` gives a reason.
+    pub(super) fn quic(&self) -> Option<Connection> {
+        if let Self::Quic(connection, ..) = self { Some(connection.clone()) } else { None }
+    }
+
+    /// Returns a counter that grows whenever the peer sends anything, including keepalives.
+    pub(super) fn activity(&self) -> Box<dyn Fn() -> u64 + Send + Sync> {
+        match self {
+            Self::Quic(connection, ..) => {
+                let connection = connection.clone();
+                Box::new(move || connection.stats().udp_rx.datagrams)
+            }
+            Self::Tcp(_, received) => {
+                let received = Arc::clone(received);
+                Box::new(move || received.load(Ordering::Relaxed))
+            }
+        }
+    }
+
+    /// Runs `protocol` on a blocking thread until it ends, the connection does, or this end aborts the session.
     pub(super) async fn run<T: Send + 'static>(
-        mut self,
+        self,
         tasks: &TaskTracker,
-        stop: impl Future<Output = &'static str>,
+        session: &Session,
         protocol: impl FnOnce(&mut Wire) -> Result<T, Stopped> + Send + 'static,
     ) -> Result<T, Broken> {
-        let (mut wire, queues) = Wire::new(matches!(&self, Self::Quic(connection, ..) if is_version_1(connection)));
-        let thread = tasks.spawn_blocking(move || protocol(&mut wire));
-        let (pumped, outcome) = tokio::select! {
-            ended = async { (self.pump(queues).await, thread.await) } => ended,
-            reason = stop => {
-                self.close(Some(reason)).await;
-                return Err(Broken::Here(Failure::Failed(anyhow::anyhow!(reason))));
+        let (mut wire, Queues { incoming, outgoing }) = Wire::new(match &self {
+            Self::Quic(connection, ..) => quic::version(connection),
+            Self::Tcp(stream, _) => Version::of(stream.service().unwrap_or_default().as_bytes()),
+        });
+        // The thread returns the wire, because dropping that ends the stream, which must not precede an abort.
+        let thread = tasks.spawn_blocking(move || (protocol(&mut wire), wire));
+        let mut outcome = pin!(async {
+            let (outcome, _wire) = thread.await.map_err(|panic| Failure::Failed(panic.into()))?;
+            if let Err(Stopped::Failed(failure)) = &outcome {
+                // A usage error holds advice and paths that are meant for this user.
+                session.abort(Abort::Here(if matches!(failure, Failure::Usage(_)) {
+                    REFUSED.to_owned()
+                } else {
+                    failure.to_string()
+                }));
             }
+            outcome
+        });
+        let input = StreamReader::new(ReceiverStream::new(outgoing).map(|chunk| io::Result::Ok(Bytes::from(chunk))));
+        let mut carried = pin!(self.carry(input, IncomingWriter(PollSender::new(incoming)), session));
+        let (outcome, carried) = tokio::select! {
+            outcome = &mut outcome => (outcome, carried.await),
+            carried = &mut carried => tokio::select! {
+                biased;
+                outcome = outcome => (outcome, carried),
+                // The thread may be blocked on a pipe that nobody reads.
+                _ = session.aborted_here() => (Err(Stopped::Disconnected), carried),
+            },
         };
-        match (outcome.unwrap_or_else(|panic| Err(Failure::Failed(panic.into()).into())), pumped) {
-            (Ok(done), Ok(())) => {
-                self.close(None).await;
-                Ok(done)
-            }
-            (Ok(done), Err(_)) => Ok(done),
-            (Err(Stopped::Failed(failure)), pumped) => {
-                if pumped.is_ok() {
-                    // A usage error holds advice and paths that are meant for this user.
-                    let is_usage = matches!(failure, Failure::Usage(_));
-                    self.close(Some(&if is_usage { REFUSED.to_owned() } else { failure.to_string() })).await;
-                }
-                Err(Broken::Here(failure))
-            }
-            (Err(Stopped::Disconnected), Err(broken)) => Err(broken),
-            (Err(Stopped::Disconnected), Ok(())) => Err(Broken::Lost("the peer ended the stream early".to_owned())),
+        match (outcome, session.failure()) {
+            (Ok(done), _) => Ok(done),
+            (Err(Stopped::Failed(failure)), _) => Err(Broken::Here(failure)),
+            (_, Some(Abort::Here(reason))) => Err(Broken::Here(Failure::Failed(anyhow::anyhow!(reason)))),
+            _ => Err(carried.err().unwrap_or_else(|| Broken::Lost("the peer ended the stream early".to_owned()))),
         }
     }
 
-    /// Moves bytes until the protocol has ended and its output is sent. Input that it no longer takes is discarded.
-    async fn pump(&mut self, Queues { incoming, mut outgoing }: Queues) -> Result<(), Broken> {
+    async fn carry(self, input: impl AsyncRead + Unpin, output: IncomingWriter, session: &Session) -> Result<(), Broken> {
         match self {
-            Self::Quic(connection, send, receive) => {
-                let sending = async {
-                    while let Some(chunk) = outgoing.recv().await {
-                        if send.write_chunk(chunk.into()).await.is_err() {
-                            return Err(connection.closed().await.into());
-                        }
-                    }
-                    Ok(())
-                };
-                let receiving = async {
-                    loop {
-                        match receive.read_chunk(usize::MAX, true).await {
-                            Ok(Some(chunk)) => drop(incoming.send(chunk.bytes).await),
-                            Ok(None) => break drop(incoming),
-                            Err(_) => break,
-                        }
-                    }
-                    connection.closed().await.into()
-                };
-                race(sending, receiving).await
+            Self::Tcp(stream, received) => {
+                let stream = InspectReader::new(stream, |bytes| {
+                    received.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+                });
+                Ok(Channel::Supervised(stream).forward_until(input, output, session.aborted_here()).await?)
             }
-            Self::Tcp(reader, writer) => {
-                let sending = async {
-                    while let Some(chunk) = timeout(KEEPALIVE, outgoing.recv()).await.unwrap_or(Some(Vec::new())) {
-                        if writer.send(Frame::Data(&chunk)).await.is_err() {
-                            // The peer's reason may still be unread.
-                            std::future::pending::<()>().await;
-                        }
+            // QUIC has keepalives and a checked end of its own, and its close overtakes queued data.
+            Self::Quic(connection, mut send, mut receive) => {
+                let forward = async {
+                    if Channel::Plain(join(&mut receive, &mut send)).forward(input, output).await.is_err() {
+                        // The close that follows has the reason.
+                        pending::<()>().await;
                     }
-                    Ok(())
+                    drop(send.stopped().await);
                 };
-                let receiving = async {
-                    loop {
-                        match timeout(SILENCE_MAX, reader.next()).await.unwrap_or_else(|late| Err(late.into())) {
-                            Ok(Frame::Data([])) => {}
-                            Ok(Frame::Data(data)) => drop(incoming.send(Bytes::copy_from_slice(data)).await),
-                            Ok(Frame::End | Frame::Ack) => return io::Error::from(io::ErrorKind::InvalidData).into(),
-                            Err(error) => return error.into(),
-                        }
-                    }
+                let reason = tokio::select! {
+                    biased;
+                    reason = session.aborted_here() => reason,
+                    () = forward => return Ok(()),
+                    closed = connection.closed() => return Err(closed.into()),
                 };
-                race(sending, receiving).await
+                Self::Quic(connection, send, receive).reset(&reason).await;
+                Ok(())
             }
         }
     }
 
-    async fn close(self, failure: Option<&str>) {
-        match (self, failure) {
-            (Self::Quic(_connection, mut send, _receive), None) => {
-                send.finish().ok();
-                drop(timeout(CLOSE_TIMEOUT, send.stopped()).await);
-            }
-            (Self::Quic(connection, mut send, _receive), Some(reason)) => {
+    /// Closes the connection with a reason for the peer.
+    pub(super) async fn reset(self, reason: &str) {
+        match self {
+            Self::Tcp(stream, _) => Channel::Supervised(stream).reset(reason).await,
+            Self::Quic(connection, mut send, _receive) => {
                 // While the congestion window is full, QUIC does not even send the close.
                 send.reset(GIVEN_UP.into()).ok();
                 sleep(connection.rtt() * 2 + DRAIN_TIME).await;
                 connection.close(GIVEN_UP.into(), reason.as_bytes());
             }
-            (Self::Tcp(mut reader, mut writer), failure) => {
-                drop(timeout(CLOSE_TIMEOUT, async { tokio::join!(writer.close(failure), reader.drain()) }).await);
-            }
         }
-    }
-}
-
-const REFUSED: &str = "a file with that name already exists, or the destination cannot take this transfer";
-
-async fn race(sending: impl Future<Output = Result<(), Broken>>, receiving: impl Future<Output = Broken>) -> Result<(), Broken> {
-    tokio::select! {
-        sent = sending => sent,
-        broken = receiving => Err(broken),
     }
 }

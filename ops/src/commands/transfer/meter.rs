@@ -1,170 +1,221 @@
-//! How far a transfer is: a line that changes on a terminal, lines now and then elsewhere, and JSON for programs.
+//! Shows a transfer: a line that changes on a terminal, occasional lines elsewhere, and JSON for programs.
+//!
+//! Once the code is printed, write errors are ignored: the transfer goes on without a reader.
 
+use std::collections::VecDeque;
 use std::io::{self, IsTerminal, Write};
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use causeway_proto::text::printable;
 use causeway_proto::time::whole_ms;
 use causeway_proto::transfer::Offer;
 use serde::Serialize;
+use terminal_size::terminal_size_of;
+use tokio::time::sleep;
 
-use crate::output::{Format, Output, bytes, milliseconds};
+use super::notice::{Notices, Stored};
+use super::progress::{Progress, Report, Snapshot};
+use crate::failure::Failure;
+use crate::output::{Format, Output, byte_rate, bytes, milliseconds, one_line};
 
-/// How often it is said.
+/// The intervals between updates.
 const ON_TERMINAL: Duration = Duration::from_millis(200);
 const FOR_PROGRAMS: Duration = Duration::from_secs(1);
 const ELSEWHERE: Duration = Duration::from_secs(10);
 
-/// What programs are told, a line each. Fields are only ever added.
+/// The rate is the average over this time.
+const RATE_WINDOW: Duration = Duration::from_secs(10);
+/// A transfer that has not moved for this long says why.
+const STALL: Duration = Duration::from_secs(3);
+/// If the terminal does not report its width.
+const WIDTH_DEFAULT: usize = 80;
+
+/// The events of `-o jsonl`, besides notices. Fields are only ever added.
 #[derive(Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
-pub(super) enum Said<'a> {
-    /// The other end may come.
-    Ready { code: &'a str, file: &'a str, bytes: u64 },
-    /// So many bytes are there. They take this path now: `relay` or `direct`.
-    Progress { bytes: u64, of: u64, path: &'a str },
+enum Event<'a> {
+    Ready {
+        code: &'a str,
+        file: &'a str,
+        bytes: u64,
+    },
+    /// `path` is `relay` or `direct`.
+    Progress {
+        bytes: u64,
+        of: u64,
+        path: &'a str,
+    },
     /// The transfer goes on as soon as there is a connection again.
-    Interrupted { why: &'a str },
-    /// All has arrived, and is what it was. `transport` is `quic` or `tcp`.
-    Done { file: &'a str, bytes: u64, sha256: &'a str, ms: u64, path: &'a str, transport: &'a str },
+    Interrupted {
+        why: &'a str,
+    },
+    /// Everything has arrived. `transport` is `quic` or `tcp`.
+    Done {
+        file: &'a str,
+        bytes: u64,
+        sha256: &'a str,
+        ms: u64,
+        path: &'a str,
+        transport: &'a str,
+    },
+    /// Everything has arrived, except for this many entries.
+    Incomplete {
+        file: &'a str,
+        entries: usize,
+    },
 }
 
-/// Counts, while others look.
-#[derive(Default)]
-pub(super) struct Counted {
-    /// Of the file that are there, and of all of it.
-    bytes: AtomicU64,
-    of: AtomicU64,
-    /// When the first connection was there, and how many bytes there were before it.
-    began: OnceLock<(Instant, u64)>,
-    /// Where the other end is reached directly.
-    direct: Mutex<Option<SocketAddr>>,
-    transport: Mutex<&'static str>,
-}
-
-impl Counted {
-    /// A new connection goes through the relay, over `transport`.
-    pub(super) fn connected(&self, transport: &'static str) {
-        *self.transport.lock().unwrap_or_else(PoisonError::into_inner) = transport;
-        self.go(None);
-    }
-
-    /// A connection is there: `kept` bytes of so many are there already.
-    pub(super) fn begin(&self, kept: u64, of: u64) {
-        self.bytes.store(kept, Ordering::Relaxed);
-        self.of.store(of, Ordering::Relaxed);
-        self.began.get_or_init(|| (Instant::now(), kept));
-    }
-
-    /// So many more are there.
-    pub(super) fn add(&self, bytes: usize) {
-        self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-    }
-
-    /// The other end is reached there from now on, or by the relay.
-    pub(super) fn go(&self, direct: Option<SocketAddr>) {
-        *self.direct.lock().unwrap_or_else(PoisonError::into_inner) = direct;
-    }
-
-    fn path(&self) -> (&'static str, &'static str) {
-        match *self.direct.lock().unwrap_or_else(PoisonError::into_inner) {
-            Some(_) => ("direct", "directly"),
-            None => ("relay", "via the relay"),
-        }
-    }
-
-    fn now(&self) -> (u64, u64) {
-        (self.bytes.load(Ordering::Relaxed), self.of.load(Ordering::Relaxed))
-    }
-}
-
-/// Shows it.
 pub(super) struct Meter<'a, 'out> {
     output: &'a mut Output<'out>,
-    counted: Arc<Counted>,
-    on_terminal: bool,
+    pub(super) progress: Progress,
+    shown: Notices,
+}
+
+/// Prints a message in place of the progress line.
+pub(super) fn note(text: &str) {
+    clear_line();
+    crate::commands::note(&one_line(text));
+}
+
+fn clear_line() {
+    if io::stderr().is_terminal() {
+        drop(io::stderr().write_all(b"\r\x1b[K"));
+    }
+}
+
+/// The path, for programs and for people.
+const fn path(now: &Snapshot) -> (&'static str, &'static str) {
+    if now.is_direct { ("direct", "directly") } else { ("relay", "via the relay") }
 }
 
 impl<'a, 'out> Meter<'a, 'out> {
     pub(super) fn new(output: &'a mut Output<'out>) -> Self {
-        let on_terminal = output.format() == Format::Table && io::stderr().is_terminal();
-        Self { output, counted: Arc::default(), on_terminal }
+        Self { output, progress: Progress::default(), shown: Notices::new() }
     }
 
-    /// What others count.
-    pub(super) fn counted(&self) -> Arc<Counted> {
-        Arc::clone(&self.counted)
-    }
-
-    /// How often [`Self::show`] is worth while.
-    pub(super) fn pace(&self) -> Duration {
-        match self.output.format() {
-            Format::Table if self.on_terminal => ON_TERMINAL,
-            Format::Table => ELSEWHERE,
-            Format::Json | Format::Jsonl => FOR_PROGRAMS,
-        }
-    }
-
-    /// The other end may come: `command` is typed there.
+    /// Prints the `command` to type at the other end.
     pub(super) fn ready(&mut self, code: &str, offer: &Offer, command: &str) -> io::Result<()> {
         if self.output.format() == Format::Table {
-            self.note("ready; anyone who runs this command receives the file:");
+            // People want the command last. Programs expect the code first.
+            self.show_reports();
+            note("ready; anyone who runs this command receives the file:");
         }
-        self.output.event(&Said::Ready { code, file: &offer.name, bytes: offer.bytes }, || command.to_owned())
+        self.output.event(&Event::Ready { code, file: &offer.name, bytes: offer.bytes }, || command.to_owned())
     }
 
-    /// Says how far it is.
-    pub(super) fn show(&mut self) -> io::Result<()> {
-        let Some((began, before)) = self.counted.began.get() else { return Ok(()) };
-        let ((done, of), (path, by)) = (self.counted.now(), self.counted.path());
-        if self.output.format() != Format::Table {
-            return self.output.event(&Said::Progress { bytes: done, of, path }, String::new);
-        }
-        let amount = match (u128::from(done) * 100).checked_div(of.into()) {
-            Some(percent) => format!("{percent:3} %  {} of {}", bytes(done), bytes(of)),
-            // The length of standard input is not known.
-            None => bytes(done),
+    /// Shows the progress until it is dropped.
+    pub(super) async fn run<T>(&mut self) -> T {
+        let interval = match self.output.format() {
+            Format::Table if io::stderr().is_terminal() => ON_TERMINAL,
+            Format::Table => ELSEWHERE,
+            Format::Json | Format::Jsonl => FOR_PROGRAMS,
         };
-        let rate = done.saturating_sub(*before) as f64 / began.elapsed().as_secs_f64().max(0.001);
-        let text = format!("{amount}  {}/s  {by}", bytes(rate as u64));
-        let line = if self.on_terminal { format!("\r{text}\x1b[K") } else { format!("{text}\n") };
-        // Nobody looking is no reason to fail.
-        drop(io::stderr().lock().write_all(line.as_bytes()));
+        let (mut history, mut shown_at, mut announced) = (VecDeque::<(Instant, Snapshot)>::new(), Instant::now(), "");
+        loop {
+            self.show_reports();
+            let now = self.progress.snapshot();
+            history.retain(|(at, _)| at.elapsed() < RATE_WINDOW);
+            history.push_back((Instant::now(), now));
+            let before = history.iter().rfind(|(at, _)| at.elapsed() >= STALL);
+            let is_stalled = before.is_some_and(|(_, before)| (before.bytes, before.activity) == (now.bytes, now.activity));
+            if is_stalled && std::mem::replace(&mut announced, now.activity) != now.activity && !now.activity.is_empty() {
+                note(now.activity);
+            }
+            if let Some((at, first)) = history.iter().find(|(_, then)| then.began.is_some())
+                && !now.activity.is_empty()
+                && shown_at.elapsed() >= interval
+            {
+                shown_at = Instant::now();
+                self.show_progress(&now, (now.moved - first.moved) as f64 / at.elapsed().max(ON_TERMINAL).as_secs_f64());
+            }
+            sleep(ON_TERMINAL).await;
+        }
+    }
+
+    fn show_progress(&mut self, now: &Snapshot, rate: f64) {
+        if self.output.format() != Format::Table {
+            return self.for_programs(&Event::Progress { bytes: now.bytes, of: now.of, path: path(now).0 });
+        }
+        let text = if io::stderr().is_terminal() {
+            let width = terminal_size_of(io::stderr()).map_or(WIDTH_DEFAULT, |(width, _)| width.0.into());
+            format!("\r{}\x1b[K", line(now, rate, width))
+        } else {
+            line(now, rate, usize::MAX) + "\n"
+        };
+        drop(io::stderr().write_all(text.as_bytes()));
+    }
+
+    fn show_reports(&mut self) {
+        for report in self.progress.take_reports() {
+            match report {
+                Report::Notice(notice) if self.shown.contains(&notice) => {}
+                Report::Notice(notice) => {
+                    note(&notice.to_string());
+                    self.for_programs(&notice);
+                    self.shown.insert(notice);
+                }
+                Report::Interrupted(why, then) => {
+                    note(&format!("{why}: {then}"));
+                    self.for_programs(&Event::Interrupted { why: &why });
+                }
+            }
+        }
+    }
+
+    fn for_programs(&mut self, event: &impl Serialize) {
+        if self.output.format() != Format::Table {
+            drop(self.output.event(event, String::new));
+        }
+    }
+
+    /// Reports the outcome, which names the transfer. Fails if an entry is missing. `verb` says what this end did.
+    pub(super) fn finish(mut self, verb: &str, outcome: Result<(String, Stored), Failure>) -> Result<(), Failure> {
+        outcome.iter().for_each(|(_, stored)| self.progress.report(&stored.notices));
+        self.show_reports();
+        clear_line();
+        let ((file, Stored { hash, notices }), now) = (&outcome?, self.progress.snapshot());
+        if let entries @ 1.. = notices.iter().filter(|notice| notice.is_failure()).count() {
+            self.for_programs(&Event::Incomplete { file, entries });
+            let what = if entries == 1 { "1 entry that was".to_owned() } else { format!("{entries} entries that were") };
+            let advice = "`causeway send --exclude` leaves entries out on purpose";
+            return Err(Failure::Failed(anyhow::anyhow!("{file} {verb}, except for {what} skipped or changed; {advice}")));
+        }
+        let (ms, (path, by)) = (now.began.map_or(0, |began| whole_ms(began.elapsed())), path(&now));
+        let sha256 = &data_encoding::HEXLOWER.encode(hash);
+        drop(self.output.event(&Event::Done { file, bytes: now.bytes, sha256, ms, path, transport: now.transport }, || {
+            let kept =
+                if now.bytes > now.moved { format!(", resumed at {}", bytes(now.bytes - now.moved)) } else { String::new() };
+            format!("{file} {verb}: {}{kept}, in {}, {by}", bytes(now.bytes), milliseconds(ms))
+        }));
         Ok(())
     }
+}
 
-    /// Tells something beside it.
-    pub(super) fn note(&mut self, text: &str) {
-        self.clear();
-        crate::commands::note(&printable(text));
-    }
-
-    /// The connection is lost, and that is not the end.
-    pub(super) fn interrupted(&mut self, why: &str, then: &str) -> io::Result<()> {
-        self.note(&format!("{why}: {then}"));
-        if self.output.format() == Format::Table { Ok(()) } else { self.output.event(&Said::Interrupted { why }, String::new) }
-    }
-
-    /// All is there. `did` says what happened to the file.
-    pub(super) fn done(self, file: &str, did: &str, hash: super::Hash) -> io::Result<()> {
-        self.clear();
-        let (took, before) = self.counted.began.get().map_or((Duration::ZERO, 0), |(began, before)| (began.elapsed(), *before));
-        let ((of, _), (path, by)) = (self.counted.now(), self.counted.path());
-        let transport = *self.counted.transport.lock().unwrap_or_else(PoisonError::into_inner);
-        let ms = whole_ms(took);
-        let sha256 = data_encoding::HEXLOWER.encode(&hash);
-        self.output.event(&Said::Done { file, bytes: of, sha256: &sha256, ms, path, transport }, || {
-            let kept = if before > 0 { format!(", resumed at {}", bytes(before)) } else { String::new() };
-            format!("{file} {did}: {}{kept}, in {}, {by}", bytes(of), milliseconds(ms))
-        })
-    }
-
-    fn clear(&self) {
-        if self.on_terminal {
-            drop(io::stderr().lock().write_all(b"\r\x1b[K"));
+/// The most useful fields that fit. The last column stays empty, because writing there may wrap.
+fn line(now: &Snapshot, rate: f64, width: usize) -> String {
+    let mut fields = match (u128::from(now.bytes) * 100).checked_div(now.of.into()) {
+        Some(percent) => {
+            let left = match (now.of.saturating_sub(now.bytes) as f64 / rate).ceil() {
+                seconds if !seconds.is_finite() => "? s".to_owned(),
+                seconds if seconds < 60.0 => format!("{seconds} s"),
+                seconds => milliseconds((seconds * 1000.0) as u64),
+            };
+            vec![format!("{percent:3} %"), format!("{left} left"), format!("{} of {}", bytes(now.bytes), bytes(now.of))]
         }
+        None => vec![bytes(now.bytes)],
+    };
+    fields.extend([byte_rate(rate), path(now).1.to_owned()]);
+    (0..=fields.len()).rev().map(|count| fields[..count].join("  ")).find(|line| line.len() < width).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_line_fits_the_window_and_keeps_the_time_left() {
+        let now = Snapshot { bytes: 25_000_000, of: 100_000_000, ..Snapshot::default() };
+        assert_eq!(line(&now, 1e6, 80), " 25 %  1 min 15 s left  25.0 MB of 100.0 MB  1.0 MB/s  via the relay");
+        assert_eq!(line(&now, 1e6, 40), " 25 %  1 min 15 s left");
+        assert!((1..80).all(|width| line(&now, 0.0, width).len() < width));
     }
 }

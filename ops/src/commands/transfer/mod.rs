@@ -3,17 +3,28 @@
 //!
 //! | module | holds |
 //! |---|---|
-//! | `send`, `receive` | the commands: finding the peer, and reconnecting |
+//! | `send`, `receive` | the commands, each with a session of `causeway_client::session` |
+//! | `listener`, `finder` | how the sender is reached, and how the receiver reaches it |
 //! | `quic`, `tcp` | the two ways to the peer |
 //! | `link`, `wire` | one connection, and the blocking stream that the protocol sees of it |
 //! | `protocol` | the messages of a transfer |
-//! | `source`, `tree`, `replay` | what is sent: files, or standard input |
-//! | `destination`, `staging` | where it goes, and where it waits until it is complete |
-//! | `meter` | progress |
+//! | `source`, `tree`, `exclude`, `replay` | what is sent: files, or standard input |
+//! | `destination`, `staging`, `lock` | where it goes, and where it waits until it is complete |
+//! | `layout`, `placement` | the local name of each entry, and its move to the destination |
+//! | `notice`, `progress`, `meter` | what the user is shown |
 
 mod destination;
+mod exclude;
+mod finder;
+mod hash;
+mod layout;
 mod link;
+mod listener;
+mod lock;
 mod meter;
+mod notice;
+mod placement;
+mod progress;
 mod protocol;
 mod quic;
 mod receive;
@@ -35,13 +46,16 @@ use crate::failure::Failure;
 /// The bytes that are read from the source at once.
 const CHUNK_LEN: usize = 256 << 10;
 
-/// A SHA-256 hash.
-type Hash = [u8; 32];
-
 /// The argument that stands for standard input or output.
 const STDIO: &str = "-";
 
-/// A failure that names the file. It holds text, because `main` takes an I/O error for a broken pipe as success.
+/// A failure that names the file.
 fn file_failure(path: &Path, why: impl std::fmt::Display) -> Failure {
     Failure::Failed(anyhow::anyhow!("{}: {why}", path.display()))
+}
+
+/// Names the first of `paths`, and counts the others.
+fn and_more(paths: &[impl AsRef<Path>]) -> String {
+    let first = paths.first().map_or(Path::new("nothing"), AsRef::as_ref).display();
+    if paths.len() > 1 { format!("{first} and {} more", paths.len() - 1) } else { first.to_string() }
 }

@@ -8,6 +8,7 @@ use anyhow::Context;
 use causeway_client::quicpipe::quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
 use causeway_client::quicpipe::quinn::{self, Connection, TransportConfig, VarInt};
 use causeway_client::quicpipe::{Peer, PeerBuilder, RegisterError};
+use causeway_client::session::{KEEPALIVE, Limits};
 use causeway_client::{
     CancellationToken, Client, ClientBuilder, ClientEvent, ConnectError, DerpMap, Endpoint, Event, NodePrivate, PeerGoneReason,
     RegionId, TaskTracker, Trust,
@@ -23,7 +24,8 @@ use rustls::server::WebPkiClientVerifier;
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use tokio::time::{Instant, interval, sleep, sleep_until, timeout};
 
-use super::tcp::{NAME, PROTOCOL, certificate};
+use super::tcp::{NAME, certificate};
+use super::wire::Version;
 use crate::args::EndArgs;
 use crate::connection::Settings;
 use crate::failure::Failure;
@@ -32,31 +34,18 @@ use crate::text;
 /// The file beside the configuration where somebody keeps his token.
 const TOKEN_FILE: &str = "relay-token";
 
-/// The ALPN name of the protocol of release 0.1.0.
-const PROTOCOL_1: &str = "causeway-send/1";
-
 /// How often the relay is asked whether the sender is there.
 const KNOCK_PACE: Duration = Duration::from_secs(1);
 /// Between two calls, one of which failed at once.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// How often an end says something that has nothing to say, and how long the other one is missed.
-const KEEP_ALIVE: Duration = Duration::from_secs(2);
-const MISSED_AFTER: Duration = Duration::from_secs(20);
+/// How long the peer may be silent.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Bytes on their way: enough for 1 Gbit/s over 130 ms.
 const WINDOW: u32 = 16 << 20;
 
 /// How long what was said last may take.
 const FAREWELL_TIME: Duration = Duration::from_secs(2);
-
-/// How long to look for the sender.
-#[derive(Clone, Copy)]
-pub(super) struct Patience {
-    /// While nothing answers.
-    pub(super) silent: Duration,
-    /// While the relay reports that the sender is not there.
-    pub(super) absent: Duration,
-}
 
 /// One end.
 pub(super) struct End {
@@ -104,8 +93,8 @@ impl End {
     }
 
     /// Connects to the sender.
-    pub(super) async fn call(&mut self, code: &Code, patience: Patience) -> Result<Connection, Failure> {
-        let (to, deadline, (config, _)) = (code.called().public(), Instant::now() + patience.silent, proven(code)?);
+    pub(super) async fn call(&mut self, code: &Code, limits: Limits) -> Result<Connection, Failure> {
+        let (to, deadline, (config, _)) = (code.called().public(), Instant::now() + limits.silent, proven(code)?);
         let (peer, derp) = (&self.peer, self.derp.handle().clone());
         let (mut unknown_since, mut knock) = (None, interval(KNOCK_PACE));
         loop {
@@ -122,7 +111,7 @@ impl End {
                     },
                     _ = knock.tick() => drop(derp.send(&to, &knock_packet()).await),
                     event = self.derp.recv() => {
-                        if is_unknown(event.as_ref(), &to) && unknown_since.get_or_insert_with(Instant::now).elapsed() > patience.absent {
+                        if is_unknown(event.as_ref(), &to) && unknown_since.get_or_insert_with(Instant::now).elapsed() > limits.absent {
                             return Err(no_sender());
                         }
                     }
@@ -155,10 +144,9 @@ pub(super) fn no_sender() -> Failure {
     Failure::NotFound("no sender found for this code: `causeway send` must keep running until the file has arrived".to_owned())
 }
 
-/// Whether the peer runs release 0.1.0.
-pub(super) fn is_version_1(connection: &Connection) -> bool {
+pub(super) fn version(connection: &Connection) -> Version {
     let handshake = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
-    handshake.is_some_and(|handshake| handshake.protocol.as_deref() == Some(PROTOCOL_1.as_bytes()))
+    Version::of(&handshake.and_then(|handshake| handshake.protocol).unwrap_or_default())
 }
 
 /// What verifies the relay.
@@ -235,7 +223,7 @@ pub(super) fn proven(code: &Code) -> anyhow::Result<(quinn::ClientConfig, quinn:
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(Arc::clone(&roots))
         .with_client_auth_cert(chain, private)?;
-    client.alpn_protocols = vec![PROTOCOL.into(), PROTOCOL_1.into()];
+    client.alpn_protocols = Version::ALL.map(|version| version.alpn().into()).into();
 
     let callers = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider)).build()?;
     let (chain, private) = own();
@@ -243,12 +231,12 @@ pub(super) fn proven(code: &Code) -> anyhow::Result<(quinn::ClientConfig, quinn:
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(callers)
         .with_single_cert(chain, private)?;
-    server.alpn_protocols = vec![PROTOCOL.into(), PROTOCOL_1.into()];
+    server.alpn_protocols = client.alpn_protocols.clone();
 
     let mut transport = TransportConfig::default();
     transport
-        .keep_alive_interval(Some(KEEP_ALIVE))
-        .max_idle_timeout(Some(MISSED_AFTER.try_into()?))
+        .keep_alive_interval(Some(KEEPALIVE))
+        .max_idle_timeout(Some(IDLE_TIMEOUT.try_into()?))
         .stream_receive_window(VarInt::from_u32(WINDOW))
         .receive_window(VarInt::from_u32(WINDOW))
         .send_window(WINDOW.into());

@@ -2,312 +2,198 @@
 
 use std::borrow::Cow;
 use std::future::pending;
-use std::net::IpAddr;
-use std::pin::pin;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use causeway_client::quicpipe::Peer;
-use causeway_client::quicpipe::quinn::Connection;
-use causeway_client::tx3::{self, Options};
-use causeway_client::{CancellationToken, ClientEvent, Event, TaskTracker};
-use causeway_proto::transfer::code::RELAY_PORT_DEFAULT;
-use causeway_proto::transfer::{Code, Relay};
-use causeway_proto::tunnel::ticket::Ticket;
-use causeway_rpc::wire::v1::GetNodeStatusRequest;
-use futures::future::{Either, select};
-use futures::stream::{FuturesUnordered, StreamExt};
-use tokio::io::AsyncReadExt;
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::{interval, sleep, timeout};
-use zeroize::Zeroizing;
+use causeway_client::session::{KEEPALIVE, Session};
+use causeway_client::{CancellationToken, TaskTracker};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
 
+use super::exclude::Excludes;
 use super::link::{Broken, Link};
-use super::meter::{Counted, Meter};
-use super::quic::{self, End};
+use super::listener::{HANDSHAKES_MAX, Listener, accept_quic, accept_tcp};
+use super::meter::{Meter, note};
+use super::notice::Stored;
+use super::progress::Progress;
 use super::source::Source;
-use super::{Hash, protocol, tcp};
-use crate::args::{EndArgs, SendArgs};
-use crate::commands::interrupted;
-use crate::commands::target::{self, Target};
-use crate::commands::tunnel::invitation;
+use super::{STDIO, and_more, protocol};
+use crate::args::SendArgs;
+use crate::commands::signals::Signals;
+use crate::commands::stdio::complete_input;
 use crate::connection::Settings;
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// QUIC handshakes at a time.
-const HANDSHAKES_MAX: usize = 8;
+/// What a receiver sent before it reconnected has arrived after this time.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+/// A receiver that is then silent for this long gives way to another.
+const DISPLACED_AFTER: Duration = KEEPALIVE.saturating_mul(3);
+const ACTIVITY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How much longer than the other one the slower of QUIC and TCP may take to register.
-const SLOWER_MAX: Duration = Duration::from_secs(2);
-
-/// How long a receiver may take to decide between its TCP connection and QUIC.
-const CHOICE_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Traffic makes a DERP connection fail soon after its network has changed.
-const PING_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The name of a node's relay among its listeners.
-const LISTENER: &str = "quicpipe";
+const BUSY: &str = "another receiver is using this code";
 
 /// Sends a file, a directory or standard input to the first receiver that gets all of it.
 ///
 /// # Errors
 /// [`Failure::Unreachable`] if the relay does not answer; what the file or the settings lack.
 pub(crate) async fn send(args: SendArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let more = args.more;
-    let name = if more.is_empty() {
-        args.file.display().to_string()
-    } else {
-        format!("{} and {} more", args.file.display(), more.len())
+    let (signals, session, mut meter) = (Signals::install()?, Session::new(note), Meter::new(output));
+    let paths = [std::slice::from_ref(&args.file), &args.more].concat();
+    let prepare = async {
+        let source = session.announcing(|| "listing the files".to_owned(), open(paths.clone(), &args.exclude, &signals)).await?;
+        let listener = Box::pin(Listener::open(args.relay, &args.end, settings));
+        Ok::<_, Failure>((source, session.announcing(|| "waiting for a relay".to_owned(), listener).await?))
     };
-    let source = Source::open(&[vec![args.file], more].concat())?;
-    let (relays, invitation) = route(args.relay, settings).await?;
-    let code = Code::new(relays).ok_or_else(|| Failure::Usage("--relay: expected at least one relay".to_owned()))?;
-    let interrupted = interrupted()?;
-    let registered = interrupted.run_until_cancelled(register(&code, invitation, &args.end, settings)).await;
-    let (mut end, target) = registered.ok_or_else(stopped)??;
+    let (source, mut listener) = tokio::select! {
+        prepared = prepare => prepared?,
+        _ = signals.stopped() => return Err(stopped()),
+    };
+    if let Some(tree) = source.tree() {
+        tree.excludes.unused().for_each(|pattern| note(&format!("--exclude {pattern} matches nothing")));
+        meter.progress.report(&tree.notices);
+    }
 
-    let mut meter = Meter::new(output);
-    let text = code.expose_text();
+    let text = listener.code.expose_text();
     // Over TCP the receiver verifies only the sender, but QUIC needs the relay's CA.
-    let trust = args.end.tls_ca.as_ref().or(settings.tls_ca.as_ref()).filter(|_| target.is_none());
+    let trust = args.end.tls_ca.as_ref().or(settings.tls_ca.as_ref()).filter(|_| listener.tcp.is_none());
     let trust = trust.into_iter().flat_map(|file| ["--tls-ca".to_owned(), file.display().to_string()]);
     let words = ["causeway", "receive", &text].map(str::to_owned).into_iter().chain(trust);
     let quoted = words.map(|word| shlex::try_quote(&word).map_or_else(|_| word.clone(), Cow::into_owned));
-    meter.ready(&text, &source.offer(), &quoted.collect::<Vec<_>>().join(" "))?;
+    let printed = meter.ready(&text, &source.offer(), &quoted.collect::<Vec<_>>().join(" "));
 
-    let (tasks, counted) = (TaskTracker::new(), meter.counted());
-    let sender = Sender { source: Arc::new(Mutex::new(source)), counted, tasks, relay_only: args.end.relay_only };
-    let sent = sender.serve(end.as_mut(), target, &mut meter, &interrupted).await;
-    if let Some(end) = end {
+    let (source, progress) = (Arc::new(Mutex::new(source)), meter.progress.clone());
+    let sender = Sender { source, progress, session, tasks: TaskTracker::new(), relay_only: args.end.relay_only };
+    let sent = match printed {
+        Ok(()) => tokio::select! {
+            sent = sender.run(&mut listener, &signals) => sent,
+            never = meter.run() => never,
+        },
+        Err(error) => Err(error.into()),
+    };
+    if let Some(end) = listener.quic {
         end.close().await;
     }
-    Ok(meter.done(&name, "sent", sent?)?)
+    meter.finish("sent", signals.conclude(sent).map(|stored| (and_more(&paths), stored)))
+}
+
+async fn open(paths: Vec<PathBuf>, excludes: &[String], signals: &Signals) -> Result<Source, Failure> {
+    if matches!(&paths[..], [path] if path.as_os_str() == STDIO) {
+        if !excludes.is_empty() {
+            return Err(Failure::Usage("--exclude does not apply to standard input".to_owned()));
+        }
+        return Ok(Source::stream(complete_input(signals.clone()).map_err(anyhow::Error::new)?));
+    }
+    let excludes = Excludes::parse(excludes)?;
+    tokio::task::spawn_blocking(move || Source::files(&paths, excludes)).await.map_err(anyhow::Error::new)?
 }
 
 fn stopped() -> Failure {
     Failure::Failed(anyhow::anyhow!("stopped; the file was not delivered"))
 }
 
-/// Registers for QUIC and for TCP. One of them is enough; an invitation is valid only for TCP.
-async fn register(
-    code: &Code,
-    invitation: Option<Ticket>,
-    args: &EndArgs,
-    settings: &Settings,
-) -> Result<(Option<End>, Option<Target>), Failure> {
-    let over_tcp = async |peer, protocol: &str, relay: &tx3::Address| {
-        Target::register(peer, vec![protocol.to_owned()], relay).await.map_err(|error| target::failed(&error))
-    };
-    if let Some(invitation) = &invitation {
-        let peer = tcp::peer(&code.proof(), invitation::invited(invitation)?)?;
-        return Ok((None, Some(over_tcp(peer, tcp::PROTOCOL, invitation.address()).await?)));
-    }
-    let credential = quic::token(args, settings)?.map(|token| Zeroizing::new(token.into_bytes()));
-    let options = Options { credential, trust: Some(quic::trust(args, settings)?), ..invitation::resumable()? };
-    let (peer, relay) = (tcp::peer(&code.proof(), options)?, tcp::address(code.relays())?);
-    let over_quic = End::open(code.relays(), code.called(), args, settings);
-    match both(over_quic, over_tcp(peer.clone(), tcp::PROTOCOL_OR_QUIC, &relay)).await {
-        (Err(Failure::Unreachable(udp)), Err(tcp)) => Err(Failure::Unreachable(format!("{udp}; over TCP: {tcp}"))),
-        (Err(udp), Err(_)) => Err(udp),
-        (Ok(end), target) => {
-            end.peer.serve(quic::proven(code)?.1);
-            Ok((Some(end), target.ok()))
-        }
-        // Registered again, so that receivers do not wait for QUIC.
-        (Err(_), Ok(_)) => Ok((None, Some(over_tcp(peer, tcp::PROTOCOL, &relay).await?))),
-    }
-}
-
-/// Runs both attempts. Once one has succeeded, the other gets [`SLOWER_MAX`].
-async fn both<A, B>(
-    a: impl Future<Output = Result<A, Failure>>,
-    b: impl Future<Output = Result<B, Failure>>,
-) -> (Result<A, Failure>, Result<B, Failure>) {
-    async fn finish<T>(attempt: impl Future<Output = Result<T, Failure>>, is_optional: bool) -> Result<T, Failure> {
-        let limit = if is_optional { SLOWER_MAX } else { Duration::MAX };
-        timeout(limit, attempt).await.unwrap_or_else(|_| Err(Failure::Unreachable("timed out".to_owned())))
-    }
-    match select(pin!(a), pin!(b)).await {
-        Either::Left((a, b)) => {
-            let b = finish(b, a.is_ok()).await;
-            (a, b)
-        }
-        Either::Right((b, a)) => (finish(a, b.is_ok()).await, b),
-    }
-}
-
-/// A receiver that has proven that it has the code.
-enum Receiver {
-    Quic(Connection),
-    Tcp(tx3::Stream),
-}
-
 struct Sender {
     /// One connection uses it at a time.
     source: Arc<Mutex<Source>>,
-    counted: Arc<Counted>,
+    progress: Progress,
+    session: Session,
     tasks: TaskTracker,
     relay_only: bool,
 }
 
 impl Sender {
-    async fn serve(
-        &self,
-        end: Option<&mut End>,
-        target: Option<Target>,
-        meter: &mut Meter<'_, '_>,
-        interrupted: &CancellationToken,
-    ) -> Result<Hash, Failure> {
-        let (arrivals, mut receivers) = mpsc::channel(HANDSHAKES_MAX);
-        let (peer, derp) = end.map(|end| (&end.peer, &mut end.derp)).unzip();
-        let mut over_quic = pin!(accept_quic(peer.zip(derp), &arrivals));
-        let mut over_tcp = pin!(accept_tcp(target, arrivals.clone(), &self.tasks));
-        let (mut transfers, mut newest, mut look) = (FuturesUnordered::new(), 0_u64, interval(meter.pace()));
-        // Ends the newest transfer: its receiver may have died and come again.
-        let mut stop: Option<oneshot::Sender<&'static str>> = None;
-        loop {
-            if interrupted.is_cancelled() && transfers.is_empty() {
-                return Err(stopped());
-            }
-            tokio::select! {
-                () = interrupted.cancelled(), if stop.is_some() => end_transfer(stop.take(), "`causeway send` was stopped"),
-                () = interrupted.cancelled(), if transfers.is_empty() => {}
-                failure = &mut over_quic => return Err(failure),
-                failure = &mut over_tcp => return Err(failure),
-                Some(receiver) = receivers.recv() => {
-                    let (stops, stopped) = oneshot::channel();
-                    end_transfer(stop.replace(stops), "another receiver took over the transfer");
-                    newest += 1;
-                    let (id, transfer) = (newest, self.transfer(receiver, peer, stopped));
-                    transfers.push(async move { (id, transfer.await) });
+    async fn run(&self, listener: &mut Listener, signals: &Signals) -> Result<Stored, Failure> {
+        let ((arrivals, receivers), cancel) = (mpsc::channel(HANDSHAKES_MAX), CancellationToken::new());
+        let _ends_handshakes = cancel.clone().drop_guard();
+        let (peer, derp) = listener.quic.as_mut().map(|end| (&end.peer, &mut end.derp)).unzip();
+        let mut failure = None;
+        let fail = async {
+            let over_tcp = accept_tcp(listener.tcp.take(), arrivals.clone(), self.session.clone(), (&self.tasks, &cancel));
+            let reason = tokio::select! {
+                _ = signals.stopped() => {
+                    failure = Some(stopped());
+                    "`causeway send` was stopped".to_owned()
                 }
-                Some((id, ended)) = transfers.next() => match ended {
-                    Ok(hash) => return Ok(hash),
-                    Err(_) if id != newest || interrupted.is_cancelled() => {}
-                    Err(Broken::Lost(why) | Broken::ByPeer(why)) => meter.interrupted(&why, "waiting for `causeway receive` to reconnect")?,
-                    Err(Broken::Here(failure)) => return Err(failure),
+                failed = accept_quic(peer.zip(derp), &arrivals) => failure.insert(failed).to_string(),
+                failed = over_tcp => failure.insert(failed).to_string(),
+                reason = self.session.aborted_here() => reason,
+            };
+            // Without a side connection, the data connection has to deliver the reason.
+            if self.session.close(&reason).await { Failure::Failed(anyhow::anyhow!(reason)) } else { pending().await }
+        };
+        let sent = tokio::select! {
+            sent = self.serve(receivers, peer) => sent,
+            failed = fail => Err(failed),
+        };
+        self.session.close("another receiver has used this code").await;
+        sent.map_err(|failed| failure.unwrap_or(failed))
+    }
+
+    /// Serves one receiver at a time, until one has stored everything.
+    async fn serve(&self, mut receivers: mpsc::Receiver<Link>, peer: Option<&Peer>) -> Result<Stored, Failure> {
+        let mut waiting = None;
+        loop {
+            let link = match waiting.take() {
+                Some(link) => link,
+                None => tokio::select! {
+                    Some(link) = receivers.recv() => link,
+                    reason = self.session.aborted_here() => return Err(Failure::Failed(anyhow::anyhow!(reason))),
                 },
-                _ = look.tick() => meter.show()?,
+            };
+            let displaced = self.refuse_others(link.activity(), &mut receivers, &mut waiting);
+            let why = tokio::select! {
+                ended = self.transfer(link, peer) => match ended {
+                    Ok(stored) => return Ok(stored),
+                    Err(Broken::Here(failure)) => return Err(failure),
+                    Err(Broken::Lost(why) | Broken::ByPeer(why)) => why,
+                },
+                () = displaced => "the receiver does not respond".to_owned(),
+            };
+            self.progress.interrupted(why, "waiting for `causeway receive` to reconnect");
+        }
+    }
+
+    /// Refuses new receivers while the current one shows `activity`. Returns if it does not, with the new one `waiting`: that may
+    /// be the same receiver, on a new network or restarted.
+    async fn refuse_others(&self, activity: impl Fn() -> u64, receivers: &mut mpsc::Receiver<Link>, waiting: &mut Option<Link>) {
+        loop {
+            *waiting = receivers.recv().await;
+            sleep(SETTLE_TIME).await;
+            let before = activity();
+            let heard = async {
+                while activity() == before {
+                    sleep(ACTIVITY_INTERVAL).await;
+                }
+            };
+            if timeout(DISPLACED_AFTER, heard).await.is_err() {
+                return;
+            }
+            if let Some(link) = waiting.take() {
+                note("refused a second receiver");
+                self.tasks.spawn(link.reset(BUSY));
             }
         }
     }
 
-    async fn transfer(
-        &self,
-        receiver: Receiver,
-        peer: Option<&Peer>,
-        stop: oneshot::Receiver<&'static str>,
-    ) -> Result<Hash, Broken> {
-        let (link, connection) = match receiver {
-            Receiver::Tcp(stream) => (Link::tcp(stream), None),
-            Receiver::Quic(connection) => {
-                let (send, receive) = connection.open_bi().await?;
-                (Link::Quic(connection.clone(), send, receive), Some(connection))
-            }
-        };
-        self.counted.connected(link.transport());
+    async fn transfer(&self, link: Link, peer: Option<&Peer>) -> Result<Stored, Broken> {
+        let connection = link.quic();
+        self.progress.connected(link.transport());
         let direct = async {
             if let Some((peer, connection)) = peer.zip(connection.as_ref()).filter(|_| !self.relay_only)
                 && let Ok(stream) = connection.accept_bi().await
             {
-                peer.go_direct(connection, stream, |address| self.counted.go(address)).await;
+                peer.go_direct(connection, stream, |address| self.progress.set_direct(address)).await;
             }
             pending().await
         };
-        let (source, counted) = (Arc::clone(&self.source), Arc::clone(&self.counted));
-        let give = move |wire: &mut _| protocol::give(&mut source.lock().unwrap_or_else(PoisonError::into_inner), wire, &counted);
+        let (source, progress) = (Arc::clone(&self.source), self.progress.clone());
+        let give =
+            move |wire: &mut _| protocol::give(&mut source.lock().unwrap_or_else(PoisonError::into_inner), wire, &progress);
         tokio::select! {
-            given = link.run(&self.tasks, async { stop.await.unwrap_or_default() }, give) => given,
+            given = link.run(&self.tasks, &self.session, give) => given,
             never = direct => never,
         }
     }
-}
-
-fn end_transfer(stop: Option<oneshot::Sender<&'static str>>, why: &'static str) {
-    if let Some(stop) = stop {
-        // It may have ended by itself.
-        stop.send(why).ok();
-    }
-}
-
-/// Passes on the receivers that call over DERP and QUIC. Returns only on failure.
-async fn accept_quic(end: Option<(&Peer, &mut causeway_client::Client)>, arrivals: &mpsc::Sender<Receiver>) -> Failure {
-    let Some((peer, derp)) = end else { return pending().await };
-    let (handle, mut handshakes) = (derp.handle().clone(), FuturesUnordered::new());
-    let mut pings = pin!(async {
-        loop {
-            sleep(PING_INTERVAL).await;
-            drop(handle.ping().await);
-        }
-    });
-    loop {
-        tokio::select! {
-            event = derp.recv() => match event {
-                Some(ClientEvent::Received { event: Event::Packet { payload, .. }, .. }) => drop(peer.take_first_of_derp(&payload)),
-                Some(_) => {}
-                None => return Failure::Unreachable("the connection to the relay was closed".to_owned()),
-            },
-            // Those beyond the limit are refused.
-            Some(caller) = peer.accept() => if handshakes.len() < HANDSHAKES_MAX {
-                handshakes.push(caller.into_future());
-            },
-            Some(connected) = handshakes.next() => if let Ok(connection) = connected {
-                drop(arrivals.try_send(Receiver::Quic(connection)));
-            },
-            () = &mut pings => {}
-        }
-    }
-}
-
-/// Passes on the receivers that choose TCP. Returns only on failure.
-async fn accept_tcp(target: Option<Target>, arrivals: mpsc::Sender<Receiver>, tasks: &TaskTracker) -> Failure {
-    let Some(mut target) = target else { return pending().await };
-    let await_choice = move |mut stream: tx3::Stream, _| {
-        let arrivals = arrivals.clone();
-        async move {
-            if matches!(timeout(CHOICE_TIMEOUT, stream.read_u8()).await, Ok(Ok(tcp::CHOSEN))) {
-                drop(arrivals.send(Receiver::Tcp(stream)).await);
-            }
-        }
-    };
-    let cancel = CancellationToken::new();
-    let _ends_handshakes = cancel.clone().drop_guard();
-    target.serve((tasks, &cancel), await_choice).await
-}
-
-/// The relays of the flag, else of the settings, else of the stored invitation, else that of the connected node.
-async fn route(typed: Vec<Relay>, settings: &Settings) -> Result<(Vec<Relay>, Option<Ticket>), Failure> {
-    if !typed.is_empty() {
-        return Ok((typed, None));
-    }
-    if let Some(text) = &settings.relay {
-        let relays = text.split(',').map(|relay| relay.trim().parse()).collect::<Result<_, _>>();
-        let invalid = |error| Failure::Usage(format!("invalid CAUSEWAY_RELAY, or `relay` in the configuration file: {error}"));
-        return Ok((relays.map_err(invalid)?, None));
-    }
-    if let Some(invitation) = invitation::stored(settings)? {
-        let relay =
-            |place: &tx3::Place| Relay { host: place.host().to_owned(), port: RELAY_PORT_DEFAULT, derp_port: place.port() };
-        return Ok((invitation.address().places().iter().map(relay).collect(), Some(invitation)));
-    }
-    relay_of_node(settings).await.map(|relay| (vec![relay], None)).map_err(|failure| match failure {
-        Failure::Unreachable(why) | Failure::NotFound(why) | Failure::Usage(why) => Failure::Usage(format!(
-            "run `causeway login` with an invitation, or specify a relay that both peers can reach: --relay HOST ({why})"
-        )),
-        other => other,
-    })
-}
-
-async fn relay_of_node(settings: &Settings) -> Result<Relay, Failure> {
-    let status = settings.open().await?.get_node_status(GetNodeStatusRequest {}).await?.into_inner();
-    let listener = status.listeners.unwrap_or_default().by_name.remove(LISTENER).unwrap_or_default();
-    let relay = listener.parse::<Relay>();
-    let relay = relay.map_err(|_| Failure::NotFound("the node has no quicpipe relay: quicpipe.listen is not set".to_owned()))?;
-    let listed = status.node.and_then(|node| node.relay).unwrap_or_default();
-    let is_everywhere = relay.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
-    let host = if is_everywhere { listed.host_name } else { relay.host };
-    let derp_port = u16::try_from(listed.derp_port).unwrap_or_default();
-    Ok(Relay { host, port: relay.port, derp_port })
 }

@@ -1,17 +1,20 @@
 //! What is sent, as one sequence of bytes that can be resumed at an offset.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::path::PathBuf;
 
 use causeway_proto::transfer::Offer;
 use causeway_proto::transfer::manifest::Entry;
-use sha2::{Digest, Sha256};
 
+use super::exclude::Excludes;
+use super::hash::{Hash, Hasher};
+use super::notice::Notices;
 use super::replay::Replay;
-use super::tree::Tree;
-use super::wire::Stopped;
-use super::{CHUNK_LEN, Hash, STDIO};
-use crate::commands::stdio::standard_input;
+use super::tree::{Piece, Tree};
+use super::wire::{Stopped, Wire};
+use super::{CHUNK_LEN, STDIO};
+use crate::commands::stdio::Chunks;
 use crate::failure::Failure;
 
 /// The state of the hash is saved at this interval, for the last so many, so that resuming rereads little.
@@ -27,21 +30,48 @@ pub(super) struct Source {
     input: Input,
     position: u64,
     /// Of the bytes before `position`.
-    hash: Sha256,
-    checkpoints: VecDeque<(u64, Sha256)>,
+    hash: Hasher,
+    checkpoints: VecDeque<(u64, Hasher)>,
+    /// The length and hash of what the receiver has of later files, by their offset.
+    kept: BTreeMap<u64, (u64, Hash)>,
+    /// A receiver may have seen the manifest.
+    is_offered: bool,
 }
 
 impl Source {
-    /// Lists the files, or prepares to read standard input.
-    pub(super) fn open(paths: &[PathBuf]) -> Result<Self, Failure> {
-        let input = match paths {
-            [path] if path.as_os_str() == STDIO => Input::Stdin(Replay::new(standard_input().map_err(anyhow::Error::new)?)),
-            _ if paths.iter().any(|path| path.as_os_str() == STDIO) => {
-                return Err(Failure::Usage("standard input cannot be sent together with files".to_owned()));
-            }
-            _ => Input::Files(Box::new(Tree::scan(paths)?)),
-        };
-        Ok(Self { input, position: 0, hash: Sha256::new(), checkpoints: VecDeque::new() })
+    pub(super) fn files(paths: &[PathBuf], excludes: Excludes) -> Result<Self, Failure> {
+        if paths.iter().any(|path| path.as_os_str() == STDIO) {
+            return Err(Failure::Usage("standard input cannot be sent together with files".to_owned()));
+        }
+        Ok(Self::new(Input::Files(Box::new(Tree::scan(paths, excludes)?))))
+    }
+
+    pub(super) fn stream(input: Chunks) -> Self {
+        Self::new(Input::Stdin(Replay::new(input)))
+    }
+
+    fn new(input: Input) -> Self {
+        Self {
+            input,
+            position: 0,
+            hash: Hasher::default(),
+            checkpoints: VecDeque::new(),
+            kept: BTreeMap::new(),
+            is_offered: false,
+        }
+    }
+
+    pub(super) fn tree(&self) -> Option<&Tree> {
+        if let Input::Files(tree) = &self.input { Some(tree) } else { None }
+    }
+
+    /// Prepares for a connection. From the first one on, the manifest is fixed.
+    pub(super) fn connect(&mut self) -> Result<(), Failure> {
+        self.kept.clear();
+        match (&mut self.input, std::mem::replace(&mut self.is_offered, true)) {
+            (Input::Files(tree), false) => tree.refresh(),
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn offer(&self) -> Offer {
@@ -63,21 +93,13 @@ impl Source {
         }
     }
 
-    /// Fails if a file has changed since it was listed.
-    pub(super) fn check(&self) -> Result<(), Failure> {
-        match &self.input {
-            Input::Files(tree) => tree.check(),
-            Input::Stdin(_) => Ok(()),
-        }
+    /// See [`Tree::check`].
+    pub(super) fn check(&self) -> Notices {
+        self.tree().map(Tree::check).unwrap_or_default()
     }
 
-    /// Continues at `offset` if the bytes before it have the hash `prefix`, and else at 0. Returns which. `check` can end the search.
-    pub(super) fn resume(
-        &mut self,
-        offset: u64,
-        prefix: Option<Hash>,
-        check: impl Fn() -> Result<(), Stopped>,
-    ) -> Result<u64, Stopped> {
+    /// Continues at `offset` if the bytes before it have the hash `prefix`, and else at 0. Returns which.
+    pub(super) fn resume(&mut self, offset: u64, prefix: Option<Hash>, wire: &Wire) -> Result<u64, Stopped> {
         let known = match &self.input {
             Input::Files(tree) => tree.len(),
             Input::Stdin(replay) => replay.len(),
@@ -85,10 +107,9 @@ impl Source {
         if offset <= known {
             self.rewind(offset);
             while self.position < offset {
-                check()?;
-                self.read(usize::try_from(offset - self.position).map_or(CHUNK_LEN, |left| left.min(CHUNK_LEN)))?;
+                self.read(offset, wire)?;
             }
-            if prefix.is_none_or(|prefix| prefix == self.hash()) {
+            if self.position == offset && prefix.is_none_or(|prefix| prefix == self.hash()) {
                 return Ok(offset);
             }
         }
@@ -102,29 +123,58 @@ impl Source {
         (self.position, self.hash) = self.checkpoints.back().cloned().unwrap_or_default();
     }
 
-    /// Returns the next bytes; none at the end.
-    pub(super) fn next_chunk(&mut self) -> Result<Vec<u8>, Failure> {
-        self.read(CHUNK_LEN)
+    /// Records that the receiver has `len` bytes with this hash for the entry `index`.
+    pub(super) fn set_kept(&mut self, index: usize, len: u64, hash: Hash) {
+        let fits = |range: &Range<u64>| range.start >= self.position && (1..=range.end - range.start).contains(&len);
+        let range = self.tree().and_then(|tree| tree.range(index)).filter(fits);
+        self.kept.extend(range.map(|range| (range.start, (len, hash))));
     }
 
-    fn read(&mut self, len_max: usize) -> Result<Vec<u8>, Failure> {
-        let chunk = match &mut self.input {
-            Input::Files(tree) => tree.read_at(self.position, len_max)?,
-            Input::Stdin(replay) => replay.read_at(self.position, len_max)?,
+    pub(super) fn next_piece(&mut self, wire: &Wire) -> Result<Piece, Stopped> {
+        if let Some((len, expected)) = self.kept.remove(&self.position) {
+            let (start, before, mut own) = (self.position, self.hash.clone(), Hasher::default());
+            while self.position < start + len
+                && let Piece::Data(data) = self.read(start + len, wire)?
+            {
+                own.update(&data);
+            }
+            if own.hash() == expected {
+                return Ok(Piece::Kept(len));
+            }
+            self.rewind(start);
+            (self.position, self.hash) = (start, before);
+        }
+        self.read(self.kept.range(self.position..).next().map_or(u64::MAX, |(start, _)| *start), wire)
+    }
+
+    /// Reads a chunk that ends at the offset `end` at the latest.
+    fn read(&mut self, end: u64, wire: &Wire) -> Result<Piece, Stopped> {
+        wire.check()?;
+        let len_max = (end - self.position).min(CHUNK_LEN as u64) as usize;
+        let piece = match &mut self.input {
+            Input::Files(tree) => tree.read_at(self.position, len_max),
+            Input::Stdin(replay) => {
+                if self.position == replay.len() {
+                    wire.wait_for(replay.fill())??;
+                }
+                Piece::Data(replay.read_at(self.position, len_max)?)
+            }
         };
-        self.hash.update(&chunk);
-        self.position += chunk.len() as u64;
+        if let Piece::Data(data) = &piece {
+            self.hash.update(data);
+        }
+        self.position += piece.len();
         if self.position >= self.checkpoints.back().map_or(0, |(position, _)| *position) + CHECKPOINT_INTERVAL {
             if self.checkpoints.len() == CHECKPOINTS_MAX {
                 self.checkpoints.pop_front();
             }
             self.checkpoints.push_back((self.position, self.hash.clone()));
         }
-        Ok(chunk)
+        Ok(piece)
     }
 
     /// The hash of everything up to the current position.
     pub(super) fn hash(&self) -> Hash {
-        self.hash.clone().finalize().into()
+        self.hash.hash()
     }
 }

@@ -1,125 +1,163 @@
 //! Received files wait in a private directory beside their target until all of them are complete, so that a part is never taken for
 //! the whole, and a later process can resume.
 
-use std::collections::HashMap;
-use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, Read, Seek, Write};
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
+use causeway_client::session::CLOSE_TIMEOUT;
 use causeway_proto::transfer::manifest::{Content, Entry, Manifest};
+use causeway_proto::transfer::offer::NAME_LEN_MAX;
 use causeway_secret_file::atomic_file;
-use sha2::Sha256;
+use tokio::time::sleep;
 
-use super::{Hash, file_failure};
+use super::hash::{Hash, Hasher};
+use super::layout::{self, SUFFIX, Slot, portable_name, root_name};
+use super::lock::Lock;
+use super::notice::{Notice, Notices};
+use super::placement::{Target, check_free, place_all, set_attributes};
+use super::progress::Progress;
+use super::wire::{Stopped, Wire};
+use super::{CHUNK_LEN, file_failure, quic};
 use crate::failure::Failure;
 use crate::output::bytes;
 use crate::platform;
 
-/// Follows the name of the first target.
-pub(super) const SUFFIX: &str = ".causeway-part";
-
 /// Up to this many files are synced one by one. For more, Linux syncs their file system once.
 const SYNCED_SINGLY_MAX: usize = 8;
 
+/// A receiver whose sender has died releases the lock within this time.
+const LOCK_TIMEOUT: Duration = quic::IDLE_TIMEOUT.saturating_add(CLOSE_TIMEOUT);
+const LOCK_INTERVAL: Duration = Duration::from_millis(200);
+
 pub(super) struct Staging {
     dir: PathBuf,
-    /// Locked while in use; holds the hash of the manifest.
-    lock: File,
+    /// In `dir`.
+    data: PathBuf,
+    pub(super) lock: Lock,
     manifest: Manifest,
-    /// The final path of each root.
-    targets: Vec<PathBuf>,
-    /// The index of the first entry that is not complete.
+    slots: Vec<Slot>,
+    target: Target,
+    overwrite: bool,
+    pub(super) notices: Notices,
+    /// The index of the first entry that is not complete, and how many of its bytes have arrived.
     next: usize,
-    /// That entry's file, and how many bytes it still lacks.
-    open: Option<(File, u64)>,
+    written: u64,
+    open: Option<File>,
 }
 
 impl Staging {
-    /// Opens the staging directory, and empties it unless it holds the manifest with the hash `id`.
-    pub(super) fn open(manifest: Manifest, targets: Vec<PathBuf>, id: &Hash) -> Result<Self, Failure> {
-        let mut dir = targets.first().cloned().unwrap_or_default().into_os_string();
-        dir.push(SUFFIX);
-        let dir = PathBuf::from(dir);
-        let failed = |error| file_failure(&dir, format!("{error}; choose another path with --to"));
-        atomic_file::parent(&dir).metadata().and_then(|_| platform::create_private_dir(&dir)).map_err(failed)?;
-        if dir.is_symlink() {
-            return Err(file_failure(&dir, "is a symbolic link: remove it"));
-        }
-        let mut lock =
-            OpenOptions::new().read(true).write(true).create(true).truncate(false).open(dir.join("lock")).map_err(failed)?;
-        if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
-            return Err(file_failure(&dir, "another `causeway receive` is writing this file"));
-        }
-        let mut kept_id = Hash::default();
-        let is_same = lock.read_exact(&mut kept_id).is_ok() && kept_id == *id;
-        let mut staging = Self { dir: dir.clone(), lock, manifest, targets, next: 0, open: None };
-        if !is_same {
-            staging.clear()?;
-            staging.lock.rewind().and_then(|()| staging.lock.write_all(id)).map_err(failed)?;
-        }
+    /// Opens the staging directory, and checks the manifest against the destination.
+    pub(super) fn open(
+        manifest: Manifest,
+        target: Target,
+        overwrite: bool,
+        wire: &Wire,
+        progress: &Progress,
+    ) -> Result<Self, Stopped> {
+        let roots: Vec<_> = manifest.roots().map(|root| target.of(Path::new(&root_name(&root.path)))).collect();
+        roots.iter().try_for_each(|root| check_free(root, overwrite))?;
+        let (first, deadline) = (roots.into_iter().next().unwrap_or_default(), Instant::now() + LOCK_TIMEOUT);
+        progress.set_activity("waiting for another `causeway receive` that is writing the same file");
+        let (dir, lock) = loop {
+            match lock_beside(&first).map_err(|error| file_failure(&first, format!("{error}; choose another path with --to")))? {
+                Some(locked) => break locked,
+                None if Instant::now() < deadline => wire.wait_for(async { sleep(LOCK_INTERVAL).await })?,
+                None => return Err(file_failure(&first, "another `causeway receive` is writing this file").into()),
+            }
+        };
+        progress.set_activity("preparing the destination");
+        let (data, slots, notices) = (dir.join("data"), Vec::new(), Notices::new());
+        let mut staging = Self { dir, data, lock, manifest, slots, target, overwrite, notices, next: 0, written: 0, open: None };
+        staging.rewind()?;
+        staging.check_targets()?;
         Ok(staging)
     }
 
-    fn path(&self, entry: &Entry) -> PathBuf {
-        self.dir.join("data").join(&entry.path)
-    }
-
-    /// Removes everything that has arrived.
-    pub(super) fn clear(&mut self) -> Result<(), Failure> {
-        (self.next, self.open) = (0, None);
-        let data = self.dir.join("data");
-        ignore(io::ErrorKind::NotFound, fs::remove_dir_all(&data))
-            .and_then(|()| fs::create_dir(&data))
-            .map_err(|error| file_failure(&data, error))
-    }
-
-    /// Adds the content that an earlier process has left to `len` and `hash`, and continues after it.
-    pub(super) fn read_kept(&mut self, len: &mut u64, hash: &mut Sha256) -> Result<(), Failure> {
-        if self.try_read_kept(len, hash).is_ok() {
-            return Ok(());
-        }
-        (*len, *hash) = Default::default();
-        self.clear()
-    }
-
-    fn try_read_kept(&mut self, len: &mut u64, hash: &mut Sha256) -> io::Result<()> {
-        self.dir.join("data").metadata()?;
-        while let Some(entry) = self.manifest.entries().get(self.next) {
-            let path = self.path(entry);
-            match entry.content {
-                Content::Link(_) => ignore(io::ErrorKind::NotFound, fs::remove_file(path))?,
-                _ if path.symlink_metadata().is_err() => break,
-                Content::Directory => {}
-                Content::File(expected) => {
-                    let mut file = File::open(&path)?;
-                    let kept = io::copy(&mut file, hash)?;
-                    *len += kept;
-                    match expected.checked_sub(kept).ok_or(io::ErrorKind::InvalidData)? {
-                        0 => self.finish(&file, entry)?,
-                        missing => {
-                            self.open = Some((OpenOptions::new().append(true).open(path)?, missing));
-                            break;
-                        }
-                    }
-                }
-            }
-            self.next += 1;
-        }
+    /// Starts again at the first entry. What has arrived stays, until it is overwritten.
+    pub(super) fn rewind(&mut self) -> Result<(), Failure> {
+        (self.next, self.written, self.open, self.notices) = (0, 0, None, Notices::new());
+        self.slots =
+            layout::prepare(&self.data, &self.manifest, &mut self.notices).map_err(|error| file_failure(&self.dir, error))?;
+        let is_named_by_user = |entry: &Entry| matches!(self.target, Target::Path(_)) && !entry.path.contains('/');
+        let renamed: Vec<_> = self
+            .staged()
+            .filter(|(entry, _)| !is_named_by_user(entry))
+            .filter_map(|(entry, path)| layout::renamed(entry, path))
+            .collect();
+        self.notices.extend(renamed);
         Ok(())
     }
 
-    /// Fails if `missing` bytes do not fit. The staging directory is then removed if it `is_empty`.
-    pub(super) fn check_space(&self, missing: u64, is_empty: bool) -> Result<(), Failure> {
-        let Some(free) = platform::free_space(&self.dir).filter(|free| *free < missing) else { return Ok(()) };
-        if is_empty {
-            drop(fs::remove_dir_all(&self.dir));
-        }
+    fn staged(&self) -> impl Iterator<Item = (&Entry, &Path)> {
+        self.manifest.entries().iter().zip(&self.slots).filter_map(|(entry, slot)| Some((entry, slot.path.as_deref()?)))
+    }
+
+    /// The final path of each root.
+    pub(super) fn targets(&self) -> Vec<PathBuf> {
+        self.staged().filter(|(entry, _)| !entry.path.contains('/')).map(|(_, path)| self.target.of(path)).collect()
+    }
+
+    fn check_targets(&self) -> Result<(), Failure> {
+        self.targets().iter().try_for_each(|target| check_free(target, self.overwrite))
+    }
+
+    /// Fails if `offered` bytes do not fit. The staging directory is then removed if it holds no content.
+    pub(super) fn check_space(self, offered: u64) -> Result<Self, Failure> {
+        let kept: u64 = self.slots.iter().map(|slot| slot.kept).sum();
+        let missing = offered.saturating_sub(kept);
+        let Some(free) = platform::free_space(&self.dir).filter(|free| *free < missing) else { return Ok(self) };
         let (needed, free) = (bytes(missing), bytes(free));
-        Err(file_failure(
+        let failure = file_failure(
             &self.dir,
             format!("not enough disk space: {needed} needed, {free} free; choose another path with --to"),
-        ))
+        );
+        if kept == 0 {
+            self.discard();
+        }
+        Err(failure)
+    }
+
+    /// Continues after what an earlier attempt has left in the next file. Adds that to `hash`, and returns its length.
+    pub(super) fn keep(&mut self, hash: &mut Hasher, wire: &Wire) -> Result<u64, Stopped> {
+        if self.advance().map_err(|error| self.failure(&error))? == 0 || self.written > 0 {
+            return Ok(0);
+        }
+        *hash = self.hash_kept(self.next, hash.clone(), wire)?;
+        self.written = self.slots[self.next].kept;
+        Ok(self.written)
+    }
+
+    /// The index, length and hash of what earlier attempts have left in the files that are still to come.
+    pub(super) fn kept_files(&self, wire: &Wire) -> Result<Vec<(usize, u64, Hash)>, Stopped> {
+        // A single file has been compared already.
+        let first = self.next + usize::from(self.written > 0 || self.slots.len() == 1);
+        let kept = self.slots.iter().enumerate().skip(first).filter(|(_, slot)| slot.kept > 0);
+        kept.map(|(index, slot)| Ok((index, slot.kept, self.hash_kept(index, Hasher::default(), wire)?.hash()))).collect()
+    }
+
+    fn hash_kept(&self, index: usize, mut hash: Hasher, wire: &Wire) -> Result<Hasher, Stopped> {
+        let Slot { path: Some(path), kept: kept @ 1.. } = &self.slots[index] else { return Ok(hash) };
+        let (path, mut buffer) = (self.data.join(path), vec![0; (*kept).min(CHUNK_LEN as u64) as usize]);
+        let mut file = File::open(&path).map_err(|error| file_failure(&path, error))?.take(*kept);
+        while let len @ 1.. = file.read(&mut buffer).map_err(|error| file_failure(&path, error))? {
+            wire.check()?;
+            hash.update(&buffer[..len]);
+        }
+        Ok(hash)
+    }
+
+    /// Drops the current file, which the sender cannot send. Returns how many of its bytes were missing.
+    pub(super) fn skip(&mut self, why: &str) -> Result<u64, Failure> {
+        let missing = self.advance().map_err(|error| self.failure(&error))?;
+        if let Some(entry) = self.manifest.entries().get(self.next) {
+            (self.open, self.written) = (None, entry.bytes());
+            self.notices.insert(Notice::skipped(&entry.path, why));
+            let path = self.slots[self.next].path.take();
+            path.map_or(Ok(()), |path| fs::remove_file(self.data.join(path))).map_err(|error| self.failure(&error))?;
+        }
+        Ok(missing)
     }
 
     /// Appends content, which may span several files.
@@ -131,37 +169,59 @@ impl Staging {
     }
 
     fn write_some(&mut self, content: &mut &[u8]) -> io::Result<()> {
-        self.advance()?;
-        let (file, missing) = self.open.as_mut().ok_or(io::ErrorKind::FileTooLarge)?;
-        let (part, rest) = content.split_at(content.len().min(usize::try_from(*missing).unwrap_or(usize::MAX)));
-        file.write_all(part)?;
-        *missing -= part.len() as u64;
-        *content = rest;
-        Ok(())
-    }
-
-    /// Creates entries until a file is open that lacks content, or none is left.
-    fn advance(&mut self) -> io::Result<()> {
-        while let Some(entry) = self.manifest.entries().get(self.next) {
-            match (&self.open, &entry.content) {
-                (Some((_, 1..)), _) => break,
-                (Some((file, 0)), _) => self.finish(file, entry)?,
-                (None, Content::File(len)) => {
-                    self.open = Some((create(&self.path(entry))?, *len));
-                    continue;
-                }
-                (None, Content::Directory) => ignore(io::ErrorKind::AlreadyExists, fs::create_dir(self.path(entry)))?,
-                // Links are created last, so that nothing is ever written through one.
-                (None, Content::Link(_)) => {}
+        let missing = Some(self.advance()?).filter(|missing| *missing > 0).ok_or(io::ErrorKind::FileTooLarge)?;
+        let (part, rest) = content.split_at(missing.min(content.len() as u64) as usize);
+        let end = self.written + part.len() as u64;
+        self.open = self.take_file()?;
+        match &mut self.open {
+            // A hole, so that a sparse file stays sparse.
+            Some(file) if part[0] == 0 && part[1..] == part[..part.len() - 1] => {
+                file.set_len(end)?;
+                file.seek(SeekFrom::Start(end))?;
             }
-            (self.next, self.open) = (self.next + 1, None);
+            Some(file) => file.write_all(part)?,
+            None => {}
         }
+        (self.written, *content) = (end, rest);
         Ok(())
     }
 
-    fn finish(&self, file: &File, entry: &Entry) -> io::Result<()> {
-        set_attributes(file, entry)?;
-        if self.syncs_once() { Ok(()) } else { file.sync_all() }
+    /// The current file, cut to the bytes that have arrived. `None` if it is skipped.
+    fn take_file(&mut self) -> io::Result<Option<File>> {
+        let (None, Slot { path: Some(path), kept }) = (&self.open, &mut self.slots[self.next]) else {
+            return Ok(self.open.take());
+        };
+        // Windows syncs only a file that is open for writing.
+        let mut file = OpenOptions::new().write(true).open(self.data.join(path))?;
+        if std::mem::take(kept) > 0 {
+            file.set_len(self.written)?;
+            file.seek(SeekFrom::Start(self.written))?;
+        }
+        Ok(Some(file))
+    }
+
+    /// Finishes entries up to one that lacks content. Returns how much that lacks, or 0 at the end.
+    fn advance(&mut self) -> io::Result<u64> {
+        while let Some(entry) = self.manifest.entries().get(self.next) {
+            match entry.bytes() - self.written {
+                0 => self.finish()?,
+                missing => return Ok(missing),
+            }
+        }
+        Ok(0)
+    }
+
+    fn finish(&mut self) -> io::Result<()> {
+        if matches!(self.manifest.entries()[self.next].content, Content::File(_))
+            && let Some(file) = self.take_file()?
+        {
+            set_attributes(&file, &self.manifest.entries()[self.next])?;
+            if !self.syncs_once() {
+                file.sync_all()?;
+            }
+        }
+        (self.next, self.written) = (self.next + 1, 0);
+        Ok(())
     }
 
     fn syncs_once(&self) -> bool {
@@ -169,57 +229,28 @@ impl Staging {
     }
 
     fn failure(&self, error: &io::Error) -> Failure {
-        file_failure(&self.manifest.entries().get(self.next).map_or_else(|| self.dir.clone(), |entry| self.path(entry)), error)
+        let path = self.slots.get(self.next).and_then(|slot| slot.path.as_ref());
+        file_failure(&path.map_or_else(|| self.dir.clone(), |path| self.data.join(path)), error)
     }
 
     /// Makes everything durable, and moves it to its targets.
-    pub(super) fn commit(mut self, overwrite: bool) -> Result<(), Failure> {
-        self.complete().map_err(|error| self.failure(&error))?;
-        let roots: HashMap<&str, &PathBuf> = self.manifest.roots().map(|root| root.path.as_str()).zip(&self.targets).collect();
-        let target_of = |entry: &Entry| match entry.path.split_once('/') {
-            Some((root, rest)) => roots[root].join(rest),
-            None => roots[entry.path.as_str()].clone(),
-        };
-        for entry in self.manifest.entries() {
-            let (staged, target) = (self.path(entry), target_of(entry));
-            // Otherwise it has moved with its directory.
-            if staged.symlink_metadata().is_ok() {
-                check_free(&target, overwrite)?;
-                let kept = |error| file_failure(&target, format!("{error}; the received copy is in {}", staged.display()));
-                place(entry, &staged, &target).map_err(kept)?;
-            }
-        }
-        // Last, and children first: a directory may be read-only, and each change in it sets its time.
-        for entry in self.manifest.entries().iter().rev().filter(|entry| entry.content == Content::Directory) {
-            let target = target_of(entry);
-            let set = platform::open_dir(&target).and_then(|dir| dir.map_or(Ok(()), |dir| set_attributes(&dir, entry)));
-            set.map_err(|error| file_failure(&target, error))?;
-        }
+    pub(super) fn commit(mut self) -> Result<Notices, Failure> {
+        // A stream ends before the length that its entry has.
+        let finished = (self.next..self.slots.len()).try_for_each(|_| self.finish());
+        finished.and_then(|()| self.sync_many()).map_err(|error| self.failure(&error))?;
+        self.check_targets()?;
+        let mut notices = std::mem::take(&mut self.notices);
+        place_all(&self.data, &self.manifest, &self.slots, &self.target, &mut notices)?;
         let parent = atomic_file::parent(&self.dir).to_owned();
         let synced = self.sync_many().and_then(|()| atomic_file::sync_dir(&parent));
         self.discard();
-        synced.map_err(|error| file_failure(&parent, error))
-    }
-
-    fn complete(&mut self) -> io::Result<()> {
-        // A stream ends before the length that its entry has.
-        self.advance()?;
-        if let Some((_, missing)) = &mut self.open {
-            *missing = 0;
-        }
-        self.advance()?;
-        for entry in self.manifest.entries() {
-            if let Content::Link(target) = &entry.content {
-                platform::symlink(target, self.path(entry))?;
-            }
-        }
-        self.sync_many()
+        synced.map(|()| notices).map_err(|error| file_failure(&parent, error))
     }
 
     fn sync_many(&self) -> io::Result<()> {
         #[cfg(target_os = "linux")]
         if self.syncs_once() {
-            rustix::fs::syncfs(&self.lock)?;
+            rustix::fs::syncfs(&self.lock.file)?;
         }
         Ok(())
     }
@@ -232,55 +263,13 @@ impl Staging {
     }
 }
 
-/// Moves `staged` to `target`. A directory that exists there stays, and its entries are then moved one by one.
-fn place(entry: &Entry, staged: &Path, target: &Path) -> io::Result<()> {
-    match (&entry.content, target.symlink_metadata()) {
-        (Content::Directory, Ok(existing)) if existing.is_dir() => return Ok(()),
-        // Also a symbolic link, which must not be followed.
-        (Content::Directory, Ok(_)) => fs::remove_file(target)?,
-        // A private file stays private if the sender has no mode for it.
-        (Content::File(_), Ok(existing)) if existing.is_file() && entry.mode.is_none() => {
-            fs::set_permissions(staged, existing.permissions())?;
-        }
-        _ => {}
-    }
-    fs::rename(staged, target)
-}
-
-/// Replaces what a crash may have left, which can be read-only.
-fn create(path: &Path) -> io::Result<File> {
-    match File::create_new(path) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => fs::remove_file(path).and_then(|()| File::create_new(path)),
-        created => created,
-    }
-}
-
-fn set_attributes(file: &File, entry: &Entry) -> io::Result<()> {
-    let time = |ns: i64| {
-        let span = Duration::from_nanos(ns.unsigned_abs());
-        if ns < 0 { UNIX_EPOCH.checked_sub(span) } else { UNIX_EPOCH.checked_add(span) }
+/// Locks the staging directory of `target`, and returns its path.
+fn lock_beside(target: &Path) -> io::Result<Option<(PathBuf, Lock)>> {
+    atomic_file::parent(target).metadata()?;
+    let lock = |name: &str| {
+        let dir = target.with_file_name(format!("{name}{SUFFIX}"));
+        Ok(Lock::acquire(&dir)?.map(|lock| (dir, lock)))
     };
-    let set = || {
-        entry.modified_ns.and_then(time).map_or(Ok(()), |time| file.set_modified(time))?;
-        entry.mode.and_then(platform::permissions).map_or(Ok(()), |permissions| file.set_permissions(permissions))
-    };
-    // FAT and some network file systems have no modes.
-    ignore(io::ErrorKind::PermissionDenied, ignore(io::ErrorKind::Unsupported, set()))
-}
-
-fn ignore(kind: io::ErrorKind, result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| if error.kind() == kind { Ok(()) } else { Err(error) })
-}
-
-/// Fails if something is at `path` that may not be replaced.
-pub(super) fn check_free(path: &Path, overwrite: bool) -> Result<(), Failure> {
-    let advice = match path.symlink_metadata() {
-        Err(_) => return Ok(()),
-        Ok(found) if !(found.is_file() || found.is_dir() || found.is_symlink()) => {
-            " as a special file: choose another path with --to"
-        }
-        Ok(_) if overwrite => return Ok(()),
-        Ok(_) => ": choose another path with --to, or replace it with --overwrite",
-    };
-    Err(Failure::Usage(format!("{} already exists{advice}", path.display())))
+    let name = target.file_name().unwrap_or_default().to_string_lossy();
+    lock(&name[..name.floor_char_boundary(NAME_LEN_MAX)]).or_else(|_: io::Error| lock(&portable_name(&name)))
 }

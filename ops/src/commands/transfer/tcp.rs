@@ -1,18 +1,20 @@
 //! The way to the peer over TCP: a tx3 stream through the relay's DERP port. Both ends derive the same identity from the code.
 
 use causeway_client::tx3::{Address, Identity, Options, Peer, Place, Stack};
+use causeway_proto::derpmap::DERP_PORT_DEFAULT;
 use causeway_proto::transfer::Relay;
+use causeway_proto::transfer::code::RELAY_PORT_DEFAULT;
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use zeroize::Zeroizing;
 
+use super::wire::Version;
 use crate::failure::Failure;
 
 /// The name in the certificate of both ends.
 pub(super) const NAME: &str = "causeway-send";
 
-/// The ALPN name of the protocol, and the one by which a sender says that it can also be reached over QUIC.
-pub(super) const PROTOCOL: &str = "causeway-send/2";
-pub(super) const PROTOCOL_OR_QUIC: &str = "causeway-send/2+quic";
+/// Follows the ALPN name if the sender can also be reached over QUIC.
+pub(super) const OR_QUIC: &str = "+quic";
 
 /// The receiver sends this when it has chosen the connection.
 pub(super) const CHOSEN: u8 = 1;
@@ -27,6 +29,11 @@ pub(super) fn certificate(proof: &[u8; 32]) -> anyhow::Result<(rcgen::Certificat
     Ok((rcgen::CertificateParams::new([NAME.to_owned()])?.self_signed(&pair)?, key))
 }
 
+/// The ALPN names, newest first, with `suffix`.
+pub(super) fn protocols(suffix: &str) -> Vec<String> {
+    [Version::Three, Version::Two].map(|version| format!("{}{suffix}", version.alpn())).into()
+}
+
 /// A peer that accepts, and can reach, only the other end.
 pub(super) fn peer(proof: &[u8; 32], options: Options) -> anyhow::Result<Peer> {
     let (certificate, key) = certificate(proof)?;
@@ -35,9 +42,12 @@ pub(super) fn peer(proof: &[u8; 32], options: Options) -> anyhow::Result<Peer> {
     Ok(peer.admit([digest]).with_options(options))
 }
 
-/// The DERP ports of `relays`, without a digest.
+/// The DERP ports of `relays`, without a digest. In other commands `HOST:PORT` names the DERP port, so that is tried too.
 pub(super) fn address(relays: &[Relay]) -> Result<Address, Failure> {
-    let places = relays.iter().map(|relay| Place::new(Stack::Relay, &relay.host, relay.derp_port));
+    let is_ambiguous = |relay: &&Relay| relay.port != RELAY_PORT_DEFAULT && relay.derp_port == DERP_PORT_DEFAULT;
+    let guessed = relays.iter().filter(is_ambiguous).map(|relay| (&relay.host, relay.port));
+    let ports = guessed.chain(relays.iter().map(|relay| (&relay.host, relay.derp_port)));
+    let places = ports.map(|(host, port)| Place::new(Stack::Relay, host, port));
     let address = places.collect::<Result<_, _>>().and_then(|places| Address::from_places(None, places));
     address.map_err(|error| Failure::Usage(format!("invalid relay: {error}")))
 }

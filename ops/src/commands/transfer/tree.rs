@@ -1,7 +1,9 @@
 //! The files and directories that are sent: their manifest, their contents, and whether they have changed.
 
+use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -9,11 +11,33 @@ use causeway_proto::transfer::Offer;
 use causeway_proto::transfer::manifest::{Content, Entry, Manifest, ManifestError};
 use walkdir::WalkDir;
 
+use super::exclude::Excludes;
 use super::file_failure;
+use super::notice::{Notice, Notices};
 use crate::failure::Failure;
 use crate::platform;
 
 const USE_ARCHIVE: &str = "send an archive instead, as in `tar c DIRECTORY | causeway send -`";
+const CHANGED: &str = "the file has changed since the transfer began";
+
+/// A part of the content.
+pub(super) enum Piece {
+    /// Empty at the end.
+    Data(Vec<u8>),
+    /// The receiver already has this many bytes of the next file.
+    Kept(u64),
+    /// The last `len` bytes of a file cannot be sent.
+    Skipped { len: u64, file: String, why: String },
+}
+
+impl Piece {
+    pub(super) const fn len(&self) -> u64 {
+        match self {
+            Self::Data(data) => data.len() as u64,
+            Self::Kept(len) | Self::Skipped { len, .. } => *len,
+        }
+    }
+}
 
 /// What differs after a change.
 #[derive(PartialEq, Eq)]
@@ -33,58 +57,106 @@ struct Listed {
     stamp: Stamp,
     /// The offset in the transfer at which its content ends.
     end: u64,
+    /// Why its content could not be read.
+    failure: Option<String>,
 }
 
+impl Listed {
+    fn is_unchanged(&self) -> bool {
+        let metadata = if self.is_root { self.path.metadata() } else { self.path.symlink_metadata() };
+        metadata.is_ok_and(|metadata| Stamp::of(&metadata) == self.stamp)
+    }
+}
+
+#[derive(Default)]
 pub(super) struct Tree {
+    roots: Vec<PathBuf>,
+    pub(super) excludes: Excludes,
     manifest: Manifest,
     listed: Vec<Listed>,
+    /// From the scan.
+    pub(super) notices: Notices,
     /// The file being read, and the offset in the transfer that its next byte has.
     open: Option<(usize, File, u64)>,
 }
 
 impl Tree {
-    pub(super) fn scan(roots: &[PathBuf]) -> Result<Self, Failure> {
-        let mut tree = Self { manifest: Manifest::default(), listed: Vec::new(), open: None };
-        for root in roots {
-            let metadata = root.metadata().map_err(|error| unreadable(root, &error))?;
-            let name = root_name(root)?;
-            tree.add(root, name.clone(), &metadata, true)?;
-            for found in WalkDir::new(root).min_depth(1).sort_by_file_name() {
-                let listed = found.and_then(|found| found.metadata().map(|metadata| (found.into_path(), metadata)));
-                let (path, metadata) = listed.map_err(anyhow::Error::new)?;
-                let parts = path.strip_prefix(root).unwrap_or(&path).iter().map(|part| part.to_str());
-                let parts: Option<Vec<&str>> = [Some(name.as_str())].into_iter().chain(parts).collect();
-                let parts = parts.ok_or_else(|| refused(&path, "the name is not valid UTF-8"))?;
-                tree.add(&path, parts.join("/"), &metadata, false)?;
-            }
-        }
-        Ok(tree)
+    /// Fails for a root that cannot be sent. Entries below the roots are skipped instead.
+    pub(super) fn scan(roots: &[PathBuf], excludes: Excludes) -> Result<Self, Failure> {
+        let mut tree = Self { roots: roots.to_vec(), excludes, ..Self::default() };
+        roots.iter().try_for_each(|root| tree.scan_root(root))?;
+        if tree.listed.is_empty() { Err(Failure::Usage("--exclude leaves nothing to send".to_owned())) } else { Ok(tree) }
     }
 
-    fn add(&mut self, path: &Path, name: String, metadata: &Metadata, is_root: bool) -> Result<(), Failure> {
-        let content = if metadata.is_file() {
-            check_readable(path, metadata)?;
-            Content::File(metadata.len())
-        } else if metadata.is_dir() {
-            Content::Directory
-        } else if metadata.is_symlink() {
-            let target = fs::read_link(path).map_err(|error| unreadable(path, &error))?;
-            let target = target.to_str().ok_or_else(|| refused(path, "the link's target is not valid UTF-8"))?;
-            Content::Link(target.replace(std::path::MAIN_SEPARATOR, "/"))
-        } else if is_root {
-            return Err(Failure::Usage(format!(
-                "{0} is not a regular file: send its content with `causeway send - < {0}`",
-                path.display()
-            )));
-        } else {
-            return Err(refused(path, "not a regular file, directory or symbolic link"));
+    fn scan_root(&mut self, root: &Path) -> Result<(), Failure> {
+        let metadata = root.metadata().map_err(|error| unreadable(root, &error))?;
+        let name = root_name(root)?;
+        // `--exclude target` means a directory inside, even if the only root has that name too.
+        if (self.roots.len() > 1 || !metadata.is_dir()) && self.excludes.matches(&name, root, metadata.is_dir()) {
+            self.notices.insert(Notice::Excluded { file: name });
+            return Ok(());
+        }
+        let content = content_of(root, &metadata).map_err(|error| unreadable(root, &error))?;
+        self.add(root, &name, content, &metadata).map_err(|why| refused(root, why))?;
+
+        let entry_path = |path: &Path| {
+            path.strip_prefix(root)
+                .unwrap_or(path)
+                .iter()
+                .fold(name.clone(), |parent, part| format!("{parent}/{}", utf8_name(part)))
         };
-        let entry = Entry { path: name, content, mode: platform::mode(metadata), modified_ns: modified_ns(metadata) };
-        self.manifest.push(entry).map_err(|why| match why {
-            ManifestError::Duplicate => Failure::Usage(format!("{}: {why}: send their parent directory", path.display())),
-            why => refused(path, why),
+        let mut walk = WalkDir::new(root).min_depth(1).sort_by_file_name().into_iter();
+        while let Some(found) = walk.next() {
+            let notice = match found {
+                Ok(found) => {
+                    let Some(notice) = self.visit(&found, entry_path(found.path()))? else { continue };
+                    if found.file_type().is_dir() {
+                        walk.skip_current_dir();
+                    }
+                    notice
+                }
+                Err(error) => Notice::skipped(&entry_path(error.path().unwrap_or(root)), crate::failure::innermost(&error)),
+            };
+            self.notices.insert(notice);
+        }
+        Ok(())
+    }
+
+    /// Returns why the entry is left out, if it is.
+    fn visit(&mut self, found: &walkdir::DirEntry, file: String) -> Result<Option<Notice>, Failure> {
+        let path = found.path();
+        if self.excludes.matches(&file, path, found.file_type().is_dir()) {
+            return Ok(Some(Notice::Excluded { file }));
+        }
+        match path.symlink_metadata().and_then(|metadata| Ok(self.add(path, &file, content_of(path, &metadata)?, &metadata))) {
+            Ok(Ok(())) => Ok(None),
+            Ok(Err(why @ ManifestError::TooLarge)) => Err(refused(path, why)),
+            Ok(Err(why)) => Ok(Some(Notice::skipped(&file, why))),
+            Err(why) => Ok(Some(Notice::skipped(&file, why))),
+        }
+    }
+
+    fn add(&mut self, path: &Path, name: &str, content: Content, metadata: &Metadata) -> Result<(), ManifestError> {
+        self.manifest.push(Entry {
+            path: name.to_owned(),
+            content,
+            mode: platform::mode(metadata),
+            modified_ns: modified_ns(metadata),
         })?;
-        self.listed.push(Listed { path: path.to_owned(), is_root, stamp: Stamp::of(metadata), end: self.manifest.bytes() });
+        if let Some(original) = path.file_name().filter(|original| original.to_str().is_none()) {
+            let file = format!("{}{}", name.trim_end_matches(|c| c != '/'), original.display());
+            self.notices.insert(Notice::Renamed { file, to: name.to_owned(), why: "the name is not valid UTF-8".to_owned() });
+        }
+        let (is_root, stamp, end) = (!name.contains('/'), Stamp::of(metadata), self.manifest.bytes());
+        self.listed.push(Listed { path: path.to_owned(), is_root, stamp, end, failure: None });
+        Ok(())
+    }
+
+    /// Lists directories again if they have changed while no receiver was there.
+    pub(super) fn refresh(&mut self) -> Result<(), Failure> {
+        if !self.is_single_file() && !self.listed.iter().all(Listed::is_unchanged) {
+            *self = Self::scan(&self.roots, self.excludes.clone())?;
+        }
         Ok(())
     }
 
@@ -110,35 +182,54 @@ impl Tree {
         offer
     }
 
-    /// Fails if anything has changed since the scan.
-    pub(super) fn check(&self) -> Result<(), Failure> {
-        let is_unchanged = |listed: &&Listed| {
-            let metadata = if listed.is_root { listed.path.metadata() } else { listed.path.symlink_metadata() };
-            metadata.is_ok_and(|metadata| Stamp::of(&metadata) == listed.stamp)
-        };
-        // In reverse, so that a file is named rather than its directory.
-        self.listed.iter().rev().find(|listed| !is_unchanged(listed)).map_or(Ok(()), |listed| Err(changed(&listed.path)))
+    /// Where the content of the entry `index` lies in the transfer.
+    pub(super) fn range(&self, index: usize) -> Option<Range<u64>> {
+        self.listed.get(index).map(|listed| listed.end - self.entries()[index].bytes()..listed.end)
     }
 
-    /// Returns `len_max` bytes from `offset`, across files, or all that are left.
-    pub(super) fn read_at(&mut self, mut offset: u64, len_max: usize) -> Result<Vec<u8>, Failure> {
+    /// What the receiver needs to know by now. A directory does not count as changed: any temporary file would change it.
+    pub(super) fn check(&self) -> Notices {
+        let changes = self.entries().iter().zip(&self.listed).filter_map(|(entry, listed)| match &listed.failure {
+            Some(why) => Some(Notice::skipped(&entry.path, why)),
+            None if entry.content == Content::Directory || listed.is_unchanged() => None,
+            None => Some(Notice::Changed { file: entry.path.clone() }),
+        });
+        self.notices.iter().filter(|notice| !matches!(notice, Notice::Excluded { .. })).cloned().chain(changes).collect()
+    }
+
+    /// Returns up to `len_max` bytes from `offset`, across files. They are always as they were at the scan.
+    pub(super) fn read_at(&mut self, mut offset: u64, len_max: usize) -> Piece {
         let mut chunk = Vec::with_capacity(len_max);
         while chunk.len() < len_max && offset < self.len() {
             let index = self.listed.partition_point(|listed| listed.end <= offset);
-            let Listed { path, end, stamp: Stamp(file_len, ..), .. } = &self.listed[index];
-            let mut file = match self.open.take() {
-                Some((open, file, position)) if (open, position) == (index, offset) => file,
-                _ => open_at(path, file_len - (end - offset)).map_err(|error| file_failure(path, error))?,
-            };
-            let wanted = (end - offset).min((len_max - chunk.len()) as u64);
-            let read = (&mut file).take(wanted).read_to_end(&mut chunk).map_err(|error| file_failure(path, error))?;
-            if read as u64 != wanted {
-                return Err(changed(path));
+            let (left, before) = (self.listed[index].end - offset, chunk.len());
+            match &self.listed[index].failure {
+                Some(_) if before > 0 => break,
+                Some(why) => return Piece::Skipped { len: left, file: self.entries()[index].path.clone(), why: why.clone() },
+                None => {}
             }
-            offset += wanted;
-            self.open = Some((index, file, offset));
+            if let Err(error) = self.read_file(index, offset, left.min((len_max - before) as u64), &mut chunk) {
+                chunk.truncate(before);
+                self.listed[index].failure = Some(error.to_string());
+            }
+            offset += (chunk.len() - before) as u64;
         }
-        Ok(chunk)
+        Piece::Data(chunk)
+    }
+
+    fn read_file(&mut self, index: usize, offset: u64, len: u64, chunk: &mut Vec<u8>) -> io::Result<()> {
+        let listed = &self.listed[index];
+        let mut file = match self.open.take() {
+            Some((open, file, position)) if (open, position) == (index, offset) => file,
+            // Opening would block if it has become a named pipe.
+            _ if !listed.is_unchanged() => return Err(io::Error::other(CHANGED)),
+            _ => open_at(&listed.path, listed.stamp.0 - (listed.end - offset))?,
+        };
+        if (&mut file).take(len).read_to_end(chunk)? as u64 != len || Stamp::of(&file.metadata()?) != listed.stamp {
+            return Err(io::Error::other(CHANGED));
+        }
+        self.open = Some((index, file, offset + len));
+        Ok(())
     }
 }
 
@@ -150,23 +241,39 @@ fn open_at(path: &Path, offset: u64) -> io::Result<File> {
     Ok(file)
 }
 
-/// Finds unreadable files before a code is printed, and those of `/proc`, which claim to be empty.
-fn check_readable(path: &Path, metadata: &Metadata) -> Result<(), Failure> {
-    let mut file = File::open(path).map_err(|error| unreadable(path, &error))?;
-    if metadata.len() == 0 && file.read(&mut [0]).map_err(|error| unreadable(path, &error))? > 0 {
-        return Err(Failure::Usage(format!(
-            "{0} does not report its size: send its content with `causeway send - < {0}`",
-            path.display()
-        )));
+/// Also finds unreadable files before a code is printed, and those of `/proc`, which claim to be empty.
+fn content_of(path: &Path, metadata: &Metadata) -> io::Result<Content> {
+    let unsupported = |why: &str| io::Error::new(io::ErrorKind::Unsupported, why);
+    if metadata.is_dir() {
+        Ok(Content::Directory)
+    } else if metadata.is_symlink() {
+        let target = fs::read_link(path)?;
+        let target = target.to_str().ok_or_else(|| unsupported("the link's target is not valid UTF-8"))?;
+        Ok(Content::Link(target.replace(std::path::MAIN_SEPARATOR, "/")))
+    } else if !metadata.is_file() {
+        Err(unsupported("it is not a regular file"))
+    } else if File::open(path).and_then(|mut file| Ok(metadata.len() == 0 && file.read(&mut [0])? > 0))? {
+        Err(unsupported("it does not report its size"))
+    } else {
+        Ok(Content::File(metadata.len()))
     }
-    Ok(())
+}
+
+/// Writes each invalid byte as `%XX`.
+fn utf8_name(name: &OsStr) -> String {
+    let mut text = String::new();
+    for chunk in name.as_encoded_bytes().utf8_chunks() {
+        text += chunk.valid();
+        text.extend(chunk.invalid().iter().map(|byte| format!("%{byte:02X}")));
+    }
+    text
 }
 
 /// `.` and `..` are named after the directory that they stand for.
 fn root_name(root: &Path) -> Result<String, Failure> {
     let resolved = if root.file_name().is_some() { Ok(root.to_owned()) } else { root.canonicalize() };
     let resolved = resolved.map_err(|error| unreadable(root, &error))?;
-    Ok(resolved.file_name().ok_or_else(|| refused(root, "the root directory has no name"))?.to_string_lossy().into_owned())
+    resolved.file_name().map(utf8_name).ok_or_else(|| Failure::Usage(format!("the root directory has no name: {USE_ARCHIVE}")))
 }
 
 fn modified_ns(metadata: &Metadata) -> Option<i64> {
@@ -179,14 +286,14 @@ fn modified_ns(metadata: &Metadata) -> Option<i64> {
 fn unreadable(path: &Path, error: &io::Error) -> Failure {
     match error.kind() {
         io::ErrorKind::NotFound => Failure::NotFound(format!("{}: {error}", path.display())),
+        io::ErrorKind::Unsupported => {
+            Failure::Usage(format!("{}: {error}: send its content with `causeway send - < FILE`", path.display()))
+        }
         _ => file_failure(path, error),
     }
 }
 
-fn refused(path: &Path, why: impl std::fmt::Display) -> Failure {
-    Failure::Usage(format!("{}: {why}: {USE_ARCHIVE}", path.display()))
-}
-
-fn changed(path: &Path) -> Failure {
-    file_failure(path, "the file has changed: send it again")
+fn refused(path: &Path, why: ManifestError) -> Failure {
+    let advice = if why == ManifestError::Duplicate { "send their parent directory" } else { USE_ARCHIVE };
+    Failure::Usage(format!("{}: {why}: {advice}", path.display()))
 }

@@ -1,7 +1,14 @@
 //! A connection as a blocking byte stream, for the thread that reads or writes the files.
 
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
 use bytes::{Buf, Bytes};
+use tokio::io::AsyncWrite;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use tokio_util::sync::PollSender;
 
 use crate::failure::Failure;
 
@@ -11,6 +18,34 @@ const INCOMING_MAX: usize = 64;
 
 /// Small messages are collected up to this size.
 const PENDING_MAX: usize = 64 << 10;
+
+/// The version of the protocol that both ends speak.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Version {
+    /// Release 0.1.0: a single file.
+    One,
+    /// Release 0.2.0: directories, as a whole.
+    Two,
+    /// Entries are resumed, skipped and reported one by one.
+    Three,
+}
+
+impl Version {
+    /// Newest first.
+    pub(super) const ALL: [Self; 3] = [Self::Three, Self::Two, Self::One];
+
+    pub(super) const fn alpn(self) -> &'static str {
+        match self {
+            Self::One => "causeway-send/1",
+            Self::Two => "causeway-send/2",
+            Self::Three => "causeway-send/3",
+        }
+    }
+
+    pub(super) fn of(alpn: &[u8]) -> Self {
+        Self::ALL.into_iter().find(|version| alpn.starts_with(version.alpn().as_bytes())).unwrap_or(Self::Two)
+    }
+}
 
 /// Why the protocol has stopped.
 #[derive(Debug)]
@@ -33,20 +68,40 @@ pub(super) struct Queues {
     pub(super) outgoing: mpsc::Receiver<Vec<u8>>,
 }
 
+/// Writes to the incoming queue. What the protocol no longer reads is discarded.
+pub(super) struct IncomingWriter(pub(super) PollSender<Bytes>);
+
+impl AsyncWrite for IncomingWriter {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        if ready!(self.0.poll_reserve(cx)).is_ok() {
+            drop(self.0.send_item(Bytes::copy_from_slice(data)));
+        }
+        Poll::Ready(Ok(data.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.0.close();
+        Poll::Ready(Ok(()))
+    }
+}
+
 /// The protocol's ends of the queues.
 pub(super) struct Wire {
     incoming: mpsc::Receiver<Bytes>,
     outgoing: mpsc::Sender<Vec<u8>>,
     received: Bytes,
     pending: Vec<u8>,
-    /// The peer speaks version 1, that of release 0.1.0.
-    pub(super) is_version_1: bool,
+    pub(super) version: Version,
 }
 
 impl Wire {
-    pub(super) fn new(is_version_1: bool) -> (Self, Queues) {
+    pub(super) fn new(version: Version) -> (Self, Queues) {
         let ((to_wire, incoming), (outgoing, from_wire)) = (mpsc::channel(INCOMING_MAX), mpsc::channel(OUTGOING_MAX));
-        let wire = Self { incoming, outgoing, received: Bytes::new(), pending: Vec::new(), is_version_1 };
+        let wire = Self { incoming, outgoing, received: Bytes::new(), pending: Vec::new(), version };
         (wire, Queues { incoming: to_wire, outgoing: from_wire })
     }
 
@@ -73,6 +128,16 @@ impl Wire {
     /// Fails if the connection has ended, so that long work without I/O can stop early.
     pub(super) fn check(&self) -> Result<(), Stopped> {
         if self.outgoing.is_closed() { Err(Stopped::Disconnected) } else { Ok(()) }
+    }
+
+    /// Blocks until `future` completes or the connection ends.
+    pub(super) fn wait_for<T>(&self, future: impl Future<Output = T>) -> Result<T, Stopped> {
+        Handle::current().block_on(async {
+            tokio::select! {
+                done = future => Ok(done),
+                () = self.outgoing.closed() => Err(Stopped::Disconnected),
+            }
+        })
     }
 
     /// Reads between 1 and `len_max` bytes.

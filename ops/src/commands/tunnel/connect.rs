@@ -2,39 +2,39 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
 
 use causeway_client::TaskTracker;
+use causeway_client::session::{CLOSE_TIMEOUT, Limits};
 use causeway_client::tunnel::{Channel, Connector, OpenError};
 use causeway_client::turbo::Stream;
-use causeway_client::tx3::{ConnectError, Identity, Peer};
+use causeway_client::tx3::{ConnectError, Identity, Peer, Place};
 use causeway_proto::text::with_causes;
 use causeway_proto::tunnel::ticket::{Kind, Ticket};
 use tokio::time::timeout;
 
 use super::invitation::resumable;
 use crate::commands::byte_stream::{self, Remote};
-use crate::commands::target::failed;
+use crate::commands::pasted;
+use crate::commands::relays::remembered;
+use crate::commands::target::{failed, note};
 use crate::connection::Settings;
 use crate::failure::Failure;
-use crate::text;
 
-/// How long the session's last packets may take to arrive.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(6);
-
-pub(crate) async fn run(address: &str, listen: Option<SocketAddr>, settings: &Settings) -> Result<(), Failure> {
-    let address = match address.strip_prefix('@') {
-        Some(file) => text::read(Path::new(file)).map_err(|error| Failure::Usage(format!("{file}: {error}")))?,
-        None => address.to_owned(),
-    };
-    let address = Ticket::parse(Kind::Address, &address).map_err(|error| Failure::Usage(error.to_string()))?;
+pub(crate) async fn run(
+    address: &str,
+    listen: Option<SocketAddr>,
+    relays: Vec<Place>,
+    settings: &Settings,
+) -> Result<(), Failure> {
+    let address = pasted::read(Some(address), "address", |text| Ticket::parse(Kind::Address, text)).await?;
+    let options = resumable(remembered(&address, relays, settings))?;
     let peer = Peer::new(Identity::generate().map_err(anyhow::Error::new)?).map_err(|error| failed(&error))?;
     let tasks = TaskTracker::new();
     // Behind a listener, a new connection waits for as long as the session tries to resume.
     let limit = if listen.is_some() { Duration::MAX } else { settings.timeout };
-    let service = Service { connector: Connector::new(peer.with_options(resumable()?), address, &tasks), limit };
-    let done = byte_stream::run(service, listen).await;
+    let connector = Connector::new(peer.with_options(options), address, Limits::at_first(settings.timeout), note, &tasks);
+    let done = byte_stream::run(Service { connector, limit }, listen).await;
     tasks.close();
     drop(timeout(CLOSE_TIMEOUT, tasks.wait()).await);
     done
@@ -56,8 +56,15 @@ impl Remote for Service {
             OpenError::Connect(cause) if matches!(**cause, ConnectError::Closed { .. }) => {
                 Failure::Unreachable(format!("{error}: check that `causeway expose` is running"))
             }
-            OpenError::Connect(cause) => failed(cause),
-            OpenError::WrongSecret => Failure::Failed(error.into()),
+            OpenError::Connect(cause) => match (failed(cause), &**cause) {
+                (failure, ConnectError::Dial { .. } | ConnectError::Resolve { .. } | ConnectError::Timeout(_)) => {
+                    Failure::Unreachable(format!(
+                        "{failure}: if the fleet's nodes were replaced, name a current one with --relay"
+                    ))
+                }
+                (failure, _) => failure,
+            },
+            OpenError::Ended(_) => Failure::Failed(error.into()),
             OpenError::ServiceDown | OpenError::Other(_) => Failure::Unreachable(error.to_string()),
         })
     }
@@ -65,5 +72,9 @@ impl Remote for Service {
     fn explain(&self, error: &io::Error, _: bool) -> String {
         let cause = self.connector.failure().map(|cause| format!(": {}", with_causes(&cause)));
         format!("{error}{}", cause.unwrap_or_default())
+    }
+
+    async fn close(&self, failure: Option<&str>) {
+        self.connector.close(failure).await;
     }
 }

@@ -2,15 +2,19 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
-use causeway_client::tx3::{Framing, Identity, Options, Peer};
-use causeway_proto::tunnel::ticket::{Kind, TICKET_LEN_MAX, Ticket};
+use causeway_client::session::{Limits, retry};
+use causeway_client::tx3::{Framing, Identity, Options, Peer, Place, Relays};
+use causeway_proto::tunnel::ticket::{Kind, Ticket};
 use causeway_secret_file::atomic_file::{self, Mode};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use crate::commands::stdio::read_secret;
+use crate::commands::pasted;
+use crate::commands::relays::remembered;
 use crate::commands::target::{failed, options};
 use crate::connection::Settings;
 use crate::failure::Failure;
@@ -25,13 +29,19 @@ struct LoggedIn {
     file: PathBuf,
 }
 
-pub(crate) async fn login(typed: Option<String>, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) async fn login(
+    typed: Option<String>,
+    relays: Vec<Place>,
+    settings: &Settings,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let dir = settings.config_dir.as_ref();
     let dir = dir.ok_or_else(|| Failure::Usage("no home directory in which to store the invitation: set HOME".to_owned()))?;
-    let typed = Zeroizing::new(typed.map_or_else(|| read_secret("invitation", 4 * TICKET_LEN_MAX), Ok)?);
-    let invitation = Ticket::parse(Kind::Invitation, &typed).map_err(|error| Failure::Usage(error.to_string()))?;
+    let invitation = pasted::read(typed.as_deref(), "invitation", |text| Ticket::parse(Kind::Invitation, text)).await?;
     let peer = Peer::new(Identity::generate().map_err(anyhow::Error::new)?).map_err(|error| failed(&error))?;
-    peer.with_options(invited(&invitation)?).bind(invitation.address()).await.map_err(|error| failed(&error))?;
+    let (peer, limits) =
+        (peer.with_options(invited(&invitation, remembered(&invitation, relays, settings))?), Limits::at_first(Duration::ZERO));
+    retry(|| peer.bind(invitation.address()), |error| limits.after(error)).await.map_err(|error| failed(&error))?;
 
     let file = dir.join(FILE);
     let content = Zeroizing::new(invitation.expose_text() + "\n");
@@ -55,12 +65,12 @@ pub(in crate::commands) fn stored(settings: &Settings) -> Result<Option<Ticket>,
     }
 }
 
-/// Options for a peer that reconnects by itself, and reaches relays on their DERP port.
-pub(in crate::commands) fn resumable() -> Result<Options, Failure> {
-    Ok(Options { is_resumable: true, ..options(Framing::WebSocket)? })
+/// Options for a peer that reconnects by itself, and reaches `relays` on their DERP port.
+pub(in crate::commands) fn resumable(relays: Arc<Relays>) -> Result<Options, Failure> {
+    Ok(Options { is_resumable: true, relays: Some(relays), ..options(Framing::WebSocket)? })
 }
 
 /// The same for a peer that registers with `invitation`.
-pub(in crate::commands) fn invited(invitation: &Ticket) -> Result<Options, Failure> {
-    Ok(Options { credential: Some(Zeroizing::new(invitation.secret().to_vec())), ..resumable()? })
+pub(in crate::commands) fn invited(invitation: &Ticket, relays: Arc<Relays>) -> Result<Options, Failure> {
+    Ok(Options { credential: Some(Zeroizing::new(invitation.secret().to_vec())), ..resumable(relays)? })
 }

@@ -3,4 +3,7 @@
 pub(super) mod connect;
 pub(super) mod expose;
 pub(super) mod fleet;
+mod guests;
 pub(super) mod invitation;
+pub(super) mod relay_key;
+mod status;

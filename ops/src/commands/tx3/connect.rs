@@ -62,9 +62,7 @@ impl Remote for Service {
         match timeout(self.timeout, frames.next()).await {
             Ok(Ok(Frame::Data([]))) => Ok(Channel::Checked(stream)),
             Ok(Ok(_)) => Err(Failure::Failed(anyhow::anyhow!("the target sent an unexpected frame"))),
-            Ok(Err(error)) if error.get_ref().is_some_and(|cause| cause.is::<PeerReset>()) => {
-                Err(Failure::Unreachable(error.to_string()))
-            }
+            Ok(Err(error)) if PeerReset::reason(&error).is_some() => Err(Failure::Unreachable(error.to_string())),
             Ok(Err(error)) => Err(Failure::Failed(anyhow::anyhow!(self.explain(&error, true)))),
             Err(_) => Err(Failure::Unreachable("the target did not respond in time".to_owned())),
         }

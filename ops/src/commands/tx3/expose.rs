@@ -43,7 +43,7 @@ pub(super) async fn run(args: ExposeArgs, settings: &Settings, output: &mut Outp
         peer = peer.admit(args.allow);
     }
     let (protocols, file) = (names().chain([""]).map(checked_name).collect(), identity_file(&args.identity, settings)?);
-    let mut target = Target::register_unique(peer, protocols, &relay, &file, replace).await?;
+    let mut target = Target::register_unique(peer, protocols, &relay, &file, replace, false).await?;
 
     let (interrupted, tasks, cancel) = (interrupted()?, TaskTracker::new(), CancellationToken::new());
     if is_open {

@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 
 use causeway_client::tx3::{Address, Framing, Identity, Options, Peer};
 use causeway_proto::tunnel::CHECKED_PREFIX;
-use causeway_rpc::wire::v1::{ChangeTx3CertificatesRequest, GetNodeStatusRequest, ListNodesRequest, NodeRecord, NodeSummary};
+use causeway_rpc::wire::v1::{GetNodeStatusRequest, ListNodesRequest, NodeRecord, NodeSummary};
 use serde::Serialize;
 
 use super::target::{configured_trust, failed, note, options};
+use super::tunnel::relay_key;
 use crate::args::{IdentityArgs, Tx3Command};
 use crate::connection::Settings;
 use crate::failure::Failure;
@@ -53,9 +54,11 @@ pub(crate) async fn run(command: Tx3Command, settings: &Settings, output: &mut O
         Tx3Command::Get { digest } => targets::get(digest, settings, output).await,
         Tx3Command::Kick { digest } => targets::kick(digest, settings, output).await,
         Tx3Command::Certificates { add, remove } => {
-            let remove = remove.map(|digest| digest.as_bytes().to_vec().into()).unwrap_or_default();
-            let request = ChangeTx3CertificatesRequest { add, remove, signed: None };
-            let digests = settings.open().await?.change_tx3_certificates(request).await?.into_inner().digests;
+            let operator = &mut settings.open().await?;
+            if let Some(key) = remove {
+                relay_key::remove(operator, key).await?;
+            }
+            let digests = relay_key::list(operator, add).await?;
             Ok(output.list(&digests, |digests| {
                 let mut table = Table::new(["CERTIFICATE"]);
                 for digest in digests {

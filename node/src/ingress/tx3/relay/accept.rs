@@ -3,15 +3,19 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use causeway_control::PeerStream;
 use causeway_proto::tunnel::{RELAY_DIGEST_HEADER, RESUMABLE_QUERY};
 use causeway_proto::tx3::mesh::Call;
 use causeway_proto::tx3::opening::OPENING_LEN;
-use causeway_proto::tx3::{CertDigest, Opening};
+use causeway_proto::tx3::{CertDigest, Opening, Token};
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::super::access::Port;
+use super::super::fleet::{forward_claim, read_claim};
 use super::super::metrics::Refused;
+use super::super::rules::issuer;
+use super::super::splice::Leg;
 use super::{Connection, OPENING_DEADLINE, Relay};
 use crate::base::lifecycle::descriptors::Descriptor;
 use crate::dataplane::transport::Transport;
@@ -30,6 +34,20 @@ impl Relay {
         self.acceptor.accept(socket, remote, serve, move |why| metrics.refused(why));
     }
 
+    /// Takes a target's connection that arrived at another node, with a token of this one.
+    pub(in super::super) fn take_claim(self: &Arc<Self>, mut stream: PeerStream) {
+        let relay = Arc::clone(self);
+        self.tasks.spawn_on(&self.acceptor.control, async move {
+            let joined = match timeout(OPENING_DEADLINE, read_claim(&mut stream)).await {
+                Ok(Ok((token, is_resumable))) => relay.join(&token, Leg::Layered(Box::new(stream)), is_resumable, None),
+                _ => Err(Refused::Silent),
+            };
+            if let Err(why) = joined {
+                relay.metrics.refused(why);
+            }
+        });
+    }
+
     async fn sort(self: &Arc<Self>, mut connection: Connection, remote: SocketAddr) -> Result<(), Refused> {
         let by = Instant::now() + OPENING_DEADLINE;
         let mut first = [0; OPENING_LEN];
@@ -46,7 +64,18 @@ impl Relay {
         }
         connection.io.socket().map_or(Ok(()), tolerate_outages).map_err(|_| Refused::Silent)?;
         match opening {
-            Some(Opening::Claim(token)) => self.join(&token, connection),
+            Some(Opening::Claim(token)) => {
+                connection.permit.authenticate().map_err(Refused::Limit)?;
+                self.join(&token, connection.io.into(), connection.is_resumable, Some(connection.permit))
+            }
+            None if self.fleet.others().concat().contains(&issuer(&first)) => {
+                let token = Token::from_bytes(first);
+                let forwarded = Box::pin(forward_claim(&self.fleet, issuer(&first), &token, connection.is_resumable));
+                let stream = timeout_at(by, forwarded).await.ok().flatten().ok_or(Refused::Unreachable)?;
+                connection.permit.authenticate().map_err(Refused::Limit)?;
+                self.pass_on(stream, connection);
+                Ok(())
+            }
             opening => {
                 let is_here = matches!(opening, Some(Opening::Initiator(_)));
                 let call = Call { target: CertDigest::from_bytes(first), origin: remote };

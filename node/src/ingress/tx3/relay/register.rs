@@ -28,6 +28,7 @@ use super::super::mailbox::{Farewell, MailboxReceiver, MailboxSender};
 use super::super::metrics::{Refused, Waited};
 use super::super::rules::Refusal;
 use super::{Connection, Relay, Target};
+use crate::base::lifecycle::clock::wall_clock_us;
 use crate::dataplane::limits::connections::Permit;
 use crate::dataplane::networks::{Client, Membership};
 use crate::dataplane::transport::Transport;
@@ -38,6 +39,9 @@ const KEEPALIVE_PROBES: u32 = 3;
 
 /// Between attempts to claim a target while the fleet takes no such claims yet.
 const CLAIM_PAUSE: Duration = Duration::from_millis(500);
+
+/// How often to check whether a target has registered at another node.
+const TAKEOVER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What a target has presented.
 struct Applicant {
@@ -67,8 +71,9 @@ impl Relay {
         match grant.and_then(|(grant, holder)| self.register(target, grant, holder, remote, port, &mut permit)) {
             Ok((mut registered, missed, receiver)) => {
                 tracing::debug!(%target, %remote, ?dialect, "tx3 target registered");
+                let relays = matches!(registered.grant, Grant::Invitation(_)).then(|| self.derp_ports.subscribe());
                 let end = tokio::select! {
-                    end = Control::new(tls, dialect).run(missed, receiver) => end,
+                    end = Control::new(tls, dialect, relays).run(missed, receiver) => end,
                     never = registered.maintain() => match never {},
                 };
                 drop(registered);
@@ -122,7 +127,8 @@ impl Relay {
             self.networks.join(self.networks.of_tenant(&network), client, is_registered).map_err(|_| Refused::NetworkFull)?;
         // The limit per source protects against strangers; an office of invited users shares one address.
         let source = matches!(grant, Grant::Anonymous(_)).then_some(remote.ip());
-        let registered = Target { mailbox: mailbox.clone(), grant, port, meter: Arc::clone(&membership.meter) };
+        let registered =
+            Target { mailbox: mailbox.clone(), grant, port, meter: Arc::clone(&membership.meter), since_us: wall_clock_us() };
         let registration = rules.register(target, source, registered).map_err(Refused::Rule)?;
         // Under the lock, so that the newest registration has the newest claim.
         let claim = self.fleet.claim(key(&target));
@@ -146,6 +152,7 @@ const fn refusal_code(why: Refused) -> RefusalCode {
         Refused::NotAllowed => RefusalCode::NOT_ALLOWED,
         Refused::Credential => RefusalCode::CREDENTIAL_REJECTED,
         Refused::NoCredential => RefusalCode::CREDENTIAL_REQUIRED,
+        Refused::Disabled => RefusalCode::DISABLED,
         Refused::Ending => RefusalCode::ENDING,
         Refused::Rule(Refusal::TargetsOfSource) => RefusalCode::SOURCE,
         _ => RefusalCode::FULL,
@@ -166,7 +173,8 @@ struct Registered {
 }
 
 impl Registered {
-    /// Claims the target as soon as the fleet takes such claims, and closes its control stream when its access is withdrawn.
+    /// Claims the target as soon as the fleet takes such claims. Closes its control stream when its access is withdrawn, or a
+    /// registration at another node replaces it.
     async fn maintain(&mut self) -> Infallible {
         let Self { relay, target, grant, mailbox, generation, claim, .. } = self;
         let claiming = async {
@@ -177,10 +185,20 @@ impl Registered {
                     *claim = relay.fleet.claim(key(target));
                 }
             }
+            // Plain tx3 targets may register at several nodes on purpose.
+            if matches!(grant, Grant::Invitation(_)) {
+                while relay.fleet.elsewhere(&key(target)) < *claim {
+                    sleep(TAKEOVER_CHECK_INTERVAL).await;
+                }
+                mailbox.close(Farewell::Replaced);
+            }
         };
         let watching = async {
-            relay.access.withdrawn(target, *grant).await;
-            mailbox.close(if matches!(grant, Grant::Anonymous(_)) { Farewell::NotAllowed } else { Farewell::Revoked });
+            mailbox.close(match relay.access.withdrawn(target, *grant).await {
+                Refused::Credential => Farewell::Revoked,
+                Refused::Disabled => Farewell::Disabled,
+                _ => Farewell::NotAllowed,
+            });
         };
         tokio::join!(claiming, watching);
         std::future::pending().await

@@ -17,7 +17,7 @@ fn from(address: &str) -> SocketAddr {
 }
 
 fn rules(limits: Limits) -> Rules<&'static str, u32> {
-    Rules::new(limits)
+    Rules::new(NodeId(1), limits)
 }
 
 fn register(rules: &mut Rules<&'static str, u32>, target: u8, source: &str) -> Result<u64, Refusal> {

@@ -133,7 +133,7 @@ impl Restorer {
                 (
                     "the tunnel settings, invitations and relay key",
                     is_same_fleet
-                        || operator.tunnels().await.map(|tunnels| tunnels.enabled || !tunnels.invitations.is_empty())?,
+                        || operator.tunnels(false).await.map(|tunnels| tunnels.enabled || !tunnels.invitations.is_empty())?,
                 )
             };
             if has_own && !self.overwrite {

@@ -1,0 +1,40 @@
+//! Remembers the relays that commands have learned, so that an invitation or an address outlives the nodes that it names.
+
+use std::fs::File;
+use std::io::Read;
+use std::sync::Arc;
+
+use causeway_client::tx3::{Learned, Place, Relays};
+use causeway_proto::limits::TX3_RECORD_LEN_MAX;
+use causeway_proto::tunnel::ticket::Ticket;
+use causeway_proto::tx3::relay_list;
+use causeway_secret_file::atomic_file::{self, Mode};
+use sha2::{Digest, Sha256};
+
+use crate::connection::Settings;
+use crate::platform;
+
+/// The relays of `ticket`, or those that the user has `typed` instead, with what earlier commands have learned for it.
+///
+/// The file is only a cache, so errors are ignored. Its first line is the relay that worked last.
+pub(super) fn remembered(ticket: &Ticket, typed: Vec<Place>, settings: &Settings) -> Arc<Relays> {
+    let name = data_encoding::HEXLOWER.encode(&Sha256::digest(ticket.address().to_string())[..16]);
+    let (file, mut list) = (settings.config_dir.as_ref().map(|dir| dir.join("relays").join(name)), Vec::new());
+    if let Some(Ok(file)) = file.as_ref().map(File::open) {
+        drop(file.take(TX3_RECORD_LEN_MAX as u64).read_to_end(&mut list));
+    }
+    let mut stored = relay_list::decode(&list).into_iter();
+    let learned = Learned { working: stored.next().filter(|_| typed.is_empty()), fleet: stored.collect() };
+    let store = move |Learned { working, fleet }: &Learned| {
+        let Some((file, working)) = file.as_ref().zip(working.clone()) else { return };
+        let list = relay_list::encode(&[&[working], &fleet[..]].concat());
+        let created = platform::create_private_dir(atomic_file::parent(file));
+        drop(created.and_then(|()| atomic_file::replace(file, list.as_bytes(), Mode::Masked(0o600))));
+    };
+    Arc::new(Relays::new(if typed.is_empty() { ticket.address().places().to_vec() } else { typed }, learned, store))
+}
+
+/// Relays for a code, which is used once.
+pub(super) fn transient(given: &[Place]) -> Arc<Relays> {
+    Arc::new(Relays::new(given.to_vec(), Learned::default(), |_| {}))
+}

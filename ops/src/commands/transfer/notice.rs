@@ -1,0 +1,64 @@
+//! The entries of a transfer that do not arrive as they were listed.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::hash::Hash;
+
+/// A message of the protocol, and an event of `-o jsonl`. Paths are relative to the transfer.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(tag = "event", rename_all = "snake_case")]
+pub(super) enum Notice {
+    /// By `--exclude`. The receiver is not informed.
+    Excluded {
+        file: String,
+    },
+    Renamed {
+        file: String,
+        to: String,
+        why: String,
+    },
+    Skipped {
+        file: String,
+        why: String,
+    },
+    /// It has arrived as it was when the transfer began.
+    Changed {
+        file: String,
+    },
+}
+
+impl Notice {
+    pub(super) fn skipped(file: &str, why: impl fmt::Display) -> Self {
+        Self::Skipped { file: file.to_owned(), why: why.to_string() }
+    }
+
+    /// Whether the copy differs from the source in a way that the user did not ask for.
+    pub(super) const fn is_failure(&self) -> bool {
+        matches!(self, Self::Skipped { .. } | Self::Changed { .. })
+    }
+}
+
+impl fmt::Display for Notice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Excluded { file } => write!(f, "excluded {file}"),
+            Self::Renamed { file, to, why } => write!(f, "renamed {file} to {to}: {why}"),
+            Self::Skipped { file, why } => write!(f, "skipped {file}: {why}"),
+            Self::Changed { file } => write!(f, "{file}: the file has changed since the transfer began"),
+        }
+    }
+}
+
+pub(super) type Notices = BTreeSet<Notice>;
+
+/// A transfer that the receiver has stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Stored {
+    /// Of the content.
+    pub(super) hash: Hash,
+    /// From both ends.
+    pub(super) notices: Notices,
+}
