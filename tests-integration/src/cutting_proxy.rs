@@ -60,6 +60,7 @@ struct State {
     connections: u64,
     /// The server's side of the connection that was cut last, if it is kept.
     held: Option<TcpStream>,
+    bytes_per_second: Option<u32>,
 }
 
 impl CuttingProxy {
@@ -70,7 +71,7 @@ impl CuttingProxy {
     pub async fn start(listen: SocketAddr, target: SocketAddr, faults: Faults, seed: u64) -> std::io::Result<Self> {
         let listener = TcpListener::bind(listen).await?;
         let address = listener.local_addr()?;
-        let state = Mutex::new(State { targets: vec![target], faults, connections: 0, held: None });
+        let state = Mutex::new(State { targets: vec![target], faults, connections: 0, held: None, bytes_per_second: None });
         let shared = Arc::new(Shared { seed, state, outage: watch::Sender::new(Outage::Thaw), cancel: CancellationToken::new() });
         let tasks = TaskTracker::new();
         tasks.spawn(shared.clone().accept(listener, tasks.clone()));
@@ -101,6 +102,11 @@ impl CuttingProxy {
     /// What happens to connections from now on. Those that are open keep their fate.
     pub fn change(&self, faults: Faults) {
         self.shared.state.lock().faults = faults;
+    }
+
+    /// Limits what each client receives from now on, also on open connections.
+    pub fn limit(&self, bytes_per_second: Option<u32>) {
+        self.shared.state.lock().bytes_per_second = bytes_per_second;
     }
 
     /// Applies `outage` now.
@@ -150,6 +156,7 @@ impl Shared {
         let _ = (client.set_nodelay(true).is_ok(), server.set_nodelay(true).is_ok());
         let is_cut = {
             let ((from_client, to_client), (from_server, to_server)) = (client.split(), server.split());
+            let rate = || self.state.lock().bytes_per_second;
             let after = async {
                 match cut.after {
                     Some(after) => sleep(after).await,
@@ -157,8 +164,8 @@ impl Shared {
                 }
             };
             tokio::select! {
-                is_cut = forward(from_client, to_server, Direction::ToServer, faults, &cut) => is_cut,
-                is_cut = forward(from_server, to_client, Direction::ToClient, faults, &cut) => is_cut,
+                is_cut = forward(from_client, to_server, Direction::ToServer, faults, &cut, || None) => is_cut,
+                is_cut = forward(from_server, to_client, Direction::ToClient, faults, &cut, rate) => is_cut,
                 () = after => true,
             }
         };
@@ -197,6 +204,7 @@ async fn forward(
     direction: Direction,
     faults: &Faults,
     cut: &Cut,
+    rate: impl Fn() -> Option<u32>,
 ) -> bool {
     let limit = cut.bytes.filter(|(counted, _)| *counted == direction).map_or(u64::MAX, |(_, bytes)| bytes);
     let mut from = from.take(limit);
@@ -205,9 +213,24 @@ async fn forward(
     } else if faults.loss > 0.0 {
         losses::forward(&mut from, &mut to, direction, faults.loss, cut.seed).await
     } else {
-        copy(&mut from, &mut to).await.map(drop)
+        copy_at(rate, &mut from, &mut to).await
     };
     copied.is_ok() && from.limit() == 0
+}
+
+async fn copy_at(
+    rate: impl Fn() -> Option<u32>,
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+) -> std::io::Result<()> {
+    let mut buffer = vec![0; 8192];
+    while let len @ 1.. = from.read(&mut buffer).await? {
+        to.write_all(&buffer[..len]).await?;
+        if let Some(bytes_per_second) = rate() {
+            sleep(Duration::from_secs(len as u64) / bytes_per_second).await;
+        }
+    }
+    Ok(())
 }
 
 async fn close(mut stream: TcpStream, how: How) {

@@ -1,10 +1,23 @@
 //! Tunnels by invitation: `causeway tunnel`, `login`, `expose` and `connect`.
 
+/// Defines a test for each fault.
+macro_rules! faults {
+    ($run:ident; $($name:ident: $fault:ident,)*) => {$(
+        #[tokio::test(flavor = "multi_thread")]
+        async fn $name() -> anyhow::Result<()> {
+            Box::pin($run(Fault::$fault)).await
+        }
+    )*};
+}
+
 mod access;
+mod credentials;
+mod ends;
 mod faults;
 mod limits;
 mod paths;
 mod readme;
+mod relays;
 mod releases;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -108,6 +121,17 @@ async fn read_line(from: impl AsyncRead + Unpin) -> anyhow::Result<String> {
     Ok(line)
 }
 
+/// Waits until `child` prints `message` on standard error.
+async fn announces(child: &mut Child, message: &str) -> anyhow::Result<()> {
+    let mut seen = String::new();
+    while !seen.contains(message) {
+        let line = read_line(child.stderr.as_mut().context("piped")?).await.unwrap_or_default();
+        ensure!(!line.is_empty(), "no `{message}` in: {seen}");
+        seen += &line;
+    }
+    Ok(())
+}
+
 async fn finished(child: Child) -> anyhow::Result<Output> {
     Ok(timeout(DEADLINE, child.wait_with_output()).await.context("the command does not exit")??)
 }
@@ -198,9 +222,22 @@ async fn round_trip(connect: &mut Child) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn pid(child: &Child) -> anyhow::Result<rustix::process::Pid> {
+    rustix::process::Pid::from_raw(child.id().context("it runs")?.try_into()?).context("a pid")
+}
+
 fn signal(child: &Child, signal: rustix::process::Signal) -> anyhow::Result<()> {
-    let pid = rustix::process::Pid::from_raw(child.id().context("it runs")?.try_into()?).context("a pid")?;
-    Ok(rustix::process::kill_process(pid, signal)?)
+    Ok(rustix::process::kill_process(pid(child)?, signal)?)
+}
+
+/// Waits until the file at `path` has `len` bytes.
+async fn has_grown(path: &Path, len: u64) -> anyhow::Result<()> {
+    wait_for("data to arrive", DEADLINE, async || Ok(path.metadata().is_ok_and(|file| file.len() >= len).then_some(()))).await
+}
+
+/// Chooses the data, and the offsets at which faults strike.
+fn seed() -> anyhow::Result<u64> {
+    Ok(std::env::var("SEED").map_or(Ok(1), |seed| seed.parse())?)
 }
 
 /// Waits for `child` to exit by itself, with its standard input still open.

@@ -1,11 +1,12 @@
 //! Every byte arrives, or both ends see an error: one seeded test for all commands that carry a stream.
 //!
-//! `SEED` chooses the data and the offsets at which the faults strike.
+//! `SEED` chooses the data and the offsets at which the faults strike. [`super::ends`] has the faults of the two ends.
 
 use causeway_tests_integration::cutting_proxy::{CuttingProxy, Faults, Outage};
 use futures::future::{join_all, try_join_all};
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngCore as _, SeedableRng as _};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{ChildStdin, ChildStdout};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -133,10 +134,14 @@ async fn strike(fault: Fault, cluster: &Cluster, proxy: &CuttingProxy, resume: &
         Fault::Cut => proxy.strike(Outage::Reset),
         Fault::NewAddress => proxy.strike(Outage::Abandon),
         Fault::BlackHole => {
+            // Clients would otherwise bypass the proxy, because they have learned the node's own address.
+            let node = Pid::from_raw(cluster.node_process("a-1")?.0.try_into()?).context("a pid")?;
+            kill_process(node, Signal::STOP)?;
             proxy.strike(Outage::Freeze);
             resume.cancel();
             sleep(lasting(12, 150)).await;
             proxy.strike(Outage::Thaw);
+            kill_process(node, Signal::CONT)?;
         }
         Fault::Restart => {
             cluster.stop("a-1").await?;
@@ -162,7 +167,7 @@ async fn strike(fault: Fault, cluster: &Cluster, proxy: &CuttingProxy, resume: &
 }
 
 async fn complete_or_an_error(fault: Fault) -> anyhow::Result<()> {
-    let seed = std::env::var("SEED").map_or(Ok(1), |seed| seed.parse::<u64>())?;
+    let seed = seed()?;
     let mut random = StdRng::seed_from_u64(seed ^ ((fault as u64) << 32));
     let mut plans = Vec::new();
     for kind in [Kind::Turbo, Kind::Connect, Kind::Send, Kind::Tx3] {
@@ -226,16 +231,8 @@ async fn a_drain_reports_the_stream_that_it_cuts_at_its_deadline() -> anyhow::Re
     cluster.finish(&["a-1", "b-1"], &Expected::default()).await
 }
 
-macro_rules! faults {
-    ($($name:ident: $fault:ident,)*) => {$(
-        #[tokio::test(flavor = "multi_thread")]
-        async fn $name() -> anyhow::Result<()> {
-            complete_or_an_error(Fault::$fault).await
-        }
-    )*};
-}
-
 faults! {
+    complete_or_an_error;
     a_paused_reader: Pause,
     a_cut: Cut,
     a_black_hole: BlackHole,

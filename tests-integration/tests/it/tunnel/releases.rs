@@ -43,7 +43,29 @@ async fn commands_and_nodes_of_either_release_work_together() -> anyhow::Result<
             alice.login(&invite(&cluster, "alice", Some(&node.listeners.derp)).await?).await?;
             let (_exposed, address) = alice.start(&["expose", &service.address]).await?;
             bob.reaches(&address).await?;
+            continues_after_an_upgrade(alice, bob, &service, &address).await?;
         }
     }
     Ok(())
+}
+
+/// Both users switch to this release, with their invitation, address and partial download.
+async fn continues_after_an_upgrade(mut alice: User, mut bob: User, service: &Service, address: &str) -> anyhow::Result<()> {
+    let mut data = vec![0; 100_000_000];
+    rand::fill(&mut data[..]);
+    std::fs::create_dir(alice.home.join("tree"))?;
+    std::fs::write(alice.home.join("tree/large"), &data)?;
+    let (sender, code) = alice.start(&["send", "tree"]).await?;
+    let mut receiver = bob.spawn(&["receive", &code])?;
+    has_grown(&bob.home.join("tree.causeway-part/data/tree/large"), 1).await?;
+    receiver.kill().await?;
+
+    (alice.programs, bob.programs) = (Programs::get()?, Programs::get()?);
+    let output = bob.run(&["receive", &code], b"").await?;
+    ensure!(String::from_utf8_lossy(&output.stdout).contains("resumed at"), "{output:?}");
+    succeeded(&finished(sender).await?)?;
+    ensure!(std::fs::read(bob.home.join("tree/large"))? == data, "the file differs");
+    let (_exposed, same) = alice.start(&["expose", &service.address, "--replace"]).await?;
+    ensure!(same == address, "the address has changed");
+    bob.reaches(address).await
 }
