@@ -16,6 +16,8 @@ use super::*;
 
 /// More than all buffers on the path hold.
 const LARGE_LEN: usize = 40_000_000;
+/// Enough for a fault to strike in the middle.
+const SMALL_LEN: usize = 10_000_000;
 const OFFSET_MAX: usize = 500_000;
 /// 4 Mbit/s.
 const SLOW: Option<u32> = Some(500_000);
@@ -239,7 +241,8 @@ async fn identical_or_reported(fault: Fault) -> anyhow::Result<()> {
         _ => "mount -t tmpfs -o size=64M tmpfs",
     };
     let (_holder, to) = mount(&site.user, disk).await?;
-    let files = [("tree/A.h", 100), ("tree/a.h", 100), ("tree/large", LARGE_LEN), ("tree/z", 100)];
+    let len = if matches!(fault, Fault::KilledSender | Fault::ChangingSource) { LARGE_LEN } else { SMALL_LEN };
+    let files = [("tree/A.h", 100), ("tree/a.h", 100), ("tree/large", len), ("tree/z", 100)];
     let transfer = Transfer { site: &site, to, files: files.map(|(name, len)| (name, random_bytes(&mut random, len))).into() };
     std::fs::create_dir(site.user.home.join("tree"))?;
     transfer.files.iter().try_for_each(|(name, content)| std::fs::write(site.user.home.join(name), content))?;

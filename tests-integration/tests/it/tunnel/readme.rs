@@ -205,7 +205,7 @@ fn ssh_behind_haproxy_outlives_every_node() -> anyhow::Result<()> {
             })
             .await
             .with_context(|| format!("after the loss of n{old}"))?;
-            let evict = async || Ok(nodes[0].1.said(&["node", "evict", &format!("n{old}"), "--yes"]).await.ok());
+            let evict = async || Ok(nodes[0].1.said(&["node", "evict", &format!("n{old}")]).await.ok());
             wait_for("the eviction", DEADLINE, evict).await?;
         }
         succeeded(&finished(ssh).await?)?;
