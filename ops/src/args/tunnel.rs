@@ -100,6 +100,6 @@ pub(super) fn parse_derp_port(text: &str) -> Result<Place, String> {
 
 fn parse_service(text: &str) -> Result<String, String> {
     let place = if text.contains(':') { text.to_owned() } else { format!("localhost:{text}") };
-    let service = place.parse::<Service>().ok().filter(|service| service.name.is_empty());
+    let service = place.parse::<Service>().ok().filter(|service| service.name.is_empty() && !text.contains(['/', '@', ' ']));
     service.map(|service| service.place).ok_or_else(|| "expected PORT or HOST:PORT, such as 22 or 127.0.0.1:8080".to_owned())
 }

@@ -76,9 +76,9 @@ impl Session {
         let message = || {
             is_announced = true;
             if limits == Limits::RESUMING {
-                format!("connection lost: waiting up to {} minutes for `{peer}`", OUTAGE_MAX.as_secs() / 60)
+                format!("connection lost: waiting up to {} minutes for a relay and `{peer}`", OUTAGE_MAX.as_secs() / 60)
             } else {
-                format!("waiting for `{peer}`")
+                format!("waiting for a relay and `{peer}`")
             }
         };
         let connected = self.announcing(message, connection).await?;

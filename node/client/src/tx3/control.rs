@@ -129,7 +129,7 @@ impl Control {
             let quiet_until = self.heard_at + if self.asked { 2 * QUIET_MAX } else { QUIET_MAX };
             tokio::select! {
                 read = self.tls.read_buf(&mut self.input) => {
-                    if read? == 0 {
+                    if read.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof) || read? == 0 {
                         return Err(LostReason::Closed);
                     }
                     (self.heard_at, self.asked) = (Instant::now(), false);

@@ -97,7 +97,7 @@ impl<'a, 'out> Meter<'a, 'out> {
         if self.output.format() == Format::Table {
             // People want the command last. Programs expect the code first.
             self.show_reports();
-            note("ready; anyone who runs this command receives the file:");
+            note("ready; anyone who runs this command receives the data:");
         }
         self.output.event(&Event::Ready { code, file: &offer.name, bytes: offer.bytes }, || command.to_owned())
     }
@@ -193,6 +193,8 @@ impl<'a, 'out> Meter<'a, 'out> {
 /// The most useful fields that fit. The last column stays empty, because writing there may wrap.
 fn line(now: &Snapshot, rate: f64, width: usize) -> String {
     let mut fields = match (u128::from(now.bytes) * 100).checked_div(now.of.into()) {
+        // The last megabytes may still be in buffers along the path.
+        Some(100..) => vec!["finishing".to_owned(), bytes(now.bytes)],
         Some(percent) => {
             let left = match (now.of.saturating_sub(now.bytes) as f64 / rate).ceil() {
                 seconds if !seconds.is_finite() => "? s".to_owned(),

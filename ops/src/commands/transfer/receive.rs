@@ -34,7 +34,10 @@ const TAKEOVER_INTERVAL: Duration = Duration::from_secs(1);
 /// [`Failure::Usage`] for a wrong code and a file that is there already, [`Failure::NotFound`] if nobody sends with this code,
 /// [`Failure::Unreachable`] if relay or sender do not answer.
 pub(crate) async fn receive(args: ReceiveArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let code = pasted::read(args.code.as_deref(), "transfer code", Code::parse).await?;
+    let code = pasted::read(args.code.as_deref(), "transfer code", |text| {
+        Code::parse(text.split_once("causeway receive ").map_or(text, |(_, code)| code))
+    })
+    .await?;
     let destination = Destination::new(args.to, args.overwrite)?.with_code_tag(code.tag());
     let finder = Finder::new(&code, if args.relay.is_empty() { code.relays() } else { &args.relay }, &args.end, settings)?;
     let limits = Limits::at_first(settings.timeout);

@@ -31,6 +31,8 @@ const SYNCED_SINGLY_MAX: usize = 8;
 const LOCK_TIMEOUT: Duration = quic::IDLE_TIMEOUT.saturating_add(CLOSE_TIMEOUT);
 const LOCK_INTERVAL: Duration = Duration::from_millis(200);
 
+const TAMPERED: &str = "another program has removed or truncated it: run the same command to get it again";
+
 pub(super) struct Staging {
     dir: PathBuf,
     /// In `dir`.
@@ -174,6 +176,8 @@ impl Staging {
         let end = self.written + part.len() as u64;
         self.open = self.take_file()?;
         match &mut self.open {
+            // A write would fill the gap with zeros.
+            Some(file) if file.metadata()?.len() != self.written => return Err(io::Error::other(TAMPERED)),
             // A hole, so that a sparse file stays sparse.
             Some(file) if part[0] == 0 && part[1..] == part[..part.len() - 1] => {
                 file.set_len(end)?;
@@ -236,8 +240,10 @@ impl Staging {
     /// Makes everything durable, and moves it to its targets.
     pub(super) fn commit(mut self) -> Result<Notices, Failure> {
         // A stream ends before the length that its entry has.
+        let (last, last_len) = (self.next, self.written);
         let finished = (self.next..self.slots.len()).try_for_each(|_| self.finish());
         finished.and_then(|()| self.sync_many()).map_err(|error| self.failure(&error))?;
+        self.check_staged(|index, len| if index == last { last_len } else { len })?;
         self.check_targets()?;
         let mut notices = std::mem::take(&mut self.notices);
         place_all(&self.data, &self.manifest, &self.slots, &self.target, &mut notices)?;
@@ -245,6 +251,17 @@ impl Staging {
         let synced = self.sync_many().and_then(|()| atomic_file::sync_dir(&parent));
         self.discard();
         synced.map(|()| notices).map_err(|error| file_failure(&parent, error))
+    }
+
+    /// The hash covers what was written. A virus scanner, or a user who frees space, may have taken files away since.
+    fn check_staged(&self, written: impl Fn(usize, u64) -> u64) -> Result<(), Failure> {
+        for (index, (entry, slot)) in self.manifest.entries().iter().zip(&self.slots).enumerate() {
+            let Some(path) = slot.path.as_ref().map(|path| self.data.join(path)) else { continue };
+            if !path.symlink_metadata().is_ok_and(|found| !found.is_file() || found.len() == written(index, entry.bytes())) {
+                return Err(file_failure(&path, TAMPERED));
+            }
+        }
+        Ok(())
     }
 
     fn sync_many(&self) -> io::Result<()> {

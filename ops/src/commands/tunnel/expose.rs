@@ -65,7 +65,7 @@ pub(crate) async fn run(args: ExposeServiceArgs, settings: &Settings, output: &m
     };
     if let Some(name) = &args.add_guest {
         let secret = guests.add(name, args.expires)?;
-        note(&format!("give this address to {name}; it works while `causeway expose` runs:"));
+        note(&format!("give this address to {name}; it works while `causeway expose {}` runs:", args.service));
         return print_address(Some(secret));
     }
 

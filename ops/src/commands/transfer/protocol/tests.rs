@@ -297,3 +297,19 @@ fn links_in_a_staging_directory_are_never_followed() {
         assert_eq!(fs::read_dir(&outside).expect("listed").count(), 0, "{planted}");
     }
 }
+
+#[test]
+fn a_staged_file_that_disappears_or_shrinks_fails_the_transfer_and_is_sent_again() {
+    for (name, is_removed) in [("tree/key", true), ("tree/key", false), ("single", true), ("single", false)] {
+        let (dir, paths, out) = sample();
+        let (mut source, mut destination) = ends(&paths, &out);
+        assert!(connect(&mut source, &mut destination, Version::Three, 500_000).1.is_err());
+        let staged = out.join("tree.causeway-part/data").join(name);
+        if is_removed { fs::remove_file(staged) } else { fs::write(staged, "") }.expect("it is staged");
+        assert!(message(connect(&mut source, &mut destination, Version::Three, usize::MAX).1).contains("another program"));
+        drop(destination);
+        assert_eq!(notices(transfer(&paths, &out, false)), [""; 0]);
+        let source = dir.path().join("in");
+        assert_eq!(listing(&out), listing(&source));
+    }
+}
