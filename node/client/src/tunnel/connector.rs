@@ -22,6 +22,9 @@ use crate::tx3::{self, ConnectError, Peer};
 /// The least time from one connection to the next.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The time until a peer that has stopped or refused is asked for its relays again.
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(30);
+
 /// A stream to an exposed service could not be opened.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum OpenError {
@@ -92,6 +95,15 @@ impl Connector {
                 Err(_) if !is_new && !streams.is_usable() => {}
                 Err(error) => return Err(self.failure().unwrap_or_else(|| error.into())),
             }
+        }
+    }
+
+    /// Keeps learning the fleet's relays, also while no session is open. Never returns.
+    pub async fn follow_relays<T>(&self) -> T {
+        let Dialer { peer, address, .. } = &*self.dialer;
+        loop {
+            Session::new(self.announce).dial_side(peer, address.address(), address.secret()).await;
+            tokio::time::sleep(FOLLOW_INTERVAL).await;
         }
     }
 

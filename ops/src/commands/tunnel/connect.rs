@@ -34,18 +34,22 @@ pub(crate) async fn run(
     // Behind a listener, a new connection waits for as long as the session tries to resume.
     let limit = if listen.is_some() { Duration::MAX } else { settings.timeout };
     let connector = Connector::new(peer.with_options(options), address, Limits::at_first(settings.timeout), note, &tasks);
-    let done = byte_stream::run(Service { connector, limit }, listen).await;
+    let done = tokio::select! {
+        done = byte_stream::run(Service { connector: &connector, limit }, listen) => done,
+        never = connector.follow_relays(), if listen.is_some() => never,
+    };
+    drop(connector);
     tasks.close();
     drop(timeout(CLOSE_TIMEOUT, tasks.wait()).await);
     done
 }
 
-struct Service {
-    connector: Connector,
+struct Service<'a> {
+    connector: &'a Connector,
     limit: Duration,
 }
 
-impl Remote for Service {
+impl Remote for Service<'_> {
     type Stream = Stream;
 
     async fn open(&self) -> Result<Channel<Stream>, Failure> {

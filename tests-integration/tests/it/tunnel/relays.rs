@@ -13,6 +13,16 @@ async fn an_address_outlives_the_node_that_it_names() -> anyhow::Result<()> {
     round_trip(&mut connect).await?;
     regular.reaches(&address).await?;
 
+    let idle = User::new(cluster.dir(), "idle")?;
+    let _listener = idle.spawn(&["connect", &address, "--listen", "127.0.0.1:0"])?;
+    wait_for("an unused listener to learn the relays", DEADLINE, async || {
+        let files = idle.home.join(".config/causeway/relays").read_dir().into_iter().flatten().flatten();
+        Ok(files
+            .filter_map(|file| std::fs::read_to_string(file.path()).ok())
+            .find(|list| list.contains(&cluster.node("a-1").listeners.derp)))
+    })
+    .await?;
+
     cluster.stop("b-1").await?;
     round_trip(&mut connect).await?;
     regular.reaches(&address).await?;
