@@ -1,6 +1,7 @@
 //! Measures what presence costs in memory: resident bytes per entry of the view and of the table, at 10^6 entries.
 //!
 //! Run with `cargo run --release -p causeway-control --example presence_memory [ENTRIES]`. Reads `/proc/self/status`.
+#![allow(clippy::disallowed_methods, reason = "tests read their own files")]
 #![allow(clippy::print_stdout, reason = "prints its result")]
 
 use std::error::Error;

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -11,7 +12,10 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 use crate::identity::{MeshStream, MeshTls, PeerIdentity, PeerStream};
-use crate::peers::{CONNECTION_WINDOW, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, STREAM_WINDOW};
+use crate::peers::{CONNECTION_WINDOW, KEEPALIVE_TIMEOUT, STREAM_WINDOW};
+
+/// The dialling side detects failures. These pings only free dead connections, and keep idle ones in the tables of firewalls.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(25);
 
 /// Concurrent streams, and so requests, per connection.
 pub const STREAMS_MAX: u32 = 256;

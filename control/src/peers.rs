@@ -24,7 +24,7 @@ use crate::presence::CLAIMS_PER_OWNER_MAX;
 use crate::reports::DialError;
 
 /// HTTP/2 ping while a connection is open.
-pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// A ping that is not answered for so long means a dead peer: 10 s after it was last heard.
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default window caps a transcontinental stream at a few MB/s.
@@ -128,7 +128,7 @@ impl PeerChannels {
         match channels.get(&(node, channel_use)) {
             Some((known, channel)) if known == addr => Ok(channel.clone()),
             _ => {
-                let channel = self.connect_lazily(addr.clone(), Some(node));
+                let channel = self.connect_lazily(addr.clone(), Some(node), channel_use);
                 channels.insert((node, channel_use), (addr.clone(), channel.clone()));
                 Ok(channel)
             }
@@ -143,7 +143,7 @@ impl PeerChannels {
     /// A channel to whichever node of the fleet answers at `addr` (a seed).
     #[must_use]
     pub fn seed_channel(&self, addr: &str) -> PeerChannel {
-        self.connect_lazily(addr.to_owned(), None)
+        self.connect_lazily(addr.to_owned(), None, ChannelUse::Fleet)
     }
 
     /// Finds out why a call to `addr` failed. Takes one more handshake if the peer may have refused our certificate.
@@ -174,13 +174,14 @@ impl PeerChannels {
         self.inner.tls.fingerprint()
     }
 
-    fn connect_lazily(&self, addr: String, expected: Option<NodeId>) -> PeerChannel {
+    fn connect_lazily(&self, addr: String, expected: Option<NodeId>, channel_use: ChannelUse) -> PeerChannel {
         let tls = Arc::clone(&self.inner.tls);
         // The URI only fills HTTP/2's pseudo headers; the connector below dials `addr`.
         let channel = Endpoint::from_static("http://node.causeway.internal")
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-            .keep_alive_while_idle(true)
+            // Health reports use that connection as soon as the watch stream is late. A vote must not meet a dead one.
+            .keep_alive_while_idle(channel_use != ChannelUse::Fleet)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .connect_with_connector_lazy(tower::service_fn(move |_| {

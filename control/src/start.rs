@@ -188,10 +188,11 @@ fn describe_ourselves(config: &Config, key: &NodeKey, counter: &EpochCounter) ->
     Ok(Own { identity, record, epoch: counter.epoch(), boot_id })
 }
 
-fn follower(fleet: &Fleet, metrics: &WatchMetrics, deps: &Deps) -> Follower {
-    let (view, usability) = (Arc::clone(&fleet.view), Arc::clone(&fleet.usability));
+fn follower(fleet: &Arc<Fleet>, metrics: &WatchMetrics, deps: &Deps) -> Follower {
+    let (view, usability, receiver) = (Arc::clone(&fleet.view), Arc::clone(&fleet.usability), Arc::clone(fleet));
     Follower::new(view, usability, Arc::new(fleet.peers.clone()), Arc::clone(&deps.clock), metrics.clone())
         .with_levels(Arc::clone(&fleet.levels))
+        .with_reports(move |report, clock_us| receiver.take_streamed_report(report, clock_us))
 }
 
 fn start_tasks(

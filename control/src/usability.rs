@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::presence::OWNERS_MAX;
+use crate::reports::Known;
 
 /// How many faults, and how many warnings, of a peer are kept.
 const FINDINGS_MAX: usize = 8;
@@ -103,6 +104,8 @@ impl SelfReport {
 pub struct UsabilityBoard {
     this: NodeId,
     own: watch::Sender<Arc<SelfReport>>,
+    /// This node's health report. Only a new condition notifies the receivers.
+    pub(crate) health: watch::Sender<Option<Arc<Known>>>,
     /// For [`Self::own`].
     own_text: watch::Sender<Arc<Usability>>,
     /// With the time of arrival. A report stays while its node is unreachable, so that silence does not look like recovery.
@@ -113,7 +116,13 @@ impl UsabilityBoard {
     /// A board on which no node has a fault.
     #[must_use]
     pub fn new(this: NodeId) -> Self {
-        Self { this, own: watch::Sender::default(), own_text: watch::Sender::default(), peers: Mutex::default() }
+        Self {
+            this,
+            own: watch::Sender::default(),
+            health: watch::Sender::default(),
+            own_text: watch::Sender::default(),
+            peers: Mutex::default(),
+        }
     }
 
     /// Replaces this node's report. Peers learn of a change at once.

@@ -23,8 +23,8 @@ use crate::programs::Programs;
 
 /// How long a functional test waits for a condition. It only ends a test that hangs, and asserts nothing about speed.
 pub const DEADLINE: Duration = Duration::from_secs(60);
-/// A fleet on a busy machine may take this long to become healthy.
-const START_DEADLINE: Duration = Duration::from_secs(60);
+/// The largest fleet may take this long to become healthy. `causeway dev` has a shorter deadline for each step.
+const START_DEADLINE: Duration = Duration::from_secs(600);
 /// `causeway dev` may take this long to stop its nodes.
 const STOP_DEADLINE: Duration = Duration::from_secs(20);
 /// How often a condition is looked at again.

@@ -1,7 +1,7 @@
 //! Health reports: this node's own, and their exchange with every peer (`docs/protocols/presence.md`).
 //!
-//! A report travels in both directions of a call and is forwarded to nodes that cannot dial its author, so it reaches every node that is
-//! connected to the author at all.
+//! Reports travel in watch heartbeats. Where a stream is missing, they travel in both directions of a call, and are forwarded to nodes that
+//! cannot dial their author. So a report reaches every node that is connected to its author at all.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -13,7 +13,6 @@ use causeway_rpc::wire::peer::{self, Condition, DialFailure};
 use futures::StreamExt;
 use futures::future::{AbortHandle, abortable};
 use futures::stream::FuturesUnordered;
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
@@ -24,21 +23,27 @@ use crate::peers::ChannelUse;
 use crate::reports::routes::{Links, distant_nodes};
 use crate::reports::{Contact, DialError, Known};
 use crate::verdict::{Log, Reach};
+use crate::watch::WATCH_LATE_AFTER;
 
 /// Between updates of this node's report and routes.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 /// Between calls to a peer while this node's condition is unchanged.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
+/// How many peers forward a node's report to one that cannot dial it.
+const FORWARDERS: usize = 3;
+/// A clock that seems to have moved by this much is measured again.
+const CLOCK_DRIFT_MAX_US: u64 = 500_000;
 /// Longest text in a report, in characters.
 const TEXT_LEN_MAX: usize = 1000;
 
 /// Keeps this node's report current, and runs one task per peer that exchanges reports and fetches its claims if they need relaying.
 pub(crate) async fn exchange_reports(fleet: Arc<Fleet>, cancel: CancellationToken) {
     let work = async {
-        let (condition, mut check) = (watch::Sender::new(Condition::default()), SelfCheck::default());
+        let mut check = SelfCheck::default();
         let (mut tasks, mut peers) = (FuturesUnordered::new(), BTreeMap::<NodeId, AbortHandle>::new());
         for sequence in 1.. {
-            fleet.update_report(sequence, &mut check, &condition);
+            fleet.reports.forget_old(now());
+            fleet.update_report(sequence, &mut check);
             fleet.update_routes();
             let nodes = fleet.directory.nodes();
             for (gone, task) in peers.extract_if(.., |peer, _| nodes.get(*peer).is_none()) {
@@ -47,7 +52,7 @@ pub(crate) async fn exchange_reports(fleet: Arc<Fleet>, cancel: CancellationToke
             }
             for peer in nodes.others().map(NodeEntry::id) {
                 peers.entry(peer).or_insert_with(|| {
-                    let exchanging = fleet.keep_exchanging(peer, condition.subscribe());
+                    let exchanging = fleet.keep_exchanging(peer);
                     let (task, handle) = abortable(futures::future::join(exchanging, relay::keep_pulling(&fleet, peer)));
                     tasks.push(task);
                     handle
@@ -72,7 +77,7 @@ fn shortened(text: &str) -> String {
 }
 
 impl Fleet {
-    fn update_report(&self, sequence: u64, check: &mut SelfCheck, published: &watch::Sender<Condition>) {
+    fn update_report(&self, sequence: u64, check: &mut SelfCheck) {
         let (group, progress, keys) = (self.consensus.group(), self.consensus.progress(), self.rotation.keys().fingerprints());
         let nodes = self.directory.nodes();
         let failure = |node: NodeId| Some(DialFailure { node_id: node.0, error: shortened(&self.link_failure(node)?) });
@@ -102,10 +107,11 @@ impl Fleet {
         };
         let progress = peer::Progress { admission_sequence: *self.reports.admission_sequence.lock(), ..progress };
         let (node_id, epoch) = (self.own.id().0, self.own.epoch.0);
-        let report =
-            peer::Report { node_id, epoch, sequence, age_ms: 0, condition: Some(condition.clone()), progress: Some(progress) };
-        self.reports.record(report, now());
-        published.send_if_modified(|published| std::mem::replace(published, condition) != *published);
+        let report = peer::Report { node_id, epoch, sequence, age_ms: 0, condition: Some(condition), progress: Some(progress) };
+        let Some(own) = self.reports.record(report, now()) else { return };
+        self.usability
+            .health
+            .send_if_modified(|last| last.replace(Arc::clone(&own)).is_none_or(|last| last.condition != own.condition));
     }
 
     fn update_routes(&self) {
@@ -129,13 +135,45 @@ impl Fleet {
         links
     }
 
-    async fn keep_exchanging(&self, peer: NodeId, mut condition: watch::Receiver<Condition>) {
+    async fn keep_exchanging(&self, peer: NodeId) {
+        let mut health = self.usability.health.subscribe();
         loop {
-            condition.mark_unchanged();
-            let contact = self.exchange_with(peer).await;
-            self.reports.set_contact(peer, Some(contact));
-            drop(tokio::time::timeout_at(self.ticker.next(EXCHANGE_INTERVAL), condition.changed()).await);
+            health.mark_unchanged();
+            if !self.streams_suffice(peer) {
+                let contact = self.exchange_with(peer).await;
+                self.reports.set_contact(peer, Some(contact));
+            }
+            let due = self.ticker.next(EXCHANGE_INTERVAL);
+            // Heartbeats deliver a change to a peer that follows this node.
+            while matches!(tokio::time::timeout_at(due, health.changed()).await, Ok(Ok(())))
+                && self.streamed_report(peer).is_some()
+            {}
         }
+    }
+
+    /// The report of `peer`, if the heartbeats in both directions carry reports, and show the clock that the last call has measured.
+    fn streamed_report(&self, peer: NodeId) -> Option<Arc<Known>> {
+        let (arrived_at, offset_us) = self.reports.streamed.lock().get(&peer).copied()?;
+        let Contact::Answered { clock_offset_us } = self.reports.contact(peer)? else { return None };
+        let is_current = now() < arrived_at + WATCH_LATE_AFTER && offset_us.abs_diff(clock_offset_us) < CLOCK_DRIFT_MAX_US;
+        self.report_of(peer).filter(|theirs| is_current && self.view.hears(peer) && theirs.reaches(self.own.id()))
+    }
+
+    fn streams_suffice(&self, peer: NodeId) -> bool {
+        self.streamed_report(peer).is_some_and(|theirs| self.to_forward(&theirs).is_empty())
+    }
+
+    /// The reports that this node forwards to the author of `theirs`.
+    fn to_forward(&self, theirs: &Known) -> Vec<Arc<Known>> {
+        let own = self.own.id();
+        let mut missing = self.reports.matching(now(), |node| node != own && node != theirs.node && !theirs.reaches(node));
+        if !missing.is_empty() {
+            // Each receiver ranks its forwarders differently, which spreads the work.
+            let before =
+                self.reports.matching(now(), |node| node.0 ^ theirs.node.0 < own.0 ^ theirs.node.0 && theirs.reaches(node));
+            missing.retain(|known| before.iter().filter(|other| other.reaches(known.node)).nth(FORWARDERS - 1).is_none());
+        }
+        missing
     }
 
     async fn exchange_with(&self, peer: NodeId) -> Contact {
@@ -164,13 +202,15 @@ impl Fleet {
 
     /// This node's report, and those of the nodes that `peer` cannot dial.
     pub(super) fn reports_for(&self, peer: NodeId) -> peer::Reports {
-        let (now, theirs) = (now(), self.reports.of(peer, now()));
-        let is_needed = |known: &Arc<Known>| {
-            known.node == self.own.id()
-                || (known.node != peer && theirs.as_ref().is_some_and(|theirs| !theirs.condition.reaches.contains(&known.node.0)))
-        };
-        let reports = self.reports.all(now).into_iter().filter(is_needed).map(|known| known.to_message(now)).collect();
-        peer::Reports { clock_us: self.now_us(), reports }
+        let forwarded = self.reports.of(peer, now()).map(|theirs| self.to_forward(&theirs)).unwrap_or_default();
+        let reports = self.reports.of(self.own.id(), now()).into_iter().chain(forwarded);
+        peer::Reports { clock_us: self.now_us(), reports: reports.map(|known| known.to_message(now())).collect() }
+    }
+
+    pub(crate) fn take_streamed_report(&self, report: peer::Report, clock_us: u64) {
+        let now_us = self.now_us();
+        self.reports.streamed.lock().insert(NodeId(report.node_id), (now(), clocks::offset_us(now_us, clock_us, now_us)));
+        self.take_reports(vec![report]);
     }
 
     pub(super) fn take_reports(&self, reports: Vec<peer::Report>) {

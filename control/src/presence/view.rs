@@ -202,6 +202,13 @@ impl PresenceView {
         self.owners.load().iter().any(|owner| owner.node == node && owner.validity.is_heard())
     }
 
+    /// As [`Self::hears`], unless a heartbeat is overdue.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hears_on_time(&self, node: NodeId) -> bool {
+        self.owners.load().iter().any(|owner| owner.node == node && owner.validity == Validity::Live)
+    }
+
     /// The live peers that report `node` as reachable, and so can forward packets to it. Sorted by node id.
     #[must_use]
     pub fn heard_by(&self, node: NodeId) -> Vec<NodeId> {

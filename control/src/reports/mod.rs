@@ -62,14 +62,23 @@ pub(crate) struct Known {
 
 impl Known {
     pub(crate) fn to_message(&self, now: Instant) -> Report {
+        Report { node_id: self.node.0, epoch: self.epoch, ..self.changes_since(None, now) }
+    }
+
+    /// For a receiver that knows the node, its epoch and its `last` report.
+    pub(crate) fn changes_since(&self, last: Option<&Self>, now: Instant) -> Report {
         Report {
-            node_id: self.node.0,
-            epoch: self.epoch,
             sequence: self.sequence,
             age_ms: u32::try_from(now.saturating_duration_since(self.made_at).as_millis()).unwrap_or(u32::MAX),
-            condition: Some(self.condition.clone()),
-            progress: Some(self.progress),
+            condition: last.is_none_or(|last| last.condition != self.condition).then(|| self.condition.clone()),
+            progress: last.is_none_or(|last| last.progress != self.progress).then_some(self.progress),
+            ..Report::default()
         }
+    }
+
+    /// Every release sorts the list.
+    pub(crate) fn reaches(&self, node: NodeId) -> bool {
+        self.condition.reaches.binary_search(&node.0).is_ok()
     }
 
     fn is_fresh(&self, now: Instant) -> bool {
@@ -83,6 +92,8 @@ pub(crate) struct Reports {
     /// The failed probes in the last report of each node in `contacts`, however old.
     failed_probes: Mutex<BTreeMap<NodeId, Vec<Probe>>>,
     contacts: Mutex<BTreeMap<NodeId, Contact>>,
+    /// For each node whose watch stream carries its reports: when the last one arrived, and its wall clock less ours.
+    pub(crate) streamed: Mutex<BTreeMap<NodeId, (Instant, i64)>>,
     /// This node's latest probes, for its next report.
     pub(crate) own_probes: Mutex<Vec<Probe>>,
     /// The nodes to which this node's packet link is down, each with the last error.
@@ -103,8 +114,6 @@ impl Reports {
             progress: report.progress?,
         });
         let mut reports = self.reports.lock();
-        // Expired reports stay a while, so that copies in transit cannot revive them.
-        reports.retain(|_, old| now.saturating_duration_since(old.made_at) < 2 * REPORT_AGE_MAX);
         let is_news = match reports.get(&known.node) {
             Some(old) => (old.epoch, old.sequence) < (known.epoch, known.sequence),
             None => reports.len() < OWNERS_MAX,
@@ -119,6 +128,11 @@ impl Reports {
         })
     }
 
+    /// Expired reports stay a while, so that copies in transit cannot revive them.
+    pub(crate) fn forget_old(&self, now: Instant) {
+        self.reports.lock().retain(|_, old| now.saturating_duration_since(old.made_at) < 2 * REPORT_AGE_MAX);
+    }
+
     /// The node's report, if it is recent.
     pub(crate) fn of(&self, node: NodeId, now: Instant) -> Option<Arc<Known>> {
         self.reports.lock().get(&node).filter(|known| known.is_fresh(now)).cloned()
@@ -126,7 +140,16 @@ impl Reports {
 
     /// All recent reports, this node's included.
     pub(crate) fn all(&self, now: Instant) -> Vec<Arc<Known>> {
-        self.reports.lock().values().filter(|known| known.is_fresh(now)).cloned().collect()
+        self.matching(now, |_| true)
+    }
+
+    pub(crate) fn matching(&self, now: Instant, is_wanted: impl Fn(NodeId) -> bool) -> Vec<Arc<Known>> {
+        self.reports
+            .lock()
+            .iter()
+            .filter(|(node, known)| is_wanted(**node) && known.is_fresh(now))
+            .map(|(_, known)| Arc::clone(known))
+            .collect()
     }
 
     pub(crate) fn last_failed_probes(&self, node: NodeId) -> Vec<Probe> {
@@ -141,6 +164,7 @@ impl Reports {
     pub(crate) fn set_contact(&self, node: NodeId, contact: Option<Contact>) {
         if contact.is_none() {
             self.failed_probes.lock().remove(&node);
+            self.streamed.lock().remove(&node);
         }
         let mut contacts = self.contacts.lock();
         match (contacts.remove(&node), contact) {

@@ -10,6 +10,7 @@ use causeway_proto::id::{Epoch, NodeId};
 use causeway_proto::presence::{LogOp, PACKED_OP_LEN, UnpackError};
 use causeway_proto::token_bucket::{Rate, TokenBucket};
 use causeway_rpc::convert;
+use causeway_rpc::wire::peer::Report;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::watch_client::WatchClient;
 use causeway_rpc::wire::v1::watch_message::Message;
@@ -19,6 +20,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
+use super::heartbeat::Received;
 use super::{
     RefusedReason, WATCH_LATE_AFTER, WATCH_MESSAGE_SIZE_MAX, WATCH_OPS_BYTES_MAX, WATCH_SILENCE_MAX, WatchMetrics, micros,
 };
@@ -63,6 +65,7 @@ pub struct Follower {
     clock: WallClock,
     peer_clocks: Mutex<PeerClocks>,
     levels: Arc<HeardLevels>,
+    on_report: Box<dyn Fn(Report, u64) + Send + Sync>,
     metrics: WatchMetrics,
 }
 
@@ -131,6 +134,7 @@ struct Stream {
     epoch: Epoch,
     /// The sequence number and the claims so far of an incomplete snapshot.
     snapshot: Option<(u64, Vec<LogOp>)>,
+    heartbeats: Received,
     bucket: OpsBucket,
 }
 
@@ -144,13 +148,27 @@ impl Follower {
         clock: WallClock,
         metrics: WatchMetrics,
     ) -> Self {
-        Self { view, usability, channels, clock, peer_clocks: Mutex::default(), levels: Arc::default(), metrics }
+        Self {
+            view,
+            usability,
+            channels,
+            clock,
+            peer_clocks: Mutex::default(),
+            levels: Arc::default(),
+            on_report: Box::new(|_, _| {}),
+            metrics,
+        }
     }
 
     /// Records the feature level of each live peer in `levels`.
     #[must_use]
     pub fn with_levels(self, levels: Arc<HeardLevels>) -> Self {
         Self { levels, ..self }
+    }
+
+    /// Passes on the health report of each heartbeat that has one, with the peer's wall clock.
+    pub(crate) fn with_reports(self, on_report: impl Fn(Report, u64) + Send + Sync + 'static) -> Self {
+        Self { on_report: Box::new(on_report), ..self }
     }
 
     /// Starts with the clock offsets that are known already.
@@ -268,6 +286,7 @@ impl Task<'_> {
                 boot_id: cursor.boot_id.0.to_vec().into(),
                 next_seq: cursor.next_seq,
                 clock_us: micros((follower.clock)()),
+                changes_only: true,
             };
             let mut messages = client.follow(request).await?.into_inner();
             let first = messages.message().await?.ok_or(CloseReason::Closed)?;
@@ -292,7 +311,7 @@ impl Task<'_> {
             return Err(refused(RefusedReason::Malformed, "the stream does not begin with a hello"));
         };
         let epoch = self.hello(&hello)?;
-        Ok(Stream { messages, epoch, snapshot: None, bucket: OpsBucket::new(Instant::now()) })
+        Ok(Stream { messages, epoch, snapshot: None, heartbeats: Received::default(), bucket: OpsBucket::new(Instant::now()) })
     }
 
     fn hello(&mut self, hello: &v1::WatchHello) -> Result<Epoch, CloseReason> {
@@ -358,10 +377,17 @@ impl Task<'_> {
                 Ok(count)
             }
             Some(Message::Heartbeat(heartbeat)) => {
-                self.follower.observe_clock(self.peer, heartbeat.clock_us);
-                let hears = heartbeat.hears.iter().copied().map(NodeId).collect();
-                self.ingest(stream.epoch, WatchInput::Heartbeat { hears })?;
-                self.follower.usability.heard(self.peer, SelfReport::from_heartbeat(self.peer, heartbeat));
+                let (clock_us, received) = (heartbeat.clock_us, &mut stream.heartbeats);
+                received.add(self.peer, heartbeat).map_err(|error| refused(RefusedReason::Malformed, error))?;
+                self.follower.observe_clock(self.peer, clock_us);
+                self.ingest(stream.epoch, WatchInput::Heartbeat { hears: received.hears.clone() })?;
+                self.follower.usability.heard(self.peer, received.usability.clone());
+                if received.health.condition.is_some() {
+                    (self.follower.on_report)(
+                        Report { node_id: self.peer.0, epoch: stream.epoch.0, ..received.health.clone() },
+                        clock_us,
+                    );
+                }
                 Ok(0)
             }
             Some(Message::Snapshot(chunk)) => {

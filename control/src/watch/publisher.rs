@@ -4,6 +4,7 @@
 //! operations are batched exactly while it is busy.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::{PACKED_OP_LEN, pack_log};
@@ -13,18 +14,24 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::heartbeat::State;
 use super::{WATCH_HEARTBEAT_INTERVAL, WATCH_OPS_BYTES_MAX, WatchMetrics, micros};
 use crate::config::WallClock;
 use crate::level::LEVEL_KNOWN;
 use crate::presence::view::Cursor;
 use crate::presence::{OwnerLog, OwnerSnapshot};
+use crate::reports::Known;
 use crate::ticker::Ticker;
-use crate::usability::SelfReport;
+use crate::usability::{SelfReport, UsabilityBoard};
 
 /// Maximum size of a delta's operations. Small enough not to delay a heartbeat for long on a slow path.
 const DELTA_BYTES_MAX: usize = 256 << 10;
 /// Maximum size of the claims in one chunk of a snapshot.
 const CHUNK_BYTES_MAX: usize = WATCH_OPS_BYTES_MAX / PACKED_OP_LEN * PACKED_OP_LEN;
+
+/// The least time between heartbeats, for each live peer. A change at one node changes the lists of all others, so without it a fleet
+/// that forms or is overloaded sends a number of messages that is cubic in its size.
+const SPACING_PER_PEER: Duration = Duration::from_millis(15);
 
 /// What comes next on the stream.
 enum Phase {
@@ -38,6 +45,10 @@ pub(super) struct Publisher {
     last_seq: watch::Receiver<u64>,
     live: watch::Receiver<Arc<[NodeId]>>,
     usability: watch::Receiver<Arc<SelfReport>>,
+    health: watch::Receiver<Option<Arc<Known>>>,
+    /// The follower understands heartbeats that omit what is in `last`.
+    changes_only: bool,
+    last: Option<State>,
     clock: WallClock,
     metrics: WatchMetrics,
     cancel: CancellationToken,
@@ -46,6 +57,8 @@ pub(super) struct Publisher {
     next_seq: u64,
     ticker: Ticker,
     heartbeat_due: Instant,
+    /// The earliest time for a heartbeat about peers or health.
+    news_due: Instant,
 }
 
 impl Publisher {
@@ -53,12 +66,13 @@ impl Publisher {
     pub(super) fn new(
         log: OwnerLog,
         live: watch::Receiver<Arc<[NodeId]>>,
-        usability: watch::Receiver<Arc<SelfReport>>,
+        board: &UsabilityBoard,
         clock: WallClock,
         ticker: Ticker,
         metrics: WatchMetrics,
         cancel: CancellationToken,
         cursor: Cursor,
+        changes_only: bool,
     ) -> Self {
         let own = log.identity();
         let same_process = (cursor.epoch, cursor.boot_id) == (own.epoch, own.boot_id);
@@ -70,7 +84,10 @@ impl Publisher {
             log,
             last_seq,
             live,
-            usability,
+            usability: board.subscribe(),
+            health: board.health.subscribe(),
+            changes_only,
+            last: None,
             clock,
             metrics,
             cancel,
@@ -79,6 +96,7 @@ impl Publisher {
             next_seq,
             ticker,
             heartbeat_due,
+            news_due: Instant::now(),
         }
     }
 
@@ -96,7 +114,11 @@ impl Publisher {
                 () = self.cancel.cancelled() => false,
                 changed = self.last_seq.changed() => changed.is_ok(),
                 changed = self.live.changed() => {
-                    self.heartbeat_due = Instant::now();
+                    self.heartbeat_due = self.heartbeat_due.min(self.news_due);
+                    changed.is_ok()
+                }
+                changed = self.health.changed(), if self.changes_only => {
+                    self.heartbeat_due = self.heartbeat_due.min(self.news_due);
                     changed.is_ok()
                 }
                 changed = self.usability.changed() => {
@@ -172,9 +194,14 @@ impl Publisher {
 
     fn heartbeat(&mut self) -> Message {
         self.heartbeat_due = self.ticker.next(WATCH_HEARTBEAT_INTERVAL);
-        let hears = self.live.borrow_and_update().iter().map(|node| node.0).collect();
-        let report = self.usability.borrow_and_update().to_heartbeat();
-        let (clock_us, seq) = (micros((self.clock)()), self.log.last_seq());
-        Message::Heartbeat(v1::WatchHeartbeat { clock_us, seq, hears, ..report })
+        let state = State {
+            hears: Arc::clone(&self.live.borrow_and_update()),
+            usability: Arc::clone(&self.usability.borrow_and_update()),
+            health: self.health.borrow_and_update().clone().filter(|_| self.changes_only),
+        };
+        self.news_due = Instant::now() + SPACING_PER_PEER * state.hears.len() as u32;
+        let (clock_us, seq, changes) = (micros((self.clock)()), self.log.last_seq(), state.since(self.last.as_ref()));
+        self.last = self.changes_only.then_some(state);
+        Message::Heartbeat(v1::WatchHeartbeat { clock_us, seq, ..changes })
     }
 }

@@ -155,12 +155,13 @@ impl Watch for WatchService {
         let publisher = Publisher::new(
             inner.log.clone(),
             inner.view.live_nodes(),
-            inner.usability.subscribe(),
+            &inner.usability,
             Arc::clone(&inner.clock),
             inner.ticker,
             inner.metrics.clone(),
             open.cancel.clone(),
             cursor,
+            request.changes_only,
         );
         let stream = futures::stream::unfold((publisher, open), async |(mut publisher, open)| {
             let message = publisher.next().await?;

@@ -441,12 +441,13 @@ fn publisher_of(log: &OwnerLog, view: &PresenceView, cursor: Cursor) -> publishe
     publisher::Publisher::new(
         log.clone(),
         view.live_nodes(),
-        USABILITY.subscribe(),
+        &USABILITY,
         clock,
         crate::ticker::Ticker::new(),
         WatchMetrics::default(),
         CancellationToken::new(),
         cursor,
+        false,
     )
 }
 

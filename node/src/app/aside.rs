@@ -46,7 +46,12 @@ impl StepAside {
     /// Looks until cancelled, and at once when the certificate stands otherwise with clients.
     pub(super) async fn keep_looking(mut self, mut standing: watch::Receiver<CertificateStatus>, cancel: CancellationToken) {
         loop {
-            let news = tokio::time::timeout(LOOK_PERIOD, standing.changed());
+            let news = async {
+                tokio::select! {
+                    () = self.status.tick(LOOK_PERIOD) => {}
+                    Ok(()) = standing.changed() => {}
+                }
+            };
             if cancel.run_until_cancelled(news).await.is_none() {
                 return;
             }

@@ -11,7 +11,8 @@ use crate::statistics::{median, percentile};
 
 /// For the last links and changes of voters.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
-const DURATION: Duration = Duration::from_secs(10);
+/// The mean interval of the prober.
+const DURATION: Duration = Duration::from_secs(27);
 
 /// Bytes sent over loopback, with TCP/IP headers.
 fn loopback_bytes() -> anyhow::Result<f64> {

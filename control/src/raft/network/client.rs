@@ -20,6 +20,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, OptionalSend, RPCTypes, RaftNetworkFactory};
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -37,6 +38,8 @@ use crate::raft::types::{GROUP_ID, TypeConfig, Vote};
 
 /// Append requests on their way into the transport: enough to fill a long pipe, few enough to notice a slow one.
 const APPENDS_IN_FLIGHT_MAX: usize = 16;
+/// A new stream then follows a change of address or of mesh key.
+const HEARTBEATS_PER_STREAM: u32 = 25;
 /// Bytes of a snapshot piece.
 const SNAPSHOT_PIECE_BYTES: u64 = 1 << 20;
 /// Snapshot pieces on their way into the transport.
@@ -84,7 +87,13 @@ impl Network {
     }
 
     fn connection(&self, target: u64, channel_use: ChannelUse) -> Connection {
-        Connection { network: self.clone(), target: NodeId(target), channel_use, appends: Attempts::default() }
+        Connection {
+            network: self.clone(),
+            target: NodeId(target),
+            channel_use,
+            appends: Attempts::default(),
+            heartbeats: Mutex::default(),
+        }
     }
 }
 
@@ -111,6 +120,16 @@ pub(crate) struct Connection {
     target: NodeId,
     channel_use: ChannelUse,
     appends: Attempts,
+    /// The mutex is never locked: it only makes the connection `Sync`.
+    heartbeats: Mutex<Option<HeartbeatStream>>,
+}
+
+/// An append stream on which every heartbeat so far has been accepted.
+#[derive(Debug)]
+struct HeartbeatStream {
+    requests: mpsc::Sender<v1::RaftAppendRequest>,
+    replies: tonic::Streaming<v1::RaftAppendReply>,
+    sent: u32,
 }
 
 impl Connection {
@@ -131,6 +150,27 @@ impl Connection {
             Ok(Err(status)) => Err(failed(&status)),
             Err(_) => Err(RPCError::Timeout(Timeout { action, id: self.network.own.0, target: self.target.0, timeout })),
         }
+    }
+
+    /// Reuses a stream, because opening and closing one costs more than the heartbeat. openraft's timeout drops it with this future.
+    async fn heartbeat(
+        &mut self,
+        request: v1::RaftAppendRequest,
+    ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let closed = || NetworkError::from_string("the peer has closed the heartbeat stream");
+        let mut stream = match self.heartbeats.get_mut().take().filter(|stream| !stream.requests.is_closed()) {
+            Some(stream) => stream.requests.try_send(request).map(|()| stream).map_err(|_| closed())?,
+            None => {
+                let (requests, later) = mpsc::channel(1);
+                requests.try_send(request).map_err(|_| closed())?;
+                let replies = self.client()?.append(self.network.request(ReceiverStream::new(later))).await;
+                HeartbeatStream { requests, replies: replies.map_err(|status| failed(&status))?.into_inner(), sent: 0 }
+            }
+        };
+        let reply = append_reply(stream.replies.message().await.map_err(|status| failed(&status))?.ok_or_else(closed)?)?;
+        stream.sent += 1;
+        *self.heartbeats.get_mut() = Some(stream).filter(|stream| reply.is_ok() && stream.sent < HEARTBEATS_PER_STREAM);
+        Ok(reply)
     }
 
     async fn ask_vote(
@@ -199,10 +239,14 @@ impl NetStreamAppend<TypeConfig> for Connection {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            // Heartbeats have a pace of their own.
-            if self.channel_use == ChannelUse::RaftLog {
-                self.appends.next().await;
+            if self.channel_use == ChannelUse::RaftHeartbeat {
+                let replies = futures::stream::unfold((self, input), |(this, mut input)| async move {
+                    let request = append_request(&input.next().await?, &this.network.sender);
+                    Some((this.heartbeat(request).await, (this, input)))
+                });
+                return Ok(replies.boxed());
             }
+            self.appends.next().await;
             let mut client = self.client()?;
             let (requests, transport) = mpsc::channel(APPENDS_IN_FLIGHT_MAX);
             let (sent_tx, sent) = tokio::sync::watch::channel(Sent::default());
@@ -256,19 +300,23 @@ async fn pump_appends<S>(
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
     while let Some(request) = input.next().await {
-        let request = v1::RaftAppendRequest {
-            group_id: GROUP_ID,
-            vote: Some(vote_to(&request.vote)),
-            prev_log_id: request.prev_log_id.as_ref().map(log_id_to),
-            entries: request.entries.iter().map(entry_to).collect(),
-            leader_commit: request.leader_commit.as_ref().map(log_id_to),
-            sender: Some(sender.clone()),
-        };
+        let request = append_request(&request, &sender);
         let bytes = request.encoded_len();
         if requests.send(request).await.is_err() {
             return;
         }
         sent.send_modify(|sent| *sent = Sent { requests: sent.requests + 1, bytes: sent.bytes.wrapping_add(bytes) });
+    }
+}
+
+fn append_request(request: &AppendEntriesRequest<TypeConfig>, sender: &v1::RaftSender) -> v1::RaftAppendRequest {
+    v1::RaftAppendRequest {
+        group_id: GROUP_ID,
+        vote: Some(vote_to(&request.vote)),
+        prev_log_id: request.prev_log_id.as_ref().map(log_id_to),
+        entries: request.entries.iter().map(entry_to).collect(),
+        leader_commit: request.leader_commit.as_ref().map(log_id_to),
+        sender: Some(sender.clone()),
     }
 }
 

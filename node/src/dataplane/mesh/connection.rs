@@ -12,35 +12,19 @@ use causeway_proto::packet::{Route, RoutedPacket};
 use causeway_proto::time::whole_us;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::Mesh;
 use super::link::{MeshLink, Stripe};
+use super::liveness::{CHECK_INTERVAL, Liveness};
 use crate::base::lifecycle::clock::now;
 use crate::dataplane::forward::{DropReason, Followers, Neighbour, PacketTaker};
 use crate::dataplane::pump::PacketSpawner;
 use crate::dataplane::pump::queues::{Outbox, QueueLimits};
 use crate::dataplane::pump::reader::{self, FrameHandler, ReaderEnd};
 use crate::dataplane::pump::writer::{self, Encode, WriterLimits};
-
-/// The time limit for the peer's hello.
-const HELLO_DEADLINE: Duration = Duration::from_secs(5);
-
-/// The interval between checks for silence.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The interval between the dialling side's pings.
-const PING_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The accepting side sends its own pings if the dialler's are this late, which happens when they queue behind packets.
-const PING_LATE_AFTER: Duration = Duration::from_millis(1_250);
-
-/// After this much silence, packets avoid the connection.
-const SILENT_AFTER: Duration = Duration::from_secs(3);
-
-/// After this much silence, the connection is closed.
-const DEAD_AFTER: Duration = Duration::from_secs(6);
 
 /// Why this node closed a link.
 #[derive(Debug, thiserror::Error)]
@@ -156,33 +140,29 @@ async fn run<Io>(io: Io, connection: Connection, spawner: PacketSpawner, cancel:
 where
     Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let now = now();
-    let (tls, peer) = (Arc::clone(&connection.mesh.parts.tls), connection.peer);
+    let (mesh, peer) = (Arc::clone(&connection.mesh), connection.peer);
     let pump = connection.mesh.parts.pump.clone();
     let stripe = Arc::new(Stripe {
         outbox: Outbox::new(QueueLimits::LINK, Neighbour::Node, pump),
         silent: AtomicBool::new(false),
+        is_used: AtomicBool::new(false),
+        liveness: Mutex::new(Liveness::new(now(), matches!(connection.direction, Direction::Dialled { .. }))),
+        dead: Notify::new(),
         round_trip_us: AtomicU64::new(0),
     });
     stripe.outbox.push_control(ControlFrame::Hello(connection.hello)).expect("the lane is empty");
     let (read_half, write_half) = tokio::io::split(io);
     let ends_writer = cancel.clone().drop_guard();
     let writer = spawner.spawn(write(Arc::clone(&stripe), write_half, cancel.clone()));
-    let heard = Arc::new(Mutex::new(Heard { at: now, ping_at: now, hello: false }));
-    let (origin, is_dialled) = (connection.mesh.started_at, matches!(connection.direction, Direction::Dialled { .. }));
-    let mut handler = LinkHandler {
-        connection,
-        stripe: Arc::clone(&stripe),
-        heard: Arc::clone(&heard),
-        decoder: LinkDecoder::new(),
-        said_hello: false,
-        counted: None,
-    };
+    check(&stripe, &mesh, peer);
+    mesh.connections.lock().push((peer, Arc::downgrade(&stripe)));
+    let mut handler =
+        LinkHandler { connection, stripe: Arc::clone(&stripe), decoder: LinkDecoder::new(), said_hello: false, counted: None };
     let end = tokio::select! {
         end = reader::run(read_half, BytesMut::new(), &mut handler, &cancel) => LinkEnd::Reader(end),
-        () = keep_alive(&heard, &stripe, origin, is_dialled) => LinkEnd::Silent,
+        () = stripe.dead.notified() => LinkEnd::Silent,
         _ended = writer => LinkEnd::Writer,
-        () = tls.evicted(peer) => LinkEnd::Evicted,
+        () = mesh.parts.tls.evicted(peer) => LinkEnd::Evicted,
     };
     stripe.outbox.close();
     drop(ends_writer);
@@ -190,50 +170,37 @@ where
 }
 
 async fn write<W: AsyncWrite + Unpin + Send>(stripe: Arc<Stripe>, mut io: W, cancel: CancellationToken) {
-    let end = writer::run(&mut io, &stripe.outbox, &mut LinkEncode, &WriterLimits::LINK, &cancel).await;
+    let end = writer::run(&mut io, &stripe.outbox, &mut LinkEncode(&stripe), &WriterLimits::LINK, &cancel).await;
     tracing::debug!(?end, "link stopped writing");
 }
 
-/// What the reader has received, for [`keep_alive`].
-#[derive(Debug, Clone, Copy)]
-struct Heard {
-    at: Instant,
-    ping_at: Instant,
-    hello: bool,
-}
-
-/// Sends pings, which carry the time since `origin`, and marks the stripe while it is silent. Returns when it is dead.
-async fn keep_alive(heard: &Mutex<Heard>, stripe: &Stripe, origin: tokio::time::Instant, is_dialled: bool) {
-    let since = now();
-    let [mut checks, mut pings] = [CHECK_INTERVAL, PING_INTERVAL].map(|period| {
-        let mut interval = tokio::time::interval_at(origin, period);
-        interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        interval
-    });
-    let mut must_ping = is_dialled;
+/// Sends pings, which carry the time since the mesh started, and finds silent connections. Never returns.
+///
+/// One task does so for all connections, because waking each would cost more than its check.
+pub(super) async fn keep_alive(mesh: &Mesh) {
+    let mut checks = tokio::time::interval(CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
-        tokio::select! {
-            biased;
-            _ = checks.tick() => {
-                let (now, heard) = (now(), *heard.lock());
-                let silent = now.saturating_duration_since(heard.at);
-                if silent > DEAD_AFTER || (!heard.hello && now.saturating_duration_since(since) > HELLO_DEADLINE) {
-                    return;
-                }
-                stripe.silent.store(silent > SILENT_AFTER, Ordering::Relaxed);
-                must_ping = is_dialled || now.saturating_duration_since(heard.ping_at) > PING_LATE_AFTER;
-            }
-            _ = pings.tick(), if must_ping => {
-                // A refusal means that the connection is closing.
-                let _refused = stripe.outbox.push_control(ControlFrame::Ping(micros(now(), origin.into_std()).to_be_bytes()));
-            }
-        }
+        checks.tick().await;
+        mesh.connections.lock().retain(|(peer, stripe)| stripe.upgrade().inspect(|stripe| check(stripe, mesh, *peer)).is_some());
     }
 }
 
-struct LinkEncode;
+fn check(stripe: &Stripe, mesh: &Mesh, peer: NodeId) {
+    let (now, is_used) = (now(), stripe.is_used.swap(false, Ordering::Relaxed));
+    let Some(check) = stripe.liveness.lock().check(now, is_used, mesh.parts.view.hears_on_time(peer)) else {
+        return stripe.dead.notify_one();
+    };
+    stripe.silent.store(check.is_silent, Ordering::Relaxed);
+    if check.must_ping {
+        // A refusal means that the connection is closing.
+        let _refused = stripe.outbox.push_control(ControlFrame::Ping(micros(now, mesh.started_at.into_std()).to_be_bytes()));
+    }
+}
 
-impl Encode for LinkEncode {
+struct LinkEncode<'a>(&'a Stripe);
+
+impl Encode for LinkEncode<'_> {
     type Control = ControlFrame;
     type Packet = RoutedPacket;
 
@@ -246,6 +213,7 @@ impl Encode for LinkEncode {
     }
 
     fn packet(&mut self, packet: &RoutedPacket, out: &mut BytesMut) {
+        self.0.note_packet();
         frame::encode_packet(packet, out);
     }
 
@@ -271,7 +239,6 @@ impl Drop for CountedUp {
 struct LinkHandler {
     connection: Connection,
     stripe: Arc<Stripe>,
-    heard: Arc<Mutex<Heard>>,
     decoder: LinkDecoder,
     said_hello: bool,
     counted: Option<CountedUp>,
@@ -281,7 +248,7 @@ impl FrameHandler for LinkHandler {
     type Refusal = LinkRefusal;
 
     fn received(&mut self, now: Instant) {
-        self.heard.lock().at = now;
+        self.stripe.liveness.lock().heard_at = now;
     }
 
     fn handle_frame(&mut self, buffer: &mut BytesMut, now: Instant) -> Result<bool, LinkRefusal> {
@@ -313,7 +280,7 @@ impl LinkHandler {
                 }
             }
             ControlFrame::Ping(data) => {
-                self.heard.lock().ping_at = now;
+                self.stripe.liveness.lock().ping_heard_at = now;
                 // One queued pong is enough.
                 let _queued = self.stripe.outbox.push_pong(data);
             }
@@ -331,7 +298,7 @@ impl LinkHandler {
         if std::mem::replace(&mut self.said_hello, true) {
             return Err(LinkRefusal::SecondHello);
         }
-        self.heard.lock().hello = true;
+        self.stripe.liveness.lock().has_hello = true;
         match &self.connection.direction {
             Direction::Incoming(_) => {
                 // The peer is up, so redial it without waiting for the backoff.
@@ -350,6 +317,7 @@ impl LinkHandler {
     }
 
     fn packet(&self, packet: RoutedPacket, buffer: &mut BytesMut) {
+        self.stripe.note_packet();
         let accounting = &self.connection.mesh.parts.pump.accounting;
         accounting.accepted(Neighbour::Node, &packet.packet.payload);
         match &self.connection.direction {

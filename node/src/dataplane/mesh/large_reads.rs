@@ -108,6 +108,21 @@ impl AsyncWrite for LargeReads {
     }
 }
 
+/// At most an incomplete header is ever held back. The first byte is the size of a read.
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) fn fuzz(data: &[u8]) {
+    let Some((read_len, stream)) = data.split_first() else { return };
+    let (mut piece, mut records) = (Piece::Lacks(1), BytesMut::new());
+    for read in stream.chunks(usize::from(*read_len) + 1) {
+        records.extend_from_slice(read);
+        while let len @ 1.. = piece.limit(&records) {
+            records.advance(len);
+            piece.advance(len);
+        }
+        assert!(records.len() < HEADER_REST_LEN);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::LinkStatus;
+use super::liveness::Liveness;
 use crate::dataplane::forward::chain::ForwarderChain;
 use crate::dataplane::forward::links::flow_hash;
 use crate::dataplane::forward::{Followers, PacketForwarder, Verdict};
@@ -23,11 +24,23 @@ pub(super) struct Stripe {
     pub(super) outbox: Outbox<ControlFrame, RoutedPacket>,
     /// Nothing has been received for too long.
     pub(super) silent: AtomicBool,
+    /// A packet has passed since the last liveness check.
+    pub(super) is_used: AtomicBool,
+    pub(super) liveness: Mutex<Liveness>,
+    /// Notified when the connection must close because of its silence.
+    pub(super) dead: Notify,
     /// The last RTT in microseconds, or 0 before the first pong.
     pub(super) round_trip_us: AtomicU64,
 }
 
 impl Stripe {
+    pub(super) fn note_packet(&self) {
+        // A read keeps the cache line shared.
+        if !self.is_used.load(Ordering::Relaxed) {
+            self.is_used.store(true, Ordering::Relaxed);
+        }
+    }
+
     fn is_up(&self) -> bool {
         !self.silent.load(Ordering::Relaxed) && !self.outbox.is_stalled() && !self.outbox.is_closed()
     }

@@ -8,8 +8,9 @@
 pub(crate) mod config;
 mod connection;
 mod dial;
-mod large_reads;
+pub(crate) mod large_reads;
 mod link;
+mod liveness;
 pub mod metrics;
 pub(crate) mod protocols;
 pub(crate) mod streams;
@@ -79,6 +80,8 @@ pub struct Mesh {
     incoming: Slots<NodeId>,
     /// The origin of all connections' timers, so that one wakeup serves them all.
     started_at: Instant,
+    /// Dialled and accepted ones, with their peers.
+    connections: parking_lot::Mutex<Vec<(NodeId, std::sync::Weak<link::Stripe>)>>,
     metrics: MeshMetrics,
 }
 
@@ -104,7 +107,14 @@ impl Mesh {
     #[must_use]
     pub fn new(parts: MeshParts) -> Arc<Self> {
         let metrics = MeshMetrics::default();
-        Arc::new(Self { parts, links: ArcSwap::default(), incoming: Slots::default(), started_at: Instant::now(), metrics })
+        Arc::new(Self {
+            parts,
+            links: ArcSwap::default(),
+            incoming: Slots::default(),
+            started_at: Instant::now(),
+            connections: Default::default(),
+            metrics,
+        })
     }
 
     /// Starts dialling every other node, and returns the acceptor for their incoming links. Received packets go to `router`.

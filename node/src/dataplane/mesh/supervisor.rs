@@ -30,6 +30,7 @@ struct Dialled {
 pub(super) async fn run(mesh: Arc<Mesh>, spawner: PacketSpawner, cancel: CancellationToken) {
     let mut nodes = mesh.parts.nodes.clone();
     let mut dialled: HashMap<NodeId, Dialled> = HashMap::new();
+    let mut keep_alive = std::pin::pin!(connection::keep_alive(&mesh));
     loop {
         let wanted = wanted(&mesh, &nodes.borrow_and_update());
         let leaves = |node: &NodeId, dialled: &Dialled| wanted.get(node) != Some(&dialled.addr);
@@ -42,7 +43,8 @@ pub(super) async fn run(mesh: Arc<Mesh>, spawner: PacketSpawner, cancel: Cancell
         mesh.links.store(Arc::new(dialled.iter().map(|(node, dialled)| (*node, Arc::clone(&dialled.link))).collect()));
         tokio::select! {
             () = cancel.cancelled() => return,
-            changed = nodes.changed() => if changed.is_err() { return },
+            () = &mut keep_alive => return,
+            Ok(()) = nodes.changed() => {}
         }
     }
 }
