@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Monitor;
 use crate::base::lifecycle::clock::wall_clock_us;
-use crate::dataplane::forward::accounting::{Neighbour, Tally};
+use crate::dataplane::forward::accounting::Neighbour;
 
 /// All nodes take their samples at multiples of this on the wall clock, so that they can be added.
 const PERIOD_US: u64 = 2_000_000;
@@ -72,7 +72,7 @@ impl Monitor {
             totals.delivered_bytes[Neighbour::Client as usize],
             totals.delivered_bytes[Neighbour::Node as usize].saturating_sub(probe_bytes),
             totals.delivered[Neighbour::Client as usize].saturating_sub(self.router.probe_packets()),
-            totals.dropped.iter().map(Tally::packets).sum(),
+            totals.drops().map(|(_, dropped)| dropped.packets()).sum(),
         ]
     }
 }

@@ -61,6 +61,11 @@ impl Tally {
         self.bytes[kind] += payload.len() as u64;
     }
 
+    /// Packets and payload bytes.
+    pub(crate) const fn of_kind(&self, kind: PacketKind) -> (u64, u64) {
+        (self.packets[kind as usize], self.bytes[kind as usize])
+    }
+
     /// Packets of all kinds.
     #[must_use]
     pub const fn packets(&self) -> u64 {
@@ -124,6 +129,7 @@ struct Shard {
     delivered: [AtomicU64; Neighbour::ALL.len()],
     delivered_bytes: [AtomicU64; Neighbour::ALL.len()],
     dropped: [DroppedCounts; DropReason::ALL.len()],
+    dropped_for_backlog: DroppedCounts,
     writes: [AtomicU64; WRITE_BOUNDS.len() + 1],
     written_frames: AtomicU64,
     /// The bits of an `f64` moving average in milliseconds, or 0 before the first sample.
@@ -153,6 +159,8 @@ pub struct PacketTotals {
     pub delivered_bytes: [u64; Neighbour::ALL.len()],
     /// By [`DropReason`], in the order of [`DropReason::ALL`].
     pub dropped: [Tally; DropReason::ALL.len()],
+    /// Dropped so that their sender slows down.
+    pub dropped_for_backlog: Tally,
     /// A histogram of frames per write to clients and nodes, with a bucket for each of [`WRITE_BOUNDS`] and one for the rest.
     pub writes: [u64; WRITE_BOUNDS.len() + 1],
     /// The total number of frames in those writes.
@@ -168,7 +176,7 @@ impl PacketTotals {
     #[must_use]
     pub fn imbalance(&self) -> i128 {
         let sum = |counts: &[u64]| counts.iter().map(|count| i128::from(*count)).sum::<i128>();
-        let dropped: i128 = self.dropped.iter().map(|dropped| i128::from(dropped.packets())).sum();
+        let dropped: i128 = self.drops().map(|(_, dropped)| i128::from(dropped.packets())).sum();
         sum(&self.accepted) - sum(&self.delivered) - dropped - i128::from(self.queued)
     }
 
@@ -181,8 +189,16 @@ impl PacketTotals {
     /// Packets and payload bytes of one kind dropped for `reason`.
     #[must_use]
     pub const fn dropped_of(&self, reason: DropReason, kind: PacketKind) -> (u64, u64) {
-        let dropped = &self.dropped[reason as usize];
-        (dropped.packets[kind as usize], dropped.bytes[kind as usize])
+        self.dropped[reason as usize].of_kind(kind)
+    }
+
+    /// All drops, by the metric label of their reason.
+    pub(crate) fn drops(&self) -> impl Iterator<Item = (&'static str, Tally)> {
+        DropReason::ALL
+            .into_iter()
+            .map(DropReason::label)
+            .zip(self.dropped)
+            .chain([(DropReason::SENDER_BACKLOG, self.dropped_for_backlog)])
     }
 }
 
@@ -223,6 +239,10 @@ impl Accounting {
     /// Counts a dropped packet that was not queued.
     pub(crate) fn dropped(&self, reason: DropReason, payload: &Payload) {
         self.shard().dropped[reason as usize].count(&Tally::of(payload));
+    }
+
+    pub(crate) fn dropped_for_backlog(&self, payload: &Payload) {
+        self.shard().dropped_for_backlog.count(&Tally::of(payload));
     }
 
     /// Counts dropped packets that were queued.
@@ -269,7 +289,12 @@ impl Accounting {
             add(&mut totals.accepted_disco, &shard.accepted_disco);
             add(&mut totals.delivered, &shard.delivered);
             add(&mut totals.delivered_bytes, &shard.delivered_bytes);
-            for (sums, counts) in totals.dropped.iter_mut().zip(&shard.dropped) {
+            for (sums, counts) in totals
+                .dropped
+                .iter_mut()
+                .zip(&shard.dropped)
+                .chain([(&mut totals.dropped_for_backlog, &shard.dropped_for_backlog)])
+            {
                 add(&mut sums.packets, &counts.packets);
                 add(&mut sums.bytes, &counts.bytes);
             }

@@ -30,6 +30,9 @@ pub enum DropReason {
 }
 
 impl DropReason {
+    /// The label of drops that slow down a sender with a backlog. This enum is released and exhaustive, so it has no variant for them.
+    pub(crate) const SENDER_BACKLOG: &'static str = "sender_backlog";
+
     /// Every reason, in the order of their metric labels.
     pub const ALL: [Self; 12] = [
         Self::UnknownDest,

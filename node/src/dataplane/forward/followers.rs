@@ -66,17 +66,47 @@ impl Iterator for Followers<'_> {
 
 impl ExactSizeIterator for Followers<'_> {}
 
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) mod fuzz {
     use causeway_proto::derp::decoder::Decoder;
     use causeway_proto::derp::encoder::send_packet_header;
     use causeway_proto::derp::frame::Frame;
     use causeway_proto::key::NodePublic;
+
+    use super::*;
+
+    /// The bursts in `buffer`, if a queue takes at most `room` followers at a time.
+    pub(super) fn bursts(mut buffer: BytesMut, room: usize) -> Vec<(NodePublic, Vec<Payload>)> {
+        let (mut decoder, mut bursts) = (Decoder::server(), Vec::new());
+        while let Ok(Some(Frame::SendPacket { dst, payload })) = decoder.decode(&mut buffer) {
+            let first = Payload::new(payload).in_network(NetworkId(7));
+            let mut followers = Followers::of(&first, &send_packet_header(&dst, first.len()), &mut buffer);
+            let burst: Vec<Payload> = std::iter::once(first).chain(followers.by_ref().take(room)).collect();
+            assert_eq!(followers.taken(), burst.len() - 1);
+            bursts.push((dst, burst));
+        }
+        bursts
+    }
+
+    /// Bursts hold the packets that the decoder yields alone. The first byte is the room in the queue.
+    pub(crate) fn burst_scan(data: &[u8]) {
+        let Some((room, frames)) = data.split_first() else { return };
+        let packets = |room: u8| -> Vec<_> {
+            let each = |(dst, burst): (_, Vec<_>)| burst.into_iter().map(move |payload| (dst, payload));
+            bursts(frames.into(), room.into()).into_iter().flat_map(each).collect()
+        };
+        assert_eq!(packets(*room), packets(0));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use causeway_proto::derp::encoder::send_packet_header;
+    use causeway_proto::key::NodePublic;
     use causeway_proto::packet::DISCO_MAGIC;
     use proptest::prelude::*;
 
+    use super::fuzz::bursts;
     use super::*;
 
     fn key(byte: u8) -> NodePublic {
@@ -85,19 +115,6 @@ mod tests {
 
     fn frames(packets: &[(NodePublic, Vec<u8>)]) -> BytesMut {
         packets.iter().flat_map(|(dst, payload)| [&send_packet_header(dst, payload.len())[..], payload].concat()).collect()
-    }
-
-    /// The bursts in `buffer`, if a queue takes at most `room` followers at a time.
-    fn bursts(mut buffer: BytesMut, room: usize) -> Vec<(NodePublic, Vec<Payload>)> {
-        let (mut decoder, mut bursts) = (Decoder::server(), Vec::new());
-        while let Some(Frame::SendPacket { dst, payload }) = decoder.decode(&mut buffer).unwrap() {
-            let first = Payload::new(payload).in_network(NetworkId(7));
-            let mut followers = Followers::of(&first, &send_packet_header(&dst, first.len()), &mut buffer);
-            let burst: Vec<Payload> = std::iter::once(first).chain(followers.by_ref().take(room)).collect();
-            assert_eq!(followers.taken(), burst.len() - 1);
-            bursts.push((dst, burst));
-        }
-        bursts
     }
 
     #[test]
@@ -113,7 +130,7 @@ mod tests {
         #[test]
         fn bursts_hold_the_packets_that_the_decoder_yields_alone(
             kinds in prop::collection::vec((1..3_u8, prop::sample::select(vec![0, 64, 64, 64, 65]), 0..4_u8), 0..60),
-            room in 0..30_usize,
+            room in 0..30_u8,
             missing in 0..200_usize,
         ) {
             // With 64 bytes, type 3 is a WireGuard cookie reply.
@@ -121,11 +138,7 @@ mod tests {
             let packets: Vec<_> = kinds.into_iter().map(|(dst, len, kind)| (key(dst), payload(len, kind))).collect();
             let mut buffer = frames(&packets);
             buffer.truncate(buffer.len().saturating_sub(missing));
-            let packets = |room| -> Vec<_> {
-                let each = |(dst, burst): (_, Vec<_>)| burst.into_iter().map(move |payload| (dst, payload));
-                bursts(buffer.clone(), room).into_iter().flat_map(each).collect()
-            };
-            prop_assert_eq!(packets(room), packets(0));
+            fuzz::burst_scan(&[&[room][..], &buffer].concat());
         }
     }
 }

@@ -8,7 +8,7 @@ pub mod accounting;
 pub mod chain;
 mod drop_counts;
 pub mod drop_reason;
-mod followers;
+pub(crate) mod followers;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod links;
 

@@ -57,7 +57,7 @@ section! {
         /// only one region opens a connection for each home region of its peers.
         connections_per_key: usize = CONNECTIONS_PER_KEY, range: 1..=1_024, live: true;
         /// Ingress rate limit and burst per key, across all of its connections on this node. 0: no limit;
-        /// otherwise at least 65536. The node pauses reading from a faster sender and drops nothing.
+        /// otherwise at least 65536. The node pauses reading from a faster sender.
         key_rate_bits_per_second: u64 = 0, range: 0..=1_000_000_000_000, live: true;
         // Large enough for a prober's packets in flight.
         key_burst_bytes: u64 = CLIENT_QUEUE_BYTES as u64, range: PACKET_ROOM..=GIB, live: true;
@@ -66,6 +66,10 @@ section! {
         /// that exceed it. A burst below 65568 is raised to that value.
         client_rate_bytes_per_second: u64 = 0, range: 0..=125_000_000_000, live: true;
         client_burst_bytes: u64 = CLIENT_QUEUE_BYTES as u64, range: 0..=GIB, live: true;
+        /// Queueing delay that an upload may cause between its sender and this node. Beyond it, the node
+        /// drops an occasional full-size packet, so that the upload slows down. 0: never. See
+        /// docs/operations/throughput.md.
+        sender_backlog_ms: u32 = 30, range: 0..=10_000, live: true;
         /// Maximum STUN responses per second.
         stun_answers_per_second: u64 = 100_000, range: 1..=100_000_000;
         /// Bytes that this node may send in a billing period, including headers and mesh traffic. It warns

@@ -14,10 +14,10 @@ use super::distance::NEAR;
 /// direction.
 const SPREAD_MAX: f64 = 0.010;
 
-/// The bounds of the rate at which a burst is sent. The maximum is about 50 Mbit/s. A transfer in slow start sends twice that,
-/// which a slow client still handles, and leaves slow start without loss once it fills the link (HyStart, RFC 9406).
+/// The bounds of the rate at which a burst is sent. A transfer leaves slow start without loss once it fills this link
+/// (HyStart, RFC 9406), and grows only slowly from there. The maximum is about 120 Mbit/s, which is what an upstream client sustains.
 const BURST_RATE_MIN: f64 = 1_000.0;
-const BURST_RATE_MAX: f64 = 5_000.0;
+const BURST_RATE_MAX: f64 = 12_000.0;
 
 /// The time constant, in seconds, with which the burst size decays. It is reset when the queue empties.
 const BURST_MEMORY: f64 = 0.050;
@@ -128,15 +128,15 @@ mod tests {
     fn near_clients_get_a_clump_at_once_and_distant_ones_over_more_time_the_farther_they_are() {
         let takes = |packets, round_trip_ms| burst(packets, FULL, round_trip_ms).iter().filter(|look| look.waiting > 0).count();
         let ms = [0, 3, 4, 10, 50, 200].map(|round_trip_ms| takes(20, round_trip_ms));
-        assert_eq!(ms, [0, 0, 3, 4, 8, 8]);
+        assert_eq!(ms, [0, 0, 1, 4, 8, 8]);
         assert_eq!([takes(1_000, 0), takes(1_000, 3)], [0, 0]);
-        assert_eq!(takes(200, 50), 39, "five in a millisecond");
+        assert_eq!(takes(200, 50), 16, "twelve in a millisecond");
         assert_eq!(takes(5, 50), 0, "a few are no clump");
     }
 
     #[test]
     fn acknowledgements_leave_few_at_a_time() {
-        assert!(burst(100, 100, 50).iter().all(|look| look.left <= 4));
+        assert!(burst(100, 100, 50).iter().all(|look| look.left <= 8));
     }
 
     #[test]

@@ -10,7 +10,6 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use super::decide::Role;
-use crate::dataplane::forward::DropReason;
 use crate::dataplane::forward::accounting::{Accounting, Neighbour, PacketKind, PacketTotals, WRITE_BOUNDS};
 
 /// Counters of forwarding between nodes.
@@ -91,8 +90,8 @@ impl Collector for PacketCollector {
             &neighbours,
             &totals.delivered_bytes,
         )?;
-        dropped(out, "Packets dropped", None, |reason, kind| totals.dropped_of(reason, kind).0)?;
-        dropped(out, "Payload bytes dropped", Some(&Unit::Bytes), |reason, kind| totals.dropped_of(reason, kind).1)?;
+        dropped(out, "Packets dropped", None, &totals, |(packets, _)| packets)?;
+        dropped(out, "Payload bytes dropped", Some(&Unit::Bytes), &totals, |(_, bytes)| bytes)?;
         writes(out, &totals)?;
         let waited = ConstGauge::new(totals.queue_ms);
         let help = "Moving average of the time that data packets spend queued";
@@ -123,14 +122,15 @@ fn dropped(
     out: &mut DescriptorEncoder<'_>,
     help: &str,
     unit: Option<&Unit>,
-    count: impl Fn(DropReason, PacketKind) -> u64,
+    totals: &PacketTotals,
+    count: fn((u64, u64)) -> u64,
 ) -> Result<(), std::fmt::Error> {
     let metric_type = ConstCounter::new(0u64).metric_type();
     let mut family = out.encode_descriptor("causeway_packets_dropped", help, unit, metric_type)?;
-    for reason in DropReason::ALL {
+    for (reason, dropped) in totals.drops() {
         for kind in PacketKind::ALL {
-            let labels = [("reason", reason.label()), ("kind", kind.label())];
-            ConstCounter::new(count(reason, kind)).encode(family.encode_family(&labels)?)?;
+            let labels = [("reason", reason), ("kind", kind.label())];
+            ConstCounter::new(count(dropped.of_kind(kind))).encode(family.encode_family(&labels)?)?;
         }
     }
     Ok(())

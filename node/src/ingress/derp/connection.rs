@@ -13,6 +13,7 @@ use causeway_proto::packet::{ClientPacket, Payload};
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
+use super::backlog::{Backlog, is_bulk};
 use super::{DerpMetrics, DerpServer};
 use crate::dataplane::clients::peer_gone::TrackedPeers;
 use crate::dataplane::clients::{ClientConnection, CloseReason, Delivery, Registration, TooManyWatchers};
@@ -20,6 +21,7 @@ use crate::dataplane::forward::{DropReason, Followers};
 use crate::dataplane::limits::bucket::{Rate, TokenBucket};
 use crate::dataplane::limits::connections::Permit;
 use crate::dataplane::networks::Direction;
+use crate::dataplane::pump::distance::NEAR;
 use crate::dataplane::pump::reader::{self, FrameHandler, ReaderEnd};
 use crate::dataplane::pump::writer::{self, Encode, WriterEnd, WriterLimits};
 use crate::dataplane::router::decide::Arrival;
@@ -228,6 +230,8 @@ struct ConnectionHandler {
     registration: Registration,
     pongs: TokenBucket,
     paused_until: Option<Instant>,
+    /// Allocated at the first bulk packet.
+    backlog: Option<Box<Backlog>>,
 }
 
 impl FrameHandler for ConnectionHandler {
@@ -269,7 +273,7 @@ impl FrameHandler for ConnectionHandler {
 impl ConnectionHandler {
     fn new(server: Arc<DerpServer>, decoder: Decoder, registration: Registration) -> Self {
         let now = tokio::time::Instant::now().into_std();
-        Self { server, decoder, registration, pongs: TokenBucket::new(PONG_RATE, now), paused_until: None }
+        Self { server, decoder, registration, pongs: TokenBucket::new(PONG_RATE, now), paused_until: None, backlog: None }
     }
 
     const fn connection(&self) -> &Arc<ClientConnection> {
@@ -304,8 +308,12 @@ impl ConnectionHandler {
                 self.burst(&Arrival::Derper, self.packet(src, dst, payload), &header, buffer, now)
             }
             Frame::Ping { data } => self.ping(data, now),
-            // Any byte was proof already.
-            Frame::Pong { .. } => Ok(()),
+            Frame::Pong { data } => {
+                if let Some((target, backlog)) = self.backlog_target().zip(self.backlog.as_mut()) {
+                    backlog.pong(data, target, now);
+                }
+                Ok(())
+            }
             Frame::NotePreferred { preferred } => {
                 self.server.parts.registry.note_preferred(self.connection(), preferred, now);
                 Ok(())
@@ -351,6 +359,12 @@ impl ConnectionHandler {
             parts.accounting.dropped(DropReason::BadHeader, &packet.payload);
             return Ok(());
         }
+        let is_bulk = is_bulk(&packet.payload) && self.backlog_target().is_some();
+        if is_bulk && self.backlog.as_mut().is_some_and(|backlog| !backlog.is_stale(now) && backlog.takes_drop()) {
+            parts.accounting.dropped_for_backlog(&packet.payload);
+            self.connection().traffic().drops.add_for_backlog();
+            return Ok(());
+        }
         let mut followers =
             if self.paused_until.is_none() { Followers::of(&packet.payload, header, buffer) } else { Followers::default() };
         let routed = parts.router.route_burst(arrival, packet, &mut followers);
@@ -360,10 +374,29 @@ impl ConnectionHandler {
             self.connection().traffic().note_received(taken * (header.len() + len));
             self.paused_until = self.registration.spend(taken * (header.len() + len - DERP_HEADER_LEN), now);
         }
+        if is_bulk {
+            self.measure_backlog(1 + followers.taken(), now)?;
+        }
         match routed.inspect_err(|reason| self.connection().traffic().drops.add(*reason, 1)) {
             Err(DropReason::UnknownDest | DropReason::UnknownDestOnForward) if is_disco => self.not_here(dst, now),
             Ok(()) | Err(_) => Ok(()),
         }
+    }
+
+    /// The queueing delay to allow this sender, if it is limited. A derper carries too many flows for single drops to matter.
+    fn backlog_target(&self) -> Option<Duration> {
+        let facts = self.connection().facts();
+        // Behind a proxy, the RTT of the socket is not that of the client.
+        let may_be_distant = facts.round_trip >= NEAR || self.server.is_proxied;
+        let applies = may_be_distant && facts.can_ack_pings && !facts.is_derper;
+        let target_ms = if applies { self.server.parts.registry.limits().sender_backlog_ms } else { 0 };
+        (target_ms > 0).then(|| Duration::from_millis(target_ms.into()))
+    }
+
+    fn measure_backlog(&mut self, packets: usize, now: Instant) -> Result<(), Violation> {
+        self.backlog.take_if(|backlog| backlog.is_stale(now));
+        let ping = self.backlog.get_or_insert_with(|| Box::new(Backlog::new(now))).count(packets, now);
+        ping.map_or(Ok(()), |data| self.connection().send(Frame::Ping { data }).map_err(|_| Violation::ControlLane))
     }
 
     fn count_packets(&self, packets: usize, payload_len: usize) {

@@ -109,7 +109,7 @@ impl Door for DerpDoor {
             cancel: node.tasks.cancel.clone(),
             keep_alive: if is_proxied { KEEP_ALIVE_PROXIED } else { KEEP_ALIVE },
         };
-        let server = DerpServer::with_probers(parts, node.handles.get());
+        let server = DerpServer::with(parts, node.handles.get(), is_proxied);
         node.exporter.add(|registry| server.metrics().register(registry));
         let gate = ConnectionGate::new(settings.connections);
         node.health.add(Cause::Full, full(Arc::clone(&gate)));

@@ -1,6 +1,7 @@
 //! DERP: login and the life of a client connection on the packet pump (`docs/protocols/derp.md`).
 
 mod accept;
+mod backlog;
 pub(crate) mod balancers;
 pub(crate) mod config;
 mod connection;
@@ -74,6 +75,7 @@ pub struct DerpServer {
     parts: DerpParts,
     /// `None`: no login is a prober's.
     probers: Option<ProberKeys>,
+    is_proxied: bool,
     replays: ReplayCache,
     mesh_tries: MeshTries,
     metrics: DerpMetrics,
@@ -83,13 +85,14 @@ impl DerpServer {
     /// A door that is open.
     #[must_use]
     pub fn new(parts: DerpParts) -> Arc<Self> {
-        Self::with_probers(parts, None)
+        Self::with(parts, None, false)
     }
 
-    fn with_probers(parts: DerpParts, probers: Option<ProberKeys>) -> Arc<Self> {
+    fn with(parts: DerpParts, probers: Option<ProberKeys>, is_proxied: bool) -> Arc<Self> {
         Arc::new(Self {
             parts,
             probers,
+            is_proxied,
             replays: ReplayCache::default(),
             mesh_tries: MeshTries::default(),
             metrics: DerpMetrics::default(),

@@ -43,6 +43,8 @@ pub fn server_key(derp: &Derp) -> Result<NodePrivate, ServerKeyError> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;

@@ -3,6 +3,7 @@
 //! memory), byte for byte.
 
 mod admission;
+mod backlog;
 mod duplicates;
 mod pace;
 mod watching;

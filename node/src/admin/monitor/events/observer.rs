@@ -32,7 +32,7 @@ type Facts = BTreeMap<String, Event>;
 
 pub(in crate::admin::monitor) async fn observe(status: &Status, log: &EventLog) {
     while status.fleet_id().is_empty() {
-        sleep(LOOK_INTERVAL).await;
+        status.tick(LOOK_INTERVAL).await;
     }
     sleep(WARM_UP).await;
     let mut observer = Observer::resuming(log);
@@ -44,7 +44,7 @@ pub(in crate::admin::monitor) async fn observe(status: &Status, log: &EventLog) 
         if !snapshot.cluster.fleet_id.is_empty() {
             observer.look(facts(&snapshot), SETTLE_TIME + TURN * turn, Instant::now());
         }
-        sleep(LOOK_INTERVAL).await;
+        status.tick(LOOK_INTERVAL).await;
     }
 }
 
