@@ -1,6 +1,6 @@
 /* A wire with delay, bandwidth, a finite buffer and chance losses between two network namespaces: one tap device in each.
  *
- *   wire NS_A DEV_A NS_B DEV_B DELAY_US MBIT BUFFER_BYTES LOSS_PPM
+ *   wire NS_A DEV_A NS_B DEV_B DELAY_US MBIT_TO_A MBIT_TO_B BUFFER_BYTES LOSS_PPM
  *
  * NS: file of a namespace. DELAY: one way. MBIT 0: no limit. LOSS: frames of a million, both ways. Prints a line when the devices are there;
  * ends with its standard input.
@@ -23,7 +23,7 @@
 #define FRAME 1600
 
 struct slot { long long due; int len; char data[FRAME]; };
-struct way { int in, out; unsigned head, tail; long long busy; struct slot *ring; };
+struct way { int in, out; unsigned head, tail; double mbit; long long busy; struct slot *ring; };
 
 static long long now(void) {
 	struct timespec t;
@@ -42,21 +42,21 @@ static int tap(const char *ns, const char *dev) {
 }
 
 int main(int n, char **v) {
-	if (n != 9) { fprintf(stderr, "usage: see wire.c\n"); return 2; }
+	if (n != 10) { fprintf(stderr, "usage: see wire.c\n"); return 2; }
 	prctl(PR_SET_TIMERSLACK, 1000UL);
 	int a = tap(v[1], v[2]), b = tap(v[3], v[4]);
-	long long delay = atoll(v[5]) * 1000, buffer = atoll(v[7]), loss = atoll(v[8]);
-	double ns_per_byte = atof(v[6]) > 0 ? 8000 / atof(v[6]) : 0;
-	struct way w[2] = { { .in = a, .out = b }, { .in = b, .out = a } };
+	long long delay = atoll(v[5]) * 1000, buffer = atoll(v[8]), loss = atoll(v[9]);
+	struct way w[2] = { { .in = a, .out = b, .mbit = atof(v[7]) }, { .in = b, .out = a, .mbit = atof(v[6]) } };
 	for (int i = 0; i < 2; i++)
 		if (!(w[i].ring = malloc(sizeof(struct slot) * SLOTS))) return 1;
-	srandom(1);
+	srandom(now());
 	puts("up");
 	fflush(stdout);
 	for (;;) {
 		long long t = now(), next = t + 1000000000;
 		for (int i = 0; i < 2; i++) {
 			struct way *q = &w[i];
+			double ns_per_byte = q->mbit > 0 ? 8000 / q->mbit : 0;
 			for (int k = 0; k < 256 && q->head - q->tail < SLOTS; k++) {
 				struct slot *s = &q->ring[q->head % SLOTS];
 				if ((s->len = read(q->in, s->data, FRAME)) <= 0) break;

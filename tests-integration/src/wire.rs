@@ -17,8 +17,8 @@ pub struct Wire {
     pub round_trip_ms: u32,
     /// Frames of a million that are lost.
     pub loss_ppm: u32,
-    /// Bandwidth; 0: no limit.
-    pub mbit: u32,
+    /// The bandwidth from and to the host; 0: no limit.
+    pub mbit: [u32; 2],
 }
 
 impl Wire {
@@ -37,7 +37,10 @@ impl Wire {
         let host = network.client_by(|hub, cable, host| {
             let mut wire = Command::new(program);
             wire.args([&hub.namespace(), cable, &host.namespace(), UPLINK]);
-            wire.args([self.round_trip_ms * 500, self.mbit, BUFFER_BYTES, self.loss_ppm].map(|number| number.to_string()));
+            wire.args(
+                [self.round_trip_ms * 500, self.mbit[0], self.mbit[1], BUFFER_BYTES, self.loss_ppm]
+                    .map(|number| number.to_string()),
+            );
             laid = Some((Talking::start(wire, "up")?, cable.to_owned()));
             Ok(())
         })?;

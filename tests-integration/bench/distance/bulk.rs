@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout, timeout_at};
 
-use crate::statistics::median;
+use crate::statistics::{median, percentile};
 
 const PORT: u16 = 5_001;
 /// Slow start is over, or has met its first loss.
@@ -77,7 +77,7 @@ async fn count(mut stream: TcpStream) -> anyhow::Result<u64> {
     Ok(bytes)
 }
 
-/// Prints the round trip of a ping before the transfer and the one during it, in milliseconds.
+/// Prints the median RTT of a ping before the transfer, and the median and p95 during it, in milliseconds.
 async fn send(address: IpAddr, flows: usize, congestion: &str) -> anyhow::Result<()> {
     let to = SocketAddr::new(address, PORT);
     let socket = UdpSocket::bind("0.0.0.0:0").await?;
@@ -98,7 +98,7 @@ async fn send(address: IpAddr, flows: usize, congestion: &str) -> anyhow::Result
     while began.elapsed() < SKIPPED + MEASURED {
         loaded.extend(ping(&socket).await);
     }
-    println!("{} {}", median(&mut idle), median(&mut loaded));
+    println!("{} {} {}", median(&mut idle), median(&mut loaded), percentile(&mut loaded, 95.0));
     Ok(())
 }
 

@@ -18,7 +18,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use super::Case;
-use crate::process::stolen_seconds;
+use super::queues::{self, Queue};
+use crate::process::{pin, stolen_seconds};
 
 const STALL_PERIOD: Duration = Duration::from_millis(250);
 const SENDER_DROPS: &str = "magicsock_send_derp_dropped";
@@ -28,6 +29,8 @@ pub(super) enum Relay<'a> {
     /// Nobody: a TCP connection from the first host to where the relay would be. Nothing that the host sends by a relay is faster.
     Line,
     Node,
+    /// The same with `limits.sender_backlog_ms = 0`.
+    Off,
     /// Two nodes of two regions; each host is at its own.
     Link,
     /// One node of an earlier release.
@@ -42,6 +45,7 @@ impl Relay<'_> {
         match self {
             Self::Line => "line",
             Self::Node => "node",
+            Self::Off => "off",
             Self::Link => "link",
             Self::Released(_) => "released",
             Self::Derper(_) => "derper",
@@ -55,6 +59,9 @@ pub(super) struct Figures {
     pub(super) mbit: f64,
     pub(super) idle_ms: f64,
     pub(super) loaded_ms: f64,
+    pub(super) loaded_p95_ms: f64,
+    /// At the sender, and at the relay towards the receiver.
+    pub(super) queues: [Queue; 2],
     /// Each hitch of the machine is one of the clients, and costs them packets.
     pub(super) stolen_s: f64,
     /// Packets that the sender's `tailscaled` dropped from its queue for the relay.
@@ -75,6 +82,8 @@ impl Site {
     }
 
     pub(super) fn measure(&self, case: &Case, relay: &Relay<'_>) -> anyhow::Result<Figures> {
+        // All other processes inherit the core.
+        pin(std::process::id(), case.own_core.then_some(0))?;
         let mut network = Network::new(2).context("needs the right to make networks")?;
         let (mut hosts, mut wires) = (Vec::new(), Vec::new());
         for round_trip_ms in case.round_trip_ms {
@@ -93,11 +102,12 @@ impl Site {
                     derper.start(None).await?;
                     self.transfer(case, relay, network.hub(), &hosts, [derper.addr(); 2]).await?
                 }
-                Relay::Node | Relay::Link | Relay::Peer | Relay::Released(_) => {
+                Relay::Node | Relay::Off | Relay::Link | Relay::Peer | Relay::Released(_) => {
                     let regions = if matches!(relay, Relay::Link) { 2 } else { 1 };
                     let mut arguments = vec![format!("--regions={regions}"), "--nodes-per-region=1".to_owned()];
                     arguments.extend((1..=regions).map(|number| format!("--bind={}", address(number))));
                     arguments.extend(["--set", "limits.key_rate_bits_per_second=0"].map(str::to_owned));
+                    arguments.extend(matches!(relay, Relay::Off).then(|| "--set=limits.sender_backlog_ms=0".to_owned()));
                     let programs = if let Relay::Released(programs) = relay { programs.clone() } else { Programs::get()? };
                     let cluster = Cluster::start_by(programs, None, &arguments).await?;
                     let (first, last) = (&cluster.nodes()[0], &cluster.nodes()[usize::from(regions) - 1]);
@@ -148,12 +158,23 @@ impl Site {
         sender.until(&["ping", "--c=1", "--until-direct=false", inner.trim()], path).await?;
 
         let pid = sender.pid().and_then(|pid| Pid::from_raw(pid.cast_signed())).context("tailscaled has ended")?;
+        pin(pid.as_raw_pid().cast_unsigned(), case.own_core.then_some(1))?;
         let figures = std::thread::scope(|scope| {
             let (_running, stopped) = mpsc::sync_channel(0);
             if case.stalls {
                 scope.spawn(move || stall(pid, &stopped));
             }
-            self.send(case, &hosts[0], case.congestion[0], &hosts[1], inner.trim())
+            let watchers =
+                [(&hosts[0], format!("dst {}", servers[0])), (hub, format!("src {}", servers[1]))].map(|(host, filter)| {
+                    let (running, stopped) = mpsc::sync_channel(0);
+                    (running, scope.spawn(move || queues::watch(host, &filter, &stopped)))
+                });
+            let mut figures = self.send(case, &hosts[0], case.congestion[0], &hosts[1], inner.trim())?;
+            for (queue, (running, watcher)) in figures.queues.iter_mut().zip(watchers) {
+                drop(running);
+                *queue = watcher.join().ok().context("the sampler has panicked")??;
+            }
+            anyhow::Ok(figures)
         })?;
         let metrics = sender.until(&["debug", "metrics"], SENDER_DROPS).await?;
         let sender_drops =
@@ -171,9 +192,10 @@ impl Site {
         send.args(["bulk", "send", address, &flows, congestion]);
         let sender = Talking::start(send, "")?;
         let mbit: f64 = receiver.line("")?.parse().context("Mbit/s")?;
-        let (idle, loaded) = sender.said().split_once(' ').context("two round trips")?;
+        let pings: Vec<f64> = sender.said().split(' ').map(str::parse).collect::<Result<_, _>>()?;
+        let [idle_ms, loaded_ms, loaded_p95_ms] = *pings.first_chunk().context("three RTTs")?;
         let stolen_s = stolen_seconds()? - stolen_before;
-        Ok(Figures { mbit, idle_ms: idle.parse()?, loaded_ms: loaded.parse()?, stolen_s, sender_drops: 0.0 })
+        Ok(Figures { mbit, idle_ms, loaded_ms, loaded_p95_ms, queues: Default::default(), stolen_s, sender_drops: 0.0 })
     }
 }
 
