@@ -18,11 +18,12 @@
 //! DATA_DIR/derpmap.json         the last DERP map that was served
 //! ```
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use causeway_secret_file::input;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::durable::{make_dir, remove_durably, write_durably};
@@ -195,7 +196,7 @@ impl DataDir {
 
     /// Whether the node had switched to the next mesh key, which has this fingerprint, before it stopped.
     pub(crate) fn is_next_key_in_use(&self, fingerprint: &str) -> bool {
-        fs::read(self.path.join(NEXT_KEY_IN_USE_FILE)).is_ok_and(|stored| stored == fingerprint.as_bytes())
+        input::read(self.path.join(NEXT_KEY_IN_USE_FILE), input::SMALL).is_ok_and(|stored| stored == fingerprint.as_bytes())
     }
 
     /// Records the switch to the next mesh key; `None` once there is no next key.
@@ -244,7 +245,7 @@ pub(crate) fn raft_storage(path: &Path) -> Storage {
 /// The version of a data directory, if it has one; at most `known`.
 fn version(dir: &Path, known: usize) -> Result<Option<usize>, DataDirError> {
     let path = dir.join(VERSION_FILE);
-    let found = match fs::read_to_string(&path) {
+    let found = match input::read_string(&path) {
         Ok(text) => text.trim().parse().ok().filter(|found| *found > 0),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(DataDirError::io(&path)(error)),
@@ -259,7 +260,7 @@ fn version(dir: &Path, known: usize) -> Result<Option<usize>, DataDirError> {
 /// Whether the directory has a node already, which must be called `name`.
 fn has_owner(path: &Path, name: &str) -> Result<bool, DataDirError> {
     let file = path.join(NAME_FILE);
-    match fs::read_to_string(&file) {
+    match input::read_string(&file) {
         Ok(owner) if owner.trim_end() == name => Ok(true),
         Ok(owner) if owner.trim().is_empty() => {
             let empty = format!("the file is empty; if this is the data directory of `{name}`, write that name into it");
@@ -287,6 +288,10 @@ pub(crate) fn is_of(path: &Path, name: &str) -> Result<bool, DataDirError> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
+    use std::fs;
+
     use super::*;
     use crate::error::StartError;
     use crate::start::check_data_dir;

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use causeway_proto::id::Epoch;
+use causeway_secret_file::input;
 
 use crate::durable::write_durably;
 
@@ -78,7 +79,7 @@ impl EpochCounter {
     /// # Errors
     /// [`EpochError`], naming the file.
     pub fn last(path: &Path) -> Result<Epoch, EpochError> {
-        match fs::read_to_string(path) {
+        match input::read_string(path) {
             Ok(text) => match text.trim().parse::<u64>() {
                 Ok(last) if last > 0 && last < u64::MAX / 2 => Ok(Epoch(last)),
                 _ => Err(EpochError::Damaged { path: path.to_owned() }),

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use causeway_proto::enrolment::Incarnation;
 use causeway_proto::key::MeshKey;
+use causeway_secret_file::input;
 use zeroize::Zeroizing;
 
 use crate::data_dir::{DataDir, DataDirError, INCARNATION_FILE, MESH_KEY_FILE};
@@ -19,7 +20,7 @@ pub fn mesh_key_file(data_dir: &Path) -> PathBuf {
 /// Which nonce a machine was enrolled by; zero if it had its mesh key from elsewhere.
 #[must_use]
 pub fn incarnation(data_dir: &Path) -> Incarnation {
-    let text = std::fs::read_to_string(data_dir.join(INCARNATION_FILE)).unwrap_or_default();
+    let text = input::read_string(data_dir.join(INCARNATION_FILE)).unwrap_or_default();
     text.trim_end().parse().unwrap_or_default()
 }
 
@@ -56,6 +57,8 @@ impl Newcomer {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;

@@ -118,3 +118,8 @@ async fn bind(addr: SocketAddr) -> std::io::Result<(UdpSocket, TcpListener)> {
 fn name(text: &str) -> Name {
     Name::from_ascii(text).unwrap_or_else(|error| panic!("{text}: {error}"))
 }
+
+#[doc(hidden)]
+pub fn fuzz_history_file(data: &[u8]) {
+    crate::raft::history::fuzz(data);
+}

@@ -9,6 +9,9 @@ mod doors;
 mod drain;
 mod dual_stack;
 mod enrol;
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
+pub mod fuzz;
 mod growth;
 pub(crate) mod host;
 mod limits;
@@ -30,6 +33,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use causeway_control::{Fatal, Handles};
+use causeway_secret_file::input;
 use futures::FutureExt;
 use tokio::time::sleep;
 
@@ -148,6 +152,8 @@ async fn live<H: Host>(
     };
 
     reloader.apply_rules();
+    reloader.source.file.log_without_effect();
+    input::refuse_pipes();
     host.serving(&node.serving)?;
     tracing::info!(ready = ?node.serving.ready, "serving");
     let mut restored = std::pin::pin!(node.key_files.replaced.cancelled().then(|()| sleep(REPLY_TIME)).fuse());

@@ -1,16 +1,18 @@
 //! `causewayd`: a Causeway relay node. Parses the command line and the configuration, then hands over to the library.
 
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
 use causeway_node::app::cli::{Cli, EXIT_FAILED, EXIT_OK, EXIT_USAGE};
 use causeway_node::app::config::{Config, FileConfig, Source, environment_overrides};
 use causeway_node::app::{self, Options, preflight};
-use causeway_node::{StandardError, config};
-use causeway_proto::text::{printable, with_causes};
+use causeway_node::config::Problem;
+use causeway_node::{LogFormat, StandardError, config, report};
+use causeway_proto::text::with_causes;
 use clap::{Arg, ArgAction, CommandFactory, FromArgMatches};
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
+use tracing::Level;
 
 #[cfg(target_env = "musl")]
 #[global_allocator]
@@ -18,21 +20,27 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let man = Arg::new("man").long("man").hide(true).exclusive(true).action(ArgAction::SetTrue);
-    let matches = Cli::command().arg(man).get_matches();
+    let matches = match Cli::command().arg(man).try_get_matches() {
+        Ok(matches) => matches,
+        Err(error) if error.use_stderr() && std::env::var_os("JOURNAL_STREAM").is_some() && !std::io::stderr().is_terminal() => {
+            return fail(LogFormat::Text, EXIT_USAGE, &error.to_string().trim_start_matches("error: "));
+        }
+        Err(error) => error.exit(),
+    };
     if matches.get_flag("man") {
         return print_man_page();
     }
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    cli.sets = match environment_overrides(std::env::vars_os()) {
-        Ok(environment) => {
-            environment.ignored.iter().for_each(|problem| say(&format_args!("warning: {problem}")));
-            [environment.overrides, cli.sets].concat()
-        }
-        Err(error) => return fail(EXIT_USAGE, &error),
+    let environment = match environment_overrides(std::env::vars_os()) {
+        Ok(environment) => environment,
+        Err(error) => return fail(LogFormat::Text, EXIT_USAGE, &error),
     };
-    let loaded = config::load(&cli.config, &cli.sets)
-        .and_then(|file: FileConfig| Config::validate(&cli.config, &file).map(|config| (file, config)));
-    let (file, config) = match loaded {
+    cli.sets = [environment.overrides, cli.sets].concat();
+    let file = config::load::<FileConfig>(&cli.config, &cli.sets);
+    let format = file.as_ref().ok().filter(|_| !cli.check && !cli.print_config).map_or(LogFormat::Text, |file| file.log.format);
+    let fail = |code, error: &dyn std::fmt::Display| fail(format, code, error);
+    warn(format, &environment.ignored);
+    let (config, file) = match file.and_then(|file| Ok((Config::validate(&cli.config, &file)?, file))) {
         Ok(loaded) => loaded,
         Err(error) => return fail(EXIT_USAGE, &error),
     };
@@ -45,7 +53,7 @@ fn main() -> ExitCode {
     if cli.check {
         return match preflight::check(&cli.config, &config) {
             Ok(doubts) => {
-                doubts.iter().for_each(|doubt| say(&format_args!("warning: {doubt}")));
+                warn(format, &[doubts, file.without_effect()].concat());
                 ExitCode::from(EXIT_OK)
             }
             Err(error) => fail(EXIT_USAGE, &error),
@@ -77,16 +85,14 @@ fn print_man_page() -> ExitCode {
     let page = Man::new(command.after_help(None::<&str>)).title("CAUSEWAYD").section("8").date("\"\"").manual("Causeway Manual");
     let mut out = std::io::stdout();
     let printed = page.render(&mut out).and_then(|()| notes.to_writer(&mut out));
-    printed.map_or_else(|error| fail(EXIT_FAILED, &error), |()| ExitCode::from(EXIT_OK))
+    printed.map_or_else(|error| fail(LogFormat::Text, EXIT_FAILED, &error), |()| ExitCode::from(EXIT_OK))
 }
 
-fn fail(code: u8, error: &dyn std::fmt::Display) -> ExitCode {
-    say(error);
+fn fail(format: LogFormat, code: u8, error: &dyn std::fmt::Display) -> ExitCode {
+    report(format, Level::ERROR, &error.to_string());
     ExitCode::from(code)
 }
 
-/// Says something on standard error, after all that was logged. Nothing can be done if that is closed or takes nothing.
-fn say(text: &dyn std::fmt::Display) {
-    let line = format!("causewayd: {text}\n");
-    drop(StandardError.write_all(printable(&line).as_bytes()).and_then(|()| StandardError.flush()));
+fn warn(format: LogFormat, problems: &[Problem]) {
+    problems.iter().for_each(|problem| report(format, Level::WARN, &problem.to_string()));
 }

@@ -10,6 +10,7 @@ mod examples;
 mod files;
 mod fleet;
 mod help;
+mod lengths;
 mod machine;
 mod man;
 mod monitor;
@@ -96,13 +97,23 @@ impl Invocation {
     pub fn parse(arguments: impl Iterator<Item = OsString>) -> Self {
         Self(parse(arguments))
     }
+
+    /// All commands and options, for tests that must cover each.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn definition() -> clap::Command {
+        Cli::command()
+    }
 }
 
 /// Parses a command line, or exits the process after printing help, the version or a usage error.
 pub(crate) fn parse<T: Parser>(arguments: impl Iterator<Item = OsString>) -> T {
-    let matches = help::lay_out(T::command()).try_get_matches_from(separated::separate(arguments.collect()));
+    let mut command = help::lay_out(T::command());
+    let matches = command.try_get_matches_from_mut(separated::separate(arguments.collect()));
     matches
-        .and_then(|matches| help::check_ssh(&matches).and_then(|()| T::from_arg_matches(&matches)))
+        .and_then(|matches| {
+            help::check_ssh(&matches).and(lengths::check(&command, &matches)).and_then(|()| T::from_arg_matches(&matches))
+        })
         .unwrap_or_else(|error| end(&error))
 }
 
@@ -403,6 +414,8 @@ pub enum Shell {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
     use super::*;
 
     #[test]

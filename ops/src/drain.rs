@@ -13,6 +13,7 @@ use tonic::Code;
 use crate::api::Operator;
 use crate::failure::Failure;
 use crate::output::{News, count, note};
+use crate::quote;
 
 /// Between questions how far the node is.
 pub(crate) const ASK_INTERVAL: Duration = Duration::from_millis(500);
@@ -72,8 +73,9 @@ fn owned_by_another(name: &str, status: &v1::DrainStatus) -> tonic::Status {
     let who = who.unwrap_or("another operator");
     tonic::Status::failed_precondition(format!(
         "{name} is already in maintenance ({}), started by {who}: wait until that has ended, or end it with \
-         `causeway node undrain {name}`",
-        status.why
+         `causeway node undrain {}`",
+        status.why,
+        quote::operand(name)
     ))
 }
 

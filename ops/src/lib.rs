@@ -23,6 +23,9 @@ mod doctor;
 mod drain;
 pub mod failure;
 pub mod fleet;
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
+pub mod fuzz;
 pub mod guard;
 mod headscale;
 pub mod machine;
@@ -31,6 +34,7 @@ mod monitor;
 pub mod output;
 mod platform;
 mod policy;
+mod quote;
 mod released;
 #[cfg(target_os = "linux")]
 mod setup;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::{self, Write};
 
-use causeway_proto::text::printable;
+use causeway_proto::text::{printable, printable_json};
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
@@ -99,15 +99,6 @@ impl<'a> Output<'a> {
     }
 }
 
-/// Escapes DEL and the C1 controls too, which JSON permits and terminals obey. They can occur only inside strings.
-fn printable_json(json: String) -> String {
-    let controls = '\u{7f}'..='\u{9f}';
-    if !json.contains(|c| controls.contains(&c)) {
-        return json;
-    }
-    json.chars().map(|c| if controls.contains(&c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() }).collect()
-}
-
 /// Untrusted text for a table cell or a log line, where it must not start a line of its own either.
 pub(crate) fn one_line(text: &str) -> String {
     printable(text).replace('\n', "\\n").replace('\t', "\\t")
@@ -115,7 +106,7 @@ pub(crate) fn one_line(text: &str) -> String {
 
 /// Tells people something beside the result, on standard error.
 pub(crate) fn note(text: &str) {
-    drop(writeln!(io::stderr(), "causeway: {text}"));
+    drop(writeln!(io::stderr(), "causeway: {}", printable(text)));
 }
 
 /// Tells people what has changed, once.
@@ -161,7 +152,7 @@ impl Table {
 
     /// As [`Self::row`], for any number of cells.
     pub(crate) fn push(&mut self, cells: impl IntoIterator<Item = String>) -> &mut Self {
-        self.rows.push(cells.into_iter().map(|cell| if cell.is_empty() { "-".to_owned() } else { cell }).collect());
+        self.rows.push(cells.into_iter().map(|cell| if cell.is_empty() { "-".to_owned() } else { one_line(&cell) }).collect());
         self
     }
 
@@ -307,6 +298,7 @@ mod tests {
         let (hostile, mut bytes) = ("a\x1b\u{9b}\x7f\n", Vec::new());
         Output::new(Format::Json, &mut bytes).one(&hostile, String::new).expect("memory");
         assert_eq!(bytes.trim_ascii_end(), br#""a\u001b\u009b\u007f\n""#);
+        assert_eq!(Table::properties().property("name", hostile).to_string().lines().count(), 1);
         assert_eq!(one_line(hostile), r"a\u{1b}\u{9b}\u{7f}\n");
     }
 

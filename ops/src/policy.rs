@@ -6,7 +6,7 @@
 mod identity;
 
 use std::collections::BTreeMap;
-use std::io::{self, Read};
+use std::io::{self};
 use std::path::Path;
 
 use causeway_proto::key_list;
@@ -14,6 +14,7 @@ use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_proto::text::lookalike_hint;
 use causeway_rpc::policy::{EMBEDDED, POLICY_LEN_MAX, check_len};
 use causeway_rpc::wire::policy::{Content, File};
+use causeway_secret_file::input;
 use toml_edit::{DocumentMut, Item, TableLike, Value};
 
 use crate::failure::Failure;
@@ -40,17 +41,15 @@ pub(crate) struct Document {
 /// Reads a policy, or standard input for `-`, and the files that it names.
 pub(crate) fn read(path: &Path) -> Result<Document, Failure> {
     let mut len = 0;
-    let mut load = |input: io::Result<Box<dyn Read>>| {
-        let mut bytes = Vec::new();
-        len += input
-            .and_then(|input| input.take(POLICY_LEN_MAX as u64 + 1).read_to_end(&mut bytes))
-            .map_err(|error| error.to_string())?;
+    let mut load = |read: io::Result<Vec<u8>>| {
+        let bytes = read.map_err(|error| error.to_string())?;
+        len += bytes.len();
         check_len(len)?;
         key_list::decode(&bytes).map(String::from).map_err(|error| error.to_string())
     };
-    let open = |path: &Path| std::fs::File::open(path).map(|file| Box::new(file) as Box<dyn Read>);
+    let open = |path: &Path| input::read(path, POLICY_LEN_MAX);
     let invalid = |why: String| Failure::Usage(format!("{}: {why}", path.display()));
-    let text = load(if path == "-" { Ok(Box::new(io::stdin())) } else { open(path) }).map_err(invalid)?;
+    let text = load(if path == "-" { input::read_stream(io::stdin(), POLICY_LEN_MAX) } else { open(path) }).map_err(invalid)?;
     let mut document = Document::parse(&text).map_err(invalid)?;
     if document.toml.is_empty() {
         return Err(invalid("the policy is empty: expected [admission] or [limits]".to_owned()));
@@ -71,11 +70,13 @@ pub(crate) fn read(path: &Path) -> Result<Document, Failure> {
 impl Document {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         // The line is not quoted, because it may hold a secret.
-        let mut toml: DocumentMut = text.parse().map_err(|error: toml_edit::TomlError| {
-            let at = error.span().map_or(0, |span| span.start);
-            let line = text.bytes().take(at).filter(|byte| *byte == b'\n').count() + 1;
-            lookalike_hint(text, at).unwrap_or_else(|| format!("line {line}: {}", error.message()))
-        })?;
+        let mut toml: DocumentMut = crate::text::toml_head(text).parse::<DocumentMut>().and_then(|_| text.parse()).map_err(
+            |error: toml_edit::TomlError| {
+                let at = error.span().map_or(0, |span| span.start);
+                let line = text.bytes().take(at).filter(|byte| *byte == b'\n').count() + 1;
+                lookalike_hint(text, at).unwrap_or_else(|| format!("line {line}: {}", error.message()))
+            },
+        )?;
         let number =
             |item: Item| item.as_integer().and_then(|number| number.try_into().ok()).ok_or("revision: expected a number");
         let texts = |item: Item| {

@@ -1,40 +1,65 @@
 //! Text files that people wrote, read whatever their editor saved them as.
 
-use std::io::{self, Read};
+use std::io::{self};
 use std::path::Path;
 
 use anyhow::Context;
-use causeway_proto::text::{decode, lookalike_hint, pem};
+use causeway_proto::text::{abridged, decode, lookalike_hint, pem};
+use causeway_secret_file::input;
 use rustls_pki_types::pem::PemObject;
 use serde::de::DeserializeOwned;
 
-/// Reads a text file.
+/// The limit for a file that may hold a policy: a backup, or what an installer passes.
+pub(crate) const WITH_POLICY_LEN_MAX: usize = 64 << 20;
+
+/// Reads a text file of at most 1 MiB.
 ///
 /// # Errors
 /// What the system says, or how to save the file. Does not name it.
 pub fn read(file: &Path) -> io::Result<String> {
-    text_of(&std::fs::read(file)?)
+    read_at_most(file, input::SMALL)
 }
 
-/// Reads standard input, at most `length_max` bytes of it.
+pub(crate) fn read_at_most(file: &Path, limit: usize) -> io::Result<String> {
+    text_of(&input::read(file, limit)?)
+}
+
+/// Reads standard input, and refuses more than `length_max` bytes.
 ///
 /// # Errors
 /// As [`read`].
 pub fn read_stdin(length_max: usize) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    io::stdin().take(length_max as u64).read_to_end(&mut bytes)?;
-    text_of(&bytes)
+    text_of(&input::read_stream(io::stdin(), length_max)?)
 }
 
 fn text_of(bytes: &[u8]) -> io::Result<String> {
     decode(bytes).map(|text| text.into_owned()).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
+/// The start of `text` up to its first statement, which is valid TOML if all of `text` is.
+///
+/// The parser takes 15 times the size of its input before it reports any error, so a large file of another kind must fail on this.
+pub(crate) fn toml_head(text: &str) -> &str {
+    let is_blank = |line: &&str| line.trim_ascii_start().chars().next().is_none_or(|first| first == '#');
+    let start: usize = text.split_inclusive('\n').take_while(is_blank).map(str::len).sum();
+    let line = text[start..].split_inclusive('\n').next().unwrap_or_default();
+    let may_continue =
+        line.split('=').skip(1).any(|value| ["[", "{", "\"\"\"", "'''"].iter().any(|open| value.trim_start().starts_with(open)));
+    &text[..start
+        + if line.starts_with('{') {
+            1
+        } else if may_continue {
+            0
+        } else {
+            line.len()
+        }]
+}
+
 /// Parses TOML. The error names a character that only looks like a quote or a space.
 pub(crate) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
-    toml::from_str(text).map_err(|error| {
+    toml_head(text).parse::<toml::Table>().and_then(|_| toml::from_str(text)).map_err(|error| {
         let hint = error.span().and_then(|span| lookalike_hint(text, span.start));
-        [error.to_string().trim_end().to_owned()].into_iter().chain(hint).collect::<Vec<_>>().join("\n")
+        [abridged(error.to_string().trim_end())].into_iter().chain(hint).collect::<Vec<_>>().join("\n")
     })
 }
 
@@ -43,7 +68,7 @@ pub(crate) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 /// # Errors
 /// Naming the file and what is wanted.
 pub fn read_pem<T: PemObject>(file: &Path, what: &str) -> anyhow::Result<Vec<T>> {
-    let bytes = std::fs::read(file).map(pem).with_context(|| file.display().to_string())?;
+    let bytes = input::read(file, WITH_POLICY_LEN_MAX).map(pem).with_context(|| file.display().to_string())?;
     let found: Result<Vec<T>, _> = T::pem_slice_iter(&bytes).collect();
     let found = found.with_context(|| format!("{}: expected {what} in PEM format", file.display()))?;
     anyhow::ensure!(!found.is_empty(), "{}: expected {what} in PEM format", file.display());

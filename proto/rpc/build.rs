@@ -1,5 +1,7 @@
 //! Generates the live schema (`schema/`) and the frozen `v1` of release 0.2.0 (`released/`). protox replaces a system `protoc`.
 
+#![allow(clippy::disallowed_methods, reason = "a build reads its own files")]
+
 use std::error::Error;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};

@@ -70,16 +70,44 @@ pub fn pem(bytes: Vec<u8>) -> Vec<u8> {
 /// preserved.
 #[must_use]
 pub fn printable(text: &str) -> Cow<'_, str> {
-    let acts =
-        |c: char| c.is_control() && !matches!(c, '\n' | '\t') || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    if !text.contains(acts) {
+    if !text.contains(is_unprintable) {
         return Cow::Borrowed(text);
     }
     let mut shown = String::with_capacity(text.len());
     for c in text.chars() {
-        if acts(c) { shown.extend(c.escape_default()) } else { shown.push(c) }
+        if is_unprintable(c) { shown.extend(c.escape_default()) } else { shown.push(c) }
     }
     Cow::Owned(shown)
+}
+
+/// Whether [`printable`] escapes the character.
+#[doc(hidden)]
+#[must_use]
+pub fn is_unprintable(c: char) -> bool {
+    c.is_control() && !matches!(c, '\n' | '\t') || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// The same JSON, with escapes for the characters that a terminal or a YAML parser would act on. They can occur only inside strings.
+#[doc(hidden)]
+#[must_use]
+pub fn printable_json(json: String) -> String {
+    let acts = |c| is_unprintable(c) || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}');
+    if !json.contains(acts) {
+        return json;
+    }
+    json.chars().map(|c| if acts(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() }).collect()
+}
+
+/// Shortens each very long line of a message that quotes its input.
+#[doc(hidden)]
+#[must_use]
+pub fn abridged(message: &str) -> String {
+    const KEPT: usize = 500;
+    let abridge = |line: &str| match (line.floor_char_boundary(KEPT), line.floor_char_boundary(line.len().saturating_sub(KEPT))) {
+        (head, tail) if head < tail => format!("{}[{} more bytes]{}", &line[..head], tail - head, &line[tail..]),
+        _ => line.to_owned(),
+    };
+    message.split_inclusive('\n').map(abridge).collect()
 }
 
 /// Names a character that only looks like a quote or a space, in the line around the byte `offset` of a parse error.

@@ -1,22 +1,24 @@
 //! YAML as a tree that keeps what a reader of maps would forget: which of two equal names came first, what stood in quotes. Scalars mean what the
-//! Go package `gopkg.in/yaml.v3` takes them for.
+//! Go package `gopkg.in/yaml.v3` takes them for. Libraries that build a tree lose the first, and follow YAML 1.2 in the second.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::rc::Rc;
 
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
 
 use crate::limits::{DERP_MAP_LEN_MAX, JSON_DEPTH_MAX};
 
-/// Values in a file once its aliases are followed: what the longest file can hold without any.
-const VALUES_MAX: usize = DERP_MAP_LEN_MAX / 2;
+/// The most bytes that aliases may add to a file. Each value counts as its text and [`VALUE_LEN`].
+const EXPANSION_MAX: usize = DERP_MAP_LEN_MAX;
+const VALUE_LEN: usize = 8;
 
 /// A YAML value as written.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Yaml {
     Scalar(Scalar, String),
-    List(Vec<Self>),
+    List(Rc<[Self]>),
     /// Pairs of a name and a value, in order.
-    Map(Vec<(Self, Self)>),
+    Map(Rc<[(Self, Self)]>),
 }
 
 /// What a scalar means where nothing says which type is wanted.
@@ -74,7 +76,11 @@ pub(crate) fn with_lookalike_hint(text: &str, problem: String) -> String {
 }
 
 fn read_documents(text: &str) -> Result<File, String> {
-    let mut reader = Reader { events: Parser::new_from_str(text), anchors: HashMap::new(), values: 0 };
+    let is_forbidden = |c: &char| c.is_control() && !matches!(c, '\t' | '\r' | '\u{85}') || matches!(c, '\u{fffe}' | '\u{ffff}');
+    if let Some((found, line)) = text.lines().zip(1..).find_map(|(text, line)| Some((text.chars().find(is_forbidden)?, line))) {
+        return Err(format!("is not YAML: the control character U+{:04X} is not escaped on line {line}", u32::from(found)));
+    }
+    let mut reader = Reader { events: Parser::new_from_str(text), anchors: HashMap::new(), expansion: 0, line: 1 };
     let mut document = None;
     loop {
         match reader.next()? {
@@ -93,20 +99,25 @@ struct Reader<'a> {
     events: Parser<'a, StrInput<'a>>,
     /// Values that aliases may repeat, with their sizes.
     anchors: HashMap<usize, (Yaml, usize)>,
-    /// So many values were read, repeated ones included.
-    values: usize,
+    /// The bytes that aliases have added.
+    expansion: usize,
+    /// Of the last event.
+    line: usize,
 }
 
 impl<'a> Reader<'a> {
     fn next(&mut self) -> Result<Event<'a>, String> {
         match self.events.next_event() {
-            Some(Ok((event, _))) => Ok(event),
+            Some(Ok((event, span))) => {
+                self.line = span.start.line();
+                Ok(event)
+            }
             Some(Err(error)) => Err(format!("is not YAML: {} on line {}", error.info(), error.marker().line())),
             None => Ok(Event::StreamEnd),
         }
     }
 
-    /// The value that begins with `first`, and how many values it is made of.
+    /// The value that begins with `first`, and its size in bytes.
     fn value(&mut self, first: Event<'a>, depth: usize) -> Result<(Yaml, usize), String> {
         if depth > JSON_DEPTH_MAX {
             return Err(format!("is nested too deeply: the limit is {JSON_DEPTH_MAX} levels"));
@@ -116,25 +127,32 @@ impl<'a> Reader<'a> {
                 let tag = tag.filter(|tag| tag.is_yaml_core_schema()).map(|tag| tag.suffix.clone());
                 let is_text = tag.as_deref().map_or(style != ScalarStyle::Plain, |tag| tag == "str");
                 let meaning = if is_text { Scalar::Text } else { meaning(&text) };
-                (Yaml::Scalar(meaning, text.into_owned()), 1, anchor)
+                let size = VALUE_LEN + text.len();
+                (Yaml::Scalar(meaning, text.into_owned()), size, anchor)
             }
             Event::SequenceStart(anchor, _) => {
                 let (list, size) = self.list(depth)?;
-                (Yaml::List(list), size, anchor)
+                (Yaml::List(list.into()), size, anchor)
             }
             Event::MappingStart(anchor, _) => {
                 let (map, size) = self.map(depth)?;
-                (Yaml::Map(map), size, anchor)
+                (Yaml::Map(map.into()), size, anchor)
             }
             Event::Alias(anchor) => {
                 let known = self.anchors.get(&anchor).cloned();
                 let (value, size) = known.ok_or("has a recursive alias")?;
-                self.count(size)?;
+                self.expansion += size;
+                if self.expansion > EXPANSION_MAX {
+                    return Err(format!(
+                        "is too large after alias expansion on line {}: the limit is {} MiB",
+                        self.line,
+                        EXPANSION_MAX >> 20
+                    ));
+                }
                 return Ok((value, size));
             }
             _ => return Err("is not YAML: a value is missing".to_owned()),
         };
-        self.count(1)?;
         if anchor != 0 {
             self.anchors.insert(anchor, (value.clone(), size));
         }
@@ -142,7 +160,7 @@ impl<'a> Reader<'a> {
     }
 
     fn list(&mut self, depth: usize) -> Result<(Vec<Yaml>, usize), String> {
-        let (mut list, mut size) = (Vec::new(), 1);
+        let (mut list, mut size) = (Vec::new(), VALUE_LEN);
         loop {
             match self.next()? {
                 Event::SequenceEnd => return Ok((list, size)),
@@ -156,32 +174,36 @@ impl<'a> Reader<'a> {
     }
 
     fn map(&mut self, depth: usize) -> Result<(Vec<(Yaml, Yaml)>, usize), String> {
-        let (mut map, mut merged, mut size) = (Vec::new(), Vec::new(), 1);
+        let (mut map, mut merged, mut size) = (Vec::new(), None, VALUE_LEN);
         loop {
-            let (name, len) = match self.next()? {
+            let (is_merge, (name, len)) = match self.next()? {
                 Event::MappingEnd => break,
-                first => self.value(first, depth + 1)?,
+                first => {
+                    (matches!(&first, Event::Scalar(text, ScalarStyle::Plain, ..) if text == "<<"), self.value(first, depth + 1)?)
+                }
             };
-            let first = self.next()?;
-            let (value, more) = self.value(first, depth + 1)?;
+            let (line, first) = (self.line, self.next()?);
+            let (is_alias, (value, more)) = (matches!(first, Event::Alias(_)), self.value(first, depth + 1)?);
             size += len + more;
-            match (&name, value) {
-                (Yaml::Scalar(Scalar::Text, text), Yaml::Map(pairs)) if text == "<<" => merged.extend(pairs),
-                (_, value) => map.push((name, value)),
+            match value {
+                value if !is_merge => map.push((name, value)),
+                _ if merged.is_some() => return Err(format!("has a second `<<` on line {line}: write `<<: [*a, *b]`")),
+                Yaml::List(sources) if !is_alias => merged = Some((line, sources)),
+                source => merged = Some((line, Rc::from([source]))),
             }
         }
-        // What is merged gives way to what the mapping itself says.
-        for (name, value) in merged {
-            if !map.iter().any(|(known, _)| *known == name) {
-                map.push((name, value));
-            }
+        let Some((line, sources)) = merged else { return Ok((map, size)) };
+        // The mapping's own names win, and then those of earlier sources.
+        let text = |(name, _): &(Yaml, Yaml)| if let Yaml::Scalar(_, text) = name { Some(text.clone()) } else { None };
+        let mut names: HashSet<_> = map.iter().map(text).collect();
+        for source in sources.iter() {
+            let Yaml::Map(pairs) = source else {
+                return Err(format!("merges {} on line {line}: expected mappings", source.name()));
+            };
+            map.extend(pairs.iter().filter(|pair| !names.contains(&text(pair))).cloned());
+            names.extend(pairs.iter().map(text));
         }
         Ok((map, size))
-    }
-
-    fn count(&mut self, more: usize) -> Result<(), String> {
-        self.values = self.values.saturating_add(more);
-        if self.values > VALUES_MAX { Err("is too large after alias expansion".to_owned()) } else { Ok(()) }
     }
 }
 
@@ -261,13 +283,21 @@ mod tests {
         let merged = read("a: &x {k: 1, l: 1}\nb:\n  <<: *x\n  l: o\n").expect("YAML");
         let pair = |name: &str, value| (text(name), value);
         let (x, b) = (vec![pair("k", one()), pair("l", one())], vec![pair("l", text("o")), pair("k", one())]);
-        assert_eq!(merged, Some(Yaml::Map(vec![pair("a", Yaml::Map(x)), pair("b", Yaml::Map(b))])));
+        assert_eq!(merged, Some(Yaml::Map([pair("a", Yaml::Map(x.into())), pair("b", Yaml::Map(b.into()))].into())));
         assert!(read("a: &a [*a]").is_err());
         let mut bomb = "a0: &a0 [x]\n".to_owned();
         for level in 1..30 {
             bomb.push_str(&format!("a{level}: &a{level} [{0}, {0}, {0}, {0}]\n", format_args!("*a{}", level - 1)));
         }
-        assert_eq!(read(&bomb), Err("is too large after alias expansion".to_owned()));
+        let long = format!("a: &a {}\nb: [{}]", "x".repeat(10_000), "*a,".repeat(500));
+        assert!([bomb, long].iter().all(|text| read(text).is_err_and(|why| why.contains("after alias expansion on line"))));
+        assert_eq!(read("{<<: [{a: 1, b: 1}, {b: 2, c: 2}], a: 0}"), read("{a: 0, b: 1, c: 2}"));
+        assert_ne!(read("{'<<': {a: 1}}"), read("{a: 1}"));
+        assert!(
+            ["<<: 1", "<<: [1]", "{<<: {}, <<: {}}", "a: &a [{}]\n<<: *a", "a: \"\u{9c}\""]
+                .iter()
+                .all(|text| read(text).is_err())
+        );
         assert!(read(&"[".repeat(40)).is_err_and(|why| why.contains("nested too deep")));
         assert!(read("a: [").is_err_and(|why| why.contains("is not YAML") && why.contains("line")));
         assert_eq!(read(""), Ok(None));

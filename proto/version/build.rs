@@ -4,6 +4,8 @@
 //! rebuilds nothing, and both programs report the same version: the one that their sources had when they were compiled. In a
 //! release build it also runs when HEAD moves.
 
+#![allow(clippy::disallowed_methods, reason = "a build reads its own files")]
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, io};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use causeway_rpc::wire::policy::{Content, Draft, Revision};
 use causeway_rpc::wire::v1::change_request::Change;
+use causeway_secret_file::input;
 use parking_lot::Mutex;
 use prost::Message;
 
@@ -109,7 +110,7 @@ impl PolicyStore {
     /// Names the file and the cause.
     pub fn load(&self) -> Result<Revision, String> {
         let (file, keyring) = (policy_file(self.fleet.dir.path()), &self.fleet.secrets.keyring);
-        let bytes = match std::fs::read(&file) {
+        let bytes = match input::read(&file, input::STORED) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Revision::default()),
             read => read.map_err(|error| format!("{}: {error}", file.display()))?,
         };

@@ -1,7 +1,6 @@
 //! Which DERP map this node serves: the newest that Raft has applied; until Raft answers after a start, the one served last, from disk.
 
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -9,6 +8,7 @@ use causeway_proto::derpmap::DerpMap;
 use causeway_proto::id::NodeId;
 use causeway_proto::limits::DERP_MAP_LEN_MAX;
 use causeway_rpc::wire::v1;
+use causeway_secret_file::input;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -48,17 +48,14 @@ impl MapFile {
     /// The map of before; a file that cannot be used counts as none, because Raft soon has a map.
     fn read(&self) -> Option<Kept> {
         let unusable = |reason: String| tracing::warn!(file = %self.path.display(), reason, "ignoring the stored DERP map, which is invalid");
-        let mut json = Vec::new();
-        let read = File::open(&self.path)
-            .and_then(|file| file.take((DERP_MAP_LEN_MAX + FILE_HEAD_LEN_MAX) as u64).read_to_end(&mut json));
-        match read {
+        let json = match input::read(&self.path, DERP_MAP_LEN_MAX + FILE_HEAD_LEN_MAX) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
             Err(error) => {
                 unusable(error.to_string());
                 return None;
             }
-            Ok(_) => {}
-        }
+            Ok(json) => json,
+        };
         let kept: Result<Kept, _> = serde_json::from_slice(&json);
         let kept = kept.map_err(|error| error.to_string());
         match kept.and_then(|kept| kept.map.validate().map(|()| kept).map_err(|error| error.to_string())) {

@@ -1,16 +1,16 @@
 //! Seeds from a file that deployment tooling rewrites: a JSON list of HOST:PORT.
 
-use std::fs::{self, File};
-use std::io::Read;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use causeway_proto::text;
+use causeway_secret_file::input;
 
 use super::{Discovery, SEEDS_MAX, is_address};
 
 /// Largest file that is read.
-const FILE_SIZE_MAX: u64 = 256 << 10;
+const FILE_SIZE_MAX: usize = 256 << 10;
 
 /// A file, read again when its time of change or length changes. While it is missing or malformed the last good list stands.
 #[derive(Debug)]
@@ -37,13 +37,7 @@ impl SeedFile {
 }
 
 fn read(path: &Path) -> Result<Vec<String>, String> {
-    let mut bytes = Vec::new();
-    let file = File::open(path).map_err(|error| error.to_string())?;
-    // One byte more than allowed is enough to see that it is too long.
-    file.take(FILE_SIZE_MAX + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
-    if bytes.len() as u64 > FILE_SIZE_MAX {
-        return Err(format!("it has more than {FILE_SIZE_MAX} bytes"));
-    }
+    let bytes = input::read(path, FILE_SIZE_MAX).map_err(|error| error.to_string())?;
     let text = text::decode(&bytes).map_err(|error| error.to_string())?;
     let seeds: Vec<String> =
         serde_json::from_str(&text).map_err(|error| format!("it must be a JSON list of \"HOST:PORT\": {error}"))?;

@@ -87,7 +87,7 @@ impl NodeSet {
     pub fn typed<'a>(&self, ids: impl Iterator<Item = &'a NodeId>) -> String {
         let mut typed: Vec<String> = ids
             .map(|id| match self.get(*id).map(|node| node.record.name.as_str()) {
-                Some(name) if self.find(name).is_some_and(|node| node.id() == *id) => name.to_owned(),
+                Some(name) if !name.starts_with('-') && self.find(name).is_some_and(|node| node.id() == *id) => name.to_owned(),
                 _ => id.to_string(),
             })
             .collect();

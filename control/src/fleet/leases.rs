@@ -20,8 +20,6 @@ use crate::error::AdminError;
 use crate::level::Feature;
 use crate::verdict::Reach;
 
-/// Longest reason, in bytes.
-const WHY_LEN_MAX: usize = 256;
 /// Between looks at who holds a lease.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Who has taken clients for so long is back. Who was just granted a lease has begun to refuse them by then.
@@ -179,8 +177,8 @@ impl Fleet {
 
     /// Why this lease is not granted; `None` if it is.
     pub(super) fn must_stay(&self, lease: &v1::Lease) -> Option<String> {
-        if lease.for_raft().why.len() > WHY_LEN_MAX {
-            return Some(format!("field why: at most {WHY_LEN_MAX} bytes"));
+        if lease.for_raft().why.len() > Reason::LEN_MAX {
+            return Some(format!("field why: at most {} bytes", Reason::LEN_MAX));
         }
         let (node, mut members) = (NodeId(lease.node_id), self.look_at_members());
         let failing = self.verdicts().filter(|(_, verdict)| verdict.state == v1::Verdict::Failing);

@@ -3,10 +3,11 @@
 //! The request is stored, and carried out by the next start. A node that has voted or changes sides gets a new identity: a voter must not
 //! forget its votes, an eviction is permanent, and the side that it leaves must not replicate to it.
 
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
 use causeway_rpc::wire::peer::Rejoin;
+use causeway_secret_file::input;
 use prost::Message;
 
 use super::splits::Rift;
@@ -85,7 +86,7 @@ impl Fleet {
 /// The request to rejoin that is stored in a data directory. An operator makes one for a stopped node by creating an empty file.
 pub(crate) fn requested(data_dir: &Path) -> Result<Option<Rejoin>, DataDirError> {
     let file = data_dir.join(REJOIN_FILE);
-    let bytes = match fs::read(&file) {
+    let bytes = match input::read(&file, input::SMALL) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read.map_err(DataDirError::io(&file))?,
     };
@@ -117,6 +118,8 @@ pub(crate) fn prepare(dir: &DataDir) -> Result<Vec<String>, DataDirError> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -7,6 +7,7 @@ use std::io;
 use std::path::PathBuf;
 
 use causeway_proto::key::MeshKey;
+use causeway_secret_file::input;
 use data_encoding::HEXLOWER;
 use parking_lot::{Mutex, RwLock};
 use sha2::{Digest, Sha256};
@@ -41,7 +42,7 @@ impl Keyring {
     /// Reads the earlier keys from `file`. Lines that the given mesh keys do not open are ignored.
     pub(crate) fn open(file: PathBuf, current: &MeshKey, other: Option<&MeshKey>) -> Self {
         let configured: Vec<SealingKey> = std::iter::once(current).chain(other).map(SealingKey::derive).collect();
-        let text = std::fs::read_to_string(&file).unwrap_or_default();
+        let text = input::read_string(&file).unwrap_or_default();
         let mut lines = text.lines().filter_map(|line| HEXLOWER.decode(line.as_bytes()).ok());
         let stored = lines.find_map(|sealed| configured.iter().find_map(|key| key.open(PURPOSE, &sealed))).unwrap_or_default();
         let all = stored.as_chunks().0.iter().map(SealingKey::from_bytes).collect();

@@ -1,10 +1,11 @@
 //! This node's Ed25519 identity key: created on first start, kept in the data directory, never leaves it.
 
 use std::fs;
-use std::io::{self, Read};
+use std::io::{self};
 use std::path::{Path, PathBuf};
 
 use causeway_proto::id::NodeId;
+use causeway_secret_file::input;
 use rand::RngCore;
 use rcgen::KeyPair;
 use rustls_pki_types::PrivatePkcs8KeyDer;
@@ -63,7 +64,7 @@ impl NodeKey {
     /// [`NodeKeyError`], naming the file.
     pub fn load_or_create(path: &Path) -> Result<Self, NodeKeyError> {
         let io_error = |source| NodeKeyError::Io { path: path.to_owned(), source };
-        match fs::File::open(path) {
+        match input::open(path, input::SMALL) {
             Ok(file) => Self::read(path, file),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let mut seed = Zeroizing::new([0; 32]);
@@ -80,7 +81,7 @@ impl NodeKey {
         causeway_secret_file::check(&file.metadata().map_err(io_error)?)
             .map_err(|exposed| NodeKeyError::Permissions { path: path.to_owned(), mode: exposed.mode })?;
         let mut bytes = Zeroizing::new(Vec::with_capacity(33));
-        file.take(33).read_to_end(&mut bytes).map_err(io_error)?;
+        input::read_part(file, 33, &mut bytes).map_err(io_error)?;
         let seed: Zeroizing<[u8; 32]> =
             Zeroizing::new(bytes.as_slice().try_into().map_err(|_| NodeKeyError::Damaged { path: path.to_owned() })?);
         Ok(Self::from_seed(&seed))

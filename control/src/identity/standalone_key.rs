@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use causeway_proto::key::MeshKey;
+use causeway_secret_file::input;
 use data_encoding::HEXLOWER;
 use zeroize::Zeroizing;
 
@@ -16,7 +17,7 @@ pub fn standalone_key_file(data_dir: &Path) -> PathBuf {
 }
 
 pub(crate) fn load(data_dir: &Path) -> io::Result<MeshKey> {
-    MeshKey::from_typed(&Zeroizing::new(std::fs::read_to_string(standalone_key_file(data_dir))?)).map_err(io::Error::other)
+    MeshKey::from_typed(&Zeroizing::new(input::read_string(standalone_key_file(data_dir))?)).map_err(io::Error::other)
 }
 
 /// Loads the key, or creates it.

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::{self, History, StoredHistory};
 use causeway_rpc::wire::v1;
+use causeway_secret_file::input;
 use openraft::EntryPayload;
 use prost::Message;
 
@@ -86,10 +87,14 @@ impl HistoryFile {
     }
 
     pub(super) fn read(&self) -> io::Result<StoredHistory> {
-        let bytes = match std::fs::read(&self.0) {
+        let bytes = match input::read(&self.0, input::SMALL) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(StoredHistory::default()),
             read => read?,
         };
+        Self::decode(&bytes)
+    }
+
+    fn decode(bytes: &[u8]) -> io::Result<StoredHistory> {
         let verified = bytes.split_last_chunk().filter(|(message, sum)| crc32c::crc32c(message) == u32::from_be_bytes(**sum));
         let stored = verified.and_then(|(message, _)| StoredHistory::decode(message).ok());
         stored.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch"))
@@ -102,8 +107,18 @@ impl HistoryFile {
     }
 }
 
+/// Reads `data` as a history file, also with the right checksum.
+#[cfg(any(test, feature = "testing"))]
+pub(crate) fn fuzz(data: &[u8]) {
+    drop(HistoryFile::decode(data));
+    let read = HistoryFile::decode(&[data, &crc32c::crc32c(data).to_be_bytes()].concat());
+    assert_eq!(read.ok(), StoredHistory::decode(data).ok());
+}
+
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
     use proptest::prelude::*;
 
     use super::*;

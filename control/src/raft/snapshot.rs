@@ -3,12 +3,13 @@
 mod format;
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use causeway_secret_file::input;
 use futures::{Stream, StreamExt};
 use parking_lot::{Mutex, RwLock};
 use tonic::Status;
@@ -99,7 +100,7 @@ impl SnapshotFile {
         let file = Arc::clone(&self.file);
         crate::platform::blocking(move || {
             let mut piece = Vec::new();
-            format::ReadFrom { file: &file, at }.take(bytes_max).read_to_end(&mut piece)?;
+            input::read_part(format::ReadFrom { file: &file, at }, bytes_max, &mut piece)?;
             Ok(piece.into())
         })
         .await?

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::limits::DERP_MAP_LEN_MAX;
-use tokio::io::AsyncReadExt;
+use causeway_secret_file::input;
 use tokio::time::timeout;
 
 use crate::dial::Route;
@@ -43,16 +43,9 @@ pub async fn load_map_json(source: &str, trust: Option<&Trust>) -> Result<Vec<u8
 }
 
 async fn read_file(path: PathBuf) -> Result<Vec<u8>, MapError> {
-    let mut json = Vec::new();
-    let read = async {
-        // One byte more than allowed is enough to see that it is too long.
-        let limit = DERP_MAP_LEN_MAX as u64 + 1;
-        tokio::fs::File::open(&path).await?.take(limit).read_to_end(&mut json).await
-    };
-    match read.await {
-        Ok(_) => Ok(json),
-        Err(source) => Err(MapError::File { path, source }),
-    }
+    let file = path.clone();
+    let read = tokio::task::spawn_blocking(|| input::read(file, DERP_MAP_LEN_MAX)).await;
+    read.unwrap_or_else(|panic| Err(panic.into())).map_err(|source| MapError::File { path, source })
 }
 
 async fn fetch(url: &str, trust: Option<&Trust>) -> Result<Vec<u8>, MapError> {

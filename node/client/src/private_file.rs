@@ -7,6 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use causeway_secret_file::atomic_file::{self, Mode};
+use causeway_secret_file::input;
 use zeroize::Zeroizing;
 
 use crate::error::ConfigError;
@@ -26,7 +27,7 @@ pub(crate) fn load_or_make(path: &Path, make: impl FnOnce() -> Zeroizing<String>
     let metadata = fs::metadata(path).map_err(|error| wrong(error.to_string()))?;
     causeway_secret_file::check(&metadata).map_err(|exposed| wrong(exposed.to_string()))?;
     causeway_secret_file::restrict(path);
-    fs::read_to_string(path).map(Zeroizing::new).map_err(|error| wrong(error.to_string()))
+    input::read_string(path).map(Zeroizing::new).map_err(|error| wrong(error.to_string()))
 }
 
 /// Creates the file atomically and durably, with mode 0600. Fails with [`ErrorKind::AlreadyExists`] if it exists.
@@ -41,6 +42,8 @@ pub(crate) fn save_new(path: &Path, text: &[u8]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;

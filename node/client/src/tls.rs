@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use causeway_proto::derp::meta_cert::{self, MetaCert};
 use causeway_proto::text;
+use causeway_secret_file::input;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
@@ -85,7 +86,10 @@ impl Trust {
     /// Returns [`ConfigError::CaFileRead`] or [`ConfigError::CaFileContent`] if the file is unreadable or invalid.
     pub fn ca_file(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
         let path = path.as_ref();
-        Self::ca_pem(path, std::fs::read(path).map_err(|source| ConfigError::CaFileRead { path: path.to_owned(), source })?)
+        Self::ca_pem(
+            path,
+            input::read(path, input::BUNDLE).map_err(|source| ConfigError::CaFileRead { path: path.to_owned(), source })?,
+        )
     }
 
     /// As [`Self::ca_file`], with the file's contents. `path` only appears in errors.

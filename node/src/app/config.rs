@@ -7,6 +7,7 @@ pub mod fuzz;
 mod source;
 #[cfg(test)]
 mod tests;
+mod unused;
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};

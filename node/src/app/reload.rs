@@ -74,6 +74,7 @@ impl Reloader {
         if let Some(Err(error)) = self.log_filter.as_ref().map(|filter| filter.set(&config.log.filter)) {
             tracing::warn!(%error, "invalid log filter; keeping the current one");
         }
+        self.source.file.log_without_effect();
         self.config = config;
         self.apply_rules();
     }

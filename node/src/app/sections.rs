@@ -12,6 +12,9 @@ const REGION_ID_MAX: u64 = (1 << 53) - 1;
 /// Longest region code.
 const CODE_LEN_MAX: usize = 63;
 
+/// Longest region name that a fleet of any release stores.
+const NAME_LEN_MAX: usize = 300;
+
 section! {
     /// This node's region in the DERP map.
     pub struct RegionSection {
@@ -60,6 +63,9 @@ impl Section for RegionSection {
                 let expected = format!("expected 1 to {CODE_LEN_MAX} ASCII letters, digits, `-`, `_` and `.`");
                 check.wrong("region.code", format!("invalid code `{}`: {expected}", self.code));
             }
+        }
+        if self.name.len() > NAME_LEN_MAX {
+            check.wrong("region.name", format!("has {} bytes; the limit is {NAME_LEN_MAX}", self.name.len()));
         }
         for (field, degrees, most) in [("region.latitude", self.latitude, 90.0), ("region.longitude", self.longitude, 180.0)] {
             if degrees.is_some_and(|degrees| !(-most..=most).contains(&degrees)) {

@@ -1,4 +1,5 @@
 //! Real `causewayd` processes: how they start, refuse to start, serve and end.
+#![allow(clippy::disallowed_methods, reason = "tests read their own files")]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
 mod acme;

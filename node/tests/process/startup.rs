@@ -158,7 +158,7 @@ async fn a_taken_port_names_the_field_and_the_address() {
     for field in ["derp.listen", "derp.plain_http_listen", "mesh.listen", "metrics.listen", "operator.listen"] {
         let (code, _, error) = home.run(&["--set", &format!("{field}={address}")]).await;
         assert_eq!(code, Some(1), "{error}");
-        let wanted = format!("causewayd: {field}: cannot listen on {address}: ");
+        let wanted = format!("causewayd: error: {field}: cannot listen on {address}: ");
         assert!(error.contains(&wanted) && error.contains("choose another port"), "{error}");
         assert!(!home.path("data/operator.sock").exists(), "nothing half started");
     }

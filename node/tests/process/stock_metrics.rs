@@ -148,8 +148,7 @@ async fn every_metric_the_page_maps_to_is_exported() {
     let names = table.split('`').skip(1).step_by(2).filter(|word| word.starts_with("causeway_") && !word.ends_with('…'));
     let mut count = 0;
     for name in names.map(|word| word.split('{').next().unwrap()) {
-        let family = name.strip_suffix("_total").unwrap_or(name);
-        assert!(exported.contains(&format!("# TYPE {family} ")), "{name} is on the page but not exported");
+        assert!(exported.contains(&format!("# TYPE {name} ")), "{name} is on the page but not exported");
         count += 1;
     }
     assert!(count > 30, "{count}");
@@ -163,7 +162,7 @@ async fn every_exported_metric_is_on_the_page_or_on_that_of_its_door() {
     let table = PAGE.split("## Causeway metrics").nth(1).unwrap().split("\n## ").next().unwrap();
     let page: String = pages.chain([table.to_owned()]).collect();
     let types = exported.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
-    let names = types.map(|(name, kind)| if kind == "counter" { format!("{name}_total") } else { name.to_owned() });
+    let names = types.map(|(name, _)| name.to_owned());
     let missing: Vec<String> = names.filter(|name| !page.contains(&format!("| `{name}` | "))).collect();
     assert!(missing.is_empty(), "docs/operations/metrics.md lacks {missing:?}");
 }

@@ -34,7 +34,7 @@ pub(crate) enum OperatorCaCommand {
         #[arg(long)]
         dir: PathBuf,
         /// Output directory [default: the directory of the CA].
-        #[arg(long)]
+        #[arg(long, value_name = "DIR")]
         out: Option<PathBuf>,
         /// Validity period in days.
         #[arg(long, default_value_t = 90, value_parser = number::<u32>(1..=3650))]

@@ -84,6 +84,8 @@ fn closing_sections(path: &str, command: &Command) -> Roff {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
     use super::*;
     use crate::args::documentation;
 

@@ -1,5 +1,7 @@
 //! Generates `docs/reference/cli.md` from the definition of the command line.
 
+#![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
 use std::fs;
 use std::path::Path;
 

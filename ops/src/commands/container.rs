@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context;
+use causeway_secret_file::input;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::thread::{CapabilitySet, capabilities, configure_capability_in_ambient_set, set_capabilities};
@@ -89,7 +90,7 @@ fn configuration(derper_arguments: &[String], variables: &Variables) -> Result<P
 fn write_if_changed(file: &Path, text: &str) -> anyhow::Result<()> {
     // Kubernetes adds group access to the files of a volume.
     causeway_secret_file::restrict(file);
-    if std::fs::read_to_string(file).is_ok_and(|present| present == text) { Ok(()) } else { write_atomically(file, text, 0o600) }
+    if input::read_string(file).is_ok_and(|present| present == text) { Ok(()) } else { write_atomically(file, text, 0o600) }
 }
 
 /// Fails with the remedy if this user may not read `config`, or use its data directory. The image of 0.1.0 ran as root,
@@ -100,8 +101,7 @@ fn check_access(config: &Path, variables: &Variables) -> Result<(), Failure> {
         _ => Ok(()),
     };
     check(config, Access::READ_OK)?;
-    let table =
-        std::fs::read_to_string(config).ok().and_then(|text| toml::from_str::<toml::Table>(&text).ok()).unwrap_or_default();
+    let table = input::read_string(config).ok().and_then(|text| toml::from_str::<toml::Table>(&text).ok()).unwrap_or_default();
     let data_dir = variables.get("CAUSEWAYD_DATA_DIR").map(String::as_str).or_else(|| table.get("data_dir")?.as_str());
     let Some(data_dir) = data_dir.map(Path::new) else { return Ok(()) };
     [data_dir.to_owned(), data_dir.join("identity")].iter().try_for_each(|dir| check(dir, Access::WRITE_OK | Access::EXEC_OK))
@@ -113,7 +113,7 @@ fn import(arguments: &[String], variables: &Variables, data_dir: PathBuf, out: &
     let flags = Flags::of_container(arguments, variables.clone());
     let flags = flags.map_err(|why| Failure::Usage(if arguments.is_empty() { image::with_variable(why) } else { why }))?;
     // The name follows the host name at first, and must stay if that changes.
-    let name = std::fs::read_to_string(data_dir.join("identity/name")).ok().map(|name| name.trim().to_owned());
+    let name = input::read_string(data_dir.join("identity/name")).ok().map(|name| name.trim().to_owned());
     let name = name.filter(|name| !name.is_empty());
     let options = Options { name, region_id: 900, region_code: "derp".to_owned(), data_dir, out: out.to_owned() };
     let imported = convert::convert(&flags, &|name| variables.get(name).cloned(), &options).map_err(refused)?;

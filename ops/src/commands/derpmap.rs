@@ -6,7 +6,7 @@ mod source;
 mod sync;
 mod verify;
 
-use std::io::{self, Read};
+use std::io::{self};
 use std::path::Path;
 
 use anyhow::Context;
@@ -14,6 +14,7 @@ use causeway_client::{MapError, Trust, load_map_json};
 use causeway_proto::derpmap::lint::{Finding, Level, lint};
 use causeway_proto::limits::DERP_MAP_LEN_MAX;
 use causeway_rpc::wire::v1;
+use causeway_secret_file::input;
 use serde::Serialize;
 
 use crate::args::DerpmapCommand;
@@ -22,6 +23,7 @@ use crate::failure::Failure;
 use crate::headscale::for_headscale;
 use crate::map_file::MapFile;
 use crate::output::{Output, Table};
+use crate::quote;
 use crate::text;
 use settings::MapSettings;
 
@@ -36,7 +38,7 @@ pub(crate) async fn run(command: DerpmapCommand, settings: &Settings, output: &m
             let made = settings.open().await?.get_derp_map_settings(v1::GetDerpMapSettingsRequest {}).await?.into_inner();
             let made = MapSettings::from_message(made);
             let text = toml::to_string(&made).context("failed to encode the settings as TOML")?;
-            Ok(output.one(&made, || text)?)
+            Ok(output.one(&made, || quote::toml(&text))?)
         }
         DerpmapCommand::Apply { file, dry_run } => apply(&file, dry_run, settings, output).await,
         DerpmapCommand::Check { source, tls_ca } => check(&source, tls_ca.as_deref(), output).await,
@@ -111,7 +113,7 @@ async fn apply(file: &Path, dry_run: bool, settings: &Settings, output: &mut Out
     let text = if file.as_os_str() == STDIN {
         text::read_stdin(DERP_MAP_LEN_MAX).context("failed to read standard input")?
     } else {
-        text::read(file).map_err(|error| match error.kind() {
+        text::read_at_most(file, DERP_MAP_LEN_MAX).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => Failure::NotFound(format!("{name}: no such file")),
             _ => Failure::Failed(anyhow::anyhow!("{name}: {error}")),
         })?
@@ -155,11 +157,7 @@ impl Checked<'_> {
 async fn check(source: &str, tls_ca: Option<&Path>, output: &mut Output<'_>) -> Result<(), Failure> {
     let trust = tls_ca.map(Trust::ca_file).transpose().map_err(|error| Failure::Usage(format!("--tls-ca: {error}")))?;
     let text = if source == STDIN {
-        let mut text = Vec::new();
-        // One byte more than allowed is enough to see that it is too long.
-        let limit = DERP_MAP_LEN_MAX as u64 + 1;
-        io::stdin().take(limit).read_to_end(&mut text).context("failed to read standard input")?;
-        text
+        input::read_stream(io::stdin(), DERP_MAP_LEN_MAX).context("failed to read standard input")?
     } else {
         load_map_json(source, trust.as_ref()).await.map_err(|error| not_loaded(&error))?
     };

@@ -14,6 +14,7 @@ use crate::fleet::progress::Progress;
 use crate::fleet::ready::FleetReady;
 use crate::fleet::sweeper;
 use crate::output::Output;
+use crate::quote;
 
 /// Runs `causeway dev ...`.
 pub(crate) async fn run(args: DevArgs, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -46,8 +47,8 @@ async fn serve(fleet: &mut DevFleet, stop: &CancellationToken, output: &mut Outp
 }
 
 fn summary(ready: &FleetReady, fleet: &DevFleet) -> String {
-    let dir = fleet.dir().path().display();
-    let trust = ready.ca_file.display();
+    let dir = quote::path(fleet.dir().path());
+    let trust = quote::path(&ready.ca_file);
     let has_quicpipe = ready.nodes.first().is_some_and(|node| !node.quicpipe.is_empty());
     let send = if has_quicpipe { format!("           causeway send FILE --tls-ca {trust}\n") } else { String::new() };
     format!(
@@ -59,7 +60,7 @@ fn summary(ready: &FleetReady, fleet: &DevFleet) -> String {
          {send}           causeway dev kill {} --dir {dir}\n\
          Press Ctrl-C to stop the fleet.\n",
         ready.derpmap_url,
-        ready.operator_socket.display(),
+        quote::path(&ready.operator_socket),
         ready.nodes.last().map_or("a-1", |node| node.name.as_str()),
     )
 }

@@ -21,6 +21,7 @@ use crate::drain::{ASK_INTERVAL, TURN_INTERVAL, begin, end_abandoned, follow};
 use crate::failure::Failure;
 use crate::fleet::members;
 use crate::output::{News, Output, note};
+use crate::quote;
 
 /// The feature level from which any node forwards a signed change.
 const SIGNED_CHANGES_LEVEL: u32 = 6;
@@ -81,7 +82,7 @@ pub(super) fn print(name: &str, status: &v1::DrainStatus, output: &mut Output<'_
     let view = DrainView::new(name, status);
     Ok(output.one(&view, || match status.stage() {
         v1::DrainStage::Drained => {
-            format!("{name} is drained: stop it, or return it to service with `causeway node undrain {name}`")
+            format!("{name} is drained: stop it, or return it to service with `causeway node undrain {}`", quote::operand(name))
         }
         _ => format!("{name} accepts clients"),
     })?)

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::Context;
+use causeway_secret_file::input;
 use serde::Serialize;
 
 use crate::args::{DerperArgs, ImportCommand};
@@ -97,7 +98,7 @@ fn write(imported: &Imported, out: &Path) -> Result<Written, Failure> {
     for secret in &imported.secrets {
         let file = out.join(secret.file_name);
         // Left there by an import that was cut short.
-        if std::fs::read(&file).is_ok_and(|present| present == secret.text.as_bytes()) {
+        if input::read(&file, input::SMALL).is_ok_and(|present| present == secret.text.as_bytes()) {
             continue;
         }
         write_secret(&file, &secret.text)?;

@@ -13,6 +13,7 @@ use crate::args::{InitArgs, JOIN_TTL, JOIN_USES};
 use crate::failure::Failure;
 use crate::output::{Output, note};
 use crate::policy::Document;
+use crate::quote;
 use crate::setup::config::Config;
 use crate::setup::{Installation, Relay, Snapshot, regions, verify};
 use crate::web;
@@ -69,7 +70,7 @@ pub(super) async fn run(args: &InitArgs, output: &mut Output<'_>) -> Result<(), 
 }
 
 pub(super) fn print_dry_run(config: &str, output: &mut Output<'_>) -> Result<(), Failure> {
-    output.one(&serde_json::json!({ "dry_run": true, "config": config }), || config.to_owned())?;
+    output.one(&serde_json::json!({ "dry_run": true, "config": config }), || quote::toml(config))?;
     note("this was a dry run, so nothing has changed");
     Ok(())
 }

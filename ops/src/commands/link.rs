@@ -10,6 +10,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, anyhow};
 use causeway_proto::tunnel::ticket::{Kind, Ticket};
 use causeway_rpc::wire::tokens::{GetMap, request};
+use causeway_secret_file::input;
 
 use crate::args::LinkArgs;
 use crate::connection::DEFAULT_TIMEOUT;
@@ -164,6 +165,6 @@ fn environment_file(variables: &Variables) -> String {
 }
 
 fn read_variables(file: &Path) -> Variables {
-    let words = shlex::split(&fs::read_to_string(file).unwrap_or_default()).unwrap_or_default();
+    let words = shlex::split(&input::read_string(file).unwrap_or_default()).unwrap_or_default();
     words.iter().filter_map(|word| word.split_once('=')).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }

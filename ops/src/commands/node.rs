@@ -13,6 +13,7 @@ use crate::args::{DrainArgs, LeaveArgs, NodeCommand, RegionCommand};
 use crate::connection::Settings;
 use crate::failure::Failure;
 use crate::output::{Output, Table, count, milliseconds, yes_no};
+use crate::quote;
 
 /// A node as lists show it.
 #[derive(Debug, Serialize)]
@@ -413,7 +414,8 @@ async fn confirm_eviction(name: &str) -> anyhow::Result<()> {
     note(&format!("{name} is running. Eviction disconnects its clients, and it can rejoin only as a new node."));
     anyhow::ensure!(
         prompt::confirm(&format!("Evict {name}?")).await?,
-        "{name} was not evicted; `causeway node leave {name}` drains it first"
+        "{name} was not evicted; `causeway node leave {}` drains it first",
+        quote::operand(name)
     );
     Ok(())
 }

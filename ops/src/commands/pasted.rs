@@ -1,12 +1,12 @@
 //! Reads an invitation, an address or a code from an argument, a file or standard input.
 
 use std::fmt::Display;
-use std::fs::File;
-use std::io::{self, IsTerminal, Read};
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use causeway_proto::text::decode;
 use causeway_proto::tunnel::ticket::TICKET_LEN_MAX;
+use causeway_secret_file::input;
 use tokio::time::timeout;
 use zeroize::Zeroizing;
 
@@ -30,8 +30,8 @@ pub(super) async fn read<T, E: Display>(
     let parsed = match argument.map(|text| (text, text.strip_prefix('@'))) {
         Some((text, None)) => parse(text.as_bytes()),
         Some((_, Some(file))) => {
-            let read = File::open(file).and_then(|file| file.take(LEN_MAX as u64).read_to_end(&mut bytes));
-            read.map_err(|error| error.to_string()).and_then(|_| parse(&bytes)).map_err(|why| format!("{file}: {why}"))
+            let read = input::read(file, LEN_MAX).map(Zeroizing::new);
+            read.map_err(|error| error.to_string()).and_then(|bytes| parse(&bytes)).map_err(|why| format!("{file}: {why}"))
         }
         None => {
             if io::stdin().is_terminal() {
@@ -50,7 +50,10 @@ async fn read_lines(bytes: &mut Vec<u8>, is_complete: impl Fn(&[u8]) -> bool) ->
     while let Ok(Some(chunk)) = timeout(limit, input.recv()).await {
         for line in chunk?.split_inclusive(|byte| *byte == b'\n') {
             bytes.extend_from_slice(line);
-            if bytes.len() > LEN_MAX || is_complete(bytes) {
+            if bytes.len() > LEN_MAX {
+                return Err(input::too_large(LEN_MAX));
+            }
+            if is_complete(bytes) {
                 return Ok(());
             }
             // A terminal holds back the last line of a paste until Enter is pressed, and a blank line gives up.

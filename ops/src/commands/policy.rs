@@ -18,6 +18,7 @@ use crate::failure::Failure;
 use crate::fleet::layout::write_atomically;
 use crate::output::{Format, Output, note};
 use crate::policy::{self, Document};
+use crate::quote;
 use preview::Preview;
 
 #[derive(Serialize)]
@@ -115,7 +116,7 @@ fn get(Revision { number, content, .. }: Revision, dir: Option<&Path>, output: &
     let show = |toml: &str| Shown { revision: number, policy: format!("revision = {number}\n{toml}") };
     let Some(dir) = dir else {
         let shown = show(&content.toml);
-        return Ok(output.one(&shown, || shown.policy.clone())?);
+        return Ok(output.one(&shown, || quote::toml(&shown.policy))?);
     };
     std::fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
     for file in content.files.iter().filter(|file| !file.secret) {

@@ -24,6 +24,7 @@ pub(super) fn tell_mesh_key(changed: bool, output: &mut Output<'_>) -> Result<()
 pub(super) fn text_or_file(flag: &str, value: &str) -> Result<String, Failure> {
     match value.strip_prefix('@') {
         None => Ok(value.to_owned()),
-        Some(file) => text::read(Path::new(file)).map_err(|error| Failure::NotFound(format!("{flag} @{file}: {error}"))),
+        Some(file) => text::read_at_most(Path::new(file), text::WITH_POLICY_LEN_MAX)
+            .map_err(|error| Failure::NotFound(format!("{flag} @{file}: {error}"))),
     }
 }

@@ -1,7 +1,5 @@
 //! Remembers the relays that commands have learned, so that an invitation or an address outlives the nodes that it names.
 
-use std::fs::File;
-use std::io::Read;
 use std::sync::Arc;
 
 use causeway_client::tx3::{Learned, Place, Relays};
@@ -9,6 +7,7 @@ use causeway_proto::limits::TX3_RECORD_LEN_MAX;
 use causeway_proto::tunnel::ticket::Ticket;
 use causeway_proto::tx3::relay_list;
 use causeway_secret_file::atomic_file::{self, Mode};
+use causeway_secret_file::input;
 use sha2::{Digest, Sha256};
 
 use crate::connection::Settings;
@@ -19,10 +18,8 @@ use crate::platform;
 /// The file is only a cache, so errors are ignored. Its first line is the relay that worked last.
 pub(super) fn remembered(ticket: &Ticket, typed: Vec<Place>, settings: &Settings) -> Arc<Relays> {
     let name = data_encoding::HEXLOWER.encode(&Sha256::digest(ticket.address().to_string())[..16]);
-    let (file, mut list) = (settings.config_dir.as_ref().map(|dir| dir.join("relays").join(name)), Vec::new());
-    if let Some(Ok(file)) = file.as_ref().map(File::open) {
-        drop(file.take(TX3_RECORD_LEN_MAX as u64).read_to_end(&mut list));
-    }
+    let file = settings.config_dir.as_ref().map(|dir| dir.join("relays").join(name));
+    let list = file.as_ref().and_then(|file| input::read(file, TX3_RECORD_LEN_MAX).ok()).unwrap_or_default();
     let mut stored = relay_list::decode(&list).into_iter();
     let learned = Learned { working: stored.next().filter(|_| typed.is_empty()), fleet: stored.collect() };
     let store = move |Learned { working, fleet }: &Learned| {

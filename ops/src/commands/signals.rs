@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use causeway_secret_file::input;
 use futures::future::{BoxFuture, FutureExt, Shared};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use tokio_util::sync::CancellationToken;
@@ -71,7 +72,7 @@ fn handles_hangup() -> bool {
 
 /// Whether `signal` is in one of the sets that Linux lists for this process.
 fn is_in_set(field: &str, signal: i32) -> Option<bool> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let status = input::read_string("/proc/self/status").ok()?;
     let set = u128::from_str_radix(status.lines().find_map(|line| line.strip_prefix(field))?.trim(), 16).ok()?;
     Some(set & (1 << (signal - 1)) != 0)
 }

@@ -1,12 +1,12 @@
 //! `causeway upgrade`: a rollout that copies the release to each node over SSH.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
 use std::path::Path;
 
 use anyhow::{Context, anyhow};
 use causeway_rpc::wire::v1;
+use causeway_secret_file::input;
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
 
@@ -104,7 +104,7 @@ fn release_in(file: &Path) -> io::Result<Release> {
     if !file.metadata()?.is_file() || ![".deb", ".tar.gz", ".tgz", ".tar"].iter().any(|end| source.ends_with(end)) {
         return Err(io::Error::other("expected a .deb or .tar.gz file of Causeway"));
     }
-    io::copy(&mut File::open(file)?, &mut digest)?;
+    io::copy(&mut input::open(file, crate::fleet::release::LEN_MAX)?, &mut digest)?;
     Ok(Release { version: String::new(), source, sha256: HEXLOWER.encode(&digest.finalize()) })
 }
 

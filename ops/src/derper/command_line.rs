@@ -16,6 +16,10 @@ const CONTAINER_KEYS: [&str; 5] = ["entrypoint:", "command:", "args:", "ENTRYPOI
 const CONTAINER_SWITCHES: [&str; 9] =
     ["--detach", "--init", "--interactive", "--no-healthcheck", "--privileged", "--publish-all", "--read-only", "--rm", "--tty"];
 
+/// The most bytes that variables may add, and how deeply they may refer to each other.
+const EXPANSION_MAX: usize = 1 << 20;
+const NESTING_MAX: usize = 16;
+
 /// What a paste tells.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Pasted {
@@ -63,7 +67,9 @@ impl Reader {
         read.flags = if read.is_from_image {
             image::flags(&read.variables)
         } else {
-            words.iter().flat_map(|word| read.filled_in(word)).map(|word| with_plain_dash(&word)).collect()
+            let mut room = EXPANSION_MAX;
+            let filled = words.iter().map(|word| read.filled_in(word, &mut room)).collect::<Result<Vec<_>, _>>()?;
+            filled.iter().flatten().map(|word| with_plain_dash(word)).collect()
         };
         Ok(read)
     }
@@ -182,15 +188,31 @@ impl Reader {
     }
 
     /// A word with the values of variables that are known; one that is a variable alone may stand for several words.
-    fn filled_in(&self, word: &str) -> Vec<String> {
-        if let Some(value) = word.strip_prefix('$').and_then(|name| self.variables.get(name)) {
-            return split(value);
+    fn filled_in(&self, word: &str, room: &mut usize) -> Result<Vec<String>, String> {
+        let filled = self.expand(word, &[], room)?;
+        Ok(if word.strip_prefix('$').is_some_and(|name| self.variables.contains_key(name)) {
+            split(&filled)
+        } else {
+            vec![filled]
+        })
+    }
+
+    /// Replaces `$NAME` and `${NAME}`, except for the variables that `text` is `inside`.
+    fn expand(&self, text: &str, inside: &[&str], room: &mut usize) -> Result<String, String> {
+        let mut parts = text.split('$');
+        let mut expanded = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            let bare = || part.split_at(part.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(part.len()));
+            let (name, rest) = part.strip_prefix('{').and_then(|braced| braced.split_once('}')).unwrap_or_else(bare);
+            let Some(value) = self.variables.get(name).filter(|_| !inside.contains(&name)) else {
+                expanded.extend(["$", part]);
+                continue;
+            };
+            let too_large = || format!("the variable {name} expands too far: the limits are 1 MiB and {NESTING_MAX} levels");
+            *room = room.checked_sub(value.len()).filter(|_| inside.len() < NESTING_MAX).ok_or_else(too_large)?;
+            expanded.extend([&self.expand(value, &[inside, &[name]].concat(), room)?, rest]);
         }
-        let filled = self.variables.iter().fold(word.to_owned(), |word, (name, value)| {
-            let word = word.replace(&format!("${{{name}}}"), value);
-            word.strip_suffix(&format!("${name}")).map(|before| format!("{before}{value}")).unwrap_or(word)
-        });
-        vec![filled]
+        Ok(expanded)
     }
 }
 
@@ -227,8 +249,12 @@ fn after_key(line: &str) -> Option<&str> {
 fn split(text: &str) -> Vec<String> {
     let list = text.strip_prefix('[').and_then(|list| list.strip_suffix(']'));
     if let Some(list) = list {
-        return serde_json::from_str(text).unwrap_or_else(|_| list.split(", ").flat_map(split).collect());
+        return serde_json::from_str(text).unwrap_or_else(|_| list.split(", ").flat_map(shell_words).collect());
     }
+    shell_words(text)
+}
+
+fn shell_words(text: &str) -> Vec<String> {
     shlex::split(text).unwrap_or_else(|| text.split_whitespace().map(str::to_owned).collect())
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use causeway_rpc::wire::tunnels::tunnel_change::Action;
+use causeway_secret_file::input;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -24,6 +25,7 @@ use super::{leash, node, prepare, ready, sweeper};
 use crate::args::DevRunArgs;
 use crate::connection::{Target, open};
 use crate::failure::Failure;
+use crate::quote;
 pub use crate::released::dev::specs;
 
 /// Number of the first region in the DERP map; 900 to 999 are for private relays.
@@ -38,6 +40,9 @@ const INIT_WAIT: Duration = Duration::from_secs(30);
 const HEALTHY_WAIT: Duration = Duration::from_secs(60);
 /// How long a node of a healthy fleet may take until it has all its addresses.
 const ADDRESSES_WAIT: Duration = Duration::from_secs(20);
+/// So many nodes start together, and the others join in groups. Each pair of nodes makes eight TLS handshakes, all on this machine.
+const FOUNDERS_MAX: usize = 24;
+const JOINING_MAX: usize = 2;
 /// How often the watch over an ended node looks whether it was started again.
 const RESTART_LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -158,6 +163,11 @@ impl DevFleet {
         {
             return Err(Failure::NotFound(format!("--derp-mesh-key-file {}: no such file", file.display())).into());
         }
+        if let Some(file) = &args.ready_file
+            && file.symlink_metadata().is_ok_and(|found| !found.is_file())
+        {
+            return Err(Failure::Usage(format!("--ready-file {}: it is not a regular file", file.display())).into());
+        }
         let causewayd = node::causewayd()?;
         let (dir, made_dir) = choose_dir(args.dir.as_deref())?;
         prepare::fleet(&dir)?;
@@ -197,30 +207,23 @@ impl DevFleet {
     /// # Cancel safety
     /// May be dropped at any point; [`DevFleet::down`] then ends what was started.
     pub async fn bring_up(&mut self) -> anyhow::Result<FleetReady> {
-        let program = read_state(&self.dir)?.causewayd;
         self.progress.say(&format!("starting {} nodes in {}", self.nodes.len(), self.dir.path().display()));
-        let mut processes = Vec::new();
-        for (node, spec) in &self.nodes {
-            processes.push(node::spawn(&program, node, spec, &self.dir.leash())?);
-        }
-        let (dir, progress) = (&self.dir, self.progress);
-        let starts = self.nodes.iter().zip(&processes).map(|((node, _), process)| async move {
-            let ready = node::await_ready(node, process, SERVE_WAIT).await?;
-            prepare::pin(dir, node, &ready)?;
-            progress.say(&format!("{} is running: DERP {}, pid {}", ready.name, ready.listeners.derp, ready.pid));
-            anyhow::Ok(())
-        });
-        futures::future::try_join_all(starts).await?;
-
         let specs: Vec<NodeSpec> = self.nodes.iter().map(|(_, spec)| spec.clone()).collect();
-        let init =
-            Init { voters: formation::default_voters(&specs), nodes: specs.len(), operator_ca_der: Vec::new(), wait: INIT_WAIT };
+        let (voters, mut order) = (formation::default_voters(&specs), self.nodes.iter().collect::<Vec<_>>());
+        if order.len() > FOUNDERS_MAX {
+            order.sort_by_key(|(node, _)| !voters.iter().any(|voter| voter == node.name()));
+        }
+        let (founders, later) = order.split_at(order.len().min(FOUNDERS_MAX));
+        let mut asked = self.start(founders).await?;
+        let init = Init { voters, nodes: founders.len(), operator_ca_der: Vec::new(), wait: INIT_WAIT };
         let voters = init.voters.join(", ");
         let first = self.first()?.0.socket();
         let formed = formation::init(first.clone(), init).await?;
         self.progress.say(&format!("fleet {} is formed, voters {voters}", formed.fleet_id));
-        let asked: Vec<Asked> =
-            self.nodes.iter().map(|(node, _)| Asked { name: node.name().to_owned(), socket: node.socket() }).collect();
+        for group in later.chunks(JOINING_MAX) {
+            formation::wait_healthy(&asked[asked.len() - JOINING_MAX..], HEALTHY_WAIT).await?;
+            asked.extend(self.start(group).await?);
+        }
         formation::wait_healthy(&asked, HEALTHY_WAIT).await?;
         enable_tunnels(first.clone()).await?;
         formation::export_fleet_ca(&self.dir, first).await?;
@@ -231,6 +234,23 @@ impl DevFleet {
         self.progress.say("healthy: every node sees a leader and is connected to every other node");
         self.watch_nodes();
         Ok(ready)
+    }
+
+    /// Starts `nodes`, and waits until they serve.
+    async fn start(&self, nodes: &[&(NodeDir, NodeSpec)]) -> anyhow::Result<Vec<Asked>> {
+        let program = read_state(&self.dir)?.causewayd;
+        let mut processes = Vec::new();
+        for (node, spec) in nodes {
+            processes.push(node::spawn(&program, node, spec, &self.dir.leash())?);
+        }
+        let (dir, progress) = (&self.dir, self.progress);
+        let starts = nodes.iter().zip(&processes).map(|((node, _), process)| async move {
+            let ready = node::await_ready(node, process, SERVE_WAIT).await?;
+            prepare::pin(dir, node, &ready)?;
+            progress.say(&format!("{} is running: DERP {}, pid {}", ready.name, ready.listeners.derp, ready.pid));
+            Ok(Asked { name: node.name().to_owned(), socket: node.socket() })
+        });
+        futures::future::try_join_all(starts).await
     }
 
     fn first(&self) -> anyhow::Result<&(NodeDir, NodeSpec)> {
@@ -313,13 +333,13 @@ impl NodeWatch {
             if self.node.stopped().exists() {
                 self.progress.say(&format!(
                     "{name} was stopped; `causeway dev start {name} --dir {}` starts it",
-                    self.dir.path().display()
+                    quote::path(self.dir.path())
                 ));
             } else {
                 let why = node::failed(&self.node, "exited unexpectedly");
                 self.progress.say(&format!(
                     "{why}\n{name} stays down; `causeway dev start {name} --dir {}` starts it",
-                    self.dir.path().display()
+                    quote::path(self.dir.path())
                 ));
             }
             self.await_restart(&process).await;
@@ -403,7 +423,7 @@ fn choose_dir(asked: Option<&Path>) -> anyhow::Result<(FleetDir, bool)> {
 
 fn read_state(dir: &FleetDir) -> anyhow::Result<DevState> {
     let path = dir.dev_state();
-    let text = std::fs::read_to_string(&path).map_err(|error| {
+    let text = input::read_string(&path).map_err(|error| {
         Failure::NotFound(format!("--dir {}: no `causeway dev` is running in this directory ({error})", dir.path().display()))
     })?;
     ready::parse(&path, &text)

@@ -5,7 +5,7 @@ bin=$1 sha256=$2 name=$3 url=${4-}
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 if [ -n "$url" ]; then
-    curl -fsSL --proto =https --retry 3 -o "$dir/$name" "$url"
+    curl -fsSL --globoff --proto =https --retry 3 -o "$dir/$name" "$url"
 else
     cat >"$dir/$name"
 fi
@@ -13,6 +13,11 @@ actual=$(sha256sum <"$dir/$name" | cut -d' ' -f1)
 if [ "$actual" != "$(echo "$sha256" | tr A-F a-f)" ]; then
     echo "$name has the SHA-256 $actual, expected $sha256" >&2
     exit 1
+fi
+# A download link need not end in the name of its file.
+if [ "$(head -c 7 "$dir/$name" | tr -d '\0')" = '!<arch>' ] && [ "$name" = "${name%.deb}" ]; then
+    mv "$dir/$name" "$dir/$name.deb"
+    name=$name.deb
 fi
 case $bin:$name in
 /usr/bin:*.deb)

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use causeway_secret_file::atomic_file::{self, Mode};
+use causeway_secret_file::input;
 
 use crate::platform;
 
@@ -282,7 +283,7 @@ impl NodeDir {
     /// The last `lines` lines of the log, for error messages; empty if there is none.
     #[must_use]
     pub fn log_tail(&self, lines: usize) -> String {
-        use std::io::{Read, Seek, SeekFrom};
+        use std::io::{Seek, SeekFrom};
         /// Enough for a screen of log lines.
         const TAIL_LEN_MAX: u64 = 32 * 1024;
         let read = || -> io::Result<Vec<u8>> {
@@ -290,7 +291,7 @@ impl NodeDir {
             let len = log.metadata()?.len();
             log.seek(SeekFrom::Start(len.saturating_sub(TAIL_LEN_MAX)))?;
             let mut tail = Vec::new();
-            log.take(TAIL_LEN_MAX).read_to_end(&mut tail)?;
+            input::read_part(log, TAIL_LEN_MAX, &mut tail)?;
             Ok(tail)
         };
         let tail = read().unwrap_or_default();

@@ -1,10 +1,10 @@
 //! The leash: a file locked exclusively by whoever runs a fleet. When its holder ends, however it ends, the kernel frees the lock,
 //! and every process that waits for it ends too.
 
-use std::fs::File;
 use std::path::Path;
 
 use anyhow::Context;
+use causeway_secret_file::input;
 use rustix::fs::FlockOperation;
 use tokio_util::sync::CancellationToken;
 
@@ -21,7 +21,7 @@ pub fn hold(path: &Path) -> anyhow::Result<FileLock> {
 /// Whether nobody holds the leash now. A missing file counts as free.
 #[must_use]
 pub fn is_free(path: &Path) -> bool {
-    File::open(path).map_or(true, |file| rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared).is_ok())
+    input::open(path, input::SMALL).map_or(true, |file| rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared).is_ok())
 }
 
 /// Cancels the returned token once nobody holds `path` exclusively any more. A missing file counts as free.
@@ -32,7 +32,7 @@ pub fn is_free(path: &Path) -> bool {
 /// If the file cannot be opened for another reason, or the thread cannot start.
 pub fn watch(path: &Path) -> anyhow::Result<CancellationToken> {
     let freed = CancellationToken::new();
-    let file = match File::open(path) {
+    let file = match input::open(path, input::SMALL) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             freed.cancel();
             return Ok(freed);

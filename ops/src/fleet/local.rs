@@ -10,6 +10,7 @@ use anyhow::Context;
 use causeway_proto::key::MeshKey;
 use causeway_rpc::wire::v1;
 use causeway_secret_file::atomic_file;
+use causeway_secret_file::input;
 use futures::future::try_join_all;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -72,7 +73,7 @@ pub struct LocalStatus {
 /// # Errors
 /// If the node before cannot be ended, or the release is none.
 pub async fn bear(dir: &NodeDir, rebirth: Option<i64>, release: Option<&Release>) -> anyhow::Result<()> {
-    let before = std::fs::read_to_string(dir.rebirth()).ok().and_then(|text| text.trim().parse().ok());
+    let before = input::read_string(dir.rebirth()).ok().and_then(|text| text.trim().parse().ok());
     if let Some(rebirth) = rebirth.filter(|rebirth| *rebirth != before.unwrap_or(0)) {
         make_private_dir(dir.path())?;
         stop(dir).await?;

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::formation::Asked;
 use crate::connection::{DEFAULT_TIMEOUT, Target, open};
 use crate::failure::Failure;
+use crate::quote;
 use crate::text;
 
 /// Between looks how far a change is.
@@ -22,7 +23,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 pub fn read(file: &Path) -> anyhow::Result<MeshKey> {
     let text = match text::read(file) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            bail!("{}: no such file; create a mesh key with `causeway mesh-key new {0}`", file.display())
+            bail!("{}: no such file; create a mesh key with `causeway mesh-key new {}`", file.display(), quote::path(file))
         }
         read => read.with_context(|| file.display().to_string())?,
     };

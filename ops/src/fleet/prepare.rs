@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::Context;
 use causeway_proto::key::MeshKey;
+use causeway_secret_file::input;
 
 use super::layout::{FileLock, FleetDir, NodeDir, make_private_dir, remove_dir, remove_file, write_atomically};
 use super::ready::NodeReady;
@@ -89,7 +90,7 @@ pub fn describe_region(node: &NodeDir, region: &RegionSpec) -> anyhow::Result<()
     let mut spec = read_spec(node)?;
     (spec.region.name, spec.region.latitude, spec.region.longitude) = (region.name.clone(), region.latitude, region.longitude);
     let path = node.config();
-    let text = std::fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
+    let text = input::read_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
     let mut config: toml::Table = toml::from_str(&text).with_context(|| path.display().to_string())?;
     config.insert("region".to_owned(), toml::Value::try_from(&spec.region)?);
     write_atomically(&path, &toml::to_string(&config)?, 0o600)?;
@@ -102,7 +103,7 @@ pub fn describe_region(node: &NodeDir, region: &RegionSpec) -> anyhow::Result<()
 /// Naming the file.
 pub fn read_spec(node: &NodeDir) -> anyhow::Result<NodeSpec> {
     let path = node.spec();
-    let text = std::fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
+    let text = input::read_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
     NodeSpec::parse_kept(&text).with_context(|| path.display().to_string())
 }
 
@@ -145,7 +146,7 @@ fn publish_seeds(fleet: &FleetDir, _lock: &FileLock) -> anyhow::Result<()> {
         }
     }
     let text = format!("{}\n", serde_json::to_string(&seeds)?);
-    if std::fs::read_to_string(fleet.seeds()).is_ok_and(|present| present == text) {
+    if input::read_string(fleet.seeds()).is_ok_and(|present| present == text) {
         return Ok(());
     }
     write_atomically(&fleet.seeds(), &text, 0o644)
@@ -166,6 +167,8 @@ pub fn remove_fleet(dir: &FleetDir) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;

@@ -3,7 +3,7 @@
 //! Signals and waiting go through a pid descriptor, opened before the identity is checked: what is signalled is what was checked.
 //! Where the kernel offers none, the pid is used right after the check.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::OpenOptionsExt;
@@ -13,6 +13,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
+use causeway_secret_file::input;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 use tokio::io::Interest;
@@ -45,7 +46,7 @@ struct Stat {
 }
 
 fn stat(pid: u32) -> Option<Stat> {
-    let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let text = input::read_string(format!("/proc/{pid}/stat")).ok()?;
     // The command name in parentheses may hold anything, parentheses too: fields are counted after the last one.
     let fields: Vec<&str> = text[text.rfind(')')? + 1..].split_ascii_whitespace().collect();
     // Field 3 of the line is the first here, field 22 the twentieth.
@@ -53,7 +54,7 @@ fn stat(pid: u32) -> Option<Stat> {
 }
 
 fn boot_id() -> io::Result<String> {
-    fs::read_to_string("/proc/sys/kernel/random/boot_id").map(|text| text.trim().to_owned())
+    input::read_string("/proc/sys/kernel/random/boot_id").map(|text| text.trim().to_owned())
 }
 
 impl Identity {
@@ -77,7 +78,7 @@ impl Identity {
     /// Reads an identity file; `None` if there is none, or none that can be understood (a write cut short by a crash).
     #[must_use]
     pub fn read(path: &Path) -> Option<Self> {
-        serde_json::from_str(&fs::read_to_string(path).ok()?).ok()
+        serde_json::from_str(&input::read_string(path).ok()?).ok()
     }
 
     /// Writes an identity file.
@@ -216,6 +217,10 @@ pub fn launch(mut command: Command, record: &Path) -> anyhow::Result<Identity> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
+    use std::fs;
+
     use super::*;
 
     fn sleeper() -> std::process::Child {

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use causeway_rpc::wire::v1;
+use causeway_secret_file::input;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -69,7 +70,7 @@ impl NodeReady {
     /// # Errors
     /// If the file is there and of another format.
     pub fn read(path: &Path) -> anyhow::Result<Option<Self>> {
-        let text = match std::fs::read_to_string(path) {
+        let text = match input::read_string(path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             other => other.map_err(|error| anyhow::anyhow!("{}: {error}", path.display()))?,
         };

@@ -5,9 +5,12 @@ use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context, ensure};
+use causeway_secret_file::input;
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
+
+pub(crate) const LEN_MAX: usize = 2 << 30;
 
 const INSTALL: &str = include_str!("install-release.sh");
 
@@ -29,14 +32,16 @@ impl Release {
     /// # Errors
     /// [`Failure::NotFound`] if its file cannot be read.
     pub fn installation<'a>(&'a self, folder: &'a str) -> Result<(Vec<&'a str>, Option<File>), Failure> {
-        let name = Path::new(&self.source).file_name().and_then(|name| name.to_str()).unwrap_or("release");
+        let is_url = self.source.starts_with("https://");
+        let path = self.source.split(|c| is_url && matches!(c, '?' | '#')).next().unwrap_or_default();
+        let name = Path::new(path).file_name().and_then(|name| name.to_str()).unwrap_or("release");
         let mut command = vec!["sh", "-c", INSTALL, "sh", folder, &self.sha256, name];
-        if self.source.starts_with("https://") {
+        if is_url {
             command.push(&self.source);
             return Ok((command, None));
         }
-        let file =
-            File::open(&self.source).map_err(|error| Failure::NotFound(format!("release.source: {}: {error}", self.source)))?;
+        let file = input::open(&self.source, LEN_MAX)
+            .map_err(|error| Failure::NotFound(format!("release.source: {}: {error}", self.source)))?;
         Ok((command, Some(file)))
     }
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use serde::Deserialize;
 
+use crate::quote;
 use crate::text;
 
 const CONFIG: &str = "/etc/headscale/config.yaml";
@@ -48,7 +49,10 @@ impl Config {
             format!("Headscale is configured to read {}.", file.display())
         } else {
             paths.push(file.to_owned());
-            format!("Next, set this under `derp:` in {CONFIG}, and restart Headscale:\n\n  paths: {}\n", serde_json::json!(paths))
+            format!(
+                "Next, set this under `derp:` in {CONFIG}, and restart Headscale:\n\n  paths: {}\n",
+                quote::yaml(&serde_json::json!(paths))
+            )
         };
         if *auto_update_enabled && !update_frequency.is_empty() {
             return format!(

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
+use causeway_secret_file::input;
 use tokio::time::{Instant, sleep};
 
 pub use super::paths::{CONFIG, DATA, MESH_KEY, NONCE, PROGRAM, SEEDS};
@@ -37,7 +38,7 @@ const ASK_INTERVAL: Duration = Duration::from_millis(50);
 /// Writes a file that belongs to whom its folder belongs: the node may run as a user of its own.
 fn place(path: &str, text: &str) -> anyhow::Result<()> {
     let path = Path::new(path);
-    if std::fs::read_to_string(path).is_ok_and(|present| present == text) {
+    if input::read_string(path).is_ok_and(|present| present == text) {
         return Ok(());
     }
     write_atomically(path, text, 0o600)?;
@@ -55,11 +56,11 @@ fn is_enrolled() -> bool {
 /// While its first boot is not over.
 pub fn vouch(name: &str) -> anyhow::Result<Voucher> {
     ensure!(Path::new(CONFIG).exists(), "the machine has not finished its first boot");
-    let born = std::fs::read_to_string(BIRTH).context(BIRTH)?;
+    let born = input::read_string(BIRTH).context(BIRTH)?;
     ensure!(born.split(' ').next() == Some(name), "this machine is {}", born.trim());
     // A nonce is written as a mesh key is.
     let secret = mesh_key::read(Path::new(if is_enrolled() { ENROLLED_MESH_KEY } else { NONCE }))?;
-    Ok(Voucher::new(secret.expose_bytes(), name, &std::fs::read_to_string(HOST_KEY).context(HOST_KEY)?))
+    Ok(Voucher::new(secret.expose_bytes(), name, &input::read_string(HOST_KEY).context(HOST_KEY)?))
 }
 
 /// Makes this machine what is wanted, and returns when its node serves or waits to be enrolled: whether it has a mesh key that waits to take the place of its present one.
@@ -71,7 +72,7 @@ pub async fn settle(wanted: &Wanted) -> anyhow::Result<bool> {
     let (service, wait) = (Service::here(), Duration::from_millis(wanted.wait_ms));
     let key_file = if is_enrolled() { ENROLLED_MESH_KEY } else { MESH_KEY };
     let next_key_file = &format!("{key_file}.next");
-    let born = std::fs::read_to_string(BIRTH).unwrap_or_default();
+    let born = input::read_string(BIRTH).unwrap_or_default();
     if let Some(birth) = wanted.birth.as_ref().filter(|birth| **birth != born) {
         if born.is_empty() && Path::new(CONFIG).exists() {
             bail!("{CONFIG}: this machine already has a node that `causeway machine` did not install: remove it first");
@@ -90,7 +91,7 @@ pub async fn settle(wanted: &Wanted) -> anyhow::Result<bool> {
         remove_file(Path::new(next_key_file))?;
     }
     if let Some(key) = wanted.next_mesh_key.as_ref().map(|key| format!("{key}\n"))
-        && std::fs::read_to_string(key_file).is_ok_and(|present| present != key)
+        && input::read_string(key_file).is_ok_and(|present| present != key)
     {
         place(next_key_file, &key)?;
     }
@@ -112,7 +113,7 @@ pub async fn settle(wanted: &Wanted) -> anyhow::Result<bool> {
 
 /// Lets the node's own program read a configuration before it takes the place of a good one.
 async fn check(config: &str) -> anyhow::Result<()> {
-    if std::fs::read_to_string(CONFIG).is_ok_and(|present| present == config) {
+    if input::read_string(CONFIG).is_ok_and(|present| present == config) {
         return Ok(());
     }
     let candidate = format!("{CONFIG}.new");

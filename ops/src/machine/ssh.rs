@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use causeway_proto::enrolment::Nonce;
+use causeway_secret_file::input;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
@@ -76,7 +77,7 @@ impl<'a> Ssh<'a> {
             HostKey::Vouched { kept_in, mesh_key_file } => (kept_in, mesh_key_file),
         };
         let (name, host, kept) = (&machine.name, &machine.ssh.host, kept_in.join(format!("{}.pub", machine.name)));
-        if let Ok(key) = std::fs::read_to_string(&kept) {
+        if let Ok(key) = input::read_string(&kept) {
             let known = Self::with_key(machine, Some(&key))?;
             if known.run(&["true"], Input::Nothing).await.is_ok() {
                 return Ok(known);

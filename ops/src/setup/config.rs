@@ -6,6 +6,7 @@ use std::path::Path;
 
 use causeway_proto::derpmap::DERP_PORT_DEFAULT;
 use causeway_rpc::wire::v1::Region;
+use causeway_secret_file::input;
 use toml_edit::{DocumentMut, Item, Table, Value};
 
 use crate::args::{NodeArgs, Proxy};
@@ -51,6 +52,10 @@ impl Config {
         }
         match args.cert_file.as_ref().zip(args.key_file.as_ref()) {
             Some((cert, key)) => {
+                for (flag, file) in [("--cert-file", cert), ("--key-file", key)] {
+                    input::open(file, input::SMALL)
+                        .map_err(|error| Failure::Usage(format!("{flag} {}: {error}", file.display())))?;
+                }
                 config.set_path("tls.cert_file", cert);
                 config.set_path("tls.key_file", key);
             }

@@ -24,6 +24,7 @@ use crate::fleet::node::causewayd;
 use crate::machine::host::{CONFIG, DATA, PROGRAM};
 use crate::machine::service::Service;
 use crate::output::note;
+use crate::quote;
 use crate::text;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -199,7 +200,7 @@ impl Installation {
         let Some((child, ..)) = &mut self.child else { return Ok(()) };
         note("the node runs in the foreground until Ctrl-C; the same command starts it again");
         if self.socket != Path::new(DEFAULT_SOCKET) {
-            note(&format!("other commands reach it with --socket {}", self.socket.display()));
+            note(&format!("other commands reach it with --socket {}", quote::path(&self.socket)));
         }
         match stop.run_until_cancelled(child.wait()).await {
             Some(ended) => Err(anyhow!("the node has exited ({})", ended.context("causewayd")?).into()),
@@ -242,6 +243,6 @@ async fn check(config: &str, has_left: bool) -> anyhow::Result<()> {
     }
     let checked = command.arg("--config").arg(&file).arg("--check").env("CAUSEWAYD_MESH_KEY_FILE", key).output().await?;
     let said = String::from_utf8_lossy(&checked.stderr).replace(&*file.to_string_lossy(), "the configuration");
-    ensure!(checked.status.success(), "{}", said.trim().trim_start_matches("causewayd: "));
+    ensure!(checked.status.success(), "{}", said.trim().replace("causewayd: error: ", ""));
     Ok(())
 }

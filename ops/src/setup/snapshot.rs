@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
+use causeway_secret_file::input;
 
 use super::Installation;
 use crate::failure::Failure;
@@ -31,7 +32,7 @@ impl Snapshot {
     pub(crate) async fn take(installation: &mut Installation) -> anyhow::Result<Self> {
         installation.stop().await?;
         let files = installation.key_files().into_iter().chain([installation.file.clone()]);
-        let files = files.map(|file| (file.clone(), fs::read_to_string(file).ok())).collect();
+        let files = files.map(|file| (file.clone(), input::read_string(file).ok())).collect();
         let this = Self { files, copy: installation.data_dir.join(COPY) };
         if let Err(error) = this.copy_from(&installation.data_dir).await {
             this.discard()?;

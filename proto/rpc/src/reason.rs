@@ -23,6 +23,9 @@ pub enum Reason<'a> {
 }
 
 impl<'a> Reason<'a> {
+    /// The most bytes in the field `why`.
+    pub const LEN_MAX: usize = 256;
+
     /// Reads the field `why` of a drain or lease.
     #[must_use]
     pub fn decode(why: &'a str) -> Self {

@@ -6,7 +6,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
@@ -25,11 +25,12 @@ pub enum Mode {
     Exact(u32),
 }
 
-/// Creates or replaces `path`.
+/// Creates or replaces the regular file at `path`. A symbolic link of this user or of root is followed, and stays.
 ///
 /// # Errors
-/// Any I/O error.
+/// [`io::ErrorKind::InvalidInput`] if anything else is there, or any I/O error.
 pub fn replace(path: &Path, content: &[u8], mode: Mode) -> io::Result<()> {
+    let path = &replaceable(path)?;
     stage(parent(path), content, mode)?.persist(path)?;
     sync_dir(parent(path))
 }
@@ -66,6 +67,23 @@ pub fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
+fn replaceable(path: &Path) -> io::Result<PathBuf> {
+    let mut path = path.to_owned();
+    // The kernel has followed the links, so they do not loop.
+    let is_file = path.metadata().is_ok_and(|target| target.is_file());
+    loop {
+        match path.symlink_metadata() {
+            Ok(link) if link.is_symlink() && is_file && platform::is_trusted(&link) => {
+                path = parent(&path).join(path.read_link()?)
+            }
+            Ok(found) if !found.is_file() => {
+                return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file, so it is not replaced"));
+            }
+            _ => return Ok(path),
+        }
+    }
+}
+
 fn stage(dir: &Path, content: &[u8], mode: Mode) -> io::Result<NamedTempFile> {
     remove_abandoned(dir);
     for _ in 0..ATTEMPTS_MAX {
@@ -92,7 +110,7 @@ fn remove_abandoned(dir: &Path) {
 #[cfg(unix)]
 mod platform {
     use std::fs::{Permissions, TryLockError};
-    use std::os::unix::fs::PermissionsExt;
+    use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
     use rustix::fs::OFlags;
 
@@ -106,6 +124,11 @@ mod platform {
             file.as_file().set_permissions(permissions)?;
         }
         Ok(file)
+    }
+
+    /// With a link, another user could make this process replace any file.
+    pub(super) fn is_trusted(link: &fs::Metadata) -> bool {
+        [0, rustix::process::geteuid().as_raw()].contains(&link.uid())
     }
 
     /// Locks a new file until it is closed. Returns false if another writer has removed it, or is about to.
@@ -138,6 +161,11 @@ mod platform {
         tempfile::Builder::new().prefix(PREFIX).tempfile_in(dir)
     }
 
+    /// Creating a link takes a privilege.
+    pub(super) const fn is_trusted(_: &fs::Metadata) -> bool {
+        true
+    }
+
     /// The open handle is the claim. A lock would be mandatory, and fail the first readers of the renamed file.
     pub(super) const fn claim(_: &NamedTempFile) -> bool {
         true
@@ -152,6 +180,8 @@ mod platform {
 
 #[cfg(all(test, unix))]
 mod tests {
+    #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;

@@ -1,4 +1,4 @@
-//! The permissions that a file with a secret must have, and [atomic writes](atomic_file). Internal to Causeway: this crate
+//! The permissions that a file with a secret must have, [bounded reads](input) and [atomic writes](atomic_file). Internal to Causeway: this crate
 //! has no stable API.
 //!
 //! Only the file's owner and the groups of the process may have access. Group access is allowed because Kubernetes hands
@@ -7,6 +7,7 @@
 //! Windows has no modes: a file inherits the access list of its directory, which is private inside a user's profile.
 
 pub mod atomic_file;
+pub mod input;
 
 use std::fs::Metadata;
 use std::path::Path;

@@ -2,6 +2,11 @@
 //!
 //! The tests below run the same functions over the committed corpora and over random bytes.
 
+mod replay;
+
+#[doc(hidden)]
+pub use replay::{chosen, exercise};
+
 use std::convert::Infallible;
 use std::fmt::Debug;
 use std::sync::{Arc, LazyLock};
@@ -589,6 +594,3 @@ pub fn enrolment(data: &[u8]) {
         assert_eq!(&message.encode()[2..], data);
     }
 }
-
-#[cfg(test)]
-mod tests;

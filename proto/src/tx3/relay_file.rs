@@ -124,7 +124,7 @@ impl<'a> Keys<'a> {
             Some(other) => return Err(wrong(&format!("is {}, expected a list of addresses", other.name()))),
         };
         let (mut bind, mut dialect) = (Vec::new(), Dialect::A);
-        for entry in list {
+        for entry in list.iter() {
             let Yaml::Scalar(_, text) = entry else { return Err(wrong(&format!("contains {}", entry.name()))) };
             let address: Address = text.parse().map_err(|error| wrong(&format!("`{text}`: {error}")))?;
             if address.places().iter().any(|place| place.stack != Stack::Relay) {

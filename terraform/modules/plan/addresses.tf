@@ -26,9 +26,13 @@ locals {
   ]])
 
   # Headscale knows the fields in lower case, and ids as numbers alone, which JSON has not as keys.
-  headscale = templatefile("${path.module}/headscale.yaml.tftpl", { regions = {
+  headscale_unescaped = templatefile("${path.module}/headscale.yaml.tftpl", { regions = {
     for id, region in local.derp_map.Regions : id => {
       for field, value in region : lower(field) => field == "Nodes" ? jsonencode([for node in value : { for field, value in node : lower(field) => value }]) : jsonencode(value)
     }
   } })
+
+  # jsonencode() leaves these characters as they are, and YAML forbids them.
+  yaml_escapes = { for code in concat(range(127, 160), [65534, 65535]) : jsondecode(format("\"\\u%04x\"", code)) => format("\\u%04x", code) }
+  headscale    = join("", [for part in regexall("[ -~\\n]+|.", local.headscale_unescaped) : lookup(local.yaml_escapes, part, part)])
 }

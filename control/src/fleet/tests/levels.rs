@@ -1,5 +1,7 @@
 //! The fleet's feature level: when it rises, and who is kept out then.
 
+#![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
 use super::*;
 use crate::Feature;
 use crate::level::LEVEL_KNOWN;

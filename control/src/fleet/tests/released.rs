@@ -1,5 +1,7 @@
 //! Data directories that the programs of releases wrote (`control/tests/released/make`): opened whole, whatever has changed since.
 
+#![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use serde_json::Value;

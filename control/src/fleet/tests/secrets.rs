@@ -1,5 +1,7 @@
 //! What only the fleet's nodes can read.
 
+#![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
 use futures::future::join_all;
 use zeroize::Zeroizing;
 

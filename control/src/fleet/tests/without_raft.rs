@@ -1,5 +1,7 @@
 //! Nodes that start although their Raft files are damaged or their clock is wrong.
 
+#![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_rpc::wire::v1;
+use causeway_secret_file::input;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
@@ -503,7 +504,7 @@ impl Decode for StoredPayload {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the length of a payload is damaged"));
         }
         let mut bytes = Vec::new();
-        io::Read::read_to_end(&mut io::Read::take(&mut r, length.into()), &mut bytes)?;
+        input::read_part(&mut r, length.into(), &mut bytes)?;
         if bytes.len() != length as usize {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }

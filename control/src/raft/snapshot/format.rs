@@ -15,6 +15,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use causeway_rpc::wire::v1;
+use causeway_secret_file::input;
 use prost::Message;
 
 use super::{SnapshotContent, SnapshotError};
@@ -154,7 +155,7 @@ impl<R: Read> Blocks<R> {
             return Err(invalid("a block is too long"));
         }
         let mut bytes = Vec::new();
-        self.input.by_ref().take(size as u64).read_to_end(&mut bytes)?;
+        input::read_part(&mut self.input, size as u64, &mut bytes)?;
         if bytes.len() != size {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use causeway_proto::quicpipe::registration::{PATH, REQUEST_LEN_MAX, Registered, Registration};
 use causeway_proto::text::{self, printable};
+use causeway_secret_file::input;
 use http::header::{ACCEPT, AUTHORIZATION};
 use http::{Method, Request, StatusCode};
 use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig};
@@ -64,7 +65,7 @@ pub enum RegisterError {
 /// A certificate and its key, of two PEM files.
 pub(super) fn certified(certificate: &Path, key: &Path) -> Result<CertifiedKey, ConfigError> {
     let wrong = |path: &Path, why: String| ConfigError::KeyFile { path: path.to_owned(), why };
-    let read = |path: &Path| std::fs::read(path).map(text::pem).map_err(|error| wrong(path, error.to_string()));
+    let read = |path: &Path| input::read(path, input::SMALL).map(text::pem).map_err(|error| wrong(path, error.to_string()));
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(certificate)?).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty());
     let chain = chain.ok_or_else(|| wrong(certificate, "no PEM certificate found".to_owned()))?;

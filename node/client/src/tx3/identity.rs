@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use causeway_proto::text;
 use causeway_proto::tx3::CertDigest;
+use causeway_secret_file::input;
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
 use rand::RngCore;
 use rcgen::{
@@ -32,7 +33,7 @@ const ISSUER_KEY: &str = "308187020100301306072a8648ce3d020106082a8648ce3d030107
                           bbb4bd9b2d2a854b5e81af940fcaada97db71aa14841aa20bed375b2b230c433";
 
 /// Largest file worth reading.
-const FILE_LEN_MAX: u64 = 64 * 1024;
+const FILE_LEN_MAX: usize = 64 * 1024;
 
 /// A certificate and its private key, which identify a peer. Cloning is cheap.
 #[derive(Clone)]
@@ -125,10 +126,10 @@ impl Identity {
         let metadata = fs::metadata(path).map_err(io)?;
         let wrong = |why: &str| IdentityError::Content { path: path.to_owned(), why: why.to_owned() };
         causeway_secret_file::check(&metadata).map_err(|exposed| wrong(&exposed.to_string()))?;
-        if !metadata.is_file() || metadata.len() > FILE_LEN_MAX {
+        if !metadata.is_file() {
             return Err(wrong("expected a PEM file with a certificate and its private key"));
         }
-        let pem = Zeroizing::new(fs::read(path).map_err(io)?);
+        let pem = Zeroizing::new(input::read(path, FILE_LEN_MAX).map_err(io)?);
         Self::from_pem(&pem).map_err(|error| wrong(&error.to_string()))
     }
 

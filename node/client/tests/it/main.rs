@@ -1,4 +1,5 @@
 //! The client against real servers on loopback: a scripted one built from the protocol's server side, and a stock derper.
+#![allow(clippy::disallowed_methods, reason = "tests read their own files")]
 #![allow(clippy::unwrap_used, clippy::unwrap_in_result, clippy::print_stderr, reason = "tests")]
 
 mod connection;

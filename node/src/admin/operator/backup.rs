@@ -12,6 +12,7 @@ use causeway_rpc::wire::backup::backup_server::{Backup, BackupServer};
 use causeway_rpc::wire::backup::{ExportRequest, Exported, Restoration, RestoreRequest, Restored};
 use causeway_rpc::wire::policy::{Content, Missing};
 use causeway_secret_file::atomic_file::{self, Mode};
+use causeway_secret_file::input;
 use prost::Message;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
@@ -55,7 +56,7 @@ impl KeyFiles {
         let write = |file: &PathBuf, bytes: &[u8]| {
             atomic_file::replace(file, bytes, Mode::Masked(0o600)).map_err(|error| format!("{}: {error}", file.display()))
         };
-        match std::fs::read(file).map(Zeroizing::new) {
+        match input::read(file, input::SMALL).map(Zeroizing::new) {
             Ok(old) if **old == *value => return Ok(false),
             Ok(old) => write(&file.with_added_extension("old"), &old)?,
             Err(_) => {}
@@ -89,7 +90,7 @@ impl Serving {
     fn export_files(&self) -> Exported {
         let mut exported = Exported::default();
         for (kind, file) in self.files.by_kind() {
-            match on_disk(|| std::fs::read(file)).map(Zeroizing::new) {
+            match on_disk(|| input::read(file, input::SMALL)).map(Zeroizing::new) {
                 Ok(value) => exported.items.push(self.parts.admin.seal_item(kind, &value)),
                 Err(error) if error.kind() == io::ErrorKind::NotFound && *file == self.files.relay_key => {}
                 Err(error) => {

@@ -123,8 +123,9 @@ fn check(action: &Action, status: &TunnelStatus) -> Result<(), Status> {
             Err(Status::invalid_argument("field secret_hash: expected 32 bytes"))
         }
         Action::Invite(new) if status.invitations.contains(&new.name) => Err(Status::failed_precondition(format!(
-            "an invitation named {0} exists: choose another name, or run `causeway tunnel revoke {0}` first",
-            new.name
+            "an invitation named {0} exists: choose another name, or run `causeway tunnel revoke {1}{0}` first",
+            new.name,
+            if new.name.starts_with('-') { "-- " } else { "" }
         ))),
         Action::Revoke(name) if !status.invitations.contains(name) => {
             Err(Status::not_found("no invitation has this name: `causeway tunnel status` lists them"))

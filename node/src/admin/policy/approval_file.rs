@@ -8,6 +8,7 @@ use std::time::Duration;
 use causeway_control::Status;
 use causeway_rpc::wire::policy::StoredAnswers;
 use causeway_secret_file::atomic_file::{self, Mode};
+use causeway_secret_file::input;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
@@ -33,7 +34,9 @@ impl ApprovalFile {
     /// Imports the file into `approvals`. Blocks.
     pub(super) fn load(data_dir: &Path, approvals: Arc<Approvals>) -> Self {
         let path = data_dir.join("approvals");
-        match std::fs::read(&path).and_then(|bytes| decode(&bytes).ok_or_else(|| io::Error::other("the file is damaged"))) {
+        match input::read(&path, input::STORED)
+            .and_then(|bytes| decode(&bytes).ok_or_else(|| io::Error::other("the file is damaged")))
+        {
             Ok(stored) => {
                 // A clock that was set back must not make them younger.
                 let age = Duration::from_micros(wall_clock_us().abs_diff(stored.written_at_us));

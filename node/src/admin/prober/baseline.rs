@@ -9,6 +9,7 @@ use causeway_proto::derpmap::Node;
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1::Proof;
 use causeway_secret_file::atomic_file::{self, Mode};
+use causeway_secret_file::input;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -53,12 +54,14 @@ fn addresses(entry: &Node) -> [String; 3] {
 impl Baseline {
     /// Empty if the file is missing or unusable.
     pub(super) fn load(file: &Path) -> Self {
-        std::fs::read(file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error: io::Error| {
-            if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(file = %file.display(), %error, "failed to read earlier probe results; starting without them");
-            }
-            Self::default()
-        })
+        input::read(file, input::SMALL).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(
+            |error: io::Error| {
+                if error.kind() != io::ErrorKind::NotFound {
+                    tracing::warn!(file = %file.display(), %error, "failed to read earlier probe results; starting without them");
+                }
+                Self::default()
+            },
+        )
     }
 
     pub(super) fn of(&self, node: NodeId, entry: &Node) -> BTreeSet<Proof> {
@@ -112,6 +115,8 @@ pub(super) async fn keep_stored(file: PathBuf, mut changes: watch::Receiver<Base
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
     use causeway_rpc::wire::peer::FailedCheck;
 
     use super::*;

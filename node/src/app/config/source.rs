@@ -67,6 +67,8 @@ fn compare(path: Option<&str>, old: Option<&toml::Value>, new: Option<&toml::Val
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
     use super::*;
 
     const PAGE: &str = include_str!("../../../../docs/operations/configuration.md");

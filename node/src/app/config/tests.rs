@@ -1,3 +1,4 @@
+#![allow(clippy::disallowed_methods, reason = "tests read their own files")]
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod mutation;
@@ -118,10 +119,11 @@ fn each_mistake_names_file_field_and_what_would_be_right() {
         (vec![format!("mesh_key_file={}", at("open.key"))], "mesh_key_file", "chmod 600"),
         (vec![format!("mesh_key_file={}", at("short.key"))], "mesh_key_file", "64 hex digits"),
         (vec![format!("mesh_key_file={}", at("zero.key"))], "mesh_key_file", "all zero"),
-        (vec![format!("mesh_key_file={}", at("long.key"))], "mesh_key_file", "longer than"),
+        (vec![format!("mesh_key_file={}", at("long.key"))], "mesh_key_file", "limit is 4 KiB"),
         (vec![format!("mesh_key_next_file={}", at("none.key"))], "mesh_key_next_file", "cannot read"),
         (vec!["region.id=0".into()], "region.id", "from 1"),
         (vec!["region.id=9007199254740992".into()], "region.id", "from 1"),
+        (vec![format!("region.name={}", "a".repeat(301))], "region.name", "limit is 300"),
         (vec!["region.code=H K".into()], "region.code", "letters"),
         (vec!["enrolment.bootstrap_expect=3".into(), "standalone=true".into()], "enrolment.bootstrap_expect", "standalone"),
         (vec!["region.latitude=91".into()], "region.latitude", "degrees"),

@@ -3,6 +3,11 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use causeway_proto::text::abridged;
+
+/// A wrong list has a problem for each entry, and the error must fit in the log and in a reply.
+const PROBLEMS_MAX: usize = 40;
+
 /// One field and what would be right.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
@@ -15,7 +20,7 @@ pub struct Problem {
 impl Problem {
     /// A problem with `field`.
     pub fn new(field: impl Into<String>, message: impl Into<String>) -> Self {
-        Self { field: field.into(), message: message.into() }
+        Self { field: abridged(&field.into()), message: abridged(&message.into()) }
     }
 }
 
@@ -38,7 +43,10 @@ pub struct ConfigError {
 }
 
 impl ConfigError {
-    pub(crate) fn new(file: &Path, problems: Vec<Problem>) -> Self {
+    pub(crate) fn new(file: &Path, mut problems: Vec<Problem>) -> Self {
+        if let more @ 1.. = problems.drain(problems.len().min(PROBLEMS_MAX)..).count() {
+            problems.push(Problem::new("", format!("and {more} more problems")));
+        }
         Self { file: file.to_owned(), problems }
     }
 }

@@ -5,10 +5,11 @@ use std::path::Path;
 
 use causeway_client::Trust;
 use causeway_proto::text::decode;
+use causeway_secret_file::input;
 use zeroize::Zeroizing;
 
 /// Largest key, certificate or seed file worth reading.
-const KEY_FILE_LEN_MAX: u64 = 4096;
+const KEY_FILE_LEN_MAX: usize = 4096;
 
 /// Where the files are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,10 +41,7 @@ impl Files {
         if !credential {
             causeway_secret_file::check(&metadata).map_err(text)?;
         }
-        if metadata.len() > KEY_FILE_LEN_MAX {
-            return Err(format!("is longer than {KEY_FILE_LEN_MAX} bytes: expected a key of 64 hex digits"));
-        }
-        let bytes = Zeroizing::new(std::fs::read(path).map_err(|error| format!("cannot read: {error}"))?);
+        let bytes = Zeroizing::new(input::read(path, KEY_FILE_LEN_MAX).map_err(|error| format!("cannot read: {error}"))?);
         decode(&bytes).map(|text| Zeroizing::new(text.into_owned())).map_err(text)
     }
 

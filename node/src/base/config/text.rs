@@ -5,9 +5,13 @@
 use std::path::Path;
 
 use causeway_proto::text::{decode, lookalike_hint};
+use causeway_secret_file::input;
 use serde::de::DeserializeOwned;
 
 use super::error::{ConfigError, Problem};
+
+/// No section is nested nearly as deeply.
+const KEY_PARTS_MAX: usize = 8;
 
 /// Reads the file and applies the `--set` overrides in order.
 ///
@@ -16,7 +20,7 @@ use super::error::{ConfigError, Problem};
 pub fn load<T: DeserializeOwned>(path: &Path, sets: &[String]) -> Result<T, ConfigError> {
     let refused =
         |why: String| ConfigError::new(path, vec![Problem::new("", format!("cannot read the configuration file: {why}"))]);
-    let bytes = std::fs::read(path).map_err(|error| refused(error.to_string()))?;
+    let bytes = input::read(path, input::SMALL).map_err(|error| refused(error.to_string()))?;
     parse(path, &decode(&bytes).map_err(|error| refused(error.to_string()))?, sets)
 }
 
@@ -60,12 +64,17 @@ fn overridden<T: DeserializeOwned>(table: &toml::Table, set: &str) -> Result<(to
 fn meanings(value: &str) -> Vec<toml::Value> {
     let parsed = toml::from_str::<toml::Table>(&format!("v = {value}")).ok().and_then(|mut parsed| parsed.remove("v"));
     let list = value.split(',').map(str::trim).filter(|item| !item.is_empty()).map(toml::Value::from).collect();
-    parsed.into_iter().chain([toml::Value::String(value.to_owned()), toml::Value::Array(list)]).collect()
+    // What TOML takes for a comment belongs to a string.
+    let whole = parsed.clone().filter(|_| value.parse::<toml::Value>().is_ok());
+    whole.into_iter().chain([toml::Value::String(value.to_owned())]).chain(parsed).chain([toml::Value::Array(list)]).collect()
 }
 
 /// Puts one value into the table.
 fn apply_set(table: &mut toml::Table, key: &str, value: toml::Value) -> Result<(), String> {
     let mut parts: Vec<&str> = key.trim().split('.').collect();
+    if parts.len() > KEY_PARTS_MAX {
+        return Err(format!("the key has more than {KEY_PARTS_MAX} parts"));
+    }
     let last = parts.pop().filter(|last| !last.is_empty()).ok_or("the key is empty")?;
     let mut at = table;
     for part in parts {

@@ -1,9 +1,9 @@
 //! `--leash FILE`: somebody holds an exclusive lock on FILE; when it becomes free, even by `kill -9`, the node ends.
 
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use causeway_secret_file::input;
 use rustix::fs::{FlockOperation, flock};
 use tokio_util::sync::CancellationToken;
 
@@ -23,7 +23,7 @@ pub struct LeashError {
 /// [`LeashError`] if the file cannot be opened.
 pub fn watch(path: &Path) -> Result<CancellationToken, LeashError> {
     let failed = |source| LeashError { path: path.to_owned(), source };
-    let file = File::open(path).map_err(failed)?;
+    let file = input::open(path, input::SMALL).map_err(failed)?;
     let released = CancellationToken::new();
     let token = released.clone();
     let wait = move || {
@@ -37,6 +37,8 @@ pub fn watch(path: &Path) -> Result<CancellationToken, LeashError> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+
     use std::time::Duration;
 
     use super::*;

@@ -50,9 +50,9 @@ impl ReadyFile {
     /// Removes what an earlier process may have left.
     ///
     /// # Errors
-    /// [`ReadyFileError`] if it cannot be removed.
+    /// [`ReadyFileError`] if it cannot be removed, or is not a regular file.
     pub fn clear(path: &Path) -> Result<(), ReadyFileError> {
-        match fs::remove_file(path) {
+        match remove_regular(path) {
             Err(source) if source.kind() != io::ErrorKind::NotFound => Err(ReadyFileError { path: path.to_owned(), source }),
             Ok(()) | Err(_) => Ok(()),
         }
@@ -83,12 +83,21 @@ impl ReadyFile {
 impl Drop for ReadyFile {
     fn drop(&mut self) {
         // The process ends either way; a file left behind is cleared by the next start.
-        drop(fs::remove_file(&self.path));
+        drop(remove_regular(&self.path));
     }
+}
+
+fn remove_regular(path: &Path) -> io::Result<()> {
+    if !path.symlink_metadata()?.is_file() {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file, so it is not replaced"));
+    }
+    fs::remove_file(path)
 }
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
     use super::*;
 
     #[test]

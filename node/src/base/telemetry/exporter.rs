@@ -47,3 +47,24 @@ impl Exporter {
         Ok(text)
     }
 }
+
+/// Converts [`Exporter::text`] to Prometheus's own format, in which the comments of a counter use its full name.
+pub(crate) fn in_prometheus_format(text: &str) -> String {
+    let (mut converted, mut help) = (String::with_capacity(text.len()), "");
+    for line in text.lines() {
+        let comment = |kind| line.strip_prefix(kind).and_then(|rest| rest.split_once(' '));
+        if let Some((_, text)) = comment("# HELP ") {
+            help = text;
+        } else if let Some((name, kind)) = comment("# TYPE ") {
+            let (suffix, kind) = match kind {
+                "counter" => ("_total", kind),
+                "info" => ("_info", "gauge"),
+                _ => ("", kind),
+            };
+            converted += &format!("# HELP {name}{suffix} {help}\n# TYPE {name}{suffix} {kind}\n");
+        } else if comment("# UNIT ").is_none() {
+            converted.extend([line, "\n"]);
+        }
+    }
+    converted
+}

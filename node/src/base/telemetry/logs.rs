@@ -6,7 +6,7 @@ use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
 
 use super::config::LogFormat;
-use super::stderr::StandardError;
+use super::line::Line;
 use super::traces::Traces;
 
 /// The log filter or the process's subscriber cannot be set.
@@ -47,7 +47,7 @@ impl LogFilter {
 /// # Errors
 /// [`LogsError`].
 pub fn init(filter_text: &str, format: LogFormat, traces: Option<&Traces>) -> Result<LogFilter, LogsError> {
-    let lines = tracing_subscriber::fmt::layer().with_writer(|| StandardError);
+    let lines = tracing_subscriber::fmt::layer().with_writer(Line(format, tracing::Level::INFO));
     let lines = match format {
         LogFormat::Text => lines.with_ansi(false).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),

@@ -6,6 +6,7 @@ mod export;
 pub mod exporter;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod grpc;
+pub(crate) mod line;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod logs;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use causeway_secret_file::input;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
@@ -63,7 +64,7 @@ fn virtual_bytes() -> Option<u64> {
 }
 
 fn status_bytes(field: &str) -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let status = input::read_string("/proc/self/status").ok()?;
     let kib = status.lines().find_map(|line| line.strip_prefix(field))?.trim().strip_suffix(" kB")?;
     kib.parse::<u64>().ok().map(|kib| kib * 1024)
 }
@@ -73,7 +74,7 @@ const TICKS_PER_SECOND: u64 = 100;
 
 /// Field of `/proc/self/stat`, counted from 1 as in its manual.
 fn stat_field(number: usize) -> Option<u64> {
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    let stat = input::read_string("/proc/self/stat").ok()?;
     // The second field is a name in parentheses, which may hold spaces.
     stat.rsplit_once(") ")?.1.split(' ').nth(number.checked_sub(3)?)?.parse().ok()
 }
@@ -89,7 +90,7 @@ fn start_time_seconds() -> Option<u64> {
 /// Boot of the machine, in seconds since the Unix epoch.
 #[must_use]
 pub fn boot_time_seconds() -> Option<u64> {
-    std::fs::read_to_string("/proc/stat").ok()?.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()
+    input::read_string("/proc/stat").ok()?.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()
 }
 
 fn max_fds() -> Option<u64> {

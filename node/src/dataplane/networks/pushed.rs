@@ -10,6 +10,7 @@ use bytes::Bytes;
 use causeway_proto::key::NodePublic;
 use causeway_rpc::wire::networks::NameList;
 use causeway_secret_file::atomic_file::{self, Mode};
+use causeway_secret_file::input;
 use parking_lot::Mutex;
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -37,7 +38,7 @@ impl PushedNames {
         digests.clear();
         for network in networks.all() {
             let file = self.file(&network);
-            match std::fs::read(&file).and_then(|bytes| Ok((NameList::decode(&bytes[..])?, digest_of(&bytes)))) {
+            match input::read(&file, input::STORED).and_then(|bytes| Ok((NameList::decode(&bytes[..])?, digest_of(&bytes)))) {
                 Ok((list, digest)) => {
                     network.pushed.replace(roster(&list));
                     digests.insert(network.key.clone(), digest);

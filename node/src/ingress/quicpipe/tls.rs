@@ -1,12 +1,12 @@
 //! TLS of the connections by which peers register: the node's certificate, and who vouches for those that peers show.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use causeway_proto::text;
+use causeway_secret_file::input;
 use quinn::crypto::rustls::QuicServerConfig;
 use quinn::{Endpoint, TransportConfig};
 use rustls::RootCertStore;
@@ -88,7 +88,7 @@ impl Tls {
 /// Takes certificates under the authorities in this file, and whoever shows none.
 pub(super) fn clients(file: &Path) -> anyhow::Result<Arc<dyn ClientCertVerifier>> {
     const WANTED: &str = "expected PEM CA certificates";
-    let pem = fs::read(file).map(text::pem).with_context(|| format!("{}: cannot read", file.display()))?;
+    let pem = input::read(file, input::BUNDLE).map(text::pem).with_context(|| format!("{}: cannot read", file.display()))?;
     let verifier = || {
         let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(&pem) {

@@ -1,7 +1,6 @@
 //! The kernel's part in passing on (`quicpipe.md` section 7): the program `xdp/forward.c`, at the network interfaces that the configuration
 //! names. Which ways it knows is up to the table of peers.
 
-use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
@@ -10,6 +9,7 @@ use aya::programs::links::FdLink;
 use aya::programs::{self, XdpMode};
 use aya::util::KernelVersion;
 use aya::{Ebpf, EbpfLoader};
+use causeway_secret_file::input;
 use nix::net::if_::if_nametoindex;
 use parking_lot::Mutex;
 
@@ -140,7 +140,7 @@ impl Attached {
 
 /// Whether the kernel looks for the ways out of what comes in at an interface.
 fn may_forward(family: &str, interface: &str) -> bool {
-    let option = fs::read_to_string(format!("/proc/sys/net/{family}/conf/{interface}/forwarding"));
+    let option = input::read_string(format!("/proc/sys/net/{family}/conf/{interface}/forwarding"));
     option.is_ok_and(|option| option.trim() != "0")
 }
 
@@ -168,7 +168,7 @@ fn attach(settings: &XdpSettings, port: u16, ways_max: usize) -> anyhow::Result<
     let counts = map("counts")?.try_into()?;
     let mut exits: KernelMap<_, u32, [u32; 2]> = map("exits")?.try_into()?;
     let (links, is_native) = attach_at(program(&mut ebpf)?, names, settings.mode)?;
-    let vlans = fs::read_to_string("/proc/net/vlan/config").unwrap_or_default();
+    let vlans = input::read_string("/proc/net/vlan/config").unwrap_or_default();
     let vlans: Vec<_> = vlans_of(&vlans)
         .filter_map(|(name, vlan, below)| Some((if_nametoindex(name).ok()?, vlan, if_nametoindex(below).ok()?)))
         .collect();

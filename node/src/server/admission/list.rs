@@ -16,6 +16,7 @@ use causeway_proto::derp::info::is_app_name;
 use causeway_proto::key::{NodePublic, TypedKeyError};
 use causeway_proto::key_list::{self, Row};
 use causeway_proto::text::NotText;
+use causeway_secret_file::input;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -27,7 +28,7 @@ use bad_lines::BadLines;
 pub const LIST_KEYS_MAX: usize = 1 << 20;
 
 /// Largest list that is read: so many keys, and as much again in comments.
-const FILE_LEN_MAX: u64 = 160 << 20;
+pub(super) const FILE_LEN_MAX: usize = 160 << 20;
 
 /// An unreadable file is tried again after this long, because a fix such as `chmod` does not show as a change.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -291,10 +292,7 @@ struct Content {
 
 fn read(path: &Path, kind: ListKind) -> Result<Content, ListError> {
     let failed = |source| ListError::Read { path: path.to_owned(), source };
-    if std::fs::metadata(path).map_err(failed)?.len() > FILE_LEN_MAX {
-        return Err(ListError::TooLong { path: path.to_owned() });
-    }
-    decode(path, &std::fs::read(path).map_err(failed)?, kind)
+    decode(path, &input::read(path, FILE_LEN_MAX).map_err(failed)?, kind)
 }
 
 fn decode(path: &Path, bytes: &[u8], kind: ListKind) -> Result<Content, ListError> {
@@ -322,6 +320,15 @@ fn parse(path: &Path, text: &str, kind: ListKind) -> Result<Content, ListError> 
         }
     }
     Ok(content)
+}
+
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) fn fuzz(data: &[u8]) {
+    for kind in [ListKind::Allow, ListKind::Deny] {
+        drop(
+            decode(Path::new("list"), data, kind).map(|content| content.bad.map(|bad| bad.error(Path::new("list")).to_string())),
+        );
+    }
 }
 
 #[cfg(test)]

@@ -12,13 +12,13 @@ mod nonce;
 mod polling;
 pub(super) mod records;
 
-use std::fs;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use causeway_client::Trust;
+use causeway_secret_file::input;
 use instant_acme::{
     Account, AccountBuilder, AuthorizationHandle, AuthorizationStatus, ChallengeType, ExternalAccountKey, Identifier, NewAccount,
     NewOrder, Order, OrderStatus,
@@ -205,7 +205,7 @@ impl AcmeClient {
     }
 
     fn kept_account(&self) -> Option<KeptAccount> {
-        let text = match fs::read(&self.account_file) {
+        let text = match input::read(&self.account_file, input::SMALL) {
             Ok(text) => text,
             Err(error) => {
                 if error.kind() != io::ErrorKind::NotFound {

@@ -1,11 +1,12 @@
 //! A certificate and its key in PEM files: two of the operator's, or one of our own that is replaced as a whole.
 
-use std::fs::{self, DirBuilder};
+use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use causeway_proto::text;
 use causeway_secret_file::atomic_file::{self, Mode};
+use causeway_secret_file::input;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{X509Certificate, X509Version};
@@ -15,7 +16,6 @@ use crate::base::lifecycle::file_stamp::FileStamp;
 
 /// Most certificates in a chain, and largest file worth reading.
 const CHAIN_LEN_MAX: usize = 16;
-const FILE_LEN_MAX: u64 = 1024 * 1024;
 
 /// Where a pair stands. The fields are named in errors.
 #[derive(Debug, Clone)]
@@ -109,10 +109,7 @@ pub(super) fn parse_chain(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, &'
 
 fn read(field: &'static str, path: &Path) -> Result<Vec<u8>, CertificateError> {
     let failed = |source| CertificateError::Read { field, path: path.to_owned(), source };
-    if fs::metadata(path).map_err(failed)?.len() > FILE_LEN_MAX {
-        return Err(CertificateError::Content { field, path: path.to_owned(), wanted: "at most 1 MiB of PEM" });
-    }
-    fs::read(path).map(text::pem).map_err(failed)
+    input::read(path, input::SMALL).map(text::pem).map_err(failed)
 }
 
 /// Replaces a file that only its owner may read, and makes its directory; a reader sees the old content or the new.

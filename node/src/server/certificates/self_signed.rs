@@ -1,11 +1,11 @@
 //! The self-signed certificate: made once, kept in a file, and changed as seldom as can be, because clients know it by its pin.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use causeway_secret_file::input;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
@@ -36,7 +36,7 @@ pub(super) fn kept(file: &Path, names: &[String], now: SystemTime) -> Result<Pai
             file = %file.display(), old = %aside.display(),
             "replacing the self-signed certificate because it lacks the host name or its validity is too short; its pin changes"
         );
-        let old = fs::read_to_string(file);
+        let old = input::read_string(file);
         let old = old.map_err(|source| CertificateError::Read { field: FIELD, path: file.to_owned(), source })?;
         files::write_private(FIELD, &aside, &old)?;
     }

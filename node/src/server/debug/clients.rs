@@ -17,7 +17,7 @@ const LIMIT_MAX: usize = 1_000;
 
 /// A parsed request.
 #[derive(Debug)]
-pub(super) struct Query {
+pub(in crate::server) struct Query {
     /// All but the cursor, for the link to the next page.
     parameters: Vec<(String, String)>,
     network: Option<Cidr>,
@@ -93,7 +93,7 @@ pub(crate) struct Client {
 }
 
 impl Query {
-    pub(super) fn parse(query: &str, now: SystemTime) -> Result<Self, String> {
+    pub(in crate::server) fn parse(query: &str, now: SystemTime) -> Result<Self, String> {
         let mut parameters: Vec<(String, String)> = form_urlencoded::parse(query.as_bytes()).into_owned().collect();
         let text =
             |name: &str| parameters.iter().find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| &**value);

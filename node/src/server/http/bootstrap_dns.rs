@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use causeway_secret_file::input;
 use futures::future::BoxFuture;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{ConnectionConfig, LookupIpStrategy, NameServerConfig, ResolverConfig, ResolverOpts};
@@ -77,7 +78,7 @@ impl SystemResolver {
     fn resolver(&self) -> Result<TokioResolver, String> {
         let (config, mut options) = if self.servers.is_empty() {
             let unreadable = |error: &dyn Display| format!("{}: {error}", self.system.display());
-            let text = std::fs::read(&self.system).map_err(|error| unreadable(&error))?;
+            let text = input::read(&self.system, input::SMALL).map_err(|error| unreadable(&error))?;
             parse_resolv_conf(text).map_err(|error| unreadable(&error))?
         } else {
             let server = |address: &SocketAddr| {

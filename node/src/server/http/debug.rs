@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use causeway_proto::derp::upgrade::RequestHead;
+use causeway_secret_file::input;
 use tokio::time::Instant;
 
 use super::config::DebugKey;
@@ -80,7 +81,7 @@ impl DebugEndpoint {
 
     fn index(&self, host_name: &str) -> String {
         let uptime = Duration::from_secs(self.started.elapsed().as_secs());
-        let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        let machine = input::read_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let facts: String = [
             ("Uptime", format!("{uptime:?}")),
             ("Version", crate::VERSION.to_owned()),

@@ -11,7 +11,7 @@ pub mod derp_map;
 pub mod http2;
 pub(crate) mod metrics_port;
 pub mod reply;
-mod request;
+pub(crate) mod request;
 pub mod response;
 pub mod routes;
 #[cfg(test)]

@@ -85,6 +85,14 @@ fn decoded(path: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&decoded).into_owned())
 }
 
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) fn fuzz(data: &[u8]) {
+    if let Ok(Some(head)) = RequestHead::take(&mut data.into()) {
+        assert!(!path_of(&head).is_ok_and(|path| head.method != "CONNECT" && path.contains("//")));
+        drop(crate::server::debug::clients::Query::parse(&head.query, std::time::UNIX_EPOCH));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;

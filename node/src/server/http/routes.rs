@@ -14,6 +14,7 @@ use super::response::{HTML, Response, TEXT};
 use super::{Port, Site, Visitor};
 use crate::base::telemetry::exporter;
 use crate::server::certificates::challenges::CHALLENGE_PATH;
+use crate::server::debug::VARZ_CONTENT_TYPE;
 
 /// Longest captive-portal challenge that is echoed.
 const CHALLENGE_LEN_MAX: usize = 64;
@@ -32,7 +33,7 @@ pub fn route(port: Port, site: &Site, head: &RequestHead, visitor: &Visitor) -> 
         return site.debug.page(port, head, &path, visitor, &site.host_name);
     }
     let (name, response) = match port {
-        Port::Metrics => metrics_port(site, &path),
+        Port::Metrics => metrics_port(site, head, &path),
         Port::Plain if path.starts_with(CHALLENGE_PATH) => ("acme_challenge", acme_challenge(site, &path)),
         Port::Plain if !serves_all(site, visitor) => plain_port(site, head, &path, visitor),
         Port::Plain | Port::Derp if path == DERP_PATH => match derp_upgrade(head) {
@@ -108,9 +109,14 @@ fn plain_port(site: &Site, head: &RequestHead, path: &str, visitor: &Visitor) ->
     }
 }
 
-fn metrics_port(site: &Site, path: &str) -> (&'static str, Response) {
+fn metrics_port(site: &Site, head: &RequestHead, path: &str) -> (&'static str, Response) {
     match path {
-        "/metrics" => ("metrics", page(site.exporter.text(), exporter::CONTENT_TYPE)),
+        "/metrics" if head.header_values("Accept").any(|types| types.contains("application/openmetrics-text")) => {
+            ("metrics", page(site.exporter.text(), exporter::CONTENT_TYPE))
+        }
+        "/metrics" => {
+            ("metrics", page(site.exporter.text().map(|text| exporter::in_prometheus_format(&text)), VARZ_CONTENT_TYPE))
+        }
         "/healthz" => ("healthz", Response::new(200, TEXT, "ok\n")),
         "/readyz" => ("readyz", ready(site, true)),
         "/servingz" => ("servingz", serving(site, true)),

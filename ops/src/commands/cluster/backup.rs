@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::Context as _;
 use causeway_proto::time::whole_us;
 use causeway_rpc::wire::v1;
+use causeway_secret_file::input;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,7 @@ use crate::failure::Failure;
 use crate::fleet::layout::write_atomically;
 use crate::fleet::members::is_closed;
 use crate::output::{Output, note, timestamp};
+use crate::quote;
 use crate::text;
 pub(super) use sealed::Selection;
 use sealed::{Outcome, Restorer, Sealed};
@@ -127,6 +129,7 @@ fn earlier_items(file: &Path, fleet_id: &str) -> anyhow::Result<Vec<Sealed>> {
         .map(|number| file.with_added_extension(format!("old{number}")))
         .find(|aside| !aside.exists())
         .unwrap_or_default();
+    input::open(file, text::WITH_POLICY_LEN_MAX).with_context(|| format!("{} is not a backup", file.display()))?;
     std::fs::copy(file, &aside).with_context(|| format!("failed to copy {} to {}", file.display(), aside.display()))?;
     note(&format!("warning: {} was not a backup of this fleet, and is kept as {}", file.display(), aside.display()));
     Ok(Vec::new())
@@ -153,7 +156,8 @@ async fn catch_up(operator: &mut Operator) -> bool {
 
 fn read(file: &Path) -> Result<Backup, Failure> {
     let wrong = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
-    let text = text::read(file).map_err(|error| Failure::NotFound(format!("{}: {error}", file.display())))?;
+    let text = text::read_at_most(file, text::WITH_POLICY_LEN_MAX)
+        .map_err(|error| Failure::NotFound(format!("{}: {error}", file.display())))?;
     let backup: Backup = text::parse_toml(&text).map_err(wrong)?;
     if !(1..=VERSION).contains(&backup.version) {
         return Err(wrong(format!("unsupported backup version {}: this release reads versions 1 to {VERSION}", backup.version)));
@@ -192,7 +196,7 @@ pub(super) async fn restore(
         note(&format!(
             "the fleet keeps its current operator CA, which differs from the backup's; to trust the backup's CA instead, run \
              `causeway cluster access --operator-ca {}`",
-            file.display()
+            quote::path(file)
         ));
     }
     if backup.sealed.is_empty() {

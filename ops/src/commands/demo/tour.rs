@@ -19,6 +19,7 @@ use crate::fleet::formation::{Asked, wait_healthy};
 use crate::fleet::ready::{FleetNode, FleetReady};
 use crate::monitor::FleetClient;
 use crate::output::{Output, Table, microseconds};
+use crate::quote;
 use crate::ui::Console;
 
 /// Packets per ordered pair of regions.
@@ -136,7 +137,7 @@ impl Tour<'_, '_> {
             last.region,
             node.name,
             node.region,
-            node.listeners.operator_socket,
+            quote::shell(&node.listeners.operator_socket),
             last.key.to_text()
         ))?;
         let entry = Entry::fetch(&mut operator, KeyArg(last.key), Space::Derp, false).await?;
@@ -226,7 +227,7 @@ impl Tour<'_, '_> {
             }
             tokio::time::sleep(LOOK_INTERVAL).await;
         };
-        self.say(&format!("   $ causeway --socket {} cluster status", alive.listeners.operator_socket))?;
+        self.say(&format!("   $ causeway --socket {} cluster status", quote::shell(&alive.listeners.operator_socket)))?;
         for problem in &status.problems {
             self.say(&format!("   problem: {problem}"))?;
         }
@@ -267,9 +268,9 @@ impl Tour<'_, '_> {
              \x20         causeway tunnel invite me | causeway login && causeway expose 22\n\
              \x20         curl --cacert {} {}",
             self.ready.derpmap_url,
-            self.ready.ca_file.display(),
+            quote::path(&self.ready.ca_file),
             node.listeners.operator_socket,
-            self.ready.ca_file.display(),
+            quote::path(&self.ready.ca_file),
             self.ready.derpmap_url,
         );
         self.say(&text)

@@ -148,7 +148,7 @@ impl Destination<'_> {
     async fn published(&self, args: &SyncArgs) -> Result<DerpMap, Failure> {
         let map = match self {
             Self::Headscale(file) => {
-                let text = text::read(file).ok().filter(|text| text.starts_with(HEADER));
+                let text = read_map(file).ok().filter(|text| text.starts_with(HEADER));
                 text.and_then(|text| MapFile { source: &file.to_string_lossy(), bytes: text.as_bytes() }.map().ok())
             }
             Self::Tailscale(api) => regions_of(&api.log_in().await?.policy().await?.text, &args.fleet),
@@ -167,10 +167,14 @@ impl Destination<'_> {
     }
 }
 
+fn read_map(file: &Path) -> std::io::Result<String> {
+    text::read_at_most(file, causeway_proto::limits::DERP_MAP_LEN_MAX)
+}
+
 /// Returns the old and the new content.
 fn write_file(file: &Path, map: &DerpMap, dry_run: bool) -> Result<(String, String), Failure> {
     let unusable = |why: &dyn std::fmt::Display| Failure::Usage(format!("--headscale {}: {why}", file.display()));
-    let old = match text::read(file) {
+    let old = match read_map(file) {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
         read => read.map_err(|error| unusable(&error))?,
     };

@@ -1,6 +1,5 @@
 //! `causeway send`.
 
-use std::borrow::Cow;
 use std::future::pending;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,6 +25,7 @@ use crate::commands::stdio::complete_input;
 use crate::connection::Settings;
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::quote;
 
 /// What a receiver sent before it reconnected has arrived after this time.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
@@ -61,7 +61,7 @@ pub(crate) async fn send(args: SendArgs, settings: &Settings, output: &mut Outpu
     let trust = args.end.tls_ca.as_ref().or(settings.tls_ca.as_ref()).filter(|_| listener.tcp.is_none());
     let trust = trust.into_iter().flat_map(|file| ["--tls-ca".to_owned(), file.display().to_string()]);
     let words = ["causeway", "receive", &text].map(str::to_owned).into_iter().chain(trust);
-    let quoted = words.map(|word| shlex::try_quote(&word).map_or_else(|_| word.clone(), Cow::into_owned));
+    let quoted = words.map(|word| quote::shell(&word));
     let printed = meter.ready(&text, &source.offer(), &quoted.collect::<Vec<_>>().join(" "));
 
     let (source, progress) = (Arc::new(Mutex::new(source)), meter.progress.clone());

@@ -9,6 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use causeway_proto::transfer::Offer;
 use causeway_proto::transfer::manifest::{Content, Entry, Manifest, ManifestError};
+use causeway_secret_file::input;
 use walkdir::WalkDir;
 
 use super::exclude::Excludes;
@@ -16,6 +17,7 @@ use super::file_failure;
 use super::notice::{Notice, Notices};
 use crate::failure::Failure;
 use crate::platform;
+use crate::quote;
 
 const USE_ARCHIVE: &str = "send an archive instead, as in `tar c DIRECTORY | causeway send -`";
 const CHANGED: &str = "the file has changed since the transfer began";
@@ -225,7 +227,7 @@ impl Tree {
             _ if !listed.is_unchanged() => return Err(io::Error::other(CHANGED)),
             _ => open_at(&listed.path, listed.stamp.0 - (listed.end - offset))?,
         };
-        if (&mut file).take(len).read_to_end(chunk)? as u64 != len || Stamp::of(&file.metadata()?) != listed.stamp {
+        if input::read_part(&mut file, len, chunk)? as u64 != len || Stamp::of(&file.metadata()?) != listed.stamp {
             return Err(io::Error::other(CHANGED));
         }
         self.open = Some((index, file, offset + len));
@@ -286,9 +288,11 @@ fn modified_ns(metadata: &Metadata) -> Option<i64> {
 fn unreadable(path: &Path, error: &io::Error) -> Failure {
     match error.kind() {
         io::ErrorKind::NotFound => Failure::NotFound(format!("{}: {error}", path.display())),
-        io::ErrorKind::Unsupported => {
-            Failure::Usage(format!("{}: {error}: send its content with `causeway send - < FILE`", path.display()))
-        }
+        io::ErrorKind::Unsupported => Failure::Usage(format!(
+            "{}: {error}: send its content with `causeway send - < {}`",
+            path.display(),
+            quote::path(path)
+        )),
         _ => file_failure(path, error),
     }
 }

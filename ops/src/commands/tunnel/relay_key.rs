@@ -32,7 +32,7 @@ pub(super) async fn rotate(operator: &mut Operator, is_confirmed: bool) -> Resul
         return Err(Failure::NotFound(why.to_owned()));
     }
     announce(&ended);
-    if !is_confirmed && !(is_interactive() && confirm("Replace the relay key?").await?) {
+    if !(is_confirmed || is_interactive() && confirm("Replace the relay key?").await?) {
         return Err(Failure::Usage("nothing was changed: pass --yes to replace the relay key".to_owned()));
     }
     list(operator, true).await?;

@@ -6,11 +6,13 @@ use std::path::Path;
 use anyhow::Context;
 use causeway_client::tx3::{Dialect, Identity};
 use causeway_proto::tx3::relay_file::RelayFile;
+use causeway_secret_file::input;
 use serde::Serialize;
 use toml::{Table, Value};
 
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::quote;
 
 /// The relay's certificate and key inside `--out`.
 const IDENTITY: &str = "tx3.pem";
@@ -33,15 +35,21 @@ pub(super) fn run(file: &Path, out: &Path, output: &mut Output<'_>) -> Result<()
         let why = format!("{name}: contains a private key but has mode {mode:03o}: expected 400 or 600");
         return Err(Failure::Failed(anyhow::anyhow!(why)));
     }
-    let bytes = std::fs::read(file).with_context(|| name.to_string())?;
+    let bytes = input::read(file, input::SMALL).with_context(|| name.to_string())?;
     let relay = RelayFile::parse(&bytes).with_context(|| name.to_string())?;
     let identity_file = out.join(IDENTITY);
     let section = section(&relay, &identity_file).map_err(|why| Failure::Usage(format!("{name}: bind: {why}")))?;
     let identity = Identity::from_der(relay.certificate.clone(), relay.key.to_vec()).with_context(|| name.to_string())?;
     identity.save_new(&identity_file).context("--out")?;
-    let config = toml::to_string(&section).context("failed to encode the section as TOML")?;
+    let config = toml::to_string(&section).map(|text| quote::toml(&text)).context("failed to encode the section as TOML")?;
     let report = Report { config, identity_file: identity_file.display().to_string() };
-    Ok(output.one(&report, || format!("# Add this to the node's configuration. Imported from {name}.\n{}", report.config))?)
+    Ok(output.one(&report, || {
+        format!(
+            "# Add this to the node's configuration. Imported from {}.\n{}",
+            crate::output::one_line(&name.to_string()),
+            report.config
+        )
+    })?)
 }
 
 /// `[tx3]` of a node that stands where the relay was.

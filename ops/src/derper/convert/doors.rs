@@ -1,10 +1,10 @@
 //! Where clients come in: listeners, plain HTTP, the certificate.
 
-use std::fs::File;
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use causeway_secret_file::input;
 use rustls::client::verify_server_name;
 use rustls::server::ParsedCertificate;
 use rustls_pki_types::{CertificateDer, ServerName};
@@ -102,7 +102,7 @@ impl Work<'_> {
         let (cert, key) = (dir.join(format!("{base}.crt")), dir.join(format!("{base}.key")));
         // The images that take DERP_HOST generate a certificate if there is none, and do not check its name.
         let is_lenient = self.flags.is_from_image && self.flags.variable("DERP_HOST").is_some();
-        let unreadable = [&cert, &key].into_iter().find_map(|file| Some((file, File::open(file).err()?)));
+        let unreadable = [&cert, &key].into_iter().find_map(|file| Some((file, input::open(file, input::SMALL).err()?)));
         match unreadable {
             None => {
                 if !is_lenient {

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use causeway_proto::key::{MeshKey, NodePrivate};
+use causeway_secret_file::input;
 use serde::Deserialize;
 
 use super::{Work, absolute, read, text_of};
@@ -19,7 +20,7 @@ impl Work<'_> {
         }
         let path = self.host_path(self.flags.given("c").filter(|path| !path.is_empty()).unwrap_or("/var/lib/derper/derper.key"));
         // Clients do not pin the server key, so a container that cannot read root's file starts with a new one.
-        if !path.exists() || self.flags.is_in_container && std::fs::File::open(&path).is_err() {
+        if !path.exists() || self.flags.is_in_container && input::open(&path, input::SMALL).is_err() {
             // The node writes it, which a service may do in its data directory alone.
             let kept = text_of(&absolute(&self.options.data_dir.join(SERVER_KEY)));
             self.set("derp.server_key_file", kept);

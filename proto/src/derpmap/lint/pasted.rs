@@ -162,12 +162,12 @@ fn outside_strings(json: &str) -> impl Iterator<Item = (usize, u8)> {
 fn without_comments(text: &str) -> String {
     let mut plain = text.as_bytes().to_vec();
     let blank = |plain: &mut [u8]| plain.iter_mut().filter(|byte| **byte != b'\n').for_each(|byte| *byte = b' ');
-    let (mut at, mut comma) = (0, None);
+    let (mut at, mut comma, last_close) = (0, None, text.rfind("*/"));
     while at < plain.len() {
         let rest = &plain[at..];
         let comment = match rest {
             [b'/', b'/', ..] => Some(rest.iter().position(|byte| *byte == b'\n').unwrap_or(rest.len())),
-            [b'/', b'*', inner @ ..] => inner.windows(2).position(|end| end == b"*/").map(|end| end + 4),
+            [b'/', b'*', inner @ ..] if Some(at) < last_close => inner.windows(2).position(|end| end == b"*/").map(|end| end + 4),
             _ => None,
         };
         if let Some(length) = comment {

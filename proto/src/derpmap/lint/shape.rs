@@ -1,6 +1,7 @@
 //! Is it JSON, are the fields known, are their values of the right type? Judged on the text's own tree, because reading a map forgets what it
 //! does not know and which of two equal names came first.
 
+use std::collections::HashSet;
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
@@ -193,7 +194,7 @@ fn join(path: &str, field: &str) -> String {
 }
 
 fn check_object(entries: &[(String, Json)], fields: Fields, path: &str, findings: &mut Findings) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for (name, value) in entries {
         let Some((field, kind)) = fields.iter().find(|(field, _)| same_field(name, field)) else {
             let names: Vec<&str> = fields.iter().map(|(field, _)| *field).collect();
@@ -204,13 +205,12 @@ fn check_object(entries: &[(String, Json)], fields: Fields, path: &str, findings
             );
             continue;
         };
-        if seen.contains(field) {
+        if !seen.insert(field) {
             findings.warning(join(path, name), "appears twice: the last one is used", "remove one");
         } else if name != field {
             let problem = format!("differs in case from `{field}`: Go accepts it, but other parsers do not");
             findings.note(join(path, name), problem, format!("`{field}`"));
         }
-        seen.push(field);
         check_value(value, *kind, &join(path, field), findings);
     }
 }
@@ -262,7 +262,7 @@ pub(super) fn is_in_range(number: i128, path: &str, findings: &mut Findings) -> 
 }
 
 fn check_by_region(entries: &[(String, Json)], kind: Kind, path: &str, findings: &mut Findings) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for (key, value) in entries {
         let path = format!("{path}[{key}]");
         if !key.parse::<i64>().is_ok_and(|id| id > 0 && id.to_string() == *key) {
@@ -273,10 +273,9 @@ fn check_by_region(entries: &[(String, Json)], kind: Kind, path: &str, findings:
             );
             continue;
         }
-        if seen.contains(&key.as_str()) {
+        if !seen.insert(key) {
             findings.warning(path.clone(), "appears twice: the last one is used", "remove one");
         }
-        seen.push(key);
         if matches!(value, Json::Null) {
             findings.error(path, "is null", "replace it with a region, or remove it");
             continue;

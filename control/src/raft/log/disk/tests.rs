@@ -1,3 +1,4 @@
+#![allow(clippy::disallowed_methods, reason = "tests read their own files")]
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::fs;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use causeway_rpc::wire::monitor::{Event, StoredEvents};
 use causeway_secret_file::atomic_file::{self, Mode};
+use causeway_secret_file::input;
 use prost::Message;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -19,7 +20,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) fn load(file: &Path) -> Vec<Event> {
-    let stored = std::fs::read(file).and_then(|bytes| match StoredEvents::decode(&bytes[..])? {
+    let stored = input::read(file, input::STORED).and_then(|bytes| match StoredEvents::decode(&bytes[..])? {
         StoredEvents { format: FORMAT, events } => Ok(events),
         StoredEvents { format, .. } => Err(io::Error::other(format!("unknown format {format}"))),
     });

@@ -1,5 +1,6 @@
 //! Changed copies of the documented example and of the fuzzer's seeds: whatever an operator's editor leaves behind is read or refused, never a panic.
 
+#![allow(clippy::disallowed_methods, reason = "tests read their own files")]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
 use std::fs;

@@ -1,3 +1,6 @@
+#![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
+use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::process::Command;
 

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use causeway_proto::key_list;
 use causeway_rpc::wire::policy::{Content, File};
+use causeway_secret_file::input;
 
 use super::{Admission, AdmissionSection, AdmissionSource, NetworkSection, SourceName};
 use crate::base::config::Check;
@@ -92,7 +93,11 @@ impl AdmissionSection {
             self.networks.iter().flat_map(|network| [&network.verify_url_ca_file, &network.tailscale_client_secret_file]);
         let own = [&self.deny_file, &self.verify_url_ca_file, &self.tailscale_client_secret_file];
         let read = |name: &String| {
-            let text = || anyhow::Ok(key_list::decode(&std::fs::read(Path::new(name))?)?.into_owned());
+            let text = || {
+                anyhow::Ok(
+                    key_list::decode(&input::read(Path::new(name), crate::server::admission::list::FILE_LEN_MAX)?)?.into_owned(),
+                )
+            };
             let data = text().map_err(|error| anyhow::anyhow!("{name}: {error}"))?.into();
             anyhow::Ok(File { name: name.clone(), data, ..File::default() })
         };

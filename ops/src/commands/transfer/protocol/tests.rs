@@ -1,5 +1,7 @@
 //! Both ends of the protocol on real files, joined by a connection that is cut after a given number of bytes.
 
+#![allow(clippy::disallowed_methods, reason = "tests read their own files")]
+
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};

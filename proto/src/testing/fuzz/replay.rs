@@ -1,22 +1,23 @@
 //! Runs the bodies of the fuzz targets over their committed corpora, over changed copies of them, and over random bytes: what a fuzzer
 //! does, in the time of an ordinary test.
 
+#![expect(clippy::disallowed_methods, reason = "tests read their own files")]
+
 use std::fs;
 use std::path::Path;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::{TARGETS, Target};
+use super::Target;
 
 /// Changed copies of each corpus file, and random inputs, per target.
 const CHANGED_COPIES: usize = 40;
 const RANDOM_INPUTS: usize = 300;
 const RANDOM_LEN_MAX: usize = 512;
 
-fn corpus(target: &str) -> Vec<Vec<u8>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target);
-    let mut files: Vec<_> = fs::read_dir(&folder)
+fn corpus(folder: &Path) -> Vec<Vec<u8>> {
+    let mut files: Vec<_> = fs::read_dir(folder)
         .unwrap_or_else(|e| panic!("{} cannot be read: {e}", folder.display()))
         .map(|entry| entry.expect("an entry of the folder").path())
         .collect();
@@ -48,37 +49,22 @@ fn change(bytes: &mut Vec<u8>, rng: &mut StdRng) {
     }
 }
 
-#[test]
-fn every_target_takes_its_corpus_and_every_corpus_has_a_target() {
-    for (name, target) in TARGETS {
-        let corpus = corpus(name);
-        assert!(!corpus.is_empty(), "{name} has no corpus");
-        for input in corpus {
-            run(name, target, &input);
-        }
-    }
-    let folders = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus")).expect("the corpora");
-    for folder in folders {
-        let name = folder.expect("a folder").file_name();
-        assert!(TARGETS.iter().any(|(target, _)| *target == name), "{} has no target", name.display());
-    }
+/// The target that `FUZZ_TARGET` names.
+#[must_use]
+pub fn chosen(targets: &[(&str, Target)]) -> Target {
+    let wanted = std::env::var("FUZZ_TARGET").unwrap_or_default();
+    targets.iter().find(|(name, _)| *name == wanted).expect("FUZZ_TARGET names a target").1
 }
 
-#[test]
-fn every_target_has_a_fuzzer_that_runs_it() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/src/bin");
-    for (name, _) in TARGETS {
-        let fuzzer = fs::read_to_string(folder.join(format!("{name}.rs"))).expect("a fuzzer");
-        assert!(fuzzer.contains(&format!("fuzz::{name}(data)")), "{name}");
-    }
-}
-
-#[test]
-fn no_target_fails_for_changed_or_random_bytes() {
+/// Runs the `targets` of the package in the directory `package`. Each must have a corpus, and each corpus a target.
+pub fn exercise(package: &str, targets: &[(&str, Target)]) {
+    let corpora = Path::new(package).join("fuzz/corpus");
+    assert_eq!(corpora.read_dir().expect("the corpora").count(), targets.len());
     // A failure prints its input, so the seed need not be known.
     let mut rng = StdRng::from_os_rng();
-    for (name, target) in TARGETS {
-        for input in corpus(name) {
+    for &(name, target) in targets {
+        for input in corpus(&corpora.join(name)) {
+            run(name, target, &input);
             for _ in 0..CHANGED_COPIES {
                 let mut input = input.clone();
                 change(&mut input, &mut rng);
@@ -91,4 +77,18 @@ fn no_target_fails_for_changed_or_random_bytes() {
             run(name, target, &input);
         }
     }
+}
+
+#[test]
+fn every_target_has_a_fuzzer_that_runs_it() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/src/bin");
+    for (name, _) in super::TARGETS {
+        let fuzzer = fs::read_to_string(folder.join(format!("{name}.rs"))).expect("a fuzzer");
+        assert!(fuzzer.contains(&format!("fuzz::{name}(data)")), "{name}");
+    }
+}
+
+#[test]
+fn no_target_fails_for_its_corpus_or_for_changed_and_random_bytes() {
+    exercise(env!("CARGO_MANIFEST_DIR"), &super::TARGETS[..]);
 }

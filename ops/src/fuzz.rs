@@ -1,0 +1,44 @@
+//! The fuzz targets of the CLI (`proto/fuzz/README.md`). None of them opens a file.
+
+use causeway_proto::derpmap::DerpMap;
+use causeway_proto::testing::fuzz::Target;
+use clap::Parser;
+
+use crate::machine::spec::NodeWanted;
+use crate::{args, derper, fleet, guard, policy, quote, tailscale, text};
+
+pub const TARGETS: &[(&str, Target)] = &[
+    ("arguments", |data| drop(args::Cli::try_parse_from(String::from_utf8_lossy(data).lines()))),
+    ("derper_command", |data| drop(derper::Flags::parse(&[String::from_utf8_lossy(data).into_owned()]))),
+    ("installer_node", |data| installer_node(&String::from_utf8_lossy(data))),
+    ("policy_file", |data| policy_file(&String::from_utf8_lossy(data))),
+    ("tailnet_policy", |data| tailnet_policy(&String::from_utf8_lossy(data))),
+    ("terraform_plan", |data| drop(guard::Plan::read(&String::from_utf8_lossy(data)).map(|plan| plan.reasons()))),
+];
+
+fn installer_node(json: &str) {
+    drop(fleet::spec::NodeSpec::parse(json).map(|spec| spec.overrides()));
+    if let Ok(Ok(config)) = serde_json::from_str::<NodeWanted>(json).map(|wanted| wanted.config_toml()) {
+        assert!(config.parse::<toml::Table>().is_ok(), "{config}");
+    }
+}
+
+fn policy_file(file: &str) {
+    drop(policy::Document::parse(file).map(|document| document.bundle()));
+    if let Ok(table) = file.parse::<toml::Table>() {
+        assert_eq!(text::parse_toml::<toml::Table>(&quote::toml(file)).map(|same| same.to_string()), Ok(table.to_string()));
+    }
+}
+
+fn tailnet_policy(file: &str) {
+    let map =
+        br#"{"Regions":{"900":{"RegionID":900,"RegionCode":"a","Nodes":[{"Name":"a","RegionID":900,"HostName":"a.test"}]}}}"#;
+    let map = DerpMap::from_json(map).expect("valid");
+    drop((tailscale::policy::regions_of(file, "fleet"), tailscale::policy::lost_values(file, &map)));
+    drop(tailscale::policy::with_regions(file, "fleet", &map));
+}
+
+#[test]
+fn no_target_fails_for_its_corpus_or_for_changed_and_random_bytes() {
+    causeway_proto::testing::fuzz::exercise(env!("CARGO_MANIFEST_DIR"), TARGETS);
+}
