@@ -1,6 +1,6 @@
 //! What `make bench` runs: measures whole processes and prints medians. Nothing here is a test, and nothing is judged.
 //!
-//! `bench [forward] [flood] [latency] [presence] [scale] [console] [joined] [tunnel] [storm] [upkeep] [quicpipe] [names] [policy] [distance] [files] [--derper FILE] [--haproxy FILE] [--croc FILE] [--rounds N] [--case NAME] [--relay NAME]... [--clients N]`;
+//! `bench [forward] [flood] [latency] [presence] [scale] [console] [joined] [tunnel] [storm] [upkeep] [quicpipe] [names] [policy] [parsers] [distance] [files] [--derper FILE] [--haproxy FILE] [--croc FILE] [--rounds N] [--case NAME] [--relay NAME]... [--clients N]`;
 //! without names, everything but `scale` and `console`, which need many cores, and `distance` and `files`, which need root. With `--derper`, `--haproxy` or `--croc`, the program stands beside ours in the same run, in turns A-B-B-A.
 //! `--case` chooses one line of `forward`, `scale`, `distance`, `files`, `storm`, `upkeep` or `quicpipe`, `--clients` how many come in a storm, are on a node that is drained, or
 //! are registered, named or listed, `--relay` which ones `distance` measures.
@@ -16,6 +16,7 @@ mod forward;
 mod joined;
 mod latency;
 mod names;
+mod parsers;
 mod policy;
 mod presence;
 mod process;
@@ -44,9 +45,9 @@ struct Plan {
     clients: Option<usize>,
 }
 
-const NAMES: [&str; 15] = [
-    "forward", "flood", "latency", "presence", "joined", "tunnel", "storm", "upkeep", "quicpipe", "names", "policy", "scale",
-    "console", "distance", "files",
+const NAMES: [&str; 16] = [
+    "forward", "flood", "latency", "presence", "joined", "tunnel", "storm", "upkeep", "quicpipe", "names", "policy", "parsers",
+    "scale", "console", "distance", "files",
 ];
 
 impl Plan {
@@ -82,7 +83,7 @@ impl Plan {
             }
         }
         if plan.names.is_empty() {
-            plan.names = NAMES[..11].iter().map(|name| (*name).to_owned()).collect();
+            plan.names = NAMES[..12].iter().map(|name| (*name).to_owned()).collect();
         }
         Ok(plan)
     }
@@ -118,6 +119,7 @@ async fn main() -> anyhow::Result<()> {
             "latency" => latency::run(plan.derper.as_deref(), plan.rounds).await?,
             "names" => names::run(plan.clients).await?,
             "policy" => policy::run(plan.clients, plan.rounds).await?,
+            "parsers" => parsers::run(plan.rounds)?,
             "console" => console::run(plan.clients).await?,
             "presence" => presence::run().await?,
             "tunnel" => tunnel::run(plan.rounds).await?,

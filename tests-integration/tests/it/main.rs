@@ -28,6 +28,7 @@ mod evict;
 mod example_policy;
 mod failover;
 mod first_program;
+mod inputs;
 mod interop;
 mod kubernetes;
 mod load;

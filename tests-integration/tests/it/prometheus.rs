@@ -164,6 +164,19 @@ async fn an_alert_fires_and_clears_and_every_panel_has_data() -> anyhow::Result<
     prometheus.wait_alerts("pending", &["CausewayNodeDown b-1"]).await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn promtool_objects_only_to_three_released_units() -> anyhow::Result<()> {
+    if !is_installed("promtool") {
+        return Ok(());
+    }
+    let cluster = Cluster::start(1, 1, &["tx3.listen=127.0.0.1:0", "turbo.listen=127.0.0.1:0"]).await?;
+    let script =
+        format!("curl -s --noproxy '*' http://{}/metrics | promtool check metrics", cluster.node("a-1").listeners.metrics);
+    let remarks = String::from_utf8(Command::new("sh").args(["-c", &script]).output()?.stderr)?;
+    ensure!(remarks.lines().count() == 3 && remarks.lines().all(|line| line.contains("use base unit")), "{remarks}");
+    Ok(())
+}
+
 #[test]
 fn each_rule_passes_its_unit_test() -> anyhow::Result<()> {
     if !is_installed("promtool") {
