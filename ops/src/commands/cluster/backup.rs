@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::Context as _;
 use causeway_proto::time::whole_us;
 use causeway_rpc::wire::v1;
+use causeway_secret_file::atomic_file::{self, Mode};
 use causeway_secret_file::input;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
@@ -129,8 +130,14 @@ fn earlier_items(file: &Path, fleet_id: &str) -> anyhow::Result<Vec<Sealed>> {
         .map(|number| file.with_added_extension(format!("old{number}")))
         .find(|aside| !aside.exists())
         .unwrap_or_default();
-    input::open(file, text::WITH_POLICY_LEN_MAX).with_context(|| format!("{} is not a backup", file.display()))?;
-    std::fs::copy(file, &aside).with_context(|| format!("failed to copy {} to {}", file.display(), aside.display()))?;
+    anyhow::ensure!(
+        !file.is_symlink(),
+        "{} is a link to a file that is not a backup of this fleet: name that file",
+        file.display()
+    );
+    let content = input::read(file, text::WITH_POLICY_LEN_MAX).with_context(|| format!("{} is not a backup", file.display()))?;
+    atomic_file::create(&aside, &content, Mode::Exact(0o600))
+        .with_context(|| format!("failed to copy {} to {}", file.display(), aside.display()))?;
     note(&format!("warning: {} was not a backup of this fleet, and is kept as {}", file.display(), aside.display()));
     Ok(Vec::new())
 }
