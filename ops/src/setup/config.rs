@@ -45,7 +45,7 @@ impl Config {
             [("stun.listen", "STUN", STUN_PORT, udp as Bind), ("mesh.listen", "the mesh", MESH_PORT, tcp)]
         {
             let port = free_port(default, bind)?;
-            if port != default {
+            if port != default && !args.set.iter().any(|field| field.split('=').next().map(str::trim) == Some(key)) {
                 note(&format!("port {default} is taken, so {what} uses {port}"));
                 config.set(key, format!("[::]:{port}"));
             }

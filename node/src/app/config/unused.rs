@@ -9,10 +9,11 @@ impl FileConfig {
     #[must_use]
     pub fn without_effect(&self) -> Vec<Problem> {
         // Keys or whole sections, and the keys of which they need one.
-        const NEEDS: [(&[&str], &[&str]); 10] = [
+        const NEEDS: [(&[&str], &[&str]); 11] = [
             (&["otlp.endpoint"], &["otlp.sample_ratio"]),
             (&["otlp.sample_ratio"], &["otlp.endpoint"]),
             (&["derp.plain_http_serves_derp", "proxy_protocol.plain_http"], &["derp.plain_http_listen"]),
+            (&["admission.fail_open"], &["admission.verify_url"]),
             (&["tx3.proxy_protocol"], &["tx3.listen"]),
             (&["turbo."], &["turbo.listen", "turbo.on_derp_port"]),
             (&["quicpipe."], &["quicpipe.listen"]),

@@ -24,6 +24,7 @@ use crate::commands::target::{Target, connect_service, failed, note};
 use crate::connection::Settings;
 use crate::failure::Failure;
 use crate::output::{News, Output};
+use crate::quote;
 
 /// A removed guest's open connections end within this time.
 const GUESTS_INTERVAL: Duration = Duration::from_secs(1);
@@ -65,7 +66,11 @@ pub(crate) async fn run(args: ExposeServiceArgs, settings: &Settings, output: &m
     };
     if let Some(name) = &args.add_guest {
         let secret = guests.add(name, args.expires)?;
-        note(&format!("give this address to {name}; it works while `causeway expose {}` runs:", args.service));
+        let flag = args.identity.as_ref().map(|file| format!(" --identity {}", quote::path(file))).unwrap_or_default();
+        note(&format!(
+            "give this address to {name}; it works while `causeway expose {}{flag}` runs:",
+            quote::shell(&args.service)
+        ));
         return print_address(Some(secret));
     }
 
