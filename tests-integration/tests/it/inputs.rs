@@ -25,7 +25,7 @@ const INPUTS: [&str; 4] = ["bad-huge", "bad-device", "bad-fifo", "bad-directory"
 const PREPARE: &str = "umask 077; truncate -s 8G bad-huge; mknod bad-device c 1 5; mkfifo bad-fifo; mkdir bad-directory
     causeway mesh-key new mesh.key; causeway operator-ca new --dir .; causeway operator-ca issue user --role operator --dir .
     echo '[admission]' >policy.toml; causeway tunnel enable; causeway tunnel invite user | causeway login
-    causeway cluster backup backup.toml; causeway derpmap -o json >map.json; printf %064d 0 >nonce
+    causeway cluster backup backup.toml; causeway derpmap -o json >map.json; printf %064d 1 >nonce
     causeway token join | grep -o 'cwj1:[^ ]*' >token";
 
 const CONFINE: &str = "mount --bind . . && cd \"$PWD\" && mount -o remount,bind,ro / && mount -t tmpfs none /run && ip link set lo up \
@@ -35,7 +35,7 @@ const NODE: &str = "name = 'a'\nstandalone = true\ndata_dir = 'data'\ntls.self_s
     region = { id = 901, code = 'a' }\n";
 
 /// Options that are made for such input, that name a socket or a directory, or that wait until their file is valid.
-const EXEMPT: [&str; 8] = [
+const EXEMPT: [&str; 10] = [
     "causeway --socket",
     "causeway send FILE",
     "causeway send MORE",
@@ -44,6 +44,9 @@ const EXEMPT: [&str; 8] = [
     "causeway dev sweep --remove",
     "causeway machine here forward PATH",
     "causeway container --follow-policy",
+    // These need machines first. They share their readers and writers with `causeway local`.
+    "causeway machine mesh-key --file",
+    "causeway machine status --file",
 ];
 
 /// What an option needs in order to be read, by the end of its name.
@@ -66,6 +69,7 @@ const COMPANIONS: &[(&str, &str)] = &[
     ("send --tls-ca", "--relay 127.0.0.1"),
     ("send --token-file", "--relay 127.0.0.1"),
     ("tx3 expose --identity", "--relay 127.0.0.1"),
+    ("tx3.identity_file", "--set tx3.listen=127.0.0.1:0"),
     ("tls.cert_file", "--set tls.self_signed=false --set tls.key_file=user-key.pem"),
     ("tls.key_file", "--set tls.self_signed=false --set tls.cert_file=user.pem"),
     ("acme.ca_file", "--set tls.self_signed=false"),
@@ -99,7 +103,7 @@ fn sample(command: &str, argument: &Arg) -> &'static str {
         (_, "HOST") => "127.0.0.1",
         (_, "TOKEN") => "TOKEN",
         // The hash of that nonce.
-        (_, "ID") => "60e05bd1b195af2f",
+        (_, "ID") => "c386d8e8d07342f2",
         (_, "ADDRESS") => "tx3-rst://127.0.0.1:1/AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA",
         (_, kind) if kind.contains("PORT") => "127.0.0.1:1",
         _ => "a-1",

@@ -170,8 +170,7 @@ async fn promtool_objects_only_to_three_released_units() -> anyhow::Result<()> {
         return Ok(());
     }
     let cluster = Cluster::start(1, 1, &["tx3.listen=127.0.0.1:0", "turbo.listen=127.0.0.1:0"]).await?;
-    let script =
-        format!("curl -s --noproxy '*' http://{}/metrics | promtool check metrics", cluster.node("a-1").listeners.metrics);
+    let script = format!("curl -s --noproxy '*' {} | promtool check metrics", cluster.node("a-1").listeners.metrics);
     let remarks = String::from_utf8(Command::new("sh").args(["-c", &script]).output()?.stderr)?;
     ensure!(remarks.lines().count() == 3 && remarks.lines().all(|line| line.contains("use base unit")), "{remarks}");
     Ok(())
