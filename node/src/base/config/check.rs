@@ -109,10 +109,12 @@ impl Check {
         parsed
     }
 
-    pub(crate) fn list_len(&mut self, field: &str, len: usize) {
+    /// Returns whether the list is within the limit.
+    pub(crate) fn list_len(&mut self, field: &str, len: usize) -> bool {
         if len > LIST_LEN_MAX {
             self.wrong(field, format!("has {len} entries; the limit is {LIST_LEN_MAX}"));
         }
+        len <= LIST_LEN_MAX
     }
 
     pub(crate) fn address(&mut self, field: &str, text: &str) -> SocketAddr {

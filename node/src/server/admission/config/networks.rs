@@ -1,5 +1,7 @@
 //! `[[admission.networks]]`: the named networks.
 
+use std::collections::HashMap;
+
 use causeway_proto::network::{DEFAULT_NETWORK, NetworkId};
 
 use super::{AdmissionSection, AdmissionSource, SourceName, embedded};
@@ -86,8 +88,10 @@ impl AdmissionSection {
         let section =
             Self { networks: Vec::new(), default_network: true, connections: 0, rate_bits_per_second: 0, ..self.clone() };
         let definition = Definition::new(section, check);
-        check.list_len("admission.networks", self.networks.len());
-        let named = self.networks.iter().enumerate().map(|(index, network)| self.named_network(index, network, check)).collect();
+        let networks = if check.list_len("admission.networks", self.networks.len()) { &self.networks[..] } else { &[] };
+        let mut earlier = [Earlier::new(), Earlier::new()];
+        let named =
+            networks.iter().enumerate().map(|(index, network)| self.named_network(index, network, &mut earlier, check)).collect();
         let (connections_max, rate) = (self.connections, self.rate_bits_per_second);
         let bytes_per_second = check_bit_rate(check, "admission.rate_bits_per_second", rate);
         NetworkList {
@@ -98,12 +102,17 @@ impl AdmissionSection {
         }
     }
 
-    fn named_network(&self, index: usize, network: &NetworkSection, check: &mut Check) -> NamedNetwork {
+    fn named_network(
+        &self,
+        index: usize,
+        network: &NetworkSection,
+        [names, ids]: &mut [Earlier; 2],
+        check: &mut Check,
+    ) -> NamedNetwork {
         let at = format!("admission.networks[{index}]");
-        let earlier = self.networks[..index].iter();
-        if let Some(problem) = name_problem(&network.name, earlier.clone().map(|other| &*other.name)) {
+        if let Some(problem) = name_problem(&network.name, names) {
             check.wrong(&format!("{at}.name"), problem);
-        } else if let Some(problem) = name_problem(network.id(), earlier.map(NetworkSection::id)) {
+        } else if let Some(problem) = name_problem(network.id(), ids) {
             check.wrong(&format!("{at}.id"), problem);
         }
         let is_known = |peer: &&String| *peer == DEFAULT_NETWORK || self.networks.iter().any(|other| other.name == **peer);
@@ -158,7 +167,10 @@ impl AdmissionSection {
     }
 }
 
-fn name_problem<'a>(name: &str, mut earlier: impl Iterator<Item = &'a str>) -> Option<String> {
+/// The names so far, by their hashes, which must differ too.
+type Earlier = HashMap<NetworkId, String>;
+
+fn name_problem(name: &str, earlier: &mut Earlier) -> Option<String> {
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if !(1..=NAME_LEN_MAX).contains(&name.len()) || !name.chars().all(is_allowed) {
         return Some(format!("invalid name {name:?}: expected 1 to {NAME_LEN_MAX} characters of a-z, 0-9 and `-`"));
@@ -166,6 +178,6 @@ fn name_problem<'a>(name: &str, mut earlier: impl Iterator<Item = &'a str>) -> O
     if name == DEFAULT_NETWORK {
         return Some("\"default\" is the network of [admission] itself: choose another name".to_owned());
     }
-    let same = earlier.find(|other| NetworkId::of(other) == NetworkId::of(name));
+    let same = earlier.insert(NetworkId::of(name), name.to_owned());
     same.map(|other| format!("conflicts with the earlier network {other:?}: choose another name"))
 }
