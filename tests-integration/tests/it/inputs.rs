@@ -196,7 +196,11 @@ async fn every_file_option_refuses_what_is_no_such_file() -> anyhow::Result<()> 
                 .map(|input| (format!("{line} {companions}").replace("TOKEN", &token), input)),
         );
     }
-    let verdicts = futures::stream::iter(&runs).map(|(line, input)| refuses(&cluster, line, input)).buffered(24);
+    // Commands lock their directory, so concurrent ones would fail for that reason first.
+    let (locking, others): (Vec<_>, Vec<_>) = runs.iter().partition(|(line, _)| line.contains("dir "));
+    let [locking, others] = [(locking, 1), (others, 12)]
+        .map(|(runs, at_once)| futures::stream::iter(runs).map(|(line, input)| refuses(&cluster, line, input)).buffered(at_once));
+    let verdicts = futures::stream::select(locking, others);
     let failures: Vec<_> =
         verdicts.filter_map(async |verdict| Some(format!("{:#}", verdict.err()?).replace('\n', " "))).collect().await;
     ensure!(failures.is_empty(), "{} of {} runs:\n{}", failures.len(), runs.len(), failures.join("\n"));
