@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use causeway_rpc::wire::tunnels::tunnel_change::Action;
+use causeway_secret_file::atomic_file;
 use causeway_secret_file::input;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
@@ -163,11 +164,11 @@ impl DevFleet {
         {
             return Err(Failure::NotFound(format!("--derp-mesh-key-file {}: no such file", file.display())).into());
         }
-        if let Some(file) = &args.ready_file
-            && file.symlink_metadata().is_ok_and(|found| !found.is_file())
-        {
-            return Err(Failure::Usage(format!("--ready-file {}: it is not a regular file", file.display())).into());
-        }
+        let resolve = |file: &Path| {
+            let resolved = atomic_file::replaceable(file).and_then(std::path::absolute);
+            resolved.map_err(|error| Failure::Usage(format!("--ready-file {}: {error}", file.display())))
+        };
+        let ready_file = args.ready_file.as_deref().map(resolve).transpose()?;
         let causewayd = node::causewayd()?;
         let (dir, made_dir) = choose_dir(args.dir.as_deref())?;
         prepare::fleet(&dir)?;
@@ -184,7 +185,7 @@ impl DevFleet {
             made_dir,
             nodes,
             derp_mesh_key_file: args.derp_mesh_key_file.as_deref().map(std::path::absolute).transpose()?,
-            ready_file: args.ready_file.as_deref().map(std::path::absolute).transpose()?,
+            ready_file,
             sweeper,
             watches: TaskTracker::new(),
             stop_watching: CancellationToken::new(),

@@ -67,21 +67,23 @@ pub fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-fn replaceable(path: &Path) -> io::Result<PathBuf> {
+/// Returns the file that [`replace`] would write for `path`, which need not exist.
+///
+/// # Errors
+/// As [`replace`].
+pub fn replaceable(path: &Path) -> io::Result<PathBuf> {
+    // The kernel detects loops, and knows where the links of /proc lead.
+    let ends_well = path.metadata().map_or_else(|error| error.kind() == io::ErrorKind::NotFound, |target| target.is_file());
     let mut path = path.to_owned();
-    // The kernel has followed the links, so they do not loop.
-    let is_file = path.metadata().is_ok_and(|target| target.is_file());
-    loop {
+    let why = loop {
         match path.symlink_metadata() {
-            Ok(link) if link.is_symlink() && is_file && platform::is_trusted(&link) => {
-                path = parent(&path).join(path.read_link()?)
-            }
-            Ok(found) if !found.is_file() => {
-                return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file, so it is not replaced"));
-            }
+            Ok(link) if link.is_symlink() && !platform::is_trusted(&link) => break "it is another user's symbolic link",
+            Ok(link) if link.is_symlink() && ends_well => path = parent(&path).join(path.read_link()?),
+            Ok(found) if !found.is_file() => break "it is not a regular file",
             _ => return Ok(path),
         }
-    }
+    };
+    Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{why}, so it is not replaced")))
 }
 
 fn stage(dir: &Path, content: &[u8], mode: Mode) -> io::Result<NamedTempFile> {
@@ -182,7 +184,7 @@ mod platform {
 mod tests {
     #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
 
-    use std::os::unix::fs::PermissionsExt;
+    use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 
     use super::*;
 
@@ -206,6 +208,24 @@ mod tests {
         replace(&path, b"secret", PRIVATE).expect("replaced");
         assert_eq!(content_and_mode(&path), (b"secret".to_vec(), 0o600));
         assert_eq!(entries(dir.path()), 1);
+    }
+
+    #[test]
+    fn only_own_links_to_a_file_or_to_nothing_are_followed() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let link = |name: &str, target: &str| symlink(target, dir.path().join(name)).map(|()| dir.path().join(name));
+        let (inner, outer) = (link("inner", "file")?, link("outer", "inner")?);
+        for content in ["created", "replaced"] {
+            replace(&outer, content.as_bytes(), PRIVATE)?;
+            assert!(outer.is_symlink() && fs::read_to_string(dir.path().join("file"))? == content);
+        }
+        let mut refused = vec![link("loop", "loop")?, link("directory", ".")?];
+        // Only root can give a link away.
+        refused.extend(lchown(inner, Some(64_123), None).ok().map(|()| outer));
+        for path in refused {
+            assert_eq!(replace(&path, b"", PRIVATE).map_err(|error| error.kind()), Err(io::ErrorKind::InvalidInput));
+        }
+        Ok(())
     }
 
     #[test]

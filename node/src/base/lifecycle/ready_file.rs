@@ -52,7 +52,7 @@ impl ReadyFile {
     /// # Errors
     /// [`ReadyFileError`] if it cannot be removed, or is not a regular file.
     pub fn clear(path: &Path) -> Result<(), ReadyFileError> {
-        match remove_regular(path) {
+        match atomic_file::replaceable(path).and_then(fs::remove_file) {
             Err(source) if source.kind() != io::ErrorKind::NotFound => Err(ReadyFileError { path: path.to_owned(), source }),
             Ok(()) | Err(_) => Ok(()),
         }
@@ -83,15 +83,8 @@ impl ReadyFile {
 impl Drop for ReadyFile {
     fn drop(&mut self) {
         // The process ends either way; a file left behind is cleared by the next start.
-        drop(remove_regular(&self.path));
+        drop(Self::clear(&self.path));
     }
-}
-
-fn remove_regular(path: &Path) -> io::Result<()> {
-    if !path.symlink_metadata()?.is_file() {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file, so it is not replaced"));
-    }
-    fs::remove_file(path)
 }
 
 #[cfg(test)]
@@ -123,5 +116,13 @@ mod tests {
         drop(file);
         assert!(!path.exists());
         ReadyFile::clear(&path).expect("nothing to clear is fine");
+
+        let link = dir.path().join("link");
+        std::os::unix::fs::symlink(&path, &link).expect("linked");
+        ReadyFile::clear(&link).expect("a dangling link is fine");
+        let file = ReadyFile::write(&link, &ready).expect("written");
+        assert!(path.is_file());
+        drop(file);
+        assert!(link.is_symlink() && !path.exists());
     }
 }

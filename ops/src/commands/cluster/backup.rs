@@ -120,7 +120,8 @@ pub(super) async fn save(file: &Path, settings: &Settings, output: &mut Output<'
 /// The sealed items in `file`, if it is a backup of this fleet. Any other content is first copied aside: a scheduled backup of a
 /// rebuilt fleet must not destroy the one that it is to be restored from.
 fn earlier_items(file: &Path, fleet_id: &str) -> anyhow::Result<Vec<Sealed>> {
-    if !file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0) {
+    let file = &atomic_file::replaceable(file).with_context(|| format!("failed to write {}", file.display()))?;
+    if !file.metadata().is_ok_and(|metadata| metadata.len() > 0) {
         return Ok(Vec::new());
     }
     if let Some(earlier) = read(file).ok().filter(|earlier| earlier.fleet_id == fleet_id) {
@@ -130,11 +131,6 @@ fn earlier_items(file: &Path, fleet_id: &str) -> anyhow::Result<Vec<Sealed>> {
         .map(|number| file.with_added_extension(format!("old{number}")))
         .find(|aside| !aside.exists())
         .unwrap_or_default();
-    anyhow::ensure!(
-        !file.is_symlink(),
-        "{} is a link to a file that is not a backup of this fleet: name that file",
-        file.display()
-    );
     let content = input::read(file, text::WITH_POLICY_LEN_MAX).with_context(|| format!("{} is not a backup", file.display()))?;
     atomic_file::create(&aside, &content, Mode::Exact(0o600))
         .with_context(|| format!("failed to copy {} to {}", file.display(), aside.display()))?;

@@ -36,10 +36,12 @@ async fn a_standalone_server_is_rebuilt_from_its_backup_and_its_key() -> anyhow:
     node.stop().await?;
     fs::remove_dir_all(&data)?;
 
-    // A scheduled backup comes before the restore.
+    // A scheduled backup comes before the restore, and writes through a link.
     let node = start().await?;
     node.said(&["policy", "apply", &write(dir, "open.toml", "limits.connections_per_key = 9")?]).await?;
-    expect(&node.causeway(&["cluster", "backup", &backup]).await?, 0, "is kept as")?;
+    let link = format!("{backup}.link");
+    std::os::unix::fs::symlink(&backup, &link)?;
+    expect(&node.causeway(&["cluster", "backup", &link]).await?, 0, "is kept as")?;
     let (open, backup) = (backup.clone(), format!("{backup}.old1"));
     expect(
         &node.causeway(&["cluster", "restore", &backup, "--overwrite"]).await?,
