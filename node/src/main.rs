@@ -7,8 +7,8 @@ use causeway_node::app::cli::{Cli, EXIT_FAILED, EXIT_OK, EXIT_USAGE};
 use causeway_node::app::config::{Config, FileConfig, Source, environment_overrides};
 use causeway_node::app::{self, Options, preflight};
 use causeway_node::config::Problem;
-use causeway_node::{LogFormat, StandardError, config, report};
-use causeway_proto::text::with_causes;
+use causeway_node::{IS_JOURNAL, LogFormat, StandardError, config, report};
+use causeway_proto::text::{printable, with_causes};
 use clap::{Arg, ArgAction, CommandFactory, FromArgMatches};
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
@@ -22,7 +22,7 @@ fn main() -> ExitCode {
     let man = Arg::new("man").long("man").hide(true).exclusive(true).action(ArgAction::SetTrue);
     let matches = match Cli::command().arg(man).try_get_matches() {
         Ok(matches) => matches,
-        Err(error) if error.use_stderr() && std::env::var_os("JOURNAL_STREAM").is_some() && !std::io::stderr().is_terminal() => {
+        Err(error) if error.use_stderr() && *IS_JOURNAL => {
             return fail(LogFormat::Text, EXIT_USAGE, &error.to_string().trim_start_matches("error: "));
         }
         Err(error) => error.exit(),
@@ -45,7 +45,9 @@ fn main() -> ExitCode {
         Err(error) => return fail(EXIT_USAGE, &error),
     };
     if cli.print_config {
-        return match write!(std::io::stdout(), "{file}") {
+        let (text, mut out) = (file.to_string(), std::io::stdout());
+        let shown = if out.is_terminal() { printable(&text) } else { text.as_str().into() };
+        return match out.write_all(shown.as_bytes()) {
             Ok(()) => ExitCode::from(EXIT_OK),
             Err(error) => fail(EXIT_FAILED, &error),
         };

@@ -77,19 +77,20 @@ pub(super) fn print_dry_run(config: &str, output: &mut Output<'_>) -> Result<(),
 
 /// The options that decide the result, by which a rerun is recognised. A URL's query may be a secret.
 fn origin(InitArgs { host, headscale, tailscale, open, node, .. }: &InitArgs) -> String {
+    let option = |name: &str, value: &str| format!("--{name} {}", quote::shell(value));
     let options = [
-        headscale.as_ref().map(|url| format!("--headscale {}", url.split('?').next().unwrap_or_default().trim_end_matches('/'))),
+        headscale.as_ref().map(|url| option("headscale", url.split('?').next().unwrap_or_default().trim_end_matches('/'))),
         tailscale.then(|| "--tailscale".to_owned()),
         open.then(|| "--open".to_owned()),
-        node.region.as_ref().map(|region| format!("--region {region}")),
-        node.name.as_ref().map(|name| format!("--name {name}")),
+        node.region.as_ref().map(|region| option("region", region)),
+        node.name.as_ref().map(|name| option("name", name)),
         node.port.map(|port| format!("--port {port}")),
         node.proxy.map(|proxy| format!("--proxy {proxy:?}").to_lowercase()),
         node.self_signed.then(|| "--self-signed".to_owned()),
-        node.cert_file.as_ref().map(|file| format!("--cert-file {}", file.display())),
+        node.cert_file.as_ref().map(|file| format!("--cert-file {}", quote::path(file))),
     ];
     let options: Vec<String> =
-        options.into_iter().flatten().chain(node.set.iter().map(|field| format!("--set {field}"))).collect();
+        options.into_iter().flatten().chain(node.set.iter().map(|field| option("set", field))).collect();
     format!("causeway init {host} {}", options.join(" ")).replace(char::is_control, " ")
 }
 

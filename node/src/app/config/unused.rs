@@ -9,7 +9,7 @@ impl FileConfig {
     #[must_use]
     pub fn without_effect(&self) -> Vec<Problem> {
         // Keys or whole sections, and the keys of which they need one.
-        const NEEDS: [(&[&str], &[&str]); 11] = [
+        const NEEDS: [(&[&str], &[&str]); 12] = [
             (&["otlp.endpoint"], &["otlp.sample_ratio"]),
             (&["otlp.sample_ratio"], &["otlp.endpoint"]),
             (&["derp.plain_http_serves_derp", "proxy_protocol.plain_http"], &["derp.plain_http_listen"]),
@@ -19,6 +19,7 @@ impl FileConfig {
             (&["quicpipe."], &["quicpipe.listen"]),
             (&["derp_mesh."], &["derp_mesh.key_file"]),
             (&["bootstrap_dns.servers"], &["bootstrap_dns.names", "bootstrap_dns.unpublished_names"]),
+            (&["limits.egress_throttle_bits_per_second"], &["limits.egress_bytes_per_month"]),
             (&["limits.key_burst_bytes"], &["limits.key_rate_bits_per_second"]),
             (&["limits.client_burst_bytes"], &["limits.client_rate_bytes_per_second"]),
         ];

@@ -12,8 +12,8 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use super::config::LogFormat;
 use super::stderr::StandardError;
 
-/// The variable alone is not enough: a child inherits it, even if its standard error is a file.
-static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
+/// Whether standard error is the journal. The variable alone is not enough: a child inherits it, even if its standard error is a file.
+pub static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
     let stream = rustix::fs::fstat(io::stderr()).map(|stream| format!("{}:{}", stream.st_dev, stream.st_ino));
     stream.is_ok_and(|stream| std::env::var("JOURNAL_STREAM") == Ok(stream))
 });

@@ -269,7 +269,7 @@ impl Tour<'_, '_> {
              \x20         curl --cacert {} {}",
             self.ready.derpmap_url,
             quote::path(&self.ready.ca_file),
-            node.listeners.operator_socket,
+            quote::shell(&node.listeners.operator_socket),
             quote::path(&self.ready.ca_file),
             self.ready.derpmap_url,
         );
