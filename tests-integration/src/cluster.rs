@@ -23,8 +23,8 @@ use crate::programs::Programs;
 
 /// How long a functional test waits for a condition. It only ends a test that hangs, and asserts nothing about speed.
 pub const DEADLINE: Duration = Duration::from_secs(60);
-/// The largest fleet may take this long to become healthy. `causeway dev` has a shorter deadline for each step.
-const START_DEADLINE: Duration = Duration::from_secs(600);
+/// Each node adds this to the time that a fleet may take to become healthy.
+const START_DEADLINE_PER_NODE: Duration = Duration::from_secs(10);
 /// `causeway dev` may take this long to stop its nodes.
 const STOP_DEADLINE: Duration = Duration::from_secs(20);
 /// How often a condition is looked at again.
@@ -117,7 +117,10 @@ impl Cluster {
             .stderr(output)
             .spawn()
             .with_context(|| format!("run {}", programs.causeway().display()))?;
-        let started = wait_for("the fleet to become healthy", START_DEADLINE, async || {
+        let count =
+            |flag| arguments.iter().flat_map(|word| word.split('=')).skip_while(|word| *word != flag).nth(1)?.parse().ok();
+        let nodes: u32 = ["--regions", "--nodes-per-region"].map(|flag| count(flag).unwrap_or(1_u32)).iter().product();
+        let started = wait_for("the fleet to become healthy", DEADLINE + START_DEADLINE_PER_NODE * nodes, async || {
             if let Some(status) = dev.try_wait()? {
                 bail!("causeway dev ended early: {status}");
             }

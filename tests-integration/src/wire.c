@@ -49,6 +49,7 @@ int main(int n, char **v) {
 	struct way w[2] = { { .in = a, .out = b, .mbit = atof(v[7]) }, { .in = b, .out = a, .mbit = atof(v[6]) } };
 	for (int i = 0; i < 2; i++)
 		if (!(w[i].ring = malloc(sizeof(struct slot) * SLOTS))) return 1;
+	// With a fixed seed, every link in every round of a benchmark would lose the same packets.
 	srandom(now());
 	puts("up");
 	fflush(stdout);

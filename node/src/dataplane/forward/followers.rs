@@ -139,6 +139,8 @@ mod tests {
             let mut buffer = frames(&packets);
             buffer.truncate(buffer.len().saturating_sub(missing));
             fuzz::burst_scan(&[&[room][..], &buffer].concat());
+            let whole = (0..=packets.len()).rfind(|count| frames(&packets[..*count]).len() <= buffer.len());
+            prop_assert_eq!(Some(bursts(buffer, room.into()).iter().map(|(_, burst)| burst.len()).sum()), whole);
         }
     }
 }

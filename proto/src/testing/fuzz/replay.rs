@@ -21,6 +21,7 @@ fn corpus(folder: &Path) -> Vec<Vec<u8>> {
         .unwrap_or_else(|e| panic!("{} cannot be read: {e}", folder.display()))
         .map(|entry| entry.expect("an entry of the folder").path())
         .collect();
+    assert!(!files.is_empty(), "{} has no corpus", folder.display());
     files.sort();
     files.iter().map(|file| fs::read(file).expect("a corpus file")).collect()
 }
@@ -60,8 +61,9 @@ pub fn chosen(targets: &[(&str, Target)]) -> Target {
 pub fn exercise(package: &str, targets: &[(&str, Target)]) {
     let corpora = Path::new(package).join("fuzz/corpus");
     assert_eq!(corpora.read_dir().expect("the corpora").count(), targets.len());
-    // A failure prints its input, so the seed need not be known.
-    let mut rng = StdRng::from_os_rng();
+    // Seeded as the property tests are. A failure prints its input.
+    let seed = std::env::var("PROPTEST_RNG_SEED").ok().and_then(|seed| seed.parse().ok());
+    let mut rng = seed.map_or_else(StdRng::from_os_rng, StdRng::seed_from_u64);
     for &(name, target) in targets {
         for input in corpus(&corpora.join(name)) {
             run(name, target, &input);
