@@ -68,7 +68,7 @@ pub(super) struct Backlog {
     pause: Option<(Duration, Instant)>,
     /// The number of drops in the next signal.
     drops: u32,
-    /// Counts bulk packets down to the end of the current signal.
+    /// Counts bursts of bulk packets down to the end of the current signal.
     countdown: u32,
 }
 
@@ -97,7 +97,7 @@ impl Backlog {
         now > self.answered_at + FORGET_AFTER
     }
 
-    /// Whether to drop the bulk packet that has just arrived.
+    /// Whether to drop the first packet of the burst that has just arrived.
     pub(super) const fn takes_drop(&mut self) -> bool {
         let drops = self.countdown > 0 && self.countdown.is_multiple_of(DROP_SPACING);
         self.countdown = self.countdown.saturating_sub(1);
