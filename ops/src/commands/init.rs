@@ -89,8 +89,7 @@ fn origin(InitArgs { host, headscale, tailscale, open, node, .. }: &InitArgs) ->
         node.self_signed.then(|| "--self-signed".to_owned()),
         node.cert_file.as_ref().map(|file| format!("--cert-file {}", quote::path(file))),
     ];
-    let options: Vec<String> =
-        options.into_iter().flatten().chain(node.set.iter().map(|field| option("set", field))).collect();
+    let options: Vec<String> = options.into_iter().flatten().chain(node.set.iter().map(|field| option("set", field))).collect();
     format!("causeway init {host} {}", options.join(" ")).replace(char::is_control, " ")
 }
 

@@ -14,6 +14,9 @@ const HOOK_NAMES: [&str; 2] = ["machine", "member"];
 /// What a region module calls the module of one node.
 const NODE_CALL: &str = ".module.node[\"";
 
+/// Far more than a fleet has. The rules walk the plan once for each region and each removed node.
+const NODES_MAX: usize = 1024;
+
 /// A plan.
 #[derive(Debug, Deserialize)]
 pub struct Plan {
@@ -82,7 +85,16 @@ impl Plan {
     pub fn read(text: &str) -> Result<Self, NoPlan> {
         let value: Value = serde_json::from_str(text).map_err(NoPlan::Json)?;
         let is_state = value.get("values").is_some() && value.get("planned_values").is_none();
-        if is_state { Err(NoPlan::State) } else { Self::deserialize(value).map_err(NoPlan::Other) }
+        if is_state {
+            return Err(NoPlan::State);
+        }
+        let plan = Self::deserialize(value).map_err(NoPlan::Other)?;
+        let regions = plan.variable("regions").as_object().map_or(0, serde_json::Map::len);
+        if regions.max(plan.lost().len()) > NODES_MAX {
+            let why = format!("it has too many regions, or removes too many nodes: the limit is {NODES_MAX}");
+            return Err(NoPlan::Other(serde::de::Error::custom(why)));
+        }
+        Ok(plan)
     }
 
     /// Machines of nodes, changed or not.

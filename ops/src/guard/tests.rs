@@ -194,6 +194,16 @@ fn any_json() -> impl Strategy<Value = Value> {
     })
 }
 
+#[test]
+fn a_plan_beyond_any_fleet_is_refused() {
+    let read = |count| {
+        let regions: Value = (0..count).map(|code: u32| (code.to_string(), Value::Null)).collect();
+        Plan::read(&serde_json::json!({ "planned_values": {}, "variables": { "regions": { "value": regions } } }).to_string())
+    };
+    assert!(read(1024).is_ok());
+    assert!(read(1025).is_err_and(|error| error.to_string().ends_with("the limit is 1024")));
+}
+
 proptest! {
     #[test]
     fn no_json_makes_it_panic(value in any_json(), changes in prop::collection::vec(any_json(), 0..4), place: prop::sample::Index) {
