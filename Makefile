@@ -179,24 +179,22 @@ release-check: package ## Runs upgrade-test, fleet-test and install-test on the 
 	CAUSEWAY_BIN_DIR=$$dir/usr/bin $(MAKE) --no-print-directory -j1 --keep-going upgrade-test fleet-test install-test sim-test api-check 2>&1 | tee "$$dir/log"
 	.ci/skips "$$dir/log"
 
-# Static programs, which run on any Linux, and hold no path of the machine that built them: the same commit gives the same bytes.
 PACKAGE_TARGET ?= $(shell uname -m)-unknown-linux-musl
-package_flags = --remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)=/cargo --remap-path-prefix=$(CURDIR)=/causeway
-# Unpacked relocations would take a megabyte of memory.
-package_flags += -Clink-arg=-Wl,-z,pack-relative-relocs
 PROFILE := dist
 STATIC_DIR := $(TARGET_DIR)/$(PACKAGE_TARGET)/$(PROFILE)
 
 .PHONY: static
 static: ## Builds the static programs that we ship; needs musl-gcc (musl-tools)
-	rustup target add $(PACKAGE_TARGET)
-	# mimalloc writes down when it was compiled.
-	SOURCE_DATE_EPOCH=0 RUSTFLAGS="$(package_flags)" $(CARGO) build --locked --profile $(PROFILE) --target $(PACKAGE_TARGET) -p causeway-node -p causeway-ops --bins
+	ops/package/compile $(PACKAGE_TARGET) $(PROFILE) -p causeway-node -p causeway-ops
 
 .PHONY: package
 package: static ## Builds the Debian package and the static archive in target/package; needs Debian's tools (PROFILE=quick compiles faster)
 	rm -rf $(TARGET_DIR)/package
 	ops/package/build $(STATIC_DIR) $(TARGET_DIR)/package
+
+.PHONY: dist
+dist: ## Builds every artifact of a release in target/artifacts; needs `.ci/packages dist` (PLATFORMS="amd64 arm64 windows")
+	PROFILE=$(PROFILE) ops/package/dist $(TARGET_DIR)/artifacts $(or $(PLATFORMS),amd64 arm64 windows)
 
 .PHONY: reproducible
 reproducible: ## Builds the packages twice, in two clones, and compares them
