@@ -45,7 +45,7 @@ const CASES: [Case; 12] = [
         "Terraform plan",
         "causeway terraform guard input",
         1_000,
-        ["{\"format_version\":\"1.2\",\"resource_changes\":[", RESOURCE, "]}"],
+        ["{\"planned_values\":{},\"resource_changes\":[", RESOURCE, "]}"],
     ),
 ];
 
