@@ -171,13 +171,13 @@ upgrade-test: ## Builds each earlier release from git's history and upgrades a f
 api-check: ## Checks the Rust API of the six libraries against the last release with cargo-semver-checks
 	@$(SCRIPTS)/api-check $(lastword $(RELEASED))
 
+STAGES := arm64 windows install fleet opentofu cargo-install black-box $(RELEASED:%=upgrade-%) sim api soak
+
 .PHONY: release-check
-release-check: package ## Runs upgrade-test, fleet-test and install-test on the static programs that we ship, sim-test and api-check; a skip fails (needs root)
-	@dir=$(abspath $(TARGET_DIR))/release-check
-	rm -rf "$$dir" && mkdir -p "$$dir"
-	tar -xzf $(TARGET_DIR)/package/*.tar.gz -C "$$dir"
-	CAUSEWAY_BIN_DIR=$$dir/usr/bin $(MAKE) --no-print-directory -j1 --keep-going upgrade-test fleet-test install-test sim-test api-check 2>&1 | tee "$$dir/log"
-	.ci/skips "$$dir/log"
+release-check: ## Builds the artifacts and runs each; a rerun continues with what has not passed (STAGES="arm64 soak"; needs root)
+	@RELEASE_DIR=$(abspath $(TARGET_DIR))/release-check/$$(git rev-parse HEAD)
+	export RELEASE_DIR
+	$(SCRIPTS)/stages "$$RELEASE_DIR" $(SCRIPTS)/release-stage dist $(filter-out dist,$(STAGES))
 
 PACKAGE_TARGET ?= $(shell uname -m)-unknown-linux-musl
 PROFILE := dist
@@ -248,6 +248,7 @@ terraform-test: ## Runs `terraform test` in every module that has tests
 		$(TERRAFORM) -chdir=$$module init -backend=false -input=false -no-color >/dev/null
 		$(TERRAFORM) -chdir=$$module test -no-color
 	done
+	echo "$(notdir $(TERRAFORM)): the modules pass their tests"
 
 .PHONY: cloud-test
 cloud-test: ## Tests the Terraform modules for clouds with the clouds' providers against a simulated cloud (Go; minutes at first)

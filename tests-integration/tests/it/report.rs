@@ -1,4 +1,4 @@
-//! The test report and CI's check for skips, fed by real runs of nextest.
+//! The test report and CI's check for skips, fed by real runs of nextest, and the report of a release check.
 
 use std::path::Path;
 use std::process::Command;
@@ -68,5 +68,23 @@ fn skips_crashes_and_build_errors_never_count_as_passed() -> anyhow::Result<()> 
     test("test(=misspelt)", false, "0 passed, 1 failed, 0 skipped");
     std::fs::write(dir.path().join("lib.rs"), "not Rust")?;
     test("", false, "0 passed, 1 failed, 0 skipped");
+    Ok(())
+}
+
+#[test]
+fn a_release_check_repeats_only_the_stages_that_failed_or_skipped() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let check = |stages: [&str; 3]| {
+        for (name, script) in ["a", "b", "c"].into_iter().zip(stages) {
+            std::fs::write(dir.path().join(name), format!("printf {name} >>ran; {script}")).unwrap();
+        }
+        let mut command = Command::new(repository().join("tests-integration/scripts/stages"));
+        run(command.args(["state", "sh", "a", "b", "c"]).current_dir(&dir))
+    };
+    assert!(!check(["false", "", ""]).0);
+    assert!(!check(["echo built", "false", "echo skipped: no root"]).0);
+    let (success, output) = check(["false", "", ""]);
+    assert!(success && output.contains(" built\n") && output.ends_with("3 passed, 0 failed\n"));
+    assert_eq!(std::fs::read_to_string(dir.path().join("ran"))?, "aabcbc");
     Ok(())
 }
