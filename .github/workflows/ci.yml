@@ -4,6 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
@@ -15,7 +16,7 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 100
     container:
       # Debian 12 has the clang that compiled the committed XDP object.
       image: rust:1.95.0-bookworm
@@ -25,12 +26,35 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+          # Tests unpack earlier releases from the history.
+          fetch-depth: 0
+      - uses: ./.github/actions/setup
+      - uses: Swatinem/rust-cache@v2
         with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          cache-on-failure: true
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/.cache/go-build
+            ~/go/pkg/mod
+          key: go-${{ hashFiles('tests-integration/interop/**/go.sum', 'tests-integration/scripts/fixtures') }}
+          restore-keys: go-
       - run: .ci/run
+
+  package:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container: rust:1.95.0-bookworm
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+        with:
+          packages: dist
+      - uses: Swatinem/rust-cache@v2
+      - run: make advisories
+      - run: make package PROFILE=quick
 
   # Nodes and the test suite need Linux. Here, the CLI and the client library are linted and built.
   laptops:
@@ -46,5 +70,6 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: Swatinem/rust-cache@v2
       - run: cargo clippy --locked -p causeway-ops -p causeway-client -- -D warnings
       - run: cargo run --locked -p causeway-ops -- version
