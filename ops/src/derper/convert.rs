@@ -3,6 +3,7 @@
 mod doors;
 mod keys;
 mod rules;
+mod volume;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

@@ -120,6 +120,9 @@ impl Work<'_> {
                 self.set("tls.self_signed", true);
                 self.kept("certmode", "tls.self_signed: a self-signed certificate for the address, as in derper");
                 self.unused("certdir", "contains no certificate for this address; the node stores its own in data_dir");
+                if self.flags.is_in_container {
+                    self.keep_pin(dir, host).map_err(|error| format!("-certdir: {error:#}"))?;
+                }
             }
             Some(_) => {
                 return Err(format!("-certdir: {} and {} must both exist", cert.display(), key.display()));
@@ -159,7 +162,7 @@ impl Work<'_> {
         }
         self.unused("certdir", "the cache format differs: the node requests a new certificate when it first starts");
         if self.flags.is_in_container {
-            self.keep_certificate_in_volume(&self.cert_dir()?);
+            self.keep_acme_cache(&self.cert_dir()?);
         }
         let is_address = host.parse::<IpAddr>().is_ok();
         if ip_certs && is_address {
@@ -180,19 +183,6 @@ impl Work<'_> {
             }
         }
         Ok(())
-    }
-
-    /// CAs limit how often a certificate is issued, so it should outlive the container.
-    fn keep_certificate_in_volume(&mut self, cert_dir: &Path) {
-        if tempfile::tempfile_in(cert_dir).is_ok() {
-            self.set("tls.acme.cache_dir", text_of(&cert_dir.join("causeway")));
-        } else {
-            let (dir, data_dir) = (cert_dir.display(), self.options.data_dir.display());
-            self.differs(
-                "-certdir",
-                &format!("{dir} is not writable, so the certificate is kept in {data_dir}: mount a volume there"),
-            );
-        }
     }
 
     /// The TCP port of this machine that reaches derper's `port`.
