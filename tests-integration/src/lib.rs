@@ -5,11 +5,9 @@
 //! holds what must never stand in a log, `numbered` lets pairs of clients talk and counts what arrives, `lone` runs single nodes with configurations of their own, `derper` runs a stock derper,
 //! `registering` opens a quicpipe relay to single datagrams, `programs` builds the binaries, `files` copies and searches,
 //! `wire` puts hosts far away, `talking` drives small programs, `ports` finds free ports,
-//! `container` builds and runs the container image.
 
 pub mod client;
 pub mod cluster;
-pub mod container;
 pub mod cutting_proxy;
 pub mod derper;
 pub mod files;

@@ -1,10 +1,10 @@
 //! The binaries under test, built once per test process.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 
 /// Names a folder with ready-made `causeway` and `causewayd`; nothing is built then.
 pub const BIN_DIR_VARIABLE: &str = "CAUSEWAY_BIN_DIR";
@@ -110,4 +110,14 @@ fn profile_dir() -> anyhow::Result<PathBuf> {
 #[must_use]
 pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("this package is a folder of the repository")
+}
+
+/// Runs `command`, and returns its output.
+///
+/// # Errors
+/// It fails.
+pub fn output_of(command: &mut Command) -> anyhow::Result<String> {
+    let output = command.stdin(Stdio::null()).output().with_context(|| format!("failed to run {command:?}"))?;
+    ensure!(output.status.success(), "{command:?}: {}: {}", output.status, String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?)
 }

@@ -12,8 +12,8 @@ use data_encoding::BASE64;
 use tempfile::TempDir;
 
 use crate::cluster::{DEADLINE, wait_for};
-use crate::container::output_of;
 use crate::netns::Host;
+use crate::programs::output_of;
 
 /// It must change neither the machine's DNS settings nor its services.
 const CONFINED: &str = "mount --bind -o ro /etc /etc && mount -t tmpfs none /run && exec \"$@\"";

@@ -6,9 +6,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use causeway_test_support::fixture;
-use causeway_tests_integration::container::output_of;
 use causeway_tests_integration::netns::{self, Host, Network};
-use causeway_tests_integration::programs::Programs;
+use causeway_tests_integration::programs::{Programs, output_of};
 use causeway_tests_integration::tailscaled::Tailscaled;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Child;
