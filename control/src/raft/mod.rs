@@ -62,7 +62,9 @@ use types::{Command, Reply, TypeConfig};
 pub(crate) type Raft = openraft::Raft<TypeConfig, Replica>;
 
 /// A snapshot is due when the log behind the last one exceeds this, or that snapshot's size if it is larger.
-const SNAPSHOT_LOG_BYTES_MIN: u64 = 256 << 20;
+///
+/// Only payloads count. That of a single login or logout has about 100 bytes, and its entry takes three times that in memory.
+const SNAPSHOT_LOG_BYTES_MIN: u64 = 2 << 20;
 /// How often the log's size is looked at.
 const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often an idle log is synced.

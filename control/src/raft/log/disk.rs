@@ -31,6 +31,8 @@ use crate::raft::types::{Entry, LeaderId, LogId, TypeConfig, Vote};
 const FLUSH_BATCH_WAIT: Duration = Duration::from_micros(150);
 /// Disk is freed in whole chunks.
 const CHUNK_SIZE_MAX: usize = 64 << 20;
+/// Entries and commit markers per chunk. The open chunk's entries stay in memory, even once purged, and each chunk is an open file.
+const CHUNK_RECORDS_MAX: usize = 65_536;
 /// Entries kept in memory for followers.
 const LOG_CACHE_BYTES: usize = 64 << 20;
 /// For reading a chunk at start.
@@ -90,6 +92,7 @@ impl DiskLog {
         let mut config = raft_log::Config::new(dir.display());
         config.wal.flush_batch_wait = Some(FLUSH_BATCH_WAIT);
         config.wal.chunk_max_size = Some(CHUNK_SIZE_MAX);
+        config.wal.chunk_max_records = Some(CHUNK_RECORDS_MAX);
         config.wal.read_buffer_size = Some(READ_BUFFER_BYTES);
         config.log_cache_capacity = Some(LOG_CACHE_BYTES);
         let log = platform::on_disk(|| raft_log::RaftLog::open(Arc::new(config))).map_err(|source| explain(dir, source))?;

@@ -101,6 +101,19 @@ async fn what_was_appended_before_a_restart_counts() {
 }
 
 #[tokio::test]
+async fn purging_small_entries_frees_their_chunk() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = DiskLog::open(dir.path()).unwrap();
+    let (first_chunk, last) = (wal_file(dir.path()), CHUNK_RECORDS_MAX as u64 + 10);
+    append(&mut log, (0..=last).map(entry)).await;
+    log.purge(log_id(1, last - 1)).await.unwrap();
+    log.read().unwrap().wait_worker_idle().unwrap();
+    drop(log);
+    assert!(!first_chunk.exists());
+    assert_eq!(DiskLog::open(dir.path()).unwrap().entry(last), Some(entry(last)));
+}
+
+#[tokio::test]
 async fn a_torn_or_zeroed_tail_is_cut() {
     let dir = tempfile::tempdir().unwrap();
     let file = filled(dir.path()).await;
