@@ -22,4 +22,5 @@ derp:
   urls: []
   paths: [/var/lib/derpmap/causeway.yaml]
   auto_update_enabled: true
-  update_frequency: 10s
+  # Each refresh sends the map to every client, even if it is unchanged.
+  update_frequency: 3h
