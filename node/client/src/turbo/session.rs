@@ -71,7 +71,10 @@ impl Session {
     ///
     /// Returns an [`OpenError`] if the session cannot have another stream.
     pub fn open(&self) -> Result<Stream, OpenError> {
-        let id = self.0.0.lock().smux.open()?;
+        let mut state = self.0.0.lock();
+        let id = state.smux.open()?;
+        state.wake_driver();
+        drop(state);
         Ok(Stream::new(self.0.clone(), id))
     }
 

@@ -115,6 +115,15 @@ fn bytes(len: usize) -> Vec<u8> {
     (0..len).map(|at| (at * 7 + at / 251) as u8).collect()
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_idle_session_announces_a_new_stream_before_its_first_write() {
+    let (pair, _first, _carrier) = Pair::new(config()).await;
+    sleep(Duration::from_secs(3)).await;
+    let _second = pair.client.open().unwrap();
+    sleep(Duration::from_millis(100)).await;
+    assert_eq!(pair.server.0.0.lock().smux.streams().count(), 2);
+}
+
 /// Items 3 and 13, for both versions of smux.
 #[tokio::test(start_paused = true)]
 async fn an_echo_is_whole_however_its_carriers_are_cut() {
