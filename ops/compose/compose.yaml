@@ -15,7 +15,7 @@ services:
       CAUSEWAYD_STANDALONE: "true"
       CAUSEWAYD_REGION_ID: "900"
       CAUSEWAYD_REGION_CODE: home
-      CAUSEWAYD_ADVERTISE_HOST_NAME: ${DOMAIN:?set DOMAIN to this host's DNS name}
+      CAUSEWAYD_ADVERTISE_HOST_NAME: ${DOMAIN:?set DOMAIN to this host's DNS name in .env}
       # Headscale has port 443. Clients verify the relay by the pin in their DERP map.
       CAUSEWAYD_DERP_LISTEN: "[::]:8443"
       CAUSEWAYD_TLS_SELF_SIGNED: "true"
