@@ -19,6 +19,7 @@ mod listeners;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub(crate) mod mesh_port;
 mod packets;
+mod pod;
 pub mod preflight;
 mod reach;
 pub(crate) mod record;
@@ -86,7 +87,8 @@ async fn supervise(config: Config, source: Source, options: &Options, runtimes: 
     process::count_panics();
     tracing::info!(version = crate::VERSION, node = %config.node.name, config = %options.effective, "starting");
 
-    let ended = run_in(Process::new(options, &config.node.data_dir)?, config, (source, Some(log_filter)), runtimes).await;
+    let process = Process::new(options, &config.node.data_dir, &config.node.name)?;
+    let ended = run_in(process, config, (source, Some(log_filter)), runtimes).await;
     if let Some(Err(error)) = traces.map(|traces| traces.flush()) {
         tracing::warn!(%error, "failed to export the remaining traces");
     }

@@ -8,6 +8,7 @@ use causeway_control::presence::PresenceView;
 use causeway_proto::key::NodePublic;
 use tokio_util::sync::CancellationToken;
 
+use super::pod::Pod;
 use super::{Options, disk};
 use crate::base::lifecycle::ready_file::{Ready, ReadyFile, ReadyFileError};
 use crate::base::lifecycle::shutdown::{Signals, Wanted};
@@ -73,7 +74,7 @@ pub(crate) trait Host {
     }
 }
 
-/// A process dedicated to one node: signals, `--leash`, `--ready-file` and systemd.
+/// A process dedicated to one node: signals, `--leash`, `--ready-file`, systemd and Kubernetes.
 pub(super) struct Process {
     signals: Signals,
     /// Never cancelled without `--leash`.
@@ -83,10 +84,11 @@ pub(super) struct Process {
     /// What the ready file should hold, while the disk refuses it.
     unwritten: Option<Ready>,
     data_dir: PathBuf,
+    pod: Option<Pod>,
 }
 
 impl Process {
-    pub(super) fn new(options: &Options, data_dir: &Path) -> anyhow::Result<Self> {
+    pub(super) fn new(options: &Options, data_dir: &Path, name: &str) -> anyhow::Result<Self> {
         let signals = Signals::catch().context("failed to install signal handlers")?;
         let leash_released = options.leash.as_deref().map(leash::watch).transpose()?.unwrap_or_default();
         if let Some(Err(error)) = options.ready_file.as_deref().map(ReadyFile::clear)
@@ -94,8 +96,12 @@ impl Process {
         {
             return Err(error.into());
         }
+        let pod = Pod::from_environment(data_dir);
+        if let Some(pod) = &pod {
+            pod.rejoin_if_evicted(name)?;
+        }
         let (ready_path, data_dir) = (options.ready_file.clone(), data_dir.to_owned());
-        Ok(Self { signals, leash_released, ready_path, ready_file: None, unwritten: None, data_dir })
+        Ok(Self { signals, leash_released, ready_path, ready_file: None, unwritten: None, data_dir, pod })
     }
 
     fn write_ready_file(&mut self) -> Result<(), ReadyFileError> {
@@ -127,6 +133,9 @@ impl Host for Process {
     }
 
     fn serving(&mut self, node: &Serving) -> anyhow::Result<()> {
+        if let Some(pod) = &self.pod {
+            pod.record_serving();
+        }
         self.listeners_changed(&node.ready)?;
         service_manager::ready();
         Ok(())

@@ -16,8 +16,8 @@ spec:
   podManagementPolicy: Parallel
   # A node keeps its maintenance lease until it has served for five seconds.
   minReadySeconds: 10
-  # A node that has left the fleet cannot return with its old data.
-  persistentVolumeClaimRetentionPolicy: { whenScaled: Delete, whenDeleted: Retain }
+  # Scaling to zero must keep the fleet and its certificates.
+  persistentVolumeClaimRetentionPolicy: { whenScaled: Retain, whenDeleted: Retain }
   selector:
     matchLabels: {{- include "causeway.selector" . | nindent 6 }}
   template:
@@ -61,6 +61,9 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            # In a new pod, a node that has left the fleet joins it again.
+            - name: CAUSEWAY_POD_UID
+              valueFrom: { fieldRef: { fieldPath: metadata.uid } }
             - name: HOST_IP
               valueFrom: { fieldRef: { fieldPath: status.hostIP } }
             - name: CAUSEWAYD_ENROLMENT_BOOTSTRAP_EXPECT
