@@ -133,7 +133,7 @@ pub(crate) async fn packet_across(map: &DerpMap, trust: &Trust, from: RegionId, 
     packet_between(&[NodePrivate::generate(), NodePrivate::generate()], map, trust, from, to).await
 }
 
-pub(crate) async fn packet_between(
+async fn packet_between(
     [sender_key, receiver_key]: &[NodePrivate; 2],
     map: &DerpMap,
     trust: &Trust,
