@@ -32,11 +32,13 @@ run "a_fleet" {
 
 run "another_region_touches_no_machine" {
   variables {
+    before = run.a_fleet
+
     # Nor do a listener, a release, a policy and a configuration.
     policy   = "../../modules/policy/tests/policy.toml"
     config   = { limits = { connections = 5 } }
     machines = { new = { config = { limits = { egress_billing_day = 2 } } } }
-    fleet    = merge(var.fleet, { listeners = { tx3 = { port = 7000 } } })
+    fleet    = { name = "test", domain = "relay.example.net", listeners = { tx3 = { port = 7000 } } }
     release  = { version = "2.0.0", source = "causeway.deb", sha256 = "02" }
     regions = {
       fra = { derp_region_id = 901, title = "fra", location = "fra1", nodes = 1, voters = 1 }
@@ -47,8 +49,8 @@ run "another_region_touches_no_machine" {
   }
 
   assert {
-    condition     = length(output.nodes) == 5 && alltrue([for name, node in run.a_fleet.nodes : output.nodes[name].first_boot == node.first_boot])
-    error_message = "machines were made anew: ${jsonencode([run.a_fleet.nodes, output.nodes])}"
+    condition     = length(output.nodes) == 5 && alltrue([for name, node in var.before.nodes : output.nodes[name].first_boot == node.first_boot])
+    error_message = "machines were made anew: ${jsonencode([var.before.nodes, output.nodes])}"
   }
   assert {
     condition = alltrue([
@@ -61,6 +63,8 @@ run "another_region_touches_no_machine" {
 
 run "a_raised_generation_replaces_one_machine" {
   variables {
+    before = run.another_region_touches_no_machine
+
     regions = {
       fra = { derp_region_id = 901, title = "fra", location = "fra1", nodes = 1, voters = 1, births = { "fra-1" = { generation = 2 } } }
       nyc = { derp_region_id = 902, title = "nyc", location = "nyc3", nodes = 1, voters = 1 }
@@ -70,7 +74,7 @@ run "a_raised_generation_replaces_one_machine" {
   }
 
   assert {
-    condition     = jsonencode([for name, node in run.another_region_touches_no_machine.nodes : name if output.nodes[name].first_boot != node.first_boot]) == jsonencode(["fra-1"])
-    error_message = "other machines were made anew: ${jsonencode([run.another_region_touches_no_machine.nodes, output.nodes])}"
+    condition     = jsonencode([for name, node in var.before.nodes : name if output.nodes[name].first_boot != node.first_boot]) == jsonencode(["fra-1"])
+    error_message = "other machines were made anew: ${jsonencode([var.before.nodes, output.nodes])}"
   }
 }

@@ -51,12 +51,17 @@ run "a_fleet" {
 
 run "another_region_touches_no_machine" {
   variables {
+    before = run.a_fleet
+
     # Nor do a listener, a release, a policy and a configuration.
-    policy   = "../../modules/policy/tests/policy.toml"
-    config   = { limits = { connections = 5 } }
-    machines = merge(var.machines, { new = merge(var.machines.new, { config = { limits = { egress_billing_day = 2 } } }) })
-    fleet    = merge(var.fleet, { listeners = { tx3 = { port = 7000 } } })
-    release  = { version = "2.0.0", source = "causeway.deb", sha256 = "02" }
+    policy = "../../modules/policy/tests/policy.toml"
+    config = { limits = { connections = 5 } }
+    machines = {
+      sao = { image = "ami-0123456789abcdef0" }
+      new = { image = "ami-0123456789abcdef0", config = { limits = { egress_billing_day = 2 } } }
+    }
+    fleet   = { name = "test", domain = "relay.example.net", listeners = { tx3 = { port = 7000 } } }
+    release = { version = "2.0.0", source = "causeway.deb", sha256 = "02" }
     regions = {
       hel = { derp_region_id = 902, title = "hel", target = "hetzner", location = "hel1", nodes = 1, voters = 1 }
       nbg = { derp_region_id = 901, title = "nbg", target = "hetzner", location = "nbg1", nodes = 1, voters = 1 }
@@ -66,8 +71,8 @@ run "another_region_touches_no_machine" {
   }
 
   assert {
-    condition     = length(output.nodes) == 5 && alltrue([for name, node in run.a_fleet.nodes : output.nodes[name].first_boot == node.first_boot])
-    error_message = "machines were made anew: ${jsonencode([run.a_fleet.nodes, output.nodes])}"
+    condition     = length(output.nodes) == 5 && alltrue([for name, node in var.before.nodes : output.nodes[name].first_boot == node.first_boot])
+    error_message = "machines were made anew: ${jsonencode([var.before.nodes, output.nodes])}"
   }
   assert {
     condition = alltrue([
@@ -80,6 +85,8 @@ run "another_region_touches_no_machine" {
 
 run "a_raised_generation_replaces_one_machine" {
   variables {
+    before = run.another_region_touches_no_machine
+
     regions = {
       hel = { derp_region_id = 902, title = "hel", target = "hetzner", location = "hel1", nodes = 1, voters = 1, births = { "hel-1" = { generation = 2 } } }
       nbg = { derp_region_id = 901, title = "nbg", target = "hetzner", location = "nbg1", nodes = 1, voters = 1 }
@@ -89,7 +96,7 @@ run "a_raised_generation_replaces_one_machine" {
   }
 
   assert {
-    condition     = jsonencode([for name, node in run.another_region_touches_no_machine.nodes : name if output.nodes[name].first_boot != node.first_boot]) == jsonencode(["hel-1"])
-    error_message = "other machines were made anew: ${jsonencode([run.another_region_touches_no_machine.nodes, output.nodes])}"
+    condition     = jsonencode([for name, node in var.before.nodes : name if output.nodes[name].first_boot != node.first_boot]) == jsonencode(["hel-1"])
+    error_message = "other machines were made anew: ${jsonencode([var.before.nodes, output.nodes])}"
   }
 }

@@ -12,7 +12,9 @@ run "more_than_clouds_take" {
   command = plan
 
   variables {
-    births = concat([{ ssh_keys = [format("ssh-rsa AAAA%012000d", 1)] }], var.births)
+    births = [{ ssh_keys = [format("ssh-rsa AAAA%012000d", 1)] }, { release = { version = "1.0.0", artifacts = { linux-amd64 = {
+      url = "https://example.net/causeway_1.0.0_amd64.deb", sha256 = "0000000000000000000000000000000000000000000000000000000000000001"
+    } } } }]
   }
 
   expect_failures = [output.user_data]
@@ -66,7 +68,9 @@ run "a_key_that_is_no_public_one" {
   command = plan
 
   variables {
-    births = concat([{ ssh_keys = ["~/.ssh/id_ed25519.pub"] }], var.births)
+    births = [{ ssh_keys = ["~/.ssh/id_ed25519.pub"] }, { release = { version = "1.0.0", artifacts = { linux-amd64 = {
+      url = "https://example.net/causeway_1.0.0_amd64.deb", sha256 = "0000000000000000000000000000000000000000000000000000000000000001"
+    } } } }]
   }
 
   expect_failures = [var.births]

@@ -10,7 +10,7 @@ variables {
 
 # If this fails, every machine that was born with template 1 would be replaced: publish a template 2 instead.
 run "what_template_1_writes_never_changes" {
-  command = plan
+  command = apply
 
   assert {
     condition     = sha256(output.user_data) == "37fc8ad09dbc563d72669224b71d8b6fe91e43ee5aadcc8f0cf1db2e8a5ac7a7"
@@ -79,11 +79,13 @@ run "a_machine_of_the_former_defaults_keeps_its_text" {
   command = plan
 
   variables {
+    before = run.what_template_1_writes_never_changes
+
     machine = { type = null, image = null, former_type = "cx23", former_image = "debian-12" }
   }
 
   assert {
-    condition     = output.user_data == run.what_template_1_writes_never_changes.user_data
+    condition     = output.user_data == var.before.user_data
     error_message = "another text:\n${output.user_data}"
   }
 }

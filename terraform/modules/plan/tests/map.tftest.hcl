@@ -12,7 +12,7 @@ variables {
 }
 
 run "the_map_has_the_field_names_and_types_of_derp" {
-  command = plan
+  command = apply
 
   assert {
     condition = output.derp_map_json == jsonencode({
@@ -91,6 +91,8 @@ run "the_digest_follows_the_voters" {
   command = plan
 
   variables {
+    before = run.the_map_has_the_field_names_and_types_of_derp
+
     machines = {
       "fra-1" = { region = "fra", ordinal = 1, derp_region_id = 901, fqdn = "fra-1.relay.example.net", voter = false, id = "1", public_ipv4 = "192.0.2.1", internal = "192.0.2.1:7443" }
       "fra-2" = { region = "fra", ordinal = 2, derp_region_id = 901, fqdn = "fra-2.relay.example.net", voter = true, id = "2", public_ipv6 = "2001:db8::2", internal = "[2001:db8::2]:7443" }
@@ -99,7 +101,7 @@ run "the_digest_follows_the_voters" {
   }
 
   assert {
-    condition     = output.derp_map_json == run.the_map_has_the_field_names_and_types_of_derp.derp_map_json && output.digest != run.the_map_has_the_field_names_and_types_of_derp.digest
+    condition     = output.derp_map_json == var.before.derp_map_json && output.digest != var.before.digest
     error_message = "other voters are another digest, and the same map"
   }
 }

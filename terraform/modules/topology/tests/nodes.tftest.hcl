@@ -8,7 +8,7 @@ variables {
 }
 
 run "derives_every_node" {
-  command = plan
+  command = apply
 
   assert {
     condition     = jsonencode(sort(keys(output.nodes))) == jsonencode(["fra-1", "fra-2", "syd-1", "use1-1", "use1-2", "use1-3"])
@@ -63,6 +63,8 @@ run "a_region_more_changes_no_other_node" {
   command = plan
 
   variables {
+    before = run.derives_every_node
+
     regions = {
       fra  = { derp_region_id = 901, title = "Frankfurt", target = "local", nodes = 2, voters = 1, births = { "fra-2" = { generation = 3 } } }
       use1 = { derp_region_id = 902, title = "Virginia", target = "local", nodes = 3, voters = 1 }
@@ -72,7 +74,7 @@ run "a_region_more_changes_no_other_node" {
   }
 
   assert {
-    condition     = jsonencode({ for name, node in output.nodes : name => node if node.region != "ams" }) == jsonencode(run.derives_every_node.nodes)
+    condition     = jsonencode({ for name, node in output.nodes : name => node if node.region != "ams" }) == jsonencode(var.before.nodes)
     error_message = "the nodes of the other regions must stay as they are"
   }
   assert {

@@ -132,6 +132,11 @@ func (provider) ValidateDataSourceConfig(context.Context, *tfprotov5.ValidateDat
 	return &tfprotov5.ValidateDataSourceConfigResponse{}, nil
 }
 
+// OpenTofu calls this for a mocked provider too.
+func (provider) UpgradeResourceState(_ context.Context, r *tfprotov5.UpgradeResourceStateRequest) (*tfprotov5.UpgradeResourceStateResponse, error) {
+	return &tfprotov5.UpgradeResourceStateResponse{UpgradedState: &tfprotov5.DynamicValue{JSON: r.RawState.JSON}}, nil
+}
+
 func (provider) StopProvider(context.Context, *tfprotov5.StopProviderRequest) (*tfprotov5.StopProviderResponse, error) {
 	return &tfprotov5.StopProviderResponse{}, nil
 }

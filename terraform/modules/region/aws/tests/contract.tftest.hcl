@@ -36,6 +36,65 @@ variables {
   } }
 }
 
+# The plans that need an empty state come before the first apply.
+run "the_defaults_follow_what_the_account_has" {
+  command = plan
+
+  variables {
+    region   = { title = "Tokyo", target = "aws", location = "ap-northeast-1" }
+    settings = {}
+  }
+
+  override_data {
+    target = data.aws_availability_zones.offered
+    values = { names = ["ap-northeast-1a", "ap-northeast-1c", "ap-northeast-1d"] }
+  }
+
+  assert {
+    condition     = jsonencode(keys(aws_subnet.zone)) == jsonencode(["a", "c"]) && local.offer.image == "ami-0123456789abcdef0"
+    error_message = "the zones are ${jsonencode(keys(aws_subnet.zone))}, and the offer is ${jsonencode(local.offer)}"
+  }
+}
+
+run "a_zone_that_the_account_lacks_is_refused" {
+  command = plan
+
+  variables {
+    region   = { title = "Tokyo", target = "aws", location = "ap-northeast-1" }
+    settings = { zones = ["b"] }
+  }
+
+  override_data {
+    target = data.aws_availability_zones.offered
+    values = { names = ["ap-northeast-1a", "ap-northeast-1c"] }
+  }
+
+  expect_failures = [aws_subnet.zone]
+}
+
+run "a_missing_type_or_image_is_reported_with_the_choices" {
+  command = plan
+
+  variables {
+    nodes    = {}
+    settings = { image = "ami-0000000000000dead", instance_type = "t3.mircro" }
+  }
+
+  override_data {
+    target = data.aws_ec2_instance_type_offerings.offered
+    values = { instance_types = ["t3.micro", "t3.small", "m5.large"] }
+  }
+  override_data {
+    target = data.aws_ami_ids.named
+    values = { ids = [] }
+  }
+
+  assert {
+    condition     = can(regex("t3.mircro is not offered in eu-central-1a.*: t3.micro, t3.small\\..*ami-0000000000000dead.*ami-0123456789abcdef0", join(" ", local.offer.problems)))
+    error_message = "wrong problems: ${jsonencode(local.offer.problems)}"
+  }
+}
+
 run "machines_follow_the_contract" {
   assert {
     condition     = jsonencode(keys(output.machines)) == jsonencode(keys(var.nodes)) && jsonencode(keys(output.ssh)) == jsonencode(keys(var.nodes))
@@ -96,65 +155,4 @@ run "another_target_is_refused" {
   }
 
   expect_failures = [var.region]
-}
-
-run "the_defaults_follow_what_the_account_has" {
-  command   = plan
-  state_key = "tokyo"
-
-  variables {
-    region   = { title = "Tokyo", target = "aws", location = "ap-northeast-1" }
-    settings = {}
-  }
-
-  override_data {
-    target = data.aws_availability_zones.offered
-    values = { names = ["ap-northeast-1a", "ap-northeast-1c", "ap-northeast-1d"] }
-  }
-
-  assert {
-    condition     = jsonencode(keys(aws_subnet.zone)) == jsonencode(["a", "c"]) && local.offer.image == "ami-0123456789abcdef0"
-    error_message = "the zones are ${jsonencode(keys(aws_subnet.zone))}, and the offer is ${jsonencode(local.offer)}"
-  }
-}
-
-run "a_zone_that_the_account_lacks_is_refused" {
-  command   = plan
-  state_key = "tokyo"
-
-  variables {
-    region   = { title = "Tokyo", target = "aws", location = "ap-northeast-1" }
-    settings = { zones = ["b"] }
-  }
-
-  override_data {
-    target = data.aws_availability_zones.offered
-    values = { names = ["ap-northeast-1a", "ap-northeast-1c"] }
-  }
-
-  expect_failures = [aws_subnet.zone]
-}
-
-run "a_missing_type_or_image_is_reported_with_the_choices" {
-  command   = plan
-  state_key = "empty"
-
-  variables {
-    nodes    = {}
-    settings = { image = "ami-0000000000000dead", instance_type = "t3.mircro" }
-  }
-
-  override_data {
-    target = data.aws_ec2_instance_type_offerings.offered["a"]
-    values = { instance_types = ["t3.micro", "t3.small", "m5.large"] }
-  }
-  override_data {
-    target = data.aws_ami_ids.named[0]
-    values = { ids = [] }
-  }
-
-  assert {
-    condition     = can(regex("t3.mircro is not offered in eu-central-1a.*: t3.micro, t3.small\\..*ami-0000000000000dead.*ami-0123456789abcdef0", join(" ", local.offer.problems)))
-    error_message = "wrong problems: ${jsonencode(local.offer.problems)}"
-  }
 }

@@ -23,6 +23,30 @@ variables {
   } }
 }
 
+# The plans that need an empty state come before the first apply.
+run "a_missing_size_or_image_is_reported_with_the_choices" {
+  command = plan
+
+  variables {
+    nodes    = {}
+    settings = { image = "debian-12-x64", size = "s-1vcpu-3gb" }
+  }
+
+  override_data {
+    target = data.digitalocean_regions.all
+    values = { regions = [{ slug = "fra1", available = true, sizes = ["s-1vcpu-1gb", "s-1vcpu-2gb"] }] }
+  }
+  override_data {
+    target = data.digitalocean_images.all
+    values = { images = [{ id = 7, slug = "debian-13-x64", distribution = "Debian", regions = ["fra1"] }] }
+  }
+
+  assert {
+    condition     = can(regex("s-1vcpu-3gb.*: s-1vcpu-1gb, s-1vcpu-2gb\\..*debian-12-x64.*: debian-13-x64\\.", join(" ", local.offer.problems)))
+    error_message = "wrong problems: ${jsonencode(local.offer.problems)}"
+  }
+}
+
 run "machines_follow_the_contract" {
   assert {
     condition     = jsonencode(keys(output.machines)) == jsonencode(keys(var.nodes)) && jsonencode(keys(output.ssh)) == jsonencode(keys(var.nodes))
@@ -73,28 +97,4 @@ run "another_target_is_refused" {
   }
 
   expect_failures = [var.region]
-}
-
-run "a_missing_size_or_image_is_reported_with_the_choices" {
-  command   = plan
-  state_key = "empty"
-
-  variables {
-    nodes    = {}
-    settings = { image = "debian-12-x64", size = "s-1vcpu-3gb" }
-  }
-
-  override_data {
-    target = data.digitalocean_regions.all
-    values = { regions = [{ slug = "fra1", available = true, sizes = ["s-1vcpu-1gb", "s-1vcpu-2gb"] }] }
-  }
-  override_data {
-    target = data.digitalocean_images.all
-    values = { images = [{ id = 7, slug = "debian-13-x64", distribution = "Debian", regions = ["fra1"] }] }
-  }
-
-  assert {
-    condition     = can(regex("s-1vcpu-3gb.*: s-1vcpu-1gb, s-1vcpu-2gb\\..*debian-12-x64.*: debian-13-x64\\.", join(" ", local.offer.problems)))
-    error_message = "wrong problems: ${jsonencode(local.offer.problems)}"
-  }
 }
