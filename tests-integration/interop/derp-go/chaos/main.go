@@ -9,6 +9,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"iter"
 	"os"
 	"os/exec"
@@ -33,7 +34,7 @@ var (
 	outDir    = flag.String("out", "target/chaos", "directory for each round's timeline and logs")
 	firstSeed = flag.Uint64("seed", 1, "seed of the first round")
 	rounds    = flag.Uint64("rounds", 30, "number of seeded rounds")
-	minutes   = flag.Uint("minutes", 0, "start seeded rounds for this long, instead of -rounds")
+	minutes   = flag.Uint("minutes", 0, "start seeded rounds for this long, instead of -rounds; or the length of the soak (default 60)")
 	jobs      = flag.Uint("jobs", 10, "rounds that run at once")
 	list      = flag.Bool("list", false, "print the schedules without running them")
 	inside    = flag.Bool("inside", false, "internal: run one round in the new namespaces")
@@ -41,10 +42,16 @@ var (
 
 func main() {
 	flag.Usage = func() {
-		fmt.Fprintln(os.Stderr, "usage: chaos [FLAGS] [SEED | CASE | sample | known]...")
+		fmt.Fprintln(os.Stderr, "usage: chaos [FLAGS] [SEED | CASE | sample | known]...\n       chaos [FLAGS] soak")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
+	if slices.Equal(flag.Args(), []string{soakSchedule.name}) && !*list {
+		if !runSoak() {
+			os.Exit(1)
+		}
+		return
+	}
 	schedules, err := selected(flag.Args())
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -99,19 +106,24 @@ func seededSchedules(yield func(schedule) bool) {
 	}
 }
 
-func checkPrerequisites() error {
+// checkFleetPrerequisites looks for what every fleet needs, and for further tools.
+func checkFleetPrerequisites(tools ...string) error {
 	if err := isolated(context.Background(), "true").Run(); err != nil {
 		return fmt.Errorf("no namespaces (they need root): %w", err)
 	}
-	for _, tool := range []string{"ip", "nft", "nsenter", "prlimit", "strace", "curl", "promtool"} {
+	for _, tool := range append(tools, "ip", "nsenter", "prlimit") {
 		if _, err := exec.LookPath(tool); err != nil {
 			return fmt.Errorf("%s is not installed", tool)
 		}
 	}
+	return nil
+}
+
+func checkPrerequisites() error {
 	if faketimeLibrary() == "" {
 		return errors.New("libfaketime is not installed")
 	}
-	return nil
+	return checkFleetPrerequisites("nft", "strace", "curl", "promtool")
 }
 
 // isolated runs a program with no route out. When it exits, the kernel removes its processes, mounts and links.
@@ -135,7 +147,8 @@ func runAll(schedules iter.Seq[schedule]) bool {
 		running.Go(func() {
 			defer func() { <-slots }()
 			began := time.Now()
-			timeline, err := spawnRound(s)
+			var timeline bytes.Buffer
+			err := spawnRound(s, roundTimeout, &timeline)
 			mu.Lock()
 			defer mu.Unlock()
 			if took := time.Since(began).Seconds(); err == nil {
@@ -143,7 +156,7 @@ func runAll(schedules iter.Seq[schedule]) bool {
 				fmt.Printf("ok   %v (%.0f s)\n", s, took)
 			} else {
 				failed++
-				fmt.Printf("FAIL %v (%.0f s, %v)\n%s", s, took, err, timeline)
+				fmt.Printf("FAIL %v (%.0f s, %v)\n%s", s, took, err, &timeline)
 				fmt.Printf("logs: %s; replay: make chaos CASES=%s\n\n", filepath.Join(*outDir, s.name), s.name)
 			}
 		})
@@ -154,20 +167,21 @@ func runAll(schedules iter.Seq[schedule]) bool {
 	return failed == 0
 }
 
-func spawnRound(s schedule) ([]byte, error) {
+// spawnRound runs a round in new namespaces, and copies its timeline to output.
+func spawnRound(s schedule, timeout time.Duration, output io.Writer) error {
 	dir := filepath.Join(*outDir, s.name)
 	check(os.RemoveAll(dir))
 	check(os.MkdirAll(dir, 0o755))
 	timeline := must(os.Create(filepath.Join(dir, "timeline")))
 	defer timeline.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), roundTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	cmd := isolated(ctx, "/proc/self/exe", "-inside", "-bin", *binDir, "-alerts", *rulesFile, "-out", dir, s.name)
-	cmd.Stdout, cmd.Stderr = timeline, timeline
+	cmd := isolated(ctx, "/proc/self/exe", "-inside", "-bin", *binDir, "-alerts", *rulesFile, "-out", dir, "-minutes", fmt.Sprint(*minutes), s.name)
+	cmd.Stdout = io.MultiWriter(timeline, output)
+	cmd.Stderr = cmd.Stdout
 	// The round exits when this pipe closes, so it cannot outlive this process.
 	must(cmd.StdinPipe())
-	err := cmd.Run()
-	return must(os.ReadFile(timeline.Name())), err
+	return cmd.Run()
 }
 
 // check aborts on an error of the test itself, which fails the round.

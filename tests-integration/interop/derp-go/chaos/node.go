@@ -220,12 +220,18 @@ func (n *node) dropFrom(match string, sources ...*node) func() {
 	return n.firewall("input", rules...)
 }
 
-// cli runs `causeway` against this node, and returns its standard output. The command line is split at spaces.
+// command prepares `causeway` to run against this node. The command line is split at spaces.
+func (n *node) command(ctx context.Context, format string, args ...any) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, filepath.Join(*binDir, "causeway"), strings.Fields(fmt.Sprintf(format, args...))...)
+	cmd.Env = append(os.Environ(), "HOME="+workDir, "CAUSEWAY_SOCKET="+n.dataDir()+"/operator.sock")
+	return cmd
+}
+
+// cli runs a command, and returns its standard output.
 func (n *node) cli(format string, args ...any) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), commandTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, filepath.Join(*binDir, "causeway"), strings.Fields(fmt.Sprintf(format, args...))...)
-	cmd.Env = append(os.Environ(), "CAUSEWAY_SOCKET="+n.dataDir()+"/operator.sock")
+	cmd := n.command(ctx, format, args...)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	output, err := cmd.Output()

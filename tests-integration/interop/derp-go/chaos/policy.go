@@ -10,8 +10,22 @@ import (
 
 const policyFile = workDir + "/policy.toml"
 
-// applyPolicy revokes a key that the admission service allows. No node that confirms the revision may serve it.
 func applyPolicy(r *round, _ *node) bool {
+	inForce, err := r.revokeKey(r.console(nil))
+	if err != nil {
+		if note("causeway policy apply: %v", err); len(r.reached) == 0 {
+			violate(noFalseAlarm, "a valid policy was refused, although nothing is broken")
+		}
+		return false
+	}
+	if note("the policy is in force on %v", inForce); len(r.reached) == 0 && len(inForce) != len(r.members()) {
+		violate(survival, "the policy reached only %v, although nothing is broken", inForce)
+	}
+	return true
+}
+
+// revokeKey applies a policy that denies a key that the admission service allows. No node that confirms the revision may serve it.
+func (r *round) revokeKey(console *node) (inForce []string, err error) {
 	revoked := r.site.newKey()
 	writeFile(workDir+"/deny", revoked.Public().String()+"\n")
 	writeFile(policyFile, fmt.Sprintf(`[admission]
@@ -20,25 +34,19 @@ deny_file = "deny"
 verify_url = "http://%v:%d/verify"
 verify_url_plain = true
 `, ipv4(siteHost), admissionPort))
-	output, err := r.console(nil).cli("-o json policy apply --yes %s", policyFile)
+	output, err := console.cli("-o json policy apply --yes %s", policyFile)
 	if err != nil {
-		if note("causeway policy apply: %v", err); len(r.reached) == 0 {
-			violate(noFalseAlarm, "a valid policy was refused, although nothing is broken")
-		}
-		return false
+		return nil, err
 	}
 	var applied struct {
 		InForce []string `json:"in_force"`
 	}
 	check(json.Unmarshal(output, &applied))
-	if note("the policy is in force on %v", applied.InForce); len(r.reached) == 0 && len(applied.InForce) != len(r.members()) {
-		violate(survival, "the policy reached only %v, although nothing is broken", applied.InForce)
-	}
 	for _, name := range applied.InForce {
 		r.revoked[r.named(name)] = revoked
 	}
 	r.checkRevocations()
-	return true
+	return applied.InForce, nil
 }
 
 // checkRevocations requires that each node still refuses the key that it was last told to.

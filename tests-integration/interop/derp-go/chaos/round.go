@@ -44,8 +44,8 @@ type round struct {
 	revoked  map[*node]key.NodePrivate
 }
 
-// runRound reports whether the round passed.
-func runRound(s schedule) bool {
+// newRound sets up this process and its namespaces for a round.
+func newRound(s schedule) *round {
 	go func() {
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		os.Exit(1)
@@ -54,6 +54,12 @@ func runRound(s schedule) bool {
 	signal.Ignore(syscall.SIGXFSZ)
 	r := &round{schedule: s, site: newSite(), namedForEviction: map[*node]bool{}, revoked: map[*node]key.NodePrivate{}}
 	r.clients = newClients(r.site)
+	return r
+}
+
+// runRound reports whether the round passed.
+func runRound(s schedule) bool {
+	r := newRound(s)
 	if !r.form() {
 		return false
 	}
