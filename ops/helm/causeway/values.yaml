@@ -74,6 +74,10 @@ extraVolumeMounts: []
 # How long a stopping pod may wait for its turn and move its clients.
 drainSeconds: 90
 
+# Set this if the fleet requires signed changes; `policy.operatorSecretName` implies it. A node has no operator's key to
+# take the maintenance lease with, so a stopping pod then drains without one.
+signedChanges: false
+
 monitoring:
   # A PodMonitor and a PrometheusRule, for the Prometheus Operator.
   podMonitor: false

@@ -87,7 +87,8 @@ spec:
           lifecycle:
             preStop:
               exec:
-                command: [causeway, --timeout, {{ .Values.drainSeconds }}s, node, drain, ., --why, the pod is stopping, --wait, {{ .Values.drainSeconds }}s]
+                command: [causeway, --timeout, {{ .Values.drainSeconds }}s, node, drain, ., --why, the pod is stopping, --wait, {{ .Values.drainSeconds }}s
+                  {{- if or .Values.signedChanges (.Values.policy).operatorSecretName }}, --without-lease{{ end }}]
           {{- include "causeway.securityContext" . | nindent 10 }}
           resources: {{- toYaml .Values.resources | nindent 12 }}
           # No subPath: renewed Secrets would not reach the pod.
