@@ -70,7 +70,7 @@ script-check:
 	@$(CC) -fsyntax-only -Wall -Wextra -Werror tests-integration/bench/scale/slow_clock.c
 	if command -v actionlint >/dev/null; then actionlint; else echo "skipped: actionlint is not installed"; fi
 	if ! command -v shellcheck >/dev/null; then echo "skipped: shellcheck is not installed"; exit 0; fi
-	shellcheck .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/interop/clouds-go/build ops/package/{rootfs,tests/journey} ops/systemd/tune ops/web/{install,tests/run}
+	shellcheck --external-sources .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/interop/clouds-go/build ops/package/{cli,compile,dist,image,push,rootfs,tests/{docker*,emulated,image,journey}} ops/helm/tests/* ops/systemd/tune ops/web/{install,tests/run}
 	shellcheck --shell=sh ops/src/machine/first-boot.sh
 	if command -v helm >/dev/null; then helm lint --quiet --strict ops/helm/causeway --set image.repository=causeway,domain=example.com,meshKey.secretName=key; else echo "skipped: helm is not installed"; fi
 
@@ -112,12 +112,12 @@ sim-test: ## Replays the simulation's schedules for rare faults; `make test` has
 	@$(SCRIPTS)/test 'test(rare_schedules_)' --run-ignored only
 
 .PHONY: chaos
-chaos: ## Runs the black-box test: faults and commands on real fleets (SEED=1 ROUNDS=30, MINUTES=20 or CASES=known; needs root)
+chaos: ## Runs the black-box test: faults and commands on real fleets (SEED=1 ROUNDS=30, MINUTES=20 or CASES=known|soak; needs root)
 	@[ -n "$(CAUSEWAY_BIN_DIR)" ] || $(CARGO) $(BINARIES)
 	chaos=$$($(SCRIPTS)/fixtures chaos)/chaos
 	[ ! -e "$$chaos.skip" ] || { cat "$$chaos.skip" >&2; exit 2; }
 	"$$chaos" -bin "$(or $(CAUSEWAY_BIN_DIR),$(TARGET_DIR)/debug)" -out "$(TARGET_DIR)/chaos" \
-		$(SEED:%=-seed %) $(ROUNDS:%=-rounds %) $(MINUTES:%=-minutes %) $(JOBS:%=-jobs %) $(ALERTS:%=-alerts %) $(CASES)
+		$(SEED:%=-seed %) $(ROUNDS:%=-rounds %) $(MINUTES:%=-minutes %) $(JOBS:%=-jobs %) $(ALERTS:%=-alerts %) $(DYNAMIC:%=-dynamic %) $(CASES)
 
 .PHONY: model
 model: ## Replays one seed of the presence and router models (SEED=n)
@@ -200,13 +200,13 @@ dist: ## Builds every artifact of a release in target/artifacts; needs `.ci/pack
 reproducible: ## Builds the packages twice, in two clones, and compares them
 	ops/package/tests/reproducible
 
-ENGINE ?= $(shell command -v podman || command -v buildah || command -v docker)
+ENGINE ?= $(shell command -v docker || command -v podman || command -v buildah)
 
 .PHONY: image
-image: package ## Builds the container image `causeway` with podman, buildah or docker; needs setcap (BASE=image)
-	@[ -n "$(ENGINE)" ] || { echo "make image needs podman, buildah or docker" >&2; exit 2; }
-	ops/package/rootfs $(STATIC_DIR) $(TARGET_DIR)/image
-	$(ENGINE) build -f ops/package/Containerfile $(if $(BASE),--build-arg BASE=$(BASE)) -t causeway $(TARGET_DIR)/image
+image: static ## Builds the container image `causeway` with buildah, and loads it into docker, or else podman; needs setcap (BASE=image)
+	@archive=$(TARGET_DIR)/image.tar
+	ops/package/image $(STATIC_DIR) $(if $(filter aarch64-%,$(PACKAGE_TARGET)),arm64,amd64) "$$archive"
+	$(ENGINE) $(if $(filter %buildah,$(ENGINE)),pull docker-archive:,load --input=)"$$archive"
 
 .PHONY: package-test
 package-test: ## Packs the programs that `make test` has built, and checks the result

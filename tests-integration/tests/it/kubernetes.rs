@@ -3,8 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
-use causeway_tests_integration::container;
-use causeway_tests_integration::programs::repository;
+use causeway_tests_integration::programs::{output_of, repository};
 use serde_json::{Value, json};
 
 #[test]
@@ -19,7 +18,7 @@ fn the_chart_passes_lists_of_tables_and_keeps_the_policy_in_a_secret() -> anyhow
         let mut helm = Command::new("helm");
         helm.args(["template", "--set=image.repository=causeway,domain=example.com,meshKey.secretName=key", "--set", policy]);
         helm.arg(format!("--set-json=config.admission.networks={networks}")).arg(repository().join("ops/helm/causeway"));
-        container::output_of(&mut helm)
+        output_of(&mut helm)
     };
     let [one, two] = ["one", "two"].map(|keys| render(&format!("policy.text=[admission] # {keys},policy.files.keys={keys}")));
     let (one, two) = (one?, two?);

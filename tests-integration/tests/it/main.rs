@@ -7,7 +7,6 @@ mod bad_bytes;
 mod boundaries;
 mod clones;
 mod console;
-mod container;
 mod demo;
 mod derp;
 mod derp_mesh;

@@ -14,8 +14,8 @@ fn run(command: &mut Command) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn package_suite(name: &str) -> anyhow::Result<()> {
-    run(Command::new(repository().join("ops/package/tests").join(name)).arg(Programs::get()?.dir()))
+fn suite(script: &str, arguments: &[&str]) -> anyhow::Result<()> {
+    run(Command::new(repository().join("ops").join(script)).arg(Programs::get()?.dir()).args(arguments))
 }
 
 fn cloud_suite(name: &str) -> anyhow::Result<()> {
@@ -42,13 +42,13 @@ fn cloud_modules_work_against_a_simulated_cloud() -> anyhow::Result<()> {
 
 #[test]
 fn the_package_is_reproducible_and_its_service_is_confined() -> anyhow::Result<()> {
-    package_suite("contents")
+    suite("package/tests/contents", &[])
 }
 
 #[test]
 #[ignore = "takes minutes: make fleet-test"]
 fn fleet_test_of_the_package_on_a_booted_machine() -> anyhow::Result<()> {
-    package_suite("booted")
+    suite("package/tests/booted", &[])
 }
 
 #[test]
@@ -63,24 +63,37 @@ fn aws_modules_work_with_the_real_provider() -> anyhow::Result<()> {
     cloud_suite("aws")
 }
 
-fn journey(variant: &str) -> anyhow::Result<()> {
-    run(Command::new(repository().join("ops/package/tests/journey")).arg(Programs::get()?.dir()).arg(variant))
-}
-
 #[test]
 #[ignore = "takes minutes: make install-test"]
 fn install_test_of_the_readme_with_a_domain() -> anyhow::Result<()> {
-    journey("domain")
+    suite("package/tests/journey", &["domain"])
 }
 
 #[test]
 #[ignore = "takes minutes: make install-test"]
 fn install_test_of_the_readme_with_a_bare_address() -> anyhow::Result<()> {
-    journey("address")
+    suite("package/tests/journey", &["address"])
 }
 
 #[test]
 #[ignore = "takes minutes: make install-test"]
 fn install_test_of_the_readme_behind_nginx() -> anyhow::Result<()> {
-    journey("nginx")
+    suite("package/tests/journey", &["nginx"])
+}
+
+#[test]
+fn a_derper_service_needs_only_a_new_image() -> anyhow::Result<()> {
+    suite("package/tests/docker", &["derper"])
+}
+
+#[test]
+#[ignore = "builds Headscale: make install-test"]
+fn install_test_of_the_compose_file_with_headscale_and_tailscale_clients() -> anyhow::Result<()> {
+    suite("package/tests/docker", &["compose"])
+}
+
+#[test]
+#[ignore = "takes minutes: make install-test"]
+fn install_test_of_the_chart_through_a_restart_and_scaling() -> anyhow::Result<()> {
+    suite("helm/tests/chart", &[])
 }

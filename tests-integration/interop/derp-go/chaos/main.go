@@ -30,6 +30,7 @@ const (
 
 var (
 	binDir    = flag.String("bin", "target/debug", "directory of causeway and causewayd")
+	dynamic   = flag.String("dynamic", "", "replaces -bin in rounds with clock faults, which need a dynamically linked causewayd")
 	rulesFile = flag.String("alerts", "ops/prometheus/alerts.yml", "Prometheus alert rules")
 	outDir    = flag.String("out", "target/chaos", "directory for each round's timeline and logs")
 	firstSeed = flag.Uint64("seed", 1, "seed of the first round")
@@ -176,7 +177,11 @@ func spawnRound(s schedule, timeout time.Duration, output io.Writer) error {
 	defer timeline.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	cmd := isolated(ctx, "/proc/self/exe", "-inside", "-bin", *binDir, "-alerts", *rulesFile, "-out", dir, "-minutes", fmt.Sprint(*minutes), s.name)
+	programs := *binDir
+	if *dynamic != "" && s.setsClocks() {
+		programs = *dynamic
+	}
+	cmd := isolated(ctx, "/proc/self/exe", "-inside", "-bin", programs, "-alerts", *rulesFile, "-out", dir, "-minutes", fmt.Sprint(*minutes), s.name)
 	cmd.Stdout = io.MultiWriter(timeline, output)
 	cmd.Stderr = cmd.Stdout
 	// The round exits when this pipe closes, so it cannot outlive this process.
