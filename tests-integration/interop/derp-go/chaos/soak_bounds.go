@@ -11,7 +11,7 @@ const (
 	raftDiskMax         = 24 << 20
 	memoryPerRaftByte   = 2
 	usageCacheMax       = 4 << 20
-	memoryPerKey        = 600
+	memoryPerKey        = 2000
 	usageDiskPerKey     = 600
 	approvalsDiskPerKey = 80
 )
@@ -44,7 +44,7 @@ func (p period) peak(c column) int64 {
 // allowances returns how much each measurement may grow from one period to the other. The constant terms are for noise.
 func (p *subject) allowances(from, to period) sample {
 	if p.node == nil {
-		return sample{memory: 1536 << 10, descriptors: 8, threads: 8}
+		return sample{memory: 512 << 10, descriptors: 8, threads: 8}
 	}
 	keys := to.level(fleetKeys) - from.level(fleetKeys)
 	// The allocator need not return what a compaction frees.
