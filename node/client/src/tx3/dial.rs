@@ -49,8 +49,9 @@ impl Keepalive {
 
     pub(super) fn apply(self, socket: &TcpStream) -> io::Result<()> {
         let Self(interval, probes) = self;
-        SockRef::from(socket)
-            .set_tcp_keepalive(&TcpKeepalive::new().with_time(interval).with_interval(interval).with_retries(probes))?;
+        let (options, timers) = (SockRef::from(socket), TcpKeepalive::new().with_time(interval).with_interval(interval));
+        // Windows before version 1703, and Wine 8, have a fixed number of probes.
+        options.set_tcp_keepalive(&timers.clone().with_retries(probes)).or_else(|_| options.set_tcp_keepalive(&timers))?;
         socket.set_nodelay(true)
     }
 }
