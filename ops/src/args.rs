@@ -65,7 +65,9 @@ pub(crate) use policy::{Consent, PolicyCommand};
 pub(crate) use quicpipe::{QuicpipeCommand, TokenArgs, XdpCommand};
 pub(crate) use remote::{HereCommand, MachineArg, MachineCommand, MachinesArg};
 pub(crate) use rollout::RolloutArgs;
-pub(crate) use setup::{InitArgs, JOIN_TTL, JOIN_USES, JoinArgs, LinkArgs, NodeArgs, Proxy, TokenCommand, UpgradeArgs};
+pub(crate) use setup::{InitArgs, JoinArgs, LinkArgs, TokenCommand, UpgradeArgs};
+#[cfg(target_os = "linux")]
+pub(crate) use setup::{JOIN_TTL, JOIN_USES, NodeArgs, Proxy};
 pub(crate) use sync::SyncArgs;
 pub(crate) use terraform::TerraformCommand;
 pub(crate) use transfer::{EndArgs, ReceiveArgs, SendArgs};
