@@ -1,10 +1,12 @@
 //! Reads the leading fields of a socket's `struct tcp_info`.
 
 use std::mem::offset_of;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use libc::tcp_info;
 use nix::{getsockopt_impl, sockopt_impl};
+use socket2::SockRef;
 use tokio::net::TcpStream;
 
 /// Only the needed fields, which Linux 4.6 has. The structure grows with each kernel, and `nix` panics on a shorter answer.
@@ -26,6 +28,11 @@ pub(crate) struct TcpInfo {
 
 impl TcpInfo {
     pub(crate) fn of(socket: &TcpStream) -> Option<Self> {
+        // qemu-user cuts every TCP option to four bytes. Linux pads this one to sixteen.
+        static IS_CUT: OnceLock<bool> = OnceLock::new();
+        if *IS_CUT.get_or_init(|| SockRef::from(socket).tcp_congestion().is_ok_and(|name| name.len() == 4)) {
+            return None;
+        }
         Self::read(&nix::sys::socket::getsockopt(socket, Ask).ok()?)
     }
 
