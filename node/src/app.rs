@@ -3,7 +3,7 @@
 mod aside;
 mod bootstrap;
 pub mod cli;
-pub mod config;
+mod command;
 mod disk;
 mod doors;
 mod drain;
@@ -25,6 +25,7 @@ mod reach;
 pub(crate) mod record;
 pub(crate) mod reload;
 pub(crate) mod sections;
+pub(crate) mod settings;
 mod spent;
 mod startup;
 
@@ -46,12 +47,14 @@ use crate::base::lifecycle::tasks::Tasks;
 use crate::base::telemetry::logs::{self, LogFilter};
 use crate::base::telemetry::process;
 use crate::base::telemetry::traces::Traces;
+pub use crate::released::app::{config, run};
 use crate::server::listener::metrics::IngressMetrics;
 use crate::server::protocol::contract::DrainPlan;
-use config::{Config, Source};
+pub use command::main;
 use host::{Host, Process};
 use listeners::Listeners;
 use reload::Reloader;
+use settings::{Config, Source};
 use startup::Startup;
 
 /// Lets the reply to an operator leave before a restart.
@@ -68,11 +71,8 @@ pub struct Options {
     pub effective: String,
 }
 
-/// Runs a node until it is told to end.
-///
-/// # Errors
-/// It cannot start, or must stop; nothing is left half started.
-pub fn run(config: Config, source: Source, options: &Options) -> anyhow::Result<()> {
+/// Runs a node that owns the process, until it gets a signal to stop.
+pub(crate) fn run_process(config: Config, source: Source, options: &Options) -> anyhow::Result<()> {
     let runtimes =
         Runtimes::start(config.runtime.control, config.runtime.packet).context("failed to start the runtime threads")?;
     let ended = runtimes.block_on(supervise(config, source, options, &runtimes));

@@ -28,8 +28,6 @@ pub mod testing;
 
 pub use base::lifecycle::ready_file::Ready;
 pub use base::telemetry::stderr::StandardError;
-#[doc(hidden)]
-pub use base::telemetry::{config::LogFormat, line::IS_JOURNAL, line::report};
 pub use released::paths::*;
 
 /// The release, and the commit it was built from if that is known, such as `0.1.0+96b31bc`; `-dirty` behind it: with changes.

@@ -2,14 +2,17 @@
 //!
 //! Single items are type aliases because the compiler ignores `#[deprecated]` on a `pub use`.
 
+pub(crate) mod app;
+mod books;
 pub(crate) mod dataplane;
 mod reload;
 mod routing;
+mod sections;
 
 use std::path::Path;
 
-use crate::app::config::FileConfig;
 use crate::base::config::ConfigError;
+use app::config::FileConfig;
 
 /// The modules that were at the crate root until 0.2.0.
 pub(crate) mod paths {
@@ -102,7 +105,7 @@ pub(crate) mod ingress {
 pub(crate) mod config {
     use crate::admin::operator;
     use crate::base::telemetry;
-    use crate::dataplane::{clients, derp_mesh, limits, mesh};
+    use crate::dataplane::{clients, derp_mesh, mesh};
     use crate::server::{admission, certificates, http, listener};
     use crate::{app, ingress};
 
@@ -127,7 +130,7 @@ pub(crate) mod config {
     pub type FileConfig = app::config::FileConfig;
     pub type Home = http::config::Home;
     pub type Http = http::config::Http;
-    pub type Limits = limits::config::Limits;
+    pub type Limits = super::sections::Limits;
     pub type LogFormat = telemetry::config::LogFormat;
     pub type Mesh = mesh::config::Mesh;
     pub type Operator = operator::config::Operator;
@@ -151,7 +154,7 @@ pub(crate) mod config {
         pub use super::{AcmeChallenge, Announce, FileConfig, Limits, LogFormat, RaftProfile};
 
         pub type Acme = certificates::acme::config::AcmeSection;
-        pub type Admission = admission::config::AdmissionSection;
+        pub type Admission = crate::released::sections::AdmissionSection;
         pub type AdmissionSource = admission::config::SourceName;
         pub type Advertise = listener::advertise::AdvertiseSection;
         pub type BootstrapDns = http::bootstrap_dns::config::BootstrapDnsSection;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use causeway_proto::derp::handshake::server::MeshKeys;
 use futures::future::{BoxFuture, join_all};
 
-use super::config::{Config, FileConfig};
 use super::host::DerpListener;
 use super::limits;
+use super::settings::{Config, FileConfig};
 use crate::dataplane::clients::ClientLimits;
 use crate::dataplane::limits::connections::ConnectionLimits;
 use crate::ingress::derp::{DerpDoor, DerpSettings};

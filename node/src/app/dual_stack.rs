@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use socket2::Type;
 
-use super::config::{Config, FileConfig, Source};
+use super::settings::{Config, FileConfig, Source};
 use crate::base::config;
 use crate::server::listener::socket::try_bind;
 

@@ -5,8 +5,8 @@ use std::path::Path;
 use anyhow::Context;
 use causeway_control::Newcomer;
 
-use super::config::{Config, Source};
 use super::dual_stack::narrow_defaults;
+use super::settings::{Config, Source};
 use crate::base::lifecycle::runtimes::Runtimes;
 use crate::base::lifecycle::tasks::Tasks;
 use crate::ingress::enrolment::waiting::Waiting;

@@ -5,7 +5,7 @@ use crate::dataplane::limits::config::Limits;
 use crate::dataplane::limits::connections::ConnectionLimits;
 
 pub(super) fn connection_limits(limits: &Limits) -> ConnectionLimits {
-    ConnectionLimits { total: descriptors::clients_max(limits.connections), ..ConnectionLimits::new(limits, cores()) }
+    ConnectionLimits { total: descriptors::clients_max(limits.connections), ..ConnectionLimits::of(limits, cores()) }
 }
 
 /// Logs a connection limit that the process cannot reach. Called once per configuration, however many listeners share the limit.

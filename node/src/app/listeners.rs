@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 
-use super::config::{Config, FileConfig};
 use super::doors::{self, BoundDoors};
 use super::host::DerpListener;
+use super::settings::{Config, FileConfig};
 use crate::admin::operator::server::{self as operator_port, OperatorPort};
 use crate::app::mesh_port::{self, MeshPort};
 use crate::base::lifecycle::tasks::Tasks;

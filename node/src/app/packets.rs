@@ -6,7 +6,7 @@ use causeway_control::{Alpn, Handles};
 use causeway_proto::key::NodePrivate;
 use prometheus_client::registry::Registry as MetricsRegistry;
 
-use super::config::Config;
+use super::settings::Config;
 use crate::admin::operator::PacketParts;
 use crate::base::lifecycle::clock::wall_clock;
 use crate::base::lifecycle::runtimes::Runtimes;

@@ -11,27 +11,24 @@ use causeway_control::{check_data_dir, check_raft_files};
 use causeway_proto::key::NodePrivate;
 use rustix::fs::{Access, access};
 
-use super::config::Config;
+use super::settings::Config;
 use super::{disk, reach, record};
 use crate::admin::operator::server::OperatorSocket;
 use crate::base::config::{ConfigError, Listening, Problem};
 use crate::base::lifecycle::clock::wall_clock;
 use crate::base::telemetry::config::METRICS_LISTEN;
 use crate::base::telemetry::logs;
+pub use crate::released::app::check;
 use crate::server::admission::config::AdmissionSource;
 use crate::server::certificates::config::Tls;
 use crate::server::certificates::{CertificateError, ServerCertificate, self_signed};
 use crate::server::listener::socket;
 use crate::server::listener::tcp::BindError;
 
-/// Looks at everything that a start needs of this machine. Leaves nothing behind.
+/// Checks everything that a start needs from this machine, and leaves nothing behind.
 ///
-/// Returns what depends on when and by whom the node is started, and so may be in order: ports that are taken, by this node itself perhaps,
-/// and what this user may not do. Told as well is what a node starts with and hardly means.
-///
-/// # Errors
-/// What is wrong whoever starts it.
-pub fn check(path: &Path, config: &Config) -> Result<Vec<Problem>, ConfigError> {
+/// Returns warnings: problems that depend on the time or the user, such as a port in use, and valid but unlikely settings.
+pub(crate) fn run(path: &Path, config: &Config) -> Result<Vec<Problem>, ConfigError> {
     let mut found = Findings::default();
     found.certificate(config);
     found.directories(config);

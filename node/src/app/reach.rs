@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use socket2::{Domain, Socket, Type};
 
-use super::config::Config;
 use super::listeners::Bound;
+use super::settings::Config;
 use crate::base::config::Problem;
 use crate::ingress::stun;
 use crate::server::listener::advertise::Advertise;

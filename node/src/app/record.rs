@@ -8,9 +8,9 @@ use causeway_control::{Config as ControlConfig, Deps, NodeSet, Tracing, derp_map
 use causeway_proto::key::NodePublic;
 use causeway_rpc::wire::v1;
 
-use super::config::Config;
 use super::listeners::Bound;
 use super::reach::Reach;
+use super::settings::Config;
 use crate::base::lifecycle::clock::wall_clock;
 use crate::base::lifecycle::tasks::Tasks;
 use crate::base::telemetry::traces::{inject, proposal};

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use causeway_control::{Admin, MeshKeys};
 use tokio::sync::watch;
 
-use super::config::{Config, Source};
 use super::doors::OpenDoors;
+use super::settings::{Config, Source};
 use crate::admin::operator::{NetworksService, Reloaded};
 use crate::admin::policy::{Enforced, Enforcer, Rules};
 use crate::base::config::Files;
@@ -83,6 +83,7 @@ impl Reloader {
     pub(super) fn apply_rules(&mut self) {
         let Rules { admission, limits } = self.rules.borrow_and_update().rules.clone();
         self.networks.usage.reload(&limits);
+        self.networks.registry.set_sender_backlog_ms(limits.sender_backlog_ms);
         self.networks.pushed.load(self.networks.registry.networks());
         self.doors.reload(&Config { admission, limits, ..self.config.clone() }, &self.source.file);
         let is_open = self.policy.admission.is_open();

@@ -17,7 +17,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 use super::aside::{self, StepAside};
-use super::config::{Config, FileConfig};
 use super::doors::OpenDoors;
 use super::drain::{Drainer, Takeover};
 use super::growth::ClosedMeshPort;
@@ -27,6 +26,7 @@ use super::packets::PacketPath;
 use super::reach::{self, Reach};
 use super::record;
 use super::reload::metrics::ConfigMetrics;
+use super::settings::{Config, FileConfig};
 use super::spent::SpentNode;
 use super::{bootstrap, disk};
 use crate::admin::fanout::OtherNodes;

@@ -10,8 +10,8 @@ use anyhow::Context;
 use causeway_proto::key::NodePrivate;
 use tempfile::TempDir;
 
-use crate::app::config::{self as validated, FileConfig, Source};
 use crate::app::host::DerpListener;
+use crate::app::settings::{self as validated, FileConfig, Source};
 use crate::base::config::{load, parse};
 use crate::server::certificates::config::TlsSection;
 

@@ -1,7 +1,5 @@
 //! The data plane's names and signatures of release 0.2.0.
 
-use crate::dataplane::forward::{Accounting, PacketTotals};
-
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod pump {
     pub use crate::dataplane::pump::*;
@@ -33,19 +31,13 @@ pub mod pump {
     }
 }
 
-impl Accounting {
-    #[deprecated(since = "0.3.0", note = "use `totals`")]
-    #[must_use]
-    pub fn books(&self) -> PacketTotals {
-        self.totals()
-    }
-}
-
 pub mod forward {
-    pub use crate::dataplane::forward::{PacketTotals as Books, *};
+    pub use crate::dataplane::forward::*;
+    pub use crate::released::books::Books;
 
     pub mod accounting {
-        pub use crate::dataplane::forward::accounting::{PacketTotals as Books, *};
+        pub use crate::dataplane::forward::accounting::*;
+        pub use crate::released::books::Books;
     }
 }
 

@@ -5,6 +5,7 @@
 
 #[expect(deprecated, dead_code, reason = "the `main.rs` of that release only has to compile")]
 mod causewayd;
+mod config;
 mod library;
 mod operator;
 mod paths;

@@ -10,9 +10,9 @@ use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
 use crate::admin::operator::ReloadHandle;
-use crate::app::config::{Config, FileConfig};
 use crate::app::host::DerpListener;
 use crate::app::listeners::Listeners;
+use crate::app::settings::{Config, FileConfig};
 use crate::app::startup::{Node, Startup};
 use crate::base::config::parse;
 use crate::base::lifecycle::runtimes::Runtimes;

@@ -1,5 +1,5 @@
 //! The tools by which a node's configuration is declared, read and checked. What can be configured stands beside its owner, in a
-//! `config.rs`; the sum of it is `app/config.rs`.
+//! `config.rs`; the sum of it is `app/settings.rs`.
 //!
 //! `section!` declares a section, [`load`] reads the text, a [`Check`] collects everything that is wrong with it.
 

@@ -15,8 +15,6 @@ pub struct ClientLimits {
     pub connections_per_key: usize,
     /// The ingress rate limits.
     pub rates: Rates,
-    /// `limits.sender_backlog_ms`.
-    pub sender_backlog_ms: u32,
 }
 
 impl From<&Limits> for ClientLimits {
@@ -25,7 +23,6 @@ impl From<&Limits> for ClientLimits {
         Self {
             lanes: QueueLimits { bytes: limits.client_queue_bytes, ..QueueLimits::CLIENT },
             connections_per_key: limits.connections_per_key,
-            sender_backlog_ms: limits.sender_backlog_ms,
             rates: Rates {
                 client: rate(limits.client_rate_bytes_per_second, limits.client_burst_bytes),
                 key: rate(limits.key_rate_bits_per_second / 8, limits.key_burst_bytes),

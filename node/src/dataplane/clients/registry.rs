@@ -13,7 +13,7 @@ mod shutdown;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::hash::BuildHasher;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -97,6 +97,7 @@ impl std::fmt::Debug for RegistryParts {
 pub struct Registry {
     parts: RegistryParts,
     limits: ArcSwap<ClientLimits>,
+    sender_backlog_ms: AtomicU32,
     active: papaya::HashMap<NodePublic, Arc<ClientConnection>, KeyHash>,
     hasher: KeyHash,
     shards: Vec<Mutex<HashMap<NodePublic, KeyState>>>,
@@ -126,6 +127,7 @@ impl Registry {
     pub(crate) fn with_networks(parts: RegistryParts, networks: Arc<Networks>) -> Arc<Self> {
         Arc::new(Self {
             limits: ArcSwap::default(),
+            sender_backlog_ms: AtomicU32::new(0),
             parts,
             active: papaya::HashMap::with_hasher(KeyHash::new()),
             hasher: KeyHash::new(),
@@ -219,6 +221,15 @@ impl Registry {
     #[must_use]
     pub fn limits(&self) -> ClientLimits {
         **self.limits.load()
+    }
+
+    /// Sets `limits.sender_backlog_ms`, which applies immediately.
+    pub(crate) fn set_sender_backlog_ms(&self, limit: u32) {
+        self.sender_backlog_ms.store(limit, Ordering::Relaxed);
+    }
+
+    pub(crate) fn sender_backlog_ms(&self) -> u32 {
+        self.sender_backlog_ms.load(Ordering::Relaxed)
     }
 
     /// Calls `use_it` with the active connection of `key`, if the key is connected here. Takes no lock.

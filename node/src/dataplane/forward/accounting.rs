@@ -61,6 +61,13 @@ impl Tally {
         self.bytes[kind] += payload.len() as u64;
     }
 
+    pub(crate) fn merge(&mut self, other: &Self) {
+        for kind in 0..PacketKind::ALL.len() {
+            self.packets[kind] += other.packets[kind];
+            self.bytes[kind] += other.bytes[kind];
+        }
+    }
+
     /// Packets and payload bytes.
     pub(crate) const fn of_kind(&self, kind: PacketKind) -> (u64, u64) {
         (self.packets[kind as usize], self.bytes[kind as usize])
@@ -146,6 +153,7 @@ pub struct Accounting {
 
 /// A snapshot of the packet accounting.
 #[derive(Clone, Debug, PartialEq, Default)]
+#[non_exhaustive]
 pub struct PacketTotals {
     /// Packets by the [`Neighbour`] they came from.
     pub accepted: [u64; Neighbour::ALL.len()],

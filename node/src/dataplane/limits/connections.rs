@@ -422,7 +422,7 @@ mod tests {
 
     #[test]
     fn the_last_places_are_for_sources_that_have_few() {
-        let gate = ConnectionGate::new(ConnectionLimits::new(&Limits::default(), 200));
+        let gate = ConnectionGate::new(ConnectionLimits::of(&Limits::default(), 200));
         let now = Instant::now();
         let mut office = Vec::new();
         let refusal = loop {
@@ -435,11 +435,11 @@ mod tests {
             }
         };
         assert_eq!((refusal, office.len()), (Refusal::SourceRate, 10_000), "a restart's worth");
-        gate.set_limits(ConnectionLimits { total: 11_000, ..ConnectionLimits::new(&Limits::default(), 200) });
+        gate.set_limits(ConnectionLimits { total: 11_000, ..ConnectionLimits::of(&Limits::default(), 200) });
         let later = now + Duration::from_secs(60);
         assert_eq!(gate.admit(v4(1), later).expect_err("crowds out others"), Refusal::SourceShare);
         assert!(gate.admit(v4(2), later).is_ok());
-        gate.set_limits(ConnectionLimits { total: 12_000, ..ConnectionLimits::new(&Limits::default(), 200) });
+        gate.set_limits(ConnectionLimits { total: 12_000, ..ConnectionLimits::of(&Limits::default(), 200) });
         assert!(gate.admit(v4(1), later).is_ok(), "nobody is crowded out");
     }
 }

@@ -88,7 +88,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn five_thousand_clients_of_one_address_get_in_within_seconds_and_keep_nobody_waiting() {
-        let gate = ConnectionGate::new(ConnectionLimits::new(&Limits::default(), 2));
+        let gate = ConnectionGate::new(ConnectionLimits::of(&Limits::default(), 2));
         let started = Instant::now();
         let office = join_all((0..5_000).map(|_| log_in(&gate, OFFICE)));
         let elsewhere = async {
@@ -113,7 +113,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_source_with_enough_logins_under_way_keeps_nobody_else_waiting() {
-        let limits = ConnectionLimits { unauthenticated_per_source: 2, ..ConnectionLimits::new(&Limits::default(), 2) };
+        let limits = ConnectionLimits { unauthenticated_per_source: 2, ..ConnectionLimits::of(&Limits::default(), 2) };
         let gate = ConnectionGate::new(limits);
         let _silent = join_all((0..2).map(|_| async { Turn::of(&gate, OFFICE)?.taken().await })).await;
         let behind = join_all((0..20).map(|_| log_in(&gate, OFFICE)));
@@ -129,7 +129,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_source_whose_logins_stall_does_not_block_the_queue() {
-        let defaults = ConnectionLimits::new(&Limits::default(), 2);
+        let defaults = ConnectionLimits::of(&Limits::default(), 2);
         for (limits, stalled) in [(ConnectionLimits { unauthenticated: 8, ..defaults }, 20), (defaults, 2_000)] {
             for arrival in [0, 30, 1_500, 2_500].map(Duration::from_millis) {
                 let gate = ConnectionGate::new(limits);
@@ -155,7 +155,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn what_cannot_be_served_in_time_is_refused() {
         let slow = Rate { per_second: 1, burst: 2 };
-        let gate = ConnectionGate::new(ConnectionLimits { global: slow, ..ConnectionLimits::new(&Limits::default(), 1) });
+        let gate = ConnectionGate::new(ConnectionLimits { global: slow, ..ConnectionLimits::of(&Limits::default(), 1) });
         let started = Instant::now();
         let decided = join_all((0..20).map(|_| log_in(&gate, OFFICE))).await;
         let refused = decided.iter().filter(|login| matches!(login, Err(Refusal::Rate))).count();

@@ -389,7 +389,7 @@ impl ConnectionHandler {
         // Behind a proxy, the RTT of the socket is not that of the client.
         let may_be_distant = facts.round_trip >= NEAR || self.server.is_proxied;
         let applies = may_be_distant && facts.can_ack_pings && !facts.is_derper;
-        let target_ms = if applies { self.server.parts.registry.limits().sender_backlog_ms } else { 0 };
+        let target_ms = if applies { self.server.parts.registry.sender_backlog_ms() } else { 0 };
         (target_ms > 0).then(|| Duration::from_millis(target_ms.into()))
     }
 

@@ -84,7 +84,7 @@ impl TestNode {
             keep_alive: KEEP_ALIVE,
         });
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let gate = ConnectionGate::new(ConnectionLimits::new(&Limits::default(), 8));
+        let gate = ConnectionGate::new(ConnectionLimits::of(&Limits::default(), 8));
         Self { server, gate, listener, pump, mesh_key, tracker }
     }
 

@@ -54,7 +54,7 @@ fn live(options: &TurboSection, services: &[(&str, &str)]) -> Live {
 }
 
 fn connections() -> ConnectionLimits {
-    ConnectionLimits::new(&Limits::default(), 2)
+    ConnectionLimits::of(&Limits::default(), 2)
 }
 
 impl Open {

@@ -67,7 +67,7 @@ impl Open {
     ) -> Self {
         let identity = Identity::generate().expect("made");
         let digest = identity.digest();
-        let mut connections = ConnectionLimits { total: options.connections, ..ConnectionLimits::new(&Limits::default(), 2) };
+        let mut connections = ConnectionLimits { total: options.connections, ..ConnectionLimits::of(&Limits::default(), 2) };
         change(&mut connections);
         let live = options.live(Admitted::Everybody);
         let acceptor =

@@ -17,7 +17,8 @@ use super::devices::{ClientSecret, DeviceApi};
 use super::list::{KeyList, ListKind};
 use crate::base::config::{Check, Problem, Section, has_authority, optional_path, section, without_credentials};
 pub(super) use networks::Definition;
-use networks::{NetworkList, NetworkSection};
+use networks::NetworkList;
+pub(crate) use networks::NetworkSection;
 use of_policy::embedded;
 
 /// Longest time that a decision is remembered or that passes until the next one, in seconds.

@@ -24,8 +24,7 @@ pub struct ConnectionLimits {
 
 impl ConnectionLimits {
     /// The limits for a machine with this number of cores (`threat-model.md` section 4.1).
-    #[must_use]
-    pub const fn new(limits: &Limits, cores: usize) -> Self {
+    pub(crate) const fn of(limits: &Limits, cores: usize) -> Self {
         let global = limits.accepts_per_second_per_core * cores as u64;
         Self {
             total: limits.connections,

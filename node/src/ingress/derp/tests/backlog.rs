@@ -3,8 +3,10 @@
 use super::*;
 
 /// Sends bulk and small packets, and answers all pings but the first 300 ms late. Returns how many bulk packets are lost.
+#[expect(deprecated, reason = "also checks `books`")]
 async fn lost(sender_backlog_ms: u32) -> u64 {
-    let mut node = TestNode::start_as(Arc::new(Open), ClientLimits { sender_backlog_ms, ..ClientLimits::default() }).await;
+    let mut node = TestNode::start_as(Arc::new(Open), ClientLimits::default()).await;
+    node.server.parts.registry.set_sender_backlog_ms(sender_backlog_ms);
     node.server = DerpServer::with(node.server.parts.clone(), None, true);
     let login = async || {
         let info = ClientInfo { can_ack_pings: true, ..ClientInfo::current() };
@@ -25,6 +27,7 @@ async fn lost(sender_backlog_ms: u32) -> u64 {
         }
     }
     assert_eq!(node.totals_at_rest().await.dropped_for_backlog.packets(), lost);
+    assert_eq!(node.pump.accounting.books().imbalance(), 0, "the totals of 0.2.0 count them too");
     lost
 }
 

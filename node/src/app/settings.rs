@@ -24,9 +24,9 @@ use crate::ingress;
 use crate::server::certificates::config::{AcmeChallenge, Tls};
 use crate::server::{admission, certificates, http, listener};
 
-#[doc(hidden)]
-pub use environment::{Environment, environment_overrides};
+pub use environment::environment_overrides;
 pub use source::Source;
+pub(crate) use source::changed_fields;
 
 /// Declares the whole file, and what becomes of it: a line for each section.
 macro_rules! sections {

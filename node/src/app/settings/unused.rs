@@ -5,9 +5,7 @@ use crate::base::config::Problem;
 
 impl FileConfig {
     /// A warning for each such setting that differs from its default.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn without_effect(&self) -> Vec<Problem> {
+    pub(crate) fn without_effect(&self) -> Vec<Problem> {
         // Keys or whole sections, and the keys of which they need one.
         const NEEDS: [(&[&str], &[&str]); 12] = [
             (&["otlp.endpoint"], &["otlp.sample_ratio"]),

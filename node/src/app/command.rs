@@ -1,0 +1,101 @@
+//! What `causewayd` does with its command line.
+
+use std::io::{IsTerminal, Write};
+use std::process::ExitCode;
+
+use causeway_proto::text::{printable, with_causes};
+use clap::{Arg, ArgAction, CommandFactory, FromArgMatches};
+use clap_mangen::Man;
+use clap_mangen::roff::{Roff, bold, roman};
+use tracing::Level;
+
+use super::cli::{Cli, EXIT_FAILED, EXIT_OK, EXIT_USAGE};
+use super::settings::{Config, FileConfig, Source, environment_overrides};
+use super::{Options, preflight, run_process};
+use crate::base::config::{self, Problem};
+use crate::base::telemetry::config::LogFormat;
+use crate::base::telemetry::line::{IS_JOURNAL, report};
+use crate::base::telemetry::stderr::StandardError;
+
+/// Runs `causewayd` with the arguments and the environment of this process.
+#[must_use]
+pub fn main() -> ExitCode {
+    let man = Arg::new("man").long("man").hide(true).exclusive(true).action(ArgAction::SetTrue);
+    let matches = match Cli::command().arg(man).try_get_matches() {
+        Ok(matches) => matches,
+        Err(error) if error.use_stderr() && *IS_JOURNAL => {
+            return fail(LogFormat::Text, EXIT_USAGE, &error.to_string().trim_start_matches("error: "));
+        }
+        Err(error) => error.exit(),
+    };
+    if matches.get_flag("man") {
+        return print_man_page();
+    }
+    let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let environment = match environment_overrides(std::env::vars_os()) {
+        Ok(environment) => environment,
+        Err(error) => return fail(LogFormat::Text, EXIT_USAGE, &error),
+    };
+    cli.sets = [environment.overrides, cli.sets].concat();
+    let file = config::load::<FileConfig>(&cli.config, &cli.sets);
+    let format = file.as_ref().ok().filter(|_| !cli.check && !cli.print_config).map_or(LogFormat::Text, |file| file.log.format);
+    let fail = |code, error: &dyn std::fmt::Display| fail(format, code, error);
+    warn(format, &environment.ignored);
+    let (config, file) = match file.and_then(|file| Ok((Config::validate(&cli.config, &file)?, file))) {
+        Ok(loaded) => loaded,
+        Err(error) => return fail(EXIT_USAGE, &error),
+    };
+    if cli.print_config {
+        let (text, mut out) = (file.to_string(), std::io::stdout());
+        let shown = if out.is_terminal() { printable(&text) } else { text.as_str().into() };
+        return match out.write_all(shown.as_bytes()) {
+            Ok(()) => ExitCode::from(EXIT_OK),
+            Err(error) => fail(EXIT_FAILED, &error),
+        };
+    }
+    if cli.check {
+        return match preflight::run(&cli.config, &config) {
+            Ok(doubts) => {
+                warn(format, &[doubts, file.without_effect()].concat());
+                ExitCode::from(EXIT_OK)
+            }
+            Err(error) => fail(EXIT_USAGE, &error),
+        };
+    }
+    let effective = file.to_line().unwrap_or_default();
+    let source = Source { path: cli.config, sets: cli.sets, file };
+    let options = Options { ready_file: cli.ready_file, leash: cli.leash, effective };
+    match run_process(config, source, &options) {
+        Ok(()) => {
+            drop(StandardError.flush());
+            ExitCode::from(EXIT_OK)
+        }
+        Err(error) => fail(EXIT_FAILED, &with_causes(error.as_ref())),
+    }
+}
+
+/// Prints causewayd(8), for the packages.
+fn print_man_page() -> ExitCode {
+    let command = Cli::command().override_usage("causewayd [OPTIONS] --config <FILE>");
+    // clap_mangen would reflow the examples and tables that follow the options.
+    let mut notes = Roff::new();
+    notes.control("SH", ["NOTES"]).control("nf", []);
+    for line in command.get_after_help().unwrap_or_default().to_string().lines() {
+        notes.text([roman(line)]);
+    }
+    notes.control("fi", []).control("SH", ["SEE ALSO"]).text([bold("causeway"), roman("(1)")]);
+    // The date is empty so that packages are reproducible, and quoted so that roff does not skip the field.
+    let page = Man::new(command.after_help(None::<&str>)).title("CAUSEWAYD").section("8").date("\"\"").manual("Causeway Manual");
+    let mut out = std::io::stdout();
+    let printed = page.render(&mut out).and_then(|()| notes.to_writer(&mut out));
+    printed.map_or_else(|error| fail(LogFormat::Text, EXIT_FAILED, &error), |()| ExitCode::from(EXIT_OK))
+}
+
+fn fail(format: LogFormat, code: u8, error: &dyn std::fmt::Display) -> ExitCode {
+    report(format, Level::ERROR, &error.to_string());
+    ExitCode::from(code)
+}
+
+fn warn(format: LogFormat, problems: &[Problem]) {
+    problems.iter().for_each(|problem| report(format, Level::WARN, &problem.to_string()));
+}
