@@ -175,7 +175,7 @@ impl PresenceView {
         self.return_routes.learn(client, node, now);
     }
 
-    /// The node that recently forwarded packets from `client`, unless it has since claimed or released the key or reported it
+    /// The node that recently forwarded packets from `client`, unless it has since released the key or reported it
     /// stale. Use it only if the key has no valid claim.
     #[must_use]
     pub fn seen_at(&self, client: &NodePublic, now: Instant) -> Option<NodeId> {

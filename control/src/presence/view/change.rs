@@ -110,7 +110,9 @@ impl PresenceView {
     fn apply_op(&self, writer: &mut Writer, pending: &mut PendingEvents, slot: usize, op: &LogOp) {
         self.clock.observe(op.clock_us());
         let owner = &mut writer.owners[slot];
-        self.return_routes.forget(op.key(), owner.node);
+        if matches!(op, LogOp::Release { .. }) {
+            self.return_routes.forget(op.key(), owner.node);
+        }
         let is_valid = self.owners.load().get(slot).is_some_and(|entry| entry.validity.is_valid());
         let key = *op.key();
         let mut claims =

@@ -1,8 +1,8 @@
 //! Return routes learnt from packets: a node that forwards a client's packet holds that client.
 //!
 //! Packets and claims travel over different connections, so a new client's first packet can overtake its claim, and a reply would
-//! have no route. The cache is used only for keys without a valid claim. An entry is removed as soon as its node claims or
-//! releases the key, or reports it stale.
+//! have no route. The cache is used only for keys without a valid claim. An entry is removed as soon as its node releases
+//! the key or reports it stale. A claim leaves it in place: the router reads both without a lock, and could otherwise miss both.
 
 use std::hash::BuildHasher;
 use std::sync::OnceLock;
@@ -74,7 +74,7 @@ impl ReturnRoutes {
         Some(NodeId(node))
     }
 
-    /// Removes the entry for `key` if it names `node`, which has claimed or released the key, or reported it stale.
+    /// Removes the entry for `key` if it names `node`, which has released the key or reported it stale.
     pub(super) fn forget(&self, key: &ClaimKey, node: NodeId) {
         let Some(client) = key.client() else { return };
         let (hash, slot) = self.slot(&client);

@@ -143,7 +143,7 @@ fn a_claim_elsewhere_wins_as_soon_as_the_heartbeat_of_its_former_node_is_late() 
 }
 
 #[test]
-fn packets_show_where_a_key_is_until_its_node_speaks_of_it() {
+fn a_return_route_lasts_until_its_node_releases_the_key() {
     let (view, start) = (view(), Instant::now());
     let seen = |n| view.seen_at(&client(n), start);
     hello(&view, X);
@@ -156,8 +156,7 @@ fn packets_show_where_a_key_is_until_its_node_speaks_of_it() {
     assert_eq!(seen(1), Some(Y), "it has moved, and its old node says so");
     view.saw(&client(1), X, || start);
     delta(&view, X, 3, vec![claim(1, 11)]);
-    assert_eq!(seen(1), None, "claimed");
-    view.saw(&client(1), X, || start);
+    assert_eq!(seen(1), Some(X), "for a router that has just missed the claim");
     delta(&view, X, 4, vec![release(1, 11)]);
     assert_eq!(seen(1), None, "released");
     view.saw(&client(1), X, || start);
