@@ -19,6 +19,7 @@ use crate::base::lifecycle::clock::wall_clock_us;
 use crate::server::admission::approvals::{Approvals, Unsaved};
 
 const VERSION: u32 = 1;
+const HASH_LEN: usize = 32;
 /// How long renewals stay unsaved. Losing one only makes an approval expire sooner.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 /// New approvals are written no faster than this, on average.
@@ -79,12 +80,15 @@ impl ApprovalFile {
 
     /// Returns the length of the file. Blocks.
     fn save(&self, unsaved: Unsaved) -> Option<u64> {
-        let body = StoredAnswers { version: VERSION, written_at_us: wall_clock_us(), answers: self.approvals.export(0).1 }
-            .encode_to_vec();
-        let Err(error) = atomic_file::replace(&self.path, &[&Sha256::digest(&body)[..], &body].concat(), Mode::Masked(0o600))
-        else {
-            return Some(body.len() as u64);
-        };
+        let mut bytes = vec![0; HASH_LEN];
+        bytes.extend(StoredAnswers { version: VERSION, written_at_us: wall_clock_us(), answers: Vec::new() }.encode_to_vec());
+        // Concatenated messages decode as one. All answers at once would take several times the size of the file.
+        for answer in self.approvals.changes(0).1 {
+            bytes.extend(StoredAnswers { answers: vec![answer], ..StoredAnswers::default() }.encode_to_vec());
+        }
+        let (hash, body) = bytes.split_at_mut(HASH_LEN);
+        hash.copy_from_slice(&Sha256::digest(body));
+        let Err(error) = atomic_file::replace(&self.path, &bytes, Mode::Masked(0o600)) else { return Some(bytes.len() as u64) };
         tracing::debug!(file = %self.path.display(), %error, "failed to store the approvals; retrying");
         if unsaved == Unsaved::Denials {
             // After a restart, the old file would admit a denied client.
@@ -95,6 +99,6 @@ impl ApprovalFile {
 }
 
 fn decode(bytes: &[u8]) -> Option<StoredAnswers> {
-    let (_, body) = bytes.split_first_chunk::<32>().filter(|(hash, body)| Sha256::digest(body)[..] == hash[..])?;
+    let (_, body) = bytes.split_first_chunk::<HASH_LEN>().filter(|(hash, body)| Sha256::digest(body)[..] == hash[..])?;
     StoredAnswers::decode(body).ok().filter(|stored| stored.version == VERSION)
 }

@@ -113,15 +113,19 @@ impl Usage {
         Ok(())
     }
 
-    /// The traffic of each client in the copies of these ledgers. Blocks.
-    pub(crate) fn rows_of_copies(&self, ids: &[u64], days: &RangeInclusive<u32>) -> Result<Vec<UsageRow>, String> {
-        let (store, holdings, mut all) = (self.store()?, self.holdings(), Vec::new());
-        for id in ids {
+    /// Visits the traffic of each client in the copies of these ledgers. Blocks.
+    pub(crate) fn visit_copies(
+        &self,
+        ids: &[u64],
+        days: &RangeInclusive<u32>,
+        mut visit: impl FnMut(UsageRow),
+    ) -> Result<(), String> {
+        let (store, holdings) = (self.store()?, self.holdings());
+        ids.iter().try_for_each(|id| {
             let ledger = holdings.copies.get(id).ok_or_else(|| format!("field copies: it has no ledger {id:016x}"))?;
-            let rows = store.copy(*id).rows(days.clone()).map_err(|error| self.describe(&error))?;
-            all.extend(rows.into_iter().map(|row| UsageRow { node: ledger.node.clone(), ..row }));
-        }
-        Ok(all)
+            let visit = &mut |row| visit(UsageRow { node: ledger.node.clone(), ..row });
+            store.copy(*id).visit_rows(days.clone(), visit).map_err(|error| self.describe(&error))
+        })
     }
 
     /// The records of this node and of those that have left, each with the node's name.

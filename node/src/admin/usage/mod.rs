@@ -302,12 +302,13 @@ impl Usage {
         }
     }
 
-    /// The traffic of each client on these days, up to this moment. Blocks.
-    pub(crate) fn rows(&self, days: RangeInclusive<u32>) -> Result<Vec<UsageRow>, String> {
-        let rows = self.flush(wall_clock())?.rows(days).map_err(|error| self.describe(&error))?;
+    /// Visits the traffic of each client on these days, up to this moment. Blocks.
+    pub(crate) fn visit_rows(&self, days: RangeInclusive<u32>, mut visit: impl FnMut(UsageRow)) -> Result<(), String> {
+        let visit = &mut |row| visit(UsageRow { node: self.owner.name.clone(), ..row });
+        self.flush(wall_clock())?.visit_rows(days, visit).map_err(|error| self.describe(&error))?;
         // What a report has shown should outlast this node.
         self.copy_soon();
-        Ok(rows.into_iter().map(|row| UsageRow { node: self.owner.name.clone(), ..row }).collect())
+        Ok(())
     }
 
     /// Where, when and why `key` last disconnected, from this node or from one that has left. Blocks.

@@ -384,8 +384,8 @@ impl Store {
         Ok(EgressHistory { days: days.collect::<redb::Result<_>>()?, since_us: self.meta("created_us")?.unwrap_or(0) })
     }
 
-    /// A row for each client that had traffic on these days.
-    pub(super) fn rows(&self, days: RangeInclusive<u32>) -> Result<Vec<UsageRow>> {
+    /// Visits a row for each client that had traffic on these days.
+    pub(super) fn visit_rows(&self, days: RangeInclusive<u32>, visit: &mut dyn FnMut(UsageRow)) -> Result<()> {
         let transaction = self.database.begin_read()?;
         let (traffic, clients) = (transaction.open_table(self.traffic())?, transaction.open_table(self.clients())?);
         let ids: Vec<ClientId> = clients.iter()?.map(|entry| Ok(entry?.0.value())).collect::<Result<_>>()?;
@@ -402,24 +402,13 @@ impl Store {
                 totals[at] = (totals[at].0.saturating_add(sent), totals[at].1.saturating_add(received));
             }
         }
-        let mut rows = Vec::new();
         for (entry, (sent_bytes, received_bytes)) in clients.iter()?.zip(totals).filter(|(_, total)| *total != (0, 0)) {
             let (_, encoded) = entry?;
             let Record { network, protocol, client, machine_id, machine, user, named_us, .. } = decode(encoded.value())?;
             let id = if machine_id.is_empty() { client } else { machine_id };
-            rows.push(UsageRow {
-                node: String::new(),
-                network,
-                protocol,
-                user,
-                machine,
-                id,
-                sent_bytes,
-                received_bytes,
-                named_us,
-            });
+            visit(UsageRow { node: String::new(), network, protocol, user, machine, id, sent_bytes, received_bytes, named_us });
         }
-        Ok(rows)
+        Ok(())
     }
 
     pub(super) fn last_seen(&self, key: &NodePublic) -> Result<Option<LastSeen>> {

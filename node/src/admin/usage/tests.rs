@@ -23,6 +23,20 @@ struct Run {
     roster: SharedRoster,
 }
 
+impl Store {
+    fn rows(&self, days: RangeInclusive<u32>) -> Result<Vec<UsageRow>, StoreError> {
+        let mut rows = Vec::new();
+        self.visit_rows(days, &mut |row| rows.push(row)).map(|()| rows)
+    }
+}
+
+impl Usage {
+    fn rows(&self, days: RangeInclusive<u32>) -> Result<Vec<UsageRow>, String> {
+        let mut rows = Vec::new();
+        self.visit_rows(days, |row| rows.push(row)).map(|()| rows)
+    }
+}
+
 impl Run {
     fn start(dir: &TempDir) -> Self {
         let (node, roster) = (LoneNode::metered(), SharedRoster::default());
@@ -129,7 +143,9 @@ fn a_copy_survives_repeated_and_late_transfers_and_ages_out() {
     drop(keeper);
 
     let keeper = Run::start(&dirs[1]);
-    assert_eq!(keeper.usage.rows_of_copies(&[whole.id], &(0..=u32::MAX)).unwrap()[0].sent_bytes, 210);
+    let mut sent = Vec::new();
+    keeper.usage.visit_copies(&[whole.id], &(0..=u32::MAX), |row| sent.push(row.sent_bytes)).unwrap();
+    assert_eq!(sent[0], 210);
     assert_eq!((keeper.by_machine(), keeper.usage.holdings().copies.remove(&whole.id)), (Vec::new(), rest.complete));
     keeper.usage.prune(&keeper.usage.store().unwrap(), wall_clock() + 401 * DAY);
     assert!(keeper.usage.holdings().copies.is_empty());

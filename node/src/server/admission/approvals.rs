@@ -176,6 +176,12 @@ impl Approvals {
 
     /// The sequence number, and this node's changes since `after`. For 0, or if that is too long ago, all that it knows.
     pub(crate) fn export(&self, after: u64) -> (u64, Vec<Answer>) {
+        let (sequence, answers) = self.changes(after);
+        (sequence, answers.collect())
+    }
+
+    /// As [`Self::export`], but creates one message at a time.
+    pub(crate) fn changes(&self, after: u64) -> (u64, impl Iterator<Item = Answer>) {
         let (state, now, mut found) = (self.state.lock(), self.now(), Vec::new());
         let mut add = |source: u64, key: NodePublic, entry: &Entry| {
             found.extend(entry.denied_at.map(|at| (source, key, None, at)));
@@ -190,7 +196,7 @@ impl Approvals {
             state.tables.iter().for_each(|(source, table)| table.iter().for_each(|(key, entry)| add(*source, *key, entry)));
         }
         drop(state);
-        let answer = |(source, key, address, at): (u64, NodePublic, Option<IpAddr>, Time)| {
+        let answer = move |(source, key, address, at): (u64, NodePublic, Option<IpAddr>, Time)| {
             let address = match address {
                 Some(IpAddr::V4(address)) => address.to_ipv6_mapped().octets().to_vec().into(),
                 Some(IpAddr::V6(address)) => address.octets().to_vec().into(),
@@ -198,7 +204,7 @@ impl Approvals {
             };
             Answer { source, key: key.as_bytes().to_vec().into(), address, age_ms: now.abs_diff(at) }
         };
-        (sequence, found.into_iter().map(answer).collect())
+        (sequence, found.into_iter().map(answer))
     }
 
     /// Takes answers that were exported between `delay.start` and `delay.end` ago. In doubt, a denial is the newer one.

@@ -15,10 +15,15 @@ impl NetworksService {
     /// This node's part. Blocks.
     pub(super) fn own_usage(&self, request: &GetUsageRequest) -> Result<Report, Status> {
         let (days, is_own) = (request.first_day..=request.last_day, request.copies.is_empty());
-        let rows = if is_own { self.usage.rows(days) } else { self.usage.rows_of_copies(&request.copies, &days) };
-        let rows = rows.map_err(Status::unavailable)?.into_iter();
-        let usage = report::group(rows.filter(|row| request.network.is_empty() || row.network == request.network), request.by());
-        let (mut report, holdings) = (Report { usage, ..Report::default() }, self.usage.holdings());
+        let mut totals = report::Totals::new(request.by());
+        let add = |row: UsageRow| {
+            if request.network.is_empty() || row.network == request.network {
+                totals.add(row);
+            }
+        };
+        let read = if is_own { self.usage.visit_rows(days, add) } else { self.usage.visit_copies(&request.copies, &days, add) };
+        read.map_err(Status::unavailable)?;
+        let (mut report, holdings) = (Report { usage: totals.into_rows(), ..Report::default() }, self.usage.holdings());
         if request.with_holdings {
             report.holdings.push(holdings);
         } else if is_own {
