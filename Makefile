@@ -171,13 +171,13 @@ upgrade-test: ## Builds each earlier release from git's history and upgrades a f
 api-check: ## Checks the Rust API of the six libraries against the last release with cargo-semver-checks
 	@$(SCRIPTS)/api-check $(lastword $(RELEASED))
 
-STAGES := arm64 windows install fleet opentofu cargo-install black-box $(RELEASED:%=upgrade-%) sim api soak
+STAGES := api install fleet opentofu $(RELEASED:%=upgrade-%) sim cargo-install black-box arm64 windows dist soak
 
 .PHONY: release-check
 release-check: ## Builds the artifacts and runs each; a rerun continues with what has not passed (STAGES="arm64 soak"; needs root)
 	@RELEASE_DIR=$(abspath $(TARGET_DIR))/release-check/$$(git rev-parse HEAD)
 	export RELEASE_DIR
-	$(SCRIPTS)/stages "$$RELEASE_DIR" $(SCRIPTS)/release-stage dist $(filter-out dist,$(STAGES))
+	$(SCRIPTS)/stages "$$RELEASE_DIR" $(SCRIPTS)/release-stage amd64 $(filter-out amd64,$(STAGES))
 
 PACKAGE_TARGET ?= $(shell uname -m)-unknown-linux-musl
 PROFILE := dist

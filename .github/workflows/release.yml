@@ -30,7 +30,7 @@ jobs:
       - uses: ./.github/actions/setup
         with:
           packages: all
-      - run: IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}" make release-check STAGES="arm64 windows"
+      - run: IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}" make release-check STAGES="arm64 windows dist"
         shell: bash
       - uses: actions/upload-artifact@v4
         with:
