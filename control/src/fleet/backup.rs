@@ -93,6 +93,9 @@ impl Fleet {
 
     async fn commit_records(&self, Records { records }: Records) -> Result<Proposed, AdminError> {
         for record in records {
+            if self.knows_token(&record) {
+                continue;
+            }
             let secret = Some(if is_tunnel_record(&record) { record } else { self.secrets.seal(record.clone(), &record.sealed) });
             if let Proposed::NotLeader(leader) = self.commit(|| None, Kind::PutSecret(v1::PutSecret { secret })).await? {
                 return Ok(Proposed::NotLeader(leader));

@@ -1,4 +1,6 @@
 //! Join and link tokens. The replicated list of secrets holds the hash and the uses of each, sealed.
+//!
+//! A revoked token leaves a record without a hash, so that a backup cannot restore it. The record is dropped when the list is full.
 
 use std::time::Duration;
 
@@ -35,7 +37,9 @@ impl Fleet {
     }
 
     pub(super) fn open_token(&self, record: &v1::Secret) -> Option<Token> {
-        Token::decode(&self.secrets.unseal(record).filter(|_| record.kind == TOKEN)?[..]).ok()
+        Token::decode(&self.secrets.unseal(record).filter(|_| record.kind == TOKEN)?[..])
+            .ok()
+            .filter(|token| !token.secret_hash.is_empty())
     }
 
     pub(crate) fn tokens(&self) -> Vec<Token> {
@@ -45,6 +49,12 @@ impl Fleet {
     pub(crate) fn token(&self, id: &str) -> Option<Token> {
         let is_it = |record: &&v1::Secret| record.kind == TOKEN && record.name == id;
         self.open_token(&self.consensus.machine().read(|state| state.fleet.secrets.iter().find(is_it).cloned())?)
+    }
+
+    /// Whether `record` is a token that this fleet has, or has revoked.
+    pub(super) fn knows_token(&self, record: &v1::Secret) -> bool {
+        let is_it = |known: &v1::Secret| known.name == record.name && self.secrets.unseal(known).is_some();
+        record.kind == TOKEN && self.token_records().iter().any(is_it)
     }
 
     pub(crate) fn has_expired(&self, token: &Token) -> bool {
@@ -82,7 +92,7 @@ impl Fleet {
     pub(super) async fn commit_tokens(&self, change: TokenChange) -> Result<Proposed, AdminError> {
         match change.action.ok_or_else(|| AdminError::Invalid("field action: must be set".to_owned()))? {
             Action::Create(token) => self.create_token(token).await,
-            Action::Revoke(id) => self.commit(|| None, drop_token(id)).await,
+            Action::Revoke(id) => self.commit(|| None, self.put_token(&Token { id, ..Token::default() })).await,
             Action::Redeem(redemption) => self.redeem(&redemption).await,
         }
     }

@@ -25,6 +25,7 @@ async fn a_standalone_server_is_rebuilt_from_its_backup_and_its_key() -> anyhow:
     node.said(&["policy", "apply", &write(dir, "policy.toml", ONLY_LISTED)?]).await?;
     node.said(&["tunnel", "enable"]).await?;
     let (invitation, map) = (node.said(&["tunnel", "invite", "ann"]).await?, node.said(&["derpmap", "-o", "json"]).await?);
+    let link_token = node.said(&["token", "link"]).await?;
     let pin = map.lines().find(|line| line.contains("sha256-raw:")).context("a pin")?;
     // The policy comes back from the checkpoint, although the node has no mesh key.
     node.stop().await?;
@@ -58,7 +59,9 @@ async fn a_standalone_server_is_rebuilt_from_its_backup_and_its_key() -> anyhow:
 
     // A second restore undoes no revocation.
     node.said(&["tunnel", "revoke", "ann"]).await?;
-    expect(&node.causeway(&restore).await?, 0, "no setting has changed")?;
+    node.said(&["token", "revoke", link_token.trim()]).await?;
+    expect(&node.causeway(&restore).await?, 0, "restored: the unrevoked link tokens")?;
+    ensure!(node.said(&["token", "ls", "-o", "jsonl"]).await?.is_empty());
     ensure!(!node.said(&["tunnel", "status"]).await?.contains("ann"));
     expect(&node.causeway(&["cluster", "restore", &open, "--overwrite"]).await?, 1, "would open the relay")?;
     node.stop().await

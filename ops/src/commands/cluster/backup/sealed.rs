@@ -128,7 +128,7 @@ impl Restorer {
             let (what, has_own) = if item[0].kind == POLICY_ITEM {
                 ("the policy", operator.policy(false).await?.content.is_some())
             } else if item[0].kind == LINKS_ITEM {
-                ("the link tokens", is_same_fleet)
+                ("the unrevoked link tokens", is_same_fleet)
             } else {
                 (
                     "the tunnel settings, invitations and relay key",
