@@ -238,7 +238,7 @@ async fn fleet_test_of_day_two_on_this_machine() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make fleet-test"]
 async fn fleet_test_of_day_two_on_ssh_machines() -> anyhow::Result<()> {
-    Site::run(Duration::from_secs(600), async |site| {
+    Site::run(Duration::from_mins(20), async |site| {
         let Some(mut fleet) = Fleet::new(site, &["fra-1", "fra-2", "nyc-1", "nyc-2", "sin-1"])? else { return Ok(()) };
         // One of each region: a new machine has a new certificate, which the clients' map does not know.
         changes(&mut fleet, &["fra-2", "nyc-1"]).await
@@ -256,7 +256,7 @@ async fn fleet_test_of_interrupted_applies_and_a_dead_fleet_on_this_machine() ->
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make fleet-test"]
 async fn fleet_test_of_interrupted_applies_and_a_dead_fleet_on_ssh_machines() -> anyhow::Result<()> {
-    Site::run(Duration::from_secs(600), async |site| {
+    Site::run(Duration::from_mins(20), async |site| {
         let Some(mut fleet) = Fleet::new(site, &VOTERS)? else { return Ok(()) };
         accidents(&mut fleet, "\"install\"").await
     })
