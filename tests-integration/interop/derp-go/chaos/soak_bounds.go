@@ -11,7 +11,7 @@ const (
 	raftDiskMax         = 24 << 20
 	memoryPerRaftByte   = 2
 	usageCacheMax       = 4 << 20
-	memoryPerKey        = 2000
+	memoryPerKey        = 1200
 	usageDiskPerKey     = 600
 	approvalsDiskPerKey = 80
 )
