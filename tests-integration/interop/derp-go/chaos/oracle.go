@@ -146,6 +146,12 @@ func (r *round) checkQuiet(s status) {
 	}
 }
 
+// clocksAreEquallyWrong reports whether every member has the same clock fault. Nodes can only compare their clocks with each other.
+func (r *round) clocksAreEquallyWrong() bool {
+	wrong := filter(r.active, func(f *injected) bool { return f.part == clock && !f.node.removed })
+	return len(wrong) == len(r.members()) && !slices.ContainsFunc(wrong, func(f *injected) bool { return f.fault != wrong[0].fault })
+}
+
 func checkMonotonic(earlier map[*node]status, s status) {
 	if before, ok := earlier[s.observer]; ok && s.badness() < before.badness() {
 		violate(monotonicity, "a further fault changed the verdict of %v from %s to %s", s.observer, before.State, s.State)

@@ -142,7 +142,7 @@ func (r *round) runStage(steps stage) {
 	judge := func(s status) {
 		if len(r.reached) == 0 && onlyAddsFaults {
 			r.checkQuiet(s)
-		} else if onlyAddsFaults {
+		} else if onlyAddsFaults && !r.clocksAreEquallyWrong() {
 			checkMonotonic(earlier, s)
 		}
 	}
