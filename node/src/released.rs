@@ -3,6 +3,7 @@
 //! Single items are type aliases because the compiler ignores `#[deprecated]` on a `pub use`.
 
 pub(crate) mod app;
+#[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 mod books;
 pub(crate) mod dataplane;
 mod reload;
