@@ -257,7 +257,8 @@ impl Fleet {
         let nodes = self.directory.nodes();
         let mut candidates: Vec<NodeId> = ask.into_iter().chain(nodes.others().map(NodeEntry::id)).collect();
         candidates.retain(|node| self.joining.may_ask(*node));
-        candidates.dedup();
+        // Each node that is down costs a timeout. The sort is stable, so a reachable leader stays first.
+        candidates.sort_by_cached_key(|node| self.reach(*node) < Reach::Indirect);
         let mut asked = BTreeSet::new();
         let (mut problem, mut refused) = (None, false);
         // Without a leader it does not matter who else is silent.
