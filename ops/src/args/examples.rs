@@ -27,7 +27,7 @@ causeway join $TOKEN sin.example.com --proxy caddy"
         }
         "link" => "causeway link $TOKEN",
         "token join" => "causeway token join --uses 1 --ttl 10m",
-        "upgrade" => "causeway upgrade --ssh root@fra causeway_0.3.0_amd64.deb",
+        "upgrade" => "causeway upgrade --ssh root@fra causeway_0.4.0_amd64.deb",
         "cluster init" => {
             r"
 # Wait for three nodes, then form the fleet
@@ -140,10 +140,10 @@ causeway derpmap sync --tailscale --dry-run"
         "rollout" => {
             r"
 # Show the upgrade order
-causeway rollout --to 0.3.0 --dry-run
+causeway rollout --to 0.4.0 --dry-run
 
 # Upgrade each node over SSH
-causeway rollout --to 0.3.0 -- ssh root@{node} 'apt-get install -y causeway'"
+causeway rollout --to 0.4.0 -- ssh root@{node} 'apt-get install -y causeway'"
         }
         "raft status" => "causeway raft status",
         "raft recover" => {
