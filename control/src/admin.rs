@@ -123,6 +123,16 @@ impl Admin {
         });
     }
 
+    /// Changes this node's `CertName` in the DERP map.
+    #[doc(hidden)]
+    pub fn set_cert_name(&self, cert_name: &str) {
+        self.fleet.directory.change_own_record(|record| {
+            if let Some(relay) = &mut record.relay {
+                cert_name.clone_into(&mut relay.cert_name);
+            }
+        });
+    }
+
     /// The one node that an operator means by a name or an id.
     ///
     /// # Errors

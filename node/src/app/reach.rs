@@ -1,5 +1,7 @@
 //! Compares what the DERP map would tell clients of this node's addresses with what its listeners serve.
 
+mod pin;
+
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use socket2::{Domain, Socket, Type};
@@ -9,6 +11,7 @@ use super::settings::Config;
 use crate::base::config::Problem;
 use crate::ingress::stun;
 use crate::server::listener::advertise::Advertise;
+pub(super) use pin::MapPin;
 
 /// What clients are told, and what is wrong with it.
 pub(super) struct Reach {
@@ -106,15 +109,6 @@ fn has_proxies(config: &Config) -> bool {
 /// Whether a proxy is provided for that shows clients a certificate of its own.
 pub(super) fn ends_tls_elsewhere(config: &Config) -> bool {
     config.derp.plain_http_serves_derp || !config.http.trusted_proxies.is_empty() || !config.proxy_protocol.plain_http.is_empty()
-}
-
-/// Whether clients arrive only through such a proxy, and so never see the node's own certificate.
-pub(super) fn hides_certificate(config: &Config, bound: &Bound) -> bool {
-    ends_tls_elsewhere(config)
-        && config.derp.plain_http_listen.is_some()
-        && config.proxy_protocol.derp.is_empty()
-        && bound.derp.ip().is_loopback()
-        && config.advertise.derp_port.is_some_and(|port| port != bound.derp.port())
 }
 
 /// Whether an address is this machine's and no program has the port there. Nothing is sent for that.

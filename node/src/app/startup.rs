@@ -23,7 +23,7 @@ use super::growth::ClosedMeshPort;
 use super::host::{DerpListener, Serving};
 use super::listeners::{Bound, Listeners, Takers};
 use super::packets::PacketPath;
-use super::reach::{self, Reach};
+use super::reach::{self, MapPin, Reach};
 use super::record;
 use super::reload::metrics::ConfigMetrics;
 use super::settings::{Config, FileConfig};
@@ -95,8 +95,7 @@ pub(super) struct Startup<'a> {
 struct Identity {
     server_key: NodePrivate,
     certificate: Arc<ServerCertificate>,
-    /// The pin of a self-signed certificate, if clients see it.
-    pin: Option<String>,
+    pin: Option<MapPin>,
     tls: TlsAcceptor,
 }
 
@@ -257,16 +256,15 @@ impl Startup<'_> {
         let names = record::certificate_names(&self.config.advertise);
         let certificate = ServerCertificate::load(&self.config.tls, &names, &server_key.public(), wall_clock())?;
         let tls = TlsAcceptor::from(certificate.server_config()?);
-        let pin = certificate
-            .pin()
-            .filter(|_| bound.derp_listener == DerpListener::Node && !reach::hides_certificate(self.config, bound));
+        let pin = MapPin::new(self.config, bound, &certificate);
         Ok(Identity { server_key, certificate, pin, tls })
     }
 
     /// Starts the control plane. From then on the certificate is checked against the DERP map.
     async fn control_plane(&self, bound: &Bound, reach: &Reach, identity: &Identity) -> anyhow::Result<Handles> {
         let config = self.config;
-        let record = record::node_record(config, bound, reach, &identity.server_key.public(), identity.pin.clone());
+        let pin = identity.pin.as_ref().and_then(MapPin::published);
+        let record = record::node_record(config, bound, reach, &identity.server_key.public(), pin);
         let mut settings = record::control_config(config, record);
         if let Some(file) = self.standalone_key_file() {
             match standalone_key(&config.node.data_dir) {
@@ -469,7 +467,11 @@ impl Startup<'_> {
         let certificate = Arc::clone(&core.identity.certificate);
         tasks.spawn_on(runtime, step_aside.keep_looking(certificate.standing(), tasks.cancel.clone()));
         if let Some(pin) = &core.identity.pin {
-            record::tell_map_entry(pin, &core.control.nodes.borrow());
+            if let Some(published) = pin.published() {
+                record::tell_map_entry(&published, &core.control.nodes.borrow());
+            }
+            let maintain = pin.clone().maintain(core.control.admin.clone(), core.control.nodes.clone());
+            tasks.spawn_on(runtime, tasks.cancel.clone().run_until_cancelled_owned(maintain).map(drop));
         }
         tasks.spawn_on(runtime, certificate.keep(tasks.clone(), self.metrics.clone(), wall_clock));
     }

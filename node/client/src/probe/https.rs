@@ -91,6 +91,16 @@ pub async fn check_certificate(client: &ClientBuilder, endpoint: &Endpoint) -> C
     }
 }
 
+/// The server's certificate, unverified, if it completes a handshake.
+#[doc(hidden)]
+pub async fn presented_certificate(client: &ClientBuilder, endpoint: &Endpoint) -> Option<CertificateDer<'static>> {
+    let (lenient, unverified) = without_verification(client, endpoint);
+    let (stream, _) = open(&lenient, &unverified).await.ok()?;
+    let certificate = stream.get_ref().1.peer_certificates()?.first()?.clone().into_owned();
+    drop(request_probe(stream, endpoint).await);
+    Some(certificate)
+}
+
 /// The same client and server, with any certificate accepted.
 #[must_use]
 pub fn without_verification(client: &ClientBuilder, endpoint: &Endpoint) -> (ClientBuilder, Endpoint) {

@@ -132,6 +132,14 @@ impl Issuer {
     }
 }
 
+/// Checks the signature, because a CA may have the same name as a certificate that it issues.
+pub(super) fn is_self_signed(der: &CertificateDer<'_>) -> bool {
+    let Ok((_, certificate)) = x509_parser::parse_x509_certificate(der) else { return false };
+    let (key, signature) = (&certificate.public_key().subject_public_key.data, &certificate.signature_value.data);
+    let algorithms = super::provider().signature_verification_algorithms.all;
+    algorithms.iter().any(|algorithm| algorithm.verify_signature(key, certificate.tbs_certificate.as_ref(), signature).is_ok())
+}
+
 /// By name and, where both tell it, by key.
 fn is_signed_by(certificate: &X509Certificate<'_>, issuer: &X509Certificate<'_>) -> bool {
     let key_id = |certificate: &X509Certificate<'_>, find: fn(&ParsedExtension<'_>) -> Option<Vec<u8>>| {

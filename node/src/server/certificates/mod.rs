@@ -325,6 +325,19 @@ impl ServerCertificate {
         Some(format!("{PIN_PREFIX}{}", leaf.digest))
     }
 
+    /// As [`Self::pin`], but also for a self-signed certificate in `tls.cert_file`.
+    pub(crate) fn pin_if_self_signed(&self) -> Option<String> {
+        let current = self.current.load();
+        let leaf = Leaf::of(&current.cert).filter(|leaf| leaf.issuer.is_none())?;
+        // Clients refuse a pinned certificate that comes with a chain.
+        let is_pinnable = matches!(&current.cert[..], [only, _meta] if leaf::is_self_signed(only));
+        is_pinnable.then(|| format!("{PIN_PREFIX}{}", leaf.digest))
+    }
+
+    pub(crate) fn is_in_use(&self, certificate: &CertificateDer<'_>) -> bool {
+        self.current.load().cert.first() == Some(certificate)
+    }
+
     /// Why clients cannot verify this node now; empty if they can.
     #[must_use]
     pub fn not_ready_because(&self, now: SystemTime) -> Vec<String> {
