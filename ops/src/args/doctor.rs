@@ -31,6 +31,9 @@ pub(crate) struct DoctorArgs {
     /// Check that the servers refuse the login, as they should if they admit only your tailnet.
     #[arg(long, conflicts_with = "speed")]
     pub(crate) expect_refusal: bool,
+    /// Also fail if no server answers STUN, or if one refuses the random key. For monitoring.
+    #[arg(long)]
+    pub(crate) strict: bool,
     /// Also measure the throughput of each server, for 3 s or 100 MB.
     #[arg(long)]
     pub(crate) speed: bool,

@@ -70,7 +70,7 @@ pub(super) async fn run(args: &DoctorArgs, settings: &Settings, output: &mut Out
         Some(target) => Target::parse(target, args.stun_port)?,
         None => Target::Text(super::status::open(settings).await?.get_derp_map(GetDerpMapRequest {}).await?.into_inner().json),
     };
-    let doctor = Doctor { client, key, expects_refusal: args.expect_refusal, measures_speed: args.speed };
+    let doctor = Doctor { client, key, expects_refusal: args.expect_refusal, is_strict: args.strict, measures_speed: args.speed };
 
     let (started, mut news) = (Instant::now(), News::default());
     loop {

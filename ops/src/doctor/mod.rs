@@ -24,6 +24,8 @@ pub(crate) struct Doctor {
     /// `None`: each login has a new key.
     pub(crate) key: Option<NodePrivate>,
     pub(crate) expects_refusal: bool,
+    /// Blames the servers for what this machine's network or a random key could also explain.
+    pub(crate) is_strict: bool,
     pub(crate) measures_speed: bool,
 }
 
@@ -37,7 +39,9 @@ impl Doctor {
         let mut checks: Vec<Vec<Check>> =
             stream::iter(&nodes).map(|node| self.examine_node(node)).buffered(at_once).collect().await;
 
-        doubt_udp(&mut checks);
+        if !self.is_strict {
+            doubt_udp(&mut checks);
+        }
         let relays = |index: usize| {
             checks[index].iter().any(|check| check.step == Step::Relay && matches!(check.status, Status::Ok | Status::Warning))
         };

@@ -47,7 +47,7 @@ impl Doctor {
             (Err((Code::LoginRefused, _)), true) => {
                 return vec![Step::Login.ok(format_args!("it refuses {who}")), Step::Relay.skipped("this needs an admitted key")];
             }
-            (Err((Code::LoginRefused, _)), false) if self.key.is_none() => {
+            (Err((Code::LoginRefused, _)), false) if self.key.is_none() && !self.is_strict => {
                 return vec![Step::Login.skipped("it refuses a random key"), Step::Relay.skipped("this needs an admitted key")];
             }
             (Err((Code::LoginRefused, _)), false) => {

@@ -152,7 +152,7 @@ catalogue! {
         "check that the server has a certificate for this name, and that it and its load balancer agree on TLS and the PROXY protocol; after a timeout, check the path's MTU";
     CertificateUntrusted, "certificate_untrusted", Failure,
         "the certificate is not from a trusted CA",
-        "serve the full chain; for a private CA set `prober.ca_file` on the nodes (for the doctor, `--tls-ca`); for a self-signed certificate check the map that pins it";
+        "serve the full chain; for a private CA set `prober.ca_file` on the nodes (for `doctor` and `derpmap sync`, pass `--tls-ca`); for a self-signed certificate check the map that pins it";
     CertificateWrongName, "certificate_wrong_name", Failure,
         "the certificate is for another name",
         "issue one for the name that clients use, or correct that name";

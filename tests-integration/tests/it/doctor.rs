@@ -98,6 +98,14 @@ async fn a_closed_node_is_checked_with_an_admitted_key() -> anyhow::Result<()> {
     let output = doctor(Command::new(cluster.programs().causeway()), &cluster.ready().ca_file, &arguments).output().await?;
     let printed = String::from_utf8(output.stdout)?;
     ensure!(output.status.success() && printed.contains("relaying was not checked") && !printed.contains("passed"), "{printed}");
+    let strict = run("--strict").await?;
+    ensure!(strict["ok"] == false && strict["finding"]["code"] == "login_refused", "{strict:#}");
+    let derp = &cluster.node("a-1").listeners.derp;
+    let silent = std::net::UdpSocket::bind((derp.parse::<std::net::SocketAddr>()?.ip(), 0))?;
+    let arguments = [derp, &format!("--stun-port={}", silent.local_addr()?.port()), "--expect-refusal", "--strict"];
+    let ca_file = &cluster.ready().ca_file;
+    let (lenient, strict) = tokio::try_join!(diagnose(ca_file, &arguments[..3]), diagnose(ca_file, &arguments))?;
+    ensure!(lenient["ok"] == true && strict["ok"] == false && strict["finding"]["code"] == "stun_unanswered", "{strict:#}");
     let refused = run(&key).await?;
     ensure!(refused["finding"]["code"] == "login_refused", "{refused:#}");
 
