@@ -71,6 +71,9 @@ pub(crate) enum ClusterCommand {
     Backup {
         /// File to write; replaced if it exists.
         file: PathBuf,
+        /// Leave out everything that is sealed. Every release can restore such a backup, without the mesh key.
+        #[arg(long)]
+        settings_only: bool,
     },
     /// Restore the fleet's settings from a backup.
     ///
@@ -88,6 +91,9 @@ pub(crate) enum ClusterCommand {
         /// Also restore the policy and invitations where the fleet has its own. This undoes later revocations.
         #[arg(long, conflicts_with = "node")]
         overwrite: bool,
+        /// Restore only the DERP map settings, the join and signing policies and the operator CA, which need no mesh key.
+        #[arg(long, conflicts_with_all = ["node", "mesh_key_file", "overwrite"])]
+        settings_only: bool,
     },
     /// Show the fleet's health, leader, voters and nodes.
     ///

@@ -247,9 +247,9 @@ pub(crate) async fn run(command: ClusterCommand, settings: &Settings, output: &m
                 format!("joining is {}{ca}{changes}", access.join_policy)
             })?)
         }
-        ClusterCommand::Backup { file } => backup::save(&file, settings, output).await,
-        ClusterCommand::Restore { file, node, mesh_key_file, overwrite } => {
-            backup::restore(&file, backup::Selection { node, mesh_key_file, overwrite }, settings, output).await
+        ClusterCommand::Backup { file, settings_only } => backup::save(&file, settings_only, settings, output).await,
+        ClusterCommand::Restore { file, node, mesh_key_file, overwrite, settings_only } => {
+            backup::restore(&file, backup::Selection { node, mesh_key_file, overwrite, settings_only }, settings, output).await
         }
         ClusterCommand::Status { wait } => status(wait, settings, output).await,
         ClusterCommand::RaiseLevel => {

@@ -2,7 +2,7 @@
 
 mod sealed;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
@@ -31,6 +31,9 @@ use sealed::{Outcome, Restorer, Sealed};
 
 /// Of the file. One without sealed items has version 1, so that older releases read it.
 const VERSION: u32 = 2;
+/// Below this feature level, a fleet can be rolled back to a release that reads only version 1.
+const SEALED_LEVEL: u32 = 7;
+const SEALED_ITEMS: &str = "the policy, link tokens, invitations, relay keys and self-signed certificates";
 const NEVER_INCLUDED: &str =
     "the mesh key, the operator CA's key, the nodes' configuration files, CA-issued certificates, usage and events";
 /// How long a backup waits for the node to catch up with the leader.
@@ -80,7 +83,7 @@ struct Restored {
     outcome: Outcome,
 }
 
-pub(super) async fn save(file: &Path, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) async fn save(file: &Path, settings_only: bool, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let mut operator = settings.open().await?;
     let confirmed = timeout(CONFIRM_WAIT, catch_up(&mut operator)).await.unwrap_or(false);
     let status = operator.cluster_status().await?;
@@ -90,7 +93,17 @@ pub(super) async fn save(file: &Path, settings: &Settings, output: &mut Output<'
     let map = operator.get_derp_map_settings(v1::GetDerpMapSettingsRequest {}).await?.into_inner();
     let closed = is_closed(&status);
     let earlier = earlier_items(file, &status.fleet_id)?;
-    let (sealed, left_out) = sealed::export(&settings.open_for_replication().await?, &earlier).await?;
+    let (sealed, left_out) = if settings_only {
+        (Vec::new(), Vec::new())
+    } else {
+        sealed::export(&settings.open_for_replication().await?, earlier.as_deref().unwrap_or_default()).await?
+    };
+    let is_too_new = !sealed.is_empty() && status.feature_level < SEALED_LEVEL;
+    match earlier {
+        Some(items) if items.is_empty() && is_too_new => copy_aside(file, "was a backup that earlier releases can restore")?,
+        Some(items) if !items.is_empty() && settings_only => copy_aside(file, "had sealed items")?,
+        _ => {}
+    }
     let backup = Backup {
         version: if sealed.is_empty() { 1 } else { VERSION },
         left_out: if sealed.is_empty() { Vec::new() } else { left_out.clone() },
@@ -112,6 +125,15 @@ pub(super) async fn save(file: &Path, settings: &Settings, output: &mut Output<'
     if !confirmed {
         note(&format!("warning: {UNCONFIRMED}; if other nodes have a quorum, take the backup at one of them"));
     }
+    if is_too_new {
+        note(
+            "warning: the fleet can still be rolled back to 0.2.0, which cannot read this backup; for a rollback, take another \
+             with --settings-only",
+        );
+    }
+    if settings_only {
+        note(&format!("not included, because of --settings-only: {SEALED_ITEMS}"));
+    }
     left_out.iter().for_each(|what| note(&format!("warning: left out: {what}")));
     note(&format!("not included: {NEVER_INCLUDED}"));
     Ok(output.one(&Saved { file, confirmed, left_out: &left_out }, || format!("{}\n", file.display()))?)
@@ -119,14 +141,24 @@ pub(super) async fn save(file: &Path, settings: &Settings, output: &mut Output<'
 
 /// The sealed items in `file`, if it is a backup of this fleet. Any other content is first copied aside: a scheduled backup of a
 /// rebuilt fleet must not destroy the one that it is to be restored from.
-fn earlier_items(file: &Path, fleet_id: &str) -> anyhow::Result<Vec<Sealed>> {
-    let file = &atomic_file::replaceable(file).with_context(|| format!("failed to write {}", file.display()))?;
-    if !file.metadata().is_ok_and(|metadata| metadata.len() > 0) {
-        return Ok(Vec::new());
+fn earlier_items(file: &Path, fleet_id: &str) -> anyhow::Result<Option<Vec<Sealed>>> {
+    if !replaceable(file)?.metadata().is_ok_and(|metadata| metadata.len() > 0) {
+        return Ok(None);
     }
     if let Some(earlier) = read(file).ok().filter(|earlier| earlier.fleet_id == fleet_id) {
-        return Ok(earlier.sealed);
+        return Ok(Some(earlier.sealed));
     }
+    copy_aside(file, "was not a backup of this fleet")?;
+    Ok(None)
+}
+
+fn replaceable(file: &Path) -> anyhow::Result<PathBuf> {
+    atomic_file::replaceable(file).with_context(|| format!("failed to write {}", file.display()))
+}
+
+/// Copies `file` to the first free `FILE.oldN`.
+fn copy_aside(file: &Path, why: &str) -> anyhow::Result<()> {
+    let file = &replaceable(file)?;
     let aside = (1..u32::MAX)
         .map(|number| file.with_added_extension(format!("old{number}")))
         .find(|aside| !aside.exists())
@@ -134,8 +166,8 @@ fn earlier_items(file: &Path, fleet_id: &str) -> anyhow::Result<Vec<Sealed>> {
     let content = input::read(file, text::WITH_POLICY_LEN_MAX).with_context(|| format!("{} is not a backup", file.display()))?;
     atomic_file::create(&aside, &content, Mode::Exact(0o600))
         .with_context(|| format!("failed to copy {} to {}", file.display(), aside.display()))?;
-    note(&format!("warning: {} was not a backup of this fleet, and is kept as {}", file.display(), aside.display()));
-    Ok(Vec::new())
+    note(&format!("warning: {} {why}, and is kept as {}", file.display(), aside.display()));
+    Ok(())
 }
 
 /// Waits until the node has applied all that the fleet has committed. Returns false if no leader with a quorum answers.
@@ -161,6 +193,9 @@ fn read(file: &Path) -> Result<Backup, Failure> {
     let wrong = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
     let text = text::read_at_most(file, text::WITH_POLICY_LEN_MAX)
         .map_err(|error| Failure::NotFound(format!("{}: {error}", file.display())))?;
+    if text.trim().is_empty() {
+        return Err(wrong("is empty: expected a file from `causeway cluster backup`".to_owned()));
+    }
     let backup: Backup = text::parse_toml(&text).map_err(wrong)?;
     if !(1..=VERSION).contains(&backup.version) {
         return Err(wrong(format!("unsupported backup version {}: this release reads versions 1 to {VERSION}", backup.version)));
@@ -176,7 +211,8 @@ pub(super) async fn restore(
 ) -> Result<(), Failure> {
     let wrong = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
     let backup = read(file)?;
-    let restorer = Restorer::new(&backup.sealed, &selection).map_err(wrong)?;
+    let sealed = if selection.settings_only { &[][..] } else { &backup.sealed };
+    let restorer = Restorer::new(sealed, &selection).map_err(wrong)?;
     let ca = match backup.operator_ca.as_str() {
         "" => Vec::new(),
         pem => CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| wrong(format!("operator_ca: {error}")))?.to_vec(),
@@ -204,6 +240,8 @@ pub(super) async fn restore(
     }
     if backup.sealed.is_empty() {
         note("the backup has no policy, invitations, relay key or certificates");
+    } else if selection.settings_only {
+        note(&format!("not restored, because of --settings-only: {SEALED_ITEMS}"));
     }
     backup.left_out.iter().for_each(|what| note(&format!("warning: the backup left out: {what}")));
     outcome

@@ -49,6 +49,8 @@ async fn a_standalone_server_is_rebuilt_from_its_backup_and_its_key() -> anyhow:
         1,
         "failed to restore the policy: it was sealed with another key",
     )?;
+    expect(&node.causeway(&["cluster", "restore", &backup, "--settings-only"]).await?, 0, "not restored, because of")?;
+    expect(&node.causeway(&["cluster", "restore", &write(dir, "nothing.toml", "")?]).await?, 2, "is empty")?;
     let restore = ["cluster", "restore", &backup, "--mesh-key-file", &key];
     expect(&node.causeway(&[&restore[..], &["--overwrite"]].concat()).await?, 0, "the certificate and relay key of node `a-1`")?;
     wait_for("the old pin", DEADLINE, async || Ok((node.said(&["derpmap", "-o", "json"]).await?.contains(pin)).then_some(())))
@@ -83,4 +85,38 @@ async fn another_node_gets_its_certificate_back_from_a_backup_taken_while_it_was
     expect(&cluster.causeway("a-1", &["cluster", "restore", &backup, "--node=b-1"]).await?, 0, "the certificate of node `b-1`")?;
     ensure!(fs::read(&certificate)? == before && !fs::read_to_string(&backup)?.contains("PRIVATE"));
     cluster.wait_healthy("a-1", DEADLINE).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_warns_and_keeps_its_predecessor_while_a_rollback_could_not_read_it() -> anyhow::Result<()> {
+    let (dir, address) = (tempfile::tempdir()?, causeway_test_support::own_loopback());
+    let (dir, data, key) = (dir.path(), dir.path().join("data"), dir.path().join("mesh.key"));
+    causeway_ops::fleet::layout::write_atomically(&key, &causeway_proto::key::MeshKey::generate().expose_hex(), 0o600)?;
+    let text = format!(
+        "name = 'a-1'\ndata_dir = {data:?}\nmesh_key_file = {key:?}\nregion = {{ id = 901, code = 'a' }}\ntls.self_signed = true\n\
+         advertise = {{ host_name = '{address}', ipv4 = '{address}' }}\nderp.listen = '{address}:0'\n\
+         stun.listen = ''\nmesh.listen = '{address}:0'\nmetrics.listen = ''\n"
+    );
+    let node = LoneNode::start(Path::new(&write(dir, "node.toml", &text)?), &["prober.enabled=true".to_owned()], dir).await?;
+    node.said(&["cluster", "init", "--expect=1", "--feature-level=6"]).await?;
+    let file = write(dir, "backup.toml", "")?;
+    let (full, settings) = (["cluster", "backup", &file], ["cluster", "backup", &file, "--settings-only"]);
+    let versions = || {
+        ["", ".old1", ".old2"].map(|end| {
+            let text = fs::read_to_string(format!("{file}{end}")).ok()?;
+            text.lines().find_map(|line| line.strip_prefix("version = ")?.parse::<u32>().ok())
+        })
+    };
+    node.said(&settings).await?;
+    for _ in 0..2 {
+        expect(&node.causeway(&full).await?, 0, "cannot read this backup")?;
+        ensure!(versions() == [Some(2), Some(1), None]);
+    }
+    node.said(&settings).await?;
+    ensure!(versions() == [Some(1), Some(1), Some(2)]);
+
+    node.said(&["cluster", "raise-level"]).await?;
+    let output = node.causeway(&full).await?;
+    ensure!(output.status.success() && !String::from_utf8_lossy(&output.stderr).contains("warning"), "{output:?}");
+    node.stop().await
 }

@@ -68,6 +68,7 @@ pub(in crate::commands::cluster) struct Selection {
     pub(in crate::commands::cluster) node: Option<String>,
     pub(in crate::commands::cluster) mesh_key_file: Option<PathBuf>,
     pub(in crate::commands::cluster) overwrite: bool,
+    pub(in crate::commands::cluster) settings_only: bool,
 }
 
 /// A phrase for each item.
@@ -182,6 +183,10 @@ impl Restorer {
 }
 
 fn explain(status: &Status) -> String {
-    let remedy = if status.code() == Code::DataLoss { "; pass the key of that time with --mesh-key-file" } else { "" };
+    let remedy = if status.code() == Code::DataLoss {
+        "; pass the key of that time with --mesh-key-file, or skip it with --settings-only"
+    } else {
+        ""
+    };
     format!("{}{remedy}", status.message())
 }
