@@ -237,6 +237,19 @@ impl<'a> Ssh<'a> {
         Ok(text.with_context(|| format!("{}: cat is not installed", self.name))?)
     }
 
+    /// The text of a file there; empty if there is none.
+    pub(super) async fn read(&self, path: &str) -> Result<String, Failure> {
+        let text = self.run(&["sh", "-c", r#"[ ! -e "$1" ] || cat "$1""#, "sh", path], Input::Nothing).await?;
+        Ok(text.with_context(|| format!("{}: cat is not installed", self.name))?)
+    }
+
+    /// Replaces a file there atomically. The length check covers a connection that breaks.
+    pub(super) async fn write(&self, path: &str, text: &str) -> Result<(), Failure> {
+        let script = r#"cat >"$1.new" && [ "$(wc -c <"$1.new")" -eq "$2" ] && mv "$1.new" "$1""#;
+        let done = self.run(&["sh", "-c", script, "sh", path, &text.len().to_string()], Input::Text(text)).await?;
+        Ok(done.map(drop).with_context(|| format!("{}: cat or mv is not installed", self.name))?)
+    }
+
     /// The release that is installed there; empty if there is none.
     ///
     /// # Errors
