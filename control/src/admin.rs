@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use causeway_proto::id::{Epoch, NodeId};
 use causeway_proto::presence::{ClaimKey, ClaimKind, Rank};
+use causeway_proto::text::one_line;
 use causeway_proto::time::whole_us;
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
@@ -156,7 +157,9 @@ impl Admin {
     #[must_use]
     pub fn maintenance_elsewhere(&self) -> Vec<String> {
         let others = self.fleet.leases().into_iter().filter(|(holder, _)| *holder != self.fleet.own.id());
-        others.map(|(holder, lease)| format!("{} is in maintenance ({})", self.fleet.name_of(holder), lease.why)).collect()
+        others
+            .map(|(holder, lease)| format!("{} is in maintenance ({})", self.fleet.name_of(holder), one_line(&lease.why)))
+            .collect()
     }
 
     /// Lets another voter lead the fleet, if this node does and there is one: before it ends, so that nobody waits for an election.

@@ -12,7 +12,7 @@ use tonic::Code;
 
 use crate::api::Operator;
 use crate::failure::Failure;
-use crate::output::{News, count, note};
+use crate::output::{News, count, note, one_line};
 use crate::quote;
 
 /// Between questions how far the node is.
@@ -39,6 +39,10 @@ pub(crate) async fn begin(
                 return Ok(answer.into_inner());
             }
             Ok(answer) => owned_by_another(name, answer.get_ref()),
+            // Nodes before 0.4.0 quote another operator's reason as it was typed.
+            Err(refused) if refused.code() == Code::FailedPrecondition => {
+                tonic::Status::failed_precondition(one_line(refused.message()))
+            }
             Err(refused) => refused,
         };
         if refused.code() != Code::FailedPrecondition || is_unauthorised(refused.message()) || Instant::now() >= deadline {
@@ -70,11 +74,11 @@ fn may_continue(current: Reason<'_>, wanted: Reason<'_>) -> bool {
 
 fn owned_by_another(name: &str, status: &v1::DrainStatus) -> tonic::Status {
     let who = status.details.as_ref().map(|details| &*details.drained_by).filter(|who| !who.is_empty());
-    let who = who.unwrap_or("another operator");
+    let who = one_line(who.unwrap_or("another operator"));
     tonic::Status::failed_precondition(format!(
         "{name} is already in maintenance ({}), started by {who}: wait until that has ended, or end it with \
          `causeway node undrain {}`",
-        status.why,
+        one_line(&status.why),
         quote::operand(name)
     ))
 }

@@ -3,9 +3,11 @@
 use std::fmt;
 use std::io::{self, Write};
 
+pub(crate) use causeway_proto::text::one_line;
 use causeway_proto::text::{printable, printable_json};
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
+use unicode_width::UnicodeWidthStr;
 
 /// How results are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum, Serialize, Deserialize)]
@@ -99,11 +101,6 @@ impl<'a> Output<'a> {
     }
 }
 
-/// Untrusted text for a table cell or a log line, where it must not start a line of its own either.
-pub(crate) fn one_line(text: &str) -> String {
-    printable(text).replace('\n', "\\n").replace('\t', "\\t")
-}
-
 /// Tells people something beside the result, on standard error.
 pub(crate) fn note(text: &str) {
     drop(writeln!(io::stderr(), "causeway: {}", printable(text)));
@@ -169,14 +166,14 @@ impl fmt::Display for Table {
         let header: Vec<String> = self.header.iter().map(|&title| title.to_owned()).collect();
         for row in self.rows.iter().chain([&header]) {
             for (width, cell) in widths.iter_mut().zip(row) {
-                *width = (*width).max(cell.chars().count());
+                *width = (*width).max(cell.width());
             }
         }
         for row in [&header].into_iter().filter(|row| !row.is_empty()).chain(&self.rows) {
             let mut line = String::new();
             for (width, cell) in widths.iter().zip(row) {
                 line.push_str(cell);
-                line.extend(std::iter::repeat_n(' ', width + 2 - cell.chars().count()));
+                line.extend(std::iter::repeat_n(' ', width + 2 - cell.width()));
             }
             writeln!(f, "{}", line.trim_end())?;
         }
@@ -300,6 +297,12 @@ mod tests {
         assert_eq!(bytes.trim_ascii_end(), br#""a\u001b\u009b\u007f\n""#);
         assert_eq!(Table::properties().property("name", hostile).to_string().lines().count(), 1);
         assert_eq!(one_line(hostile), r"a\u{1b}\u{9b}\u{7f}\n");
+    }
+
+    #[test]
+    fn columns_are_as_wide_as_a_terminal_shows_them() {
+        let table = Table::properties().property("東京", "1").property("Ko\u{308}ln", "2").property("Paris", "3").to_string();
+        assert_eq!(table, "東京   1\nKo\u{308}ln   2\nParis  3\n");
     }
 
     #[test]

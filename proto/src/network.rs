@@ -3,7 +3,7 @@
 use sha2::{Digest, Sha256};
 
 use crate::key::KEY_LEN;
-use crate::text::printable;
+use crate::text::one_line;
 
 /// The name of the network that `[admission]` itself defines.
 pub const DEFAULT_NETWORK: &str = "default";
@@ -36,7 +36,7 @@ impl NetworkId {
 #[must_use]
 pub fn clean_name(name: &str) -> String {
     let name = name.trim();
-    let mut clean = printable(&name[..name.floor_char_boundary(NAME_LEN_MAX)]).replace('\n', "\\n").replace('\t', "\\t");
+    let mut clean = one_line(&name[..name.floor_char_boundary(NAME_LEN_MAX)]);
     clean.truncate(clean.floor_char_boundary(NAME_LEN_MAX));
     clean
 }

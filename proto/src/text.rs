@@ -80,6 +80,13 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     Cow::Owned(shown)
 }
 
+/// As [`printable`], for text within a message or a table cell, where it must not start a line of its own either.
+#[doc(hidden)]
+#[must_use]
+pub fn one_line(text: &str) -> String {
+    printable(text).replace('\n', "\\n").replace('\t', "\\t")
+}
+
 /// Whether [`printable`] escapes the character.
 #[doc(hidden)]
 #[must_use]

@@ -14,7 +14,7 @@ use tonic::Code;
 
 use crate::api::Operator;
 use crate::failure::Failure;
-use crate::output::News;
+use crate::output::{News, one_line};
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// Long enough for the lock of a killed rollout to expire.
@@ -51,8 +51,8 @@ impl Lock {
                     news.tell("waiting for the lock of another rollout".to_owned());
                     Failure::Failed(anyhow!(
                         "another rollout (to {}, started by {}) is in progress: wait until it has finished",
-                        other.version,
-                        other.operator
+                        one_line(&other.version),
+                        one_line(&other.operator)
                     ))
                 }
             };
