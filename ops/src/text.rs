@@ -8,9 +8,15 @@ use causeway_proto::text::{abridged, decode, lookalike_hint, pem};
 use causeway_secret_file::input;
 use rustls_pki_types::pem::PemObject;
 use serde::de::DeserializeOwned;
+use toml_parser::Source;
+use toml_parser::lexer::TokenKind;
 
 /// The limit for a file that may hold a policy: a backup, or what an installer passes.
 pub(crate) const WITH_POLICY_LEN_MAX: usize = 64 << 20;
+
+const HEAD_TOKENS_MAX: usize = 50_000;
+/// More than the parser accepts in one statement, outside the brackets of its value.
+const STATEMENT_TOKENS_MAX: usize = 1_000;
 
 /// Reads a text file of at most 1 MiB.
 ///
@@ -36,23 +42,31 @@ fn text_of(bytes: &[u8]) -> io::Result<String> {
     decode(bytes).map(|text| text.into_owned()).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// The start of `text` up to its first statement, which is valid TOML if all of `text` is.
+/// The first statements of `text`, which are valid TOML if all of `text` is.
 ///
-/// The parser takes 15 times the size of its input before it reports any error, so a large file of another kind must fail on this.
+/// The parser takes over 15 times the size of its input before it reports any error, so a large file of another kind must fail on this.
 pub(crate) fn toml_head(text: &str) -> &str {
-    let is_blank = |line: &&str| line.trim_ascii_start().chars().next().is_none_or(|first| first == '#');
-    let start: usize = text.split_inclusive('\n').take_while(is_blank).map(str::len).sum();
-    let line = text[start..].split_inclusive('\n').next().unwrap_or_default();
-    let may_continue =
-        line.split('=').skip(1).any(|value| ["[", "{", "\"\"\"", "'''"].iter().any(|open| value.trim_start().starts_with(open)));
-    &text[..start
-        + if line.starts_with('{') {
-            1
-        } else if may_continue {
-            0
-        } else {
-            line.len()
-        }]
+    let (mut end, mut tokens, mut is_key) = (0, 0, false);
+    // How many brackets are open, after the `=` of a statement.
+    let mut depth: Option<usize> = None;
+    for token in Source::new(text).lex().take(HEAD_TOKENS_MAX) {
+        match (token.kind(), &mut depth) {
+            (TokenKind::Whitespace, _) => {}
+            (TokenKind::Newline | TokenKind::Eof, None | Some(0)) => (end, tokens, depth) = (token.span().end(), 0, None),
+            (TokenKind::LeftSquareBracket | TokenKind::LeftCurlyBracket, Some(depth)) => *depth += 1,
+            (TokenKind::RightSquareBracket | TokenKind::RightCurlyBracket, Some(depth)) => *depth = depth.saturating_sub(1),
+            (_, Some(1..)) => {}
+            (TokenKind::Equals, None) if is_key => depth = Some(0),
+            (kind, _) => {
+                is_key = (is_key || tokens == 0) && !matches!(kind, TokenKind::LeftSquareBracket | TokenKind::LeftCurlyBracket);
+                tokens += 1;
+                if tokens > STATEMENT_TOKENS_MAX {
+                    return &text[..token.span().end()];
+                }
+            }
+        }
+    }
+    &text[..end]
 }
 
 /// Parses TOML. The error names a character that only looks like a quote or a space.
@@ -80,6 +94,32 @@ mod tests {
     use rustls_pki_types::CertificateDer;
 
     use super::*;
+
+    #[test]
+    fn a_large_file_of_another_kind_fails_on_its_head() {
+        for (start, repeated) in [
+            ("[", "{\"a\":1},"),
+            ("[\n", "1,\n"),
+            ("{", "\"a\":1,"),
+            ("[main]\n", "started a=1\n"),
+            ("[main] a=[", "1 "),
+            ("", "a=1 "),
+        ] {
+            let text = start.to_owned() + &repeated.repeat(200_000);
+            let head = toml_head(&text);
+            assert!(head.len() < text.len() / 4 && head.parse::<toml::Table>().is_err(), "{start}{repeated}");
+        }
+    }
+
+    #[test]
+    fn the_head_of_valid_toml_is_valid() {
+        for (start, repeated, end) in
+            [("a = [\n", "[1], # ]\n", "]"), ("a = \"\"\"", "[\n", "\"\"\""), ("", "[[a]]\r\nb.c = { d = [\n1.5] }\n", "")]
+        {
+            let text = format!("{start}{}{end}", repeated.repeat(20_000));
+            assert!(toml_head(&text).parse::<toml::Table>().is_ok(), "{start}{repeated}");
+        }
+    }
 
     #[test]
     fn files_are_read_as_they_were_saved_or_named_with_what_is_wanted() {
