@@ -32,6 +32,18 @@ const AS_ROOT: &str = r#"[ "$(id -u)" = 0 ] || set -- sudo -n sh -c 'exec "$@"' 
 const RECONNECT_PAUSE: Duration = Duration::from_secs(2);
 const FIRST_BOOT: &str = include_str!("first-boot.sh");
 
+/// Leaves room for the directory and the socket within the 104 bytes of a socket's path.
+const TEMP_DIR_LEN_MAX: usize = 70;
+
+/// A directory for the socket and the host key. It is in `/tmp` if `preferred` is too long, or if ssh would split or expand it.
+fn private_dir(preferred: &Path) -> anyhow::Result<TempDir> {
+    let is_plain = |c: char| c.is_alphanumeric() || "/._-+".contains(c);
+    let suits = |path: &str| path.starts_with('/') && path.len() <= TEMP_DIR_LEN_MAX && path.chars().all(is_plain);
+    let parent = if cfg!(windows) || preferred.to_str().is_some_and(suits) { preferred } else { Path::new("/tmp") };
+    let create = |parent| tempfile::Builder::new().prefix("causeway").tempdir_in(parent);
+    create(parent).or_else(|_| create(preferred)).context("failed to create a temporary directory: check TMPDIR")
+}
+
 /// What a command on a machine reads.
 enum Input<'a> {
     /// Nothing; it ends with this program, however that ends.
@@ -105,7 +117,7 @@ impl<'a> Ssh<'a> {
 
     /// Without a key anybody may answer, so nothing may be told or believed on this way.
     fn with_key(machine: &'a Machine, key: Option<&str>) -> anyhow::Result<Self> {
-        let dir = tempfile::Builder::new().prefix("causeway").tempdir()?;
+        let dir = private_dir(&std::env::temp_dir())?;
         if let Some(key) = key {
             std::fs::write(dir.path().join("known_hosts"), format!("{} {}\n", machine.name, key.trim()))?;
         }
@@ -114,7 +126,7 @@ impl<'a> Ssh<'a> {
 
     /// Connects as `ssh DESTINATION` would.
     pub(crate) fn as_user(destination: &'a str) -> anyhow::Result<Self> {
-        let dir = tempfile::Builder::new().prefix("causeway").tempdir()?;
+        let dir = private_dir(&std::env::temp_dir())?;
         Ok(Self { machine: None, name: destination, host: destination, dir, is_known: true })
     }
 
@@ -355,4 +367,20 @@ pub struct Tunnel {
     pub socket: PathBuf,
     _ssh: Child,
     _dir: TempDir,
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ssh_gets_no_path_that_it_would_misread() -> anyhow::Result<()> {
+        let root = tempfile::tempdir_in("/tmp")?;
+        for name in ["plain", "a:b", "%h", "a b", "${HOME}", &"x".repeat(80)] {
+            let preferred = root.path().join(name);
+            std::fs::create_dir(&preferred)?;
+            assert_eq!(private_dir(&preferred)?.path().starts_with(&preferred), name == "plain", "{name}");
+        }
+        Ok(())
+    }
 }
