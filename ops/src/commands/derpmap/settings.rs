@@ -99,6 +99,10 @@ impl MapSettings {
     /// # Errors
     /// Naming line or field.
     pub(in crate::commands) fn parse(text: &str) -> Result<Self, String> {
+        // A failed command leaves this in a pipe or a file.
+        if text.trim().is_empty() {
+            return Err("the input is empty: to reset all settings, pass a comment such as `# defaults`".to_owned());
+        }
         let settings: Self = crate::text::parse_toml(text)?;
         settings.checked()
     }
@@ -247,8 +251,8 @@ mod tests {
     }
 
     #[test]
-    fn nothing_at_all_means_the_defaults() {
-        let settings = MapSettings::parse("").expect("valid");
+    fn a_comment_alone_means_the_defaults() {
+        let settings = MapSettings::parse("# defaults").expect("valid");
         assert_eq!(settings.to_message(), v1::DerpMapSettings::default());
         assert_eq!(MapSettings::from_message(v1::DerpMapSettings::default()), settings);
     }
@@ -257,6 +261,8 @@ mod tests {
     fn what_cannot_be_read_is_named() {
         for (text, named) in [
             ("mode = 'crosslisted'", "cross-listed"),
+            ("", "empty"),
+            (" \r\n", "empty"),
             ("mod = 'plain'", "mod"),
             ("grace_seconds = 0", "grace_seconds"),
             ("cross_listed_per_region = 0", "cross_listed_per_region"),
