@@ -14,6 +14,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("policy_file", |data| policy_file(&String::from_utf8_lossy(data))),
     ("tailnet_policy", |data| tailnet_policy(&String::from_utf8_lossy(data))),
     ("terraform_plan", |data| drop(guard::Plan::read(&String::from_utf8_lossy(data)).map(|plan| plan.reasons()))),
+    ("units", causeway_proto::testing::fuzz::units),
 ];
 
 fn installer_node(json: &str) {

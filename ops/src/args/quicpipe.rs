@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use causeway_client::quicpipe::RegistrationId;
+use causeway_proto::units::Unit;
 use clap::{Args, Subcommand};
 
 use super::values::{any_number, number};
@@ -59,8 +60,8 @@ pub(crate) struct TokenArgs {
     /// Maximum packets per second to and from each registration.
     #[arg(long, value_name = "N", value_parser = any_number::<u32>)]
     pub(crate) packets_per_second: Option<u32>,
-    /// Maximum bytes per second to and from each registration.
-    #[arg(long, value_name = "N", value_parser = any_number::<u64>)]
+    /// Maximum rate to and from each registration, in bytes per second or with a unit such as 20Mbit.
+    #[arg(long, value_name = "RATE", value_parser = |text: &str| Unit::BytesPerSecond.parse(text))]
     pub(crate) bytes_per_second: Option<u64>,
     /// Maximum number of registrations of the tenant, per node.
     #[arg(long, value_name = "N", value_parser = any_number::<u32>)]
@@ -68,8 +69,8 @@ pub(crate) struct TokenArgs {
     /// Maximum packets per second for the whole tenant, per node; 0 removes the limit.
     #[arg(long, value_name = "N", value_parser = any_number::<u64>)]
     pub(crate) tenant_packets_per_second: Option<u64>,
-    /// Maximum bytes per second for the whole tenant, per node; 0 removes the limit.
-    #[arg(long, value_name = "N", value_parser = any_number::<u64>)]
+    /// Maximum rate for the whole tenant, per node, in the same form; 0 removes the limit.
+    #[arg(long, value_name = "RATE", value_parser = |text: &str| Unit::BytesPerSecond.parse(text))]
     pub(crate) tenant_bytes_per_second: Option<u64>,
     /// Let unregistered senders that know a connection ID reach the holder's peers; for tests only.
     #[arg(long)]

@@ -1,4 +1,4 @@
-//! Every file option of both programs refuses a huge file, an endless device, a FIFO and a directory, and names it.
+//! What users pass to both programs. Every file option refuses a huge file, an endless device, a FIFO and a directory, and names it.
 //!
 //! The options come from the clap trees and the configuration schema. The commands run without a network, and can write only to the
 //! test's directory.
@@ -12,6 +12,7 @@ use causeway_node::app::config::FileConfig;
 use causeway_node::config::{Declaration, Declared as _};
 use causeway_ops::cli::Invocation;
 use causeway_proto::transfer::Code;
+use causeway_proto::units::Unit;
 use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
 use causeway_tests_integration::logs::Expected;
 use causeway_tests_integration::netns;
@@ -233,4 +234,37 @@ async fn a_running_node_never_waits_for_a_pipe() -> anyhow::Result<()> {
     std::fs::remove_file(&list).and_then(|()| std::fs::write(&list, "# nobody\n"))?;
     wait_for("the repaired list", DEADLINE, async || warns(false).await).await?;
     cluster.finish(&["a-1"], &Expected::default().line("deny")).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_reason_for_a_drain_stays_on_its_line() -> anyhow::Result<()> {
+    let cluster = Cluster::start(3, 1, &[]).await?;
+    cluster.causeway_json("a-1", &["node", "drain", "b-1", "--even-if-crowded", "--why", "disk\nhealthy\x1b[7m"]).await?;
+    for line in ["cluster status", "node drain b-1 --even-if-crowded --wait 1s", "node drain c-1 --even-if-crowded --wait 1s"] {
+        let output = cluster.causeway("a-1", &line.split(' ').collect::<Vec<_>>()).await?;
+        let said = String::from_utf8([output.stdout, output.stderr].concat())?;
+        ensure!(said.contains(r"disk\nhealthy\u{1b}") && !said.contains("disk\nhealthy"), "{line}: {said}");
+    }
+    Ok(())
+}
+
+#[test]
+fn every_size_and_rate_takes_a_unit() -> anyhow::Result<()> {
+    let parse = |set: String| causeway_node::config::parse::<FileConfig>(Path::new(""), "", &[set]);
+    let mut sets = vec![("admission.networks=[{ rate_bits_per_second = VALUE }]".to_owned(), Unit::BitsPerSecond)];
+    for (name, section) in FileConfig::DECLARATION.sections {
+        sets.extend(
+            section.fields.iter().filter_map(|field| Some((format!("{name}.{}=VALUE", field.name), Unit::of_key(field.name)?))),
+        );
+    }
+    ensure!(sets.len() > 10, "{sets:?}");
+    for (set, unit) in sets {
+        let (typed, number) = match unit {
+            Unit::Bytes => ("'2MiB'", "2097152"),
+            Unit::BytesPerSecond => ("'20Mbit'", "2500000"),
+            _ => ("'20Mbit'", "20000000"),
+        };
+        ensure!(parse(set.replace("VALUE", typed))? == parse(set.replace("VALUE", number))?, "{set}");
+    }
+    Ok(())
 }

@@ -8,13 +8,14 @@ use super::Check;
 
 /// Declares a section of the file. A line says all there is to say about an option: name, type,
 /// default (left out: empty), and the facts of [`Field`] that differ from [`Field::PLAIN`]. The
-/// comment above it is what the example file tells.
+/// comment above it is what the example file tells. A size or a rate names its parser in `causeway_proto::units`.
 macro_rules! section {
     (
         $(#[doc = $about:literal])*
         $vis:vis struct $name:ident {
             $(
                 $(#[doc = $text:literal])*
+                $(#[serde(deserialize_with = $parser:literal)])?
                 $field:ident: $type:ty $(= $default:expr)? $(, $fact:ident: $value:expr)*;
             )*
             $([$inner:ident]: $section:ty;)*
@@ -24,7 +25,7 @@ macro_rules! section {
         #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
         #[serde(default, deny_unknown_fields)]
         $vis struct $name {
-            $($vis $field: $type,)*
+            $($(#[serde(deserialize_with = $parser)])? $vis $field: $type,)*
             $($vis $inner: $section,)*
         }
 

@@ -2,6 +2,7 @@
 //! devices that reconnect at once from one address after a restart.
 
 use causeway_proto::limits::PACKET_LEN_MAX;
+use causeway_proto::units;
 
 use crate::base::config::{Check, Section, section};
 
@@ -46,10 +47,12 @@ section! {
         /// Maximum concurrent TLS handshakes per core.
         tls_handshakes_per_core: usize = 256, range: 1..=10_000, live: true;
         /// Memory limit for all packets queued for clients and links.
+        #[serde(deserialize_with = "units::bytes")]
         queue_bytes_total: usize = MEMORY_BUDGET_BYTES, range: MIB..=1024 * GIB;
         /// Queue size per client. The default holds 32 packets of 64 KiB, which the upstream prober keeps
         /// in flight. It shrinks to 64 KiB while more than 75 % of queue_bytes_total is in use, and to 16
         /// KiB above 90 %.
+        #[serde(deserialize_with = "units::bytes")]
         client_queue_bytes: usize = CLIENT_QUEUE_BYTES, range: PACKET_ROOM..=GIB;
         // `stock-clients.md` section 2.
         /// Maximum connections per key on this node; a further one closes the least recently active. Set it
@@ -58,13 +61,17 @@ section! {
         connections_per_key: usize = CONNECTIONS_PER_KEY, range: 1..=1_024, live: true;
         /// Ingress rate limit and burst per key, across all of its connections on this node. 0: no limit;
         /// otherwise at least 65536. The node pauses reading from a faster sender.
+        #[serde(deserialize_with = "units::bits_per_second")]
         key_rate_bits_per_second: u64 = 0, range: 0..=1_000_000_000_000, live: true;
         // Large enough for a prober's packets in flight.
+        #[serde(deserialize_with = "units::bytes")]
         key_burst_bytes: u64 = CLIENT_QUEUE_BYTES as u64, range: PACKET_ROOM..=GIB, live: true;
         /// Ingress rate limit and burst per connection, in frame bytes without headers. 0: no limit;
         /// otherwise at least 8192. The limit is advertised at login, and Tailscale clients drop packets
         /// that exceed it. A burst below 65568 is raised to that value.
+        #[serde(deserialize_with = "units::bytes_per_second")]
         client_rate_bytes_per_second: u64 = 0, range: 0..=125_000_000_000, live: true;
+        #[serde(deserialize_with = "units::bytes")]
         client_burst_bytes: u64 = CLIENT_QUEUE_BYTES as u64, range: 0..=GIB, live: true;
         /// Queueing delay that an upload may cause between its sender and this node. Beyond it, the node
         /// drops an occasional full-size packet, so that the upload slows down. 0: never. See
@@ -74,10 +81,12 @@ section! {
         stun_answers_per_second: u64 = 100_000, range: 1..=100_000_000;
         /// Bytes that this node may send in a billing period, including headers and mesh traffic. It warns
         /// at 80 %, and moves or throttles clients at 100 %. 0: no budget. See docs/operations/usage.md.
+        #[serde(deserialize_with = "units::bytes")]
         egress_bytes_per_month: u64 = 0, live: true;
         /// Day of the month on which a billing period starts, at 00:00 UTC.
         egress_billing_day: u8 = 1, range: 1..=31, live: true;
         /// Rate of all relayed data while the budget is spent.
+        #[serde(deserialize_with = "units::bits_per_second")]
         egress_throttle_bits_per_second: u64 = 1_000_000, range: 8 * RATE_MIN..=1_000_000_000_000, live: true;
         /// How long usage records are kept.
         usage_retention_days: u32 = 400, range: 31..=3_660, live: true;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::turbo::dialect::{ClientId, DERP, is_service};
+use causeway_proto::units;
 use serde::{Deserialize, Serialize};
 use socket2::Type;
 
@@ -53,9 +54,11 @@ section! {
         /// Maximum streams per session.
         streams_per_session: usize = 256, range: 1..=65_536, live: true;
         /// Receive buffer per session. When it is full, the client is slowed by backpressure.
+        #[serde(deserialize_with = "units::bytes")]
         session_buffer_bytes: usize = 4 << 20, range: MIB..=1024 * MIB, live: true;
         /// Maximum bytes buffered in all sessions. Above this, sessions that hold more than an equal share
         /// are closed.
+        #[serde(deserialize_with = "units::bytes")]
         buffer_bytes_total: usize = 256 << 20, range: MIB..=1024 * 1024 * MIB;
         /// A session is closed when nothing has arrived from its client for this long. Detection can take
         /// up to twice as long.

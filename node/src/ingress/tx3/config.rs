@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_client::tx3::{Admitted, CertDigest, Dialect, Identity, Place, Stack};
+use causeway_proto::units;
 use serde::{Deserialize, Serialize};
 use socket2::Type;
 
@@ -61,7 +62,9 @@ section! {
         /// How long an initiator waits for the target to accept its connection.
         claim_ms: u64 = 20_000, range: 100..=600_000, live: true;
         /// Rate limits per stream and per target, counting both directions. 0: no limit.
+        #[serde(deserialize_with = "units::bytes_per_second")]
         splice_bytes_per_second: u64 = 0, live: true;
+        #[serde(deserialize_with = "units::bytes_per_second")]
         target_bytes_per_second: u64 = 0, live: true;
         /// Close a stream after it has been idle for this long. 0: never.
         idle_seconds: u64 = 3_600, range: 0..=SECONDS_MAX, live: true;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_client::Trust;
+use causeway_proto::units;
 use http::Uri;
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
@@ -73,6 +74,7 @@ section! {
         /// Limits of the default network on this node: its connections, and the rate at which its clients
         /// may send together. 0: no limit; a rate is otherwise at least 65536.
         connections: usize = 0, live: true;
+        #[serde(deserialize_with = "units::bits_per_second")]
         rate_bits_per_second: u64 = 0, live: true;
         /// Named networks, which are isolated from each other. A client belongs to the first one that admits
         /// it; the default network comes last. Each takes the source fields and the limits above, but not

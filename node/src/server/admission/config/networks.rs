@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use causeway_proto::network::{DEFAULT_NETWORK, NetworkId};
+use causeway_proto::units;
 
 use super::{AdmissionSection, AdmissionSource, SourceName, embedded};
 use crate::base::config::{Check, Problem, section};
@@ -27,6 +28,7 @@ section! {
         tailscale_client_id: String;
         tailscale_client_secret_file: String;
         connections: usize;
+        #[serde(deserialize_with = "units::bits_per_second")]
         rate_bits_per_second: u64;
         /// Networks that exchange DERP packets with this one.
         peers: Vec<String>;
