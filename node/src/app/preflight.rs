@@ -130,7 +130,10 @@ impl Findings {
                 let nobody =
                     || list.is_empty().then(|| format!("{}: lists no keys, so no client can log in", list.path().display()));
                 let fault = nobody().or_else(|| list.warning());
-                self.doubts.extend(fault.map(|fault| Problem::new(format!("{at}.allow_file"), fault)));
+                let doubts = fault.into_iter().chain(list.remarks());
+                self.doubts.extend(doubts.map(|doubt| Problem::new(format!("{at}.allow_file"), doubt)));
+            } else if let AdmissionSource::DenyFile(list) = source {
+                self.doubts.extend(list.remarks().into_iter().map(|doubt| Problem::new(format!("{at}.deny_file"), doubt)));
             }
         }
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use causeway_proto::derp::info::is_app_name;
 use causeway_proto::key::{NodePublic, TypedKeyError};
-use causeway_proto::key_list::{self, Row};
+use causeway_proto::key_list::{self, Purpose, Remarks, Row};
 use causeway_proto::text::NotText;
 use causeway_secret_file::input;
 use parking_lot::Mutex;
@@ -113,6 +113,7 @@ pub struct KeyList {
     seen: Option<Mutex<FileStamp>>,
     /// What was wrong with the file when it was last read, and the effect.
     warning: Mutex<Option<String>>,
+    remarks: Mutex<Remarks>,
     /// Set while the file is unreadable.
     retry_at: Mutex<Option<Instant>>,
 }
@@ -124,7 +125,7 @@ impl fmt::Debug for KeyList {
 }
 
 impl KeyList {
-    /// Reads a file, every line of which must be good.
+    /// Reads a file as a deny list: every line must be valid, and only `#` comments a key out.
     ///
     /// # Errors
     /// [`ListError`].
@@ -149,7 +150,7 @@ impl KeyList {
     }
 
     fn of(path: &Path, kind: ListKind, content: Content, seen: Option<FileStamp>) -> Result<Self, ListError> {
-        let Content { keys, apps, roster, bad, says_anything } = content;
+        let Content { keys, apps, roster, bad, remarks, says_anything } = content;
         let emptied = (kind == ListKind::Allow && !says_anything).then(|| ListError::Emptied { path: path.to_owned() });
         let warning = match bad.map(|bad| bad.error(path)).or(emptied) {
             Some(error) if kind == ListKind::Deny || seen.is_none() || (says_anything && keys.is_empty()) => return Err(error),
@@ -170,6 +171,7 @@ impl KeyList {
             names,
             seen: seen.map(Mutex::new),
             warning: Mutex::new(warning),
+            remarks: Mutex::new(remarks),
             retry_at: Mutex::default(),
         })
     }
@@ -226,6 +228,11 @@ impl KeyList {
         self.warning.lock().clone()
     }
 
+    /// The valid lines that may not do what their author meant, such as keys in comments.
+    pub(crate) fn remarks(&self) -> Vec<String> {
+        self.remarks.lock().sentences().iter().map(|sentence| format!("{}: {sentence}", self.path.display())).collect()
+    }
+
     /// Whether the file has changed since the last call, or may have become readable.
     pub(super) fn has_changed(&self) -> bool {
         let Some(seen) = &self.seen else { return false };
@@ -246,7 +253,7 @@ impl KeyList {
 
     /// As [`Self::reload`], and also returns how many keys stay listed only because of the error.
     fn apply_file(&self) -> (bool, usize, Result<(), ListError>) {
-        let Content { mut keys, mut apps, roster, bad, says_anything } = match read(&self.path, self.kind) {
+        let Content { mut keys, mut apps, roster, bad, remarks, says_anything } = match read(&self.path, self.kind) {
             Ok(content) => content,
             Err(error) => return (false, self.len(), Err(error)),
         };
@@ -269,6 +276,7 @@ impl KeyList {
         self.keys.store(Arc::new(keys));
         self.apps.store(Arc::new(apps));
         self.names.replace(roster);
+        *self.remarks.lock() = remarks;
         (has_changed, self.len() - in_file, bad.map_or(Ok(()), |bad| Err(bad.error(&self.path))))
     }
 }
@@ -286,6 +294,7 @@ struct Content {
     apps: HashSet<String>,
     roster: Roster,
     bad: Option<BadLines>,
+    remarks: Remarks,
     /// There is a key or a comment.
     says_anything: bool,
 }
@@ -301,7 +310,9 @@ fn decode(path: &Path, bytes: &[u8], kind: ListKind) -> Result<Content, ListErro
 
 fn parse(path: &Path, text: &str, kind: ListKind) -> Result<Content, ListError> {
     let mut content = Content { says_anything: !key_list::is_vacant(text), ..Content::default() };
-    for Row { line, text, key, names: [name, user], is_last } in key_list::rows(text) {
+    for entry in key_list::entries(text, if kind == ListKind::Allow { Purpose::Allow } else { Purpose::Deny }) {
+        content.remarks.add(&entry);
+        let Some(Row { line, text, key, names: [name, user], is_last }) = entry.into_row() else { continue };
         let entry = text.split('#').next().unwrap_or_default().trim();
         // A spreadsheet adds quotes and empty cells.
         let app = entry.trim_matches(['"', ',', ';']).strip_prefix("app:").map(str::trim);

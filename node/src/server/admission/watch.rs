@@ -57,6 +57,9 @@ async fn read_again(policy: &Policy, list: &Arc<KeyList>) -> Option<()> {
     // A failure is logged and reported as a warning of the node's health.
     if read.is_ok() {
         tracing::info!(file = %list.path().display(), keys = list.len(), "reloaded the admission list");
+        for remark in list.remarks() {
+            tracing::info!("{remark}");
+        }
     }
     if has_changed {
         policy.changed();

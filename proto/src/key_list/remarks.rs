@@ -1,0 +1,64 @@
+//! Reports the lines of a valid list that may not do what their author meant.
+
+use super::Entry;
+
+const LINES_SHOWN_MAX: usize = 5;
+
+#[derive(Debug, Default)]
+struct Lines {
+    count: usize,
+    first: Vec<usize>,
+}
+
+impl Lines {
+    fn add(&mut self, line: usize) {
+        self.count += 1;
+        if self.first.len() < LINES_SHOWN_MAX {
+            self.first.push(line);
+        }
+    }
+
+    fn describe(&self, singular: &str, plural: &str, advice: &str) -> Option<String> {
+        let numbers = self.first.iter().map(usize::to_string).collect::<Vec<_>>().join(", ");
+        let more = if self.count > self.first.len() { ", …" } else { "" };
+        match self.count {
+            0 => None,
+            1 => Some(format!("1 {singular} (line {numbers}){advice}")),
+            count => Some(format!("{count} {plural} (lines {numbers}{more}){advice}")),
+        }
+    }
+}
+
+/// Collects line numbers only, because a line may hold a misplaced secret.
+#[derive(Debug, Default)]
+pub struct Remarks {
+    commented: Lines,
+    doubtful: Lines,
+    titles: Lines,
+}
+
+impl Remarks {
+    pub fn add(&mut self, entry: &Entry<'_>) {
+        match entry {
+            Entry::Comment { line, has_key: true } => self.commented.add(*line),
+            Entry::Row { row, resembles_comment: true } if row.key.is_ok() => self.doubtful.add(row.line),
+            Entry::Title { line } => self.titles.add(*line),
+            _ => {}
+        }
+    }
+
+    /// One sentence for each kind of line.
+    #[must_use]
+    pub fn sentences(&self) -> Vec<String> {
+        let sentences = [
+            self.commented.describe("key in a comment is ignored", "keys in comments are ignored", ""),
+            self.doubtful.describe(
+                "key looks commented out, but is still listed",
+                "keys look commented out, but are still listed",
+                ": to remove a key, start its line with `#`",
+            ),
+            self.titles.describe("row without a key is skipped as a title", "rows without a key are skipped as titles", ""),
+        ];
+        sentences.into_iter().flatten().collect()
+    }
+}

@@ -1,0 +1,64 @@
+//! Reads the key and the names in one row.
+
+use super::cells::{Splitter, unquoted};
+use super::comments::starts_with_hash;
+use super::header::Header;
+use crate::key::{NodePublic, TypedKeyError};
+use crate::network::{as_name, beside_key, names_in_line};
+
+type Parsed = (Result<NodePublic, TypedKeyError>, [String; 2]);
+
+pub(super) fn read(row: &str, header: Option<&Header>, splitter: &mut Splitter) -> Parsed {
+    header.and_then(|header| read_cells(row, header, splitter)).unwrap_or_else(|| read_line(row, splitter))
+}
+
+fn without_comment(text: &str) -> &str {
+    text.split('#').next().unwrap_or_default()
+}
+
+fn parse_key(text: &str) -> Result<NodePublic, TypedKeyError> {
+    text.trim().parse().or_else(|_| NodePublic::from_typed(text))
+}
+
+/// Reads a line that has no header to go by.
+fn read_line(line: &str, splitter: &mut Splitter) -> Parsed {
+    // There may be a million lines like this.
+    if let Ok(key) = line.parse() {
+        return (Ok(key), Default::default());
+    }
+    let (entry, comment) = line.split_at(unquoted(line).find(|(_, byte)| *byte == b'#').map_or(line.len(), |(at, _)| at));
+    let key = parse_key(&entry.split('"').map(without_comment).collect::<Vec<_>>().join(" "));
+    let [mut before, mut after] = beside_key(entry);
+    if before.matches('"').count() % 2 == 1 {
+        (before, after) = (before.strip_suffix('"').unwrap_or(before), after.strip_prefix('"').unwrap_or(after));
+    }
+    let mut names = splitter.names(before);
+    names.retain(|name| !name.is_empty());
+    let following = splitter.names(after);
+    // The first cell is the rest of the key's, except in `KEY , USER`.
+    let lacks_name = names.is_empty() && following.len() == 2 && after.starts_with(" ,");
+    let skipped = usize::from(following.first().is_some_and(String::is_empty) && !lacks_name);
+    names.extend(following.into_iter().skip(skipped));
+    if names.iter().all(String::is_empty) {
+        return (key, names_in_line(comment).map(str::to_owned));
+    }
+    let mut names = names.into_iter();
+    (key, [(); 2].map(|()| names.next().unwrap_or_default()))
+}
+
+/// `None` for a line that was added to the table by hand, in another form.
+fn read_cells(line: &str, header: &Header, splitter: &mut Splitter) -> Option<Parsed> {
+    let cells = splitter.cells(line, header.separator);
+    let column = header.key.or_else(|| cells.iter().position(|cell| parse_key(cell).is_ok()))?;
+    let cell = cells.get(column).filter(|_| cells.len() > 1)?;
+    let key = parse_key(without_comment(cell));
+    if key.is_err() && parse_key(&cells[0]).is_ok() || beside_key(cell).into_iter().any(|text| as_name(text).is_some()) {
+        return None;
+    }
+    // To release 0.3.0 such a header is a comment, so it read these rows as lines.
+    if header.is_numbered && (key.is_err() || cells[..column].iter().any(|cell| starts_with_hash(cell))) {
+        return None;
+    }
+    let name = |column: usize| as_name(cells.get(column)?.split(" # ").next()?);
+    Some((key, header.names.map(|column| column.and_then(name).unwrap_or_default().to_owned())))
+}

@@ -1,0 +1,138 @@
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use proptest::prelude::*;
+
+use super::cells::SEPARATORS;
+use super::*;
+
+fn with_keys(text: &str) -> String {
+    text.replace("KEY", "nodekey:HEX").replace("HEX", &"0a".repeat(32))
+}
+
+fn remarks(text: &str, purpose: Purpose) -> String {
+    let mut remarks = Remarks::default();
+    entries(&with_keys(text), purpose).for_each(|entry| remarks.add(&entry));
+    remarks.sentences().join("; ")
+}
+
+/// Each row as `name/user`, or `!` if it has no key.
+fn read(text: &str) -> Vec<String> {
+    let text = with_keys(text);
+    rows(&text).map(|row| if row.key.is_ok() { row.names.join("/") } else { "!".to_owned() }).collect()
+}
+
+#[test]
+fn lists_read_as_their_authors_mean_them() {
+    for (text, expected) in [
+        ("KEY\nKEY laptop\nKEY Ann's laptop, ann # May\nKEY # nas, bo", &["/", "laptop/", "Ann's laptop/ann", "nas/bo"][..]),
+        ("KEY , carol\nKEY,,carol\nKEY, nas\nKEY , nas , bo", &["/carol", "/carol", "nas/", "nas/bo"]),
+        ("KEY \"Smith, John\", jo\n\"KEY\", \"PC #2\", \"Smith, J\"", &["Smith, John/jo", "PC #2/Smith, J"]),
+        ("nas;KEY;ann\nHEX\tnas, old\tann\tmore\n\"PublicKey\": \"KEY\",", &["nas/ann", "nas, old/ann", "/"]),
+        ("sep=;\r\nUser;Node key;Machine key;Name\r\nann;KEY;mkey:HEX;PC #2\r\n;;;\r\n", &["PC #2/ann"]),
+        ("note,key,name\n\"two\nlines\",KEY,nas\nKEY added, bo\nx,,gone\nx,#KEY,off", &["nas/", "added/bo", "!", "!"]),
+        ("Schlüssel;Name\nKEY;nas", &["nas/"]),
+        ("KEY 27\" screen\nKEY 24\" screen", &["27\" screen/", "24\" screen/"]),
+        ("\"# KEY\",old\n\"old # KEY\"\nname,key", &["!", "!"]),
+        ("key,name,note\nKEY,pc,\"replaces\nKEY\nstolen\"\nKEY,nas,\"or\nKEY\"", &["pc/", "nas/"]),
+        ("name,key\n#N/A,KEY\n#old,KEY", &["#N/A/"]),
+        ("nodekey:\nKEY", &["!", "/"]),
+    ] {
+        assert_eq!(read(text), expected, "{text}");
+    }
+}
+
+#[test]
+fn a_commented_key_is_not_allowed_and_stays_denied() {
+    let marks = ["// ", "  /// ", "; ", ";", ";; ", "-- ", "% ", "! ", "REM ", ":: ", "' ", "＃ ", "// old ", "- // ", "pc,// "];
+    let blocks = ["/* KEY pc */", "/*\n * KEY pc\n */", "<!-- KEY -->", "<!--\nKEY\n-->", "\"// KEY\",pc"];
+    for comment in marks.map(|mark| format!("{mark}KEY pc")).into_iter().chain(blocks.map(str::to_owned)) {
+        for text in [format!("KEY nas\n{comment}"), format!("{comment}\nKEY nas"), format!("key,name\n{comment}\nKEY,nas")] {
+            assert_eq!(read(&text), ["nas/"], "{text}");
+            assert!(remarks(&text, Purpose::Allow).starts_with("1 key in a comment is ignored (line "), "{text}");
+        }
+        assert!(remarks(&format!("KEY nas\n{comment}"), Purpose::Deny).contains("still listed"), "{comment}");
+    }
+    assert_eq!(remarks("ticket,name,key\n#1,pc,KEY\n#2,nas,KEY", Purpose::Deny), "2 keys in comments are ignored (lines 2, 3)");
+}
+
+#[test]
+fn cells_and_names_are_not_taken_for_comments() {
+    for (text, expected) in [
+        ("name;key\n;KEY\n;old;KEY\n; KEY\nnas;KEY", &["/", "nas/"][..]),
+        ("key;name\n;KEY;old\nKEY;nas", &["nas/"]),
+        ("nas;KEY;ann\n;KEY;bo\n;old;KEY;cy", &["nas/ann", "bo/"]),
+        (";name;key\n;nas;KEY\n;gone;", &["nas/", "!"]),
+        ("; keys\nKEY nas\n; KEY\n;KEY", &["nas/"]),
+        ("// keys\nnas,KEY", &["nas/"]),
+        ("// old;KEY\nKEY;nas\n;KEY", &["nas/"]),
+        (";KEY;nas", &["nas/"]),
+        ("- KEY a\n* KEY b\n--,KEY,c\nremote KEY\nKEY https://d", &["a/", "b/", "c/", "remote/", "https://d/"]),
+        ("KEY a /*\nKEY b", &["a /*/", "b/"]),
+        ("# /*\nKEY a\n# */\n/* off\nKEY b", &["a/"]),
+        ("// 27\" screen\nKEY 24\" screen", &["24\" screen/"]),
+    ] {
+        assert_eq!(read(text), expected, "{text}");
+    }
+}
+
+#[test]
+fn the_header_is_found_above_the_first_key() {
+    for (head, stored) in [
+        ("no,user,name,key", "no,user,name,key"),
+        ("#,user,name,key", "-,user,name,key"),
+        ("Keys,,,\nMay 2026\n,,,\nno,user,name,key", "# Keys,,,\n# May 2026\n,,,\nno,user,name,key"),
+        ("Devices,,,\n#,user,name,key", "# Devices,,,\n-,user,name,key"),
+        ("No,User,Machine,Key\n,name,name,", "# No,User,Machine,Key\n-,user,name,key"),
+        ("no,user,name,key\r\n,(login name),,(hex)", "no,user,name,key\r\n## ,(login name),,(hex)"),
+        ("Nr.,Benutzer,Gerät,Schlüssel", "nr,user,name,key"),
+        ("番号,ユーザー,名前,公開鍵", "番号,user,name,key"),
+    ] {
+        let [text, stored] = [head, stored].map(|head| with_keys(&format!("{head}\n1,ann,pc,KEY\n")));
+        assert_eq!(read(&text), ["pc/ann"], "{text}");
+        assert_eq!(portable(&text, Purpose::Allow), stored);
+    }
+    assert_eq!(read("Gép,Kulcs\npc,KEY"), ["pc/"]);
+    assert_eq!(read("name,key\npc,pending\nnas,KEY"), ["!", "nas/"]);
+    assert_eq!(read("#,name,key\n1,#pc,KEY\n2,nas,ann,KEY"), ["!", "2/nas"]);
+    assert_eq!(read("<html>\nnot found"), ["!", "!"]);
+    assert!(is_vacant(&portable("Our machines\nname,key\n", Purpose::Deny)));
+}
+
+#[test]
+fn a_header_alone_confirms_no_empty_list() {
+    assert_eq!(["", "name;key\n;\n", "name,key\n# nobody", "x"].map(is_vacant), [true, true, false, false]);
+}
+
+#[test]
+fn windows_1252_keeps_names_apart() {
+    assert_eq!(decode(b"J\xfcrgen \x80\nJ\xc3\xb6rgen").as_deref(), Ok("Jürgen €\nJörgen"));
+}
+
+proptest! {
+    #[test]
+    fn the_portable_form_lists_the_same_keys(
+        text in "(Title\n)?(name,key\n|Gerät,Schlüssel\n|#,key\n)?((|# |// |; |-- )(pc,KEY|KEY)\r?\n|/\\*\nKEY\n\\*/\n|// note\n){0,6}",
+        purpose in prop::sample::select(&[Purpose::Allow, Purpose::Deny][..]),
+    ) {
+        let listed = |text: &str| -> Vec<_> { entries(text, purpose).filter_map(Entry::into_row).map(|row| (row.line, row.key)).collect() };
+        let text = with_keys(&text);
+        let stored = portable(&text, purpose);
+        prop_assert_eq!(listed(&stored), listed(&text));
+        prop_assert_eq!(portable(&stored, purpose), stored);
+    }
+
+    #[test]
+    fn a_saved_table_reads_back(
+        table in prop::collection::vec((any::<[u8; 32]>(), "([g-z][g-z,;|\"ü ]{0,9}[g-z])?", "[g-z]{0,5}"), 0..5),
+        order in Just(vec![0_usize, 1, 2]).prop_shuffle(),
+        separator in prop::sample::select(&SEPARATORS[..]),
+    ) {
+        let mut writer = csv::WriterBuilder::new().delimiter(separator).from_writer(Vec::new());
+        let mut write = |cells: [&str; 3]| writer.write_record(order.iter().map(|column| cells[*column])).unwrap();
+        write(["Key", "Name", "User"]);
+        let table: Vec<_> = table.into_iter().map(|(key, name, user)| (NodePublic::from_bytes(key), [name, user])).collect();
+        table.iter().for_each(|(key, [name, user])| write([&key.to_text(), name, user]));
+        let text = String::from_utf8(writer.into_inner().unwrap()).unwrap();
+        prop_assert_eq!(rows(&text).map(|row| (row.key.unwrap(), row.names)).collect::<Vec<_>>(), table);
+    }
+}
