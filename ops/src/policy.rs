@@ -1,15 +1,17 @@
 //! A policy file as the operator writes it, and the self-contained draft that the fleet gets (`policy.md`).
 //!
 //! The draft keeps the text and its comments. Each file and each query of a `verify_url` is embedded under a name of its own, and
-//! the text refers to it as `fleet:NAME`. Nodes validate the rest.
+//! the text refers to it as `fleet:NAME`. Units and key lists are rewritten as release 0.3.0 reads them, for a mixed fleet and a
+//! rollback. Nodes validate the rest.
 
 mod identity;
+mod units;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self};
 use std::path::Path;
 
-use causeway_proto::key_list;
+use causeway_proto::key_list::{self, Purpose, Remarks};
 use causeway_proto::network::DEFAULT_NETWORK;
 use causeway_proto::text::lookalike_hint;
 use causeway_rpc::policy::{EMBEDDED, POLICY_LEN_MAX, check_len};
@@ -82,14 +84,16 @@ impl Document {
         let texts = |item: Item| {
             item.as_table_like()?.iter().map(|(name, text)| Some((name.to_owned(), text.as_str()?.to_owned()))).collect()
         };
-        Ok(Self {
+        let mut document = Self {
             revision: toml.remove("revision").map(number).transpose()?,
             files: toml
                 .remove("files")
                 .map_or(Some(BTreeMap::new()), texts)
                 .ok_or("files: expected a table of names and contents")?,
             toml,
-        })
+        };
+        units::to_numbers(&mut document.toml)?;
+        Ok(document)
     }
 
     /// Rules that a node has sent.
@@ -118,14 +122,32 @@ impl Document {
         self.toml.to_string()
     }
 
+    /// For each file that the operator has supplied: its embedded name, and the name in the text.
+    fn names(&self, draft: &Content) -> Vec<(String, String)> {
+        let references = |mut toml: DocumentMut| {
+            let mut found = Vec::new();
+            for_each_network(&mut toml, |_, table| found.extend(FILE_KEYS.map(|(key, ..)| text_of(table, key).to_owned())));
+            found
+        };
+        let pairs = references(draft.toml.parse().unwrap_or_default()).into_iter().zip(references(self.toml.clone()));
+        pairs.filter(|(_, own)| !own.is_empty() && self.file(own).is_some()).collect()
+    }
+
     /// Replaces the embedded names of `draft` in a node's `message` with those that the operator wrote.
     pub(crate) fn with_own_names(&self, draft: &Content, message: String) -> String {
-        draft.files.iter().filter(|file| file.copy_of.is_empty()).fold(message, |message, file| {
-            match self.files.iter().find(|(_, text)| file.data == **text) {
-                Some((name, _)) => message.replace(&format!("{EMBEDDED}{}", file.name), name),
-                None => message,
-            }
-        })
+        self.names(draft).iter().fold(message, |message, (embedded, own)| message.replace(embedded, own))
+    }
+
+    /// The lines of its key lists that may not do what the operator meant.
+    pub(crate) fn remarks_on_lists(&self, draft: &Content) -> BTreeSet<String> {
+        let mut sentences = BTreeSet::new();
+        for (embedded, own) in self.names(draft) {
+            let Some((text, purpose)) = self.file(&own).zip(Purpose::of_embedded(&embedded)) else { continue };
+            let mut remarks = Remarks::default();
+            key_list::entries(text, purpose).for_each(|entry| remarks.add(&entry));
+            sentences.extend(remarks.sentences().iter().map(|sentence| format!("{own}: {sentence}")));
+        }
+        sentences
     }
 
     fn file(&self, reference: &str) -> Option<&String> {
@@ -139,12 +161,10 @@ impl Document {
         for_each_network(&mut toml, |id, table| {
             let mut embed = |extension: &str, secret: bool, reference: &str, text: Option<&str>| {
                 let copy_of = reference.strip_prefix(EMBEDDED).filter(|_| text.is_none()).unwrap_or_default().to_owned();
-                files.push(File {
-                    name: format!("{id}.{extension}"),
-                    data: text.unwrap_or_default().to_owned().into(),
-                    secret,
-                    copy_of,
-                });
+                let (name, text) = (format!("{id}.{extension}"), text.unwrap_or_default());
+                let data =
+                    Purpose::of_embedded(&name).map_or_else(|| text.to_owned(), |purpose| key_list::portable(text, purpose));
+                files.push(File { name, data: data.into(), secret, copy_of });
                 format!("{EMBEDDED}{id}.{extension}")
             };
             for (key, extension, is_secret) in FILE_KEYS {
@@ -225,6 +245,7 @@ mod tests {
             prop_assert_eq!(&draft, &document.into_draft(&Content::default()).0);
             prop_assert!(!draft.toml.contains(&token) && draft.toml.contains("# note"));
             let files: Vec<_> = draft.files.iter().map(|file| (&file.data[..], file.secret)).collect();
+            let list = key_list::portable(&list, Purpose::Allow);
             prop_assert_eq!(files, [(list.as_bytes(), false), (token.as_bytes(), true)]);
 
             let (again, _) = Document::parse(&format!("revision = 1\n{}", draft.toml)).unwrap().into_draft(&draft);

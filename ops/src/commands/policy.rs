@@ -16,7 +16,7 @@ use crate::args::{Consent, PolicyCommand};
 use crate::connection::Settings;
 use crate::failure::Failure;
 use crate::fleet::layout::write_atomically;
-use crate::output::{Format, Output, note};
+use crate::output::{Format, Output, note, one_line};
 use crate::policy::{self, Document};
 use crate::quote;
 use preview::Preview;
@@ -140,7 +140,8 @@ async fn plan(operator: &Operator, current: Revision, document: Option<Document>
         (failure, ..) => failure,
     };
     draft.content.iter().try_for_each(|new| check_not_emptied(&old, new)).map_err(explain)?;
-    let plan = operator.policy_client()?.plan_policy(draft.clone()).await.map_err(|status| explain(status.into()))?.into_inner();
+    let mut plan =
+        operator.policy_client()?.plan_policy(draft.clone()).await.map_err(|status| explain(status.into()))?.into_inner();
     if let Some(revision) = outdated.filter(|_| !plan.unchanged) {
         let remedy = "make your change to a new `causeway policy get`, or delete the line `revision` to overwrite the policy";
         return Err(anyhow!("the policy is at revision {base}, but this file is based on revision {revision}: {remedy}").into());
@@ -152,6 +153,7 @@ async fn plan(operator: &Operator, current: Revision, document: Option<Document>
         Some(content) => content.clone(),
         None => operator.policy(true).await?.content.unwrap_or_default(),
     };
+    plan.warnings.extend(document.iter().flat_map(|document| document.remarks_on_lists(&new)));
     Ok((draft, Preview::new(plan, (&old, &new), remarks.unwrap_or_default())))
 }
 
@@ -167,7 +169,7 @@ fn check_not_emptied(old: &Content, new: &Content) -> Result<(), Failure> {
 }
 
 async fn confirm(preview: &Preview, consent: &Consent) -> anyhow::Result<()> {
-    let risks = preview.risks().join("; ");
+    let risks = one_line(&preview.risks().join("; "));
     if risks.is_empty() || consent.yes || (prompt::is_interactive() && prompt::confirm(&format!("{risks}. Apply it?")).await?) {
         return Ok(());
     }

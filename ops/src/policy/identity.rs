@@ -1,21 +1,63 @@
 //! Keeps a network's `id` from one revision to the next, so that a rename keeps its usage and its connections.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use causeway_proto::key::NodePublic;
-use causeway_proto::key_list;
+use causeway_proto::key_list::{self, Entry, Purpose};
 use toml_edit::TableLike;
 
 use super::{Document, id_of, named_networks, set_text, text_of};
 
 /// The keys in a list.
-pub(crate) fn keys_in(list: &str) -> HashSet<NodePublic> {
-    key_list::rows(list).filter_map(|row| row.key.ok()).collect()
+pub(crate) fn keys_in(list: &str, purpose: Purpose) -> HashSet<NodePublic> {
+    key_list::entries(list, purpose).filter_map(Entry::into_row).filter_map(|row| row.key.ok()).collect()
 }
 
 /// Where a network's services are, without secrets.
 fn services(network: &dyn TableLike) -> [Option<&str>; 3] {
     ["verify_url", "tailscale_client_id", "tailscaled_socket"].map(|key| text_of(network, key).split('?').next())
+}
+
+/// The allow lists of the networks that may have been renamed. Each is parsed once.
+#[derive(Default)]
+struct Lists {
+    /// The ID of each network, and how many keys it has.
+    networks: Vec<(String, usize)>,
+    /// Indices into `networks`.
+    owners: HashMap<NodePublic, Vec<usize>>,
+}
+
+impl Lists {
+    fn of(networks: &[&mut dyn TableLike], document: &Document) -> Self {
+        let mut lists = Self::default();
+        for network in networks {
+            let Some(list) = document.file(text_of(&**network, "allow_file")) else { continue };
+            let keys = keys_in(list, Purpose::Allow);
+            for key in &keys {
+                lists.owners.entry(*key).or_default().push(lists.networks.len());
+            }
+            lists.networks.push((id_of(&**network), keys.len()));
+        }
+        lists
+    }
+
+    /// The IDs of the networks that share most keys with `list`.
+    fn resembling(&self, list: &str) -> HashSet<&String> {
+        let (keys, mut shared) = (keys_in(list, Purpose::Allow), HashMap::<usize, usize>::new());
+        for owner in keys.iter().filter_map(|key| self.owners.get(key)).flatten() {
+            *shared.entry(*owner).or_default() += 1;
+        }
+        shared.retain(|owner, count| *count * 2 > keys.len().min(self.networks[*owner].1));
+        shared.keys().map(|owner| &self.networks[*owner].0).collect()
+    }
+}
+
+/// What shows that two networks are the same.
+#[derive(Clone, Copy)]
+enum Evidence {
+    Id,
+    Name,
+    Clients,
 }
 
 /// Sets `id` where a network's name does not imply the right one. Returns remarks for the operator.
@@ -24,21 +66,27 @@ pub(super) fn carry_over(new: &mut Document, old: &Document) -> Vec<String> {
     let (mut added, mut removed) = (named_networks(&mut toml), named_networks(&mut old_toml));
     let mut taken: HashSet<String> = removed.iter().map(|network| id_of(&**network)).collect();
 
-    let same_id = |new: &dyn TableLike, old: &dyn TableLike| text_of(new, "id") == id_of(old);
     let same_name = |new: &dyn TableLike, old: &dyn TableLike| text_of(new, "name") == text_of(old, "name");
-    let same_clients = |ours: &dyn TableLike, theirs: &dyn TableLike| {
-        let (list, old_list) = (text_of(ours, "allow_file"), text_of(theirs, "allow_file"));
-        let [keys, old_keys] =
-            [new.file(list).or_else(|| old.file(list)), old.file(old_list)].map(|list| keys_in(list.map_or("", |list| list)));
-        let shares_most = keys.intersection(&old_keys).count() * 2 > keys.len().min(old_keys.len());
-        shares_most || (list.is_empty() && services(ours) == services(theirs) && services(ours) != [Some(""); 3])
-    };
-    for is_same in [&same_id as &dyn Fn(&dyn TableLike, &dyn TableLike) -> bool, &same_name, &same_clients] {
+    let mut lists = None;
+    for evidence in [Evidence::Id, Evidence::Name, Evidence::Clients] {
         added.retain_mut(|network| {
-            let matches = |old: &dyn TableLike| {
-                (text_of(&**network, "id").is_empty() || same_id(&**network, old)) && is_same(&**network, old)
+            let (id, list) = (text_of(&**network, "id"), text_of(&**network, "allow_file"));
+            let index = match evidence {
+                Evidence::Id if !id.is_empty() => removed.iter().position(|old| id_of(&**old) == id),
+                Evidence::Id => None,
+                _ if !id.is_empty() || removed.is_empty() => None,
+                Evidence::Name => removed.iter().position(|old| same_name(&**network, &**old)),
+                Evidence::Clients if list.is_empty() => {
+                    let ours = services(&**network);
+                    removed.iter().position(|old| ours != [Some(""); 3] && services(&**old) == ours)
+                }
+                Evidence::Clients => {
+                    let list = new.file(list).or_else(|| old.file(list)).map_or("", String::as_str);
+                    let similar = lists.get_or_insert_with(|| Lists::of(&removed, old)).resembling(list);
+                    removed.iter().position(|old| !similar.is_empty() && similar.contains(&id_of(&**old)))
+                }
             };
-            let Some(before) = removed.iter().position(|old| matches(&**old)).map(|index| removed.remove(index)) else {
+            let Some(before) = index.map(|index| removed.remove(index)) else {
                 return true;
             };
             if !same_name(&**network, before) {
@@ -79,6 +127,20 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
+
+    /// Parsing both lists for each pair of networks would take minutes.
+    #[test]
+    fn a_renamed_network_is_found_among_many_replaced_ones() {
+        let document = |prefix: &str, numbers: std::ops::Range<u32>| {
+            let table = |number| format!("[[admission.networks]]\nname = '{prefix}{number}'\nallow_file = '{number}'\n");
+            let list = |number: u32| (0..40).map(|key| format!("nodekey:{number:032x}{key:032x}")).collect::<Vec<_>>().join("\n");
+            let files = numbers.clone().map(|number| (number.to_string(), list(number))).collect();
+            Document { files, ..Document::parse(&numbers.map(table).collect::<String>()).unwrap() }
+        };
+        let mut remarks = carry_over(&mut document("new", 249..499), &document("old", 0..250));
+        remarks.retain(|remark| remark.contains("is renamed"));
+        assert_eq!(remarks, ["network old249 is renamed to new249, and keeps its usage"]);
+    }
 
     #[test]
     fn ids_follow_names_and_then_sources() {

@@ -2,6 +2,7 @@
 
 mod backup;
 mod outage;
+mod typed;
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,6 @@
 //! The `Policy` service: reads, previews and changes the fleet's policy.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,14 +9,14 @@ use causeway_control::NodeEntry;
 use causeway_rpc::policy::MESSAGE_LEN_MAX;
 use causeway_rpc::wire::policy::policy_server::{Policy, PolicyServer};
 use causeway_rpc::wire::policy::{
-    Applied, ApplyPolicyRequest, AwaitRevisionRequest, Content, Draft, ExportRulesRequest, GetPolicyRequest, Missing, Plan,
-    Revision,
+    Applied, ApplyPolicyRequest, AwaitRevisionRequest, Content, CountedKeys, Draft, Effect, ExportRulesRequest, GetPolicyRequest,
+    Missing, Plan, Revision,
 };
 use tonic::{Request, Response, Status};
 
 use super::{OperatorParts, asked_by, audit};
 use crate::admin::fanout::{BULK, LOOKUP, Pace, answer_within};
-use crate::admin::policy::document::Document;
+use crate::admin::policy::document::{Document, unportable_lists};
 use crate::admin::policy::{Enforcer, sync_client};
 
 /// For sending a draft to a node, which then asks its sources.
@@ -50,6 +51,22 @@ pub(super) fn sort_out<T>(answers: Vec<(NodeEntry, Result<Response<T>, String>)>
         }
     }
     (answered, missing)
+}
+
+/// Counts each client once, and removes the keys from `effects`. Release 0.3.0 sends no keys, so its counts are added.
+fn take_total(effects: &mut [Effect]) -> Effect {
+    let (mut distinct, mut counts) = (<[HashSet<u64>; 4]>::default(), [0; 4]);
+    for effect in effects {
+        if let Some(CountedKeys { clients, refused, moved, undecided }) = effect.keys.take() {
+            distinct.iter_mut().zip([clients, refused, moved, undecided]).for_each(|(all, keys)| all.extend(keys));
+        } else {
+            let own = [effect.clients, effect.refused, effect.moved, effect.undecided];
+            counts.iter_mut().zip(own).for_each(|(sum, count)| *sum = count.saturating_add(*sum));
+        }
+    }
+    let [clients, refused, moved, undecided] =
+        std::array::from_fn(|index| counts[index].saturating_add(distinct[index].len() as u64));
+    Effect { clients, refused, moved, undecided, ..Effect::default() }
 }
 
 #[tonic::async_trait]
@@ -97,6 +114,7 @@ impl Policy for PolicyService {
                 .filter(|node| !node.admitted)
                 .map(|node| format!("{} gets the policy only once it has joined", node.record.name)),
         );
+        warnings.extend(causeway_control::on_disk(|| unportable_lists(&content)));
         let changed_files =
             content.files.iter().filter(|file| !current.files.contains(file)).map(|file| file.name.clone()).collect();
         let ask = |_, channel| {
@@ -108,10 +126,11 @@ impl Policy for PolicyService {
             return Err(Status::invalid_argument(own.invalid));
         }
         let (answered, missing) = sort_out(answers);
-        let effects = answered.into_iter().map(|(_, effect)| effect).chain([own]).collect();
+        let mut effects: Vec<Effect> = answered.into_iter().map(|(_, effect)| effect).chain([own]).collect();
         Ok(Response::new(Plan {
             unchanged: false,
             changed_files,
+            total: Some(take_total(&mut effects)),
             effects,
             missing,
             warnings,

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use causeway_proto::key_list::{self, Purpose};
 use causeway_proto::network::DEFAULT_NETWORK;
+use causeway_proto::units::Unit;
 use causeway_rpc::wire::policy::Content;
 use causeway_rpc::wire::v1::NodeRecord;
 use serde::Deserialize;
 
-use crate::base::config::{Check, ConfigError, Declared, Files, parse};
+use crate::base::config::{Check, ConfigError, Declared, Files, Problem, parse};
 use crate::dataplane::limits::config::{Limits, check_bit_rate};
 use crate::server::admission::config::{Admission, AdmissionSection};
 
@@ -54,11 +56,23 @@ struct NetworkLimits {
 
 impl Document {
     pub(crate) fn parse(content: &Content) -> Result<Self, ConfigError> {
+        let table: toml::Table = parse(Path::new(""), &content.toml, &[])?;
+        if let Some(key) = key_with_unit(&table.into()) {
+            // Release 0.3.0 could not read the stored text, and would admit no client after a rollback.
+            let problem = Problem::new(key, "expected a number: to use units, apply the policy with `causeway` 0.4.0 or later");
+            return Err(ConfigError::new(Path::new(""), vec![problem]));
+        }
         parse(Path::new(""), &content.toml, &[])
     }
 
     pub(crate) const fn sets_admission(&self) -> bool {
         self.admission.is_some()
+    }
+
+    /// The keys of `[limits]` that it sets for one node.
+    pub(crate) fn limits_set_for(&self, local: &Local) -> Vec<String> {
+        let overrides = self.regions.get(&local.region).into_iter().chain(self.nodes.get(&local.name));
+        overrides.flat_map(|over| over.limits.keys()).chain(self.limits.keys()).cloned().collect()
     }
 
     /// A warning for each override that applies to none of these nodes.
@@ -109,6 +123,32 @@ impl NetworkLimits {
     }
 }
 
+/// The first size or rate that is not a plain number.
+fn key_with_unit(value: &toml::Value) -> Option<&str> {
+    match value {
+        toml::Value::Array(values) => values.iter().find_map(key_with_unit),
+        toml::Value::Table(table) => table.iter().find_map(|(key, value)| {
+            if value.is_str() && Unit::of_key(key).is_some() { Some(key.as_str()) } else { key_with_unit(value) }
+        }),
+        _ => None,
+    }
+}
+
+/// A warning for each key list that an older CLI has embedded in a form that only newer nodes read. Blocks.
+pub(crate) fn unportable_lists(content: &Content) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for file in &content.files {
+        let text = String::from_utf8_lossy(&file.data);
+        if Purpose::of_embedded(&file.name).is_some_and(|purpose| key_list::portable(&text, purpose) != text) {
+            warnings.push(format!(
+                "{}: release 0.3.0 misreads its titles or comments: before a rollback, apply the file with `causeway` 0.4.0 or later",
+                file.name
+            ));
+        }
+    }
+    warnings
+}
+
 /// `base` with the valid values of `table`, which stands at `at`.
 fn with_limits(base: &Limits, table: &toml::Table, at: &str, check: &mut Check) -> Limits {
     let with = |limits: &Limits, key: &String, value: &toml::Value| {
@@ -154,6 +194,7 @@ mod tests {
             ("limits.conections = 1", "limits.conections: unknown field"),
             ("limits.queue_bytes_total = 9000000", "limits.queue_bytes_total: cannot change while"),
             ("nodes.other.limits.egress_billing_day = 40", "nodes.other.limits.egress_billing_day: 40 is out of range"),
+            ("admission.networks = [{ rate_bits_per_second = '1Mbit' }]", "rate_bits_per_second: expected a number"),
             ("regions.fra.admission = {}", "unknown field `admission`"),
             ("regions.nyc.networks.acme.connections = 1", "regions.nyc.networks.acme: the policy's [admission] has no"),
             ("admission.networks = [{ name = 'a', allow_file = '/etc/keys' }]", "allow_file: the policy does not contain"),

@@ -1,12 +1,13 @@
 //! Predicts what other rules would do to the connected clients, by asking their sources.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_proto::checks::Severity;
 use causeway_proto::network::NetworkId;
-use causeway_rpc::wire::policy::Effect;
+use causeway_rpc::wire::policy::{CountedKeys, Effect};
 use futures::future::{join, join_all};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -28,46 +29,83 @@ enum Fate {
     Undecided,
 }
 
+/// Holds each client once, by [`id_of`], however many connections it has.
+#[derive(Default)]
+struct Tally {
+    clients: BTreeSet<u64>,
+    refused: BTreeSet<u64>,
+    moved: BTreeSet<u64>,
+    /// By connection, because a source may decide by address.
+    undecided: BTreeMap<u64, u64>,
+    examples: Vec<String>,
+}
+
+impl Tally {
+    fn into_effect(self) -> Effect {
+        let sets = [self.clients, self.refused, self.moved, self.undecided.into_values().collect()];
+        let [clients, refused, moved, undecided] = sets.map(Vec::from_iter);
+        Effect {
+            clients: clients.len() as u64,
+            refused: refused.len() as u64,
+            moved: moved.len() as u64,
+            undecided: undecided.len() as u64,
+            examples: self.examples,
+            keys: Some(CountedKeys { clients, refused, moved, undecided }),
+            ..Effect::default()
+        }
+    }
+}
+
+/// The start of the client's key.
+fn id_of(client: &ClientConnection) -> u64 {
+    u64::from_be_bytes(client.facts().key.as_bytes().as_chunks().0[0])
+}
+
 impl Policy {
     pub(crate) async fn preview(&self, config: &config::Admission, clients: &[Arc<ClientConnection>]) -> Effect {
         let (old, new) = (self.rules(), self.build(config, &Arc::default()));
         let opens = new.admits_strangers() && !old.admits_strangers();
-        let mut effect = Effect { clients: clients.len() as u64, opens, ..Effect::default() };
+        let (mut tally, mut faults) =
+            (Tally { clients: clients.iter().map(|client| id_of(client)).collect(), ..Tally::default() }, Vec::new());
         let changed: Vec<_> = new.networks.iter().filter(|network| !network.is_continued).collect();
         if changed.is_empty() && new.digests() == old.digests() {
-            return effect;
+            return Effect { opens, ..tally.into_effect() };
         }
         let fetches = join_all(changed.iter().map(|network| network.keep_fetching(&|| ()).boxed()).collect::<Vec<_>>());
         let probes = join_all(changed.iter().map(|network| network.faults(STRANGER.key).boxed()).collect::<Vec<_>>());
         let work = async {
             // This also waits for the first list of devices.
-            effect.faults = probes.await.concat();
-            drop(timeout(DEADLINE, count(&new, clients, &mut effect)).await);
+            faults = probes.await.concat();
+            drop(timeout(DEADLINE, count(&new, clients, &mut tally)).await);
         };
         futures::future::select(pin!(work), pin!(join(fetches, std::future::pending::<()>()))).await;
-        effect
+        Effect { opens, faults, ..tally.into_effect() }
     }
 }
 
-async fn count(rules: &Rules, clients: &[Arc<ClientConnection>], effect: &mut Effect) {
+async fn count(rules: &Rules, clients: &[Arc<ClientConnection>], tally: &mut Tally) {
     let failing = rules.networks.iter().filter(|network| network.findings().any(|finding| finding.severity == Severity::Failure));
     let failing: &Vec<NetworkId> = &failing.map(|network| network.id).collect();
     let (mut waiting, mut asked) = (clients.iter(), FuturesUnordered::new());
-    effect.undecided = effect.clients;
+    tally.undecided = clients.iter().map(|client| (client.id(), id_of(client))).collect();
     loop {
         for client in waiting.by_ref().take(RECHECKS_MAX - asked.len()) {
             asked.push(async move { (client, fate(rules, failing, client).await) });
         }
-        match asked.next().await {
-            None => return,
-            Some((_, Fate::Undecided)) => continue,
-            Some((client, Fate::Admitted(network))) => effect.moved += u64::from(network != client.network),
-            Some((client, Fate::Refused)) => {
-                effect.refused += 1;
-                effect.examples.extend((effect.examples.len() < EXAMPLES_MAX).then(|| name_of(client)));
+        let Some((client, fate)) = asked.next().await else { return };
+        match fate {
+            Fate::Undecided => continue,
+            Fate::Admitted(network) if network == client.network => {}
+            Fate::Admitted(_) => {
+                tally.moved.insert(id_of(client));
+            }
+            Fate::Refused => {
+                if tally.refused.insert(id_of(client)) && tally.examples.len() < EXAMPLES_MAX {
+                    tally.examples.push(name_of(client));
+                }
             }
         }
-        effect.undecided -= 1;
+        tally.undecided.remove(&client.id());
         tokio::task::coop::consume_budget().await;
     }
 }

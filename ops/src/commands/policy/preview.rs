@@ -1,12 +1,14 @@
 //! Describes what a draft of the policy changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use causeway_proto::key_list::Purpose;
 use causeway_rpc::wire::policy::{Content, Effect, Plan};
 use serde::Serialize;
 use similar::TextDiff;
 
+use crate::output::one_line;
 use crate::policy::keys_in;
 
 const EXAMPLES_MAX: usize = 5;
@@ -20,7 +22,7 @@ pub(super) struct Preview {
     diff: String,
     /// Changed files and renamed networks.
     changes: Vec<String>,
-    /// Connected DERP clients, and what would become of them.
+    /// Connected DERP clients, each counted once, and what would become of them.
     clients: u64,
     refused: u64,
     moved: u64,
@@ -35,9 +37,10 @@ pub(super) struct Preview {
 
 impl Preview {
     pub(super) fn new(plan: Plan, (old, new): (&Content, &Content), remarks: Vec<String>) -> Self {
-        let Plan { unchanged, changed_files, mut effects, missing, mut warnings, raises_level } = plan;
+        let Plan { unchanged, changed_files, mut effects, missing, mut warnings, raises_level, total } = plan;
         effects.sort_by(|a, b| a.node.cmp(&b.node));
-        let sum = |count: fn(&Effect) -> u64| effects.iter().map(count).sum();
+        let sum = |count: fn(&Effect) -> u64| total.as_ref().map_or_else(|| effects.iter().map(count).sum(), count);
+        let examples: BTreeSet<&String> = effects.iter().flat_map(|effect| &effect.examples).collect();
         let mut faults: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for effect in &effects {
             effect.faults.iter().for_each(|fault| faults.entry(fault).or_default().push(&effect.node));
@@ -56,7 +59,7 @@ impl Preview {
             refused: sum(|effect| effect.refused),
             moved: sum(|effect| effect.moved),
             undecided: sum(|effect| effect.undecided),
-            refused_examples: effects.iter().flat_map(|effect| &effect.examples).take(EXAMPLES_MAX).cloned().collect(),
+            refused_examples: examples.into_iter().take(EXAMPLES_MAX).cloned().collect(),
             opens: effects.iter().any(|effect| effect.opens),
             faults: faults.into_iter().map(|(fault, nodes)| format!("on {}: {fault}", nodes.join(", "))).collect(),
             warnings,
@@ -85,7 +88,15 @@ impl Preview {
         let is_harmless = self.refused + self.moved + self.undecided == 0;
         let harmless = is_harmless.then(|| format!("0 of {} connected clients would be refused or moved", self.clients));
         let warnings = self.warnings.iter().map(|warning| format!("warning: {warning}"));
-        let lines: Vec<String> = self.changes.iter().cloned().chain(harmless).chain(self.risks()).chain(warnings).collect();
+        let lines: Vec<String> = self
+            .changes
+            .iter()
+            .cloned()
+            .chain(harmless)
+            .chain(self.risks())
+            .chain(warnings)
+            .map(|line| one_line(&line))
+            .collect();
         format!("{}{}\n", self.diff, lines.join("\n"))
     }
 }
@@ -93,7 +104,8 @@ impl Preview {
 fn describe_file(name: &str, old: &Content, new: &Content) -> String {
     let file = new.file(name).map(|file| old.file(&file.copy_of).unwrap_or(file));
     let [before, after] = [old.file(name), file].map(|file| {
-        file.filter(|file| !file.secret).map(|file| keys_in(&String::from_utf8_lossy(&file.data))).unwrap_or_default()
+        let list = file.zip(Purpose::of_embedded(name));
+        list.map(|(file, purpose)| keys_in(&String::from_utf8_lossy(&file.data), purpose)).unwrap_or_default()
     });
     if before.is_empty() && after.is_empty() {
         return format!("{name}: {}", if old.file(name).is_some() { "changed" } else { "new" });
