@@ -5,6 +5,8 @@ export interface Fleet {
   health: Health;
   nodes: Node[];
   history: Traffic[];
+  /** Distinct keys. Null from a node before 0.4.0. */
+  clients: number | null;
 }
 
 export interface Health {

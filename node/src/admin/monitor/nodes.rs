@@ -21,7 +21,7 @@ impl Monitor {
     pub(super) fn own_report(&self, request: GetFleetRequest) -> Fleet {
         let history = if request.with_history { self.traffic.all() } else { Vec::new() };
         let nodes = vec![Node { stats: Some(self.stats()), ..Node::default() }];
-        Fleet { at_us: wall_clock_us(), health: None, nodes, history }
+        Fleet { at_us: wall_clock_us(), health: None, nodes, history, clients: None }
     }
 
     pub(super) async fn fleet_report(&self, request: GetFleetRequest) -> Fleet {
@@ -40,7 +40,8 @@ impl Monitor {
                 Err(unanswered) => Node { unanswered, ..node },
             }
         };
-        Fleet { at_us, health: Some(snapshot.health()), nodes: snapshot.nodes().map(node).collect(), history }
+        let nodes = snapshot.nodes().map(node).collect();
+        Fleet { at_us, health: Some(snapshot.health()), nodes, history, clients: Some(snapshot.cluster.clients) }
     }
 
     fn stats(&self) -> NodeStats {

@@ -145,7 +145,7 @@ mod tests {
         let finding = Finding { code: "drained".into(), severity: "maintenance".into(), message, ..Finding::default() };
         let health = Health { state: "maintenance".into(), view_of: "n-0".into(), findings: vec![finding], ..Health::default() };
         let history = vec![TrafficSample { out_bytes_per_second: 1500.0, ..TrafficSample::default() }; 150];
-        let fleet = Fleet { health: Some(health), nodes: (0..64).map(node).collect(), history, at_us: 0 };
+        let fleet = Fleet { health: Some(health), nodes: (0..64).map(node).collect(), history, ..Fleet::default() };
         let client = Client { name: "a\x1b]0;b\x07".repeat(20), node: "n-7".into(), ..Client::default() };
         Latest::new(Snapshot { fleet, busiest: ClientPage { clients: vec![client], ..ClientPage::default() } })
     }

@@ -47,7 +47,7 @@ pub(super) fn traffic(snapshot: &Snapshot) -> String {
     let sum = |of: fn(&TrafficSample) -> f64| samples().map(of).sum::<f64>();
     format!(
         "{} clients, in {}, out {}, {} packets/s, {} drops/s",
-        count(samples().map(|sample| sample.clients).fold(0, u64::saturating_add)),
+        count(snapshot.fleet.clients.unwrap_or_else(|| samples().map(|sample| sample.clients).fold(0, u64::saturating_add))),
         byte_rate(sum(|sample| sample.in_bytes_per_second)),
         byte_rate(sum(|sample| sample.out_bytes_per_second)),
         rounded_up(sum(|sample| sample.packets_per_second)),

@@ -66,7 +66,7 @@ export function Overview({ fleet }) {
         ${others.join(", ").replace("maintenance", "in maintenance") || `in ${plural(regions.length, "region")}`}
       <//>
       <${Consensus} fleet=${fleet} />
-      <${Tile} label="Clients" value=${count(total(nodes, "clients"))}>
+      <${Tile} label="Clients" value=${count(fleet.clients ?? total(nodes, "clients"))}>
         ${partial || "connected now"}
       <//>
       <${Tile} label="Relayed" value=${rate(total(nodes, "out_bytes_per_second"))}>
