@@ -76,7 +76,10 @@ pub(crate) fn beside_key(entry: &str) -> [&str; 2] {
         let before = &entry[..start];
         let prefix = before.len().saturating_sub(KEY_PREFIX.len());
         let has_prefix = before.get(prefix..).is_some_and(|end| end.eq_ignore_ascii_case(KEY_PREFIX));
-        [if has_prefix { &before[..prefix] } else { before }, &entry[start + 2 * KEY_LEN..]]
+        let after = &entry[start + 2 * KEY_LEN..];
+        // In `KEY=NAME`, the sign is a separator.
+        let after = after.trim_start_matches(is_quote).strip_prefix('=').unwrap_or(after);
+        [if has_prefix { &before[..prefix] } else { before }, after]
     })
 }
 
@@ -84,9 +87,15 @@ fn fields(text: &str) -> impl Iterator<Item = &str> {
     text.split([',', ';', '\t', '|']).filter_map(as_name)
 }
 
-/// A field without its padding, if it can be a name.
+const fn is_quote(c: char) -> bool {
+    matches!(c, '"' | '\'' | '\u{2018}'..='\u{201f}')
+}
+
+/// A field without its padding, if it can be a name. An `=` directly before the name is a part of it.
 pub(crate) fn as_name(field: &str) -> Option<&str> {
-    let name = field.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '=' | ':' | '\u{2018}'..='\u{201f}'));
+    let is_padding = |c: char| c.is_whitespace() || is_quote(c) || matches!(c, '=' | ':');
+    let padding = field[..field.find(|c| !is_padding(c))?].trim_end_matches('=');
+    let name = field[padding.len()..].trim_end_matches(is_padding);
     // `PublicKey` labels a key that was pasted from `tailscale status --json`.
     (name.contains(char::is_alphanumeric) && name != "PublicKey" && !resembles_key(name)).then_some(name)
 }
@@ -121,6 +130,9 @@ mod tests {
             ("nodekey:HEX laptop", ["laptop", ""]),
             ("nodekey:HEX Ann's laptop, ann@example.com # bought in May", ["Ann's laptop", "ann@example.com"]),
             ("nodekey:HEX # laptop, ann", ["laptop", "ann"]),
+            ("nodekey:HEX =1+1,\"=SUM(A1)\"", ["=1+1", "=SUM(A1)"]),
+            ("=laptop=nodekey:HEX=ann", ["=laptop", "ann"]),
+            ("nodekey:HEX = laptop", ["laptop", ""]),
             ("laptop;NODEKEY:HEX;ann", ["laptop", "ann"]),
             ("HEX\tlaptop\tann\tmore", ["laptop", "ann"]),
             ("\u{201c}Küche\u{201d} = \"nodekey:HEX\",", ["Küche", ""]),
