@@ -9,7 +9,9 @@ use causeway_proto::derp::upgrade::{ResponseHead, UpgradeRequest};
 use humantime::{format_duration, format_rfc3339_seconds};
 use rustls::CertificateError;
 use rustls::client::danger::ServerCertVerifier;
+use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::ParsedCertificate;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
@@ -124,8 +126,15 @@ fn verify(client: &ClientBuilder, endpoint: &Endpoint, chain: &[CertificateDer<'
         None => Trust::system()?,
     };
     let (verifier, name) = (trust.verifier_for(&endpoint.name, &endpoint.cert_name)?, server_name(&endpoint.host_name)?);
+    let leaf = chain.first().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
     let chain = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented);
     let verified = chain.and_then(|(leaf, rest)| verifier.verify_server_cert(leaf, rest, &name, &[], UnixTime::now()));
+    // The verifier stops at an unknown CA. Clients may know that CA, but none accepts another name.
+    let expected = if endpoint.cert_name.is_empty() { Ok(name) } else { server_name(&endpoint.cert_name) };
+    let verified = verified.map_err(|error| match (leaf, expected) {
+        (Some(leaf), Ok(name)) if needs_trusted_ca(endpoint) => verify_server_name(&leaf, &name).err().unwrap_or(error),
+        _ => error,
+    });
     verified
         .map(drop)
         .map_err(|error| ConnectError::Tls { server_name: endpoint.host_name.clone(), source: io::Error::other(error) })

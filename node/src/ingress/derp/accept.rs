@@ -12,7 +12,6 @@ use causeway_proto::derp::handshake::Step;
 use causeway_proto::derp::handshake::server::{Login, LoginError, PendingLogin, ServerHandshake, ServerSession};
 use causeway_proto::derp::info::{ServerInfo, to_app_name};
 use causeway_proto::derp::upgrade::switching_protocols;
-use causeway_proto::key::NodePublic;
 use causeway_proto::network::NetworkId;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -28,6 +27,7 @@ use crate::dataplane::networks::{Client, Membership, NetworkFull};
 use crate::dataplane::pump::distance;
 use crate::dataplane::transport::Transport;
 use crate::server::admission::{Applicant, Denied};
+use crate::server::certificates::ServerCertificate;
 use crate::server::listener::round_trips;
 
 /// Why a connection was closed before its login was answered.
@@ -106,9 +106,24 @@ impl DerpServer {
     /// Logs the client in within its deadline and hands the connection to the packet runtime. Returns when that is done; failures
     /// are counted and close the connection.
     pub async fn serve(self: &Arc<Self>, stream: UpgradedStream) {
+        self.serve_behind(None, stream).await;
+    }
+
+    /// As [`Self::serve`], for a connection that was shown `certificate`. A client's login proves that clients accept it.
+    pub(super) async fn serve_behind(self: &Arc<Self>, certificate: Option<&ServerCertificate>, stream: UpgradedStream) {
         self.metrics.accepted(stream.opening);
         let (remote, mut key) = (stream.remote, None);
-        if let Err(error) = self.accept(stream, &mut key).await {
+        let on_login = |login: &Login| {
+            key = Some(login.key);
+            // Probers log in whatever the certificate is.
+            if let Some(certificate) = certificate
+                && !login.info.is_prober
+            {
+                certificate.note_taken();
+            }
+        };
+        let accepted = self.accept(stream, on_login).await;
+        if let Err(error) = accepted {
             self.metrics.refused(error.reason());
             tracing::debug!(%remote, %error, "DERP login refused");
             if let Some((key, (reason, network))) = key.zip(error.refusal()) {
@@ -117,15 +132,15 @@ impl DerpServer {
         }
     }
 
-    /// Sets `key` as soon as the client has sent it.
-    async fn accept(self: &Arc<Self>, mut stream: UpgradedStream, key: &mut Option<NodePublic>) -> Result<(), AcceptError> {
+    /// Calls `on_login` as soon as the client has sent its key.
+    async fn accept(self: &Arc<Self>, mut stream: UpgradedStream, on_login: impl FnOnce(&Login)) -> Result<(), AcceptError> {
         let deadline = stream.permit.login_deadline().into();
         let evicted = stream.permit.evicted();
         let (session, registration) = tokio::select! {
             () = self.parts.cancel.cancelled() => return Err(AcceptError::Eof),
             () = evicted.cancelled() => return Err(AcceptError::Evicted),
             // Dropped with whatever it has registered when one of the others comes first.
-            login = tokio::time::timeout_at(deadline, self.log_in(&mut stream, key)) => login.map_err(|_| AcceptError::Timeout)??,
+            login = tokio::time::timeout_at(deadline, self.log_in(&mut stream, on_login)) => login.map_err(|_| AcceptError::Timeout)??,
         };
         stream.io = stream.io.moved_to(self.parts.spawner.runtime())?;
         let Some(registration) = registration else {
@@ -142,7 +157,7 @@ impl DerpServer {
     async fn log_in(
         &self,
         stream: &mut UpgradedStream,
-        key: &mut Option<NodePublic>,
+        on_login: impl FnOnce(&Login),
     ) -> Result<(ServerSession, Option<Registration>), AcceptError> {
         let handshake = ServerHandshake::new(Arc::clone(&self.parts.identity));
         let mut greeting = BytesMut::new();
@@ -155,7 +170,7 @@ impl DerpServer {
 
         let pending = read_login(handshake, &mut stream.io, &mut stream.buffered).await?;
         let login = pending.login();
-        *key = Some(login.key);
+        on_login(login);
         let applicant = Applicant { key: login.key, source: stream.remote.ip().to_canonical() };
         let is_derper = self.check(login, applicant.source)?;
         if self.probers.as_ref().is_some_and(|probers| probers.is_prober(login)) {

@@ -282,13 +282,14 @@ impl Frontend {
             // Connections of proxies, and tunnels, are older than the end of their node.
             Ended::Derp { .. } if !self.parts.accepting.is_for_clients() => Err(RefusalReason::Shutdown),
             Ended::Derp { io, buffered, head, client, websocket } => {
-                if port == Port::Derp {
-                    self.parts.certificate.note_taken();
-                }
+                let certificate = (port == Port::Derp).then_some(&*self.parts.certificate);
                 if client != remote {
                     self.parts.metrics.proxied(port.label(), "forwarded_for");
                 }
                 if let Some(handshake) = websocket.as_ref().filter(|_| is_tunnel(&head)).cloned() {
+                    if let Some(certificate) = certificate {
+                        certificate.note_taken();
+                    }
                     return Box::pin(self.serve_tunnel(Upgrade { io, buffered, head, handshake }, client, admitted)).await;
                 }
                 let permit = admitted.into_permit(client).await?;
@@ -296,9 +297,9 @@ impl Frontend {
                 let opening = if head.fast_start() { Opening::FastStart } else { Opening::Upgrade };
                 let upgraded = UpgradedStream { io, buffered, remote: client, opening, ideal_node, permit };
                 match websocket {
-                    Some(handshake) => Box::pin(self.serve_websocket(&handshake, upgraded)).await,
+                    Some(handshake) => Box::pin(self.serve_websocket(certificate, &handshake, upgraded)).await,
                     None => {
-                        Box::pin(self.parts.derp.serve(upgraded)).await;
+                        Box::pin(self.parts.derp.serve_behind(certificate, upgraded)).await;
                         Ok(())
                     }
                 }
@@ -326,7 +327,12 @@ impl Frontend {
             .map_err(|_| RefusalReason::HttpIo)
     }
 
-    async fn serve_websocket(&self, handshake: &Handshake, upgraded: UpgradedStream) -> Result<(), RefusalReason> {
+    async fn serve_websocket(
+        &self,
+        certificate: Option<&ServerCertificate>,
+        handshake: &Handshake,
+        upgraded: UpgradedStream,
+    ) -> Result<(), RefusalReason> {
         let UpgradedStream { mut io, buffered, remote, ideal_node, permit, .. } = upgraded;
         let answer = async {
             io.write_all(websocket::switching_protocols(handshake, (self.parts.site.clock)()).as_bytes()).await?;
@@ -339,7 +345,7 @@ impl Frontend {
         }
         let io = in_websocket(io, buffered)?;
         let (buffered, opening) = (BytesMut::new(), Opening::WebSocket);
-        self.parts.derp.serve(UpgradedStream { io, buffered, remote, opening, ideal_node, permit }).await;
+        self.parts.derp.serve_behind(certificate, UpgradedStream { io, buffered, remote, opening, ideal_node, permit }).await;
         Ok(())
     }
 }
