@@ -174,6 +174,11 @@ impl PeerChannels {
         self.inner.tls.fingerprint()
     }
 
+    /// The address from which `node` connects, if that is not the one that it advertises.
+    pub(crate) fn other_address(&self, node: NodeId, advertised: &str) -> Option<std::net::IpAddr> {
+        self.inner.tls.sources.other_than(node, advertised)
+    }
+
     fn connect_lazily(&self, addr: String, expected: Option<NodeId>, channel_use: ChannelUse) -> PeerChannel {
         let tls = Arc::clone(&self.inner.tls);
         // The URI only fills HTTP/2's pseudo headers; the connector below dials `addr`.

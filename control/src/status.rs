@@ -19,7 +19,7 @@ use crate::level::Feature;
 use crate::presence::view::OwnerStatus;
 use crate::raft::Group;
 use crate::usability::Published;
-use crate::verdict::{Evidence, Reach, Service, Verdict, judge};
+use crate::verdict::{Reach, Service, Verdict, against_readiness, judge};
 #[doc(hidden)]
 pub use observations::ProbeTarget;
 
@@ -154,6 +154,15 @@ impl Status {
             .filter(|(_, verdict)| matches!(verdict.service, Service::Broken | Service::Doubtful))
             .map(|(node, _)| node)
             .collect()
+    }
+
+    /// Those of [`Self::unusable_nodes`] that fail even the clients that they admit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn failing_listeners(&self) -> Vec<NodeId> {
+        let failing =
+            self.fleet.verdicts().filter(|(_, verdict)| matches!(verdict.listener, Service::Broken | Service::Doubtful));
+        failing.map(|(node, _)| node).collect()
     }
 
     /// Whether the fleet has several relays, and all that run refuse clients for this reason.
@@ -322,10 +331,7 @@ impl Status {
             }
         }
         if let Some(own) = self.fleet.evidence().into_iter().find(|evidence| evidence.node == self.own()) {
-            // Probes and peers may connect through a load balancer that follows readiness, so their failure would be permanent.
-            // The caller adds the refusals, of which it learns first.
-            let findings = judge(&Evidence { probes: Vec::new(), absence: None, refusals: Vec::new(), ..own }).findings;
-            reasons.extend(findings.into_iter().filter(|found| found.severity == Severity::Failure).map(|found| found.message));
+            reasons.extend(against_readiness(own).into_iter().map(|found| found.message));
         }
         reasons.extend(self.quorum_problem(&seen).map(|finding| finding.message));
         reasons

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use causeway_proto::checks::{Code, Finding, Severity};
+use causeway_proto::checks::{Code, Finding, Severity, Subject};
 use causeway_proto::id::NodeId;
 use causeway_rpc::legacy;
-use causeway_rpc::wire::v1;
+use causeway_rpc::wire::{peer, v1};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -41,7 +41,7 @@ pub struct Usability {
 pub(crate) struct SelfReport {
     /// Why clients cannot use the node.
     pub(crate) faults: Vec<Finding>,
-    /// How its service is degraded although it accepts connections. Failures come first.
+    /// How its service is degraded although it accepts connections.
     pub(crate) warnings: Vec<Finding>,
     pub(crate) doors: Published,
     /// Its maintenance lease, if the fleet's feature level is too low to store it in Raft.
@@ -80,16 +80,33 @@ impl SelfReport {
         }
     }
 
-    /// A heartbeat with only this report.
-    pub(crate) fn to_heartbeat(&self) -> v1::WatchHeartbeat {
+    /// The findings in a health report of `peer`, cut to a bounded size.
+    pub(crate) fn from_findings(peer: NodeId, peer::OwnFindings { faults, warnings }: peer::OwnFindings) -> Self {
+        Self::from_heartbeat(
+            peer,
+            v1::WatchHeartbeat { fault_findings: faults, warning_findings: warnings, ..Default::default() },
+        )
+    }
+
+    /// The findings that peers keep.
+    pub(crate) fn to_findings(&self) -> peer::OwnFindings {
         let typed = |finding: &Finding| v1::ReportedFinding {
             code: finding.code.entry().name.to_owned(),
             message: finding.message.clone(),
             is_failure: finding.severity == Severity::Failure,
         };
+        peer::OwnFindings {
+            faults: self.faults.iter().take(FINDINGS_MAX).map(typed).collect(),
+            warnings: self.warnings.iter().take(FINDINGS_MAX).map(typed).collect(),
+        }
+    }
+
+    /// A heartbeat with only this report.
+    pub(crate) fn to_heartbeat(&self) -> v1::WatchHeartbeat {
+        let findings = self.to_findings();
         v1::WatchHeartbeat {
-            fault_findings: self.faults.iter().map(typed).collect(),
-            warning_findings: self.warnings.iter().map(typed).collect(),
+            fault_findings: findings.faults,
+            warning_findings: findings.warnings,
             aside_because: legacy::finding_texts(&self.faults),
             warnings: legacy::finding_texts(&self.warnings),
             doors: self.doors.clone(),
@@ -141,7 +158,8 @@ impl UsabilityBoard {
     }
 
     fn publish(&self, faults: Vec<Finding>, mut warnings: Vec<Finding>, text: Usability) {
-        warnings.sort_by_key(|warning| warning.severity);
+        // Peers keep only the first few, and the outages of many networks must not displace the node's own findings.
+        warnings.sort_by_key(|warning| (warning.code.subject() == Subject::Admission, warning.severity));
         update(&self.own, |own| SelfReport { faults, warnings, doors: text.doors.clone(), lease: own.lease.clone() });
         update(&self.own_text, |_| text);
     }

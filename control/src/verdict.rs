@@ -1,12 +1,14 @@
 //! Turns the evidence about a node into the verdict that the status, readiness, guards, rollouts and the DERP map use. Pure.
 //!
+//! Each finding has a [`Subject`]. A broken mesh link or admission source is reported at a node, but is not that node's fault.
+//!
 //! [`judge`] is monotonic: a further fault never improves the verdict. `docs/operations/health.md` has the rules for operators.
 
 mod probes;
 
 use std::collections::BTreeSet;
 
-use causeway_proto::checks::{Code, Finding, Severity};
+use causeway_proto::checks::{Code, Finding, Severity, Subject};
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1::{self, Proof};
 
@@ -54,6 +56,16 @@ impl Liveness {
     }
 }
 
+/// A running node cannot be reached by some members.
+#[derive(Debug, Clone)]
+pub(crate) struct BrokenLink {
+    pub(crate) finding: Finding,
+    /// The node connects from another address than it advertises.
+    pub(crate) has_other_address: bool,
+    /// Its region has another open relay. Their clients need the mesh to reach each other.
+    pub(crate) shares_region: bool,
+}
+
 /// Everything that is known about one node.
 #[derive(Debug, Clone)]
 pub(crate) struct Evidence {
@@ -68,12 +80,15 @@ pub(crate) struct Evidence {
     /// Real clients are logged in.
     pub(crate) has_clients: bool,
     pub(crate) is_admission_verified: bool,
-    /// Admission is not verified at most nodes, so clients may be no better off elsewhere.
+    /// At least one network admits new clients. Releases before 0.4.0 do not report that.
+    pub(crate) has_open_network: bool,
+    /// Most nodes have no network whose sources are verified, so clients may be no better off elsewhere.
     pub(crate) is_admission_fault_shared: bool,
     /// No node of its region accepts new clients.
     pub(crate) is_region_closed: bool,
-    /// Why it is not connected with every member or has not caught up, which a restart causes too.
+    /// Why it is down or has not caught up, which a restart causes too.
     pub(crate) absence: Option<Finding>,
+    pub(crate) link: Option<BrokenLink>,
     /// Faults of its control plane, such as its log or its clock.
     pub(crate) faults: Vec<Finding>,
     /// Why it refuses all new clients, by its last report.
@@ -99,17 +114,32 @@ pub(crate) enum Service {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Verdict {
     pub(crate) state: v1::Verdict,
+    /// Whether a failure has the node itself as its subject.
+    pub(crate) has_own_fault: bool,
+    /// For the clients that it admits.
+    pub(crate) listener: Service,
+    /// For a new client of its best network.
     pub(crate) service: Service,
     /// The checks that its current process passes.
     pub(crate) proofs: BTreeSet<Proof>,
     pub(crate) findings: Vec<Finding>,
 }
 
-/// Whether a node's report about its service says that admission does not work.
-fn has_admission_fault(degradations: &[Finding]) -> bool {
-    degradations.iter().any(|finding| {
-        matches!(finding.code, Code::AdmissionUnavailable | Code::PolicyMissing) && finding.severity == Severity::Failure
-    })
+fn is_failure(finding: &Finding) -> bool {
+    finding.severity == Severity::Failure
+}
+
+/// What the node's admission sources leave of its service. One network that works is enough.
+fn admission(evidence: &Evidence) -> Service {
+    let fails = |code: Code| evidence.degradations.iter().any(|finding| finding.code == code && is_failure(finding));
+    let has_outage = fails(Code::AdmissionUnavailable) || fails(Code::PolicyMissing);
+    if evidence.has_open_network || !(has_outage || fails(Code::ApprovalsWithdrawn)) {
+        Service::Usable
+    } else if has_outage && !evidence.is_admission_fault_shared {
+        Service::Broken
+    } else {
+        Service::Doubtful
+    }
 }
 
 /// Whether a node with this report closes its DERP port on purpose, so that a probe would prove nothing.
@@ -119,43 +149,77 @@ pub(crate) fn is_closed(refusals: &[Finding], degradations: &[Finding]) -> bool 
 
 pub(crate) fn judge(evidence: &Evidence) -> Verdict {
     let probed = probes::judge(evidence);
-    let is_direct = evidence.reach == Reach::Direct;
+    let is_open = !is_closed(&evidence.refusals, &evidence.degradations);
+    let is_cut_off = match evidence.reach {
+        Reach::Down => true,
+        // Clients dial the home region of their peers, so a region's only node serves them without the mesh.
+        Reach::Undialable => !probed.is_verified || evidence.link.as_ref().is_none_or(|link| link.shares_region),
+        Reach::Indirect | Reach::Direct => false,
+    };
+    let has_moved = evidence.link.as_ref().is_some_and(|link| link.has_other_address) && probed.service < Service::Usable;
 
-    let awaits_probe = probed.is_pending && is_direct && !is_closed(&evidence.refusals, &evidence.degradations);
-    let unprobed =
-        || Code::NodeNotSynced.of_node(evidence.node, format!("node `{}` has not been probed again yet", evidence.name));
-    let absence = evidence.absence.clone().or_else(|| awaits_probe.then(unprobed));
-    // A lease explains that a node goes away and comes back, but no other fault.
-    let planned = |absence: Finding| Code::NodeMaintenance.of_node(evidence.node, absence.message);
-    let mut findings = Vec::from_iter(if evidence.is_leased { absence.map(planned) } else { absence });
+    let mut findings = connectivity(evidence, is_cut_off || has_moved, probed.is_pending && is_open);
     findings.extend(evidence.faults.iter().cloned());
     if evidence.reach > Reach::Down {
-        // Its report arrives only over a direct connection. Without one, a failure is assumed to last.
-        let reported = self_reported(evidence).filter(|finding| is_direct || finding.severity == Severity::Failure);
-        findings.extend(reported.chain(probed.findings));
+        findings.extend(self_reported(evidence));
+        let explains_probes = (has_moved && !evidence.is_leased) || evidence.refusals.iter().any(is_failure);
+        if !explains_probes {
+            findings.extend(probed.findings);
+        }
     }
 
-    let has = |severity| findings.iter().any(|finding| finding.severity == severity);
-    let sufficient: &[Proof] = if evidence.is_stun_only { &[Proof::StunIpv4, Proof::StunIpv6] } else { &[Proof::Relay] };
-    let state = if has(Severity::Failure) {
+    let admission = admission(evidence);
+    let has_own_fault = findings.iter().any(|finding| is_failure(finding) && finding.code.subject() == Subject::Node);
+    let state = if has_own_fault || (admission < Service::Usable && evidence.reach > Reach::Down) {
         v1::Verdict::Failing
-    } else if has(Severity::Maintenance) {
+    } else if findings.iter().any(|finding| finding.severity == Severity::Maintenance) {
         v1::Verdict::Maintenance
-    } else if evidence.has_clients || sufficient.iter().any(|proof| probed.proofs.contains(proof)) {
+    } else if evidence.has_clients || (probed.is_verified && is_open) {
         v1::Verdict::Verified
     } else {
         v1::Verdict::Unverified
     };
 
-    let admission = match has_admission_fault(&evidence.degradations) {
-        false => Service::Usable,
-        true if evidence.is_admission_fault_shared => Service::Doubtful,
-        true => Service::Broken,
-    };
-    let is_withdrawn = evidence.reach < Reach::Indirect || !evidence.refusals.is_empty();
-    let service = probed.service.min(admission).min(if is_withdrawn { Service::Withdrawn } else { Service::Usable });
+    let is_withdrawn = is_cut_off || !evidence.refusals.is_empty();
+    let listener = probed.service.min(if is_withdrawn { Service::Withdrawn } else { Service::Usable });
     let proofs = probed.proofs.into_iter().chain(evidence.is_admission_verified.then_some(Proof::Admission)).collect();
-    Verdict { state, service, proofs, findings }
+    Verdict { state, has_own_fault, listener, service: listener.min(admission), proofs, findings }
+}
+
+/// Why the node is not fully connected or has not caught up. A broken link is its own fault only if it `is_lost_to_clients` too.
+fn connectivity(evidence: &Evidence, is_lost_to_clients: bool, awaits_probe: bool) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if let Some(link) = &evidence.link {
+        let code = if is_lost_to_clients { Code::NodeUnreachable } else { Code::LinkDown };
+        findings.push(Finding { code, ..link.finding.clone() });
+    }
+    if findings.is_empty() || !is_lost_to_clients {
+        let unprobed =
+            || Code::NodeNotSynced.of_node(evidence.node, format!("node `{}` has not been probed again yet", evidence.name));
+        findings.extend(evidence.absence.clone().or_else(|| awaits_probe.then(unprobed)));
+    }
+    if evidence.is_leased {
+        // A lease explains that a node goes away and comes back, but no other fault.
+        return findings.into_iter().take(1).map(|found| Code::NodeMaintenance.of_node(evidence.node, found.message)).collect();
+    }
+    findings
+}
+
+/// The findings that fail a node's readiness check. The caller adds the refusals, of which it learns first.
+///
+/// Probes, peers and new clients may connect through a load balancer that follows readiness. A failure that only their arrival can
+/// end would be permanent, so it does not count.
+pub(crate) fn against_readiness(own: Evidence) -> Vec<Finding> {
+    let has_open_network = own.has_open_network;
+    let mut findings = judge(&Evidence { probes: Vec::new(), absence: None, link: None, refusals: Vec::new(), ..own }).findings;
+    findings.retain(|finding| match finding.code {
+        Code::ApprovalsWithdrawn => false,
+        Code::AdmissionUnavailable if has_open_network => false,
+        // Whatever the cause, its map is stale.
+        Code::RaftFault => true,
+        _ => is_failure(finding),
+    });
+    findings
 }
 
 /// The findings in the node's own report, with its name.

@@ -18,6 +18,7 @@ mod limits;
 mod listeners;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub(crate) mod mesh_port;
+mod metrics_address;
 mod packets;
 mod pod;
 pub mod preflight;
@@ -28,6 +29,7 @@ pub(crate) mod sections;
 pub(crate) mod settings;
 mod spent;
 mod startup;
+mod takeover;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -48,6 +50,7 @@ use crate::base::telemetry::logs::{self, LogFilter};
 use crate::base::telemetry::process;
 use crate::base::telemetry::traces::Traces;
 pub use crate::released::app::{config, run};
+use crate::server::http::metrics_port::METRICS;
 use crate::server::listener::metrics::IngressMetrics;
 use crate::server::protocol::contract::DrainPlan;
 pub use command::main;
@@ -134,10 +137,14 @@ async fn live<H: Host>(
     // No protocol may count on open admission before the stored policy is read.
     let closed = Config { admission: config.admission.closed(), ..config.clone() };
     let may_have_policy = source.file.admission.require_policy || source.file.has_policy(Files::Here);
-    let listeners =
-        Listeners::bind(if may_have_policy { &closed } else { &config }, &source.file, mesh_port, host.derp_listener())?;
+    let listeners = Listeners::bind(if may_have_policy { &closed } else { &config }, &source, mesh_port, host.derp_listener())?;
+    let metrics_bound = listeners.bound.get(METRICS);
     let (reload, mut reloads) = ReloadHandle::new();
     let mut node = Startup { config: &config, file: &source.file, runtimes, tasks, metrics }.run(listeners, reload).await?;
+    // Only now does this process own the data directory.
+    if let Some(bound) = metrics_bound {
+        metrics_address::remember(&config, bound);
+    }
     let mut reloader = Reloader {
         source,
         doors: Arc::clone(&node.doors),

@@ -40,7 +40,7 @@ groups:
         labels: { severity: critical, code: raft_fault }
         annotations:
           summary: "{{ $labels.instance }} left Raft after a failure"
-          description: Check its disk and its log. It rejoins when there is space.
+          description: Run causeway status, which has the cause and the remedy.
       - alert: CausewayPeerUnreachable
         # CausewayNodeDown reports a node that cannot be scraped either.
         expr: >-

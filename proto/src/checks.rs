@@ -30,6 +30,18 @@ impl Severity {
     }
 }
 
+/// What a finding is evidence against. A failure of any subject makes the fleet unhealthy.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Subject {
+    /// A node's listener or process, or the fleet's consensus.
+    Node,
+    /// The connection between two running nodes.
+    MeshLink,
+    /// An admission source of one network.
+    Admission,
+}
+
 /// What the catalogue says about a [`Code`].
 #[derive(Debug, Clone, Copy)]
 pub struct Entry {
@@ -48,6 +60,17 @@ impl Code {
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|code| code.entry().name == name)
+    }
+
+    /// The subject of its findings.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn subject(self) -> Subject {
+        match self {
+            Self::LinkDown | Self::LeaderUnreachable => Subject::MeshLink,
+            Self::AdmissionUnavailable | Self::ApprovalsWithdrawn => Subject::Admission,
+            _ => Subject::Node,
+        }
     }
 
     /// Puts the code before a message, for logs and for older releases, whose heartbeats carry only text.

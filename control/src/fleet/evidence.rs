@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use causeway_proto::checks::Code;
+use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::KeySpace;
-use causeway_rpc::wire::peer::Admission;
+use causeway_rpc::wire::peer::{Admission, Admits, DialFailure};
 
 use super::{Fleet, now};
 use crate::discovery::{NodeEntry, NodeSet};
@@ -14,7 +14,7 @@ use crate::raft::Group;
 use crate::raft::history::Branch;
 use crate::raft::map_state::is_relay;
 use crate::reports::{Contact, DialError};
-use crate::verdict::{Evidence, Observation, Reach, Verdict, is_closed, judge};
+use crate::verdict::{BrokenLink, Evidence, Observation, Reach, Verdict, is_closed, judge};
 
 /// A code, and the end of a sentence that begins with the node's name.
 type Fault = (Code, String);
@@ -24,7 +24,7 @@ type Fault = (Code, String);
 struct Testimony {
     probes: Vec<Observation>,
     /// The members that cannot send packets to it, each with its error.
-    link_failures: Vec<(NodeId, String)>,
+    link_failures: Vec<(NodeId, DialFailure)>,
 }
 
 impl Fleet {
@@ -38,10 +38,10 @@ impl Fleet {
         let owners = self.view.owners().into_iter();
         let with_clients: BTreeSet<NodeId> =
             owners.filter(|owner| owner.claims[KeySpace::Derp] > 0).map(|owner| owner.node).collect();
-        let admits = |node: &NodeId| self.admission_of(*node) == Admission::Verified;
+        let admits = |node: &NodeId| self.admits(*node) == Admits::Verified;
         let is_admission_fault_shared = 2 * nodes.iter().map(NodeEntry::id).filter(admits).count() < nodes.len();
         let is_open = |entry: &&NodeEntry| {
-            let report = self.usability.of(entry.id());
+            let report = self.service_report(entry.id());
             is_relay(&entry.record) && self.reach(entry.id()) > Reach::Down && !is_closed(&report.faults, &report.warnings)
         };
         let open_regions: BTreeSet<_> = nodes.iter().filter(is_open).map(NodeEntry::region_id).collect();
@@ -49,14 +49,25 @@ impl Fleet {
 
         let evidence = |entry: &NodeEntry| {
             let (node, name) = (entry.id(), &entry.record.name);
-            let (reach, is_leased, report) = (self.reach(node), leases.contains_key(&node), self.usability.of(node));
+            let (reach, is_leased, report) = (self.reach(node), leases.contains_key(&node), self.service_report(node));
             let Testimony { probes, link_failures } = testimonies.remove(&node).unwrap_or_default();
-            let absence = match reach {
-                Reach::Direct => self.unreachable_from(entry, &link_failures).or_else(|| self.not_synced(entry, &group)),
-                _ => Some(self.unreachable(entry, reach, &group, is_leased)),
-            };
-            let faults = if reach > Reach::Down { self.control_faults(entry) } else { Vec::new() };
             let finding = |(code, fault): Fault| code.of_node(node, format!("node `{name}` {fault}"));
+            let other_address =
+                link_failures.iter().map(|(_, failure)| failure.connects_from.as_str()).find(|address| !address.is_empty());
+            let unreachable = match reach {
+                Reach::Direct => self.unreachable_from(entry, &link_failures, other_address),
+                _ => Some(self.unreachable(entry, reach, &group, is_leased, other_address)),
+            };
+            let is_running = reach == Reach::Direct || (reach > Reach::Down && self.still_reports(node));
+            let (absence, link) = if is_running { (self.not_synced(entry, &group), unreachable) } else { (unreachable, None) };
+
+            let mut faults = Vec::new();
+            if reach > Reach::Down {
+                faults.extend(self.raft_finding(entry, &link_failures));
+                faults.extend(self.control_faults(entry).into_iter().map(finding));
+            }
+            let is_neighbour =
+                |other: &NodeEntry| other.id() != node && other.region_id() == entry.region_id() && is_open(&other);
             Evidence {
                 node,
                 name: name.clone(),
@@ -65,11 +76,17 @@ impl Fleet {
                 is_alone: nodes.len() == 1,
                 is_stun_only: !is_relay(&entry.record),
                 has_clients: with_clients.contains(&node),
-                is_admission_verified: admits(&node),
+                is_admission_verified: self.admission_of(node) == Admission::Verified,
+                has_open_network: self.admits(node).max(self.reports.last_admits(node)) >= Admits::Unverified,
                 is_admission_fault_shared,
                 is_region_closed: !open_regions.contains(&entry.region_id()),
                 absence: absence.map(finding),
-                faults: faults.into_iter().map(finding).collect(),
+                link: link.map(|fault| BrokenLink {
+                    finding: finding(fault),
+                    has_other_address: other_address.is_some(),
+                    shares_region: nodes.iter().any(is_neighbour),
+                }),
+                faults,
                 refusals: report.faults.clone(),
                 degradations: report.warnings.clone(),
                 probes,
@@ -80,11 +97,20 @@ impl Fleet {
 
     /// The epoch of the newest known process of `node`.
     pub(crate) fn epoch_of(&self, node: NodeId) -> u64 {
-        self.incarnations.epoch_of(node).max(self.view.cursor(node).epoch).0
+        let reported = self.report_of(node).map_or(0, |known| known.epoch);
+        self.incarnations.epoch_of(node).max(self.view.cursor(node).epoch).0.max(reported)
     }
 
     fn admission_of(&self, node: NodeId) -> Admission {
         self.report_of(node).map(|known| known.condition.admission()).unwrap_or_default()
+    }
+
+    /// Release 0.3.0 reports only its worst source.
+    fn admits(&self, node: NodeId) -> Admits {
+        match self.report_of(node).map(|known| known.condition.admits()).unwrap_or_default() {
+            Admits::Unspecified if self.admission_of(node) == Admission::Verified => Admits::Verified,
+            admits => admits,
+        }
     }
 
     fn testimonies(&self, nodes: &NodeSet) -> BTreeMap<NodeId, Testimony> {
@@ -112,13 +138,18 @@ impl Fleet {
                 ));
             }
             for failure in condition.failures.iter().filter(|_| witness.admitted) {
-                all.entry(NodeId(failure.node_id)).or_default().link_failures.push((by, failure.error.clone()));
+                all.entry(NodeId(failure.node_id)).or_default().link_failures.push((by, failure.clone()));
+            }
+        }
+        for (target, testimony) in &mut all {
+            for seen in testimony.probes.iter_mut().filter(|seen| !self.are_linked(seen.by, *target)) {
+                seen.ignore_lost_packet();
             }
         }
         all
     }
 
-    fn unreachable(&self, node: &NodeEntry, reach: Reach, group: &Group, is_leased: bool) -> Fault {
+    fn unreachable(&self, node: &NodeEntry, reach: Reach, group: &Group, is_leased: bool, other_address: Option<&str>) -> Fault {
         let (id, address, nodes) = (node.id(), &node.record.mesh_addr, self.directory.nodes());
         let role = if group.voters.contains(&id) { "(a voter) " } else { "" };
         let failure = self.dial_failure(id);
@@ -140,9 +171,12 @@ impl Fleet {
                 "it is running, and its clock may be the cause".to_owned()
             }
             Some(transit) => format!("packets to it go through {}. Check the network between the two", self.name_of(*transit)),
-            None if reach == Reach::Undialable => {
-                "it is running, but its clients get no packets from here. Check its firewall and `advertise.mesh`".to_owned()
-            }
+            None if reach == Reach::Undialable => match other_address {
+                Some(source) => moved(address, source),
+                None => {
+                    "it is running, but its clients get no packets from here. Check its firewall and `advertise.mesh`".to_owned()
+                }
+            },
             None if is_leased => "it is in maintenance".to_owned(),
             None if !node.admitted => "it is not in the fleet yet".to_owned(),
             // After a start on a read-only disk, it may have the epoch of its predecessor.
@@ -157,10 +191,18 @@ impl Fleet {
         (code, format!("{role}is unreachable at {address}{}: {remedy}", cause.unwrap_or_default()))
     }
 
-    fn unreachable_from(&self, node: &NodeEntry, failures: &[(NodeId, String)]) -> Option<Fault> {
-        let ((_, error), address) = (failures.first()?, &node.record.mesh_addr);
+    fn unreachable_from(
+        &self,
+        node: &NodeEntry,
+        failures: &[(NodeId, DialFailure)],
+        other_address: Option<&str>,
+    ) -> Option<Fault> {
+        let ((_, DialFailure { error, .. }), address) = (failures.first()?, &node.record.mesh_addr);
         let peers = self.names_of(&failures.iter().map(|(peer, _)| *peer).collect::<Vec<_>>());
-        let remedy = "check firewalls, `advertise.mesh` and the path's MTU";
+        let remedy = match other_address {
+            Some(source) => moved(address, source),
+            None => "check firewalls, `advertise.mesh` and the path's MTU".to_owned(),
+        };
         Some((Code::LinkDown, format!("is unreachable from {peers} at {address} ({error}): {remedy}")))
     }
 
@@ -180,9 +222,22 @@ impl Fleet {
         Some((Code::NodeNotSynced, fault.to_owned()))
     }
 
+    fn raft_finding(&self, node: &NodeEntry, link_failures: &[(NodeId, DialFailure)]) -> Option<Finding> {
+        let (id, name) = (node.id(), &node.record.name);
+        let fault = self.raft_fault(id).filter(|_| node.admitted)?;
+        let only_lags = self.report_of(id).is_some_and(|known| known.condition.only_lags);
+        let leads = |peer: NodeId| self.report_of(peer).is_some_and(|known| known.condition.leads);
+        if !only_lags || !link_failures.iter().any(|(peer, _)| leads(*peer)) {
+            return Some(Code::RaftFault.of_node(id, format!("node `{name}` {fault}")));
+        }
+        // The link has its own finding. The lag matters only to programs that read this node's map, which look for this code.
+        let message = format!("node `{name}` has stale settings and a stale DERP map until the leader can connect to it");
+        (id == self.own.id()).then(|| Finding { severity: Severity::Warning, ..Code::RaftFault.of_node(id, message) })
+    }
+
     fn control_faults(&self, node: &NodeEntry) -> Vec<Fault> {
         let id = node.id();
-        let mut faults = Vec::from_iter(self.raft_fault(id).filter(|_| node.admitted).map(|fault| (Code::RaftFault, fault)));
+        let mut faults = Vec::new();
         if self.level_of_node(id).is_some_and(|level| (1..self.level()).contains(&level)) {
             let fault = format!("runs a release that is too old for this fleet ({}): upgrade it", node.record.version);
             faults.push((Code::ReleaseTooOld, fault));
@@ -201,6 +256,14 @@ impl Fleet {
         }
         faults
     }
+}
+
+/// The remedy for a node that connects from another address than it advertises.
+fn moved(advertised: &str, source: &str) -> String {
+    format!(
+        "it advertises {advertised}, but connects from {source}. If its address has changed, correct `[advertise]` in its \
+         configuration and restart it; behind a NAT, forward that port"
+    )
 }
 
 fn rounded(time: Duration) -> String {

@@ -16,7 +16,7 @@ use futures::stream::FuturesUnordered;
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
-use super::health::SelfCheck;
+use super::health::{RaftFault, SelfCheck};
 use super::{CALL_TIMEOUT, Fleet, Presented, clocks, now, peer_client, relay, within};
 use crate::discovery::NodeEntry;
 use crate::peers::ChannelUse;
@@ -80,8 +80,15 @@ impl Fleet {
     fn update_report(&self, sequence: u64, check: &mut SelfCheck) {
         let (group, progress, keys) = (self.consensus.group(), self.consensus.progress(), self.rotation.keys().fingerprints());
         let nodes = self.directory.nodes();
-        let failure = |node: NodeId| Some(DialFailure { node_id: node.0, error: shortened(&self.link_failure(node)?) });
-        let admission = *self.reports.admission.lock();
+        let failure = |node: &NodeEntry| {
+            Some(DialFailure {
+                node_id: node.id().0,
+                error: shortened(&self.link_failure(node.id())?),
+                connects_from: self.other_address(node).map(|address| address.to_string()).unwrap_or_default(),
+            })
+        };
+        let (admission, admits) = *self.reports.admission.lock();
+        let raft_fault = check.raft_fault(self, &group, &progress);
         let mut probes = self.reports.own_probes.lock().clone();
         let own_probe = probes.extract_if(.., |probe| probe.node_id == self.own.id().0).last();
         let condition = Condition {
@@ -90,13 +97,14 @@ impl Fleet {
             ahead_of_leader: self.consensus.leader_behind().is_some(),
             given_up: self.consensus.given_up_by().is_some(),
             reaches: self.live_nodes().iter().map(|node| node.0).collect(),
-            failures: nodes.others().filter_map(|node| failure(node.id())).collect(),
+            failures: nodes.others().filter_map(failure).collect(),
             leads: group.leads
                 && !self.fleet_id().is_empty()
                 && group.is_acknowledged()
                 && group.tally(|voter| self.log_of(voter) > Log::Unusable).is_majority(),
             can_vote: group.stopped.is_none() && !self.consensus.is_disk_stalled() && progress.last_log.is_some(),
-            raft_fault: shortened(&check.raft_fault(self, &group, &progress).unwrap_or_default()),
+            only_lags: raft_fault == Some(RaftFault::Lag),
+            raft_fault: raft_fault.map(|fault| shortened(&fault.to_string())).unwrap_or_default(),
             clock_fault: self.clock_fault().unwrap_or_default(),
             mesh_key: keys.0,
             next_mesh_key: keys.1.unwrap_or_default(),
@@ -104,6 +112,8 @@ impl Fleet {
             probes,
             own_probe,
             admission: admission.into(),
+            admits: admits.into(),
+            findings: Some(self.usability.of(self.own.id()).to_findings()),
         };
         let progress = peer::Progress { admission_sequence: *self.reports.admission_sequence.lock(), ..progress };
         let (node_id, epoch) = (self.own.id().0, self.own.epoch.0);

@@ -1,5 +1,6 @@
 //! Whether each node is connected and follows the log: the control plane's part of the [evidence](super::evidence).
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -7,14 +8,25 @@ use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::Progress;
 
 use super::{Fleet, clocks, now};
+use crate::discovery::NodeEntry;
 use crate::presence::clock::AHEAD_MAX_US;
 use crate::raft::Group;
 use crate::raft::history::{Branch, HistoryId, log_id_message};
 use crate::reports::{Contact, DialError, Known, have_diverged};
+use crate::usability::SelfReport;
 use crate::verdict::{Liveness, Log, Reach};
 
 /// A node lags if it has not applied an entry this long after it learned that the entry is committed.
 const LAG_MAX: Duration = Duration::from_secs(10);
+
+/// Why a node does not follow the log. Displays as the end of a sentence that begins with its name.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum RaftFault {
+    #[error("is more than {} s behind the Raft log: check its disk, and that the leader can connect to it", LAG_MAX.as_secs())]
+    Lag,
+    #[error("{0}")]
+    Other(String),
+}
 
 /// What a node finds out about itself by comparison with its peers.
 #[derive(Debug, Default)]
@@ -27,8 +39,7 @@ pub(super) struct SelfCheck {
 }
 
 impl SelfCheck {
-    /// Why this node does not follow the log, as the end of a sentence that begins with its name.
-    pub(super) fn raft_fault(&mut self, fleet: &Fleet, group: &Group, own: &Progress) -> Option<String> {
+    pub(super) fn raft_fault(&mut self, fleet: &Fleet, group: &Group, own: &Progress) -> Option<RaftFault> {
         let log = (fleet.fleet_id(), fleet.consensus.history().id());
         if log != self.log {
             *self = Self { log, ..Self::default() };
@@ -52,16 +63,16 @@ impl SelfCheck {
             (self.due, self.diverged) = (None, None);
         }
         let lags = self.due.is_some_and(|(index, since)| own.applied_index < index && now().duration_since(since) >= LAG_MAX);
-        let lag = lags.then(|| {
-            format!(
-                "is more than {} s behind the Raft log: check its disk, and that the leader can connect to it",
-                LAG_MAX.as_secs()
-            )
-        });
         let stall = fleet.consensus.is_disk_stalled().then(|| {
             "cannot store Raft entries, because a sync of its disk does not finish. It keeps relaying: check the disk".to_owned()
         });
-        fleet.consensus.outage().or(stall).or_else(|| self.diverged.clone()).or(lag)
+        fleet
+            .consensus
+            .outage()
+            .or(stall)
+            .or_else(|| self.diverged.clone())
+            .map(RaftFault::Other)
+            .or(lags.then_some(RaftFault::Lag))
     }
 }
 
@@ -85,21 +96,49 @@ impl Fleet {
     }
 
     pub(crate) fn reach(&self, node: NodeId) -> Reach {
-        // The last report of a node that has just died is still recent, but was made before its connections failed.
-        let runs = |known: Arc<Known>| match self.dial_failure(node) {
-            Some((_, since)) => known.made_at > since,
-            // It answers calls, but its claims are refused if their timestamps are far ahead.
-            None => !known.condition.clock_fault.is_empty(),
-        };
         if node == self.own.id() || self.view.hears(node) {
             Reach::Direct
         } else if !self.view.transits(node).is_empty() {
             Reach::Indirect
-        } else if self.report_of(node).is_some_and(runs) {
+        } else if self.still_reports(node) {
             Reach::Undialable
         } else {
             Reach::Down
         }
+    }
+
+    /// Whether a node that this one does not follow is known to run.
+    pub(super) fn still_reports(&self, node: NodeId) -> bool {
+        // The last report of a node that has just died is still recent, but was made before its connections failed.
+        self.report_of(node).is_some_and(|known| match self.dial_failure(node) {
+            Some((_, since)) => known.made_at > since,
+            // It answers calls, but its claims are refused if their timestamps are far ahead.
+            None => !known.condition.clock_fault.is_empty(),
+        })
+    }
+
+    /// What `node` last reported about its service: in its heartbeats or, without a watch stream, in its health report.
+    pub(crate) fn service_report(&self, node: NodeId) -> Arc<SelfReport> {
+        if self.reach(node) < Reach::Direct
+            && let Some(findings) = self.report_of(node).and_then(|known| known.condition.findings.clone())
+        {
+            return Arc::new(SelfReport::from_findings(node, findings));
+        }
+        self.usability.of(node)
+    }
+
+    /// Whether both nodes run, and neither reports that it cannot send packets to the other.
+    pub(crate) fn are_linked(&self, one: NodeId, other: NodeId) -> bool {
+        [(one, other), (other, one)].into_iter().all(|(from, to)| {
+            let reports_failure = |known: Arc<Known>| known.condition.failures.iter().any(|failure| failure.node_id == to.0);
+            self.reach(from) > Reach::Down && !self.report_of(from).is_some_and(reports_failure)
+        })
+    }
+
+    /// The address from which `node` connects, if it advertises another and cannot be dialled there.
+    pub(super) fn other_address(&self, node: &NodeEntry) -> Option<IpAddr> {
+        self.dial_failure(node.id())?;
+        self.peers.other_address(node.id(), &node.record.mesh_addr)
     }
 
     /// Releases without reports are assumed to follow the log.

@@ -1,4 +1,5 @@
-//! Maintenance leases: at most one node of a region, and one voter, may be out of service at a time. A failing node counts too.
+//! Maintenance leases: at most one node of a region, and one voter, may be out of service at a time. A node with a fault of its
+//! own counts too.
 //!
 //! The leader grants a lease and stores it in Raft. In a fleet below [`Feature::Leases`] that would raise the feature level and prevent a
 //! rollback, so there a node checks the rule itself and reports the lease in its heartbeats. Two nodes may then get one at the same moment.
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use causeway_proto::id::NodeId;
+use causeway_proto::text::one_line;
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::change_request::Change;
@@ -49,11 +51,26 @@ fn must_stay(node: NodeId, members: &[Member], leases: &Leases) -> Option<String
     let (name, id) = (&other.name, other.id);
     Some(match leases.get(&id) {
         Some(lease) => {
-            format!("{rule} may be out of service, and `{name}` is in maintenance ({}): wait until it is back", lease.why)
+            format!(
+                "{rule} may be out of service, and `{name}` is in maintenance ({}): wait until it is back",
+                one_line(&lease.why)
+            )
         }
         None => format!(
             "{rule} may be out of service, and `{name}` is unavailable: repair or start it, or evict it (`causeway node evict {id}`)"
         ),
+    })
+}
+
+/// Two running members that depend on `node`, because their own link is broken. Raft does not travel through other nodes, so between
+/// voters only another voter can take its place.
+fn bridged_by<'a>(node: &Member, running: &[&'a Member], are_linked: impl Fn(NodeId, NodeId) -> bool) -> Option<[&'a Member; 2]> {
+    let others = || running.iter().copied().filter(|other| other.id != node.id);
+    let pairs = others().flat_map(|one| others().filter(|other| one.id < other.id).map(move |other| [one, other]));
+    pairs.filter(|[one, other]| !are_linked(one.id, other.id)).find(|ends| {
+        let connects = |via: &Member| ends.iter().all(|end| are_linked(via.id, end.id));
+        let needs_vote = node.votes && ends.iter().all(|end| end.votes);
+        connects(node) && !others().any(|via| connects(via) && (via.votes || !needs_vote))
     })
 }
 
@@ -181,13 +198,29 @@ impl Fleet {
             return Some(format!("field why: at most {} bytes", Reason::LEN_MAX));
         }
         let (node, mut members) = (NodeId(lease.node_id), self.look_at_members());
-        let failing = self.verdicts().filter(|(_, verdict)| verdict.state == v1::Verdict::Failing);
-        let failing: BTreeSet<NodeId> = failing.map(|(node, _)| node).collect();
+        let sound: BTreeSet<NodeId> = self.verdicts().filter(|(_, verdict)| !verdict.has_own_fault).map(|(id, _)| id).collect();
         // Otherwise two failing nodes would block each other's repair.
-        if !failing.contains(&node) {
-            members.iter_mut().for_each(|member| member.alive &= !failing.contains(&member.id));
+        if sound.contains(&node) {
+            for member in &mut members {
+                // A broken link to the leader costs a vote, unless it is the leader that goes away.
+                let keeps_vote = member.alive || (node == self.own.id() && self.reach(member.id) == Reach::Indirect);
+                let needs_vote = member.votes && self.is_voter(node);
+                member.alive = sound.contains(&member.id) && (keeps_vote || !needs_vote);
+            }
         }
-        must_stay(node, &members, &self.leases())
+        self.only_route(node, &members).or_else(|| must_stay(node, &members, &self.leases()))
+    }
+
+    /// The refusal for a node on which two others depend.
+    fn only_route(&self, node: NodeId, members: &[Member]) -> Option<String> {
+        let runs = |member: &&Member| !member.evicted && !member.leased && self.reach(member.id) > Reach::Down;
+        let running: Vec<&Member> = members.iter().filter(runs).collect();
+        let own = running.iter().find(|member| member.id == node)?;
+        let [one, other] = bridged_by(own, &running, |one, other| self.are_linked(one, other))?;
+        Some(format!(
+            "the mesh link between `{}` and `{}` is down, so they depend on `{}`: repair that link first (see `causeway status`)",
+            one.name, other.name, own.name
+        ))
     }
 }
 
@@ -230,6 +263,19 @@ mod tests {
         assert_eq!(refusal(4, &fleet, &[1]), "", "a relay of another region");
         assert_eq!(refusal(1, &fleet, &[1]), "", "who has it may ask again");
         assert!(refusal(9, &fleet, &[]).contains("not in the fleet"));
+    }
+
+    #[test]
+    fn a_broken_link_keeps_only_the_node_that_bridges_it() {
+        let fleet = [node(1, 1, true), node(2, 2, true), node(3, 3, true), node(4, 4, false)];
+        let needed = |size: usize, cut: [u64; 2]| -> Vec<u64> {
+            let running = Vec::from_iter(&fleet[..size]);
+            let are_linked = |one: NodeId, other: NodeId| [one.0.min(other.0), one.0.max(other.0)] != cut;
+            running.iter().filter(|own| bridged_by(own, &running, are_linked).is_some()).map(|own| own.id.0).collect()
+        };
+        assert_eq!(needed(3, [1, 2]), [3]);
+        assert_eq!(needed(4, [1, 2]), [3], "a learner forwards packets, but no votes");
+        assert!(needed(4, [1, 4]).is_empty() && needed(2, [1, 2]).is_empty());
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::presence::OWNERS_MAX;
 const HEAD_START: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(super) struct Sources(Mutex<BTreeMap<NodeId, IpAddr>>);
+pub(crate) struct Sources(Mutex<BTreeMap<NodeId, IpAddr>>);
 
 impl Sources {
     /// `node` has authenticated a connection from `source`.
@@ -26,6 +26,13 @@ impl Sources {
             sources.pop_first();
         }
         sources.insert(node, source.to_canonical());
+    }
+
+    /// The address from which `node` connects, if it advertises another IP address of that family. It has moved, or is behind a NAT.
+    pub(crate) fn other_than(&self, node: NodeId, advertised: &str) -> Option<IpAddr> {
+        let advertised = advertised.parse::<SocketAddr>().ok()?.ip();
+        let source = *self.0.lock().get(&node)?;
+        (source != advertised && source.is_ipv4() == advertised.is_ipv4() && !source.is_loopback()).then_some(source)
     }
 
     fn fallback(&self, node: NodeId, addr: &str) -> Option<SocketAddr> {

@@ -104,7 +104,7 @@ pub struct MeshTls {
     provider: Arc<CryptoProvider>,
     in_force: ArcSwap<InForce>,
     members: watch::Sender<Members>,
-    sources: Sources,
+    pub(crate) sources: Sources,
 }
 
 /// What follows from the mesh keys in force.

@@ -36,7 +36,9 @@ impl Outage {
 impl fmt::Display for Outage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let remedy = match self.remedy {
-            Remedy::RepairDisk => "It rejoins by itself once its disk accepts writes; for any other cause, restart it",
+            Remedy::RepairDisk => {
+                "Check its disk and free space. It rejoins by itself once its disk accepts writes; for any other cause, restart it"
+            }
             Remedy::DiscardLog => "Delete `raft` in its data directory; it then rebuilds its log by itself",
             Remedy::EndSplit => "The `fleet_split` finding has the remedy",
             Remedy::Rejoin => &format!("Run `causeway node rejoin --accept-loss` on it. {IF_NO_LOG_IS_LEFT}"),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::peer::{Admission, Condition, Probe, Progress, Report};
+use causeway_rpc::wire::peer::{Admission, Admits, Condition, Probe, Progress, Report};
 use parking_lot::Mutex;
 
 use crate::presence::OWNERS_MAX;
@@ -89,8 +89,8 @@ impl Known {
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
     reports: Mutex<BTreeMap<NodeId, Arc<Known>>>,
-    /// The failed probes in the last report of each node in `contacts`, however old.
-    failed_probes: Mutex<BTreeMap<NodeId, Vec<Probe>>>,
+    /// The last report of each node in `contacts`, however old.
+    last: Mutex<BTreeMap<NodeId, Arc<Known>>>,
     contacts: Mutex<BTreeMap<NodeId, Contact>>,
     /// For each node whose watch stream carries its reports: when the last one arrived, and its wall clock less ours.
     pub(crate) streamed: Mutex<BTreeMap<NodeId, (Instant, i64)>>,
@@ -98,7 +98,8 @@ pub(crate) struct Reports {
     pub(crate) own_probes: Mutex<Vec<Probe>>,
     /// The nodes to which this node's packet link is down, each with the last error.
     pub(crate) dead_links: Mutex<BTreeMap<NodeId, String>>,
-    pub(crate) admission: Mutex<Admission>,
+    /// The state of this node's worst admission source, and of its best network.
+    pub(crate) admission: Mutex<(Admission, Admits)>,
     pub(crate) admission_sequence: Mutex<u64>,
 }
 
@@ -121,8 +122,7 @@ impl Reports {
         (is_news && known.is_fresh(now)).then(|| {
             reports.insert(known.node, Arc::clone(&known));
             if self.contacts.lock().contains_key(&known.node) {
-                let failed = known.condition.probes.iter().filter(|probe| !probe.failed.is_empty());
-                self.failed_probes.lock().insert(known.node, failed.cloned().collect());
+                self.last.lock().insert(known.node, Arc::clone(&known));
             }
             known
         })
@@ -153,7 +153,14 @@ impl Reports {
     }
 
     pub(crate) fn last_failed_probes(&self, node: NodeId) -> Vec<Probe> {
-        self.failed_probes.lock().get(&node).cloned().unwrap_or_default()
+        let last = self.last.lock();
+        let probes = last.get(&node).into_iter().flat_map(|known| &known.condition.probes);
+        probes.filter(|probe| !probe.failed.is_empty()).cloned().collect()
+    }
+
+    /// Like the node's findings, this holds while the node is down.
+    pub(crate) fn last_admits(&self, node: NodeId) -> Admits {
+        self.last.lock().get(&node).map(|known| known.condition.admits()).unwrap_or_default()
     }
 
     pub(crate) fn contact(&self, node: NodeId) -> Option<Contact> {
@@ -163,7 +170,7 @@ impl Reports {
     /// `None` forgets the node. A failure that follows a failure keeps the time of the first.
     pub(crate) fn set_contact(&self, node: NodeId, contact: Option<Contact>) {
         if contact.is_none() {
-            self.failed_probes.lock().remove(&node);
+            self.last.lock().remove(&node);
             self.streamed.lock().remove(&node);
         }
         let mut contacts = self.contacts.lock();

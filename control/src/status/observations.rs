@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use causeway_proto::derpmap::Node;
 use causeway_proto::id::{NodeId, RegionId};
-use causeway_rpc::wire::peer::{Admission, Probe};
+use causeway_rpc::wire::peer::{Admission, Admits, Probe};
 
 use super::Status;
 use crate::derpmap::build::published_entry;
@@ -26,7 +26,11 @@ pub struct ProbeTarget {
     pub entry: Node,
     /// This node is directly connected with it.
     pub is_connected: bool,
-    /// It is connected, and claims to accept clients.
+    /// Its health reports arrive, by any path.
+    pub is_running: bool,
+    /// The mesh link with it works in both directions.
+    pub is_linked: bool,
+    /// It is running, and claims to accept clients.
     pub is_open: bool,
     /// A release before 0.2.0 would refuse a prober's login, or take it for a client's.
     pub recognises_probers: bool,
@@ -41,15 +45,18 @@ impl Status {
         let state = Arc::clone(&fleet.consensus.machine().subscribe().borrow().fleet);
         let target = |known: &NodeEntry| {
             let node = known.id();
-            let (record, report) = (state.nodes.get(&node).unwrap_or(&known.record), fleet.usability.of(node));
-            let is_connected = fleet.reach(node) == Reach::Direct;
+            let (record, report) = (state.nodes.get(&node).unwrap_or(&known.record), fleet.service_report(node));
+            let reach = fleet.reach(node);
+            let is_running = reach > Reach::Down;
             Some(ProbeTarget {
                 node,
                 epoch: fleet.epoch_of(node),
                 region: region_id(record),
                 entry: published_entry(&state.derp_map, record)?,
-                is_connected,
-                is_open: is_connected && fleet.has_been_tried(node) && !is_closed(&report.faults, &report.warnings),
+                is_connected: reach == Reach::Direct,
+                is_running,
+                is_linked: fleet.are_linked(self.own(), node),
+                is_open: is_running && fleet.has_been_tried(node) && !is_closed(&report.faults, &report.warnings),
                 recognises_probers: fleet.reports.contact(node) != Some(Contact::Legacy),
             })
         };
@@ -66,9 +73,9 @@ impl Status {
         *self.fleet.reports.own_probes.lock() = probes;
     }
 
-    /// Sets the state of this node's admission sources.
-    pub fn set_admission(&self, admission: Admission) {
-        *self.fleet.reports.admission.lock() = admission;
+    /// Sets the state of this node's worst admission source, and of its best network.
+    pub fn set_admission(&self, admission: Admission, admits: Admits) {
+        *self.fleet.reports.admission.lock() = (admission, admits);
     }
 
     /// Publishes the sequence number of this node's admission state. Returns the epoch and the number of each connected member

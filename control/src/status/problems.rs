@@ -62,11 +62,13 @@ impl Status {
             record
         };
         // Every start brings a new server key, which is not in the map.
-        let only_awaits_quorum = || {
+        let only_awaits_leader = || {
             let stored = self.fleet.consensus.machine().read(|state| state.fleet.nodes.get(&self.own()).cloned());
-            !self.group().quorum && stored.map(without_key) == Some(without_key(self.fleet.directory.own_record()))
+            let seen = self.group();
+            let gets_log = seen.quorum && seen.leader.is_some_and(|leader| self.fleet.are_linked(leader, self.own()));
+            !gets_log && stored.map(without_key) == Some(without_key(self.fleet.directory.own_record()))
         };
-        (self.fleet.is_own_record_stored() == Some(false) && !only_awaits_quorum()).then(|| {
+        (self.fleet.is_own_record_stored() == Some(false) && !only_awaits_leader()).then(|| {
             let cause = self.fleet.joining.problem().map(|problem| format!(": {problem}")).unwrap_or_default();
             format!("the fleet and its DERP map do not have this node's changed configuration yet{cause}")
         })

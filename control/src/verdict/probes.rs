@@ -15,7 +15,7 @@ const WITNESSES_MIN: usize = 2;
 /// One prober's latest probe of a node.
 #[derive(Debug, Clone)]
 pub(crate) struct Observation {
-    pub(super) by: NodeId,
+    pub(crate) by: NodeId,
     pub(super) by_name: String,
     /// It is of the node's current process. Otherwise only its failures count: a restart repairs nothing until a probe says so.
     pub(super) is_current: bool,
@@ -46,6 +46,11 @@ impl Observation {
         Self { by, by_name: by_name.to_owned(), is_current: false, passed: BTreeSet::new(), failed }
     }
 
+    /// For a probe whose packet had to cross a broken mesh link. Its loss says nothing about the target's listener.
+    pub(crate) fn ignore_lost_packet(&mut self) {
+        self.failed.retain(|check| Code::named(&check.code) != Some(Code::PacketLost));
+    }
+
     /// Whether the current process passes every essential check that applies to it.
     fn is_usable(&self) -> bool {
         self.is_current && !self.passed.is_empty() && !self.failed.iter().any(|check| check.proof().is_essential())
@@ -56,6 +61,8 @@ pub(super) struct Probed {
     pub(super) proofs: BTreeSet<Proof>,
     pub(super) findings: Vec<Finding>,
     pub(super) service: Service,
+    /// Some prober has used the current process as a client would.
+    pub(super) is_verified: bool,
     /// The node used to accept probes, and its current process has not been probed.
     pub(super) is_pending: bool,
 }
@@ -68,6 +75,11 @@ pub(super) fn judge(evidence: &Evidence) -> Probed {
     let proofs: BTreeSet<Proof> = outside().filter(|seen| seen.is_current).flat_map(|seen| &seen.passed).copied().collect();
     let used_to_pass = outside().any(|seen| !seen.is_current && seen.passed.contains(&Proof::Port));
     let is_pending = used_to_pass && !proofs.contains(&Proof::Port);
+    let is_verified = if evidence.is_stun_only {
+        proofs.contains(&Proof::StunIpv4) || proofs.contains(&Proof::StunIpv6)
+    } else {
+        outside().any(|seen| seen.is_usable() && seen.passed.contains(&Proof::Login))
+    };
 
     // Each essential check needs the one before it, so they are judged as one.
     let mut by_proof: BTreeMap<Proof, Failures<'_>> = BTreeMap::new();
@@ -76,18 +88,23 @@ pub(super) fn judge(evidence: &Evidence) -> Probed {
     }
     let (mut findings, mut service) = (Vec::new(), Service::Usable);
     for (proof, failures) in by_proof {
-        let passes_at_another =
-            if proof.is_essential() { outside().any(Observation::is_usable) } else { proofs.contains(&proof) };
+        let passes_them = |seen: &Observation| failures.iter().all(|(_, check)| seen.passed.contains(&check.proof()));
+        let passes_at_another = if proof.is_essential() {
+            outside().any(|seen| seen.is_usable() && passes_them(seen))
+        } else {
+            proofs.contains(&proof)
+        };
         let Some(severity) = severity(evidence, proof, &failures, passes_at_another) else { continue };
-        findings.extend(finding(evidence, severity, &failures));
-        if severity == Severity::Failure && proof.is_essential() {
-            let witnesses = failures.iter().filter(|(_, check)| check.passed_before).count();
-            service = if witnesses >= WITNESSES_MIN { Service::Broken } else { Service::Doubtful };
+        findings.extend(finding(evidence, severity, &failures, is_verified || evidence.has_clients));
+        if severity == Severity::Failure && (proof.is_essential() || proof == Proof::TrustedCa) {
+            // Clients may trust a new CA that the nodes do not know, so that never changes the map.
+            let witnesses = failures.iter().filter(|(_, check)| check.passed_before && proof.is_essential()).count();
+            service = service.min(if witnesses >= WITNESSES_MIN { Service::Broken } else { Service::Doubtful });
         }
     }
     findings.sort_by_key(|finding| (finding.code, finding.severity));
     findings.dedup_by_key(|finding| finding.code);
-    Probed { proofs, findings, service, is_pending }
+    Probed { proofs, findings, service, is_verified, is_pending }
 }
 
 /// How much the failures of one check matter. `None` if they only show that those probers cannot verify the node.
@@ -117,19 +134,24 @@ fn severity(evidence: &Evidence, proof: Proof, failures: &Failures<'_>, passes_a
     Some(if is_conclusive { Severity::Failure } else { Severity::Warning })
 }
 
-fn finding(evidence: &Evidence, severity: Severity, failures: &Failures<'_>) -> Option<Finding> {
+fn finding(evidence: &Evidence, severity: Severity, failures: &Failures<'_>, is_verified: bool) -> Option<Finding> {
     let (_, check) = failures.iter().min_by_key(|(seen, check)| (!check.passed_before, seen.by == evidence.node))?;
     let code = Code::named(&check.code).unwrap_or(Code::NodeWarning);
     let probers: BTreeSet<String> = failures.iter().map(|(seen, _)| format!("node `{}`", seen.by_name)).collect();
-    let is_unverified = severity == Severity::Warning && !check.passed_before && check.proof() != Proof::Unspecified;
+    let never_passed = severity == Severity::Warning && !check.passed_before && check.proof() != Proof::Unspecified;
+    let outcome = match (never_passed, is_verified) {
+        (false, _) => "fails the probes of",
+        (true, false) => "cannot be verified from",
+        (true, true) => "has one check that has never passed from",
+    };
     let message = format!(
         "node `{}` {} {}: {} ({}); {}{}",
         evidence.name,
-        if is_unverified { "cannot be verified from" } else { "fails the probes of" },
+        outcome,
         Vec::from_iter(probers).join(", "),
         code.entry().cause,
         check.detail,
-        if is_unverified { "if clients have the same problem, " } else { "" },
+        if never_passed { "if clients have the same problem, " } else { "" },
         code.entry().remedy
     );
     Some(Finding { severity, ..code.of_node(evidence.node, message) })

@@ -52,9 +52,11 @@ fn probed(probes: impl Into<Vec<Observation>>) -> Evidence {
         is_stun_only: false,
         has_clients: false,
         is_admission_verified: false,
+        has_open_network: false,
         is_admission_fault_shared: false,
         is_region_closed: false,
         absence: None,
+        link: None,
         faults: Vec::new(),
         refusals: Vec::new(),
         degradations: Vec::new(),
@@ -81,7 +83,8 @@ fn a_check_that_used_to_pass_fails_the_node_but_one_prober_does_not_change_the_m
     assert_eq!(outcome(&probed([closed(TARGET)])), (Failing, Service::Doubtful, 1));
     assert_eq!(outcome(&probed([closed(1), closed(TARGET)])), (Failing, Service::Broken, 1));
     assert_eq!(outcome(&Evidence { has_clients: true, ..probed([closed(1), closed(2)]) }), (Failing, Service::Broken, 1));
-    for partial in [Proof::Ipv6, Proof::StunIpv4, Proof::TrustedCa] {
+    assert_eq!(outcome(&probed([1, 2].map(|by| fails(by, Proof::TrustedCa, Passed::Here)))), (Failing, Service::Doubtful, 1));
+    for partial in [Proof::Ipv6, Proof::StunIpv4] {
         assert_eq!(outcome(&probed([1, 2].map(|by| fails(by, partial, Passed::Here)))), (Failing, Service::Usable, 1));
     }
 }
@@ -130,9 +133,48 @@ fn a_shared_admission_fault_fails_the_node_and_leaves_the_map() {
 }
 
 #[test]
+fn a_broken_source_fails_the_node_only_if_no_network_is_left() {
+    for code in [Code::AdmissionUnavailable, Code::ApprovalsWithdrawn] {
+        let all = Evidence { degradations: vec![failure(code)], ..probed([passes(1)]) };
+        let verdict = judge(&all);
+        assert_eq!((verdict.state, verdict.listener, verdict.has_own_fault), (Failing, Service::Usable, false));
+        assert_eq!(against_readiness(all.clone()).is_empty(), code == Code::ApprovalsWithdrawn);
+        let one = Evidence { has_open_network: true, ..all };
+        assert_eq!(outcome(&one), (Verified, Service::Usable, 1));
+        assert_eq!(against_readiness(one), []);
+    }
+}
+
+fn broken_link() -> BrokenLink {
+    BrokenLink { finding: failure(Code::LinkDown), has_other_address: false, shares_region: false }
+}
+
+#[test]
+fn a_broken_link_fails_the_node_only_if_clients_lose_it_too() {
+    let cut = |reach, link, seen| outcome(&Evidence { reach, link: Some(link), ..probed([seen]) });
+    for reach in [Reach::Direct, Reach::Indirect, Reach::Undialable] {
+        assert_eq!(cut(reach, broken_link(), passes(1)), (Verified, Service::Usable, 1));
+    }
+    let in_region = BrokenLink { shares_region: true, ..broken_link() };
+    assert_eq!(cut(Reach::Undialable, in_region, passes(1)), (Failing, Service::Withdrawn, 1));
+    let moved = BrokenLink { has_other_address: true, ..broken_link() };
+    assert_eq!(cut(Reach::Direct, moved, fails(1, Proof::Port, Passed::Here)), (Failing, Service::Doubtful, 1));
+}
+
+#[test]
+fn a_packet_that_is_lost_on_a_broken_link_neither_blames_nor_acquits_the_listener() {
+    let mut unlinked = fails(1, Proof::Relay, Passed::Here);
+    unlinked.failed[0].code = "packet_lost".to_owned();
+    unlinked.ignore_lost_packet();
+    assert_eq!(outcome(&probed([unlinked.clone()])), (Verified, Service::Usable, 0));
+    assert_eq!(outcome(&probed([unlinked, fails(2, Proof::Relay, Passed::Here)])), (Failing, Service::Doubtful, 1));
+}
+
+#[test]
 fn a_full_node_fails_only_if_its_region_has_no_room_and_stays_in_the_map() {
     let full = Evidence { degradations: vec![Code::NodeFull.of_fleet(String::new())], ..probed([passes(1)]) };
-    assert_eq!(outcome(&full), (Verified, Service::Usable, 1));
+    assert_eq!(outcome(&full), (Unverified, Service::Usable, 1), "earlier probes do not verify a closed port");
+    assert_eq!(outcome(&Evidence { has_clients: true, ..full.clone() }), (Verified, Service::Usable, 1));
     assert_eq!(outcome(&Evidence { is_region_closed: true, ..full }), (Failing, Service::Usable, 1));
 }
 
@@ -184,10 +226,9 @@ impl Fault {
             }
             // Stopping a node is what a lease is for, so it is no fault.
             Self::Reach(Reach::Down) if evidence.is_leased => {}
-            Self::Reach(reach) => {
-                (evidence.reach, evidence.absence) = (evidence.reach.min(reach), Some(failure(Code::NodeUnreachable)))
-            }
-            Self::Link => evidence.absence = Some(failure(Code::LinkDown)),
+            Self::Reach(Reach::Down) => (evidence.reach, evidence.absence) = (Reach::Down, Some(failure(Code::NodeUnreachable))),
+            Self::Reach(reach) => (evidence.reach, evidence.link) = (evidence.reach.min(reach), Some(broken_link())),
+            Self::Link => evidence.link = Some(broken_link()),
             Self::Log => evidence.faults.push(failure(Code::RaftFault)),
             Self::Certificate => evidence.refusals.push(failure(Code::CertificateUnusable)),
             Self::Admission => evidence.degradations.push(failure(Code::AdmissionUnavailable)),
@@ -206,14 +247,15 @@ proptest! {
             prop::option::of((select(&PROOFS[..]), select(vec![Passed::Never, Passed::Elsewhere, Passed::BeforeMove]))),
             1..=4,
         ),
-        [is_leased, has_clients, is_stun_only, is_admission_fault_shared] in any::<[bool; 4]>(),
+        [is_leased, has_clients, is_stun_only, has_open_network, is_admission_fault_shared] in any::<[bool; 5]>(),
         faults in prop::collection::vec(Fault::any(), 1..10),
     ) {
         let probes = never_passed.into_iter().zip(TARGET..).map(|(failed, by)| match failed {
             Some((proof, before)) => fails(by, proof, before),
             None => passes(by),
         });
-        let mut evidence = Evidence { is_leased, has_clients, is_stun_only, is_admission_fault_shared, ..probed(Vec::from_iter(probes)) };
+        let mut evidence =
+            Evidence { is_leased, has_clients, is_stun_only, has_open_network, is_admission_fault_shared, ..probed(Vec::from_iter(probes)) };
         for fault in faults {
             let before = judge(&evidence);
             fault.apply(&mut evidence);

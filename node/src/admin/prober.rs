@@ -16,6 +16,7 @@ use std::time::Duration;
 use causeway_client::{ClientBuilder, NodePrivate};
 use causeway_control::status::ProbeTarget;
 use causeway_control::{Handles, Status};
+use causeway_proto::checks::Code;
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::monitor;
 use causeway_rpc::wire::peer::FailedCheck;
@@ -119,6 +120,10 @@ impl Prober {
         let all = self.status.probe_targets();
         let expected = targets::is_unambiguous(&all, target).then_some(target.node);
         let mut outcome = self.steps.run(&target.entry, targets::may_log_in(&all, target), expected).await;
+        if !target.is_linked {
+            // The packet had to cross the mesh. Its loss would still count against the target just after the link's repair.
+            outcome.failed.retain(|check| Code::named(&check.code) != Some(Code::PacketLost));
+        }
         if target.node == self.status.own() {
             outcome.fail_unrouted(&self.baseline.borrow().of(target.node, &target.entry));
         }

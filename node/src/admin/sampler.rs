@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use causeway_control::Status;
 use causeway_proto::id::NodeId;
 
 use super::policy::Enforcer;
@@ -37,15 +38,15 @@ impl Damping {
 
 pub(crate) fn start(mesh: Arc<Mesh>, policy: Arc<Enforcer>, probes: Probes, node: &NodeContext) {
     let (view, status, cancel) = (Arc::clone(&node.view), node.status.clone(), node.tasks.cancel.clone());
-    let admission_state = move || {
+    let report_admission = move |status: &Status| {
         probes.update_conforming_urls(|stored| policy.admission.merge_conforming_urls(stored));
-        policy.state()
+        status.set_admission(policy.state(), policy.admission.admits());
     };
-    status.set_admission(admission_state());
+    report_admission(&status);
     node.tasks.spawn_on(&node.control, async move {
         let mut links: BTreeMap<NodeId, Damping> = BTreeMap::new();
         while cancel.run_until_cancelled(status.tick(SAMPLE_INTERVAL)).await.is_some() {
-            status.set_admission(admission_state());
+            report_admission(&status);
             let mut before = std::mem::take(&mut links);
             for link in mesh.status().into_iter().filter(|link| view.hears(link.node)) {
                 let damping = links.entry(link.node).or_insert(before.remove(&link.node).unwrap_or_default());

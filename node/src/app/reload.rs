@@ -57,6 +57,12 @@ impl Reloader {
             Ok((config, changed)) => {
                 self.take_up(config, &changed);
                 tracing::info!(?changed, "reloaded the configuration");
+                for field in changed.iter().filter(|field| self.policy.enforced().overrides(field)) {
+                    tracing::warn!(
+                        field,
+                        "the change has no effect, because the fleet's policy sets this field; use `causeway policy apply`"
+                    );
+                }
                 Ok(changed)
             }
             Err(error) => {

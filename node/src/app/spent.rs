@@ -9,7 +9,8 @@ use causeway_proto::checks::Code;
 use causeway_proto::id::NodeId;
 use tokio::time::Instant;
 
-use super::drain::{Takeover, time_to_move};
+use super::drain::time_to_move;
+use super::takeover::Takeover;
 use crate::admin::usage::Usage;
 use crate::base::lifecycle::health::Health;
 use crate::server::listener::gate::Gate;

@@ -18,7 +18,7 @@ use tonic::service::Routes;
 
 use super::aside::{self, StepAside};
 use super::doors::OpenDoors;
-use super::drain::{Drainer, Takeover};
+use super::drain::Drainer;
 use super::growth::ClosedMeshPort;
 use super::host::{DerpListener, Serving};
 use super::listeners::{Bound, Listeners, Takers};
@@ -28,6 +28,7 @@ use super::record;
 use super::reload::metrics::ConfigMetrics;
 use super::settings::{Config, FileConfig};
 use super::spent::SpentNode;
+use super::takeover::Takeover;
 use super::{bootstrap, disk};
 use crate::admin::fanout::OtherNodes;
 use crate::admin::monitor::{EventLog, Monitor, MonitorService};
@@ -127,6 +128,7 @@ impl Startup<'_> {
         sampler::start(Arc::clone(&packets.mesh), Arc::clone(&core.policy), probes.clone(), &context);
         let events = EventLog::open(&self.config.node.data_dir, &self.config.node.name);
         let monitor = Monitor::start(&core.control, Arc::clone(&packets.mesh), &context, listing.clone(), probes.clone(), events);
+        let reload = reload.under(core.policy.subscribe());
         let operator_parts = OperatorParts::new(&core.control, packets, &context, listing.clone(), reload, standalone);
         let key_files = Arc::new(self.key_files());
         let backup = BackupService { files: Arc::clone(&key_files), others: OtherNodes::new(&core.control) };
@@ -138,6 +140,7 @@ impl Startup<'_> {
         let doors = Arc::new(listeners.doors.open(&mut context)?);
         TokenPort::mount(operator_parts, core.control.mesh_keys.clone(), self.runtimes.control().clone())?;
         let takeover = Takeover {
+            admission: Arc::clone(&core.policy.admission),
             admin: core.control.admin.clone(),
             clients: Arc::clone(&context.clients),
             fleet: context.fleet(),
@@ -228,7 +231,11 @@ impl Startup<'_> {
         let watched = Arc::clone(&usage);
         health.add_check(Code::UsageLost, move || watched.warnings());
         let watched = Arc::clone(&usage);
-        health.add_findings(move || watched.budget.warning().into_iter().collect());
+        let rules = policy.subscribe();
+        health.add_findings(move || {
+            let is_in_policy = rules.borrow().overrides("limits.egress_bytes_per_month");
+            watched.budget.warning(is_in_policy).into_iter().collect()
+        });
         self.tasks.spawn_on(self.runtimes.control(), Arc::clone(&usage).run(self.tasks.cancel.clone()));
         NetworksService {
             name: node.name.clone(),

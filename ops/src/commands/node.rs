@@ -258,7 +258,10 @@ struct ReloadView {
     node_id: String,
     /// Fields that were taken up.
     changed: Vec<String>,
-    /// Why nothing was.
+    /// Those of them that have no effect, because the fleet's policy sets them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    overridden: Vec<String>,
+    /// Why nothing was taken up.
     problems: Vec<ProblemView>,
     file: String,
     /// Fingerprints; empty if there is no such key, or the node runs a release before 0.3.0.
@@ -279,6 +282,7 @@ impl ReloadView {
             name: names.of(outcome.node_id),
             node_id: node_id_text(outcome.node_id),
             changed: outcome.changed,
+            overridden: outcome.overridden,
             problems: outcome.problems.into_iter().map(problem).collect(),
             file: outcome.file,
             mesh_key: outcome.mesh_key,
@@ -287,6 +291,14 @@ impl ReloadView {
     }
 
     fn text(&self) -> String {
+        let mut text = self.result();
+        for field in &self.overridden {
+            text += &format!("warning: {field} has no effect, because the fleet's policy sets it: use `causeway policy apply`\n");
+        }
+        text
+    }
+
+    fn result(&self) -> String {
         let name = &self.name;
         match (self.problems.as_slice(), self.changed.as_slice()) {
             ([], []) => format!("{name}: the configuration has not changed\n"),

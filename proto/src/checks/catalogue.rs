@@ -12,7 +12,7 @@ macro_rules! catalogue {
         }
 
         impl Code {
-            /// Every code, in the order of the troubleshooting page.
+            /// Every code.
             pub const ALL: &[Self] = &[$(Self::$code,)*];
 
             /// Its entry in the catalogue.
@@ -57,7 +57,7 @@ catalogue! {
         "upgrade it";
     RaftFault, "raft_fault", Failure,
         "a node has left Raft, lags over 10 s or has diverged; it relays, but counts as down for drains and evictions",
-        "free space on its disk and check its log; replace a node whose state has diverged";
+        "follow the advice in the message, which depends on the cause";
     NodeClockWrong, "node_clock_wrong", Failure,
         "a node's clock is over 5 s from most others; a member keeps working, but a new node is not admitted",
         "enable time synchronisation on it";
@@ -105,7 +105,7 @@ catalogue! {
         "see the forecast in `causeway budget`, and the users in `causeway usage`";
     EgressBudgetSpent, "egress_budget_spent", Warning,
         "a node has spent its monthly egress budget, and moves or throttles its clients",
-        "raise `limits.egress_bytes_per_month` and reload, or wait for the billing day";
+        "raise `limits.egress_bytes_per_month` where it is set, with `causeway policy apply` or a reload, or wait for the billing day";
     PolicyMissing, "policy_missing", Failure,
         "a node lacks the fleet's policy, or cannot use its latest revision",
         "apply one with `causeway policy apply FILE`, or fix what the message names";
@@ -227,4 +227,9 @@ catalogue! {
     KeyCloned, "key_cloned", Warning,
         "two machines use the same client key",
         "find the key in the node's log; log one machine out of the tailnet, and in again";
+
+    // New codes go last, so that released ones keep their discriminants.
+    ApprovalsWithdrawn, "approvals_withdrawn", Warning,
+        "an admission source has withdrawn most of its approvals; a failure if it admits none of its clients any more",
+        "unless you removed those machines, check the control server's database, and that the source points to the right server";
 }

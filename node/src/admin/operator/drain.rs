@@ -38,11 +38,12 @@ const CHANGE_DEADLINE: Duration = Duration::from_secs(20);
 /// How long another node may take to report its state. A drain makes such calls, so this is far below [`CHANGE_DEADLINE`].
 const QUERY_DEADLINE: Duration = Duration::from_secs(3);
 
-/// The time that it gets in addition, if it is asked to query its admission services.
-const ADMISSION_DEADLINE: Duration = Duration::from_secs(5);
+/// The time that it gets in addition, if it is asked to query its admission services. A stored approval counts only once a
+/// service that hangs has had its 5 s.
+const ADMISSION_DEADLINE: Duration = Duration::from_secs(6);
 
-/// The number of a draining node's clients whose admission is checked at the other nodes.
-pub(crate) const CLIENTS_CHECKED: usize = 3;
+/// The most clients of a draining node whose admission is checked at another node.
+pub(crate) const CLIENTS_CHECKED: usize = 1024;
 
 type Answer = Result<v1::DrainStatus, Status>;
 
@@ -113,12 +114,9 @@ impl DrainDesk {
     /// Carries out a call on this node, and reports the node's state.
     async fn ask(&self, own: NodeId, call: v1::DrainCall) -> Answer {
         let owner = self.owner()?;
-        let admission_failed = match owner.admission.get().filter(|_| call.check_admission) {
-            Some(policy) => {
-                let clients: Vec<Applicant> = call.clients.iter().take(CLIENTS_CHECKED).filter_map(applicant).collect();
-                tokio::time::timeout(ADMISSION_DEADLINE, policy.fails_now(&clients)).await.unwrap_or(true)
-            }
-            None => false,
+        let (admission_failed, admitted) = match owner.admission.get().filter(|_| call.check_admission) {
+            Some(policy) => check_admission(policy, &call.clients).await,
+            None => (false, Vec::new()),
         };
         if let Some(wish) = owner.prepare(call) {
             let (done, answer) = oneshot::channel();
@@ -138,6 +136,7 @@ impl DrainDesk {
             details: Some(details),
             cut_streams,
             admission_failed,
+            admitted,
             ..reason
         })
     }
@@ -163,6 +162,17 @@ impl Owner {
         }
         call.wish
     }
+}
+
+/// Returns `admission_failed` and `admitted` of a [`v1::DrainStatus`].
+async fn check_admission(policy: &Policy, clients: &[v1::MovingClient]) -> (bool, Vec<bool>) {
+    let decisions = clients.iter().take(CLIENTS_CHECKED).map(applicant).map(|client| async move {
+        let Some(client) = client else { return false };
+        tokio::time::timeout(ADMISSION_DEADLINE, policy.would_admit(client)).await.unwrap_or(false)
+    });
+    let (admits_new, admitted) = tokio::join!(tokio::time::timeout(ADMISSION_DEADLINE, policy.admits_now()), join_all(decisions));
+    let refuses_all = !admitted.is_empty() && !admitted.contains(&true);
+    (admits_new != Ok(true) || refuses_all, admitted)
 }
 
 fn applicant(client: &v1::MovingClient) -> Option<Applicant> {

@@ -1,16 +1,18 @@
 //! Taking up a changed configuration at an operator's wish: this node's, or another's through that node. What is done is what SIGHUP does.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_control::{ChannelUse, Status as ControlStatus};
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::configuration_client::ConfigurationClient;
 use causeway_rpc::wire::v1::configuration_server::{Configuration, ConfigurationServer};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tonic::{Code, Request, Response, Status};
 
 use super::server::Caller;
 use super::{OperatorParts, audit, passed_on};
+use crate::admin::policy::Enforced;
 use crate::base::config::ConfigError;
 
 /// The fields that were taken up, or why none was.
@@ -24,21 +26,33 @@ const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Asks the owner of the configuration to read it again.
 #[derive(Debug, Clone)]
-pub struct ReloadHandle(mpsc::Sender<oneshot::Sender<Reloaded>>);
+pub struct ReloadHandle {
+    asked: mpsc::Sender<oneshot::Sender<Reloaded>>,
+    rules: Option<watch::Receiver<Arc<Enforced>>>,
+}
 
 impl ReloadHandle {
     /// The handle, and what the owner answers to.
     #[must_use]
     pub fn new() -> (Self, mpsc::Receiver<oneshot::Sender<Reloaded>>) {
         let (asked, asks) = mpsc::channel(WAITING_MAX);
-        (Self(asked), asks)
+        (Self { asked, rules: None }, asks)
+    }
+
+    /// Makes each outcome name the changed fields that the fleet's policy overrides.
+    pub(crate) fn under(self, rules: watch::Receiver<Arc<Enforced>>) -> Self {
+        Self { rules: Some(rules), ..self }
     }
 
     async fn reload(&self, status: &ControlStatus) -> Result<v1::ReloadOutcome, Status> {
         let (asked, answer) = oneshot::channel();
-        self.0.try_send(asked).map_err(|_| Status::unavailable("other reloads are in progress: try again"))?;
+        self.asked.try_send(asked).map_err(|_| Status::unavailable("other reloads are in progress: try again"))?;
         let reloaded = answer.await.map_err(|_| Status::unavailable("the node is shutting down"))?;
-        Ok(outcome(status, reloaded))
+        let mut outcome = outcome(status, reloaded);
+        if let Some(rules) = &self.rules {
+            outcome.overridden = outcome.changed.iter().filter(|field| rules.borrow().overrides(field)).cloned().collect();
+        }
+        Ok(outcome)
     }
 }
 

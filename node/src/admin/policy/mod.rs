@@ -49,6 +49,8 @@ pub(crate) struct Enforced {
     local: Local,
     /// Whether admission follows the revision rather than the node's file.
     sets_admission: bool,
+    /// The keys of `[limits]` that follow the revision.
+    set_limits: Vec<String>,
     /// Why the node has lost its policy. It then admits nobody, because its own rules may be open.
     lost: Option<String>,
     /// Of the node's own key lists, when the revision came into force.
@@ -63,15 +65,27 @@ impl Enforced {
         let content = revision.content.clone().unwrap_or_default();
         let document = Document::parse(&content).map_err(|error| error.to_string())?;
         let sets_admission = document.sets_admission();
+        let set_limits = document.limits_set_for(&local);
         let rules = document.rules(&content, &local, Files::Here).map_err(|error| error.to_string())?;
         let list_stamps = local.section.overridable_lists().map(|list| FileStamp::of(Path::new(list))).collect();
-        Ok(Self { rules, revision, local, sets_admission, lost: None, list_stamps, is_edited: false })
+        Ok(Self { rules, revision, local, sets_admission, set_limits, lost: None, list_stamps, is_edited: false })
     }
 
     fn lost(why: String, local: Local) -> Self {
         let rules = Rules { admission: local.rules.admission.closed(), ..local.rules.clone() };
         let (revision, sets_admission, list_stamps, is_edited) = Default::default();
-        Self { rules, revision, local, sets_admission, lost: Some(why), list_stamps, is_edited }
+        Self { rules, revision, local, sets_admission, set_limits: Vec::new(), lost: Some(why), list_stamps, is_edited }
+    }
+
+    /// Whether the policy takes the place of this field of the node's file, such as `limits.connections`.
+    pub(crate) fn overrides(&self, field: &str) -> bool {
+        // A node keeps its own deny list and the paths of its sockets. `admission_differs` reports other edits of these fields.
+        const PARTLY_LOCAL: [&str; 5] = ["sources", "deny_file", "networks", "tailscaled_socket", "require_policy"];
+        match field.split_once('.') {
+            Some(("limits", key)) => self.set_limits.iter().any(|set| set == key),
+            Some(("admission", key)) => self.sets_admission && !PARTLY_LOCAL.iter().any(|local| key.starts_with(local)),
+            _ => false,
+        }
     }
 
     /// Why the node admits nobody.

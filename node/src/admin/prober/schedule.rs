@@ -25,7 +25,7 @@ const JITTER: f64 = 0.2;
 pub(super) struct Schedule {
     prober: Arc<Prober>,
     interval: Duration,
-    /// The current targets, and former ones that are not connected.
+    /// The current targets, and former ones that are down.
     slots: BTreeMap<NodeId, Slot>,
 }
 
@@ -75,13 +75,13 @@ impl Schedule {
         let (chosen, mut before) = (targets::choose(&all, self.prober.status.own()), std::mem::take(&mut self.slots));
         for target in &all {
             let is_chosen = chosen.contains(&target.node);
-            let record = match before.remove(&target.node).filter(|_| is_chosen || !target.is_connected) {
+            let record = match before.remove(&target.node).filter(|_| is_chosen || !target.is_running) {
                 Some(slot) if slot.target == *target => {
                     self.slots.insert(target.node, slot);
                     continue;
                 }
                 Some(Slot { record, target: old, .. }) => {
-                    let is_current = target.is_connected && old.entry == target.entry;
+                    let is_current = target.is_running && old.entry == target.entry;
                     Record { epoch: if is_current { record.epoch } else { 0 }, is_unconfirmed: false, ..record }
                 }
                 None if is_chosen => Record::expecting(self.prober.baseline.borrow().of(target.node, &target.entry)),

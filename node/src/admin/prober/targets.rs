@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use causeway_control::status::ProbeTarget;
 use causeway_proto::id::{NodeId, RegionId};
 
-/// This node, and up to three others that it is connected with. A drain does not change the choice.
+/// This node, and up to three others that are running. A drain does not change the choice.
 pub(super) fn choose(all: &[ProbeTarget], own: NodeId) -> Vec<NodeId> {
-    let mut ring: Vec<_> = all.iter().filter(|target| target.is_connected).map(|target| (target.region, target.node)).collect();
+    let mut ring: Vec<_> = all.iter().filter(|target| target.is_running).map(|target| (target.region, target.node)).collect();
     ring.sort_unstable();
     let (regions, nodes): (Vec<RegionId>, Vec<NodeId>) = ring.into_iter().unzip();
     let Some(own) = nodes.iter().position(|node| *node == own) else { return Vec::new() };

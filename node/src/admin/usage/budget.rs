@@ -183,7 +183,7 @@ impl Budget {
     }
 
     /// The message has no figures, because each new text is logged.
-    pub(crate) fn warning(&self) -> Option<Finding> {
+    pub(crate) fn warning(&self, is_in_policy: bool) -> Option<Finding> {
         match self.state.lock().level {
             Level::Unlimited | Level::Ok => None,
             Level::Warning => {
@@ -191,13 +191,17 @@ impl Budget {
                     "{WARNING_PERCENT} % of the monthly egress budget is used: `causeway budget` has a forecast"
                 )))
             }
-            Level::Spent => Some(
-                Code::EgressBudgetSpent.of_fleet(
+            Level::Spent => {
+                let place = if is_in_policy {
+                    "the fleet's policy (`causeway policy get`, then `causeway policy apply`)"
+                } else {
+                    "the node's configuration (then `causeway node reload`)"
+                };
+                Some(Code::EgressBudgetSpent.of_fleet(format!(
                     "the monthly egress budget is spent, so clients are moved or throttled: raise \
-                     limits.egress_bytes_per_month, or wait for the billing day"
-                        .to_owned(),
-                ),
-            ),
+                     limits.egress_bytes_per_month in {place}, or wait for the billing day"
+                )))
+            }
         }
     }
 

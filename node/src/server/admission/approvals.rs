@@ -14,7 +14,8 @@ use causeway_rpc::wire::policy::Answer;
 use parking_lot::Mutex;
 
 use super::generations::{Generations, REMEMBERED_MAX};
-use super::{Applicant, digest};
+use super::withdrawal::{self, Tally};
+use super::{Applicant, STRANGER, digest};
 use crate::base::lifecycle::clock::now;
 
 /// Keys per source. Beyond this, the oldest quarter is forgotten.
@@ -48,6 +49,8 @@ struct Entry {
     /// The newest first. None is older than the denial.
     approvals: Vec<(IpAddr, Time)>,
     denied_at: Option<Time>,
+    /// The first denial after an approval. A refused client's retries do not renew it.
+    withdrawn_at: Time,
 }
 
 impl Entry {
@@ -65,8 +68,11 @@ impl Entry {
     }
 
     fn deny(&mut self, at: Time) -> Unsaved {
-        self.denied_at = self.denied_at.max(Some(at));
         let ended = self.approvals.extract_if(.., |(_, approved_at)| *approved_at <= at).count();
+        if ended > 0 || self.denied_at.is_none() {
+            self.withdrawn_at = at;
+        }
+        self.denied_at = self.denied_at.max(Some(at));
         if ended > 0 { Unsaved::Denials } else { Unsaved::Nothing }
     }
 }
@@ -89,8 +95,7 @@ impl State {
     }
 
     fn update(&mut self, source: u64, key: NodePublic, change: impl FnOnce(&mut Entry) -> Unsaved) -> Unsaved {
-        let is_kept = self.retention.get(&source).map_or(self.tables.len() < SOURCES_MAX, |retention| !retention.is_zero());
-        if !is_kept {
+        if !self.retention.contains_key(&source) && self.tables.len() >= SOURCES_MAX {
             return Unsaved::Nothing;
         }
         let table = self.tables.entry(source).or_default();
@@ -160,7 +165,7 @@ impl Approvals {
     /// The answers of the source that has this `identity` on every node. Its approvals count for `lifetime`.
     pub(super) fn of(self: &Arc<Self>, identity: &[&str], lifetime: Duration) -> SourceAnswers {
         let source = digest(identity);
-        self.state.lock().retention.insert(source, lifetime);
+        self.state.lock().retention.insert(source, lifetime.max(withdrawal::WINDOW));
         SourceAnswers { all: Arc::clone(self), source, lifetime }
     }
 
@@ -290,6 +295,32 @@ impl SourceAnswers {
     /// Whether a denial has ended the key's approvals.
     pub(super) fn is_revoked(&self, key: &NodePublic) -> bool {
         self.all.state.lock().get(self.source, key).is_some_and(|entry| entry.approvals.is_empty())
+    }
+
+    /// Sums up the answers of the last [`withdrawal::WINDOW`], from all nodes.
+    pub(super) fn tally(&self) -> Tally {
+        let mut tally = Tally::default();
+        let oldest = self.all.now() - millis(withdrawal::WINDOW);
+        let state = self.all.state.lock();
+        let recent = || state.tables.get(&self.source).into_iter().flatten().filter(|(_, entry)| entry.latest() > Some(oldest));
+        let last_approval = recent().filter_map(|(_, entry)| Some(entry.approvals.first()?.1)).max();
+        for (key, entry) in recent() {
+            if let Some((address, at)) = entry.approvals.first() {
+                tally.approved += 1;
+                if Some(*at) == last_approval {
+                    tally.last_approved = Some(Applicant { key: *key, source: *address });
+                }
+                continue;
+            }
+            let is_recent = entry.withdrawn_at > oldest;
+            let is_in_a_row = Some(entry.withdrawn_at) > last_approval;
+            tally.withdrawn += usize::from(is_recent);
+            tally.withdrawn_in_a_row += usize::from(is_in_a_row);
+            if (is_recent || is_in_a_row) && tally.sample.len() < withdrawal::SAMPLE_LEN {
+                tally.sample.push(Applicant { key: *key, ..*STRANGER });
+            }
+        }
+        tally
     }
 
     /// Whether any approval still counts.

@@ -16,6 +16,7 @@ use super::approvals::SourceAnswers;
 use super::availability::Availability;
 use super::generations::{Generations, REMEMBERED_MAX};
 use super::metrics::{AdmissionMetrics, Came};
+use super::withdrawal::Withdrawal;
 use super::{Applicant, Decision, Denial};
 use crate::base::lifecycle::clock::now;
 
@@ -92,8 +93,9 @@ struct Inner<S> {
 struct Answers {
     /// When it last allowed or denied any key.
     decided_at: Option<Instant>,
-    /// The client that it last allowed, and when.
-    allowed: Option<(Applicant, Instant)>,
+    /// The client that it last allowed on this node.
+    allowed: Option<Applicant>,
+    withdrawal: Option<Withdrawal>,
     /// It has failed to decide on a login, and has not decided on an allowed client since.
     is_suspect: bool,
 }
@@ -165,9 +167,9 @@ impl<S: Source> Cached<S> {
 
     /// Checks that the source can decide. A failed login only prompts a query, so strangers cannot fake an outage.
     pub(super) async fn probe(&self, stranger: Applicant) -> Result<(), Failure> {
-        let Answers { decided_at, allowed, is_suspect } = *self.shared.answers.lock();
+        let Answers { decided_at, is_suspect, .. } = *self.shared.answers.lock();
         // A service may fail only for the keys that it knows.
-        if is_suspect && let Some((member, _)) = allowed {
+        if is_suspect && let Some(member) = self.shared.member() {
             self.shared.within_deadline(self.shared.source.ask(member)).await?;
             self.shared.answers.lock().is_suspect = false;
             return Ok(());
@@ -180,14 +182,32 @@ impl<S: Source> Cached<S> {
 
     /// As [`Self::probe`], however recently the source has decided.
     pub(super) async fn probe_now(&self, stranger: Applicant) -> Result<(), Failure> {
-        let (inner, allowed) = (&self.shared, self.shared.answers.lock().allowed);
+        let inner = &self.shared;
         // It does not queue behind logins.
         let ask = |applicant| inner.within_deadline(inner.source.ask(applicant));
-        match (ask(stranger).await, allowed) {
-            // Some services answer unknown keys with an error status, which derper accepts as a denial.
-            (Err(failure), Some((member, _))) if failure.otherwise != inner.source.unreachable() => ask(member).await.map(drop),
-            (answer, _) => answer.map(drop),
+        let Err(failure) = ask(stranger).await else { return Ok(()) };
+        // Some services answer unknown keys with an error status, which derper accepts as a denial.
+        if failure.otherwise != inner.source.unreachable()
+            && let Some(member) = inner.member()
+        {
+            return ask(member).await.map(drop);
         }
+        Err(failure)
+    }
+
+    /// Whether the source allows the client now, or `None` if it fails to decide. Nothing is remembered of it.
+    pub(super) async fn allows_now(&self, client: Applicant) -> Option<bool> {
+        self.ask(client).await.ok().map(|decision| decision == Decision::Allow)
+    }
+
+    /// Updates [`Self::withdrawal`].
+    pub(super) async fn review_approvals<F: Future<Output = Option<bool>>>(&self, allows: impl Fn(Applicant) -> F) {
+        let withdrawal = self.shared.stored.tally().judge(allows).await;
+        self.shared.answers.lock().withdrawal = withdrawal;
+    }
+
+    pub(super) fn withdrawal(&self) -> Option<Withdrawal> {
+        self.shared.answers.lock().withdrawal
     }
 
     /// See [`Availability::observe`].
@@ -221,6 +241,12 @@ impl<S: Source> Cached<S> {
 }
 
 impl<S: Source> Inner<S> {
+    /// A real client to ask about: the last that the source has allowed here or, failing that, on any node or before a restart.
+    fn member(&self) -> Option<Applicant> {
+        let allowed = self.answers.lock().allowed;
+        allowed.or_else(|| self.stored.tally().last_approved)
+    }
+
     async fn answer(&self, applicant: Applicant) -> Result<Decision, Failure> {
         let answered = async {
             // The semaphore is never closed.
@@ -250,7 +276,7 @@ impl<S: Source> Inner<S> {
             match &answer {
                 Ok(Decision::Allow) => {
                     let mut answers = inner.answers.lock();
-                    (answers.allowed, answers.is_suspect) = (Some((applicant, now())), false);
+                    (answers.allowed, answers.is_suspect) = (Some(applicant), false);
                 }
                 Ok(Decision::Deny(_)) => {}
                 // A refusal by an error status says nothing against the service.

@@ -24,6 +24,7 @@ pub(crate) mod testing;
 mod tests;
 pub mod verify_url;
 pub mod watch;
+mod withdrawal;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::LazyLock;

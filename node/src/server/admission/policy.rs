@@ -9,7 +9,9 @@ use causeway_proto::key::NodePublic;
 use causeway_proto::network::NetworkId;
 use causeway_rpc::wire::peer;
 use causeway_rpc::wire::policy::NetworkDigest;
+use futures::StreamExt;
 use futures::future::{BoxFuture, join_all};
+use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -163,14 +165,21 @@ impl Policy {
         self.rules().all().flat_map(|network| network.states()).min().unwrap_or(peer::Admission::Verified)
     }
 
-    /// Queries every service at once, and returns whether one fails to decide, or there are `clients` and all would be refused.
-    pub(crate) async fn fails_now(&self, clients: &[Applicant]) -> bool {
+    /// The state of the best network.
+    pub(crate) fn admits(&self) -> peer::Admits {
+        self.rules().networks.iter().map(|network| network.admits()).max().unwrap_or(peer::Admits::None)
+    }
+
+    /// Queries every service at once, and returns as soon as one network can admit a new client.
+    pub(crate) async fn admits_now(&self) -> bool {
         let rules = self.rules();
-        let (failed, decisions) = tokio::join!(
-            join_all(rules.networks.iter().map(|network| network.fails_now())),
-            join_all(clients.iter().map(|client| self.choose_network(*client, ""))),
-        );
-        failed.contains(&true) || (!clients.is_empty() && decisions.iter().all(Result::is_err))
+        let networks: FuturesUnordered<_> = rules.networks.iter().map(|network| network.admits_now()).collect();
+        networks.any(std::future::ready).await
+    }
+
+    /// Decides as at a login, without counting or logging a refusal.
+    pub(crate) async fn would_admit(&self, client: Applicant) -> bool {
+        self.choose_network(client, "").await.is_ok()
     }
 
     /// Merges, in both directions, which URLs answer for unknown keys with status 200. Their 403 is then an outage after a restart

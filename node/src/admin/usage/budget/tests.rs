@@ -31,7 +31,7 @@ fn it_warns_then_throttles_until_the_billing_day_or_a_larger_budget() {
     let budget = Budget::new(&limits(1_000), Arc::clone(&clients), now);
     let state = |total, now| {
         budget.count(total, now);
-        (budget.status(now).state, budget.warning().is_some(), clients.networks().egress().is_throttled())
+        (budget.status(now).state, budget.warning(false).is_some(), clients.networks().egress().is_throttled())
     };
     assert_eq!(state(799, now), ("ok".to_owned(), false, false));
     assert_eq!(state(800, now), ("warning".to_owned(), true, false));

@@ -1,14 +1,49 @@
 //! Probes the sources of a network, and describes those that do not work.
 
+use std::future::ready;
+use std::time::Duration;
+
 use causeway_proto::checks::{Code, Finding, Severity};
-use causeway_rpc::wire::peer::Admission;
-use futures::future::join_all;
+use causeway_rpc::wire::peer::{Admission, Admits};
+use futures::future::{join, join_all};
 
 use super::{NetworkRules, Rule};
 use crate::server::admission::cache::{Cached, Failure, Source};
 use crate::server::admission::list::ListKind;
 use crate::server::admission::verify_url::VerifyUrl;
-use crate::server::admission::{Decision, Denial, STRANGER};
+use crate::server::admission::withdrawal::Withdrawal;
+use crate::server::admission::{Applicant, Decision, Denial, STRANGER};
+
+/// Between reviews of a source's approvals.
+const REVIEW_PAUSE: Duration = Duration::from_secs(5);
+
+impl Rule {
+    async fn keep_reviewing_approvals(&self) {
+        loop {
+            match self {
+                Self::List(..) => return,
+                Self::VerifyUrl(url) => url.review_approvals(|client| url.allows_now(client)).await,
+                Self::Tailscaled(daemon) => daemon.review_approvals(|client| daemon.allows_now(client)).await,
+                Self::Devices(api) => {
+                    let devices = api.source();
+                    let is_listed = |client: Applicant| devices.decide_by_list(&client.key) == Decision::Allow;
+                    api.review_approvals(|client| ready(devices.has_list().then(|| is_listed(client)))).await;
+                }
+            }
+            tokio::time::sleep(REVIEW_PAUSE).await;
+        }
+    }
+
+    /// With the name of the source.
+    fn withdrawal(&self) -> Option<(Withdrawal, String)> {
+        match self {
+            Self::List(..) => None,
+            Self::VerifyUrl(url) => Some((url.withdrawal()?, format!("verify_url ({})", url.source().origin()))),
+            Self::Tailscaled(daemon) => Some((daemon.withdrawal()?, daemon.label().to_owned())),
+            Self::Devices(api) => Some((api.withdrawal()?, api.label().to_owned())),
+        }
+    }
+}
 
 impl NetworkRules {
     /// Probes its services for as long as it is polled.
@@ -24,19 +59,22 @@ impl NetworkRules {
                 }
             }
         });
-        join_all(probes).await;
+        join(join_all(probes), join_all(self.sources.iter().map(Rule::keep_reviewing_approvals))).await;
     }
 
-    /// Queries its services at once, and returns whether one fails to decide.
-    pub(in crate::server::admission) async fn fails_now(&self) -> bool {
+    /// Queries its services at once, and returns whether it can admit a new client.
+    pub(in crate::server::admission) async fn admits_now(&self) -> bool {
         let probes = self.sources.iter().map(|rule| async move {
             match rule {
-                Rule::VerifyUrl(url) => url.probe_now(*STRANGER).await.is_err() && !url.source().is_forbidding(),
+                Rule::VerifyUrl(url) => {
+                    let refuses = url.probe_now(*STRANGER).await.is_err_and(|failure| failure.otherwise != Decision::Allow);
+                    refuses && !url.source().is_forbidding()
+                }
                 Rule::Tailscaled(daemon) => daemon.probe_now(*STRANGER).await.is_err(),
                 Rule::List(..) | Rule::Devices(_) => false,
             }
         });
-        join_all(probes).await.contains(&true)
+        self.admits() > Admits::None && !join_all(probes).await.contains(&true)
     }
 
     pub(in crate::server::admission) fn urls(&self) -> impl Iterator<Item = &VerifyUrl> {
@@ -58,7 +96,34 @@ impl NetworkRules {
             severity,
             ..Code::AdmissionUnavailable.of_fleet(format!("network {}: {text}", self.name))
         };
-        faults.map(finding).chain(overlaps)
+        let withdrawals = self.sources.iter().filter_map(Rule::withdrawal).map(|(withdrawal, source)| {
+            let (severity, effect) = match withdrawal {
+                Withdrawal::Most => (Severity::Warning, "has withdrawn most of its approvals within the last hour"),
+                Withdrawal::All => (Severity::Failure, "refuses the clients that it used to admit"),
+            };
+            let message = format!("network {}: admission source {source} {effect}", self.name);
+            Finding { severity, ..Code::ApprovalsWithdrawn.of_fleet(message) }
+        });
+        faults.map(finding).chain(withdrawals).chain(overlaps)
+    }
+
+    /// Whether a new client of this network can log in, by the latest probes.
+    pub(in crate::server::admission) fn admits(&self) -> Admits {
+        let refuses_all = |rule: &Rule| match rule {
+            Rule::List(kind, list) => *kind == ListKind::Allow && list.is_empty(),
+            Rule::VerifyUrl(url) if url.outage().is_some_and(|outage| outage.otherwise == Decision::Allow) => false,
+            _ => {
+                matches!(self.describe(rule), Some((Severity::Failure, _)))
+                    || matches!(rule.withdrawal(), Some((Withdrawal::All, _)))
+            }
+        };
+        if self.unusable_file().is_some() || self.sources.iter().any(refuses_all) {
+            Admits::None
+        } else if self.states().all(|state| state == Admission::Verified) {
+            Admits::Verified
+        } else {
+            Admits::Unverified
+        }
     }
 
     /// The state of each source.
