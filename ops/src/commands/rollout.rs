@@ -94,7 +94,16 @@ pub(super) async fn run_with(
     }
     let mut lock = Lock::new(operator.clone(), &rollout.to);
     lock.acquire().await?;
-    let mut at_work = AtWork { operator, rollout, args, install, lock: lock.clone(), replaced: Vec::new(), is_rollback: false };
+    let mut at_work = AtWork {
+        operator,
+        rollout,
+        args,
+        install,
+        lock: lock.clone(),
+        replaced: Vec::new(),
+        is_rollback: false,
+        unrelated: gate::Unrelated::default(),
+    };
     let done = tokio::select! {
         done = at_work.replace_all(way_back) => done,
         never = lock.clone().keep() => match never {},
@@ -138,6 +147,8 @@ struct AtWork<F> {
     replaced: Vec<String>,
     /// Some node has been seen with a higher version than the target.
     is_rollback: bool,
+    /// As of the time before the first node was replaced.
+    unrelated: gate::Unrelated,
 }
 
 impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
@@ -166,10 +177,15 @@ impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
     async fn next(&mut self) -> Result<Option<(Next, Turn)>, Failure> {
         let (deadline, mut news) = (Instant::now() + self.args.wait, News::default());
         loop {
-            let status = self.status().await?;
+            let mut status = self.status().await?;
             self.rollout.check_names(&status)?;
             self.is_rollback |= gate::is_rollback(&status, &self.rollout.to);
             let tolerates_faults = self.is_rollback || self.args.even_if_unhealthy;
+            if self.replaced.is_empty() {
+                self.unrelated = gate::Unrelated::new(&status, &self.rollout.to);
+            }
+            // A rollout that tolerates every fault goes ahead without leases instead.
+            status.healthy |= !tolerates_faults && self.unrelated.explains(&status);
             let emptied = if status.healthy { None } else { self.emptied(&status).await };
             let obstacle = match emptied.or_else(|| self.rollout.order(&status).into_iter().next()) {
                 // A node that fails after its upgrade stops the rollout, and is not upgraded over and over.

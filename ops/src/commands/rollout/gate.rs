@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use causeway_proto::checks::{Code, Severity};
+use causeway_proto::checks::{Code, Severity, Subject};
 use causeway_rpc::wire::monitor::Finding;
 use causeway_rpc::wire::v1::{self, Proof, Verdict};
 use semver::Version;
@@ -43,6 +43,52 @@ pub(super) fn unhealthy(problems: &[String]) -> String {
 pub(super) fn is_rollback(status: &v1::ClusterStatus, to: &str) -> bool {
     let mut versions = status.nodes.iter().filter_map(|summary| Version::parse(version(summary)).ok());
     Version::parse(to).is_ok_and(|to| versions.any(|version| version.cmp_precedence(&to).is_gt()))
+}
+
+fn subject(finding: &Finding) -> Subject {
+    Code::named(&finding.code).map_or(Subject::Node, Code::subject)
+}
+
+/// How many admission sources fail at `node`.
+fn failing_sources<'a>(failures: impl IntoIterator<Item = &'a Finding>, node: &str) -> usize {
+    failures.into_iter().filter(|finding| finding.node == node && subject(finding) == Subject::Admission).count()
+}
+
+/// Whether the failure `now` in `status` is among the `earlier` ones.
+fn is_among(now: &Finding, status: &v1::ClusterStatus, earlier: &[Finding]) -> bool {
+    let mut at_node = earlier.iter().filter(|old| old.node == now.node);
+    match subject(now) {
+        Subject::Node => at_node.any(|old| old.code == now.code),
+        // Its codes depend on which node leads.
+        Subject::MeshLink => at_node.any(|old| subject(old) == Subject::MeshLink),
+        Subject::Admission => failing_sources(problems(status), &now.node) <= failing_sources(earlier, &now.node),
+    }
+}
+
+/// The broken mesh links and admission sources that a release cannot have caused. They do not stop its rollout: each drain and
+/// each lease checks whether they matter.
+#[derive(Debug, Default)]
+pub(super) struct Unrelated(Vec<Finding>);
+
+impl Unrelated {
+    /// An earlier run may have installed `to` on some nodes, and stopped because that broke something.
+    pub(super) fn new(status: &v1::ClusterStatus, to: &str) -> Self {
+        let records = status.nodes.iter().filter_map(|summary| summary.node.as_ref());
+        let (upgraded, waiting): (Vec<_>, Vec<_>) = records.partition(|record| runs(&record.version, to));
+        let most_without_it = waiting.iter().map(|record| failing_sources(problems(status), &record.name)).max();
+        let is_unrelated = |finding: &&Finding| match (subject(finding), most_without_it) {
+            (Subject::Node, _) => false,
+            (Subject::MeshLink, _) => upgraded.is_empty(),
+            (Subject::Admission, Some(most)) => failing_sources(problems(status), &finding.node) <= most,
+            (Subject::Admission, None) => status.nodes.iter().all(|summary| summary.verdict() != Verdict::Failing),
+        };
+        Self(problems(status).filter(is_unrelated).cloned().collect())
+    }
+
+    /// Whether the fleet has no other problems than these.
+    pub(super) fn explains(&self, status: &v1::ClusterStatus) -> bool {
+        problems(status).next().is_some() && problems(status).all(|now| is_among(now, status, &self.0))
+    }
 }
 
 /// Decides whether `node` may be replaced now. The error completes the sentence "the rollout cannot continue while".
@@ -92,13 +138,13 @@ impl Before {
     pub(super) fn compare(&self, status: &v1::ClusterStatus, node: &Next, to: &str) -> Result<Vec<String>, String> {
         // A node that was down could not report a fault that it shares with the others.
         let is_known = |now: &Finding| {
-            self.failures
-                .iter()
-                .any(|old| old.code == now.code && (old.node == now.node || (!node.is_heard && now.node == node.name)))
+            is_among(now, status, &self.failures)
+                || (!node.is_heard && now.node == node.name && self.failures.iter().any(|old| old.code == now.code))
         };
         // Release 0.1.0 reports no findings.
         let is_no_worse = status.healthy || (problems(status).next().is_some() && problems(status).all(is_known));
-        let summary = summary_of(status, node).filter(|summary| summary.heard && is_no_worse);
+        let summary =
+            summary_of(status, node).filter(|summary| (summary.heard || summary.verdict() >= Verdict::Unverified) && is_no_worse);
         let summary = summary.ok_or_else(|| unhealthy(&status.problems))?;
         if !runs(version(summary), to) {
             return Err(format!(
@@ -192,6 +238,31 @@ mod tests {
         assert_eq!(decision(&unrelated, "1.0.0"), Some((0, Turn::DespiteFaults)));
         unrelated.voters_unreachable = vec![1];
         assert_eq!(decision(&unrelated, "1.0.0"), None, "the quorum needs it");
+    }
+
+    #[test]
+    fn an_outage_of_a_source_stops_a_rollout_only_if_the_release_may_have_caused_it() {
+        let outages = |versions: [&str; 3], nodes: &[&str]| {
+            let mut status = v1::ClusterStatus { healthy: false, ..fleet(versions, &[]) };
+            let outage = |node: &&str| Finding {
+                code: "admission_unavailable".to_owned(),
+                node: (*node).to_owned(),
+                ..Default::default()
+            };
+            status.health.get_or_insert_default().findings.extend(nodes.iter().map(outage));
+            status
+        };
+        let begun = ["2.0.0", "1.0.0", "1.0.0"];
+        let start = outages(["1.0.0"; 3], &["n0", "n1", "n2"]);
+        let node = next(&start, "2.0.0");
+        for (nodes, continues) in [(&["n0", "n1", "n2"][..], true), (&["n0", "n0", "n1", "n2"], false)] {
+            let now = outages(begun, nodes);
+            assert_eq!(Before::new(&start, &node, "2.0.0").compare(&now, &node, "2.0.0").is_ok(), continues);
+            assert_eq!(Unrelated::new(&start, "2.0.0").explains(&now), continues);
+            assert_eq!(Unrelated::new(&now, "2.0.0").explains(&now), continues, "when it is run again");
+        }
+        let closed_port = fleet(["1.0.0"; 3], &[1]);
+        assert!(!Unrelated::new(&closed_port, "2.0.0").explains(&closed_port));
     }
 
     #[test]

@@ -58,10 +58,11 @@ impl Rollout {
         Reason::Rollout(&self.to)
     }
 
-    /// The nodes that are left, in order. An unreachable node is always among them: the version that it last reported says nothing about
+    /// The nodes that are left, in order. A node that is down is always among them: the version that it last reported says nothing about
     /// what is installed there now.
     pub(super) fn order(&self, status: &v1::ClusterStatus) -> Vec<Next> {
-        self.selected(status).into_iter().filter(|node| !node.is_heard || !runs(&node.version, &self.to)).collect()
+        let is_running = |node: &Next| node.is_heard || node.verdict >= v1::Verdict::Unverified;
+        self.selected(status).into_iter().filter(|node| !is_running(node) || !runs(&node.version, &self.to)).collect()
     }
 
     /// All nodes that the rollout applies to, in order.
