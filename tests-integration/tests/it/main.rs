@@ -69,5 +69,6 @@ mod turbo;
 mod tx3;
 mod upgrade;
 mod verdict;
+mod verify_service;
 mod version;
 mod websocket;

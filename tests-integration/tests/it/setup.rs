@@ -1,5 +1,9 @@
 //! `init`, `join`, `link`, `status`, `--ssh` and `upgrade`, with shipped defaults. `ops/package/tests/journey` adds systemd and Headscale.
 
+mod moved;
+mod neighbours;
+mod stored;
+
 use std::fs;
 use std::net::Ipv4Addr;
 use std::process::Stdio;

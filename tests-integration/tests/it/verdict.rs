@@ -1,5 +1,7 @@
 //! What the status, the guards, rollouts and the DERP map make of a node that clients cannot use.
 
+mod admission;
+
 use std::net::SocketAddrV4;
 use std::path::Path;
 
@@ -11,6 +13,7 @@ use causeway_tests_integration::logs::Expected;
 use causeway_tests_integration::metrics::http_status;
 use causeway_tests_integration::ports;
 use causeway_tests_integration::proxy::MeshProxies;
+use serde_json::Value;
 use tokio::process::Command;
 
 use crate::derpmap::{apply, expire_certificate, wait_shown};
@@ -35,6 +38,82 @@ async fn wait_verdicts(cluster: &Cluster, verdicts: &[Verdict], codes: &[&str]) 
         Ok(is_met.then(|| seen.clone()))
     });
     waited.await.with_context(|| format!("{last:#?}"))
+}
+
+/// Waits until `causeway status` has exactly these findings about nodes. Returns its JSON and its text.
+async fn wait_causes(cluster: &Cluster, codes: &[&str]) -> anyhow::Result<(Value, String)> {
+    let mut seen = Value::Null;
+    let what = format!("the causes {codes:?}");
+    let waited = wait_for(&what, DEADLINE, async || {
+        seen = serde_json::from_slice(&cluster.causeway("a-1", &["status", "-o", "json"]).await?.stdout)?;
+        let findings = seen["findings"].as_array().into_iter().flatten().filter(|found| found["nodes"][0].is_string());
+        Ok(findings.filter_map(|found| found["code"].as_str()).eq(codes.iter().copied()).then_some(()))
+    });
+    waited.await.with_context(|| format!("{seen:#}"))?;
+    Ok((seen, String::from_utf8(cluster.causeway("a-1", &["status"]).await?.stdout)?))
+}
+
+async fn readiness(cluster: &Cluster, node: &str) -> anyhow::Result<u16> {
+    Ok(http_status(&cluster.node(node).listeners.metrics.replace("/metrics", "/readyz")).await?.0)
+}
+
+async fn apply_policy(cluster: &Cluster, text: &str) -> anyhow::Result<()> {
+    let file = cluster.dir().join("policy.toml");
+    std::fs::write(&file, text)?;
+    cluster.causeway_json("a-1", &["policy", "apply", "--yes", &file.to_string_lossy()]).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_probe_verifies_a_certificate_for_another_name() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, 1, &[]).await?;
+    let other = rcgen::generate_simple_self_signed(["other.test".to_owned()])?;
+    wait_verdicts(&cluster, &[Verdict::Verified], &[]).await?;
+    cluster.stop("a-1").await?;
+    std::fs::write(cluster.node_dir("a-1").join("cert.pem"), other.cert.pem())?;
+    std::fs::write(cluster.node_dir("a-1").join("key.pem"), other.signing_key.serialize_pem())?;
+    std::fs::remove_file(cluster.node_dir("a-1").join("data/probes.json"))?;
+    cluster.start_node("a-1").await?;
+    let (_, text) = wait_causes(&cluster, &["certificate_unusable"]).await?;
+    ensure!(text.starts_with("New clients cannot connect.") && readiness(&cluster, "a-1").await? == 503, "{text}");
+
+    // A proxy might present another certificate, so only the probe can tell.
+    restart_with(&cluster, "a-1", r#"http.trusted_proxies=["127.0.0.2"]"#).await?;
+    wait_verdicts(&cluster, &[Verdict::Unverified], &["certificate_wrong_name"]).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_spent_node_is_not_counted_and_its_remedy_names_the_policy() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, 2, &[]).await?;
+    apply_policy(&cluster, "[nodes.a-2.limits]\negress_bytes_per_month = 1").await?;
+    wait_verdicts(&cluster, &[Verdict::Verified, Verdict::Unverified], &["egress_budget_spent", "node_full"]).await?;
+    let (seen, text) = wait_causes(&cluster, &["egress_budget_spent"]).await?;
+    ensure!(text.starts_with("Clients can connect to 1 of 2 relays.") && seen["relays"][1]["state"] == "full", "{text}");
+    ensure!(text.contains("egress_bytes_per_month in the fleet's policy"), "{text}");
+
+    for (node, is_overridden) in [("a-1", false), ("a-2", true)] {
+        let file = cluster.node_dir(node).join("node.toml");
+        std::fs::write(&file, std::fs::read_to_string(&file)? + "\n[limits]\negress_bytes_per_month = 1000000000000\n")?;
+        let said = String::from_utf8(cluster.causeway(node, &["node", "reload"]).await?.stdout)?;
+        ensure!(said.contains("reloaded limits.") && said.contains("has no effect") == is_overridden, "{said}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cut_link_fails_no_node_and_keeps_only_the_third_from_a_drain() -> anyhow::Result<()> {
+    let cluster = Cluster::start(3, 1, &[]).await?;
+    let proxies = MeshProxies::interpose(&cluster).await?;
+    let leader = cluster.causeway_json("a-1", &["cluster", "status"]).await?["leader"].as_str().context("a leader")?.to_owned();
+    let ends: Vec<&str> = ["a-1", "b-1", "c-1"].into_iter().filter(|node| *node != leader).collect();
+    let _client = TestClient::connect(&cluster, ends[0]).await?;
+    proxies.cut(ends[0], ends[1]).await;
+    ensure!(!wait_verdicts(&cluster, &[Verdict::Verified; 3], &["link_down"; 2]).await?.healthy);
+    let (_, text) = wait_causes(&cluster, &["link_down"]).await?;
+    ensure!(text.starts_with("Clients can connect to 3 of 3 relays. A mesh link is down."), "{text}");
+
+    let drain = cluster.causeway(&leader, &["node", "drain", &leader]).await?;
+    ensure!(!drain.status.success() && String::from_utf8_lossy(&drain.stderr).contains("so they depend on"), "{drain:?}");
+    cluster.causeway_json(&leader, &["node", "drain", ends[0]]).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

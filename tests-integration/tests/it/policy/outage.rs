@@ -1,28 +1,13 @@
 //! An admission service fails, and nodes restart or die meanwhile.
 
-use std::sync::{Arc, Mutex};
-
-use axum::http::{StatusCode, Uri};
-
 use super::*;
-
-const TOKEN: &str = "s3cret-t0ken";
+use crate::verify_service::{TOKEN, VerifyService};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn approvals_survive_restarts_and_failover_but_not_a_denial() -> anyhow::Result<()> {
     let [laptop, sold, guest] = [(); 3].map(|()| NodePrivate::generate());
-    // `None`: it is down.
-    let members = Arc::new(Mutex::new(Some(vec![laptop.public(), sold.public()])));
-    let (listener, known) = (tokio::net::TcpListener::bind("127.0.0.1:0").await?, Arc::clone(&members));
-    let url = format!("http://{}/verify?{TOKEN}", listener.local_addr()?);
-    let verify = move |uri: Uri, body: String| {
-        let members = known.lock().unwrap().clone().filter(|_| uri.query() == Some(TOKEN)).ok_or(StatusCode::BAD_GATEWAY);
-        std::future::ready(
-            members.map(|keys| json!({ "Allow": keys.iter().any(|key| body.contains(&key.to_text())) }).to_string()),
-        )
-    };
-    let mut service = tokio::task::JoinSet::new();
-    service.spawn(axum::serve(listener, axum::Router::new().fallback(verify)).into_future());
+    let service = VerifyService::start(vec![laptop.public(), sold.public()]).await?;
+    let url = &service.url;
 
     let cluster = Cluster::start(2, 1, &[]).await?;
     let file = write(cluster.dir(), "policy.toml", &format!("[[admission.networks]]\nname = 'acme'\nverify_url = '{url}'\n"))?;
@@ -38,11 +23,11 @@ async fn approvals_survive_restarts_and_failover_but_not_a_denial() -> anyhow::R
     let stored = cluster.node_dir("b-1").join("data/approvals");
     let has = |file: &Path, part: &[u8]| fs::read(file).unwrap_or_default().windows(part.len()).any(|window| window == part);
     wait_for("b-1 to store them", DEADLINE, async || Ok(has(&stored, laptop.public().as_bytes()).then_some(()))).await?;
-    *members.lock().unwrap() = Some(vec![laptop.public()]);
+    service.allow(vec![laptop.public()]);
     ensure!(network_of("b-1", &sold).await? == "default", "a stored approval counts although the source works");
 
     // b-1 has never seen the laptop.
-    *members.lock().unwrap() = None;
+    service.fail();
     cluster.kill("a-1").await?;
     cluster.stop("b-1").await?;
     cluster.start_node("b-1").await?;
@@ -56,7 +41,7 @@ async fn approvals_survive_restarts_and_failover_but_not_a_denial() -> anyhow::R
     cluster.wait_agreed().await?;
     expect(&cluster.causeway("a-1", &["policy", "apply", "--yes", &file]).await?, 0, "revision 2")?;
     ensure!(!admits(&cluster, "a-1", &laptop).await);
-    *members.lock().unwrap() = Some(vec![laptop.public()]);
+    service.allow(vec![laptop.public()]);
     ensure!(network_of("a-1", &laptop).await? == "acme");
 
     ensure!(!applied.contains(TOKEN) && !shown.contains(TOKEN));
