@@ -6,21 +6,20 @@ use std::net::{Ipv4Addr, SocketAddr};
 use socket2::Type;
 
 use super::settings::{Config, FileConfig, Source};
-use crate::base::config;
 use crate::server::listener::socket::try_bind;
 
 /// Narrows the default listeners that cannot have both address families. A configured address stays, and fails when it is bound.
 pub(super) fn narrow_defaults(config: &mut Config, source: &Source) {
-    // Only the text tells a default from the same address written out. An embedded node may have no text.
-    let written: toml::Table = config::load(&source.path, &source.sets).unwrap_or_default();
+    let explicit = source.explicit_listeners();
     let FileConfig { derp, stun, mesh, .. } = FileConfig::default();
     for (section, default, kind, address) in [
         ("derp", derp.listen, Type::STREAM, Some(&mut config.derp.listen)),
         ("stun", stun.listen, Type::DGRAM, config.stun.as_mut().map(|stun| &mut stun.listen)),
         ("mesh", mesh.listen, Type::STREAM, config.mesh.listen.as_mut()),
     ] {
-        let is_written = written.get(section).is_some_and(|section| section.get("listen").is_some());
-        let Some(address) = address.filter(|address| !is_written && address.to_string() == default) else { continue };
+        let Some(address) = address.filter(|address| address.to_string() == default && !explicit.contains(section)) else {
+            continue;
+        };
         if let Some(ipv4) = ipv4_instead(*address, kind) {
             tracing::warn!(
                 listener = section,

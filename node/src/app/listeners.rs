@@ -9,11 +9,11 @@ use tokio::runtime::Handle;
 
 use super::doors::{self, BoundDoors};
 use super::host::DerpListener;
-use super::settings::{Config, FileConfig};
+use super::metrics_address;
+use super::settings::{Config, Source};
 use crate::admin::operator::server::{self as operator_port, OperatorPort};
 use crate::app::mesh_port::{self, MeshPort};
 use crate::base::lifecycle::tasks::Tasks;
-use crate::base::telemetry::config::METRICS_LISTEN;
 use crate::server::http::Port;
 use crate::server::http::metrics_port::{METRICS, MetricsPort};
 use crate::server::listener::metrics::IngressMetrics;
@@ -36,21 +36,6 @@ impl Bound {
     }
 }
 
-/// Ports for metrics where their default is taken; 0: any.
-const METRICS_PORTS_ELSE: [u16; 2] = [19090, 0];
-
-/// Only an address that somebody chose ends the start if it is taken.
-fn bind_metrics(wanted: SocketAddr) -> Result<Listener, BindError> {
-    let bind = |port| Listener::bind("metrics.listen", SocketAddr::new(wanted.ip(), port));
-    let taken = match bind(wanted.port()) {
-        Err(error) if error.is_taken() && wanted == METRICS_LISTEN => error,
-        bound => return bound,
-    };
-    let other = METRICS_PORTS_ELSE.into_iter().find_map(|port| bind(port).ok()).ok_or(taken)?;
-    tracing::warn!(%wanted, instead = %other.local_addr(), "the default metrics port is in use, so another port was chosen; set metrics.listen to select one");
-    Ok(other)
-}
-
 /// Bound, but nobody is served yet: the kernel lets clients wait.
 pub(super) struct Listeners {
     pub(super) bound: Bound,
@@ -69,15 +54,16 @@ impl Listeners {
     /// Binds every address of the configuration, or none. The mesh port may be open already.
     pub(super) fn bind(
         config: &Config,
-        file: &FileConfig,
+        source: &Source,
         mesh: Option<Listener>,
         derp_listener: DerpListener,
     ) -> Result<Self, BindError> {
         let optional = |field, address: Option<SocketAddr>| address.map(|address| Listener::bind(field, address)).transpose();
-        let doors = doors::bind(config, file, derp_listener)?;
+        let doors = doors::bind(config, &source.file, derp_listener)?;
         let mesh = mesh.map_or_else(|| optional("mesh.listen", config.mesh.listen), |mesh| Ok(Some(mesh)))?;
         let operator = optional("operator.listen", config.operator.listen)?;
-        let metrics = config.metrics.listen.map(bind_metrics).transpose()?;
+        let metrics =
+            config.metrics.listen.map(|wanted| metrics_address::bind(wanted, &config.node.data_dir, source)).transpose()?;
         let own = [(METRICS, &metrics), (mesh_port::LABEL, &mesh), (operator_port::LABEL, &operator)];
         let own = own.into_iter().filter_map(|(name, listener)| Some((name, listener.as_ref()?.local_addr())));
         let all: BTreeMap<_, _> = doors.listeners().chain(own).collect();

@@ -283,7 +283,7 @@ fn check_ports(listeners: &[Listening], check: &mut Check) {
 }
 
 /// Whether two listeners cannot both be bound. `[::]` takes the addresses of both families.
-fn are_in_each_others_way(a: SocketAddr, b: SocketAddr) -> bool {
+pub(super) fn are_in_each_others_way(a: SocketAddr, b: SocketAddr) -> bool {
     let covers = |a: IpAddr, b: IpAddr| a == b || a.is_unspecified() && (a.is_ipv6() || b.is_ipv4());
     let (ip_a, ip_b) = (a.ip().to_canonical(), b.ip().to_canonical());
     a.port() != 0 && a.port() == b.port() && (covers(ip_a, ip_b) || covers(ip_b, ip_a))

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use crate::admin::operator::ReloadHandle;
 use crate::app::host::DerpListener;
 use crate::app::listeners::Listeners;
-use crate::app::settings::{Config, FileConfig};
+use crate::app::settings::{Config, FileConfig, Source};
 use crate::app::startup::{Node, Startup};
 use crate::base::config::parse;
 use crate::base::lifecycle::runtimes::Runtimes;
@@ -39,7 +39,8 @@ async fn node(dir: &Path, name: &str, seeds: &[String], runtimes: &Runtimes, tas
     let path = dir.join(format!("{name}.toml"));
     let file: FileConfig = parse(&path, &text, &[]).expect("a configuration");
     let config = Config::validate(&path, &file).expect("a valid configuration");
-    let listeners = Listeners::bind(&config, &file, None, DerpListener::Node).expect("free ports");
+    let source = Source { file: file.clone(), ..Source::default() };
+    let listeners = Listeners::bind(&config, &source, None, DerpListener::Node).expect("free ports");
     let pigeons = listeners.bound.get("pigeon").expect("the door is bound");
     let (reload, _asked) = ReloadHandle::new();
     let startup = Startup { file: &file, config: &config, runtimes, tasks, metrics: IngressMetrics::default() };

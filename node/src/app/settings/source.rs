@@ -1,5 +1,6 @@
 //! Which changes of the configuration a running node takes up.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use super::{Config, FileConfig};
@@ -17,6 +18,13 @@ pub struct Source {
 }
 
 impl Source {
+    /// The sections that set `listen`. Only the text tells a default from the same address written out, and an embedded
+    /// node may have no text.
+    pub(in crate::app) fn explicit_listeners(&self) -> BTreeSet<String> {
+        let written: toml::Table = config::load(&self.path, &self.sets).unwrap_or_default();
+        written.into_iter().filter(|(_, section)| section.get("listen").is_some()).map(|(name, _)| name).collect()
+    }
+
     /// Reads everything again. Returns what is to be taken up, with the fields that changed; from then on it is in force.
     ///
     /// # Errors

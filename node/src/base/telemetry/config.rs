@@ -14,8 +14,8 @@ pub const METRICS_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCA
 section! {
     pub struct MetricsSection {
         /// HTTP address for /metrics (Prometheus), /healthz and /readyz. Empty: off. If the default port is
-        /// in use, the node falls back to 19090 or any free port and logs a warning. Choose another port if
-        /// Headscale or Prometheus needs 9090 on this machine.
+        /// in use, or Headscale on this machine needs it, the node falls back to 19090 or any free port and
+        /// logs a warning. Unless this key is set, it keeps that port at later starts.
         listen: String = METRICS_LISTEN.to_string();
     }
 }
