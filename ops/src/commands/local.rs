@@ -148,11 +148,7 @@ async fn init(
     let first = first.ok_or_else(|| Failure::NotFound(format!("{}: no voter found", fleet.path().display())))?;
     let members = Members::of(fleet, &voters)?;
     let (asked, request) = (local::asked(fleet)?, Init { voters, nodes: specs.len(), operator_ca_der, wait });
-    if before_policy {
-        members::reconcile(&asked, &members, request).await?;
-    } else {
-        members::form(&asked, &members, request).await?;
-    }
+    members::provision(&asked, &members, fleet, request, before_policy).await?;
     formation::export_fleet_ca(fleet, first.socket()).await?;
     let status = local::status(fleet).await?;
     Ok(output.one(&status, || text(&status))?)

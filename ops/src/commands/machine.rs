@@ -75,11 +75,7 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
             let fleet = Fleet::reach(&machines).await?;
             let present = fleet.members(&voters).await?;
             let request = Init { voters, nodes: machines.len(), operator_ca_der: Vec::new(), wait };
-            if before_policy {
-                members::reconcile(&fleet.asked, &present, request).await?;
-            } else {
-                members::form(&fleet.asked, &present, request).await?;
-            }
+            members::provision(&fleet.asked, &present, &fleet, request, before_policy).await?;
             let status = fleet.status().await;
             Ok(output.one(&status, || told(&status))?)
         }

@@ -74,6 +74,11 @@ impl FleetDir {
         self.0.join("seeds.json")
     }
 
+    /// The IDs of the nodes that were created here.
+    pub(super) fn roster(&self) -> PathBuf {
+        self.0.join("roster.json")
+    }
+
     /// Locked while one of the fleet's own files changes.
     #[must_use]
     pub fn lock(&self) -> PathBuf {
@@ -103,6 +108,7 @@ impl FleetDir {
             self.ca_key(),
             self.fleet_ca(),
             self.seeds(),
+            self.roster(),
             self.leash(),
             self.dev_state(),
             self.lock(),

@@ -22,7 +22,7 @@ use super::ready::{FleetNode, NodeReady, VERSION};
 use super::release::Release;
 use super::spec::NodeSpec;
 use super::supervisor::{Post, SUPERVISOR_GRACE};
-use super::{leash, mesh_key, node, prepare, supervisor};
+use super::{eviction, leash, mesh_key, node, prepare, supervisor};
 use crate::connection::{DEFAULT_TIMEOUT, Target, open};
 use crate::failure::Failure;
 
@@ -349,7 +349,10 @@ pub async fn supervise(fleet: &FleetDir, name: &str, leash: Option<&Path>) -> an
     let dir = fleet.node(name)?;
     let lock = dir.path().join("supervisor.lock");
     let (own, common) = (dir.programs().join("causewayd"), node::causewayd()?);
-    let start = || node::spawn(if own.exists() { &own } else { &common }, &dir, &prepare::read_spec(&dir)?, &lock);
+    let start = || {
+        eviction::check_may_start(&dir.data())?;
+        node::spawn(if own.exists() { &own } else { &common }, &dir, &prepare::read_spec(&dir)?, &lock)
+    };
     let has_served =
         |process: &Identity| NodeReady::read(&dir.ready()).is_ok_and(|ready| ready.is_some_and(|ready| ready.pid == process.pid));
     let post = Post { node: name, lock: &lock, identity: &dir.supervisor(), leash };

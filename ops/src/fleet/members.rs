@@ -9,12 +9,14 @@ use causeway_rpc::wire::v1;
 use tokio::time::Instant;
 
 use super::formation::{self, ASK_INTERVAL, Asked, Init, QUESTION_TIMEOUT};
+use super::roster::{Roster, Store};
 #[cfg(target_os = "linux")]
 use super::{layout::FleetDir, local};
 use crate::api::Operator;
 use crate::connection::{DEFAULT_TIMEOUT, Target, open};
 use crate::drain;
 use crate::failure::Failure;
+use crate::output::note;
 pub use crate::released::operator::change_voters;
 
 /// A node that was removed may be heard for so long after its end; one that is heard longer runs elsewhere, and stays.
@@ -80,12 +82,35 @@ pub async fn voter(nodes: &[Asked]) -> Result<&Asked, Failure> {
 /// What is in the way when the time is over.
 pub async fn form(nodes: &[Asked], members: &Members, request: Init) -> anyhow::Result<()> {
     let deadline = Instant::now() + request.wait;
-    reconcile(nodes, members, request).await?;
+    reconcile(nodes, members, None, request).await?;
     formation::wait_healthy(nodes, deadline.saturating_duration_since(Instant::now())).await.map(drop)
 }
 
-/// As [`form`], without waiting for health.
-pub(crate) async fn reconcile(nodes: &[Asked], members: &Members, request: Init) -> anyhow::Result<()> {
+/// As [`form`], with the roster in `store`. A fleet is not healthy `before_policy`, so that skips the wait.
+pub(crate) async fn provision(
+    nodes: &[Asked],
+    members: &Members,
+    store: &impl Store,
+    request: Init,
+    before_policy: bool,
+) -> Result<(), Failure> {
+    let deadline = Instant::now() + request.wait;
+    if let Some(mut roster) = store.load().await? {
+        roster.0.extend(&members.present);
+        store.save(&roster).await?;
+        reconcile(nodes, members, Some(&roster), request).await?;
+    } else {
+        reconcile(nodes, members, None, request).await?;
+        // Only now, so that a rerun after a failure still evicts what an earlier release has created.
+        store.save(&Roster(members.present.clone())).await?;
+    }
+    if !before_policy {
+        formation::wait_healthy(nodes, deadline.saturating_duration_since(Instant::now())).await?;
+    }
+    Ok(())
+}
+
+async fn reconcile(nodes: &[Asked], members: &Members, roster: Option<&Roster>, request: Init) -> anyhow::Result<()> {
     let first = nodes.iter().find(|node| request.voters.contains(&node.name)).context("none of the nodes is among the voters")?;
     let (inside, outside): (Vec<_>, Vec<_>) =
         statuses(nodes).await.into_iter().partition(|(_, status)| !status.fleet_id.is_empty());
@@ -95,7 +120,7 @@ pub(crate) async fn reconcile(nodes: &[Asked], members: &Members, request: Init)
             return Err(kept_out(&outside.iter().map(|(node, _)| &*node.name).collect::<Vec<_>>().join(", ")));
         }
         drain::end_abandoned(&mut open(&Target::Socket(member.socket.clone()), DEFAULT_TIMEOUT).await?).await;
-        members.settle(nodes, request.wait).await?;
+        members.settle_with(nodes, roster, request.wait).await?;
     }
     formation::init(first.socket.clone(), request).await.map(drop)
 }
@@ -139,11 +164,15 @@ impl Members {
     /// # Errors
     /// Everything that was in the way when `wait` was over.
     pub async fn settle(&self, nodes: &[Asked], wait: Duration) -> anyhow::Result<()> {
+        self.settle_with(nodes, None, wait).await
+    }
+
+    async fn settle_with(&self, nodes: &[Asked], roster: Option<&Roster>, wait: Duration) -> anyhow::Result<()> {
         let began = Instant::now();
         loop {
             let mut problems = Vec::new();
             for node in nodes {
-                match self.settle_at(node, began.elapsed() < SILENCE_WAIT).await {
+                match self.settle_at(node, roster, began.elapsed() < SILENCE_WAIT).await {
                     Ok(()) => return Ok(()),
                     Err(refused) if refused.is_unauthorised() => return Err(refused.into()),
                     Err(problem) => problems.push(format!("{}: {problem}", node.name)),
@@ -156,25 +185,50 @@ impl Members {
         }
     }
 
-    async fn settle_at(&self, node: &Asked, may_fall_silent: bool) -> Result<(), Failure> {
+    async fn settle_at(&self, node: &Asked, roster: Option<&Roster>, may_fall_silent: bool) -> Result<(), Failure> {
         let mut operator = open(&Target::Socket(node.socket.clone()), QUESTION_TIMEOUT * 4).await?;
         let cluster = operator.cluster_status().await?;
-        for summary in &cluster.nodes {
-            let record = summary.node.clone().unwrap_or_default();
-            let id = NodeId(record.node_id);
-            if self.present.contains(&id) {
-                continue;
-            }
-            if !summary.heard {
+        let roster = match roster {
+            Some(roster) => roster,
+            None => &self.infer_roster(&operator, &cluster).await?,
+        };
+        let members = cluster.nodes.iter().filter_map(|summary| Some((summary.node.as_ref()?, summary.heard)));
+        let absent = members.filter(|(record, _)| !self.present.contains(&NodeId(record.node_id)));
+        let (removed, foreign): (Vec<_>, Vec<_>) = absent.partition(|(record, _)| roster.0.contains(&NodeId(record.node_id)));
+        for (record, is_reachable) in removed {
+            let (id, name) = (NodeId(record.node_id), &record.name);
+            if !is_reachable {
                 operator.evict_node(v1::EvictNodeRequest { node: id.to_string(), ..Default::default() }).await?;
+                note(&format!("evicted {name} ({id}), which was removed or replaced"));
             } else if may_fall_silent {
-                return Err(Failure::Failed(anyhow::anyhow!("{} was removed but is still reachable", record.name)));
+                return Err(Failure::Failed(anyhow::anyhow!("{name} was removed but is still reachable")));
             }
         }
         let voters: BTreeSet<NodeId> = cluster.voters.iter().copied().map(NodeId).collect();
         if voters != self.voters {
             set_voters(&mut operator, &self.voters).await?;
         }
+        for (record, is_reachable) in foreign {
+            let (id, name) = (NodeId(record.node_id), &record.name);
+            if voters.contains(&id) {
+                note(&format!("{name} no longer votes, because it is not among the requested voters"));
+            }
+            if !is_reachable {
+                note(&format!(
+                    "warning: {name} is unreachable, but stays in the fleet because it is not known to be created here: start it, or run \
+                     `causeway node evict {id}`"
+                ));
+            }
+        }
         Ok(())
+    }
+
+    async fn infer_roster(&self, operator: &Operator, cluster: &v1::ClusterStatus) -> Result<Roster, Failure> {
+        let tokens = match operator.tokens().await {
+            // Releases before 0.3.0 have no tokens.
+            Err(status) if status.code() == tonic::Code::FailedPrecondition => Vec::new(),
+            listed => listed?.tokens,
+        };
+        Ok(Roster::infer(cluster, &self.present, &tokens))
     }
 }

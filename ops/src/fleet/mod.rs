@@ -7,6 +7,8 @@
 
 #[cfg(target_os = "linux")]
 pub mod dev;
+#[cfg(target_os = "linux")]
+pub(crate) mod eviction;
 pub(crate) mod formation;
 pub mod layout;
 #[cfg(target_os = "linux")]
@@ -24,6 +26,7 @@ pub mod process;
 pub mod progress;
 pub mod ready;
 pub mod release;
+pub(crate) mod roster;
 pub mod spec;
 #[cfg(target_os = "linux")]
 pub mod supervisor;

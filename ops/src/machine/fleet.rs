@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::Context;
 use causeway_proto::id::NodeId;
 use causeway_proto::time::whole_ms;
 use causeway_rpc::wire::v1;
@@ -11,6 +12,7 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
+use super::paths::ROSTER;
 use super::spec::{Machine, Wanted};
 use super::ssh::{Ssh, Tunnel};
 use crate::api::Operator;
@@ -19,6 +21,7 @@ use crate::failure::Failure;
 use crate::fleet::formation::{self, Asked};
 use crate::fleet::members::Members;
 use crate::fleet::mesh_key;
+use crate::fleet::roster::{Roster, Store};
 use crate::headscale::for_headscale;
 
 /// The machines, and open ways to their nodes.
@@ -127,5 +130,23 @@ impl<'a> Fleet<'a> {
         mesh_key::wait_next_in_use(behind, deadline).await?;
         tell(&Wanted { mesh_key: Some(key), wait_ms, ..Wanted::default() }).await?;
         Ok(true)
+    }
+}
+
+/// Every machine has a copy, so the roster outlives any of them, and the computer that runs Terraform.
+impl Store for Fleet<'_> {
+    async fn load(&self) -> Result<Option<Roster>, Failure> {
+        let copies = try_join_all(self.machines.iter().map(async |machine| Ssh::to(machine).await?.read(ROSTER).await)).await?;
+        let mut roster: Option<Roster> = None;
+        for (machine, text) in self.machines.iter().zip(copies).filter(|(_, text)| !text.is_empty()) {
+            let copy = Roster::parse(&text).with_context(|| format!("{}: {ROSTER}", machine.name))?;
+            roster.get_or_insert_default().0.extend(copy.0);
+        }
+        Ok(roster)
+    }
+
+    async fn save(&self, roster: &Roster) -> Result<(), Failure> {
+        let text = roster.to_json();
+        try_join_all(self.machines.iter().map(async |machine| Ssh::to(machine).await?.write(ROSTER, &text).await)).await.map(drop)
     }
 }

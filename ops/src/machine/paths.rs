@@ -10,5 +10,7 @@ pub const MESH_KEY: &str = "/etc/causeway/mesh.key";
 pub const NONCE: &str = "/etc/causeway/nonce";
 /// Mesh ports of the others.
 pub const SEEDS: &str = "/etc/causeway/seeds.json";
+/// The IDs of the nodes that `causeway machine` has created in this fleet.
+pub(super) const ROSTER: &str = "/etc/causeway/roster.json";
 /// Its data.
 pub const DATA: &str = "/var/lib/causeway";

@@ -8,7 +8,8 @@ use anyhow::{Context, ensure};
 use causeway_secret_file::atomic_file;
 use tokio::process::Command;
 
-use super::paths::{CONFIG, PROGRAM};
+use super::paths::{CONFIG, DATA, PROGRAM};
+use crate::fleet::eviction;
 use crate::fleet::layout::{make_private_dir, remove_dir, remove_file, write_atomically};
 use crate::fleet::process::{Identity, STOP_GRACE, detached, launch};
 use crate::fleet::ready::NodeReady;
@@ -160,6 +161,7 @@ pub async fn supervise() -> anyhow::Result<()> {
     let [lock, identity, process, ready] =
         ["lock", "supervisor.json", "node.json", "ready.json"].map(|name| Path::new(RUN).join(name));
     let start = || {
+        eviction::check_may_start(Path::new(DATA))?;
         remove_file(&ready)?;
         let mut command = detached(Path::new(PROGRAM), Path::new(LOG))?;
         command.args(["--config", CONFIG, "--ready-file"]).arg(&ready).arg("--leash").arg(&lock);

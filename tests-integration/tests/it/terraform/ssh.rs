@@ -9,6 +9,7 @@ use anyhow::{Context as _, ensure};
 use causeway_client::Trust;
 use causeway_proto::id::RegionId;
 use causeway_proto::key::NodePrivate;
+use causeway_tests_integration::cluster::wait_for;
 use causeway_tests_integration::programs::{Programs, repository};
 use causeway_tests_integration::ssh::{Machine, Site};
 use serde_json::{Value, json};
@@ -240,5 +241,43 @@ async fn hosts_with_only_ipv6_and_a_sudo_user_become_a_fleet_and_get_a_policy() 
         packet_across(&fleet.root.derp_map()?, &Trust::system()?, RegionId(901), RegionId(902)).await?;
         add_a_policy(&mut fleet).await?;
         fleet.root.shell("CAUSEWAY_TEARDOWN=1 terraform destroy").map(drop)
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_machines_are_evicted_only_if_terraform_has_created_them() -> anyhow::Result<()> {
+    Site::run(Duration::from_secs(360), async |site| {
+        let Some(mut fleet) = Fleet::new(site, &["fra-1", "fra-2", "fra-3"])? else { return Ok(()) };
+        fleet.root.set("regions", &json!({ "fra": region(901, 3, 1) }));
+        // The fleet must not give votes to the machines that die.
+        fleet.root.set("config", &json!({ "raft": { "settle_seconds": 3600 } }));
+        fleet.root.shell("terraform init && terraform apply")?;
+        let token = fleet.ask("fra-1", "token join")?;
+        let (mut server, dir) = (fleet.site.boot()?, fleet.root.dir().join("joined"));
+        let mut join = tokio::process::Command::from(server.host.command(Programs::get()?.causeway()));
+        join.args(["join", token["token"].as_str().context("a token")?, "--region=sin", "--dir"]).arg(dir);
+        let mut joined = join.kill_on_drop(true).spawn()?;
+        let is_member = |fleet: &Fleet, name| anyhow::Ok(fleet.machines["fra-1"].run("causeway node ls")?.contains(name));
+        wait_for("the join", Duration::from_secs(90), async || Ok(is_member(&fleet, "sin-1")?.then_some(()))).await?;
+        joined.kill().await?;
+        server.kill()?;
+
+        // Release 0.3.0 has no roster.
+        for (dead, before) in [("fra-3", "rm"), ("fra-2", "test -s")] {
+            fleet.machines.remove(dead).context(dead)?.kill()?;
+            let mut machines = Vec::new();
+            for (name, machine) in &fleet.machines {
+                machine.run(&format!("{before} /etc/causeway/roster.json"))?;
+                let host = machine.for_terraform();
+                let ssh = json!({ "host": host["host"], "host_key": host["host_key"], "key_file": fleet.site.key_file() });
+                machines.push(json!({ "name": name, "ssh": ssh }));
+            }
+            // An apply would first wait 30 s for each dead machine.
+            fleet
+                .root
+                .shell(&format!("causeway machine init --before-policy --voters fra-1 --machines '{}'", json!(machines)))?;
+            ensure!(!is_member(&fleet, dead)? && is_member(&fleet, "sin-1")?);
+        }
+        Ok(())
     })
 }

@@ -1,0 +1,23 @@
+//! What a data directory shows about a node that has left its fleet or was evicted.
+
+use std::path::Path;
+
+use anyhow::ensure;
+
+/// Makes the next start discard the node's identity, and join again.
+pub(crate) const REJOIN_FILE: &str = "identity/rejoin";
+
+pub(crate) fn is_recorded(data_dir: &Path) -> bool {
+    data_dir.join("identity/evicted").exists()
+}
+
+/// Fails if the node would only exit again.
+pub(crate) fn check_may_start(data_dir: &Path) -> anyhow::Result<()> {
+    let rejoin = data_dir.join(REJOIN_FILE);
+    ensure!(
+        !is_recorded(data_dir) || rejoin.exists(),
+        "this node was evicted from the fleet, and stays stopped: to return as a new node, create the empty file {} and start it",
+        rejoin.display()
+    );
+    Ok(())
+}
