@@ -1,7 +1,9 @@
 //! Sets up the node on this machine, for `causeway init` and `causeway join`.
 
 pub(crate) mod config;
+mod daemon;
 mod installation;
+mod ports;
 pub(crate) mod regions;
 mod snapshot;
 mod verify;

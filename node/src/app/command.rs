@@ -1,8 +1,10 @@
 //! What `causewayd` does with its command line.
 
 use std::io::{IsTerminal, Write};
+use std::path::Path;
 use std::process::ExitCode;
 
+use causeway_control::{StartError, check_data_dir};
 use causeway_proto::text::{printable, with_causes};
 use clap::{Arg, ArgAction, CommandFactory, FromArgMatches};
 use clap_mangen::Man;
@@ -20,8 +22,9 @@ use crate::base::telemetry::stderr::StandardError;
 /// Runs `causewayd` with the arguments and the environment of this process.
 #[must_use]
 pub fn main() -> ExitCode {
-    let man = Arg::new("man").long("man").hide(true).exclusive(true).action(ArgAction::SetTrue);
-    let matches = match Cli::command().arg(man).try_get_matches() {
+    let hidden = |name: &'static str| Arg::new(name).long(name).hide(true).action(ArgAction::SetTrue);
+    let command = Cli::command().args([hidden("man").exclusive(true), hidden("print-overrides"), hidden("is-evicted")]);
+    let matches = match command.try_get_matches() {
         Ok(matches) => matches,
         Err(error) if error.use_stderr() && *IS_JOURNAL => {
             return fail(LogFormat::Text, EXIT_USAGE, &error.to_string().trim_start_matches("error: "));
@@ -32,6 +35,9 @@ pub fn main() -> ExitCode {
         return print_man_page();
     }
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    if matches.get_flag("print-overrides") {
+        return print_overrides(&cli);
+    }
     let environment = match environment_overrides(std::env::vars_os()) {
         Ok(environment) => environment,
         Err(error) => return fail(LogFormat::Text, EXIT_USAGE, &error),
@@ -39,6 +45,9 @@ pub fn main() -> ExitCode {
     cli.sets = [environment.overrides, cli.sets].concat();
     let file = config::load::<FileConfig>(&cli.config, &cli.sets);
     let format = file.as_ref().ok().filter(|_| !cli.check && !cli.print_config).map_or(LogFormat::Text, |file| file.log.format);
+    if matches.get_flag("is-evicted") {
+        return report_eviction(format, file.as_ref().ok());
+    }
     let fail = |code, error: &dyn std::fmt::Display| fail(format, code, error);
     warn(format, &environment.ignored);
     let (config, file) = match file.and_then(|file| Ok((Config::validate(&cli.config, &file)?, file))) {
@@ -71,6 +80,28 @@ pub fn main() -> ExitCode {
             ExitCode::from(EXIT_OK)
         }
         Err(error) => fail(EXIT_FAILED, &with_causes(error.as_ref())),
+    }
+}
+
+/// Prints the values of `--set` as TOML with their fields' types, for `causeway init` and `causeway join`. Reads no file.
+fn print_overrides(cli: &Cli) -> ExitCode {
+    match config::parse_with_table::<FileConfig>(&cli.config, "", &cli.sets)
+        .map(|(table, _)| write!(std::io::stdout(), "{table}"))
+    {
+        Ok(Ok(())) => ExitCode::from(EXIT_OK),
+        Ok(Err(error)) => fail(LogFormat::Text, EXIT_FAILED, &error),
+        Err(error) => fail(LogFormat::Text, EXIT_USAGE, &error),
+    }
+}
+
+/// Succeeds only if the node is evicted and has no request to rejoin. The systemd unit then does not start it.
+fn report_eviction(format: LogFormat, file: Option<&FileConfig>) -> ExitCode {
+    match file.map(|file| check_data_dir(Path::new(&file.data_dir), &file.name)) {
+        Some(Err(evicted @ StartError::Evicted)) => {
+            report(format, Level::WARN, &evicted.to_string());
+            ExitCode::from(EXIT_OK)
+        }
+        _ => ExitCode::from(EXIT_FAILED),
     }
 }
 

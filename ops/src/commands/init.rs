@@ -101,7 +101,7 @@ async fn configure(InitArgs { host, node, .. }: &InitArgs) -> Result<Config, Fai
     config.set_region(&regions::region(REGION_ID, &code));
     config.set_host(host);
     config.require_policy(true);
-    config.set_all(&node.set);
+    config.set_all(&node.set).await?;
     if config.text("advertise.ipv4").is_empty() && tokio::net::lookup_host((host.as_str(), 0)).await.is_err() {
         return Err(Failure::Usage(format!(
             "{host} has no address: create its DNS record first, or give the server's IP address"
@@ -178,9 +178,10 @@ impl Started {
         };
         let ([derp, stun, mesh], admits) =
             (config.ports(), if args.open { "It admits everybody." } else { "It refuses strangers." });
+        let acme = if config.text("tls.acme.challenge") == "http-01" { "80/tcp, " } else { "" };
         format!(
             "{}
-{admits} In any firewall, open {derp}/tcp and {stun}/udp, and {mesh}/tcp for other nodes.
+{admits} In any firewall, open {acme}{derp}/tcp and {stun}/udp, and {mesh}/tcp for other nodes.
 
 Next, publish it from {place}:
 

@@ -18,6 +18,7 @@ use super::interrupted;
 use crate::api::Operator;
 use crate::args::JoinArgs;
 use crate::failure::Failure;
+use crate::fleet::eviction;
 use crate::fleet::layout::{remove_file, write_atomically};
 use crate::output::{Output, note};
 use crate::setup::config::Config;
@@ -83,7 +84,7 @@ impl Plan {
                 Use { node: args.node.name.clone().unwrap_or_default(), host, region_code, ..Use::default() },
             )
         };
-        config.set_all(&args.node.set);
+        config.set_all(&args.node.set).await?;
         config.print_proxy_block(args.node.proxy, args.host.as_deref().unwrap_or("this server"));
 
         let offer = check_from_fleet(fleet, &wanted, &config, args.node.proxy.is_some()).await?;
@@ -114,7 +115,7 @@ impl Plan {
             let text = render(self.config, &offer, args, installation).await?;
             if installation.existing.is_some() {
                 // The node discards its old fleet when it starts (`recovery.md`).
-                write_atomically(&installation.data_dir.join("identity/rejoin"), "", 0o644)?;
+                write_atomically(&installation.data_dir.join(eviction::REJOIN_FILE), "", 0o644)?;
                 remove_file(&installation.data_dir.join("policy"))?;
             }
             installation.write(&text, &offer.mesh_keys)?;

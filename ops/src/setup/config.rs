@@ -1,7 +1,6 @@
 //! Chooses a new node's ports and certificate, and writes its configuration.
 
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use causeway_proto::derpmap::DERP_PORT_DEFAULT;
@@ -9,6 +8,9 @@ use causeway_rpc::wire::v1::Region;
 use causeway_secret_file::input;
 use toml_edit::{DocumentMut, Item, Table, Value};
 
+use super::daemon;
+use super::ports::Ports;
+use super::ports::Transport::{Tcp, Udp};
 use crate::args::{NodeArgs, Proxy};
 use crate::failure::Failure;
 use crate::output::note;
@@ -17,8 +19,8 @@ const STUN_PORT: u16 = 3478;
 const MESH_PORT: u16 = 7443;
 /// For a reverse proxy. Headscale has 8080.
 const PLAIN_PORT: u16 = 3340;
-/// How many ports after a taken one are tried.
-const PORTS_TRIED: u16 = 20;
+/// Headscale and Prometheus have the node's default, 9090, and may be installed later.
+const METRICS_PORT: u16 = 19090;
 /// The paths that a reverse proxy must pass. Headscale can keep the others of the same name.
 const PATHS: &str = "^/(derp|derpmap|generate_204|readyz|tx3|turbo)(/|$)";
 
@@ -34,21 +36,27 @@ impl Config {
             config.set(key, "");
         }
         let is_name = !host.is_empty() && host.parse::<IpAddr>().is_err();
+        let ports = &mut Ports::of_this_machine();
         let port = match args.proxy {
             Some(_) if host.is_empty() => {
                 return Err(Failure::Usage("--proxy needs the HOST that its certificate is for".to_owned()));
             }
-            Some(_) => config.listen_behind_proxy(args.port.unwrap_or(DERP_PORT_DEFAULT))?,
-            None => config.listen(args.port)?,
+            Some(_) => config.listen_behind_proxy(ports, args.port.unwrap_or(DERP_PORT_DEFAULT))?,
+            None => config.listen(ports, args.port)?,
         };
-        for (key, what, default, bind) in
-            [("stun.listen", "STUN", STUN_PORT, udp as Bind), ("mesh.listen", "the mesh", MESH_PORT, tcp)]
-        {
-            let port = free_port(default, bind)?;
-            if port != default && !args.set.iter().any(|field| field.split('=').next().map(str::trim) == Some(key)) {
-                note(&format!("port {default} is taken, so {what} uses {port}"));
-                config.set(key, format!("[::]:{port}"));
+        for (key, what, address, transport, default) in [
+            ("stun.listen", "STUN", "[::]", Udp, STUN_PORT),
+            ("mesh.listen", "the mesh", "[::]", Tcp, MESH_PORT),
+            ("metrics.listen", "the metrics listener", "127.0.0.1", Tcp, METRICS_PORT),
+        ] {
+            if keys(&args.set).any(|given| given == key) {
+                continue;
             }
+            let port = ports.claim_from(transport, default)?;
+            if port != default {
+                note(&format!("port {default} is taken, so {what} uses {port}"));
+            }
+            config.set(key, format!("{address}:{port}"));
         }
         match args.cert_file.as_ref().zip(args.key_file.as_ref()) {
             Some((cert, key)) => {
@@ -65,7 +73,7 @@ impl Config {
             None if is_name && !args.self_signed && port == DERP_PORT_DEFAULT => {
                 config.explain("tls.acme.challenge", "tls-alpn-01", "Let's Encrypt validates on port 443");
             }
-            None if is_name && !args.self_signed && is_free(80, tcp) => {
+            None if is_name && !args.self_signed && ports.claim(Tcp, 80) => {
                 config.set("derp.plain_http_listen", "[::]:80");
                 config.explain("tls.acme.challenge", "http-01", "Let's Encrypt validates on port 80");
             }
@@ -79,24 +87,30 @@ impl Config {
         Ok(config)
     }
 
-    fn listen(&mut self, wanted: Option<u16>) -> Result<u16, Failure> {
-        let port = match wanted.unwrap_or(DERP_PORT_DEFAULT) {
-            port if is_free(port, tcp) => port,
-            port if wanted.is_some() => return Err(Failure::Usage(format!("--port {port} is taken, or needs root"))),
-            taken => {
-                free_port(8443, tcp).inspect(|port| note(&format!("port {taken} is not available, so clients dial {port}")))?
+    fn listen(&mut self, ports: &mut Ports, wanted: Option<u16>) -> Result<u16, Failure> {
+        let port = if let Some(port) = wanted {
+            if ports.is_reserved(Tcp, port) {
+                note(&format!("warning: Headscale is configured to use port {port} too, and only one program can have it"));
             }
+            if !ports.insist(Tcp, port) {
+                return Err(Failure::Usage(format!("--port {port} is taken, or needs root")));
+            }
+            port
+        } else if ports.claim(Tcp, DERP_PORT_DEFAULT) {
+            DERP_PORT_DEFAULT
+        } else {
+            let port = ports.claim_from(Tcp, 8443)?;
+            note(&format!("port {DERP_PORT_DEFAULT} is not available, so clients dial {port}"));
+            port
         };
-        if port != DERP_PORT_DEFAULT {
-            self.set("derp.listen", format!("[::]:{port}"));
-        }
+        self.set("derp.listen", format!("[::]:{port}"));
         Ok(port)
     }
 
-    fn listen_behind_proxy(&mut self, port: u16) -> Result<u16, Failure> {
+    fn listen_behind_proxy(&mut self, ports: &mut Ports, port: u16) -> Result<u16, Failure> {
         self.explain("advertise.derp_port", i64::from(port), "the proxy's port");
         self.explain("derp.listen", "127.0.0.1:0", "unused");
-        self.explain("derp.plain_http_listen", format!("127.0.0.1:{}", free_port(PLAIN_PORT, tcp)?), "for the proxy");
+        self.explain("derp.plain_http_listen", format!("127.0.0.1:{}", ports.claim_from(Tcp, PLAIN_PORT)?), "for the proxy");
         self.set("http.trusted_proxies", Value::from_iter(["127.0.0.1/32"]));
         Ok(port)
     }
@@ -125,11 +139,20 @@ impl Config {
         self.explain("admission.require_policy", is_required, "`causeway policy get` shows who is admitted");
     }
 
-    /// Applies `--set`. A value that is not TOML is a string.
-    pub(crate) fn set_all(&mut self, fields: &[String]) {
-        for (key, value) in fields.iter().filter_map(|field| field.split_once('=')) {
-            self.set(key.trim(), value.trim().parse::<Value>().unwrap_or_else(|_| value.into()));
+    /// Applies `--set` as `causewayd` does.
+    pub(crate) async fn set_all(&mut self, fields: &[String]) -> Result<(), Failure> {
+        if fields.is_empty() {
+            return Ok(());
         }
+        let overrides = Self(daemon::parse_overrides(fields).await.map_err(|error| Failure::Usage(format!("{error:#}")))?);
+        for key in keys(fields) {
+            // A later override may have replaced its whole section.
+            if let Some(Ok(mut value)) = overrides.get(key).cloned().map(Item::into_value) {
+                value.decor_mut().clear();
+                self.set(key, value);
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn set_path(&mut self, key: &str, path: &Path) {
@@ -213,25 +236,7 @@ impl Config {
     }
 }
 
-type Bind = fn(SocketAddr) -> io::Result<()>;
-
-fn tcp(address: SocketAddr) -> io::Result<()> {
-    TcpListener::bind(address).map(drop)
-}
-
-fn udp(address: SocketAddr) -> io::Result<()> {
-    UdpSocket::bind(address).map(drop)
-}
-
-/// The machine may lack IPv6.
-fn is_free(port: u16, bind: Bind) -> bool {
-    bind((Ipv4Addr::UNSPECIFIED, port).into()).is_ok()
-        && !bind((Ipv6Addr::UNSPECIFIED, port).into()).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
-}
-
-fn free_port(first: u16, bind: Bind) -> Result<u16, Failure> {
-    let last = first + PORTS_TRIED;
-    (first..=last)
-        .find(|port| is_free(*port, bind))
-        .ok_or_else(|| anyhow::anyhow!("ports {first} to {last} are all taken").into())
+/// The keys that `--set` names.
+fn keys(fields: &[String]) -> impl Iterator<Item = &str> {
+    fields.iter().filter_map(|field| field.split_once('=')).map(|(key, _)| key.trim())
 }

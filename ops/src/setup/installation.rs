@@ -7,7 +7,6 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use causeway_proto::key::MeshKey;
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
@@ -15,12 +14,13 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::config::Config;
+use super::daemon;
 use crate::api::Operator;
 use crate::connection::{DEFAULT_SOCKET, DEFAULT_TIMEOUT, Target, open};
 use crate::failure::Failure;
 use crate::fleet::layout::{FileLock, make_private_dir, remove_file, write_atomically};
-use crate::fleet::leash;
 use crate::fleet::node::causewayd;
+use crate::fleet::{eviction, leash};
 use crate::machine::host::{CONFIG, DATA, PROGRAM};
 use crate::machine::service::Service;
 use crate::output::note;
@@ -84,7 +84,7 @@ impl Installation {
 
     /// Whether the node has left its fleet or was evicted, so that it does not start.
     pub(crate) fn has_left(&self) -> bool {
-        self.data_dir.join("identity/evicted").exists()
+        eviction::is_recorded(&self.data_dir)
     }
 
     /// The files of the mesh key and of the next one.
@@ -97,7 +97,7 @@ impl Installation {
         let [key_file, _] = self.key_files();
         config.set_path("data_dir", &self.data_dir);
         config.set_path("mesh_key_file", &key_file);
-        config.set_all(fields);
+        config.set_all(fields).await?;
         self.locate(&config);
         let remains =
             [key_file, self.data_dir.join("identity")].into_iter().find(|path| self.existing.is_none() && path.exists());
@@ -118,7 +118,7 @@ impl Installation {
             ""
         };
         let text = format!("{ORIGIN}{origin}\n{hint}{body}");
-        check(&text, self.has_left()).await.map_err(|error| Failure::Usage(format!("{error:#}")))?;
+        daemon::check(&text, self.has_left()).await.map_err(|error| Failure::Usage(format!("{error:#}")))?;
         Ok(text)
     }
 
@@ -147,6 +147,7 @@ impl Installation {
         if let Some(operator) = self.operator().await {
             return Ok(operator);
         }
+        eviction::check_may_start(&self.data_dir)?;
         if !self.has_systemd {
             self.spawn()?;
         } else if let Err(error) = Service::Systemd.restart().await {
@@ -228,21 +229,4 @@ fn lock(dir: &Path) -> anyhow::Result<File> {
     let file = File::open(dir).with_context(|| dir.display().to_string())?;
     file.try_lock().ok().context("another `causeway init` or `causeway join` is running on this machine")?;
     Ok(file)
-}
-
-/// Runs `causewayd --check` on a configuration whose mesh key does not exist yet.
-async fn check(config: &str, has_left: bool) -> anyhow::Result<()> {
-    let dir = tempfile::tempdir()?;
-    let [file, key] = ["causewayd.toml", "mesh.key"].map(|name| dir.path().join(name));
-    write_atomically(&file, config, 0o600)?;
-    write_atomically(&key, &MeshKey::generate().expose_hex(), 0o600)?;
-    let mut command = Command::new(causewayd()?);
-    if has_left {
-        // The check refuses the old identity, which joining discards.
-        command.env("CAUSEWAYD_DATA_DIR", dir.path());
-    }
-    let checked = command.arg("--config").arg(&file).arg("--check").env("CAUSEWAYD_MESH_KEY_FILE", key).output().await?;
-    let said = String::from_utf8_lossy(&checked.stderr).replace(&*file.to_string_lossy(), "the configuration");
-    ensure!(checked.status.success(), "{}", said.trim().replace("causewayd: error: ", ""));
-    Ok(())
 }

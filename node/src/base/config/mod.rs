@@ -19,5 +19,5 @@ pub(crate) use files::Files;
 pub use networks::Cidr;
 pub use section::{Declaration, Declared, Field, Section};
 pub(crate) use section::{plain, section};
-pub(crate) use text::without_credentials;
 pub use text::{load, parse};
+pub(crate) use text::{parse_with_table, without_credentials};

@@ -29,6 +29,15 @@ pub fn load<T: DeserializeOwned>(path: &Path, sets: &[String]) -> Result<T, Conf
 /// # Errors
 /// As [`load`].
 pub fn parse<T: DeserializeOwned>(path: &Path, text: &str, sets: &[String]) -> Result<T, ConfigError> {
+    parse_with_table(path, text, sets).map(|(_, config)| config)
+}
+
+/// As [`parse`]. The table holds only what `text` and `sets` give, without defaults.
+pub(crate) fn parse_with_table<T: DeserializeOwned>(
+    path: &Path,
+    text: &str,
+    sets: &[String],
+) -> Result<(toml::Table, T), ConfigError> {
     // The text alone first: only then does the parser know lines.
     let refused = |error: toml::de::Error| {
         let hint = error.span().and_then(|span| lookalike_hint(text, span.start));
@@ -41,7 +50,7 @@ pub fn parse<T: DeserializeOwned>(path: &Path, text: &str, sets: &[String]) -> R
         let refused = |why: String| ConfigError::new(path, vec![Problem::new(format!("--set {set}"), why)]);
         (table, config) = overridden(&table, set).map_err(refused)?;
     }
-    Ok(config)
+    Ok((table, config))
 }
 
 /// With one `KEY=VALUE` more: the first meaning of VALUE that the field can have.
