@@ -25,22 +25,35 @@ async fn a_data_directory_of_release_0_1_0_opens_whole() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_data_directory_of_release_1405f52_opens_whole() {
-    open_at_level_6(&mut TestFleet::new(), "0.1.0+1405f52").await.kill();
+    open_with_secrets(&mut TestFleet::new(), "0.1.0+1405f52", 6).await.kill();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_data_directory_of_release_0_2_0_opens_whole() {
+async fn the_data_directories_of_releases_0_2_0_and_0_3_0_open_whole() {
+    for (release, level) in [("0.2.0", 6), ("0.3.0", 7)] {
+        let mut fleet = TestFleet::new();
+        let node = open_with_secrets(&mut fleet, release, level).await;
+        let tunnels = node.handles.admin.tunnels().current().unwrap();
+        assert!(tunnels.enabled);
+        assert_eq!(tunnels.invitations.keys().collect::<Vec<_>>(), ["alice"]);
+        if level >= 7 {
+            // It has expired, so no command lists it.
+            let token: Value =
+                serde_json::from_slice(&fs::read(released::dir(release).join("join-token.json")).unwrap()).unwrap();
+            assert_eq!(node.handles.admin.token(token["id"].as_str().unwrap()).unwrap().uses_max, 5);
+        }
+        node.kill();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_fleet_that_a_release_recovered_stays_recovered() {
+    open_recovered("0.2.0/recovered").await;
+    open_recovered("0.3.0/recovered").await;
+}
+
+async fn open_recovered(release: &str) {
     let mut fleet = TestFleet::new();
-    let node = open_at_level_6(&mut fleet, "0.2.0").await;
-    let tunnels = node.handles.admin.tunnels().current().unwrap();
-    assert!(tunnels.enabled);
-    assert_eq!(tunnels.invitations.keys().collect::<Vec<_>>(), ["alice"]);
-    node.kill();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_fleet_that_release_0_2_0_recovered_stays_recovered() {
-    let (mut fleet, release) = (TestFleet::new(), "0.2.0/recovered");
     fleet.mesh_key = fs::read_to_string(released::dir(release).join("mesh.key")).unwrap().trim().parse().unwrap();
     released::copy(&released::dir(release).join("data"), &fleet.data_dir("a-1")).unwrap();
     let node = fleet.start("a-1", 901).await;
@@ -56,8 +69,8 @@ async fn a_fleet_that_release_0_2_0_recovered_stays_recovered() {
 }
 
 /// As [`open`], with what releases store from feature level 6.
-async fn open_at_level_6(fleet: &mut TestFleet, release: &str) -> TestNode {
-    let node = open(fleet, release, 6).await;
+async fn open_with_secrets(fleet: &mut TestFleet, release: &str, level: u32) -> TestNode {
+    let node = open(fleet, release, level).await;
     let unsealed: Vec<String> = node.handles.tx3_identities.known().unwrap().into_iter().map(|secret| secret.name).collect();
     assert_eq!(unsealed, said(release, "tx3-certificates.json"));
     let status = node.cluster();

@@ -231,13 +231,18 @@ fn the_hash_of_a_client_never_changes() {
 }
 
 #[test]
-fn the_usage_of_release_0_2_0_is_read() {
-    let (dir, release) = (tempfile::tempdir().unwrap(), causeway_control::testing::released::dir("0.2.0"));
+fn the_usage_of_each_release_is_read() {
+    ["0.2.0", "0.3.0"].into_iter().for_each(read_usage_of);
+}
+
+fn read_usage_of(release: &str) {
+    let (dir, release) = (tempfile::tempdir().unwrap(), causeway_control::testing::released::dir(release));
     let file = dir.path().join("usage.redb");
     fs::copy(release.join("data/usage.redb"), &file).unwrap();
     let reported: serde_json::Value = serde_json::from_slice(&fs::read(release.join("usage.json")).unwrap()).unwrap();
     let rows = Store::open(&file, 0).unwrap().rows(0..=u32::MAX).unwrap();
     let row = rows.iter().find(|row| row.user == "alice").unwrap();
-    assert_eq!(reported["rows"][0]["sent_bytes"], row.sent_bytes);
-    assert_eq!(reported["rows"][0]["received_bytes"], row.received_bytes);
+    let reported = reported["rows"].as_array().unwrap().iter().find(|row| row["user"] == "alice").unwrap();
+    assert_eq!(reported["sent_bytes"], row.sent_bytes);
+    assert_eq!(reported["received_bytes"], row.received_bytes);
 }

@@ -91,11 +91,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_names_of_release_0_2_0_are_loaded() {
-        let networks = Networks::default();
-        PushedNames::new(&causeway_control::testing::released::dir("0.2.0").join("data")).load(&networks);
-        let mut key = [0; 32];
-        key[31] = 7;
-        assert_eq!(networks.default_network().machine(&NodePublic::from_bytes(key)), Some(Machine::new("7", "nas", "ann")));
+    fn the_names_of_each_release_are_loaded() {
+        for release in ["0.2.0", "0.3.0"] {
+            let networks = Networks::default();
+            PushedNames::new(&causeway_control::testing::released::dir(release).join("data")).load(&networks);
+            let mut key = [0; 32];
+            key[31] = 7;
+            assert_eq!(networks.default_network().machine(&NodePublic::from_bytes(key)), Some(Machine::new("7", "nas", "ann")));
+        }
     }
 }

@@ -133,8 +133,12 @@ fn a_change_is_recorded_once_by_whichever_node_is_left() {
 }
 
 #[test]
-fn the_events_of_release_0_2_0_are_read() {
-    let release = causeway_control::testing::released::dir("0.2.0");
+fn the_events_of_each_release_are_read() {
+    ["0.2.0", "0.3.0"].into_iter().for_each(read_events_of);
+}
+
+fn read_events_of(release: &str) {
+    let release = causeway_control::testing::released::dir(release);
     let reported: Vec<serde_json::Value> = serde_json::from_slice(&std::fs::read(release.join("events.json")).unwrap()).unwrap();
     let stored = store::load(&release.join("data/events"));
     // The node was killed, so the file may lack the newest.
