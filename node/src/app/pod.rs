@@ -9,11 +9,19 @@ use anyhow::Context;
 use causeway_control::{StartError, check_data_dir};
 use causeway_secret_file::atomic_file::{self, Mode};
 use causeway_secret_file::input;
+use serde::{Deserialize, Serialize};
 
 /// Set by the Helm chart.
 const UID_VARIABLE: &str = "CAUSEWAY_POD_UID";
 /// In the data directory: the UID of the last pod in which the node has served.
 const UID_FILE: &str = "pod";
+const VERSION: u32 = 1;
+
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    version: u32,
+    uid: String,
+}
 
 /// The Kubernetes pod that runs this process.
 pub(super) struct Pod {
@@ -39,15 +47,18 @@ impl Pod {
 
     /// A failure is not fatal, because a node must start on a full disk.
     pub(super) fn record_serving(&self) {
+        let text = serde_json::json!(Stored { version: VERSION, uid: self.uid.clone() }).to_string();
         if !self.has_served()
-            && let Err(error) = atomic_file::replace(&self.data_dir.join(UID_FILE), self.uid.as_bytes(), Mode::Masked(0o600))
+            && let Err(error) = atomic_file::replace(&self.data_dir.join(UID_FILE), text.as_bytes(), Mode::Masked(0o600))
         {
             tracing::warn!(%error, "failed to record the pod's UID; if this node is evicted, it rejoins when it restarts");
         }
     }
 
     fn has_served(&self) -> bool {
-        input::read_string(self.data_dir.join(UID_FILE)).is_ok_and(|uid| uid == self.uid)
+        let Ok(text) = input::read_string(self.data_dir.join(UID_FILE)) else { return false };
+        // Release 0.3.0 stores the bare UID.
+        text == self.uid || serde_json::from_str(&text).is_ok_and(|Stored { version, uid }| version == VERSION && uid == self.uid)
     }
 }
 
@@ -70,6 +81,8 @@ mod tests {
         assert!(!rejoins(&new)?, "a member");
         fs::write(identity.join("evicted"), "")?;
         assert!(!rejoins(&old)?, "a restarted container");
+        fs::copy(causeway_control::testing::released::dir("0.3.0").join("data/pod"), dir.path().join("pod"))?;
+        assert!(!rejoins(&old)?, "the file of release 0.3.0");
         assert!(rejoins(&new)?);
         Ok(())
     }
