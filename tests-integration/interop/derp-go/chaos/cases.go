@@ -40,5 +40,6 @@ var knownCases = []schedule{
 	{name: "clock-jump-behind-cut-link", layout: trio, stages: []stage{{do("cut-one-way", 2, 0)}, {do("clock-ahead", 2)}}},
 	{name: "most-clocks-ahead", layout: trio, stages: []stage{{do("clock-ahead", 0, 2)}}},
 	{name: "one-of-two-clocks-ahead", layout: pair, stages: []stage{{do("clock-ahead", 1)}}},
+	{name: "clocks-agree-again", layout: pair, stages: []stage{{do("clock-behind", 1)}, {do("clock-behind", 0)}}},
 	{name: "restart-with-full-disk", layout: single, stages: []stage{{do("full-disk", 0), do("restart", 0)}}},
 }

@@ -146,10 +146,10 @@ func (r *round) checkQuiet(s status) {
 	}
 }
 
-// clocksAreEquallyWrong reports whether every member has the same clock fault. Nodes can only compare their clocks with each other.
-func (r *round) clocksAreEquallyWrong() bool {
+// clocksAgree reports whether no member has a clock fault, or all have the same.
+func (r *round) clocksAgree() bool {
 	wrong := filter(r.active, func(f *injected) bool { return f.part == clock && !f.node.removed })
-	return len(wrong) == len(r.members()) && !slices.ContainsFunc(wrong, func(f *injected) bool { return f.fault != wrong[0].fault })
+	return len(wrong) == 0 || len(wrong) == len(r.members()) && !slices.ContainsFunc(wrong, func(f *injected) bool { return f.fault != wrong[0].fault })
 }
 
 func checkMonotonic(earlier map[*node]status, s status) {

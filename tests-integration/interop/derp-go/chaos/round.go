@@ -129,7 +129,7 @@ func (r *round) baseline() {
 
 func (r *round) runStage(steps stage) {
 	note("stage %v", steps)
-	faultsBefore := len(r.reached)
+	faultsBefore, clocksAgreed := len(r.reached), r.clocksAgree()
 	for _, step := range steps {
 		r.apply(step)
 	}
@@ -138,11 +138,13 @@ func (r *round) runStage(steps stage) {
 		hold = reactionTime + pollInterval
 	}
 	onlyAddsFaults := !slices.ContainsFunc(steps, func(s step) bool { return s.fault == nil || s.fault.restarts })
+	// Nodes can only compare their clocks with each other, so to them this is a repair.
+	alignsClocks := !clocksAgreed && r.clocksAgree()
 	earlier := r.verdicts
 	judge := func(s status) {
 		if len(r.reached) == 0 && onlyAddsFaults {
 			r.checkQuiet(s)
-		} else if onlyAddsFaults && !r.clocksAreEquallyWrong() {
+		} else if onlyAddsFaults && !alignsClocks {
 			checkMonotonic(earlier, s)
 		}
 	}
