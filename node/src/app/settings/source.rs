@@ -30,7 +30,7 @@ impl Source {
     /// # Errors
     /// [`ConfigError`]: it is not valid, or fields have changed that need a restart. What is in force stays as it is.
     pub fn reload(&mut self) -> Result<(Config, Vec<String>), ConfigError> {
-        let file = if self.path.as_os_str().is_empty() { self.file.clone() } else { config::load(&self.path, &self.sets)? };
+        let file = if self.path.as_os_str().is_empty() { self.file.clone() } else { self.read_file()? };
         let config = Config::validate(&self.path, &file)?;
         let changed = changed_fields(&self.file, &file);
         let fixed = changed.iter().filter(|field| !is_live(field));
@@ -45,6 +45,17 @@ impl Source {
         }
         self.file = file;
         Ok((config, changed))
+    }
+
+    /// A failed command leaves an empty file, which the environment and `--set` may complete to a valid, open configuration.
+    fn read_file(&self) -> Result<FileConfig, ConfigError> {
+        let text = config::read(&self.path)?;
+        let file = config::parse(&self.path, &text, &self.sets)?;
+        if text.trim().is_empty() && file != self.file {
+            let problem = "the file is empty: restore it, or write a comment such as `# defaults` to reset its settings";
+            return Err(ConfigError::new(&self.path, vec![Problem::new("", problem)]));
+        }
+        Ok(file)
     }
 }
 

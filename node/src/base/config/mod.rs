@@ -20,4 +20,4 @@ pub use networks::Cidr;
 pub use section::{Declaration, Declared, Field, Section};
 pub(crate) use section::{plain, section};
 pub use text::{load, parse};
-pub(crate) use text::{parse_with_table, without_credentials};
+pub(crate) use text::{parse_with_table, read, without_credentials};

@@ -18,10 +18,14 @@ const KEY_PARTS_MAX: usize = 8;
 /// # Errors
 /// [`ConfigError`] naming the file and line, or the override.
 pub fn load<T: DeserializeOwned>(path: &Path, sets: &[String]) -> Result<T, ConfigError> {
+    parse(path, &read(path)?, sets)
+}
+
+pub(crate) fn read(path: &Path) -> Result<String, ConfigError> {
     let refused =
         |why: String| ConfigError::new(path, vec![Problem::new("", format!("cannot read the configuration file: {why}"))]);
     let bytes = input::read(path, input::SMALL).map_err(|error| refused(error.to_string()))?;
-    parse(path, &decode(&bytes).map_err(|error| refused(error.to_string()))?, sets)
+    decode(&bytes).map(String::from).map_err(|error| refused(error.to_string()))
 }
 
 /// As [`load`], with the text at hand; `path` is for messages.
