@@ -163,7 +163,7 @@ upgrade-test: ## Builds each earlier release from git's history and upgrades a f
 		programs=$$($(SCRIPTS)/released programs $$release)
 		echo "upgrading from $$release"
 		# The first release had no tunnels.
-		[ $$release = 96b31bc ] && tests=upgrade || tests='upgrade|tunnel::releases'
+		[ $$release = 96b31bc ] && tests=upgrade || tests='upgrade|tunnel::releases|policy::typed'
 		CAUSEWAY_RELEASED_BIN_DIR=$$programs $(SCRIPTS)/test "test(/^($$tests)::/)" --run-ignored only
 	done
 
