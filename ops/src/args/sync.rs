@@ -14,7 +14,7 @@ use super::parse_duration;
 /// published map stays as it is. With a link token in CAUSEWAY_LINK_TOKEN, it needs neither --from nor a connected node.
 ///
 /// Each changed entry is first verified as a client would. One that answers but fails is held back, and the command exits
-/// with 1. One that is unreachable is published with a warning.
+/// with 1. One that is unreachable or, without --tls-ca, has an unknown CA is published with a warning.
 ///
 /// --tailscale needs TAILSCALE_API_KEY, or TAILSCALE_OAUTH_CLIENT_ID and TAILSCALE_OAUTH_CLIENT_SECRET. --names needs
 /// HEADSCALE_API_KEY, and a connected node or a link token.

@@ -1,6 +1,7 @@
 //! `causeway derpmap`: the fleet's DERP map, how it is made, and a judgement of any map.
 
 mod names;
+mod roots;
 pub(super) mod settings;
 mod source;
 mod sync;

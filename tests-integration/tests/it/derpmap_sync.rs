@@ -105,6 +105,39 @@ async fn an_entry_that_fails_is_held_back_and_an_unreachable_one_is_published() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn what_this_machine_cannot_verify_is_published_unless_clients_would_fail() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, 1, &["prober.enabled=true"]).await?;
+    let (node, ca) = (&cluster.node("a-1").listeners, cluster.ready().ca_file.to_str().context("UTF-8")?);
+    let [map, config, other_ca] =
+        ["derp.yaml", "config.toml", "other.pem"].map(|name| cluster.dir().join(name).display().to_string());
+    fs::write(&config, "tls_ca = 'for-send.pem'")?;
+    fs::write(&other_ca, rcgen::generate_simple_self_signed(["other.test".to_owned()])?.cert.pem())?;
+    let expect = async |variables: &[(&str, &str)], flags: &[&str], expected: i32, text: &str| {
+        let mut command = Command::new(cluster.programs().causeway());
+        command.env_clear().env("CAUSEWAY_SOCKET", &node.operator_socket).envs(variables.iter().copied());
+        let (code, printed) = outcome(&command.args(["derpmap", "sync", "--headscale", &map]).args(flags).output().await?);
+        let is_published = fs::remove_file(&map).is_ok();
+        ensure!(code == Some(expected) && printed.contains(text) && is_published == (expected == 0), "{variables:?}: {printed}");
+        Ok(())
+    };
+    let (from, socks) = (format!("--from=https://{}", node.derp), format!("socks5://{}", node.plain_http));
+    expect(&[], &[], 0, "pass its CA with --tls-ca").await?;
+    expect(&[("HTTPS_PROXY", &socks)], &[&from, "--tls-ca", ca], 0, "cannot be verified from here").await?;
+    expect(&[("CAUSEWAY_CONFIG", &config)], &[], 0, "ignoring the CA").await?;
+    expect(&[("CAUSEWAY_TLS_CA", ca)], &[&from], 0, "updated").await?;
+    expect(&[("CAUSEWAY_TLS_CA", &other_ca), ("SSL_CERT_FILE", ca)], &[&from], 0, "updated").await?;
+    expect(&[], &["--tls-ca", &other_ca], 1, "is held back").await?;
+
+    // With a proxy configured, the node keeps serving a certificate for another name.
+    cluster.reconfigure("a-1", &["derp.plain_http_serves_derp=true"])?;
+    crate::prober::restart_with(&cluster, "a-1", "advertise.cert_name=other.test").await?;
+    let is_mapped =
+        async || Ok(outcome(&cluster.causeway("a-1", &["derpmap", "-ojson"]).await?).1.contains("other.test").then_some(()));
+    wait_for("the new name", DEADLINE, is_mapped).await?;
+    expect(&[], &[], 1, "is for another name").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_map_is_published_while_headscale_is_down() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, 1, &[]).await?;
     let [policy, map] = ["policy.toml", "derp.yaml"].map(|name| cluster.dir().join(name).display().to_string());

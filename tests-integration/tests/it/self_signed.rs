@@ -23,7 +23,7 @@ async fn interop_a_stock_client_takes_the_pinned_certificate_and_refuses_another
         dir.path().display()
     );
     let config = dir.path().join("node.toml");
-    std::fs::write(&config, text)?;
+    fs::write(&config, text)?;
     let node = LoneNode::start(&config, &[], dir.path()).await?;
     let map: serde_json::Value = serde_json::from_str(&node.said(&["-o", "json", "derpmap"]).await?)?;
     let entry = &map["Regions"]["901"]["Nodes"][0];
@@ -38,7 +38,7 @@ async fn interop_a_stock_client_takes_the_pinned_certificate_and_refuses_another
         let mut map = map.clone();
         map["Regions"]["901"]["Nodes"][0]["CertName"] = pin.into();
         let file = dir.path().join("map.json");
-        std::fs::write(&file, map.to_string())?;
+        fs::write(&file, map.to_string())?;
         // No CA is given: only the pin can make it trust the node.
         let mut command = tokio::process::Command::new(&program);
         Ok(command.arg("-map").arg(&file).args(["-strict", "one-node", "ping"]).output().await?)
@@ -107,7 +107,7 @@ async fn the_pin_is_published_while_the_proxy_passes_tls_through() -> anyhow::Re
     let (dir, other_dir, ip) = (tempfile::tempdir()?, tempfile::tempdir()?, own_loopback());
     let (front, back, other) = (ports::spare(ip)?, ports::spare(ip)?, ports::spare(ip)?);
     let mut sets = common_sets();
-    let _other = imported(other, other_dir.path(), &sets).await?;
+    let other_node = imported(other, other_dir.path(), &sets).await?;
     sets.push(format!("advertise.derp_port={}", front.port()));
     sets.extend([format!("derp.plain_http_listen={ip}:0"), "http.trusted_proxies=127.0.0.1/32".to_owned()]);
     let node = imported(back, dir.path(), &sets).await?;
@@ -123,5 +123,13 @@ async fn the_pin_is_published_while_the_proxy_passes_tls_through() -> anyhow::Re
 
     proxy.lead_to(&[other]);
     ensure!(next_pin(&node, &pin).await?.is_empty());
+
+    // Clients that reach the other server by its pin must not lose that.
+    let file = dir.path().join("derp.yaml");
+    let sync = ["derpmap", "sync", "--headscale", file.to_str().context("UTF-8")?];
+    other_node.said(&sync).await?;
+    fs::write(&file, fs::read_to_string(&file)?.replace(&format!(": {}", other.port()), &format!(": {}", front.port())))?;
+    let output = node.causeway(&sync).await?;
+    ensure!(output.status.code() == Some(1) && fs::read_to_string(&file)?.contains("sha256-raw:"), "{output:?}");
     node.stop().await
 }

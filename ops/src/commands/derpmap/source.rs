@@ -4,7 +4,7 @@
 //! for another reason still counts: Headscale cannot start without a map, and nodes are not ready without Headscale.
 
 use anyhow::{Context, bail, ensure};
-use causeway_client::{Endpoint, Trust, http_get, load_map_json, parse_http_url};
+use causeway_client::{Endpoint, MapError, http_get, load_map_json, parse_http_url, probe};
 use causeway_proto::checks::Code;
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::text::printable;
@@ -14,6 +14,7 @@ use causeway_rpc::wire::tokens::request::Kind;
 use causeway_rpc::wire::v1;
 
 use super::not_loaded;
+use super::roots::Roots;
 use crate::connection::Settings;
 use crate::failure::Failure;
 use crate::map_file::MapFile;
@@ -40,7 +41,7 @@ pub(super) struct Sources<'a> {
     settings: &'a Settings,
     /// If set, it is the only source.
     token: Option<&'a TokenClient>,
-    trust: Option<Trust>,
+    roots: &'a Roots,
     named: Vec<Source>,
     /// Starts with the source that answered last.
     known: Vec<Source>,
@@ -51,7 +52,7 @@ impl<'a> Sources<'a> {
     pub(super) async fn new(
         from: &[String],
         token: Option<&'a TokenClient>,
-        trust: Option<Trust>,
+        roots: &'a Roots,
         settings: &'a Settings,
     ) -> Result<Self, Failure> {
         let mut named = if from.is_empty() { vec![Source::Connected] } else { Vec::new() };
@@ -71,7 +72,7 @@ impl<'a> Sources<'a> {
         Ok(Self {
             settings,
             token: token.filter(|_| from.is_empty()),
-            trust,
+            roots,
             known: named.clone(),
             named,
             fallback: News::default(),
@@ -137,7 +138,14 @@ impl<'a> Sources<'a> {
     async fn get(&self, endpoint: &Endpoint, path: &str) -> anyhow::Result<Vec<u8>> {
         let name = endpoint.to_string();
         let get = async |path| {
-            http_get(endpoint, path, &format!("of {name}"), self.trust.as_ref()).await.map_err(|error| not_loaded(&error))
+            let origin = format!("of {name}");
+            let mut response = http_get(endpoint, path, &origin, self.roots.ca()).await;
+            if let (Roots::Configured(_), Err(MapError::Connect { source, .. })) = (self.roots, &response)
+                && probe::classify(source, endpoint) == Code::CertificateUntrusted
+            {
+                response = http_get(endpoint, path, &origin, None).await;
+            }
+            response.map_err(|error| not_loaded(&error))
         };
         if path == MAP_PATH && get("/readyz?quorum").await?.0 == 503 {
             bail!("{name} is not ready");

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
-use causeway_client::{ClientBuilder, Trust};
+use causeway_client::Trust;
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::tunnel::ticket::Kind;
 use causeway_secret_file::atomic_file::{self, Mode};
@@ -15,6 +15,7 @@ use similar::TextDiff;
 use tokio::time::{Instant, sleep};
 
 use super::names::NamePusher;
+use super::roots::Roots;
 use super::source::Sources;
 use super::verify::{Verified, verify};
 use crate::args::SyncArgs;
@@ -26,8 +27,8 @@ use crate::map_file::MapFile;
 use crate::output::{News, Output, note};
 use crate::tailscale::api::Api;
 use crate::tailscale::policy::{lost_values, regions_of, with_regions};
+use crate::text;
 use crate::token::{LINK_TOKEN_VARIABLE, TokenClient};
-use crate::{doctor, text};
 
 /// How often a policy that somebody edits at the same time is read again.
 const POLICY_ATTEMPTS: usize = 3;
@@ -64,9 +65,12 @@ pub(in crate::commands) async fn run(args: &SyncArgs, settings: &Settings, outpu
         Some(file) => Destination::Headscale(file),
         None => Destination::Tailscale(Api::from_environment(settings.timeout)?),
     };
-    let trust = trust("--tls-ca", &args.tls_ca.clone().or_else(|| settings.tls_ca.clone()))?;
-    let client = (!args.no_verify).then(|| doctor::client(trust.clone())).transpose()?;
-    let mut feed = Feed { sources: Sources::new(&args.from, token.as_ref(), trust, settings).await?, client };
+    let roots = match trust("--tls-ca", &args.tls_ca)? {
+        Some(ca) => Roots::Given(ca),
+        None => Roots::of(settings),
+    };
+    let sources = Sources::new(&args.from, token.as_ref(), &roots, settings).await?;
+    let mut feed = Feed { sources, roots: (!args.no_verify).then_some(&roots) };
     if args.watch {
         // Side by side, so that an outage of Headscale's API does not hold up the map.
         let stop = interrupted()?;
@@ -90,14 +94,14 @@ pub(in crate::commands) async fn run(args: &SyncArgs, settings: &Settings, outpu
 struct Feed<'a> {
     sources: Sources<'a>,
     /// `None` with `--no-verify`.
-    client: Option<ClientBuilder>,
+    roots: Option<&'a Roots>,
 }
 
 impl Feed<'_> {
     async fn next(&mut self, published: &DerpMap) -> Result<Verified, Failure> {
         let map = self.sources.fetch(published).await?;
-        let Some(client) = &self.client else { return Ok(Verified { map, ..Verified::default() }) };
-        let verified = verify(client, map, published).await;
+        let Some(roots) = self.roots else { return Ok(Verified { map, ..Verified::default() }) };
+        let verified = verify(roots, map, published).await;
         if verified.map.regions.is_empty() {
             return Err(anyhow::anyhow!("nothing was published: {}", verified.held_back.join("; ")).into());
         }
