@@ -24,6 +24,9 @@ pub(crate) struct UsageArgs {
     /// Print CSV, whatever --output says.
     #[arg(long)]
     pub(crate) csv: bool,
+    /// Only warn of records that are lost. A node that does not answer still gives exit code 4.
+    #[arg(long)]
+    pub(crate) accept_loss: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, serde::Serialize)]

@@ -95,7 +95,16 @@ struct BudgetsView<'a> {
 }
 
 pub(super) async fn run(args: &UsageArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    check_complete(&usage(args, settings, output).await?)
+    let mut unanswered = usage(args, settings, output).await?;
+    if args.accept_loss {
+        let lost: Vec<_> = unanswered.extract_if(.., |node| node.lost).collect();
+        if let Err(incomplete) = check_complete(&lost) {
+            note(&format!("warning: {incomplete}"));
+        }
+    } else if unanswered.iter().any(|node| node.lost) {
+        note("to accept a report without the lost records, add --accept-loss");
+    }
+    check_complete(&unanswered)
 }
 
 pub(super) async fn run_budget(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {

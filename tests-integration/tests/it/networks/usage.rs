@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn usage_is_exact_while_connections_last_and_across_restarts() -> anyhow::Result<()> {
-    let networks: [Listed; 2] = [("acme", "", &["laptop, ann", "nas, bob"]), ("home", "", &["@SUM(1), carol", "tv, carol"])];
+    let networks: [Listed; 2] = [("acme", "", &["laptop, ann", "nas, bob"]), ("home", "", &["@SUM(1), carol", "=tv, carol"])];
     let fleet = Fleet::start(3, &networks, &[]).await?;
     let cluster = &fleet.cluster;
     let laptop = fleet.connect("acme/laptop", "a-1").await?;
@@ -16,7 +16,7 @@ async fn usage_is_exact_while_connections_last_and_across_restarts() -> anyhow::
         }
         anyhow::Ok(nas)
     };
-    let (phone, mut tv) = (fleet.connect("home/@SUM(1)", "c-1").await?, fleet.connect("home/tv", "c-1").await?);
+    let (phone, mut tv) = (fleet.connect("home/@SUM(1)", "c-1").await?, fleet.connect("home/=tv", "c-1").await?);
     fleet.delivers(&phone, &mut tv, &[4; 700]).await?;
     let _nas = back_up().await?;
     ensure!(used_by(cluster, "acme", "nas").await? == [0, 10_000]);
@@ -25,6 +25,7 @@ async fn usage_is_exact_while_connections_last_and_across_restarts() -> anyhow::
     cluster.kill("b-1").await?;
     let (code, printed, errors) = outcome(&cluster.causeway("a-1", &["usage", "--by=node"]).await?);
     ensure!(code == Some(4) && printed.contains("a-1") && errors.contains("did not answer: b-1"), "{printed}{errors}");
+    ensure!(cluster.causeway("a-1", &["usage", "--accept-loss"]).await?.status.code() == Some(4));
     cluster.start_node("b-1").await?;
     cluster.wait_healthy("a-1", DEADLINE).await?;
     let (_, printed, _) = outcome(&cluster.causeway("a-1", &["presence", "get", "nas"]).await?);
@@ -40,6 +41,7 @@ async fn usage_is_exact_while_connections_last_and_across_restarts() -> anyhow::
         ("user", "network,user,sent_bytes,received_bytes\nacme,ann,20000,0\nacme,bob,0,20000\nhome,carol,700,700\n"),
         ("node", "node,sent_bytes,received_bytes\na-1,20000,0\nb-1,0,20000\nc-1,700,700\n"),
         ("machine", "\nhome,'@SUM(1),carol,derp,"),
+        ("machine", "\nhome,'=tv,carol,derp,"),
     ] {
         let (code, printed, errors) = outcome(&cluster.causeway("a-1", &["usage", "--by", by, "--since=30d", "--csv"]).await?);
         ensure!(code == Some(0) && printed.contains(expected), "by {by}:\n{printed}{errors}");
@@ -88,5 +90,7 @@ async fn usage_and_budget_outlast_their_node_and_a_loss_is_reported() -> anyhow:
     .await?;
     let (code, errors) = replace().await?;
     ensure!(code == Some(4) && errors.contains("no other node has") && errors.contains("are missing: c-1"), "{errors}");
+    let (code, printed, errors) = outcome(&cluster.causeway("a-1", &["usage", "--csv", "--accept-loss"]).await?);
+    ensure!(code == Some(0) && printed.contains("2000000") && errors.contains("are missing: c-1"), "{printed}{errors}");
     cluster.causeway_json("a-1", &["usage", "--since=2020-01-01", "--until=2020-01-31"]).await.map(drop)
 }
