@@ -58,6 +58,9 @@ pub(crate) struct ReceiveArgs {
     /// Replace existing files, and merge into existing directories.
     #[arg(long)]
     pub(crate) overwrite: bool,
+    /// Refuse the transfer if a symbolic link in it may point outside its directory.
+    #[arg(long)]
+    pub(crate) safe_links: bool,
     /// Relay options.
     #[command(flatten)]
     pub(crate) end: EndArgs,

@@ -258,3 +258,26 @@ async fn a_tree_resumes_after_both_ends_restart_and_keeps_its_attributes() -> an
     ensure!(std::fs::read_link(inbox.join("tree/link"))? == Path::new("key") && std::fs::read_dir(&inbox)?.count() == 1);
     cluster.finish(&["a-1"], &Expected::default()).await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_link_that_leaves_the_directory_is_reported_or_refused_and_names_stay_on_one_line() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, 1, &[&ANYBODY[..], &["prober.enabled=true"]].concat()).await?;
+    let (tree, inbox) = (cluster.dir().join("two\nlines"), inbox(&cluster)?);
+    std::fs::create_dir(&tree)?;
+    std::os::unix::fs::symlink("../private", tree.join("out"))?;
+    std::os::unix::fs::symlink("index.html", tree.join("home"))?;
+    let mut sender =
+        End::start(causeway(&cluster, program(&cluster)).args(["send", "--relay", &relay(&cluster, "a-1")?]).arg(&tree))?;
+    let mut next_line = async || timeout(DEADLINE, sender.said.next_line()).await??.context("a line");
+    let command = next_line().await?;
+    let (code, to) = (command.split_whitespace().nth(2).context("a code")?, inbox.to_str().context("a path")?);
+
+    let (output, said) = receive(&cluster, &[code, "--to", to, "--safe-links"]).await?;
+    ensure!(output.status.code() == Some(1) && said.contains("../private") && inbox.read_dir()?.count() == 0, "{said}");
+    let (output, said) = receive(&cluster, &[code, "--to", to]).await?;
+    ensure!(output.status.success() && said.contains("../private") && !said.contains("index.html"), "{said}");
+    ensure!(inbox.join("two_lines/out").is_symlink());
+    let last = next_line().await?;
+    ensure!(last.contains("two\\nlines sent"), "{last}");
+    Ok(())
+}

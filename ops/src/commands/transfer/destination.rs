@@ -10,13 +10,14 @@ use causeway_proto::transfer::manifest::Manifest;
 use sha2::{Digest, Sha256};
 
 use super::hash::{Hash, Hasher};
-use super::notice::Stored;
+use super::notice::{Notice, Notices, Stored};
 use super::placement::{Target, check_free};
 use super::progress::{Progress, show_offer};
 use super::staging::Staging;
 use super::wire::{Stopped, Wire};
 use super::{STDIO, and_more, file_failure};
 use crate::failure::Failure;
+use crate::output::one_line;
 
 /// A complete transfer, after where it is. Set even if the sender has not heard so.
 pub(super) type Received = Arc<OnceLock<(String, Stored)>>;
@@ -24,6 +25,7 @@ pub(super) type Received = Arc<OnceLock<(String, Stored)>>;
 pub(super) struct Destination {
     to: Option<PathBuf>,
     overwrite: bool,
+    safe_links: bool,
     /// Identifies the code in the name of a partial download of release 0.1.0.
     code_tag: Option<String>,
     content: Option<Incoming>,
@@ -50,7 +52,7 @@ enum Sink {
 impl Destination {
     /// Fails early if `to` cannot be used.
     pub(super) fn new(to: Option<PathBuf>, overwrite: bool) -> Result<Self, Failure> {
-        let destination = Self { to, overwrite, code_tag: None, content: None, received: Received::default() };
+        let destination = Self { to, overwrite, safe_links: false, code_tag: None, content: None, received: Received::default() };
         if let Some(path) = destination.to.as_ref().filter(|path| !path.is_dir() && !destination.is_pipe()) {
             if path.as_os_str().as_encoded_bytes().ends_with(b"/") {
                 return Err(Failure::NotFound(format!("--to {}: no such directory", path.display())));
@@ -63,6 +65,11 @@ impl Destination {
     /// Also resumes what release 0.1.0 has downloaded with the code that has this tag.
     pub(super) fn with_code_tag(self, tag: String) -> Self {
         Self { code_tag: Some(tag), ..self }
+    }
+
+    /// Sets whether to refuse a transfer with a link that may point outside its directory.
+    pub(super) fn with_safe_links(self, safe_links: bool) -> Self {
+        Self { safe_links, ..self }
     }
 
     /// Whether `--to` is standard output, a named pipe or a character device. These are written into, never replaced.
@@ -103,6 +110,14 @@ impl Destination {
             let name = if pipe.as_os_str() == STDIO { "standard output".to_owned() } else { pipe.display().to_string() };
             progress.set_activity("waiting for a reader of the named pipe");
             return Ok(incoming(name, Sink::Pipe(open_pipe(pipe)?)));
+        }
+        let links: Notices = manifest.entries().iter().filter_map(Notice::outside_link).collect();
+        progress.report(&links);
+        if self.safe_links
+            && let Some(link) = links.first()
+        {
+            let why = format!("{link}, so --safe-links refuses the transfer: leave the link out with `causeway send --exclude`");
+            return Err(Failure::Failed(anyhow::anyhow!(one_line(&why))).into());
         }
         let target = match &self.to {
             Some(path) if !path.is_dir() && manifest.roots().count() == 1 => Target::Path(path.clone()),

@@ -173,18 +173,19 @@ impl<'a, 'out> Meter<'a, 'out> {
         self.show_reports();
         clear_line();
         let ((file, Stored { hash, notices }), now) = (&outcome?, self.progress.snapshot());
+        let name = one_line(file);
         if let entries @ 1.. = notices.iter().filter(|notice| notice.is_failure()).count() {
             self.for_programs(&Event::Incomplete { file, entries });
             let what = if entries == 1 { "1 entry that was".to_owned() } else { format!("{entries} entries that were") };
             let advice = "`causeway send --exclude` leaves entries out on purpose";
-            return Err(Failure::Failed(anyhow::anyhow!("{file} {verb}, except for {what} skipped or changed; {advice}")));
+            return Err(Failure::Failed(anyhow::anyhow!("{name} {verb}, except for {what} skipped or changed; {advice}")));
         }
         let (ms, (path, by)) = (now.began.map_or(0, |began| whole_ms(began.elapsed())), path(&now));
         let sha256 = &data_encoding::HEXLOWER.encode(hash);
         drop(self.output.event(&Event::Done { file, bytes: now.bytes, sha256, ms, path, transport: now.transport }, || {
             let kept =
                 if now.bytes > now.moved { format!(", resumed at {}", bytes(now.bytes - now.moved)) } else { String::new() };
-            format!("{file} {verb}: {}{kept}, in {}, {by}", bytes(now.bytes), milliseconds(ms))
+            format!("{name} {verb}: {}{kept}, in {}, {by}", bytes(now.bytes), milliseconds(ms))
         }));
         Ok(())
     }

@@ -42,6 +42,7 @@ pub(crate) use receive::receive;
 pub(crate) use send::send;
 
 use crate::failure::Failure;
+use crate::output::one_line;
 
 /// The bytes that are read from the source at once.
 const CHUNK_LEN: usize = 256 << 10;
@@ -51,7 +52,12 @@ const STDIO: &str = "-";
 
 /// A failure that names the file.
 fn file_failure(path: &Path, why: impl std::fmt::Display) -> Failure {
-    Failure::Failed(anyhow::anyhow!("{}: {why}", path.display()))
+    Failure::Failed(anyhow::anyhow!("{}: {why}", shown(path)))
+}
+
+/// A path for a message, on one line.
+fn shown(path: &Path) -> String {
+    one_line(&path.to_string_lossy())
 }
 
 /// Names the first of `paths`, and counts the others.

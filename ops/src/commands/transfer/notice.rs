@@ -1,8 +1,9 @@
-//! The entries of a transfer that do not arrive as they were listed.
+//! The entries of a transfer that do not arrive as they were listed, or that need attention.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
+use causeway_proto::transfer::manifest::{Content, Entry};
 use serde::{Deserialize, Serialize};
 
 use super::hash::Hash;
@@ -24,6 +25,12 @@ pub(super) enum Notice {
         file: String,
         why: String,
     },
+    /// Never sent, because a peer of 0.3.0 refuses a notice that it does not know.
+    #[serde(skip_deserializing)]
+    OutsideLink {
+        file: String,
+        to: String,
+    },
     /// It has arrived as it was when the transfer began.
     Changed {
         file: String,
@@ -33,6 +40,13 @@ pub(super) enum Notice {
 impl Notice {
     pub(super) fn skipped(file: &str, why: impl fmt::Display) -> Self {
         Self::Skipped { file: file.to_owned(), why: why.to_string() }
+    }
+
+    pub(super) fn outside_link(entry: &Entry) -> Option<Self> {
+        match &entry.content {
+            Content::Link(to) if entry.leads_outside() => Some(Self::OutsideLink { file: entry.path.clone(), to: to.clone() }),
+            _ => None,
+        }
     }
 
     /// Whether the copy differs from the source in a way that the user did not ask for.
@@ -47,6 +61,7 @@ impl fmt::Display for Notice {
             Self::Excluded { file } => write!(f, "excluded {file}"),
             Self::Renamed { file, to, why } => write!(f, "renamed {file} to {to}: {why}"),
             Self::Skipped { file, why } => write!(f, "skipped {file}: {why}"),
+            Self::OutsideLink { file, to } => write!(f, "{file}: the symbolic link to {to} may point outside the directory"),
             Self::Changed { file } => write!(f, "{file}: the file has changed since the transfer began"),
         }
     }

@@ -7,9 +7,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use causeway_proto::transfer::manifest::{Content, Entry, Manifest};
 
-use super::file_failure;
 use super::layout::Slot;
 use super::notice::{Notice, Notices};
+use super::{file_failure, shown};
 use crate::failure::Failure;
 use crate::platform;
 
@@ -55,7 +55,7 @@ pub(super) fn place_all(
             (Some(path), parent) => match place(entry, &data.join(path), &target.of(path)) {
                 Ok(outcome) => outcome,
                 Err(error) if parent.is_none() => {
-                    return Err(file_failure(&target.of(path), format!("{error}; the received copy is in {}", data.display())));
+                    return Err(file_failure(&target.of(path), format!("{error}; the received copy is in {}", shown(data))));
                 }
                 Err(error) => {
                     notices
@@ -124,5 +124,5 @@ pub(super) fn check_free(path: &Path, overwrite: bool) -> Result<(), Failure> {
         Ok(_) if overwrite => return Ok(()),
         Ok(_) => ": choose another path with --to, or replace it with --overwrite",
     };
-    Err(Failure::Usage(format!("{} already exists{advice}", path.display())))
+    Err(Failure::Usage(format!("{} already exists{advice}", shown(path))))
 }

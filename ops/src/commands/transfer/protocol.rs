@@ -10,6 +10,7 @@ use super::source::Source;
 use super::tree::Piece;
 use super::wire::{Stopped, Version, Wire};
 use crate::failure::Failure;
+use crate::output::one_line;
 
 /// The receiver has stored everything; then the sender has heard so.
 const DONE: [u8; 1] = [1];
@@ -24,7 +25,7 @@ const REASON_LEN_MAX: usize = 200;
 const COMPARING: &str = "comparing what has already arrived";
 
 fn failed(why: impl std::fmt::Display) -> Stopped {
-    Failure::Failed(anyhow::anyhow!("{why}")).into()
+    Failure::Failed(anyhow::anyhow!(one_line(&why.to_string()))).into()
 }
 
 fn write_json(wire: &mut Wire, value: &impl serde::Serialize) -> Result<(), Stopped> {

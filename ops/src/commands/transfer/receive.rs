@@ -38,7 +38,7 @@ pub(crate) async fn receive(args: ReceiveArgs, settings: &Settings, output: &mut
         Code::parse(text.split_once("causeway receive ").map_or(text, |(_, code)| code))
     })
     .await?;
-    let destination = Destination::new(args.to, args.overwrite)?.with_code_tag(code.tag());
+    let destination = Destination::new(args.to, args.overwrite)?.with_code_tag(code.tag()).with_safe_links(args.safe_links);
     let finder = Finder::new(&code, if args.relay.is_empty() { code.relays() } else { &args.relay }, &args.end, settings)?;
     let limits = Limits::at_first(settings.timeout);
     if destination.is_pipe() {

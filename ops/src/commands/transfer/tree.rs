@@ -15,6 +15,7 @@ use walkdir::WalkDir;
 use super::exclude::Excludes;
 use super::file_failure;
 use super::notice::{Notice, Notices};
+use super::shown;
 use crate::failure::Failure;
 use crate::platform;
 use crate::quote;
@@ -287,17 +288,15 @@ fn modified_ns(metadata: &Metadata) -> Option<i64> {
 
 fn unreadable(path: &Path, error: &io::Error) -> Failure {
     match error.kind() {
-        io::ErrorKind::NotFound => Failure::NotFound(format!("{}: {error}", path.display())),
-        io::ErrorKind::Unsupported => Failure::Usage(format!(
-            "{}: {error}: send its content with `causeway send - < {}`",
-            path.display(),
-            quote::path(path)
-        )),
+        io::ErrorKind::NotFound => Failure::NotFound(format!("{}: {error}", shown(path))),
+        io::ErrorKind::Unsupported => {
+            Failure::Usage(format!("{}: {error}: send its content with `causeway send - < {}`", shown(path), quote::path(path)))
+        }
         _ => file_failure(path, error),
     }
 }
 
 fn refused(path: &Path, why: ManifestError) -> Failure {
     let advice = if why == ManifestError::Duplicate { "send their parent directory" } else { USE_ARCHIVE };
-    Failure::Usage(format!("{}: {why}: {advice}", path.display()))
+    Failure::Usage(format!("{}: {why}: {advice}", shown(path)))
 }
