@@ -168,7 +168,7 @@ impl Work<'_> {
             self.differs(subject, text);
         }
         for name in image::unknown_variables(&self.flags.variables).filter(|_| self.flags.is_from_image) {
-            if name.contains("VERIFY") && !self.flags.variables[name].is_empty() {
+            if self.may_restrict_admission(name) {
                 return Err(format!(
                     "{name} is unknown, and ignoring it could admit strangers: use DERP_VERIFY_CLIENTS, DERP_VERIFY_CLIENT_URL or \
                      DERP_VERIFY_CLIENT_URL_FAIL_OPEN"
@@ -177,6 +177,22 @@ impl Work<'_> {
             self.differs(name, "is ignored: it corresponds to no flag of derper");
         }
         Ok(())
+    }
+
+    /// Whether an unknown variable seems to ask for a verification of clients that the known ones do not provide.
+    fn may_restrict_admission(&self, name: &str) -> bool {
+        let value = self.flags.variables[name].trim_matches([' ', '"', '\'']).to_ascii_lowercase();
+        if !name.contains("VERIFY") || value.is_empty() {
+            return false;
+        }
+        let is_off = ["false", "f", "0", "no", "n", "off", "none", "disable", "disabled"].contains(&value.as_str());
+        let relaxes = ["OPEN", "_NO_", "NOVERIFY", "SKIP", "DISABLE"].iter().any(|word| name.contains(word));
+        let restricts = if relaxes { is_off } else { !is_off };
+        if !restricts || self.flags.is_on("verify-clients") {
+            return false;
+        }
+        let has_url = !self.flags.text("verify-client-url").is_empty();
+        if name.contains("FAIL") { has_url && self.flags.is_on("verify-client-url-fail-open") } else { !has_url }
     }
 
     fn finish(mut self) -> Result<Imported, String> {

@@ -324,3 +324,28 @@ fn the_ports_volumes_and_variables_of_a_container_are_translated_or_named() {
     let generated = machine.convert_all(&["docker run -e DERP_HOST=relay.test -e DERP_CERTS=@/none x/derper"]).unwrap();
     assert_eq!(field(&generated, "tls.self_signed"), "true");
 }
+
+#[test]
+fn an_unknown_variable_is_refused_only_if_ignoring_it_could_admit_strangers() {
+    let machine = Machine::new();
+    for (variables, is_refused) in [
+        ("DERP_VERIFY_CLIENT=false", false),
+        ("DERP_VERIFY_CLIENT=Off", false),
+        ("DERP_VERIFY_CLIENT=true", true),
+        ("DERP_VERIFY_CLIENT=true -e DERP_VERIFY_CLIENTS=true", false),
+        ("DERP_VERIFY_URL=https://hs.test/verify", true),
+        ("DERP_SKIP_VERIFY=1", false),
+        ("DERP_SKIP_VERIFY=0", true),
+        ("DERP_VERIFY_FAIL_OPEN=false", false),
+        ("DERP_VERIFY_FAIL_OPEN=false -e DERP_VERIFY_CLIENT_URL=https://hs.test/verify", true),
+    ] {
+        match machine.convert_all(&[&format!("docker run -e DERP_HOST=relay.test -e DERP_CERTS=@/none -e {variables} x/derper")])
+        {
+            Ok(imported) => {
+                let is_reported = imported.notes.iter().any(|note| variables.starts_with(&note.subject));
+                assert!(!is_refused && is_reported, "{variables}");
+            }
+            Err(error) => assert!(is_refused && error.contains("could admit strangers"), "{variables}: {error}"),
+        }
+    }
+}
