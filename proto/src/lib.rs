@@ -33,6 +33,8 @@ pub mod codec;
 pub mod derp;
 pub mod derpmap;
 pub mod enrolment;
+#[doc(hidden)]
+pub mod headscale;
 pub mod id;
 mod json;
 pub mod key;
@@ -61,5 +63,7 @@ pub mod transfer;
 pub mod tunnel;
 pub mod turbo;
 pub mod tx3;
+#[doc(hidden)]
+pub mod units;
 pub mod websocket;
 mod yaml;

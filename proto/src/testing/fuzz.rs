@@ -153,11 +153,24 @@ pub fn key_list_names(data: &[u8]) {
         "a key was read as a prefix"
     );
     let text = crate::key_list::decode(data).unwrap_or_default();
+    let stored = crate::key_list::portable(&text, crate::key_list::Purpose::Allow);
+    assert_eq!(stored.matches('\n').count(), text.matches('\n').count(), "lines were renumbered");
     let in_rows: Vec<String> = crate::key_list::rows(&text).flat_map(|row| row.names).collect();
     for name in names_in_line(&text).into_iter().chain(in_rows.iter().map(String::as_str)) {
         assert!(!resembles_key(name), "a key was read as a name");
         let clean = clean_name(name);
         assert!(clean.len() <= NAME_LEN_MAX && !clean.contains(char::is_control), "{clean:?} is not safe to show");
+    }
+}
+
+/// A size or a rate: with a unit, it is the same in bits and in bytes.
+pub fn units(data: &[u8]) {
+    use crate::units::Unit;
+    let text = String::from_utf8_lossy(data);
+    let [size, bytes, bits] = [Unit::Bytes, Unit::BytesPerSecond, Unit::BitsPerSecond].map(|unit| unit.parse(&text));
+    if let (Ok(bytes), Ok(bits)) = (bytes, bits) {
+        assert_eq!(bytes, if text.contains(char::is_alphabetic) { bits / 8 } else { bits });
+        assert!(size.is_err() || size == Ok(bytes));
     }
 }
 
@@ -306,6 +319,7 @@ pub fn derp_map(data: &[u8]) {
 /// A DERP map in YAML, as Headscale reads files: judged, whatever it is.
 pub fn derp_map_yaml(data: &[u8]) {
     drop(lint_yaml(data));
+    drop(crate::headscale::Listeners::parse(&String::from_utf8_lossy(data)));
 }
 
 /// Packed operations: what is unpacked packs to the same bytes.
