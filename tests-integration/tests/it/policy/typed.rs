@@ -65,7 +65,10 @@ async fn empty_input_replaces_no_settings() -> anyhow::Result<()> {
     }
     expect(&run(&["derpmap", "settings"]).await?, 0, "cross-listed")?;
     expect(&run(&["derpmap", "apply", &file("# defaults")?]).await?, 0, "applied")?;
-    expect(&run(&["derpmap", "settings"]).await?, 0, "plain").map(drop)
+    expect(&run(&["derpmap", "settings"]).await?, 0, "plain")?;
+
+    write(&cluster.node_dir("a-1"), "node.toml", "")?;
+    expect(&run(&["node", "reload"]).await?, 1, "the file is empty").map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
