@@ -240,7 +240,12 @@ fn read_usage_of(release: &str) {
     let file = dir.path().join("usage.redb");
     fs::copy(release.join("data/usage.redb"), &file).unwrap();
     let reported: serde_json::Value = serde_json::from_slice(&fs::read(release.join("usage.json")).unwrap()).unwrap();
-    let rows = Store::open(&file, 0).unwrap().rows(0..=u32::MAX).unwrap();
+    let store = Store::open(&file, 0).unwrap();
+    let mut rows = store.rows(0..=u32::MAX).unwrap();
+    // In the fleet of 0.3.0, another node relayed the transfer.
+    for ledger in store.holdings().unwrap().copies.keys() {
+        rows.extend(store.copy(*ledger).rows(0..=u32::MAX).unwrap());
+    }
     let row = rows.iter().find(|row| row.user == "alice").unwrap();
     let reported = reported["rows"].as_array().unwrap().iter().find(|row| row["user"] == "alice").unwrap();
     assert_eq!(reported["sent_bytes"], row.sent_bytes);
