@@ -113,11 +113,12 @@ async fn admission_is_verified_only_once_the_source_has_answered() {
 #[tokio::test]
 async fn a_403_is_an_outage_of_a_service_that_denied_properly_before_a_restart() {
     let (server, address) = Server::tcp(Behaviour::allow(false)).await;
-    let (before, mut stored) = (Node::start(&by_url("url", address)), Default::default());
+    let text = format!("default_network = false\n{}", by_url("url", address));
+    let (before, mut stored) = (Node::start(&text), Default::default());
     assert!(before.policy.admits_now().await && before.policy.merge_conforming_urls(&mut stored));
 
     server.behave(Behaviour::Answer(403, String::new()));
-    let after = Node::probing(&by_url("url", address));
+    let after = Node::probing(&text);
     assert!(after.policy.admits_now().await && !after.policy.merge_conforming_urls(&mut stored));
     assert!(!after.policy.admits_now().await);
     assert_finding(&after.findings(1).await[0], Severity::Failure, &["403"]);
