@@ -1,13 +1,10 @@
 //! Verifies the changed entries of a map as a client would, before they are published.
 
-use causeway_client::probe::{self, Check, Step};
+use causeway_client::probe::{self, Check};
 use causeway_client::{ClientBuilder, Endpoint};
 use causeway_proto::checks::Code;
 use causeway_proto::derpmap::{DerpMap, Node};
 use futures::{StreamExt, stream};
-use rustls::client::verify_server_name;
-use rustls::server::ParsedCertificate;
-use rustls_pki_types::ServerName;
 
 use super::roots::Roots;
 use crate::doctor::{self, explain, is_unreachable};
@@ -118,13 +115,6 @@ async fn loses_pin(client: &ClientBuilder, endpoint: &Endpoint, published: &[End
 
 /// Clients may trust a CA that this machine does not, so only the other checks can fail.
 async fn examine_without_ca(client: &ClientBuilder, endpoint: &Endpoint, untrusted: &Check) -> Outcome {
-    let name = if endpoint.cert_name.is_empty() { &endpoint.host_name } else { &endpoint.cert_name };
-    if let Some(presented) = probe::presented_certificate(client, endpoint).await
-        && let (Ok(certificate), Ok(name)) = (ParsedCertificate::try_from(&presented), ServerName::try_from(name.as_str()))
-        && let Err(error) = verify_server_name(&certificate, &name)
-    {
-        return Outcome::of_failed(&Step::Certificate.found(Code::CertificateWrongName, error));
-    }
     let (client, endpoint) = probe::without_verification(client, endpoint);
     match examine_upgrade(&client, &endpoint).await {
         Outcome::Passed => Outcome::Unknown(format!(
