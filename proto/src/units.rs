@@ -21,7 +21,7 @@ pub enum UnitError {
     Invalid(Unit),
     #[error("the unit could mean bits or bytes: expected {}", .0.expected())]
     Ambiguous(Unit),
-    #[error("the value rounds to 0: write 0 if that is meant")]
+    #[error("the value amounts to 0, which turns most limits off: write 0 without a unit if that is meant")]
     TooSmall,
     #[error("the value is too large")]
     TooLarge,
@@ -65,8 +65,7 @@ impl Unit {
         let digits: u128 = format!("{whole}{fraction}").parse().map_err(|_| UnitError::TooLarge)?;
         let scaled = digits.checked_mul(bits).ok_or(UnitError::TooLarge)?;
         let value = fraction.bytes().fold(scaled / own_bits, |value, _| value / 10);
-        // For most settings, 0 means no limit.
-        if value == 0 && digits > 0 {
+        if value == 0 && !suffix.is_empty() {
             return Err(UnitError::TooSmall);
         }
         value.try_into().map_err(|_| UnitError::TooLarge)
@@ -167,7 +166,7 @@ mod tests {
             (Bytes, &["", "TB", "-1TB", "1,5TB", "1.000", "1.2.3GB", "20Mbit", "1MB/s", "1XB"], Err(UnitError::Invalid(Bytes))),
             (Bytes, &["1Tb"], Err(UnitError::Ambiguous(Bytes))),
             (BitsPerSecond, &["20M", "20Mb", "20mb/s", "20MBPS"], Err(UnitError::Ambiguous(BitsPerSecond))),
-            (BytesPerSecond, &["7bit", "0.1B"], Err(UnitError::TooSmall)),
+            (BytesPerSecond, &["7bit", "0.1B", "0Mbit"], Err(UnitError::TooSmall)),
             (Bytes, &["20000PB"], Err(UnitError::TooLarge)),
         ] {
             for text in texts {
@@ -178,7 +177,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn fractions_are_exact(number: u64) {
+        fn fractions_are_exact(number in 1..=u64::MAX) {
             prop_assert_eq!(Bytes.parse(&format!("{}.{:06}MB", number / 1_000_000, number % 1_000_000)), Ok(number));
         }
 
