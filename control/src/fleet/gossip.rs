@@ -87,7 +87,8 @@ impl Fleet {
                 connects_from: self.other_address(node).map(|address| address.to_string()).unwrap_or_default(),
             })
         };
-        let (admission, admits) = *self.reports.admission.lock();
+        let admission = *self.reports.admission.lock();
+        let admits = *self.reports.admits.lock();
         let raft_fault = check.raft_fault(self, &group, &progress);
         let mut probes = self.reports.own_probes.lock().clone();
         let own_probe = probes.extract_if(.., |probe| probe.node_id == self.own.id().0).last();

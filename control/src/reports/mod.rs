@@ -98,8 +98,8 @@ pub(crate) struct Reports {
     pub(crate) own_probes: Mutex<Vec<Probe>>,
     /// The nodes to which this node's packet link is down, each with the last error.
     pub(crate) dead_links: Mutex<BTreeMap<NodeId, String>>,
-    /// The state of this node's worst admission source, and of its best network.
-    pub(crate) admission: Mutex<(Admission, Admits)>,
+    pub(crate) admission: Mutex<Admission>,
+    pub(crate) admits: Mutex<Admits>,
     pub(crate) admission_sequence: Mutex<u64>,
 }
 

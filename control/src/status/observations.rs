@@ -73,9 +73,15 @@ impl Status {
         *self.fleet.reports.own_probes.lock() = probes;
     }
 
-    /// Sets the state of this node's worst admission source, and of its best network.
-    pub fn set_admission(&self, admission: Admission, admits: Admits) {
-        *self.fleet.reports.admission.lock() = (admission, admits);
+    /// Sets the state of this node's worst admission source.
+    pub fn set_admission(&self, admission: Admission) {
+        *self.fleet.reports.admission.lock() = admission;
+    }
+
+    /// Sets the state of this node's best network.
+    #[doc(hidden)]
+    pub fn set_admits(&self, admits: Admits) {
+        *self.fleet.reports.admits.lock() = admits;
     }
 
     /// Publishes the sequence number of this node's admission state. Returns the epoch and the number of each connected member

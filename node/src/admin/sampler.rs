@@ -40,7 +40,8 @@ pub(crate) fn start(mesh: Arc<Mesh>, policy: Arc<Enforcer>, probes: Probes, node
     let (view, status, cancel) = (Arc::clone(&node.view), node.status.clone(), node.tasks.cancel.clone());
     let report_admission = move |status: &Status| {
         probes.update_conforming_urls(|stored| policy.admission.merge_conforming_urls(stored));
-        status.set_admission(policy.state(), policy.admission.admits());
+        status.set_admission(policy.state());
+        status.set_admits(policy.admission.admits());
     };
     report_admission(&status);
     node.tasks.spawn_on(&node.control, async move {
