@@ -41,7 +41,10 @@ impl fmt::Display for Outage {
             }
             Remedy::DiscardLog => "Delete `raft` in its data directory; it then rebuilds its log by itself",
             Remedy::EndSplit => "The `fleet_split` finding has the remedy",
-            Remedy::Rejoin => &format!("Run `causeway node rejoin --accept-loss` on it. {IF_NO_LOG_IS_LEFT}"),
+            Remedy::Rejoin => &format!(
+                "Run `causeway node rejoin --accept-loss` on it. If no other node leads, first recover on one whose log is \
+                 intact, as `causeway status` there describes. {IF_NO_LOG_IS_LEFT}"
+            ),
         };
         write!(f, "has left Raft ({}) and keeps relaying. {remedy}", self.reason)
     }

@@ -140,7 +140,7 @@ catalogue! {
         "start the server and any reverse proxy, and compare its port with the map's; publish a container's port";
     PortUnreachable, "port_unreachable", Failure,
         "the DERP port does not answer",
-        "check the address, and allow the TCP port in the host's and the provider's firewalls";
+        "check that DNS and the node's `[advertise]` have its current address, and allow the TCP port in the host's and the provider's firewalls";
     AddressUnreachable, "address_unreachable", Warning,
         "the server answers on only some of its addresses",
         "listen and open the firewall for both IPv4 and IPv6, or remove the address from DNS and the map";

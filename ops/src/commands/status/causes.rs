@@ -58,10 +58,16 @@ fn report(finding: &Finding) -> Option<&str> {
 }
 
 fn have_one_cause(one: &Finding, other: &Finding) -> bool {
-    // Both ends report a broken link.
-    let is_link = one.code == Code::LinkDown.entry().name;
-    (&one.code, &one.severity) == (&other.code, &other.severity)
-        && (is_link || (report(one).is_some() && report(one) == report(other)))
+    if one.severity != other.severity {
+        return false;
+    }
+    match (Code::named(&one.code), Code::named(&other.code)) {
+        // Both ends report a broken link.
+        (Some(Code::LinkDown), Some(Code::LinkDown)) => true,
+        // Nothing answers at that address.
+        (Some(Code::PortUnreachable), Some(Code::StunUnanswered)) => one.node == other.node,
+        _ => one.code == other.code && report(one).is_some() && report(one) == report(other),
+    }
 }
 
 /// `findings` have the worst first, and so has the result.
@@ -80,7 +86,8 @@ pub(super) fn of(findings: &[Finding]) -> Vec<Cause> {
 
 fn merge(group: &[&Finding]) -> Cause {
     let first = group[0];
-    let nodes: Vec<String> = group.iter().map(|finding| finding.node.clone()).filter(|node| !node.is_empty()).collect();
+    let mut nodes: Vec<String> = group.iter().map(|finding| finding.node.clone()).filter(|node| !node.is_empty()).collect();
+    nodes.dedup();
     let message = match report(first) {
         Some(report) if group.len() > 1 => format!("nodes `{}`: {report}", nodes.join("`, `")),
         _ => group.iter().map(|finding| finding.message.as_str()).collect::<Vec<_>>().join(". Also, "),
@@ -117,6 +124,13 @@ mod tests {
         ]);
         let messages: Vec<&str> = causes.iter().map(|cause| cause.message.as_str()).collect();
         assert_eq!(messages, ["b to a. Also, a to b", "no quorum", "nodes `a`, `b`: network guest", "node `b`: network main"]);
+    }
+
+    #[test]
+    fn a_silent_address_is_one_cause() {
+        let stun = |node| finding(Code::StunUnanswered, node, "no STUN");
+        let causes = of(&[finding(Code::PortUnreachable, "a", "no DERP"), stun("a"), stun("b")]);
+        assert_eq!(causes.iter().map(|cause| cause.nodes.join(" ")).collect::<Vec<_>>(), ["a", "b"]);
     }
 
     #[test]

@@ -163,7 +163,7 @@ impl NetworkRules {
                     Decision::Deny(Denial::UrlStatus | Denial::UrlAnswer) => {
                         "check the path and query of `verify_url`, which must refuse a key with status 200 and `{\"Allow\":false}`"
                     }
-                    _ => "start the service, or correct `verify_url` or `verify_url_ca_file`",
+                    _ => "start the service, let this node reach it, or correct `verify_url` or `verify_url_ca_file`",
                 };
                 let source = format!("verify_url ({})", url.source().origin());
                 // Some services refuse unknown keys this way. A failure would take an idle node out of the DERP map permanently.
