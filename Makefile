@@ -162,8 +162,12 @@ upgrade-test: ## Builds each earlier release from git's history and upgrades a f
 	@for release in $(RELEASED); do
 		programs=$$($(SCRIPTS)/released programs $$release)
 		echo "upgrading from $$release"
-		# The first release had no tunnels.
-		[ $$release = 96b31bc ] && tests=upgrade || tests='upgrade|tunnel::releases|policy::typed'
+		# Tunnels came with the second release, and policies with the fourth.
+		case $$release in
+		96b31bc) tests=upgrade ;;
+		1405f52 | 92525fd) tests='upgrade|tunnel::releases' ;;
+		*) tests='upgrade|tunnel::releases|policy::typed|verdict::admission' ;;
+		esac
 		CAUSEWAY_RELEASED_BIN_DIR=$$programs $(SCRIPTS)/test "test(/^($$tests)::/)" --run-ignored only
 	done
 

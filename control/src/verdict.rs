@@ -80,7 +80,7 @@ pub(crate) struct Evidence {
     /// Real clients are logged in.
     pub(crate) has_clients: bool,
     pub(crate) is_admission_verified: bool,
-    /// At least one network admits new clients. Releases before 0.4.0 do not report that.
+    /// At least one network admits new clients.
     pub(crate) has_open_network: bool,
     /// Most nodes have no network whose sources are verified, so clients may be no better off elsewhere.
     pub(crate) is_admission_fault_shared: bool,
@@ -182,7 +182,13 @@ pub(crate) fn judge(evidence: &Evidence) -> Verdict {
 
     let is_withdrawn = is_cut_off || !evidence.refusals.is_empty();
     let listener = probed.service.min(if is_withdrawn { Service::Withdrawn } else { Service::Usable });
-    let proofs = probed.proofs.into_iter().chain(evidence.is_admission_verified.then_some(Proof::Admission)).collect();
+    let mut proofs = probed.proofs;
+    // The finding arrives a moment before the state of the sources.
+    let has_failing_source =
+        evidence.degradations.iter().any(|found| is_failure(found) && found.code.subject() == Subject::Admission);
+    if evidence.is_admission_verified && !has_failing_source {
+        proofs.insert(Proof::Admission);
+    }
     Verdict { state, has_own_fault, listener, service: listener.min(admission), proofs, findings }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::NodeId;
 use causeway_proto::presence::KeySpace;
+use causeway_rpc::legacy;
 use causeway_rpc::wire::peer::{Admission, Admits, DialFailure};
 
 use super::{Fleet, now};
@@ -77,7 +78,7 @@ impl Fleet {
                 is_stun_only: !is_relay(&entry.record),
                 has_clients: with_clients.contains(&node),
                 is_admission_verified: self.admission_of(node) == Admission::Verified,
-                has_open_network: self.admits(node).max(self.reports.last_admits(node)) >= Admits::Unverified,
+                has_open_network: self.has_open_network(node),
                 is_admission_fault_shared,
                 is_region_closed: !open_regions.contains(&entry.region_id()),
                 absence: absence.map(finding),
@@ -111,6 +112,21 @@ impl Fleet {
             Admits::Unspecified if self.admission_of(node) == Admission::Verified => Admits::Verified,
             admits => admits,
         }
+    }
+
+    fn has_open_network(&self, node: NodeId) -> bool {
+        let admits = self.admits(node).max(self.reports.last_admits(node));
+        if admits != Admits::Unspecified {
+            return admits >= Admits::Unverified;
+        }
+        // A node of 0.3.0 is as good as this one if the same networks fail at both.
+        let failing_networks = |node: NodeId| -> BTreeSet<Option<String>> {
+            let report = self.usability.of(node);
+            let failures = report.warnings.iter().filter(|finding| finding.severity == Severity::Failure);
+            failures.map(|finding| legacy::network_of(finding).map(str::to_owned)).collect()
+        };
+        let own = self.own.id();
+        self.admits(own) >= Admits::Unverified && failing_networks(node).is_subset(&failing_networks(own))
     }
 
     fn testimonies(&self, nodes: &NodeSet) -> BTreeMap<NodeId, Testimony> {

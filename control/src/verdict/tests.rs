@@ -139,7 +139,8 @@ fn a_broken_source_fails_the_node_only_if_no_network_is_left() {
         let verdict = judge(&all);
         assert_eq!((verdict.state, verdict.listener, verdict.has_own_fault), (Failing, Service::Usable, false));
         assert_eq!(against_readiness(all.clone()).is_empty(), code == Code::ApprovalsWithdrawn);
-        let one = Evidence { has_open_network: true, ..all };
+        let one = Evidence { has_open_network: true, is_admission_verified: true, ..all };
+        assert!(!judge(&one).proofs.contains(&Proof::Admission));
         assert_eq!(outcome(&one), (Verified, Service::Usable, 1));
         assert_eq!(against_readiness(one), []);
     }

@@ -167,10 +167,17 @@ impl Takeover {
                 || (!failing_listeners.contains(&self.status.own()) && self.probes.fails_now(&other, &own).await)
         };
         let (answer, is_listener_failing) = tokio::join!(ask, probe);
-        let name = other.node.map(|record| record.name).unwrap_or_default();
+        let name = other.node.as_ref().map(|record| record.name.clone()).unwrap_or_default();
         if answer.stage() != v1::DrainStage::Serving {
             // A node that has just been drained fails the probe before its report arrives.
             return Offer { name, ..Offer::default() };
+        }
+        // Release 0.3.0 fails this check for any network's outage. Its verdict shows whether that is the one that this node has.
+        let closed = self.admission.closed_networks();
+        let has_known_outage =
+            !other.unusable && !closed.is_empty() && !other.proofs().any(|proof| proof == v1::Proof::Admission);
+        if answer.admission_failed && !answer.by_network && has_known_outage {
+            return Offer { name, room: answer.room, is_listener_failing, is_admission_failing: false, refused: closed };
         }
         let refused = moving.refused_by(&answer);
         Offer { name, room: answer.room, is_listener_failing, is_admission_failing: answer.admission_failed, refused }

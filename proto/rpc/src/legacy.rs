@@ -1,4 +1,4 @@
-//! The wire forms of releases up to 0.2.0: metadata and sentences that have since become fields.
+//! The wire forms of earlier releases: metadata and sentences that have since become fields.
 //!
 //! Working code uses only the fields. It sends a message through [`request`] or [`response`], which add the old form, and receives
 //! one through [`from_request`] or [`from_response`], which fill in the fields that an older sender left out.
@@ -10,7 +10,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status};
 
 pub use self::parameters::{is_never_member, set_never_member};
-pub use self::sentences::{NEXT_MESH_KEY_IN_USE, finding_texts, findings_of_texts, state_of};
+pub use self::sentences::{NEXT_MESH_KEY_IN_USE, finding_texts, findings_of_texts, network_of, state_of};
 
 /// A message that older releases know in another form.
 pub trait Legacy {

@@ -137,6 +137,7 @@ impl DrainDesk {
             cut_streams,
             admission_failed,
             admitted,
+            by_network: true,
             ..reason
         })
     }

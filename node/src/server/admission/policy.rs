@@ -170,6 +170,11 @@ impl Policy {
         self.rules().networks.iter().map(|network| network.admits()).max().unwrap_or(peer::Admits::None)
     }
 
+    /// The networks that admit no new client.
+    pub(crate) fn closed_networks(&self) -> Vec<NetworkId> {
+        self.rules().networks.iter().filter(|network| network.admits() == peer::Admits::None).map(|network| network.id).collect()
+    }
+
     /// Queries every service at once, and returns as soon as one network can admit a new client.
     pub(crate) async fn admits_now(&self) -> bool {
         let rules = self.rules();

@@ -24,6 +24,12 @@ pub fn findings_of_texts(node: NodeId, texts: &[String], fallback: Code) -> Vec<
     texts.iter().map(|text| Code::untag(text, fallback)).map(|(code, message)| code.of_node(node, message.to_owned())).collect()
 }
 
+/// The network of a node's report about an admission source, which release 0.3.0 names only in the sentence.
+#[must_use]
+pub fn network_of(finding: &Finding) -> Option<&str> {
+    Some(finding.message.strip_prefix("network ")?.split_once(": ")?.0)
+}
+
 /// `monitor::Health::state` for a status without `health`. Problems that all concern holders of a lease count as maintenance.
 #[must_use]
 pub fn state_of(status: &v1::ClusterStatus) -> &'static str {

@@ -44,11 +44,6 @@ async fn comments_titles_and_units_mean_what_they_say() -> anyhow::Result<()> {
 #[ignore = "builds earlier releases: make upgrade-test"]
 async fn they_mean_the_same_to_a_node_before_its_upgrade() -> anyhow::Result<()> {
     let released = Programs::released().context("run `make upgrade-test`")?;
-    let has_policies =
-        tokio::process::Command::new(released.causeway()).args(["help", "policy"]).output().await?.status.success();
-    if !has_policies {
-        return Ok(());
-    }
     let arguments = ["--regions", "1", "--nodes-per-region", "1"].map(str::to_owned);
     check_comments_titles_and_units(&Cluster::start_by(released, None, &arguments).await?).await
 }

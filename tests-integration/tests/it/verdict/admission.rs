@@ -1,9 +1,36 @@
 //! An admission source fails, or refuses its own clients.
 
 use causeway_proto::key::{NodePrivate, NodePublic};
+use causeway_tests_integration::programs::Programs;
 
 use super::*;
 use crate::verify_service::VerifyService;
+
+/// Admits only the networks `main` and `guest`, without stored approvals.
+async fn apply_networks(cluster: &Cluster, main: &VerifyService, guests: &VerifyService) -> anyhow::Result<()> {
+    let networks =
+        format!("{{ name = 'main', verify_url = '{}' }}, {{ name = 'guest', verify_url = '{}' }}", main.url, guests.url);
+    apply_policy(cluster, &format!("[admission]\ndefault_network = false\nstale_seconds = 0\nnetworks = [{networks}]")).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "builds earlier releases: make upgrade-test"]
+async fn an_earlier_release_takes_over_despite_another_networks_outage() -> anyhow::Result<()> {
+    let released = Programs::released().context("run `make upgrade-test`")?;
+    let member = NodePrivate::generate();
+    let main = VerifyService::start(vec![member.public()]).await?;
+    let guests = VerifyService::start(Vec::new()).await?;
+    let cluster = Cluster::start(2, 1, &[]).await?;
+    apply_networks(&cluster, &main, &guests).await?;
+    guests.fail();
+    wait_verdicts(&cluster, &[Verdict::Verified; 2], &["admission_unavailable"; 2]).await?;
+    let _member = TestClient::connect_as(&cluster, "a-1", member).await?;
+
+    // The leader comes last, so its client moves to the node that has been rolled back.
+    let (succeeded, said) = roll_out(&cluster, &released.causewayd(), "60s").await?;
+    ensure!(succeeded && said.matches("installing").count() == 2, "{said}");
+    Ok(())
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_networks_outage_stops_only_the_drains_that_would_cut_off_its_clients() -> anyhow::Result<()> {
@@ -11,9 +38,7 @@ async fn one_networks_outage_stops_only_the_drains_that_would_cut_off_its_client
     let main = VerifyService::start(vec![member.public()]).await?;
     let guests = VerifyService::start(vec![guest.public()]).await?;
     let cluster = Cluster::start(2, 1, &[]).await?;
-    let networks =
-        format!("{{ name = 'main', verify_url = '{}' }}, {{ name = 'guest', verify_url = '{}' }}", main.url, guests.url);
-    apply_policy(&cluster, &format!("[admission]\ndefault_network = false\nstale_seconds = 0\nnetworks = [{networks}]")).await?;
+    apply_networks(&cluster, &main, &guests).await?;
     let _member = TestClient::connect_as(&cluster, "b-1", member).await?;
     let guest = TestClient::connect_as(&cluster, "b-1", guest).await?;
 
