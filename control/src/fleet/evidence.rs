@@ -50,7 +50,10 @@ impl Fleet {
 
         let evidence = |entry: &NodeEntry| {
             let (node, name) = (entry.id(), &entry.record.name);
-            let (reach, is_leased, report) = (self.reach(node), leases.contains_key(&node), self.service_report(node));
+            let (reach, report) = (self.reach(node), self.service_report(node));
+            // A node that serves again, but gets no log, cannot learn that its lease has ended.
+            let is_back = node == self.own.id() && self.only_lags(node) && report.faults.is_empty();
+            let is_leased = leases.contains_key(&node) && !is_back;
             let Testimony { probes, link_failures } = testimonies.remove(&node).unwrap_or_default();
             let finding = |(code, fault): Fault| code.of_node(node, format!("node `{name}` {fault}"));
             let other_address =
@@ -100,6 +103,10 @@ impl Fleet {
     pub(crate) fn epoch_of(&self, node: NodeId) -> u64 {
         let reported = self.report_of(node).map_or(0, |known| known.epoch);
         self.incarnations.epoch_of(node).max(self.view.cursor(node).epoch).0.max(reported)
+    }
+
+    fn only_lags(&self, node: NodeId) -> bool {
+        self.report_of(node).is_some_and(|known| known.condition.only_lags)
     }
 
     fn admission_of(&self, node: NodeId) -> Admission {
@@ -201,6 +208,7 @@ impl Fleet {
                     "its watch stream is down. If this lasts, restart it, or if it is gone permanently, evict it (`causeway node evict {id}`)"
                 )
             }
+            None if group.voters.iter().eq([&id]) => "start it; as the only voter, it cannot be evicted".to_owned(),
             None => format!("start it, or if it is gone permanently, evict it (`causeway node evict {id}`)"),
         };
         let code = if reach == Reach::Indirect { Code::LinkDown } else { Code::NodeUnreachable };
@@ -241,9 +249,8 @@ impl Fleet {
     fn raft_finding(&self, node: &NodeEntry, link_failures: &[(NodeId, DialFailure)]) -> Option<Finding> {
         let (id, name) = (node.id(), &node.record.name);
         let fault = self.raft_fault(id).filter(|_| node.admitted)?;
-        let only_lags = self.report_of(id).is_some_and(|known| known.condition.only_lags);
         let leads = |peer: NodeId| self.report_of(peer).is_some_and(|known| known.condition.leads);
-        if !only_lags || !link_failures.iter().any(|(peer, _)| leads(*peer)) {
+        if !self.only_lags(id) || !link_failures.iter().any(|(peer, _)| leads(*peer)) {
             return Some(Code::RaftFault.of_node(id, format!("node `{name}` {fault}")));
         }
         // The link has its own finding. The lag matters only to programs that read this node's map, which look for this code.

@@ -126,13 +126,15 @@ pub(crate) async fn keep_leases(fleet: Arc<Fleet>, cancel: CancellationToken) {
         }
         let view = Arc::clone(&states.borrow());
         let leases = &fleet.leases();
-        let alive = leases
-            .keys()
-            .filter(|holder| fleet.reach(**holder) == Reach::Direct && !view.fenced.contains(holder))
-            .copied()
-            .collect();
+        let refusing: BTreeSet<NodeId> =
+            leases.keys().copied().filter(|holder| !fleet.service_report(*holder).faults.is_empty()).collect();
+        // A node that serves again is back even behind a broken mesh link, which its lease would otherwise hide.
+        let is_back = |holder: NodeId| fleet.still_reports(holder) && !refusing.contains(&holder);
+        let is_alive =
+            |holder: &NodeId| (fleet.reach(*holder) == Reach::Direct || is_back(*holder)) && !view.fenced.contains(holder);
+        let alive = leases.keys().copied().filter(is_alive).collect();
         for holder in
-            holders.over(leases, &alive, &aside, now()).into_iter().filter(|holder| view.fleet.leases.contains_key(holder))
+            holders.over(leases, &alive, &refusing, now()).into_iter().filter(|holder| view.fleet.leases.contains_key(holder))
         {
             tracing::info!(%holder, "maintenance lease ended");
             if let Err(error) = fleet.propose(Kind::EndLease(v1::EndLease { node_id: holder.0 })).await {

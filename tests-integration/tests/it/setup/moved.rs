@@ -17,6 +17,8 @@ async fn a_closed_mesh_port_and_a_new_address_are_each_one_failure_and_never_the
         format!("! causeway status >said; cat said; grep -q '^{headline}' said; test $(grep -c ^failure: said) = 1")
     };
 
+    // Its lease must end when it serves again, or that would hide the broken link.
+    fra.run("causeway node drain nyc-1", 0, "is drained").await?;
     nyc.stop(second).await?;
     nyc.run("nft 'table inet t { chain c { type filter hook input priority 0; tcp dport 7443 reject; }; }'", 0, "").await?;
     let second = start()?;
