@@ -44,7 +44,7 @@ struct Offer {
     is_listener_failing: bool,
     /// It admits no new client of any network.
     is_admission_failing: bool,
-    /// The networks whose sample it refuses.
+    /// The networks whose sample it refuses, or whose source works here and not there.
     refused: Vec<NetworkId>,
 }
 
@@ -140,8 +140,8 @@ impl Takeover {
             return Ok(());
         }
         Err(AdminError::Refused(format!(
-            "the node has {clients} clients of network {}, which {} would refuse: repair that network's admission (see `causeway \
-             status`), or accept that they are cut off (--even-if-crowded)",
+            "the node has {clients} clients of network {}, whose admission fails at {}: repair that (see `causeway \
+             status`), or accept that its clients may be cut off (--even-if-crowded)",
             network.name(),
             names(&refusing)
         )))
@@ -179,7 +179,8 @@ impl Takeover {
         if answer.admission_failed && !answer.by_network && has_known_outage {
             return Offer { name, room: answer.room, is_listener_failing, is_admission_failing: false, refused: closed };
         }
-        let refused = moving.refused_by(&answer);
+        let mut refused = moving.refused_by(&answer);
+        refused.extend(answer.closed_networks.iter().copied().map(NetworkId).filter(|network| !closed.contains(network)));
         Offer { name, room: answer.room, is_listener_failing, is_admission_failing: answer.admission_failed, refused }
     }
 }

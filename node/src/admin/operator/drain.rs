@@ -138,6 +138,13 @@ impl DrainDesk {
             admission_failed,
             admitted,
             by_network: true,
+            closed_networks: owner
+                .admission
+                .get()
+                .into_iter()
+                .flat_map(|policy| policy.closed_networks())
+                .map(|id| id.0)
+                .collect(),
             ..reason
         })
     }

@@ -82,3 +82,26 @@ async fn a_source_that_forgets_its_clients_is_a_failure_and_one_that_is_down_sto
     cluster.causeway_json("a-1", &["node", "drain", "b-1"]).await?;
     TestClient::connect_as(&cluster, "a-1", keys[0].clone()).await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_node_with_a_working_source_stays_while_it_has_clients_of_that_network() -> anyhow::Result<()> {
+    let key = NodePrivate::generate();
+    let cluster = Cluster::start(2, 1, &[]).await?;
+    let [working, broken] = [VerifyService::start(vec![key.public()]).await?, VerifyService::start(vec![key.public()]).await?];
+    for (node, source) in [("a-1", &broken), ("b-1", &working)] {
+        restart_with(&cluster, node, &format!("admission.networks=[{{ name = 'acme', verify_url = '{}' }}]", source.url)).await?;
+    }
+    // This leaves an approval at a-1, which lasts only an hour into the outage.
+    TestClient::connect_as(&cluster, "a-1", key.clone()).await?.close().await;
+    let client = TestClient::connect_as(&cluster, "b-1", key).await?;
+    broken.fail();
+    wait_for("the outage", DEADLINE, async || {
+        Ok(status(&cluster).await?.problems.iter().any(|problem| problem.contains("network acme")).then_some(()))
+    })
+    .await?;
+
+    let drain = cluster.causeway("a-1", &["node", "drain", "b-1"]).await?;
+    ensure!(!drain.status.success() && String::from_utf8_lossy(&drain.stderr).contains("of network acme"), "{drain:?}");
+    client.close().await;
+    cluster.causeway_json("a-1", &["node", "drain", "b-1", "--wait", "30s"]).await.map(drop)
+}
