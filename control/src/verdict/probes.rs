@@ -78,7 +78,9 @@ pub(super) fn judge(evidence: &Evidence) -> Probed {
     let is_verified = if evidence.is_stun_only {
         proofs.contains(&Proof::StunIpv4) || proofs.contains(&Proof::StunIpv6)
     } else {
-        outside().any(|seen| seen.is_usable() && seen.passed.contains(&Proof::Login))
+        // A probe logs in despite an unknown CA. Only a client can show that clients trust it.
+        let is_trusted = |seen: &Observation| seen.failed.iter().all(|check| check.proof() != Proof::TrustedCa);
+        outside().any(|seen| seen.is_usable() && is_trusted(seen) && seen.passed.contains(&Proof::Login))
     };
 
     // Each essential check needs the one before it, so they are judged as one.

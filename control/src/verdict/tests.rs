@@ -104,7 +104,8 @@ fn a_check_that_never_passed_fails_the_node_only_with_two_witnesses_and_no_clien
     assert_eq!(outcome(&probed([witness(1), witness(2), passes(3)])), (Verified, Service::Usable, 0));
     assert_eq!(outcome(&Evidence { has_clients: true, ..probed([witness(1), witness(2)]) }), (Verified, Service::Usable, 1));
     let private_ca = [1, 2].map(|by| fails(by, Proof::TrustedCa, Passed::Elsewhere));
-    assert_eq!(outcome(&probed(private_ca)), (Verified, Service::Usable, 1));
+    assert_eq!(outcome(&probed(private_ca.clone())), (Unverified, Service::Usable, 1));
+    assert_eq!(outcome(&Evidence { has_clients: true, ..probed(private_ca) }), (Verified, Service::Usable, 1));
 }
 
 #[test]

@@ -84,7 +84,9 @@ fn relay(summary: &NodeSummary, findings: &[Finding]) -> Option<Relay> {
         accepts_clients: is_running && !summary.unusable && !has(Code::NodeFull) && summary.verdict() != Verdict::Maintenance,
         clients: summary.claims,
         is_proven: match summary.verdict() {
-            Verdict::Failing => summary.claims > 0 || summary.proofs().any(|proof| proof == Proof::Login),
+            Verdict::Failing => {
+                summary.claims > 0 || (summary.proofs().any(|proof| proof == Proof::Login) && !has(Code::CertificateUntrusted))
+            }
             verdict => verdict == Verdict::Verified,
         },
     })

@@ -8,7 +8,7 @@ use anyhow::{Context, anyhow};
 use causeway_client::probe::{self, Check};
 use causeway_proto::checks::Code;
 use causeway_proto::derpmap::{DerpMap, Node};
-use causeway_rpc::wire::v1::{GetDerpMapRequest, Verdict};
+use causeway_rpc::wire::v1::{GetDerpMapRequest, Proof, Verdict};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -66,8 +66,8 @@ async fn attempt(operator: &mut Operator, doctor: &Doctor) -> Result<Result<Rela
     let (fleet, health) = operator.cluster_health().await?;
     let findings = || health.findings.iter().filter(|finding| finding.node == health.view_of);
     let mut nodes =
-        fleet.nodes.iter().filter(|summary| summary.heard).filter_map(|summary| Some((summary.node.clone()?, summary.verdict())));
-    let (own, verdict) = nodes.find(|(node, _)| node.name == health.view_of).context("the node does not list itself")?;
+        fleet.nodes.iter().filter(|summary| summary.heard).filter_map(|summary| Some((summary.node.clone()?, summary)));
+    let (own, summary) = nodes.find(|(node, _)| node.name == health.view_of).context("the node does not list itself")?;
     if let Some(finding) = findings().find(|finding| finding.severity != "warning") {
         return Ok(Err(finding.message.clone()));
     }
@@ -87,7 +87,8 @@ async fn attempt(operator: &mut Operator, doctor: &Doctor) -> Result<Result<Rela
             return Ok(Err(explain(&check)));
         }
     }
-    let verified = verdict == Verdict::Verified;
+    // The nodes may not know a private CA that this command has just accepted.
+    let verified = summary.verdict() == Verdict::Verified || summary.proofs().any(|proof| proof == Proof::Relay);
     if !(verified || is_behind_nat && fleet.nodes.len() == 1) {
         return Ok(Err(findings().next().map_or("no probe has passed yet", |finding| &finding.message).to_owned()));
     }

@@ -137,7 +137,8 @@ async fn a_single_node_checks_its_own_entry_and_remembers_that_it_passed() -> an
 #[tokio::test(flavor = "multi_thread")]
 async fn a_private_ca_only_warns_and_two_closed_ports_fail_both_nodes() -> anyhow::Result<()> {
     let cluster = Cluster::start(2, 1, &["prober.ca_file=\"\"", "prober.interval_seconds=1"]).await?;
-    ensure!(wait_verdicts(&cluster, &[Verdict::Verified; 2], &["certificate_untrusted"; 2]).await?.healthy);
+    ensure!(wait_verdicts(&cluster, &[Verdict::Unverified; 2], &["certificate_untrusted"; 2]).await?.healthy);
+    let _client = TestClient::connect(&cluster, "a-1").await?;
 
     restart_with(&cluster, "b-1", &published_port(&cluster, "b-1", false)?).await?;
     wait_verdicts(&cluster, &[Verdict::Verified, Verdict::Failing], &["port_refused", "certificate_untrusted"]).await?;

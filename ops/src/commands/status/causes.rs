@@ -45,6 +45,7 @@ fn is_consequence(finding: &Finding, all: &[Finding]) -> bool {
     let is_warning = finding.severity == Severity::Warning.name();
     match Code::named(&finding.code) {
         Some(Code::NodeFull) => is_warning && has(all, &finding.node, Code::EgressBudgetSpent),
+        Some(Code::CertificateUntrusted) => is_warning && has(all, &finding.node, Code::CertificateDoubtful),
         // Only a lag behind a broken link is a warning.
         Some(Code::RaftFault) => is_warning,
         Some(Code::LeaderUnreachable) => all.iter().any(|other| other.code == Code::LinkDown.entry().name),
