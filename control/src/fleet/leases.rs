@@ -205,9 +205,10 @@ impl Fleet {
         if sound.contains(&node) {
             for member in &mut members {
                 // A broken link to the leader costs a vote, unless it is the leader that goes away.
-                let keeps_vote = member.alive || (node == self.own.id() && self.reach(member.id) == Reach::Indirect);
+                let keeps_vote = node == self.own.id() && self.reach(member.id) == Reach::Indirect;
                 let needs_vote = member.votes && self.is_voter(node);
-                member.alive = sound.contains(&member.id) && (keeps_vote || !needs_vote);
+                let serves_despite_link = self.still_reports(member.id) && (keeps_vote || !needs_vote);
+                member.alive = sound.contains(&member.id) && (member.alive || serves_despite_link);
             }
         }
         self.only_route(node, &members).or_else(|| must_stay(node, &members, &self.leases()))
