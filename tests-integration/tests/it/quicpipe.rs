@@ -272,7 +272,8 @@ async fn a_tenant_is_the_network_of_its_name() -> anyhow::Result<()> {
 
     // With QUIC's headers, acknowledgements and retransmissions.
     let used = crate::networks::used_by(&cluster, "acme", "nas").await?;
-    ensure!(used.iter().all(|bytes| (1_000_000..1_300_000).contains(bytes)), "{used:?}");
+    let sent = [&here, &there].map(|end| end.stats().udp_tx.bytes);
+    ensure!(used.iter().zip(sent).all(|(bytes, sent)| (1_000_000..=sent).contains(bytes)), "{used:?} of {sent:?}");
     peers.end().await;
     cluster.finish(&["a-1"], &Expected::default()).await
 }
