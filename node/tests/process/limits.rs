@@ -214,6 +214,6 @@ async fn a_changed_configuration_is_taken_up_and_a_bad_one_is_not() {
     node.reload().await;
     assert!(connect(&node, &other).await.is_ok());
     node.reload().await;
-    assert!(node.log().contains("has not changed"));
+    node.until_log(&["has not changed"]).await;
     node.end().await;
 }

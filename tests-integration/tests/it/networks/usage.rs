@@ -1,5 +1,9 @@
 //! `causeway usage` for DERP. The tests of the other protocols check their own counts.
 
+use causeway_rpc::wire::networks::networks_client::NetworksClient;
+use causeway_rpc::wire::networks::{ListLedgersRequest, Report};
+use causeway_tests_integration::cluster::channel_to;
+
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -82,7 +86,13 @@ async fn usage_and_budget_outlast_their_node_and_a_loss_is_reported() -> anyhow:
     let (_, printed, _) = outcome(&cluster.causeway("a-1", &["presence", "get", "nas"]).await?);
     ensure!(printed.contains("last seen on c-1"), "{printed}");
 
-    // The successor is lost without a handover.
+    // The successor is lost without a handover. Its peers take up to a second to record that it has run.
+    let mut ledgers = NetworksClient::new(channel_to(cluster.node("a-1").listeners.operator_socket.as_ref()).await?);
+    wait_for("the record of the successor", DEADLINE, async || {
+        let report = Report::receive(ledgers.list_ledgers(ListLedgersRequest {}).await?.into_inner()).await?;
+        Ok((report.holdings.iter().filter(|held| held.members.len() == 4).count() >= 2).then_some(()))
+    })
+    .await?;
     cluster.kill("c-1").await?;
     wait_for("its absence", DEADLINE, async || {
         Ok((cluster.causeway_json("a-1", &["node", "get", "c-1"]).await?["fenced"] == true).then_some(()))
