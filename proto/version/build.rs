@@ -1,8 +1,7 @@
 //! Build script of `causeway-node` and `causeway-ops`: makes `CAUSEWAY_VERSION`, such as `0.1.0+96b31bc-dirty`, for their `VERSION`.
 //!
-//! Each run recompiles the package. In a debug build it runs only when a source of either program changes, so a commit alone
-//! rebuilds nothing, and both programs report the same version: the one that their sources had when they were compiled. In a
-//! release build it also runs when HEAD moves.
+//! Each run recompiles the package. Debug builds have the fixed suffix `+dev`, so an edit of one program never rebuilds the
+//! other. In a release build it runs when a source changes or HEAD moves.
 
 #![allow(clippy::disallowed_methods, reason = "a build reads its own files")]
 
@@ -28,6 +27,12 @@ const SOURCES: [&str; 10] = [
 const ARCHIVED_COMMIT: &str = "proto/version/archived-commit";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let release = env::var("CARGO_PKG_VERSION")?;
+    if env::var("PROFILE")? != "release" {
+        println!("cargo::rerun-if-env-changed=PROFILE");
+        println!("cargo::rustc-env=CAUSEWAY_VERSION={release}+dev");
+        return Ok(());
+    }
     let root = Path::new(&env::var("CARGO_MANIFEST_DIR")?).parent().ok_or("the package lies in the repository")?.to_owned();
     for folder in SOURCES {
         watch_sources(&root.join(folder))?;
@@ -37,15 +42,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Only a repository of our own: an unpacked archive may lie in somebody else's.
     let commit = match git_dir(&root) {
         Some(git_dir) => {
-            if env::var("PROFILE")? == "release" {
-                watch(&git_dir.join("HEAD"));
-                watch(&git_dir.join("logs/HEAD"));
-            }
+            watch(&git_dir.join("HEAD"));
+            watch(&git_dir.join("logs/HEAD"));
             described(&root).or_else(|| recorded(&git_dir))
         }
         None => archived(&root),
     };
-    let release = env::var("CARGO_PKG_VERSION")?;
     let version = commit.map_or(release.clone(), |commit| format!("{release}+{commit}"));
     println!("cargo::rustc-env=CAUSEWAY_VERSION={version}");
     Ok(())

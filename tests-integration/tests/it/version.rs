@@ -93,11 +93,10 @@ fn the_version_tells_the_commit_of_checkouts_and_archives_with_and_without_git()
         ensure!(clean.watched.contains(&root.join(file)) == is_watched, "{file}: {:?}", clean.watched);
     }
     ensure!(clean.watched.iter().all(|file| file.exists()), "{:?}", clean.watched);
-    // A commit alone rebuilds no debug program, and a change to either program gives both the same new version.
+    // Neither a commit nor an edit of the other program rebuilds a debug program.
     let debug = sources.told_in("debug", &root, None)?;
-    ensure!(debug.version == clean.version, "{}", debug.version);
-    ensure!(!debug.watched.iter().any(|file| file.starts_with(root.join(".git"))), "{:?}", debug.watched);
-    ensure!(debug.watched.contains(&root.join("node/src/lib.rs")), "{:?}", debug.watched);
+    ensure!(debug.version == "1.2.3+dev", "{}", debug.version);
+    ensure!(debug.watched.is_empty(), "{:?}", debug.watched);
 
     std::fs::write(root.join("ops/src/lib.rs"), "//! New.\n")?;
     ensure!(sources.told(&root, None)?.version == format!("1.2.3+{first}-dirty"), "a change is marked");
