@@ -1,6 +1,6 @@
 //! Replaces the crate of this name under openraft and raft-log, with histograms that record nothing.
 //!
-//! Both always keep statistics, which Causeway does not read. For its first histogram, the original (up to 0.2.4) builds the lookup tables of
+//! raft-log always keeps statistics, which Causeway does not read. For its first histogram, the original (up to 0.2.4) builds the lookup tables of
 //! all 16 precisions: 27 MB, more than the rest of an idle node. Remove this crate once it builds them on demand.
 
 use std::fmt;
@@ -16,8 +16,6 @@ impl<T> Histogram<T> {
     }
 
     pub const fn record(&mut self, _value: u64) {}
-
-    pub const fn record_n(&mut self, _value: u64, _count: u64) {}
 
     #[must_use]
     pub fn percentile_stats(&self) -> PercentileStats {
@@ -41,20 +39,5 @@ pub struct PercentileStats {
 impl fmt::Display for PercentileStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("not recorded")
-    }
-}
-
-#[derive(Debug, Default)]
-pub struct AsciiChart;
-
-impl AsciiChart {
-    #[must_use]
-    pub const fn new() -> Self {
-        Self
-    }
-
-    #[must_use]
-    pub const fn add(self, _name: &str, _histogram: Histogram) -> Self {
-        self
     }
 }

@@ -39,6 +39,9 @@ pub(crate) fn membership_from(membership: v1::RaftMembership) -> Result<Membersh
     if configs.is_empty() && members.is_empty() {
         return Ok(Membership::default());
     }
+    if configs.iter().any(BTreeSet::is_empty) {
+        return Err(MalformedMessage::new("membership", "a set of voters must not be empty"));
+    }
     Membership::new(configs, members).map_err(|_| MalformedMessage::new("membership", "every voter must be a member"))
 }
 
@@ -108,6 +111,12 @@ mod tests {
             let back = entry_from(v1::RaftEntry::decode(bytes.as_slice()).expect("decodes")).expect("well formed");
             prop_assert_eq!(back, entry);
         }
+    }
+
+    #[test]
+    fn an_empty_set_of_voters_is_refused() {
+        let configs = vec![v1::RaftVoterSet::default()];
+        assert!(membership_from(v1::RaftMembership { configs, members: vec![1] }).is_err());
     }
 
     #[test]

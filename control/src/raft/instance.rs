@@ -119,7 +119,7 @@ impl Instance {
         *self.replaced_because.lock() = Some(because);
         self.ended.store(true, Ordering::Relaxed);
         if let Ok(raft) = self.raft()
-            && let Err(error) = raft.shutdown().await
+            && let Err(error) = raft.try_shutdown().await
         {
             tracing::debug!(%error, "Raft did not shut down cleanly");
         }
@@ -301,7 +301,8 @@ impl Supervisor {
             self.follow(&instance).await;
             instance.ended.store(true, Ordering::Relaxed);
             tracing::error!(reason = instance.stopped_because(), "Raft has stopped on this node, which keeps relaying");
-            if !matches!(instance.metrics().running_state, Err(Fatal::StorageError(_))) {
+            // Raft reports `Stopped` if it finds its state machine gone before that has reported its storage error.
+            if !matches!(instance.metrics().running_state, Err(Fatal::StorageError(_) | Fatal::Stopped)) {
                 return std::future::pending().await;
             }
             self.await_repair(&instance).await;
@@ -356,7 +357,9 @@ impl Supervisor {
         let mut metrics = instance.watched.clone();
         let mut is_marked = false;
         loop {
+            // Enabling elections makes Raft publish its metrics, so repeating it would keep this loop spinning.
             if let Ok(raft) = instance.raft()
+                && !raft.runtime_config().is_elect_enabled()
                 && instance.is_in_history()
             {
                 raft.runtime_config().elect(true);

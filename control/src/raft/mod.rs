@@ -462,9 +462,19 @@ impl Consensus {
     /// # Errors
     /// As [`Self::add_learner`], or [`NotDone::NotYet`] if the new voters do not answer.
     pub(crate) async fn change_voters(&self, voters: &BTreeSet<NodeId>) -> Result<(), NotDone> {
+        self.await_entry_of_term().await?;
         self.await_majority_of(voters).await?;
         let voters = voters.iter().map(|voter| voter.0).collect();
         self.change_members(openraft::ChangeMembers::ReplaceAllVoters(voters)).await
+    }
+
+    /// Waits until a new leader has applied an entry of its own term. openraft refuses to change the members before that.
+    async fn await_entry_of_term(&self) -> Result<(), NotDone> {
+        let is_decided = |metrics: &RaftMetrics<TypeConfig>| {
+            metrics.state != ServerState::Leader || metrics.last_applied.is_some_and(|id| id.leader_id == metrics.vote.leader_id)
+        };
+        let applied = self.raft()?.wait(Some(PROPOSE_TIMEOUT)).metrics(is_decided, "the leader's first entry is applied").await;
+        applied.map(drop).map_err(|error| wait_failed(&error, NotDone::TimedOut))
     }
 
     /// Waits until a majority of `voters` has answered a new heartbeat. A change of voters cannot be undone once it has begun, and nothing is

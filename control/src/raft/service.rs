@@ -9,7 +9,7 @@ use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::raft_server::{Raft as RaftApi, RaftServer};
 use causeway_rpc::{MalformedMessage, convert};
 use futures::{Stream, StreamExt};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest};
 use prost::Message;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
@@ -19,7 +19,7 @@ use super::history::Branch;
 use super::instance::Instance;
 use super::network::HISTORY_METADATA;
 use super::types::{GROUP_ID, SnapshotMeta, TypeConfig, Vote};
-use super::{Consensus, NotDone};
+use super::{Consensus, NotDone, Raft};
 use crate::identity::PeerIdentity;
 use crate::peers::MESSAGE_SIZE_MAX;
 use crate::refusals::{CallRefused, CallsRefused};
@@ -73,12 +73,16 @@ impl RaftService {
         if is_ours { Ok(instance) } else { Err(self.gate.refused.count(CallRefused::OtherHistory, refusal())) }
     }
 
-    fn vote_request(&self, request: Request<v1::RaftVoteRequest>) -> Result<VoteRequest<TypeConfig>, Status> {
+    async fn vote_request(&self, raft: &Raft, request: Request<v1::RaftVoteRequest>) -> Result<VoteRequest<TypeConfig>, Status> {
         let peer = self.peer_of(&request)?;
         let request = request.into_inner();
         let vote = self.gate.check(peer, request.group_id, request.vote.as_ref(), request.sender.as_ref())?;
         let mut rpc = VoteRequest::new(vote, request.last_log_id.as_ref().map(log_id_from));
-        rpc.leadership_transfer = request.leadership_transfer;
+        if request.leadership_transfer {
+            // openraft overrides only the lease of the leader that is named. The message names none, so it means the current one.
+            let current = raft.with_raft_state(|state| *state.vote_ref()).await.map_err(stopped)?;
+            rpc.leadership_transfer_from = Some(current);
+        }
         Ok(rpc)
     }
 }
@@ -161,12 +165,16 @@ impl RaftApi for RaftService {
 
     async fn vote(&self, request: Request<v1::RaftVoteRequest>) -> Result<Response<v1::RaftVoteReply>, Status> {
         let instance = self.instance_for(&request)?;
-        Ok(vote_reply(&instance.raft()?.vote(self.vote_request(request)?).await.map_err(stopped)?))
+        let raft = instance.raft()?;
+        let request = self.vote_request(raft, request).await?;
+        Ok(vote_reply(&raft.vote(request).await.map_err(stopped)?))
     }
 
     async fn pre_vote(&self, request: Request<v1::RaftVoteRequest>) -> Result<Response<v1::RaftVoteReply>, Status> {
         let instance = self.instance_for(&request)?;
-        Ok(vote_reply(&instance.raft()?.pre_vote(self.vote_request(request)?).await.map_err(stopped)?))
+        let raft = instance.raft()?;
+        let request = self.vote_request(raft, request).await?;
+        Ok(vote_reply(&raft.pre_vote(request).await.map_err(stopped)?))
     }
 
     async fn install_snapshot(
@@ -242,12 +250,12 @@ fn append_request(
     )
 }
 
-fn append_reply(result: openraft::raft::StreamAppendResult<TypeConfig>) -> v1::RaftAppendReply {
+fn append_reply(result: openraft::raft::AppendResult<TypeConfig>) -> v1::RaftAppendReply {
     use v1::raft_append_reply::Reply;
     let reply = match result {
         Ok(log_id) => Reply::Flushed(v1::RaftFlushed { log_id: log_id.as_ref().map(log_id_to) }),
-        Err(StreamAppendError::Conflict(id)) => Reply::Conflict(log_id_to(&id)),
-        Err(StreamAppendError::HigherVote(vote)) => Reply::HigherVote(vote_to(&vote)),
+        Err(AppendError::Conflict { log_id, .. }) => Reply::Conflict(log_id_to(&log_id)),
+        Err(AppendError::HigherVote(vote)) => Reply::HigherVote(vote_to(&vote)),
     };
     v1::RaftAppendReply { reply: Some(reply) }
 }

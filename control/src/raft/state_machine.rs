@@ -11,6 +11,7 @@ use causeway_rpc::wire::peer::History;
 use causeway_rpc::wire::v1;
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::type_config::alias::SnapshotOf;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
 use parking_lot::RwLock;
 use prost::Message;
@@ -296,14 +297,10 @@ impl RaftStateMachine<TypeConfig> for Replica {
         Ok(())
     }
 
-    async fn get_current_snapshot(
-        &mut self,
-    ) -> Result<Option<Snapshot<LeaderIdOf, u64, openraft::EmptyNode, SnapshotFile>>, io::Error> {
+    async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<TypeConfig, SnapshotFile>>, io::Error> {
         Ok(self.snapshots.current().map(|(meta, snapshot)| Snapshot { meta, snapshot }))
     }
 }
-
-type LeaderIdOf = super::types::LeaderId;
 
 /// A frozen copy of the state on its way to disk.
 #[derive(Debug)]
@@ -317,7 +314,7 @@ pub(crate) struct SnapshotBuilder {
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
-    async fn build_snapshot(&mut self) -> Result<Snapshot<LeaderIdOf, u64, openraft::EmptyNode, SnapshotFile>, io::Error> {
+    async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, SnapshotFile>, io::Error> {
         let (store, meta) = (self.snapshots.clone(), self.meta.clone());
         let (fleet, table) = (Arc::clone(&self.fleet), Arc::clone(&self.table));
         let (meta, snapshot) = platform::blocking(move || store.write(&meta, &fleet, &table)).await??;

@@ -115,7 +115,7 @@ pub(crate) fn settings(profile: RaftProfile) -> Result<Arc<Config>, ConfigError>
         // Entries hold hundreds of operations each, so bytes decide: see `snapshot.rs`.
         snapshot_policy: SnapshotPolicy::Never,
         api_channel_size: Some(4096),
-        api_batch_linger_ms: 0,
+        api_batch_linger_ms: Some(0),
         ..Config::default()
     };
     config.validate().map(Arc::new)

@@ -16,7 +16,7 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, OptionalSend, RPCTypes, RaftNetworkFactory};
@@ -30,12 +30,13 @@ use tonic::metadata::{Binary, MetadataValue};
 use tonic::{Request, Status};
 
 use super::HISTORY_METADATA;
-use super::attempts::{Attempts, BACKOFF};
 use crate::peers::{ChannelUse, MESSAGE_SIZE_MAX, PeerChannel, PeerChannels, transfer_time};
 use crate::raft::codec::{entry_to, log_id_from, log_id_to, stored_membership_to, vote_from, vote_to};
 use crate::raft::snapshot::SnapshotFile;
 use crate::raft::types::{GROUP_ID, TypeConfig, Vote};
 
+/// Between attempts to reach a peer that fails.
+const BACKOFF: Duration = Duration::from_millis(200);
 /// Append requests on their way into the transport: enough to fill a long pipe, few enough to notice a slow one.
 const APPENDS_IN_FLIGHT_MAX: usize = 16;
 /// A new stream then follows a change of address or of mesh key.
@@ -87,13 +88,7 @@ impl Network {
     }
 
     fn connection(&self, target: u64, channel_use: ChannelUse) -> Connection {
-        Connection {
-            network: self.clone(),
-            target: NodeId(target),
-            channel_use,
-            appends: Attempts::default(),
-            heartbeats: Mutex::default(),
-        }
+        Connection { network: self.clone(), target: NodeId(target), channel_use, heartbeats: Mutex::default() }
     }
 }
 
@@ -119,7 +114,6 @@ pub(crate) struct Connection {
     network: Network,
     target: NodeId,
     channel_use: ChannelUse,
-    appends: Attempts,
     /// The mutex is never locked: it only makes the connection `Sync`.
     heartbeats: Mutex<Option<HeartbeatStream>>,
 }
@@ -148,15 +142,16 @@ impl Connection {
         match tokio::time::timeout(timeout, call).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(failed(&status)),
-            Err(_) => Err(RPCError::Timeout(Timeout { action, id: self.network.own.0, target: self.target.0, timeout })),
+            Err(_) => Err(self.timed_out(action, timeout)),
         }
     }
 
-    /// Reuses a stream, because opening and closing one costs more than the heartbeat. openraft's timeout drops it with this future.
-    async fn heartbeat(
-        &mut self,
-        request: v1::RaftAppendRequest,
-    ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+    const fn timed_out(&self, action: RPCTypes, timeout: Duration) -> RPCError<TypeConfig> {
+        RPCError::Timeout(Timeout { action, id: self.network.own.0, target: self.target.0, timeout })
+    }
+
+    /// Reuses a stream, because opening and closing one costs more than the heartbeat. A timeout drops it with this future.
+    async fn heartbeat(&mut self, request: v1::RaftAppendRequest) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let closed = || NetworkError::from_string("the peer has closed the heartbeat stream");
         let mut stream = match self.heartbeats.get_mut().take().filter(|stream| !stream.requests.is_closed()) {
             Some(stream) => stream.requests.try_send(request).map(|()| stream).map_err(|_| closed())?,
@@ -184,7 +179,7 @@ impl Connection {
             group_id: GROUP_ID,
             vote: Some(vote_to(&rpc.vote)),
             last_log_id: rpc.last_log_id.as_ref().map(log_id_to),
-            leadership_transfer: rpc.leadership_transfer,
+            leadership_transfer: rpc.leadership_transfer_from.is_some(),
             sender: Some(self.network.sender.clone()),
         };
         let request = self.network.request(request);
@@ -234,19 +229,24 @@ impl NetStreamAppend<TypeConfig> for Connection {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
             if self.channel_use == ChannelUse::RaftHeartbeat {
-                let replies = futures::stream::unfold((self, input), |(this, mut input)| async move {
+                // openraft sends no further heartbeat to this peer until the call has ended.
+                let timeout = option.hard_ttl();
+                let replies = futures::stream::unfold((self, input), move |(this, mut input)| async move {
                     let request = append_request(&input.next().await?, &this.network.sender);
-                    Some((this.heartbeat(request).await, (this, input)))
+                    let reply = match tokio::time::timeout(timeout, this.heartbeat(request)).await {
+                        Ok(reply) => reply,
+                        Err(_) => Err(this.timed_out(RPCTypes::AppendEntries, timeout)),
+                    };
+                    Some((reply, (this, input)))
                 });
                 return Ok(replies.boxed());
             }
-            self.appends.next().await;
             let mut client = self.client()?;
             let (requests, transport) = mpsc::channel(APPENDS_IN_FLIGHT_MAX);
             let (sent_tx, sent) = tokio::sync::watch::channel(Sent::default());
@@ -269,14 +269,11 @@ impl NetStreamAppend<TypeConfig> for Connection {
                 silence_max: self.network.append_silence_max,
                 _guard: guard,
             };
-            let start = Some((state, &mut self.appends));
-            let stream: BoxStream<'s, _> = Box::pin(futures::stream::unfold(start, |state| async move {
-                let (mut replies, attempts) = state?;
-                let item = replies.next().await;
-                attempts.failed = item.as_ref().map_or_else(|| replies.is_outstanding(), Result::is_err);
-                let item = item?;
+            let stream: BoxStream<'s, _> = Box::pin(futures::stream::unfold(Some(state), |state| async move {
+                let mut replies = state?;
+                let item = replies.next().await?;
                 let last = !matches!(item, Ok(Ok(_)));
-                Some((item, (!last).then_some((replies, attempts))))
+                Some((item, (!last).then_some(replies)))
             }));
             Ok(stream)
         })
@@ -331,11 +328,6 @@ struct AppendReplies {
 }
 
 impl AppendReplies {
-    /// Whether a request is not answered yet.
-    fn is_outstanding(&self) -> bool {
-        self.sent.borrow().requests > self.answered.requests
-    }
-
     fn was_answered(&mut self) {
         self.answered.requests += 1;
         let sent = *self.sent.borrow();
@@ -345,7 +337,7 @@ impl AppendReplies {
     }
 
     /// The next reply; `None` once both sides are done.
-    async fn next(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>> {
+    async fn next(&mut self) -> Option<Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>> {
         loop {
             let sent = *self.sent.borrow_and_update();
             let outstanding = sent.requests > self.answered.requests;
@@ -382,14 +374,14 @@ impl AppendReplies {
     }
 }
 
-fn append_reply(reply: v1::RaftAppendReply) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+fn append_reply(reply: v1::RaftAppendReply) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
     use v1::raft_append_reply::Reply;
     match reply.reply {
         Some(Reply::Flushed(flushed)) => Ok(Ok(flushed.log_id.as_ref().map(log_id_from))),
-        Some(Reply::Conflict(id)) => Ok(Err(StreamAppendError::Conflict(log_id_from(&id)))),
+        Some(Reply::Conflict(id)) => Ok(Err(AppendError::Conflict { log_id: log_id_from(&id), hint: None })),
         Some(Reply::HigherVote(vote)) => {
             let vote = vote_from(Some(&vote)).map_err(|error| NetworkError::new(&error))?;
-            Ok(Err(StreamAppendError::HigherVote(vote)))
+            Ok(Err(AppendError::HigherVote(vote)))
         }
         None => Err(NetworkError::from_string("the peer sent an empty append reply").into()),
     }

@@ -1,6 +1,5 @@
 //! Sends Raft calls to other nodes, over gRPC on the mesh port. [`service`](super::service) answers them.
 
-mod attempts;
 mod client;
 
 pub(crate) use client::Network;
