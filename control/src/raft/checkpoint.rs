@@ -4,15 +4,12 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::{History, StoredHistory};
-use tokio_util::sync::CancellationToken;
 
 use super::fleet_state::FleetState;
-use super::history::{Branch, HistoryFile};
-use super::instance::{REOPEN_INTERVAL, Supervisor};
+use super::history::HistoryFile;
 use super::snapshot;
 use super::state_machine::Replicated;
 use super::types::SnapshotMeta;
@@ -39,7 +36,7 @@ impl Checkpoint {
         self.fleet.nodes.keys().eq([&node]) && self.meta.last_membership.nodes().map(|(id, _)| *id).eq([node.0])
     }
 
-    fn differs_from(&self, other: &Self) -> bool {
+    pub(super) fn differs_from(&self, other: &Self) -> bool {
         (&self.fleet, &self.meta.last_membership, &self.history) != (&other.fleet, &other.meta.last_membership, &other.history)
     }
 }
@@ -60,7 +57,7 @@ impl CheckpointDir {
         (fleet.nodes.contains_key(&own) || fleet.evicted.contains_key(&own)).then_some(Checkpoint { meta, fleet, history })
     }
 
-    fn write(&self, checkpoint: &Checkpoint) -> io::Result<()> {
+    pub(super) fn write(&self, checkpoint: &Checkpoint) -> io::Result<()> {
         if !self.0.exists() {
             make_dir(&self.0)?;
         }
@@ -69,28 +66,5 @@ impl CheckpointDir {
             file.write(&StoredHistory { history: Some(history.clone()), ..StoredHistory::default() })?;
         }
         snapshot::write_file(&self.state_file(), &checkpoint.meta, &checkpoint.fleet)
-    }
-
-    /// Rewrites the checkpoint whenever Raft applies a change of the fleet.
-    pub(super) async fn keep_current(self, supervisor: Arc<Supervisor>, cancel: CancellationToken) {
-        let (mut changes, mut written) = (supervisor.machine().subscribe(), Checkpoint::default());
-        changes.mark_changed();
-        while let Some(Ok(())) = cancel.run_until_cancelled(changes.changed()).await {
-            let history = supervisor.instance().history.clone();
-            let is_in_history = changes.borrow().history == Some(history.id());
-            let current = supervisor.machine().read(|state| Checkpoint::of(state, &history));
-            if !is_in_history || current.fleet.fleet_id.is_empty() || !current.differs_from(&written) {
-                continue;
-            }
-            let dir = self.clone();
-            match crate::platform::blocking(move || dir.write(&current).map(|()| current)).await.flatten() {
-                Ok(current) => written = current,
-                Err(error) => {
-                    tracing::debug!(%error, "failed to store the checkpoint; retrying");
-                    cancel.run_until_cancelled(tokio::time::sleep(REOPEN_INTERVAL)).await;
-                    changes.mark_changed();
-                }
-            }
-        }
     }
 }

@@ -32,7 +32,7 @@ use crate::level::TooNew;
 use crate::presence::Table;
 
 /// Between attempts to reopen the log after a failure.
-pub(super) const REOPEN_INTERVAL: Duration = Duration::from_secs(3);
+const REOPEN_INTERVAL: Duration = Duration::from_secs(3);
 /// Damaged files that have not changed are tried again after this many intervals.
 const DAMAGED_INTERVALS: usize = 100;
 
@@ -290,6 +290,30 @@ impl Supervisor {
             }
         }
         self.instance().stop(Outage::new("the node is shutting down")).await;
+    }
+
+    /// Rewrites the checkpoint whenever Raft applies a change of the fleet.
+    pub(super) async fn keep_checkpoint_current(self: Arc<Self>, cancel: CancellationToken) {
+        let mut written = Checkpoint::default();
+        let mut changes = self.machine().subscribe();
+        changes.mark_changed();
+        while let Some(Ok(())) = cancel.run_until_cancelled(changes.changed()).await {
+            let history = self.instance().history.clone();
+            let is_in_history = changes.borrow().history == Some(history.id());
+            let current = self.machine().read(|state| Checkpoint::of(state, &history));
+            if !is_in_history || current.fleet.fleet_id.is_empty() || !current.differs_from(&written) {
+                continue;
+            }
+            let dir = self.launcher.storage.checkpoint_dir();
+            match crate::platform::blocking(move || dir.write(&current).map(|()| current)).await.flatten() {
+                Ok(current) => written = current,
+                Err(error) => {
+                    tracing::debug!(%error, "failed to store the checkpoint; retrying");
+                    cancel.run_until_cancelled(tokio::time::sleep(REOPEN_INTERVAL)).await;
+                    changes.mark_changed();
+                }
+            }
+        }
     }
 
     async fn await_reason_to_restart(&self) {

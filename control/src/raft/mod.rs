@@ -137,14 +137,13 @@ impl Consensus {
         cancel: &CancellationToken,
     ) -> Result<Self, OpenError> {
         let network = Network::new(own, sender, peers, tracker.clone(), cancel.clone());
-        let checkpoint = storage.checkpoint_dir();
         let launcher = Launcher { own, storage, profile, network, machine: StateMachine::new(view), epoch: epoch.into() };
         let first = launcher.launch_first(has_seeds).await?;
         let consensus = Self { supervisor: Arc::new(Supervisor::new(launcher, first)) };
         tracker.spawn(Arc::clone(&consensus.supervisor).run(cancel.clone()));
         tracker.spawn(consensus.clone().take_snapshots(SNAPSHOT_LOG_BYTES_MIN, SNAPSHOT_CHECK_INTERVAL, cancel.clone()));
         tracker.spawn(consensus.clone().check_disk(cancel.clone()));
-        tracker.spawn(checkpoint.keep_current(Arc::clone(&consensus.supervisor), cancel.clone()));
+        tracker.spawn(Arc::clone(&consensus.supervisor).keep_checkpoint_current(cancel.clone()));
         Ok(consensus)
     }
 
