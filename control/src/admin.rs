@@ -3,6 +3,7 @@
 mod backup;
 mod derp_map;
 pub(crate) mod policy;
+pub(crate) mod secrets;
 mod tokens;
 mod tunnels;
 

@@ -38,6 +38,7 @@ pub mod presence;
 #[doc(hidden)]
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use the items at the crate root"))]
 pub mod raft;
+mod records;
 mod refusals;
 mod released;
 mod reports;
@@ -62,16 +63,15 @@ use tonic::service::Routes;
 
 #[doc(hidden)]
 pub use admin::policy::{PolicyStore, policy_file};
+pub use admin::secrets::{Secret, Secrets};
 pub use admin::{Admin, CommittedClaim, EvictionCost};
 pub use config::{Config, Deps, RaftProfile, Tracing, WallClock};
 pub use derpmap::build::{balancer_entry, entry as derp_map_entry};
 pub use discovery::{NodeEntry, NodeSet, Seeds};
 pub use error::{AdminError, Fatal, StartError};
+pub use fleet::MeshKeys;
 #[doc(hidden)]
 pub use fleet::clocks::OFFSET_MAX_US as CLOCK_OFFSET_MAX_US;
-#[doc(hidden)]
-pub use fleet::{Invited, TunnelSettings, TunnelWatch};
-pub use fleet::{MeshKeys, Secret, Secrets};
 #[doc(hidden)]
 pub use identity::standalone_key::{standalone_key, standalone_key_file};
 pub use identity::{Alpn, MeshStream, MeshTls, MeshTlsError, PeerIdentity, PeerStream};
@@ -81,6 +81,8 @@ pub use newcomer::{Newcomer, incarnation, mesh_key_file};
 pub use peers::{ChannelUse, PeerChannel, PeerChannels};
 #[doc(hidden)]
 pub use platform::on_disk;
+#[doc(hidden)]
+pub use records::tunnels::{Invited, TunnelSettings, TunnelWatch};
 pub use start::{ControlPlane, check_data_dir, check_raft_files};
 pub use status::Status;
 pub use usability::{Published, Usability, UsabilityBoard};

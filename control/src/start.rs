@@ -12,6 +12,7 @@ use rand::RngCore;
 use tokio::sync::watch;
 use tonic::service::Routes;
 
+use crate::admin::secrets::Secrets;
 use crate::config::{Config, Deps};
 use crate::data_dir::{DataDir, EPOCH_FILE, NODE_KEY_FILE, is_marked_evicted, is_of, raft_storage};
 use crate::derpmap::keeper::keep_map_listing;
@@ -20,13 +21,14 @@ use crate::directory::Directory;
 use crate::discovery::{DiscoveryMetrics, sources};
 use crate::epoch::EpochCounter;
 use crate::error::{Fatal, StartError};
-use crate::fleet::{self, Fleet, FleetService, Incarnation, Own, PeerService, Secrets, Starting};
+use crate::fleet::{self, Fleet, FleetService, Incarnation, Own, PeerService, Starting};
 use crate::followers::follow_all;
 use crate::identity::{FleetCa, FleetTrust, MeshTls, NodeKey};
 use crate::level::TooNew;
 use crate::presence::{OwnerLog, PresenceView};
 use crate::raft::Consensus;
 use crate::raft::fleet_state::check_record;
+use crate::records::record::TX3;
 use crate::refusals::CallsRefused;
 use crate::watch::{Follower, WatchMetrics, WatchService};
 use crate::{Admin, ControlMetrics, Handles, PeerChannels, Status};
@@ -219,7 +221,7 @@ fn start_tasks(
     tracker.spawn(fleet::propose_own_log(Arc::clone(fleet), deps.tracing, cancel.clone()));
     tracker.spawn(fleet::keep_leader_connected(Arc::clone(fleet), cancel.clone()));
     tracker.spawn(fleet::change_mesh_keys(Arc::clone(fleet), Arc::clone(mesh_tls), cancel.clone()));
-    tracker.spawn(fleet::keep_secrets_readable(Arc::clone(fleet), cancel.clone()));
+    tracker.spawn(fleet::keep_records_readable(Arc::clone(fleet), cancel.clone()));
     tracker.spawn(fleet::allow_all_spaces(Arc::clone(fleet), cancel.clone()));
     if config.standalone {
         tracker.spawn(fleet::keep_standalone_formed(Arc::clone(fleet), cancel.clone()));
@@ -268,7 +270,7 @@ fn handles(
         routes,
         status: Status { fleet: Arc::clone(&fleet) },
         admin: Admin { fleet: Arc::clone(&fleet), signed: None },
-        tx3_identities: Secrets::new(Arc::clone(&fleet), fleet::TX3),
+        tx3_identities: Secrets::new(Arc::clone(&fleet), TX3),
         metrics,
         fatal: fleet.fatal.subscribe(),
     }

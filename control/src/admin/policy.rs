@@ -109,7 +109,7 @@ impl PolicyStore {
     /// # Errors
     /// Names the file and the cause.
     pub fn load(&self) -> Result<Revision, String> {
-        let (file, keyring) = (policy_file(self.fleet.dir.path()), &self.fleet.secrets.keyring);
+        let (file, keyring) = (policy_file(self.fleet.dir.path()), self.fleet.records.keyring());
         let bytes = match input::read(&file, input::STORED) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Revision::default()),
             read => read.map_err(|error| format!("{}: {error}", file.display()))?,
@@ -126,7 +126,7 @@ impl PolicyStore {
     /// Whether the copy is that of `revision`, and sealed with the current mesh key.
     #[must_use]
     pub fn is_stored(&self, revision: &Revision) -> bool {
-        revision.number == 0 || *self.stored.lock() == Some((revision.id, self.fleet.secrets.keyring.key_id()))
+        revision.number == 0 || *self.stored.lock() == Some((revision.id, self.fleet.records.keyring().key_id()))
     }
 
     /// Replaces the copy. Blocks.
@@ -134,7 +134,7 @@ impl PolicyStore {
     /// # Errors
     /// Any I/O error. The old copy stays.
     pub fn store(&self, revision: &Revision) -> io::Result<()> {
-        let keyring = &self.fleet.secrets.keyring;
+        let keyring = self.fleet.records.keyring();
         let (key_id, sealed) = (keyring.key_id(), keyring.seal(MAGIC, &revision.encode_to_vec()));
         write_durably(&policy_file(self.fleet.dir.path()), &[MAGIC.as_bytes(), &sealed].concat())?;
         *self.stored.lock() = Some((revision.id, key_id));

@@ -6,20 +6,21 @@ use causeway_rpc::wire::v1::change_request::Change;
 
 use super::Admin;
 use crate::error::AdminError;
-use crate::fleet::PROPOSE_TIMEOUT;
+use crate::records::tokens::has_expired;
 
 #[doc(hidden)]
 impl Admin {
     /// The tokens that have not expired.
     #[must_use]
     pub fn tokens(&self) -> Vec<Token> {
-        self.fleet.tokens().into_iter().filter(|token| !self.fleet.has_expired(token)).collect()
+        let now_us = self.fleet.now_us();
+        self.fleet.records.tokens().into_iter().filter(|token| !has_expired(token, now_us)).collect()
     }
 
     /// The token with this ID, even if it has expired.
     #[must_use]
     pub fn token(&self, id: &str) -> Option<Token> {
-        self.fleet.token(id)
+        self.fleet.records.token(id)
     }
 
     /// Commits a change, and waits briefly for this node to apply it.
@@ -27,15 +28,13 @@ impl Admin {
     /// # Errors
     /// [`AdminError`], as for any change of the fleet.
     pub async fn change_tokens(&self, action: &Action) -> Result<(), AdminError> {
-        let mut changes = self.fleet.consensus.machine().subscribe();
         self.change(Change::Tokens(TokenChange { action: Some(action.clone()) })).await?;
         let is_applied = || match action {
             Action::Create(token) => self.token(&token.id).is_some(),
             Action::Revoke(id) => self.token(id).is_none(),
-            Action::Redeem(redemption) => self.recorded(redemption).is_some(),
+            Action::Redeem(redemption) => self.fleet.records.recorded_use(redemption).is_some(),
         };
-        let applied = async { while !is_applied() && changes.changed().await.is_ok() {} };
-        drop(tokio::time::timeout(PROPOSE_TIMEOUT, applied).await);
+        self.fleet.records.watch().wait_until(&|_| is_applied()).await;
         Ok(())
     }
 
@@ -44,7 +43,7 @@ impl Admin {
     /// # Errors
     /// [`AdminError::Refused`] says why it would fail.
     pub fn plan_redemption(&self, redemption: &Redemption) -> Result<Use, AdminError> {
-        self.fleet.plan_redemption(redemption).map(|(_, place)| place)
+        self.fleet.records.plan_redemption(redemption, self.fleet.now_us()).map(|(_, place)| place)
     }
 
     /// Commits a use of a join token, through any node.
@@ -53,12 +52,8 @@ impl Admin {
     /// As [`Self::plan_redemption`], or the fleet has no quorum.
     pub async fn redeem(&self, redemption: &Redemption) -> Result<Use, AdminError> {
         self.change_tokens(&Action::Redeem(redemption.clone())).await?;
-        self.recorded(redemption).ok_or_else(|| AdminError::Unavailable("this node lags behind the fleet's log".to_owned()))
-    }
-
-    fn recorded(&self, redemption: &Redemption) -> Option<Use> {
-        let attempt = redemption.wanted.as_ref()?.attempt;
-        self.fleet.tokens().into_iter().flat_map(|token| token.uses).find(|place| place.attempt == attempt)
+        let place = self.fleet.records.recorded_use(redemption);
+        place.ok_or_else(|| AdminError::Unavailable("this node lags behind the fleet's log".to_owned()))
     }
 
     /// Publishes the address of a mesh port that was opened after the start.

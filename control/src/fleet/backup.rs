@@ -7,13 +7,11 @@ use causeway_rpc::wire::backup::{Exported, Item, Records, Restoration};
 use causeway_rpc::wire::policy::{Content, Draft, Missing};
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::change_request::Change;
-use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use prost::Message;
 use zeroize::Zeroizing;
 
+use super::Fleet;
 use super::change::Proposed;
-use super::tunnels::{INVITATION, SETTING, is_tunnel_record};
-use super::{Fleet, TX3};
 use crate::error::AdminError;
 use crate::identity::SealingKey;
 
@@ -26,7 +24,7 @@ impl Fleet {
         Item {
             kind: kind.to_owned(),
             node: node.to_owned(),
-            sealed: self.secrets.keyring.seal(&purpose(kind, node), value).into(),
+            sealed: self.records.keyring().seal(&purpose(kind, node), value).into(),
         }
     }
 
@@ -34,38 +32,23 @@ impl Fleet {
     pub(crate) fn unseal_item(&self, item: &Item, mesh_key: &str) -> Option<Zeroizing<Vec<u8>>> {
         let purpose = purpose(&item.kind, &item.node);
         let with_given_key = || SealingKey::derive(&MeshKey::from_typed(mesh_key).ok()?).open(&purpose, &item.sealed);
-        self.secrets.keyring.unseal(&purpose, &item.sealed).map(|(value, _)| value).or_else(with_given_key)
+        self.records.keyring().unseal(&purpose, &item.sealed).map(|(value, _)| value).or_else(with_given_key)
     }
 
     pub(crate) fn export(&self) -> Exported {
-        let (mut items, mut missing, mut records) = (Vec::new(), Vec::new(), Vec::new());
+        let mut items = Vec::new();
+        let mut missing = Vec::new();
         match self.policy(0).map(|revision| revision.content.unwrap_or_default()) {
             Ok(content) if content.toml.is_empty() => {}
             Ok(content) => items.push(self.seal_item(POLICY_ITEM, "", &content.encode_to_vec())),
             Err(why) => missing.push(why),
         }
-        let secrets = self.consensus.machine().read(|state| state.fleet.secrets.clone());
-        // Their order says which relay key an invitation pins.
-        for secret in secrets.iter().filter(|secret| secret.kind == TX3 || secret.kind == INVITATION) {
-            match self.secrets.unseal(secret) {
-                _ if secret.kind == INVITATION => records.push(secret.clone()),
-                Some(value) => records.push(v1::Secret { sealed: value.to_vec().into(), ..secret.clone() }),
-                None => missing.push(format!("the relay key {} was sealed with another mesh key", secret.name)),
+        let tunnels = self.records.export_tunnels(&mut missing);
+        let links = self.records.export_link_tokens();
+        for (kind, records) in [(TUNNELS_ITEM, tunnels), (LINKS_ITEM, links)] {
+            if !records.is_empty() {
+                items.push(self.seal_item(kind, "", &Records { records }.encode_to_vec()));
             }
-        }
-        // Invitations that precede all keys must not seem to pin a key of the fleet that restores them.
-        if let Some(first_key) = records.iter().position(|record| record.kind == TX3) {
-            records[..=first_key].rotate_right(1);
-        }
-        // Last, because a fleet that enables tunnels without a key generates another.
-        records.extend(secrets.iter().filter(|secret| secret.kind == SETTING).cloned());
-        // A restored join token would regain its uses.
-        let links = secrets.into_iter().filter_map(|secret| {
-            let token = self.open_token(&secret).filter(|token| !token.network.is_empty())?;
-            Some(v1::Secret { sealed: token.encode_to_vec().into(), ..secret })
-        });
-        for (kind, records) in [(TUNNELS_ITEM, records), (LINKS_ITEM, links.collect())] {
-            items.extend((!records.is_empty()).then(|| self.seal_item(kind, "", &Records { records }.encode_to_vec())));
         }
         let missing = missing.into_iter().map(|why| Missing { node: String::new(), why }).collect();
         Exported { items, missing, ..Exported::default() }
@@ -81,24 +64,14 @@ impl Fleet {
                     let content = Some(Content::decode(&value[..]).map_err(|_| invalid())?);
                     self.commit_policy(&Draft { base: self.policy_number(), content }).await?
                 }
-                TUNNELS_ITEM | LINKS_ITEM => self.commit_records(Records::decode(&value[..]).map_err(|_| invalid())?).await?,
+                TUNNELS_ITEM | LINKS_ITEM => {
+                    let Records { records } = Records::decode(&value[..]).map_err(|_| invalid())?;
+                    self.commit_all(records.into_iter().filter_map(|record| self.records.command_to_restore(record))).await?
+                }
                 _ => return Err(invalid()),
             };
             if matches!(proposed, Proposed::NotLeader(_)) {
                 return Ok(proposed);
-            }
-        }
-        Ok(Proposed::Done)
-    }
-
-    async fn commit_records(&self, Records { records }: Records) -> Result<Proposed, AdminError> {
-        for record in records {
-            if self.knows_token(&record) {
-                continue;
-            }
-            let secret = Some(if is_tunnel_record(&record) { record } else { self.secrets.seal(record.clone(), &record.sealed) });
-            if let Proposed::NotLeader(leader) = self.commit(|| None, Kind::PutSecret(v1::PutSecret { secret })).await? {
-                return Ok(Proposed::NotLeader(leader));
             }
         }
         Ok(Proposed::Done)

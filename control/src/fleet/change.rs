@@ -19,12 +19,13 @@ use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use tonic::Code;
 
 use super::orders::Order;
-use super::{Fleet, PROPOSE_TIMEOUT, choose_voters, majority_without, tokens, within};
+use super::{Fleet, PROPOSE_TIMEOUT, choose_voters, majority_without, within};
 use crate::error::AdminError;
 use crate::level::Feature;
 use crate::peers::ChannelUse;
 use crate::raft::NotDone;
 use crate::raft::types::Reply;
+use crate::records::{record, tokens};
 use crate::verdict::Reach;
 
 /// How long a change waits for the next leader, and how often it looks.
@@ -62,7 +63,7 @@ fn means(change: Change) -> Means {
         Change::DerpMap(settings) => set_derp_map(settings),
         Change::Access(access) => Kind::GrowFleet(access),
         Change::FeatureLevel(feature_level) => Kind::RaiseLevel(v1::RaiseLevel { feature_level }),
-        Change::Secret(secret) | Change::FirstSecret(secret) => Kind::PutSecret(v1::PutSecret { secret: Some(secret) }),
+        Change::Secret(secret) | Change::FirstSecret(secret) => record::put(secret),
         Change::DropSecret(dropped) => Kind::DropSecret(dropped),
         Change::Lease(lease) => Kind::GrantLease(v1::GrantLease { lease: Some(lease.for_raft()) }),
     }))
@@ -249,9 +250,19 @@ impl Fleet {
         }
     }
 
+    /// Commits the commands one after the other, until one fails or this node no longer leads.
+    pub(super) async fn commit_all(&self, commands: impl IntoIterator<Item = Kind>) -> Result<Proposed, AdminError> {
+        for command in commands {
+            if let Proposed::NotLeader(leader) = self.commit(|| None, command).await? {
+                return Ok(Proposed::NotLeader(leader));
+            }
+        }
+        Ok(Proposed::Done)
+    }
+
     /// Why a secret is not the first of its kind, if it is not.
     fn has_secret_like(&self, secret: &v1::Secret) -> Option<String> {
-        let known = self.consensus.machine().read(|state| state.fleet.secrets.iter().any(|known| known.kind == secret.kind));
+        let known = record::of_kind(&self.records.state(), &secret.kind).next().is_some();
         known.then(|| "the fleet already has a secret of this kind".to_owned())
     }
 

@@ -7,11 +7,12 @@ use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::raft_command::Command as Kind;
 
-use super::{Fleet, PROPOSE_TIMEOUT, secrets};
+use super::{Fleet, PROPOSE_TIMEOUT};
 use crate::level::{Feature, LEVEL_KNOWN, level_of, level_told};
 use crate::raft::NotDone;
 use crate::raft::state_machine::Replicated;
 use crate::raft::types::{Command, Reply};
+use crate::records::record;
 
 /// Held while a change of the fleet is checked and proposed, so that the next one is checked against its result.
 #[derive(Debug, Default)]
@@ -35,7 +36,7 @@ fn check(state: &Replicated, command: &Kind) -> Result<(), String> {
         return Ok(());
     }
     if let Kind::PutSecret(put) = command {
-        secrets::check(state, put)?;
+        record::check(&state.fleet, put)?;
     }
     state.fleet.check_by_first_rules(command, |node| state.is_fenced(node))
 }

@@ -116,7 +116,7 @@ async fn follow_key_files(
 ) {
     let bring_into_force = async |key: &MeshKey, other: Option<&MeshKey>| {
         tls.set_trust(FleetTrust::new(key, other));
-        fleet.secrets.set_keys(key, other);
+        fleet.records.keyring().set(key, other);
         // Shows the others the new certificate, and learns theirs.
         fleet.peers.renew();
         describe_all(&fleet, &fleet.directory.nodes()).await;
@@ -189,7 +189,7 @@ impl Fleet {
             format!("the next mesh key ({fingerprint}) is not known to {} yet, or it does not answer", self.names_of(ignorant))
         } else if !behind.is_empty() || self.fleet_id().is_empty() {
             format!("the next mesh key ({fingerprint}) is known to all nodes, and not used yet by {}", self.names_of(&behind))
-        } else if self.secrets.needs_resealing(next) {
+        } else if self.records.needs_resealing(next) {
             format!(
                 "the leader is resealing the fleet's secrets with the next mesh key ({fingerprint}): keep the old key until it has finished"
             )

@@ -26,14 +26,12 @@ mod peer_service;
 mod policy;
 mod proposal_rates;
 mod proposer;
+mod record_changes;
 mod recovery;
 pub(crate) mod rejoin;
 mod relay;
-mod secrets;
 mod service;
 mod splits;
-mod tokens;
-pub(crate) mod tunnels;
 mod votes;
 
 use std::sync::Arc;
@@ -60,10 +58,8 @@ pub use mesh_keys::MeshKeys;
 pub(crate) use mesh_keys::change_mesh_keys;
 pub(crate) use peer_service::PeerService;
 pub(crate) use proposer::propose_own_log;
-pub use secrets::{Secret, Secrets};
-pub(crate) use secrets::{TX3, keep_secrets_readable};
+pub(crate) use record_changes::keep_records_readable;
 pub(crate) use service::FleetService;
-pub use tunnels::{Invited, TunnelSettings, TunnelWatch};
 
 use crate::config::{Config, Deps, WallClock};
 use crate::data_dir::{DataDir, SEALING_KEYS_FILE};
@@ -74,6 +70,7 @@ use crate::peers::{ChannelUse, MESSAGE_SIZE_MAX, PeerChannel, PeerChannels};
 use crate::presence::{OwnerLog, PresenceView};
 use crate::raft::Consensus;
 use crate::raft::history::Branch;
+use crate::records::RecordStore;
 use crate::reports::Reports;
 use crate::ticker::Ticker;
 use crate::usability::UsabilityBoard;
@@ -87,7 +84,6 @@ use join::Joining;
 use key_spaces::KeySpaceRequests;
 use membership::Membership;
 use mesh_keys::KeyRotation;
-use secrets::SecretStore;
 use splits::Sightings;
 
 /// One question to a peer takes at most this.
@@ -160,7 +156,7 @@ pub(crate) struct Fleet {
     policy_upload: tokio::sync::Mutex<()>,
     fences: Fences,
     key_spaces: KeySpaceRequests,
-    pub(crate) secrets: SecretStore,
+    pub(crate) records: RecordStore,
     pub(crate) rotation: KeyRotation,
     pub(crate) fatal: FatalSignal,
 }
@@ -207,7 +203,7 @@ impl Fleet {
             policy_upload: tokio::sync::Mutex::default(),
             fences: Fences::default(),
             key_spaces: KeySpaceRequests::default(),
-            secrets: SecretStore::new(consensus.clone(), keyring),
+            records: RecordStore::new(consensus.machine().subscribe(), keyring),
             rotation: KeyRotation::new(MeshKeys::new(config.mesh_key.clone(), config.mesh_key_next.clone()), dir),
             fatal,
             own,

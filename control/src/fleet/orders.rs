@@ -19,12 +19,13 @@ use causeway_rpc::wire::v1::raft_command::Command as Kind;
 use prost::Message;
 use sha2::{Digest, Sha256};
 
+use super::Fleet;
 use super::bootstrap::{access_wanted, named_voters};
-use super::{Fleet, secrets, tokens, tunnels};
 use crate::error::AdminError;
 use crate::identity::signer;
 use crate::level::Feature;
 use crate::raft::fleet_state::FleetState;
+use crate::records::{record, tokens, tunnels};
 use crate::verdict::Reach;
 
 /// How far the clock of the machine that signs may be off, and how long an order may be on its way. Laptops are worse at it than nodes.
@@ -163,10 +164,10 @@ impl Fleet {
                 let is_signed_kind = asked.drain.as_ref().is_some_and(|drain| drain.reason() == lease.reason());
                 is(&asked.node, lease.node_id) && (is_signed_kind || !lease.reason().is_permanent())
             }
-            (Wish::ChangeTx3Certificates(asked), Change::Secret(secret)) => asked.add && secret.kind == secrets::TX3,
+            (Wish::ChangeTx3Certificates(asked), Change::Secret(secret)) => asked.add && secret.kind == record::TX3,
             (Wish::ChangeTx3Certificates(asked), Change::DropSecret(dropped)) => {
                 let wanted = <[u8; 32]>::try_from(asked.remove.as_ref()).map(CertDigest::from_bytes);
-                dropped.kind == secrets::TX3 && wanted.is_ok_and(|wanted| wanted.to_string() == dropped.name)
+                dropped.kind == record::TX3 && wanted.is_ok_and(|wanted| wanted.to_string() == dropped.name)
             }
             (Wish::ApplyPolicy(digest), Change::Policy(draft)) => *digest == Sha256::digest(draft.encode_to_vec())[..],
             (Wish::ChangeTokens(digest), Change::Tokens(change)) => *digest == Sha256::digest(change.encode_to_vec())[..],

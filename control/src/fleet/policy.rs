@@ -16,6 +16,7 @@ use crate::identity::SealingKey;
 use crate::level::Feature;
 use crate::raft::policy_state::{KEY_KIND, key_secret};
 use crate::raft::types::Command;
+use crate::records::record;
 
 const PART_LEN: usize = 256 << 10;
 /// Parts that are replicated at a time.
@@ -30,7 +31,7 @@ impl Fleet {
         };
         let decrypt = || {
             let name = key_secret(*id).name;
-            let key = self.secrets.unseal(state.secrets.iter().find(|secret| secret.kind == KEY_KIND && secret.name == name)?)?;
+            let key = self.records.unseal(record::find(&state, KEY_KIND, &name)?)?;
             let plain = SealingKey::from_bytes(key[..].try_into().ok()?).open(KEY_KIND, &parts.concat())?;
             Content::decode(&plain[..]).ok()
         };
@@ -93,7 +94,7 @@ impl Fleet {
                 "the policy is unchanged, because its replication failed ({error}): check `causeway cluster status`"
             ))
         })?;
-        let sealed_key = self.secrets.seal(key_secret(revision_id), &*key).sealed;
+        let sealed_key = self.records.seal(KEY_KIND, &key_secret(revision_id).name, &*key).sealed;
         self.commit(conflict, Kind::CommitPolicy(v1::CommitPolicy { revision_id, parts, sealed_key })).await
     }
 }

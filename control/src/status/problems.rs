@@ -22,7 +22,7 @@ impl Status {
         problems.extend(self.fleet.splits().into_iter().map(|why| Code::FleetSplit.of_fleet(why)));
         problems.extend(self.quorum_problem(seen));
         problems.extend(self.stale_record().map(of_this_node(Code::NodeNotSynced)));
-        problems.extend(self.fleet.secrets.unreadable().into_iter().map(of_this_node(Code::SecretUnreadable)));
+        problems.extend(self.fleet.records.unreadable().into_iter().map(of_this_node(Code::SecretUnreadable)));
         problems
     }
 

@@ -1,25 +1,17 @@
 //! Whether tunnels are enabled, and who is invited.
 //!
-//! Both are stored in the replicated list of secrets, which nodes from feature level 4 keep without interpreting it. They hold only
-//! hashes and are not sealed, so they also outlive the random mesh key of a standalone node.
+//! Nodes from feature level 4 keep these records without interpreting them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use causeway_rpc::wire::tunnels::tunnel_change::Action;
-use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::change_request::Change;
-use tokio::sync::watch;
 
-use super::secrets::TX3;
-use super::{Fleet, PROPOSE_TIMEOUT};
+use super::record::{self, INVITATION, TUNNEL_SETTING, TX3};
+use super::watch::RecordWatch;
 use crate::raft::fleet_state::FleetState;
-use crate::raft::state_machine::FleetView;
 
-pub(super) const SETTING: &str = "tunnels";
 const ENABLED: &str = "enabled";
-pub(super) const INVITATION: &str = "invitation";
-pub(super) const INVITATIONS_MAX: usize = 1000;
 
 /// The fleet's tunnel settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -55,15 +47,15 @@ impl TunnelSettings {
     /// all keys, and pins the first.
     fn of(state: &FleetState) -> Self {
         let mut settings = Self::default();
-        let mut key = state.secrets.iter().find(|record| record.kind == TX3).map_or("", |record| &record.name);
+        let mut key = record::of_kind(state, TX3).next().map_or("", |record| &record.name);
         for record in &state.secrets {
             match record.kind.as_str() {
                 TX3 => key = &record.name,
-                SETTING => settings.enabled |= record.name == ENABLED,
+                TUNNEL_SETTING => settings.enabled |= record.name == ENABLED,
                 INVITATION => {
-                    settings
-                        .invitations
-                        .extend(Invited::decode(&record.sealed, key).map(|invited| (record.name.clone(), invited)));
+                    if let Some(invited) = Invited::decode(&record.sealed, key) {
+                        settings.invitations.insert(record.name.clone(), invited);
+                    }
                 }
                 _ => {}
             }
@@ -80,19 +72,13 @@ impl TunnelSettings {
     }
 }
 
-/// Whether a record in the list of secrets is one of this module's.
-pub(super) fn is_tunnel_record(record: &v1::Secret) -> bool {
-    [SETTING, INVITATION].contains(&record.kind.as_str())
-}
-
 /// The change of the fleet that carries out `action`.
 pub(crate) fn change_for(action: &Action) -> Change {
-    let put =
-        |kind: &str, name: &str, sealed| Change::Secret(v1::Secret { kind: kind.to_owned(), name: name.to_owned(), sealed });
-    let remove = |kind: &str, name: &str| Change::DropSecret(v1::DropSecret { kind: kind.to_owned(), name: name.to_owned() });
+    let put = |kind: &str, name: &str, value| Change::Secret(record::new(kind, name, value));
+    let remove = |kind: &str, name: &str| Change::DropSecret(record::removal(kind, name));
     match action {
-        Action::Enabled(true) => put(SETTING, ENABLED, bytes::Bytes::new()),
-        Action::Enabled(false) => remove(SETTING, ENABLED),
+        Action::Enabled(true) => put(TUNNEL_SETTING, ENABLED, bytes::Bytes::new()),
+        Action::Enabled(false) => remove(TUNNEL_SETTING, ENABLED),
         Action::Invite(new) => {
             let expiry = new.expires_at_us.into_iter().flat_map(u64::to_be_bytes);
             put(INVITATION, &new.name, new.secret_hash.iter().copied().chain(expiry).collect())
@@ -103,31 +89,22 @@ pub(crate) fn change_for(action: &Action) -> Change {
 
 /// Follows the tunnel settings.
 #[derive(Debug, Clone)]
-pub struct TunnelWatch(watch::Receiver<Arc<FleetView>>);
+pub struct TunnelWatch(pub(crate) RecordWatch);
 
 impl TunnelWatch {
-    pub(crate) fn new(fleet: &Fleet) -> Self {
-        Self(fleet.consensus.machine().subscribe())
-    }
-
     /// Waits for a limited time until this node has applied `action`.
-    pub(crate) async fn wait_until_applied(mut self, action: &Action) {
-        let applied = self.0.wait_for(|view| TunnelSettings::of(&view.fleet).reflects(action));
-        drop(tokio::time::timeout(PROPOSE_TIMEOUT, applied).await);
+    pub(crate) async fn wait_until_applied(self, action: &Action) {
+        self.0.wait_until(&|state| TunnelSettings::of(state).reflects(action)).await;
     }
 
     /// Returns `None` until the node has the state of a fleet.
     #[must_use]
     pub fn current(&self) -> Option<TunnelSettings> {
-        let state = Arc::clone(&self.0.borrow().fleet);
-        (!state.fleet_id.is_empty()).then(|| TunnelSettings::of(&state))
+        self.0.current().map(|state| TunnelSettings::of(&state))
     }
 
     /// Waits until the settings may have changed. Cancel safe.
     pub async fn changed(&mut self) {
-        if self.0.changed().await.is_err() {
-            // The control plane has stopped.
-            std::future::pending::<()>().await;
-        }
+        self.0.changed().await;
     }
 }

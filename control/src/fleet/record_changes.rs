@@ -1,0 +1,69 @@
+//! While this node leads: commits the commands that the record store builds.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use causeway_rpc::wire::tokens::token_change::Action;
+use causeway_rpc::wire::tokens::{Redemption, TokenChange};
+use tokio_util::sync::CancellationToken;
+
+use super::Fleet;
+use super::change::Proposed;
+use crate::error::AdminError;
+use crate::identity::SealingKey;
+use crate::records::{record, tokens};
+
+/// How often a redemption starts over because another one was committed first.
+const REDEEM_ATTEMPTS: u32 = tokens::USES_MAX;
+/// Between checks for records that an earlier mesh key sealed.
+const RESEAL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The leader reseals whatever an earlier mesh key sealed.
+pub(crate) async fn keep_records_readable(fleet: Arc<Fleet>, cancel: CancellationToken) {
+    let work = async {
+        loop {
+            drop(fleet.records.keyring().store());
+            if fleet.consensus.is_leader() {
+                fleet.reseal().await;
+            }
+            fleet.ticker.tick(RESEAL_INTERVAL).await;
+        }
+    };
+    cancel.run_until_cancelled(work).await;
+}
+
+impl Fleet {
+    pub(super) async fn commit_tokens(&self, change: TokenChange) -> Result<Proposed, AdminError> {
+        match change.action {
+            Some(Action::Create(token)) => self.commit_all(self.records.commands_to_create(&token, self.now_us())?).await,
+            Some(Action::Revoke(id)) => self.commit(|| None, self.records.command_to_revoke(id)).await,
+            Some(Action::Redeem(redemption)) => self.redeem(&redemption).await,
+            None => Err(AdminError::Invalid("field action: must be set".to_owned())),
+        }
+    }
+
+    async fn redeem(&self, redemption: &Redemption) -> Result<Proposed, AdminError> {
+        const CONFLICT: &str = "other machines are joining at the same time: try again";
+        for _ in 0..REDEEM_ATTEMPTS {
+            let before = self.records.token_records();
+            let command = self.records.command_to_redeem(redemption, self.now_us())?;
+            let conflict = || (self.records.token_records() != before).then(|| CONFLICT.to_owned());
+            match self.commit(conflict, command).await {
+                Err(AdminError::Refused(_)) => {}
+                done => return done,
+            }
+        }
+        Err(AdminError::Unavailable(CONFLICT.to_owned()))
+    }
+
+    async fn reseal(&self) {
+        let next_key = self.rotation.keys().given().1.map(|next| SealingKey::derive(&next));
+        for old in &self.records.state().secrets {
+            let Some(new) = self.records.reseal(old, next_key.as_ref()) else { continue };
+            let gone = || (!self.records.state().secrets.contains(old)).then(|| "it was removed or replaced".to_owned());
+            if let Err(error) = self.propose_unless(gone, record::put(new)).await {
+                tracing::debug!(%error, "failed to reseal a secret; retrying");
+            }
+        }
+    }
+}

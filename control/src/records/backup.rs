@@ -1,0 +1,54 @@
+//! The records that a backup holds. They are unsealed here, because a backup seals each of its items as a whole.
+
+use causeway_rpc::wire::v1::raft_command::Command;
+use prost::Message;
+
+use super::record::{self, INVITATION, Record, TOKEN, TUNNEL_SETTING, TX3};
+use super::store::RecordStore;
+use super::tokens::is_join_token;
+
+impl RecordStore {
+    /// Relay keys, invitations and the tunnel switch. Adds a sentence to `missing` for each key that is unreadable.
+    pub(crate) fn export_tunnels(&self, missing: &mut Vec<String>) -> Vec<Record> {
+        let state = self.state();
+        let mut records = Vec::new();
+        // Their order says which relay key an invitation pins.
+        for record in &state.secrets {
+            match record.kind.as_str() {
+                INVITATION => records.push(record.clone()),
+                TX3 => match self.unseal(record) {
+                    Some(value) => records.push(record::new(TX3, &record.name, value.to_vec().into())),
+                    None => missing.push(format!("the relay key {} was sealed with another mesh key", record.name)),
+                },
+                _ => {}
+            }
+        }
+        // Invitations that precede all keys must not seem to pin a key of the fleet that restores them.
+        if let Some(first_key) = records.iter().position(|record| record.kind == TX3) {
+            records[..=first_key].rotate_right(1);
+        }
+        // Last, because a fleet that enables tunnels without a key generates another.
+        records.extend(record::of_kind(&state, TUNNEL_SETTING).cloned());
+        records
+    }
+
+    /// Join tokens are left out, because a restored one would regain its uses.
+    pub(crate) fn export_link_tokens(&self) -> Vec<Record> {
+        let links = self.tokens().into_iter().filter(|token| !is_join_token(token));
+        links.map(|token| record::new(TOKEN, &token.id, token.encode_to_vec().into())).collect()
+    }
+
+    /// Returns `None` for a token that this fleet has, or has revoked.
+    pub(crate) fn command_to_restore(&self, exported: Record) -> Option<Command> {
+        if !record::is_sealed(&exported) {
+            return Some(record::put(exported));
+        }
+        if exported.kind == TOKEN
+            && let Some(known) = record::find(&self.state(), TOKEN, &exported.name)
+            && self.unseal(known).is_some()
+        {
+            return None;
+        }
+        Some(record::put(self.seal(&exported.kind, &exported.name, &exported.sealed)))
+    }
+}

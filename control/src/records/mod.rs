@@ -1,0 +1,15 @@
+//! The record store: tokens, invitations, the tunnel switch, relay certificates and policy keys.
+//!
+//! All are entries of one replicated list, which the schema calls secrets. The store reads the state that Raft has applied, and builds
+//! the commands that change it. Its callers authorise and commit those.
+
+mod backup;
+mod placement;
+pub(crate) mod record;
+mod store;
+pub(crate) mod tokens;
+pub(crate) mod tunnels;
+mod watch;
+
+pub(crate) use store::RecordStore;
+pub(crate) use watch::RecordWatch;

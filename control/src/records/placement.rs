@@ -1,0 +1,88 @@
+//! Gives a joining node a name and a region ID.
+
+use std::ops::Range;
+
+use causeway_rpc::wire::tokens::Use;
+use causeway_rpc::wire::v1;
+
+use crate::error::AdminError;
+
+/// For new regions. Headscale's embedded relay has 999.
+const REGION_IDS: Range<u64> = 901..999;
+
+pub(super) fn place_of(record: &v1::NodeRecord) -> Use {
+    let region = record.region.clone().unwrap_or_default();
+    Use { node: record.name.clone(), region_code: region.code, region_id: region.id, ..Use::default() }
+}
+
+/// Completes `wanted` with a free name, and with its region's ID or a free one.
+pub(super) fn assign(mut wanted: Use, taken: &[Use]) -> Result<Use, AdminError> {
+    if let Some(same) = taken.iter().find(|other| other.region_code.eq_ignore_ascii_case(&wanted.region_code)) {
+        wanted.region_id = same.region_id;
+        wanted.region_code.clone_from(&same.region_code);
+    } else {
+        wanted.region_id = free_region_id(wanted.region_id, taken)?;
+    }
+    if wanted.node.is_empty() {
+        wanted.node = free_name(&wanted.region_code, taken);
+    } else if has_node(taken, &wanted.node) {
+        return Err(AdminError::Refused(format!(
+            "the fleet has a node named {0}: choose another --name, or if this server replaces it, run `causeway node evict {0}`",
+            wanted.node
+        )));
+    }
+    Ok(wanted)
+}
+
+/// `preferred` is 0 if the node has no preference.
+fn free_region_id(preferred: u64, taken: &[Use]) -> Result<u64, AdminError> {
+    let is_free = |id: u64| taken.iter().all(|other| other.region_id != id);
+    if preferred != 0 && is_free(preferred) {
+        return Ok(preferred);
+    }
+    for id in REGION_IDS {
+        if is_free(id) {
+            return Ok(id);
+        }
+    }
+    Err(AdminError::Refused("the fleet has no free region ID: join one of its regions".to_owned()))
+}
+
+fn free_name(region_code: &str, taken: &[Use]) -> String {
+    let prefix = region_code.to_ascii_lowercase().replace('_', "-");
+    let mut number = 1;
+    loop {
+        let name = format!("{prefix}-{number}");
+        if !has_node(taken, &name) {
+            return name;
+        }
+        number += 1;
+    }
+}
+
+fn has_node(taken: &[Use], name: &str) -> bool {
+    taken.iter().any(|other| other.node == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn place(node: &str, code: &str, region_id: u64) -> Use {
+        Use { node: node.to_owned(), region_code: code.to_owned(), region_id, ..Use::default() }
+    }
+
+    #[test]
+    fn a_node_gets_its_regions_id_or_a_free_one() {
+        let taken = [place("fra-1", "fra", 900), place("nyc-1", "nyc", 901)];
+        for (wanted, expected) in [
+            (place("", "FRA", 0), place("fra-2", "fra", 900)),
+            (place("", "sin", 0), place("sin-1", "sin", 902)),
+            (place("old", "home", 900), place("old", "home", 902)),
+            (place("old", "home", 950), place("old", "home", 950)),
+        ] {
+            assert_eq!(assign(wanted, &taken), Ok(expected));
+        }
+        assert!(assign(place("nyc-1", "sin", 0), &taken).is_err());
+    }
+}
