@@ -4,8 +4,12 @@ use causeway_proto::derpmap::DerpMap;
 use causeway_proto::testing::fuzz::Target;
 use clap::Parser;
 
-use crate::machine::spec::NodeWanted;
-use crate::{args, derper, fleet, guard, policy, quote, tailscale, text};
+use crate::base::{quote, text};
+use crate::cli::args;
+use crate::install::machine::spec::NodeWanted;
+use crate::install::{derper, guard, local};
+use crate::operate::policy;
+use crate::publish::tailscale;
 
 pub const TARGETS: &[(&str, Target)] = &[
     ("arguments", |data| drop(args::Cli::try_parse_from(String::from_utf8_lossy(data).lines()))),
@@ -18,7 +22,7 @@ pub const TARGETS: &[(&str, Target)] = &[
 ];
 
 fn installer_node(json: &str) {
-    drop(fleet::spec::NodeSpec::parse(json).map(|spec| spec.overrides()));
+    drop(local::spec::NodeSpec::parse(json).map(|spec| spec.overrides()));
     if let Ok(Ok(config)) = serde_json::from_str::<NodeWanted>(json).map(|wanted| wanted.config_toml()) {
         assert!(config.parse::<toml::Table>().is_ok(), "{config}");
     }

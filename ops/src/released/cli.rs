@@ -15,7 +15,7 @@ pub use types::{
     XdpCommand,
 };
 
-pub use crate::args::{
+pub use crate::cli::args::{
     AnyKeyArg, Changes, DemoBy, Invocation, JoinPolicy, KeyArg, Role, Service, Shell, Space, Unreachable, parse_duration,
 };
 
@@ -23,6 +23,6 @@ impl Cli {
     /// Parses a command line. Exits the process after printing help, the version or a usage error.
     #[must_use]
     pub fn typed(arguments: impl Iterator<Item = OsString>) -> Self {
-        crate::args::parse(arguments)
+        crate::cli::args::parse(arguments)
     }
 }

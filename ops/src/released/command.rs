@@ -4,10 +4,10 @@ use std::io::Write;
 
 use super::cli::{self, IntoLive};
 use super::connect::Settings;
-use crate::commands;
-pub use crate::commands::invoke;
-use crate::failure::Failure;
-use crate::output::Output;
+use crate::base::failure::Failure;
+use crate::base::output::Output;
+use crate::cli::commands;
+pub use crate::cli::commands::invoke;
 
 /// Runs a command line. Results go to `out`.
 ///
@@ -101,7 +101,7 @@ pub mod enrol {
     /// # Errors
     /// See [`Failure`].
     pub async fn run(args: &cli::EnrolArgs, output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::enrol::run(&args.into_live(), output).await
+        crate::operate::enrol::run(&args.into_live(), output).await
     }
 }
 
@@ -204,7 +204,7 @@ pub mod node {
 /// `causeway presence`.
 pub mod presence {
     use super::*;
-    pub use crate::commands::presence::{Claim, Entry};
+    pub use crate::cli::commands::presence::{Claim, Entry};
 
     /// Runs `causeway presence`.
     ///
@@ -250,14 +250,14 @@ pub mod rollout {
     /// # Errors
     /// See [`Failure`].
     pub async fn run(args: cli::RolloutArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::rollout::run(args.into_live(), &settings.live(), output).await
+        crate::operate::rollout::run(args.into_live(), &settings.live(), output).await
     }
 }
 
 /// `causeway trace` and `ping`.
 pub mod routing {
     use super::*;
-    pub use crate::commands::routing::{Hop, Trace, Unanswered};
+    pub use crate::cli::commands::routing::{Hop, Trace, Unanswered};
 
     /// Runs `causeway trace`.
     ///
@@ -298,7 +298,7 @@ pub mod transfer {
     /// # Errors
     /// See [`Failure`].
     pub async fn send(args: cli::SendArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::transfer::send(args.into_live(), &settings.live(), output).await
+        crate::tunnels::transfer::send(args.into_live(), &settings.live(), output).await
     }
 
     /// Runs `causeway receive`.
@@ -306,7 +306,7 @@ pub mod transfer {
     /// # Errors
     /// See [`Failure`].
     pub async fn receive(args: cli::ReceiveArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::transfer::receive(args.into_live(), &settings.live(), output).await
+        crate::tunnels::transfer::receive(args.into_live(), &settings.live(), output).await
     }
 }
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use super::cli::{Global, IntoLive};
 pub use super::operator::Operator;
-use crate::connection;
-pub use crate::connection::{DEFAULT_SOCKET, DEFAULT_TIMEOUT};
-use crate::failure::Failure;
-use crate::output::Format;
+use crate::base::failure::Failure;
+use crate::base::output::Format;
+use crate::client::connection;
+pub use crate::client::connection::{DEFAULT_SOCKET, DEFAULT_TIMEOUT};
 
 /// Where a node's operator API is.
 #[derive(Debug, Clone, PartialEq, Eq)]

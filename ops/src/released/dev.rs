@@ -1,10 +1,10 @@
 //! The functions that start local fleets from the released arguments.
 
 use super::cli::{DemoArgs, DevRunArgs, IntoLive};
-use crate::demo::bring_up::DemoFleet;
-use crate::fleet::dev::{DevFleet, node_specs};
-use crate::fleet::progress::Progress;
-use crate::fleet::spec::NodeSpec;
+use crate::base::progress::Progress;
+use crate::install::local::spec::NodeSpec;
+use crate::sandbox::demo::bring_up::DemoFleet;
+use crate::sandbox::dev::{DevFleet, node_specs};
 
 /// The nodes that `args` ask for.
 ///

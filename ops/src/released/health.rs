@@ -6,8 +6,9 @@ use std::time::Duration;
 use causeway_rpc::v1;
 
 use super::operator::Operator;
-use crate::fleet::formation;
-pub use crate::fleet::formation::{Asked, Init, MapEdited, default_voters, export_fleet_ca};
+pub use crate::install::local::membership::{default_voters, export_fleet_ca};
+use crate::operate::formation;
+pub use crate::operate::formation::{Asked, Init, MapEdited};
 
 /// What the nodes of a fleet report together.
 #[derive(Debug, Clone, Default)]

@@ -1,15 +1,16 @@
 //! Types and signatures of earlier releases, as adapters. Working code only re-exports them.
 
-pub mod cli;
+pub(crate) mod cli;
 pub mod command;
 pub mod connect;
 #[cfg(target_os = "linux")]
 pub(crate) mod dev;
 pub mod health;
 pub(crate) mod operator;
+pub(crate) mod paths;
 
 /// The steps of the demo.
 #[cfg(target_os = "linux")]
 pub mod tour {
-    pub use crate::commands::demo::tour::run;
+    pub use crate::cli::commands::demo::tour::run;
 }

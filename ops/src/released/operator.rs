@@ -10,12 +10,12 @@ use causeway_rpc::v1::operator_client::OperatorClient;
 use rustls::sign::CertifiedKey;
 use tonic::transport::Channel;
 
-use crate::api::{self, Answer};
-use crate::args::{KeyArg, Space};
-use crate::commands::presence::Entry;
-use crate::commands::routing::Trace;
-use crate::failure::Failure;
-use crate::fleet::members;
+use crate::base::failure::Failure;
+use crate::cli::args::{KeyArg, Space};
+use crate::cli::commands::presence::Entry;
+use crate::cli::commands::routing::Trace;
+use crate::client::api::{self, Answer};
+use crate::operate::members;
 
 /// A client of the operator API. Its own methods sign their requests; those of [`OperatorClient`] do not.
 #[derive(Clone)]

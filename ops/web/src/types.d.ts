@@ -1,4 +1,4 @@
-// What ops/src/ui/api.rs answers. monitor.proto and networks.proto explain the fields.
+// What ops/src/observe/ui/api.rs answers. monitor.proto and networks.proto explain the fields.
 
 export interface Fleet {
   at_us: number;

@@ -1,4 +1,4 @@
-//! Converts the released types to those of [`crate::args`].
+//! Converts the released types to those of [`crate::cli::args`].
 //!
 //! A conversion parses the shortest command line of its type, and then overwrites the released fields. A newer flag therefore has the
 //! default that its declaration gives it, and needs no change here.
@@ -6,7 +6,7 @@
 use clap::{Args, Subcommand};
 
 use super::types;
-use crate::args::{self, AnyKeyArg, ClientArg, KeyArg};
+use crate::cli::args::{self, AnyKeyArg, ClientArg, KeyArg};
 
 /// Converts a released value to the one that working code uses.
 pub(crate) trait IntoLive<Live> {

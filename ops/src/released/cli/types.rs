@@ -12,12 +12,14 @@ use causeway_proto::transfer::Relay;
 use causeway_proto::turbo::smux::Version;
 use clap::{Args, Parser, Subcommand};
 
-use crate::args::turbo::{parse_endpoint, parse_service, parse_version};
-use crate::args::tx3::{parse_relay_address, parse_service_name};
-use crate::args::values::{any_number, number, parse_ip_address, parse_set, parse_socket_address, parse_wait_healthy};
-use crate::args::{AnyKeyArg, Changes, DemoBy, JoinPolicy, KeyArg, Role, Service, Shell, Space, Unreachable, parse_duration};
-use crate::guard::Rule;
-use crate::output::Format;
+use crate::base::output::Format;
+use crate::cli::args::turbo::{parse_endpoint, parse_service, parse_version};
+use crate::cli::args::tx3::{parse_relay_address, parse_service_name};
+use crate::cli::args::values::{any_number, number, parse_ip_address, parse_set, parse_socket_address, parse_wait_healthy};
+use crate::cli::args::{
+    AnyKeyArg, Changes, DemoBy, JoinPolicy, KeyArg, Role, Service, Shell, Space, Unreachable, parse_duration,
+};
+use crate::install::guard::Rule;
 
 /// Operate a Causeway relay fleet, and use its tunnels and file transfer.
 #[derive(Debug, Parser)]

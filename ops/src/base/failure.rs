@@ -1,0 +1,170 @@
+//! How a command ends when it does not succeed: one sentence for the operator and the exit code it stands for.
+
+use std::error::Error;
+use std::fmt;
+use std::process::ExitCode;
+
+use causeway_proto::text::with_causes;
+
+/// Why a command did not do what was asked.
+#[derive(Debug)]
+pub enum Failure {
+    /// It was tried and failed (exit code 1).
+    Failed(anyhow::Error),
+    /// What was typed or configured makes no sense (exit code 2).
+    Usage(String),
+    /// The node, key or file asked for does not exist (exit code 3).
+    NotFound(String),
+    /// What was waited for has not come in time (exit code 3).
+    Late(String),
+    /// No node answered (exit code 4).
+    Unreachable(String),
+    /// An end that the command's own page describes.
+    Other {
+        /// The exit code.
+        code: u8,
+        /// The sentence.
+        text: String,
+    },
+}
+
+impl Failure {
+    /// The number the process exits with.
+    #[must_use]
+    pub const fn code(&self) -> u8 {
+        match self {
+            Self::Failed(_) => 1,
+            Self::Usage(_) => 2,
+            Self::NotFound(_) | Self::Late(_) => 3,
+            Self::Unreachable(_) => 4,
+            Self::Other { code, .. } => *code,
+        }
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Failed(error) => f.write_str(&with_causes(error.as_ref())),
+            Self::Usage(text) | Self::NotFound(text) | Self::Late(text) | Self::Unreachable(text) | Self::Other { text, .. } => {
+                f.write_str(text)
+            }
+        }
+    }
+}
+
+impl From<&Failure> for ExitCode {
+    fn from(failure: &Failure) -> Self {
+        Self::from(failure.code())
+    }
+}
+
+impl From<anyhow::Error> for Failure {
+    fn from(error: anyhow::Error) -> Self {
+        // An error that already knows its exit code keeps it, whatever context was added on the way.
+        match error.downcast::<Self>() {
+            Ok(failure) => failure,
+            Err(error) => Self::Failed(error),
+        }
+    }
+}
+
+impl Error for Failure {}
+
+/// The innermost cause: outer layers say only "transport error".
+#[must_use]
+pub fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
+    std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error)
+}
+
+impl Failure {
+    /// The node asked passed over what it does not know, and changed nothing.
+    #[must_use]
+    pub fn older_release() -> Self {
+        Self::Failed(anyhow::anyhow!(
+            "nothing was changed: this node runs an older release; upgrade it, or connect to another node"
+        ))
+    }
+
+    /// A command that only prints succeeds when its reader has had enough. The result of this method never counts as that.
+    pub(crate) fn even_if_output_is_closed(self) -> Self {
+        if matches!(self, Self::Failed(_)) { Self::Failed(anyhow::anyhow!(self.to_string())) } else { self }
+    }
+
+    /// Whether a change was refused for a missing or invalid signature, so that retrying cannot help.
+    pub(crate) fn is_unauthorised(&self) -> bool {
+        causeway_rpc::order::is_unauthorised(&self.to_string())
+    }
+
+    /// The connection to a node ended before the answer: the node ended, or refuses our certificate, which it does after the
+    /// handshake of TLS 1.3 is over for us.
+    #[must_use]
+    pub fn broken_connection(error: &(dyn Error + 'static)) -> Self {
+        // Its alert is lost where the node's end was reset before we read it, so say what it may be.
+        let hint = "with --endpoint, this also happens if the node refuses the certificate";
+        Self::Unreachable(format!("connection lost ({hint}): {}", innermost(error)))
+    }
+}
+
+impl From<tonic::Status> for Failure {
+    fn from(status: tonic::Status) -> Self {
+        let message = status.message().to_owned();
+        // Only a status made on this side has a source: the node never answered.
+        if let Some(source) = status.source()
+            && !innermost(source).is::<tonic::TimeoutExpired>()
+        {
+            return Self::broken_connection(source);
+        }
+        match status.code() {
+            tonic::Code::NotFound => Self::NotFound(message),
+            tonic::Code::InvalidArgument => Self::Usage(message),
+            tonic::Code::Unavailable => Self::Unreachable(message),
+            // The node's own deadline expired, and it says what it was waiting for.
+            tonic::Code::DeadlineExceeded if status.source().is_none() && !message.is_empty() => Self::Unreachable(message),
+            tonic::Code::DeadlineExceeded | tonic::Code::Cancelled => Self::Unreachable(
+                "the node did not respond in time: increase --timeout, or check whether the node is overloaded".to_owned(),
+            ),
+            tonic::Code::FailedPrecondition => Self::Failed(anyhow::anyhow!("{message}")),
+            code => Self::Failed(anyhow::anyhow!("the request failed: {message} ({code:?})")),
+        }
+    }
+}
+
+impl From<std::io::Error> for Failure {
+    fn from(error: std::io::Error) -> Self {
+        Self::Failed(anyhow::Error::new(error).context("failed to write the output"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn status_codes_become_exit_codes() {
+        for (status, code) in [
+            (tonic::Status::not_found("x"), 3),
+            (tonic::Status::invalid_argument("x"), 2),
+            (tonic::Status::unavailable("x"), 4),
+            (tonic::Status::deadline_exceeded("x"), 4),
+            (tonic::Status::permission_denied("x"), 1),
+            (tonic::Status::internal("x"), 1),
+        ] {
+            assert_eq!(Failure::from(status.clone()).code(), code, "{status}");
+        }
+    }
+
+    #[test]
+    fn the_node_explains_its_own_timeout_and_ours_gets_advice() {
+        assert_eq!(Failure::from(tonic::Status::deadline_exceeded("1 of 3 nodes seen")).to_string(), "1 of 3 nodes seen");
+        let ours = Failure::from(tonic::Status::from_error(Box::new(tonic::TimeoutExpired(()))));
+        assert!(ours.code() == 4 && ours.to_string().contains("--timeout"), "{ours}");
+    }
+
+    #[test]
+    fn a_failure_keeps_its_exit_code_through_anyhow() {
+        let wrapped: anyhow::Error = Failure::NotFound("no such node".to_owned()).into();
+        assert_eq!(Failure::from(wrapped).code(), 3);
+        assert_eq!(Failure::from(anyhow::anyhow!("boom")).code(), 1);
+    }
+}

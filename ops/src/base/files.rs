@@ -1,0 +1,107 @@
+//! Writes, removes and locks files, with errors that name them.
+
+use std::path::Path;
+use std::{fs, io};
+
+use anyhow::Context;
+use causeway_secret_file::atomic_file::{self, Mode};
+
+use super::platform;
+
+/// Makes a directory (and its parents) that only its owner may enter.
+///
+/// # Errors
+/// Naming the directory.
+pub fn make_private_dir(path: &Path) -> anyhow::Result<()> {
+    platform::create_private_dir(path).with_context(|| format!("failed to create the directory {}", path.display()))
+}
+
+/// Replaces a file in one step: readers see the old text or the new, also after a kill at any point.
+///
+/// # Errors
+/// Naming the file.
+pub fn write_atomically(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
+    atomic_file::replace(path, text.as_bytes(), Mode::Masked(mode)).with_context(|| format!("failed to write {}", path.display()))
+}
+
+/// Removes a file; a missing one is fine.
+///
+/// # Errors
+/// Naming the file.
+pub fn remove_file(path: &Path) -> anyhow::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(error).with_context(|| format!("failed to remove {}", path.display()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Removes a directory with all in it; a missing one is fine.
+///
+/// # Errors
+/// Naming the directory.
+pub fn remove_dir(path: &Path) -> anyhow::Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(error).with_context(|| format!("failed to remove {}", path.display()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// An exclusive lock on a file, held until dropped; the kernel frees it when the process dies.
+#[derive(Debug)]
+pub struct FileLock(#[expect(dead_code, reason = "held for its lock")] fs::File);
+
+impl FileLock {
+    /// Waits for the lock.
+    ///
+    /// # Errors
+    /// Naming the file.
+    pub fn wait(path: &Path) -> anyhow::Result<Self> {
+        let file = Self::open(path)?;
+        loop {
+            match file.lock() {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                locked => return locked.map(|()| Self(file)).with_context(|| format!("failed to lock {}", path.display())),
+            }
+        }
+    }
+
+    /// Takes the lock if nobody has it.
+    ///
+    /// # Errors
+    /// Naming the file, also if it is taken.
+    pub fn try_now(path: &Path) -> anyhow::Result<Self> {
+        let file = Self::open(path)?;
+        match file.try_lock() {
+            Ok(()) => Ok(Self(file)),
+            Err(fs::TryLockError::WouldBlock) => anyhow::bail!("{}: another process is running this fleet", path.display()),
+            Err(error) => Err(anyhow::Error::new(error).context(format!("failed to lock {}", path.display()))),
+        }
+    }
+
+    fn open(path: &Path) -> anyhow::Result<fs::File> {
+        let mut options = fs::OpenOptions::new();
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        options.write(true).create(true).truncate(false).open(path).with_context(|| format!("failed to open {}", path.display()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_is_exclusive_and_ends_with_its_holder() {
+        let dir = tempfile::tempdir().expect("dir");
+        let path = dir.path().join("lock");
+        let held = FileLock::wait(&path).expect("first");
+        let refused = FileLock::try_now(&path).expect_err("taken").to_string();
+        assert!(refused.contains("another process"), "{refused}");
+        drop(held);
+        FileLock::try_now(&path).expect("free again");
+    }
+}

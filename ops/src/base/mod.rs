@@ -1,0 +1,14 @@
+//! What every feature uses: errors, output, files, signals and certificates.
+
+pub mod ca;
+pub mod failure;
+pub(crate) mod files;
+pub mod output;
+pub(crate) mod platform;
+pub mod progress;
+pub(crate) mod prompt;
+pub(crate) mod quote;
+pub(crate) mod signals;
+pub(crate) mod stdio;
+pub mod text;
+pub(crate) mod web;

@@ -1,0 +1,63 @@
+//! HTTP to the APIs of control planes, which get credentials.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use causeway_client::Trust;
+use causeway_proto::text::with_causes;
+use reqwest::header::HeaderMap;
+use reqwest::{Client, RequestBuilder, StatusCode, Url, redirect};
+
+use super::failure::Failure;
+
+/// Parses the URL of an API. Plain HTTP is accepted only on this machine.
+pub(crate) fn secure_url(text: &str) -> Option<Url> {
+    Url::parse(text)
+        .ok()
+        .filter(|url| url.scheme() == "https" || url.scheme() == "http" && url.host_str().is_some_and(is_loopback))
+}
+
+/// `base` with `path` appended.
+pub(crate) fn below<'a>(base: &Url, path: impl IntoIterator<Item = &'a str>) -> Url {
+    let mut url = base.clone();
+    // Every http or https URL has path segments.
+    if let Ok(mut segments) = url.path_segments_mut() {
+        segments.pop_if_empty().extend(path);
+    }
+    url
+}
+
+/// A client for the API at `base` that follows no redirect. Without `trust`, it uses the system's roots.
+pub(crate) fn client(base: &Url, trust: Option<Trust>, timeout: Duration) -> Result<Client, Failure> {
+    let trust = trust.map_or_else(Trust::system, Ok).context("failed to load the system's root certificates")?;
+    let mut client = Client::builder().tls_backend_preconfigured(rustls::ClientConfig::clone(&trust.client_config()));
+    if base.host_str().is_some_and(is_loopback) {
+        client = client.no_proxy();
+    }
+    let client = client.redirect(redirect::Policy::none()).timeout(timeout).user_agent(format!("causeway/{}", crate::VERSION));
+    Ok(client.build().context("failed to create an HTTP client")?)
+}
+
+/// Sends a request to the API called `api`, and reads at most `len_max` bytes of its response.
+pub(crate) async fn send(
+    api: &str,
+    request: RequestBuilder,
+    len_max: usize,
+) -> Result<(StatusCode, HeaderMap, Vec<u8>), Failure> {
+    let unreachable = |error: reqwest::Error| Failure::Unreachable(format!("{api}: {}", with_causes(&error)));
+    let mut response = request.send().await.map_err(unreachable)?;
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
+        body.extend_from_slice(&chunk);
+        if body.len() > len_max {
+            return Err(Failure::Failed(anyhow!("{api}: the response exceeds {len_max} bytes")));
+        }
+    }
+    Ok((response.status(), std::mem::take(response.headers_mut()), body))
+}
+
+/// Whether the host of a URL, or of a `Host` header, is this machine.
+pub(crate) fn is_loopback(host: &str) -> bool {
+    host.eq_ignore_ascii_case("localhost") || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}

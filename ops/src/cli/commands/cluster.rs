@@ -1,0 +1,321 @@
+//! `causeway cluster`: forming a fleet, and how it is.
+
+mod backup;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use causeway_proto::checks::Severity;
+use causeway_proto::id::NodeId;
+use causeway_proto::time::whole_ms;
+use causeway_rpc::wire::{monitor, v1};
+use serde::Serialize;
+use tokio::time::Instant;
+
+use super::node::{NodeView, known_levels, node_table};
+use crate::base::ca;
+use crate::base::failure::Failure;
+use crate::base::output::{Output, Table, count, milliseconds, note, yes_no};
+use crate::cli::args::{Changes, ClusterCommand, JoinPolicy};
+use crate::client::api::Operator;
+use crate::client::connection::Settings;
+use crate::client::names::{Names, node_id_text};
+use crate::operate::{formation, members};
+
+/// How often `cluster status --wait` asks.
+const ASK_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Serialize)]
+struct Formed {
+    fleet_id: String,
+    already: bool,
+    voters: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct Raised {
+    feature_level: u32,
+}
+
+#[derive(Serialize)]
+struct Access {
+    join_policy: String,
+    operator_ca_changed: bool,
+    changes: Changes,
+}
+
+#[derive(Serialize)]
+struct Voters {
+    voters: Vec<String>,
+}
+
+/// Who is away for maintenance, or about to go.
+#[derive(Serialize)]
+struct Lease {
+    name: String,
+    node_id: String,
+    for_ms: u64,
+    /// `maintenance`, `leave`, `replace` or `rollout`.
+    kind: String,
+    why: String,
+}
+
+impl Lease {
+    fn new(lease: v1::Lease, names: &Names) -> Self {
+        let since = UNIX_EPOCH + Duration::from_micros(lease.since_us);
+        let lasts = SystemTime::now().duration_since(since).unwrap_or_default();
+        Self {
+            name: names.of(lease.node_id),
+            node_id: node_id_text(lease.node_id),
+            for_ms: whole_ms(lasts),
+            kind: lease.kind().word(),
+            why: lease.why,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Status {
+    fleet_id: String,
+    /// The node that answered.
+    view_of: String,
+    healthy: bool,
+    problems: Vec<String>,
+    warnings: Vec<String>,
+    /// Unlike `healthy`, it tells planned maintenance from a failure.
+    state: String,
+    /// The problems and warnings with their codes. Empty if the node runs an older release.
+    findings: Vec<monitor::Finding>,
+    leader: String,
+    leader_id: String,
+    term: u64,
+    quorum: bool,
+    voters: Vec<String>,
+    /// Two during a change of voters: the old, then the new.
+    voter_sets: Vec<Vec<String>>,
+    voters_unreachable: Vec<String>,
+    /// How many more voters may fail before quorum is lost.
+    failure_tolerance: usize,
+    join_policy: String,
+    changes: Changes,
+    clients: u64,
+    /// What there is of other doors.
+    held: BTreeMap<String, u64>,
+    maintenance: Vec<Lease>,
+    feature_level: u32,
+    nodes: Vec<NodeView>,
+}
+
+impl Status {
+    async fn ask(operator: &mut Operator) -> Result<Self, Failure> {
+        let (status, health) = operator.cluster_health().await?;
+        let (failure_tolerance, names) = (status.failure_tolerance(), Names(status.nodes));
+        Ok(Self {
+            fleet_id: status.fleet_id,
+            view_of: health.view_of,
+            failure_tolerance,
+            state: health.state,
+            findings: health.findings,
+            healthy: status.healthy,
+            problems: status.problems,
+            warnings: status.warnings,
+            leader: names.of(status.leader),
+            leader_id: node_id_text(status.leader),
+            term: status.term,
+            quorum: status.quorum,
+            voters: status.voters.iter().map(|&id| names.of(id)).collect(),
+            voter_sets: status.voter_sets.iter().map(|set| set.voters.iter().map(|&id| names.of(id)).collect()).collect(),
+            voters_unreachable: status.voters_unreachable.iter().map(|&id| names.of(id)).collect(),
+            join_policy: v1::JoinPolicy::told(status.joining, &status.join_policy),
+            changes: changes(status.signed_changes),
+            clients: status.clients,
+            held: status.held,
+            maintenance: status.leases.into_iter().map(|lease| Lease::new(lease, &names)).collect(),
+            feature_level: status.feature_level,
+            nodes: names.0.into_iter().map(NodeView::new).collect(),
+        })
+    }
+
+    /// The problems and warnings, each with its label.
+    fn finding_rows(&self) -> Vec<(&str, String)> {
+        if self.findings.is_empty() {
+            let problems = self.problems.iter().map(|problem| ("problem", problem.clone()));
+            return problems.chain(self.warnings.iter().map(|warning| ("warning", warning.clone()))).collect();
+        }
+        let label = |severity| if severity == Severity::Failure.name() { "problem" } else { severity };
+        self.findings.iter().map(|found| (label(&*found.severity), format!("{} [{}]", found.message, found.code))).collect()
+    }
+
+    fn text(&self) -> String {
+        let quorum = match (self.quorum, self.failure_tolerance) {
+            (false, _) => "no".to_owned(),
+            (true, 0) => "yes, but no more voters may fail".to_owned(),
+            (true, 1) => "yes, 1 more voter may fail".to_owned(),
+            (true, voters) => format!("yes, {voters} more voters may fail"),
+        };
+        let can_raise = self.feature_level > 0 && self.nodes.iter().all(|node| node.feature_level > self.feature_level);
+        let hint = if can_raise { "; `causeway cluster raise-level` enables the newer features" } else { "" };
+        let mut properties = Table::properties();
+        properties
+            .property("fleet", if self.fleet_id.is_empty() { "none: this node is in no fleet" } else { &*self.fleet_id })
+            .property("view of", &*self.view_of)
+            .property(
+                "healthy",
+                if self.state == "maintenance" { "in planned maintenance".to_owned() } else { yes_no(self.healthy) },
+            )
+            .property("leader", format!("{} (term {})", if self.leader.is_empty() { "none" } else { &*self.leader }, self.term))
+            .property("quorum", quorum)
+            .property("voters", self.voters.join(", "))
+            .property("joining", &*self.join_policy)
+            .property("clients", count(self.clients))
+            .property("level", format!("{} ({}{hint})", self.feature_level, known_levels(&self.nodes)));
+        if self.changes == Changes::Signed {
+            properties.property("changes", "signed by operators only");
+        }
+        for (what, held) in &self.held {
+            properties.property(what, count(*held));
+        }
+        for Lease { name, for_ms, why, .. } in &self.maintenance {
+            properties.property("maintenance", format!("{name}, for {}: {why}", milliseconds(*for_ms)));
+        }
+        if !self.voters_unreachable.is_empty() {
+            properties.property("unavailable", self.voters_unreachable.join(", "));
+        }
+        for (label, text) in self.finding_rows() {
+            properties.property(label, text);
+        }
+        format!("{properties}\n{}", node_table(&self.nodes))
+    }
+}
+
+/// Runs `causeway cluster ...`.
+pub(crate) async fn run(command: ClusterCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    match command {
+        ClusterCommand::Init { voters, join, operator_ca, expect, feature_level } => {
+            let request = v1::InitClusterRequest {
+                voters,
+                operator_ca_der: operators_ca(operator_ca)?,
+                expected_nodes: expect,
+                feature_level,
+                // The node gives up a little before the call does, so that its reason arrives.
+                wait_ms: whole_ms(settings.timeout.mul_f32(0.9)),
+                ..joining(join)
+            };
+            let mut operator = settings.open().await?;
+            let response = operator.init_cluster(request).await?.into_inner();
+            let names = Names::fetch(&mut operator).await?;
+            let voters = response.voters.iter().map(|&id| names.of(id)).collect();
+            let formed = Formed { fleet_id: response.fleet_id, already: response.already, voters };
+            output.one(&formed, || {
+                let how = if formed.already { "existed already" } else { "is formed" };
+                format!("fleet {} {how}, voters {}", formed.fleet_id, formed.voters.join(", "))
+            })?;
+            warn_of_one_voter(&formed.voters);
+            Ok(())
+        }
+        ClusterCommand::Voters { voters } => {
+            let mut operator = settings.open().await?;
+            let names = Names::fetch(&mut operator).await?;
+            let ids = voters.iter().map(|voter| names.find(voter).map(node_id_of)).collect::<Result<BTreeSet<_>, _>>()?;
+            members::set_voters(&mut operator, &ids).await?;
+            let changed = Voters { voters: ids.iter().map(|id| names.of(id.0)).collect() };
+            output.one(&changed, || format!("the voters are now {}", changed.voters.join(", ")))?;
+            warn_of_one_voter(&changed.voters);
+            Ok(())
+        }
+        ClusterCommand::Access { join, operator_ca, keep_operator_ca, changes: wanted } => {
+            let ca_given = operator_ca.is_some();
+            let request = v1::InitClusterRequest {
+                operator_ca_der: operators_ca(operator_ca)?,
+                keep_operator_ca,
+                signed_changes: wanted.map(|changes| changes == Changes::Signed),
+                ..joining(join)
+            };
+            let mut operator = settings.open().await?;
+            change_access(&mut operator, request).await?;
+            let status = operator.cluster_status().await?;
+            let join_policy = v1::JoinPolicy::told(status.joining, &status.join_policy);
+            let access = Access { join_policy, operator_ca_changed: ca_given, changes: changes(status.signed_changes) };
+            Ok(output.one(&access, || {
+                let ca = match (ca_given, keep_operator_ca) {
+                    (false, _) => "",
+                    (true, false) => "; operators need certificates from the given CA",
+                    (true, true) => "; operators need certificates from the given CA or the previous one",
+                };
+                let changes = if access.changes == Changes::Signed { "; changes need an operator's signature" } else { "" };
+                format!("joining is {}{ca}{changes}", access.join_policy)
+            })?)
+        }
+        ClusterCommand::Backup { file, settings_only } => backup::save(&file, settings_only, settings, output).await,
+        ClusterCommand::Restore { file, node, mesh_key_file, overwrite, settings_only } => {
+            backup::restore(&file, backup::Selection { node, mesh_key_file, overwrite, settings_only }, settings, output).await
+        }
+        ClusterCommand::Status { wait } => status(wait, settings, output).await,
+        ClusterCommand::RaiseLevel => {
+            let response = settings.open().await?.raise_feature_level(v1::RaiseFeatureLevelRequest {}).await?;
+            let raised = Raised { feature_level: response.get_ref().feature_level };
+            Ok(output.one(&raised, || format!("the fleet uses feature level {}\n", raised.feature_level))?)
+        }
+        ClusterCommand::Ca => {
+            let pem = formation::fleet_ca_pem(&mut settings.open().await?).await?;
+            Ok(output.raw(pem.as_bytes())?)
+        }
+    }
+}
+
+/// A request that says who may join, by number and by word.
+fn joining(join: Option<JoinPolicy>) -> v1::InitClusterRequest {
+    let joining = join.map_or(v1::JoinPolicy::Unspecified, Into::into);
+    v1::InitClusterRequest { join_policy: joining.word(), joining: joining.into(), ..Default::default() }
+}
+
+/// Which changes a fleet takes.
+const fn changes(signed: bool) -> Changes {
+    if signed { Changes::Signed } else { Changes::Any }
+}
+
+/// Changes who may join and operate the fleet; what the request leaves out stays.
+async fn change_access(operator: &mut Operator, request: v1::InitClusterRequest) -> Result<(), Failure> {
+    let request = v1::InitClusterRequest { change_access: true, ..request };
+    let changed = operator.init_cluster(request).await?.into_inner().access_changed;
+    if changed { Ok(()) } else { Err(Failure::older_release()) }
+}
+
+/// The certificate in a file, DER; empty without one.
+fn operators_ca(file: Option<PathBuf>) -> Result<bytes::Bytes, Failure> {
+    let Some(file) = file else { return Ok(bytes::Bytes::new()) };
+    let der = ca::read_certificate(&file).map_err(|error| Failure::Usage(format!("--operator-ca {error:#}")))?;
+    Ok(bytes::Bytes::copy_from_slice(&der))
+}
+
+fn node_id_of(summary: &v1::NodeSummary) -> NodeId {
+    NodeId(summary.node.as_ref().map_or(0, |record| record.node_id))
+}
+
+/// It looks healthy until the day that it matters, so it is said when it is decided.
+fn warn_of_one_voter(voters: &[String]) {
+    if let [only] = voters {
+        note(&format!(
+            "`{only}` is the only voter: if it fails, membership, settings and the DERP map are frozen. Once three nodes have run \
+             for a minute, all three vote"
+        ));
+    }
+}
+
+async fn status(wait: Option<Duration>, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let deadline = Instant::now() + wait.unwrap_or_default();
+    let mut operator = settings.open().await?;
+    let status = loop {
+        let status = Status::ask(&mut operator).await?;
+        if status.healthy || Instant::now() >= deadline {
+            break status;
+        }
+        tokio::time::sleep(ASK_INTERVAL).await;
+    };
+    output.one(&status, || status.text())?;
+    if wait.is_some() && !status.healthy {
+        return Err(Failure::Failed(anyhow::anyhow!("the fleet is not healthy: {}", status.problems.join("; "))));
+    }
+    Ok(())
+}

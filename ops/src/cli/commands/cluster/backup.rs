@@ -1,0 +1,301 @@
+//! `causeway cluster backup` and `restore`: a fleet's settings in a file, with its secrets sealed.
+
+mod sealed;
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::Context as _;
+use causeway_proto::time::whole_us;
+use causeway_rpc::wire::v1;
+use causeway_secret_file::atomic_file::{self, Mode};
+use causeway_secret_file::input;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+use sealed::{Outcome, Restorer, Sealed};
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use crate::base::ca::certificate_pem;
+use crate::base::failure::Failure;
+use crate::base::files::write_atomically;
+use crate::base::output::{Output, note, timestamp};
+use crate::base::{quote, text};
+use crate::cli::args::JoinPolicy;
+use crate::client::api::Operator;
+use crate::client::connection::Settings;
+use crate::operate::members::is_closed;
+use crate::publish::settings::MapSettings;
+pub(super) use sealed::Selection;
+
+/// Of the file. One without sealed items has version 1, so that older releases read it.
+const VERSION: u32 = 2;
+/// Below this feature level, a fleet can be rolled back to a release that reads only version 1.
+const SEALED_LEVEL: u32 = 7;
+const SEALED_ITEMS: &str = "the policy, link tokens, invitations, relay keys and self-signed certificates";
+const NEVER_INCLUDED: &str =
+    "the mesh key, the operator CA's key, the nodes' configuration files, CA-issued certificates, usage and events";
+/// How long a backup waits for the node to catch up with the leader.
+const CONFIRM_WAIT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+const UNCONFIRMED: &str = "no quorum confirmed that this node is up to date, so the backup may lack recent changes";
+
+/// The file, TOML.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Backup {
+    version: u32,
+    /// Of the fleet that it is from.
+    #[serde(default)]
+    fleet_id: String,
+    join: JoinPolicy,
+    /// Certificate, PEM; left out: none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    operator_ca: String,
+    /// Whether changes need an operator's signature. Who restores it needs one, too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    signed_changes: bool,
+    /// What the backup should have had, and lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    left_out: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    sealed: Vec<Sealed>,
+    /// Required and last, so that a file which is cut off before it is refused.
+    derp_map: MapSettings,
+}
+
+#[derive(Serialize)]
+struct Saved<'a> {
+    file: &'a Path,
+    /// A quorum confirmed that the settings are current.
+    confirmed: bool,
+    left_out: &'a [String],
+}
+
+#[derive(Serialize)]
+struct Restored {
+    join_policy: JoinPolicy,
+    /// The fleet trusts the backup's operator CA.
+    operator_ca: bool,
+    #[serde(flatten)]
+    outcome: Outcome,
+}
+
+pub(super) async fn save(file: &Path, settings_only: bool, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let mut operator = settings.open().await?;
+    let confirmed = timeout(CONFIRM_WAIT, catch_up(&mut operator)).await.unwrap_or(false);
+    let status = operator.cluster_status().await?;
+    if status.fleet_id.is_empty() {
+        return Err(Failure::NotFound("this node is not in a fleet, so there is nothing to back up".to_owned()));
+    }
+    let map = operator.get_derp_map_settings(v1::GetDerpMapSettingsRequest {}).await?.into_inner();
+    let closed = is_closed(&status);
+    let earlier = earlier_items(file, &status.fleet_id)?;
+    let (sealed, left_out) = if settings_only {
+        (Vec::new(), Vec::new())
+    } else {
+        sealed::export(&settings.open_for_replication().await?, earlier.as_deref().unwrap_or_default()).await?
+    };
+    let is_too_new = !sealed.is_empty() && status.feature_level < SEALED_LEVEL;
+    match earlier {
+        Some(items) if items.is_empty() && is_too_new => copy_aside(file, "was a backup that earlier releases can restore")?,
+        Some(items) if !items.is_empty() && settings_only => copy_aside(file, "had sealed items")?,
+        _ => {}
+    }
+    let backup = Backup {
+        version: if sealed.is_empty() { 1 } else { VERSION },
+        left_out: if sealed.is_empty() { Vec::new() } else { left_out.clone() },
+        sealed,
+        fleet_id: status.fleet_id,
+        join: if closed { JoinPolicy::Closed } else { JoinPolicy::Open },
+        operator_ca: if status.operator_ca_der.is_empty() { String::new() } else { certificate_pem(&status.operator_ca_der) },
+        signed_changes: status.signed_changes,
+        derp_map: MapSettings::from_message(map),
+    };
+    let text = toml::to_string(&backup).context("failed to encode the settings as TOML")?;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = timestamp(whole_us(now));
+    let warning = if confirmed { String::new() } else { format!("# Warning: {UNCONFIRMED}.\n") };
+    let header = format!(
+        "# Written by `causeway cluster backup` at {now} UTC, for `causeway cluster restore`. Secrets are sealed.\n# Not included: {NEVER_INCLUDED}."
+    );
+    write_atomically(file, &format!("{header}\n{warning}{text}"), 0o644)?;
+    if !confirmed {
+        note(&format!("warning: {UNCONFIRMED}; if other nodes have a quorum, take the backup at one of them"));
+    }
+    if is_too_new {
+        note(
+            "warning: the fleet can still be rolled back to 0.2.0, which cannot read this backup; for a rollback, take another \
+             with --settings-only",
+        );
+    }
+    if settings_only {
+        note(&format!("not included, because of --settings-only: {SEALED_ITEMS}"));
+    }
+    left_out.iter().for_each(|what| note(&format!("warning: left out: {what}")));
+    note(&format!("not included: {NEVER_INCLUDED}"));
+    Ok(output.one(&Saved { file, confirmed, left_out: &left_out }, || format!("{}\n", file.display()))?)
+}
+
+/// The sealed items in `file`, if it is a backup of this fleet. Any other content is first copied aside: a scheduled backup of a
+/// rebuilt fleet must not destroy the one that it is to be restored from.
+fn earlier_items(file: &Path, fleet_id: &str) -> anyhow::Result<Option<Vec<Sealed>>> {
+    if !replaceable(file)?.metadata().is_ok_and(|metadata| metadata.len() > 0) {
+        return Ok(None);
+    }
+    if let Some(earlier) = read(file).ok().filter(|earlier| earlier.fleet_id == fleet_id) {
+        return Ok(Some(earlier.sealed));
+    }
+    copy_aside(file, "was not a backup of this fleet")?;
+    Ok(None)
+}
+
+fn replaceable(file: &Path) -> anyhow::Result<PathBuf> {
+    atomic_file::replaceable(file).with_context(|| format!("failed to write {}", file.display()))
+}
+
+/// Copies `file` to the first free `FILE.oldN`.
+fn copy_aside(file: &Path, why: &str) -> anyhow::Result<()> {
+    let file = &replaceable(file)?;
+    let aside = (1..u32::MAX)
+        .map(|number| file.with_added_extension(format!("old{number}")))
+        .find(|aside| !aside.exists())
+        .unwrap_or_default();
+    let content = input::read(file, text::WITH_POLICY_LEN_MAX).with_context(|| format!("{} is not a backup", file.display()))?;
+    atomic_file::create(&aside, &content, Mode::Exact(0o600))
+        .with_context(|| format!("failed to copy {} to {}", file.display(), aside.display()))?;
+    note(&format!("warning: {} {why}, and is kept as {}", file.display(), aside.display()));
+    Ok(())
+}
+
+/// Waits until the node has applied all that the fleet has committed. Returns false if no leader with a quorum answers.
+async fn catch_up(operator: &mut Operator) -> bool {
+    // A consistent read, of any key, succeeds only while a quorum follows the leader.
+    let read = v1::GetPresenceRequest { key: vec![1; 32].into(), consistent: true, ..Default::default() };
+    if operator.get_presence(read).await.is_err_and(|error| error.code() != tonic::Code::NotFound) {
+        return false;
+    }
+    let mut target = None;
+    while let Ok(raft) = operator.get_raft_status(v1::GetRaftStatusRequest {}).await.map(tonic::Response::into_inner) {
+        let longest_log = raft.members.iter().map(|member| member.matched_index).max();
+        target = target.or(longest_log.filter(|_| raft.leader_told));
+        if target.is_some_and(|target| raft.applied_index >= target) {
+            return true;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    false
+}
+
+fn read(file: &Path) -> Result<Backup, Failure> {
+    let wrong = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
+    let text = text::read_at_most(file, text::WITH_POLICY_LEN_MAX)
+        .map_err(|error| Failure::NotFound(format!("{}: {error}", file.display())))?;
+    if text.trim().is_empty() {
+        return Err(wrong("is empty: expected a file from `causeway cluster backup`".to_owned()));
+    }
+    let backup: Backup = text::parse_toml(&text).map_err(wrong)?;
+    if !(1..=VERSION).contains(&backup.version) {
+        return Err(wrong(format!("unsupported backup version {}: this release reads versions 1 to {VERSION}", backup.version)));
+    }
+    Ok(backup)
+}
+
+pub(super) async fn restore(
+    file: &Path,
+    selection: Selection,
+    settings: &Settings,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let wrong = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
+    let backup = read(file)?;
+    let sealed = if selection.settings_only { &[][..] } else { &backup.sealed };
+    let restorer = Restorer::new(sealed, &selection).map_err(wrong)?;
+    let ca = match backup.operator_ca.as_str() {
+        "" => Vec::new(),
+        pem => CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| wrong(format!("operator_ca: {error}")))?.to_vec(),
+    };
+    let mut operator = settings.open().await?;
+    let fleet = operator.cluster_status().await?;
+    let is_whole = selection.node.is_none();
+    // The backup's CA may have been retired since, so it never replaces another.
+    let new_ca = Some(&ca[..]).filter(|ca| is_whole && !ca.is_empty() && fleet.operator_ca_der.is_empty());
+    let has_other_ca = !ca.is_empty() && new_ca.is_none() && fleet.operator_ca_der != ca;
+    // The access change counts as unsigned, and our certificate need not be from the CA that it installs.
+    let may_sign = new_ca.is_none() || backup.signed_changes;
+    let mut outcome = Outcome::default();
+    if is_whole {
+        outcome.changed = restore_settings(operator, &backup, &fleet, new_ca, may_sign).await?;
+    }
+    restorer.run(settings, may_sign, backup.fleet_id == fleet.fleet_id, &mut outcome).await?;
+
+    if has_other_ca && is_whole {
+        note(&format!(
+            "the fleet keeps its current operator CA, which differs from the backup's; to trust the backup's CA instead, run \
+             `causeway cluster access --operator-ca {}`",
+            quote::path(file)
+        ));
+    }
+    if backup.sealed.is_empty() {
+        note("the backup has no policy, invitations, relay key or certificates");
+    } else if selection.settings_only {
+        note(&format!("not restored, because of --settings-only: {SEALED_ITEMS}"));
+    }
+    backup.left_out.iter().for_each(|what| note(&format!("warning: the backup left out: {what}")));
+    outcome
+        .kept
+        .iter()
+        .for_each(|what| note(&format!("not restored, because the fleet has its own: {what} (--overwrite does it)")));
+    let restored = Restored { join_policy: backup.join, operator_ca: !ca.is_empty() && !has_other_ca, outcome };
+    let Outcome { changed, failed, .. } = &restored.outcome;
+    output.one(&restored, || match changed.as_slice() {
+        [] if failed.is_empty() => "restored; no setting has changed".to_owned(),
+        [] => "no setting has changed".to_owned(),
+        changed => format!("restored: {}", changed.join("; ")),
+    })?;
+    if failed.is_empty() {
+        Ok(())
+    } else {
+        Err(anyhow::anyhow!("failed to restore {}", failed.join("\nfailed to restore ")).into())
+    }
+}
+
+/// Restores access and the DERP map settings. Returns a phrase for each change.
+async fn restore_settings(
+    mut operator: Operator,
+    backup: &Backup,
+    fleet: &v1::ClusterStatus,
+    new_ca: Option<&[u8]>,
+    may_sign: bool,
+) -> Result<Vec<String>, Failure> {
+    let map = v1::SetDerpMapSettingsRequest { settings: Some(backup.derp_map.to_message()), ..Default::default() };
+    operator.set_derp_map_settings(v1::SetDerpMapSettingsRequest { dry_run: true, ..map.clone() }).await?;
+    let map_differs = map.settings != Some(operator.get_derp_map_settings(v1::GetDerpMapSettingsRequest {}).await?.into_inner());
+
+    let requires_signatures = backup.signed_changes && !fleet.signed_changes;
+    let closed = backup.join == JoinPolicy::Closed;
+    let access = v1::InitClusterRequest {
+        operator_ca_der: new_ca.unwrap_or_default().to_vec().into(),
+        signed_changes: backup.signed_changes.then_some(true),
+        ..super::joining(Some(backup.join))
+    };
+    // Access comes first, because it needs at least the authority that the map needs: if it is refused, nothing has changed.
+    // A standalone node refuses the request even if it changes nothing.
+    if closed != is_closed(fleet) || new_ca.is_some() || backup.signed_changes {
+        super::change_access(&mut operator, access).await?;
+    }
+    let applied = if may_sign { operator } else { operator.unsigned() }.set_derp_map_settings(map).await;
+    let changes = [
+        (closed != is_closed(fleet), if closed { "joining is closed" } else { "joining is open" }),
+        (new_ca.is_some(), "the operator CA is trusted"),
+        (requires_signatures, "changes must be signed"),
+        (map_differs && applied.is_ok(), "the DERP map settings are replaced"),
+    ];
+    let changed: Vec<String> = changes.into_iter().filter(|(is_made, _)| *is_made).map(|(_, what)| what.to_owned()).collect();
+    if applied.is_err() && !changed.is_empty() {
+        note(&format!("the restore is incomplete ({}); run it again to restore the rest", changed.join("; ")));
+    }
+    applied?;
+    Ok(changed)
+}

@@ -1,0 +1,192 @@
+//! The sealed part of a backup: the policy, the tunnel settings with the relay key, and the key files of each node.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use causeway_proto::text::with_causes;
+use causeway_rpc::policy::{LINKS_ITEM, POLICY_ITEM};
+use causeway_rpc::wire::backup::{ExportRequest, Exported, Item, Restoration};
+use causeway_rpc::wire::policy::Missing;
+use data_encoding::{BASE64, HEXLOWER};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+use tonic::{Code, Status};
+
+use super::POLL_INTERVAL;
+use crate::base::failure::Failure;
+use crate::base::output::note;
+use crate::client::api::Operator;
+use crate::client::connection::Settings;
+use crate::operate::mesh_key;
+
+/// For a node to restart with its restored keys.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Sealed {
+    kind: String,
+    /// Empty for an item of the fleet.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    node: String,
+    /// In base64.
+    data: String,
+}
+
+/// Returns the items, and what they lack. A node that does not answer keeps its items of the `earlier` backup.
+pub(super) async fn export(operator: &Operator, earlier: &[Sealed]) -> Result<(Vec<Sealed>, Vec<String>), Failure> {
+    let Exported { items, missing, key_file } = match operator.backup_client()?.export(ExportRequest {}).await {
+        // On the operator port, an older release denies the methods that it does not know.
+        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
+            return Ok((
+                Vec::new(),
+                vec!["invitations, relay keys and certificates: this node runs an older release".to_owned()],
+            ));
+        }
+        answer => answer?.into_inner(),
+    };
+    if !items.is_empty() && !key_file.is_empty() {
+        note(&format!("this node has no mesh key: keep a copy of its file {key_file}, which unseals the backup"));
+    }
+    let mut sealed: Vec<_> =
+        items.into_iter().map(|Item { kind, node, sealed }| Sealed { kind, node, data: BASE64.encode(&sealed) }).collect();
+    let mut left_out = Vec::new();
+    for Missing { node, why } in missing {
+        let is_lacking =
+            |old: &&Sealed| old.node == node && !sealed.iter().any(|new| (&new.node, &new.kind) == (&node, &old.kind));
+        let kept: Vec<Sealed> = earlier.iter().filter(is_lacking).cloned().collect();
+        let what = if node.is_empty() { why } else { format!("the keys of node `{node}`: {why}") };
+        left_out.push(if kept.is_empty() { what } else { format!("{what} (the file keeps its earlier copy)") });
+        sealed.extend(kept);
+    }
+    Ok((sealed, left_out))
+}
+
+/// The flags of `cluster restore`.
+pub(crate) struct Selection {
+    pub(crate) node: Option<String>,
+    pub(crate) mesh_key_file: Option<PathBuf>,
+    pub(crate) overwrite: bool,
+    pub(crate) settings_only: bool,
+}
+
+/// A phrase for each item.
+#[derive(Default, Serialize)]
+pub(super) struct Outcome {
+    pub(super) changed: Vec<String>,
+    /// Not restored, because the fleet has its own.
+    pub(super) kept: Vec<String>,
+    pub(super) failed: Vec<String>,
+}
+
+/// The items to restore.
+pub(super) struct Restorer {
+    of_fleet: Vec<Item>,
+    of_nodes: BTreeMap<String, Vec<Item>>,
+    mesh_key: String,
+    is_one_node: bool,
+    overwrite: bool,
+}
+
+impl Restorer {
+    pub(super) fn new(sealed: &[Sealed], selection: &Selection) -> Result<Self, String> {
+        let mut of_nodes: BTreeMap<String, Vec<Item>> = BTreeMap::new();
+        for Sealed { kind, node, data } in
+            sealed.iter().filter(|item| selection.node.as_ref().is_none_or(|node| *node == item.node))
+        {
+            let sealed = BASE64.decode(data.as_bytes()).map_err(|error| format!("the sealed {kind} is damaged: {error}"))?.into();
+            of_nodes.entry(node.clone()).or_default().push(Item { kind: kind.clone(), node: node.clone(), sealed });
+        }
+        if let Some(node) = selection.node.as_ref().filter(|_| of_nodes.is_empty()) {
+            return Err(format!("--node: the backup has no keys of node `{node}`"));
+        }
+        let key = selection.mesh_key_file.as_deref().map(mesh_key::read).transpose();
+        let key = key.map_err(|error| format!("--mesh-key-file: {}", with_causes(error.as_ref())))?;
+        let mesh_key = key.map(|key| HEXLOWER.encode(key.expose_bytes())).unwrap_or_default();
+        Ok(Self {
+            of_fleet: of_nodes.remove("").unwrap_or_default(),
+            of_nodes,
+            mesh_key,
+            is_one_node: selection.node.is_some(),
+            overwrite: selection.overwrite,
+        })
+    }
+
+    /// Restores as much as it can. `is_same_fleet`: the backup is of this fleet, whose state is therefore newer.
+    pub(super) async fn run(
+        self,
+        settings: &Settings,
+        may_sign: bool,
+        is_same_fleet: bool,
+        outcome: &mut Outcome,
+    ) -> Result<(), Failure> {
+        let open =
+            async || settings.open_for_replication().await.map(|operator| if may_sign { operator } else { operator.unsigned() });
+        let restoration = |items: &[Item]| Restoration { items: items.to_vec(), mesh_key: self.mesh_key.clone() };
+        for item in self.of_fleet.chunks(1) {
+            let mut operator = open().await?;
+            let (what, has_own) = if item[0].kind == POLICY_ITEM {
+                ("the policy", operator.policy(false).await?.content.is_some())
+            } else if item[0].kind == LINKS_ITEM {
+                ("the unrevoked link tokens", is_same_fleet)
+            } else {
+                (
+                    "the tunnel settings, invitations and relay key",
+                    is_same_fleet
+                        || operator.tunnels(false).await.map(|tunnels| tunnels.enabled || !tunnels.invitations.is_empty())?,
+                )
+            };
+            if has_own && !self.overwrite {
+                outcome.kept.push(what.to_owned());
+                continue;
+            }
+            match operator.restore(restoration(item)).await {
+                Ok(_) => outcome.changed.push(what.to_owned()),
+                Err(status) => outcome.failed.push(format!("{what}: {}", explain(&status))),
+            }
+        }
+        for (node, items) in &self.of_nodes {
+            let replaced = match open().await?.restore(restoration(items)).await {
+                Ok(restored) if restored.replaced.is_empty() => continue,
+                Ok(restored) => format!("the {} of node `{node}`", restored.replaced.join(" and ")),
+                // The fleet need not have the same nodes.
+                Err(status) if status.code() == Code::NotFound && !self.is_one_node => {
+                    note(&format!(
+                        "warning: the keys of node `{node}` are not restored: once it runs, repeat this with --node {node}"
+                    ));
+                    continue;
+                }
+                Err(status) => {
+                    outcome.failed.push(format!("the keys of node `{node}`: {}", explain(&status)));
+                    continue;
+                }
+            };
+            // One node at a time. It refuses the same request until it has restarted.
+            let deadline = Instant::now() + RESTART_TIMEOUT;
+            let is_back = async || {
+                let mut operator = open().await.ok()?;
+                operator.restore(restoration(items)).await.ok()?;
+                operator.cluster_status().await.ok().filter(|status| status.quorum)
+            };
+            while is_back().await.is_none() {
+                if Instant::now() >= deadline {
+                    outcome.failed.push(format!("{replaced}, and any later node: it has not returned from its restart"));
+                    return Ok(());
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+            outcome.changed.push(replaced);
+        }
+        Ok(())
+    }
+}
+
+fn explain(status: &Status) -> String {
+    let remedy = if status.code() == Code::DataLoss {
+        "; pass the key of that time with --mesh-key-file, or skip it with --settings-only"
+    } else {
+        ""
+    };
+    format!("{}{remedy}", status.message())
+}

@@ -1,0 +1,28 @@
+//! `causeway demo`: a fleet, a tour of it, and nothing left behind.
+
+pub(crate) mod tour;
+mod traffic;
+
+use crate::base::failure::Failure;
+use crate::base::output::Output;
+use crate::base::progress::Progress;
+use crate::base::signals::interrupted;
+use crate::cli::args::DemoArgs;
+use crate::sandbox::demo::bring_up::DemoFleet;
+
+/// Runs `causeway demo`.
+pub(crate) async fn run(args: &DemoArgs, output: &mut Output<'_>) -> Result<(), Failure> {
+    // Before anything is made: a signal from here on ends in taking everything down.
+    let stop = interrupted()?;
+    let mut fleet = DemoFleet::new(args, Progress::start("causeway demo"))?;
+    let shown = stop
+        .run_until_cancelled(async {
+            let ready = fleet.bring_up().await?;
+            tour::run(&fleet, &ready, !args.once, output).await
+        })
+        .await;
+    let down = fleet.down().await;
+    // Interrupting the demo is how it ends.
+    shown.unwrap_or(Ok(()))?;
+    Ok(down?)
+}

@@ -1,0 +1,92 @@
+//! `causeway doctor`: runs [`crate::observe::doctor`] and prints its checks.
+
+use std::time::Duration;
+
+use anyhow::anyhow;
+use causeway_client::Trust;
+use causeway_client::probe::{self, Check, Status, Step};
+use causeway_rpc::wire::v1::GetDerpMapRequest;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use crate::base::failure::Failure;
+use crate::base::output::{News, Output, Table};
+use crate::cli::args::DoctorArgs;
+use crate::client::connection::Settings;
+use crate::observe::doctor::{self, Doctor, Target};
+
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+const RELAY_UNCHECKED: &str = "No check failed, but relaying was not checked: a server that refuses every client looks the same.\n\
+    Run `causeway status` on the server, or log in with the `--node-key` of an admitted client.";
+
+#[derive(Serialize)]
+struct Diagnosis<'a> {
+    ok: bool,
+    /// The earliest step that failed or, without one, that warned.
+    finding: Option<Finding<'a>>,
+    checks: &'a [Check],
+}
+
+#[derive(Serialize)]
+struct Finding<'a> {
+    #[serde(flatten)]
+    check: &'a Check,
+    cause: &'static str,
+    remedy: &'static str,
+}
+
+impl<'a> Diagnosis<'a> {
+    fn of(checks: &'a [Check]) -> Self {
+        let findings = checks.iter().filter_map(|check| {
+            let entry = check.code?.entry();
+            Some(Finding { check, cause: entry.cause, remedy: entry.remedy })
+        });
+        let finding = findings.min_by_key(|Finding { check, .. }| (check.status != Status::Failed, check.step));
+        Self { ok: checks.iter().all(|check| check.status != Status::Failed), finding, checks }
+    }
+
+    fn text(&self) -> String {
+        let mut table = Table::new(["NODE", "CHECK", "RESULT", "DETAIL"]);
+        for check in self.checks {
+            table.row([check.node.clone(), check.step.name().to_owned(), check.status.name().to_owned(), check.detail.clone()]);
+        }
+        let Some(Finding { check, cause, remedy }) = &self.finding else {
+            let is_unproven = self.checks.iter().any(|check| check.step == Step::Relay && check.status == Status::Skipped);
+            return format!("{table}\n{}", if is_unproven { RELAY_UNCHECKED } else { "All checks passed." });
+        };
+        let mut finding = Table::properties();
+        finding.property(if self.ok { "warning" } else { "cause" }, format!("{}: {cause}", check.place()));
+        finding.property("remedy", *remedy).property("code", check.code.map_or("", |code| code.entry().name));
+        format!("{table}\n{finding}")
+    }
+}
+
+pub(super) async fn run(args: &DoctorArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let usage = |flag: &'static str| move |error| Failure::Usage(format!("{flag}: {error}"));
+    let key = args.node_key.as_deref().map(probe::load_or_make_key).transpose().map_err(usage("--node-key"))?;
+    let client = doctor::client(args.tls_ca.as_ref().map(Trust::ca_file).transpose().map_err(usage("--tls-ca"))?)?;
+    let target = match &args.target {
+        Some(target) => Target::parse(target, args.stun_port)?,
+        None => Target::Text(super::status::open(settings).await?.get_derp_map(GetDerpMapRequest {}).await?.into_inner().json),
+    };
+    let doctor = Doctor { client, key, expects_refusal: args.expect_refusal, is_strict: args.strict, measures_speed: args.speed };
+
+    let (started, mut news) = (Instant::now(), News::default());
+    loop {
+        let checks = doctor.examine(&target).await;
+        let diagnosis = Diagnosis::of(&checks);
+        let failed = diagnosis.finding.as_ref().filter(|_| !diagnosis.ok);
+        let failure = failed.map(|Finding { check, cause, .. }| format!("{}: {cause}", check.place()));
+        match failure {
+            Some(failure) if started.elapsed() < args.wait.unwrap_or_default() => {
+                news.tell(format!("{failure}; retrying"));
+                sleep(RETRY_PAUSE).await;
+            }
+            failure => {
+                output.one(&diagnosis, || diagnosis.text())?;
+                return failure.map_or(Ok(()), |failure| Err(anyhow!(failure).into()));
+            }
+        }
+    }
+}

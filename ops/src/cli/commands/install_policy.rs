@@ -1,0 +1,151 @@
+//! Applies the fleet policy without an operator: for Terraform, and beside each node of the Helm chart.
+
+use std::convert::Infallible;
+use std::path::Path;
+use std::slice;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use causeway_rpc::wire::v1;
+use tokio::time::{Instant, sleep};
+
+use crate::base::failure::Failure;
+use crate::base::output::{News, Output, note};
+use crate::base::signals::interrupted;
+use crate::cli::args::{Consent, InstallPolicyArgs, PolicyCommand};
+use crate::client::connection::{Settings, Target};
+use crate::operate::formation::Asked;
+use crate::operate::{members, policy};
+
+/// The feature level that introduced policies.
+const POLICY_LEVEL: u32 = 7;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest pause before a refused policy is submitted again. Each attempt makes every node check its clients.
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+
+/// Applies the policy through a voter among `nodes`, and retries while that can help.
+pub(super) async fn apply(
+    nodes: &[Asked],
+    args: &InstallPolicyArgs,
+    settings: &Settings,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    read(&args.file)?;
+    let (deadline, mut news) = (Instant::now() + args.wait, News::default());
+    loop {
+        let attempt = async {
+            let settings = Settings { target: Ok(reachable_voter(nodes).await?), ..settings.clone() };
+            match check_releases(&settings.open().await?.cluster_status().await?) {
+                Ok(()) => submit(&args.file, &settings, output).await?,
+                Err(outdated) if args.if_supported => note(&outdated.to_string()),
+                Err(outdated) => return Err(outdated),
+            }
+            Ok(())
+        };
+        let Err(failure) = attempt.await else { return Ok(()) };
+        if matches!(failure, Failure::Usage(_)) || failure.is_unauthorised() || nodes.is_empty() || Instant::now() >= deadline {
+            return Err(failure);
+        }
+        news.tell(format!("{failure}; retrying"));
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Applies each version of the policy once, so that a pod whose copy lags does not keep reverting the others.
+///
+/// Ends only at a signal, because a container that exits takes its pod out of service.
+pub(super) async fn follow(file: &Path, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    interrupted()?.run_until_cancelled(keep_applying(file, settings, output)).await;
+    Ok(())
+}
+
+async fn keep_applying(file: &Path, settings: &Settings, output: &mut Output<'_>) -> Infallible {
+    let (mut seen, mut due, mut backoff, mut news) = (String::new(), None, POLL_INTERVAL, News::default());
+    loop {
+        let round = async {
+            let bundle = read(file)?;
+            if bundle != seen {
+                (seen, due, backoff) = (bundle, Some(Instant::now()), POLL_INTERVAL);
+            }
+            if due.is_none_or(|due| Instant::now() < due) {
+                return Ok(());
+            }
+            let fleet = settings.open().await?.cluster_status().await?;
+            if fleet.leader == 0 {
+                return Err(Failure::Unreachable("the fleet has no leader".to_owned()));
+            }
+            check_releases(&fleet)?;
+            (due, backoff) = (Some(Instant::now() + backoff), BACKOFF_MAX.min(backoff * 2));
+            // Each attempt prints its diff, which would bury an earlier refusal.
+            news = News::default();
+            submit(file, settings, output).await?;
+            due = None;
+            Ok(())
+        };
+        if let Err(failure) = round.await {
+            news.tell(format!("failed to apply the policy: {failure}; retrying"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the policy with its files, if it suits an installer.
+fn read(file: &Path) -> Result<String, Failure> {
+    let document = policy::read(file)?;
+    let bundle = document.bundle();
+    let admission = bundle.parse::<toml::Table>().ok().and_then(|mut policy| policy.remove("admission"));
+    let problem = if document.revision.is_some() {
+        "remove the line `revision`, which would refuse every later change of this file"
+    } else if admission.is_none() {
+        "add an [admission] section, because the nodes admit no client without one; an empty section admits every client"
+    } else if admission.as_ref().is_some_and(is_open_by_omission) {
+        "beside its networks it admits everybody: set `default_network` in [admission] to false, or to true if that is intended"
+    } else {
+        return Ok(bundle);
+    };
+    Err(Failure::Usage(format!("{}: {problem}", file.display())))
+}
+
+/// An installer cannot ask whether the relay is meant to be open.
+fn is_open_by_omission(admission: &toml::Value) -> bool {
+    let list = |key| admission.get(key).and_then(toml::Value::as_array).into_iter().flatten();
+    admission.get("default_network").is_none()
+        && list("networks").next().is_some()
+        && list("sources").all(|source| source.as_str() == Some("deny_file"))
+}
+
+async fn submit(file: &Path, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    super::policy::run(PolicyCommand::Apply { file: file.to_owned(), consent: Consent { yes: true } }, settings, output).await
+}
+
+async fn reachable_voter(nodes: &[Asked]) -> Result<Target, Failure> {
+    for node in nodes {
+        if members::voter(slice::from_ref(node)).await.is_ok() {
+            return Ok(Target::Socket(node.socket.clone()));
+        }
+    }
+    Err(anyhow!("no voter is reachable, so the policy was not applied").into())
+}
+
+fn check_releases(fleet: &v1::ClusterStatus) -> Result<(), Failure> {
+    let outdated = fleet.nodes.iter().find(|node| (1..POLICY_LEVEL).contains(&node.feature_level));
+    match outdated.and_then(|summary| summary.node.as_ref()).filter(|_| fleet.feature_level < POLICY_LEVEL) {
+        Some(node) => {
+            Err(Failure::Usage(format!("the policy needs an upgrade first: {} runs release {}", node.name, node.version)))
+        }
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_installer_opens_the_default_network_only_on_request() -> anyhow::Result<()> {
+        let file = tempfile::NamedTempFile::new()?;
+        for (line, is_accepted) in [("", false), ("default_network = true", true), ("sources = ['tailscaled']", true)] {
+            std::fs::write(&file, format!("[admission]\n{line}\nnetworks = [{{ name = 'lab' }}]"))?;
+            assert_eq!(super::read(file.path()).is_ok(), is_accepted, "{line}");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,200 @@
+//! `causeway local`: what Terraform's local target calls.
+
+use std::time::Duration;
+
+use causeway_proto::text::with_causes;
+
+use super::fleet_status::{self, FleetStatus};
+use super::install_policy;
+use super::provisioning::{Named, tell_mesh_key, text_or_file};
+use crate::base::ca;
+use crate::base::failure::Failure;
+use crate::base::files::{remove_file, write_atomically};
+use crate::base::output::{Output, Table, yes_no};
+use crate::cli::args::{GoArgs, LocalCommand};
+use crate::client::connection::Settings;
+use crate::install::local::background::{self, LocalNode, LocalStatus};
+use crate::install::local::layout::FleetDir;
+use crate::install::local::spec::NodeSpec;
+use crate::install::local::{membership, node, prepare};
+use crate::install::machine::spec::parse;
+use crate::operate::formation::{self, Init};
+use crate::operate::members::{self, Members};
+use crate::operate::{leave, mesh_key, rollout};
+use crate::publish::settings::MapSettings;
+
+/// How often `local status --wait` looks.
+const STATUS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Runs `causeway local ...`.
+pub(crate) async fn run(command: LocalCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    match command {
+        LocalCommand::Start { state, config, leash, birth, wait } => {
+            let spec = read_config(&config)?;
+            let fleet = FleetDir::new(&state.state_dir)?;
+            let release = birth.release.map(|release| parse("--release", &release)).transpose()?;
+            if let Some(file) = &birth.mesh_key_file {
+                prepare::fleet_with_key(&fleet, &mesh_key::read(file).map_err(usage)?)?;
+            }
+            background::bear(&fleet.node(&spec.name)?, birth.rebirth, release.as_ref()).await?;
+            let node = background::start(&fleet, spec, leash.as_deref(), wait).await?;
+            let serving = &node.node;
+            Ok(output
+                .one(&node, || format!("{} is running: DERP {}, pid {}", serving.name, serving.listeners.derp, serving.pid))?)
+        }
+        LocalCommand::Region { state, config } => {
+            let spec = read_config(&config)?;
+            let fleet = FleetDir::new(&state.state_dir)?;
+            background::describe_region(&fleet, &spec).await?;
+            Ok(output.one(&spec.region, || format!("{}: the region name is now {:?}", spec.name, spec.region.name))?)
+        }
+        LocalCommand::Stop { state, node, remove } => {
+            let fleet = FleetDir::new(&state.state_dir)?;
+            background::leave(&fleet, &node, remove).await?;
+            Ok(output.one(&Named { node: &node }, || format!("{node} is stopped"))?)
+        }
+        LocalCommand::Leave { state, node, how } => {
+            leave(&FleetDir::new(&state.state_dir)?, &node, &how, settings).await?;
+            Ok(output.one(&Named { node: &node }, || format!("{node} is removed"))?)
+        }
+        LocalCommand::Teardown { state } => {
+            let fleet = FleetDir::new(&state.state_dir)?;
+            let nodes = fleet.nodes()?.len();
+            if nodes > 0 {
+                write_atomically(&fleet.teardown(), "", 0o600)?;
+            }
+            Ok(output
+                .one(&serde_json::json!({ "nodes": nodes }), || format!("{nodes} nodes can now be removed without draining"))?)
+        }
+        LocalCommand::Rollout { state, how } => {
+            let fleet = FleetDir::new(&state.state_dir)?;
+            let upgrade = ["local", "upgrade", "--state-dir", &fleet.path().to_string_lossy(), "--node"];
+            rollout::run_own(&background::asked(&fleet)?, &upgrade, &how, settings, output).await
+        }
+        LocalCommand::Upgrade { state, node, release } => {
+            background::upgrade(&FleetDir::new(&state.state_dir)?.node(&node)?, &parse("--release", &release)?).await?;
+            Ok(output.one(&Named { node: &node }, || format!("{node} is restarting"))?)
+        }
+        LocalCommand::MeshKey { state, key } => {
+            let fleet = FleetDir::new(&state.state_dir)?;
+            tell_mesh_key(
+                background::change_mesh_key(&fleet, &mesh_key::read(&key.file).map_err(usage)?, key.wait).await?,
+                output,
+            )
+        }
+        LocalCommand::List { state } => {
+            let fleet = FleetDir::new(&state.state_dir)?;
+            let nodes: Vec<LocalNode> = fleet.nodes()?.iter().map(background::describe).collect::<anyhow::Result<_>>()?;
+            Ok(output.list(&nodes, table)?)
+        }
+        LocalCommand::Init { state, voters, operator_ca, before_policy, wait } => {
+            let operator_ca_der = operator_ca.map(|file| ca::read_certificate(&file)).transpose().map_err(usage)?;
+            let fleet = FleetDir::new(&state.state_dir)?;
+            init(&fleet, voters, operator_ca_der.map(|der| der.to_vec()).unwrap_or_default(), before_policy, wait, output).await
+        }
+        LocalCommand::Policy { state, policy } => {
+            install_policy::apply(&background::asked(&FleetDir::new(&state.state_dir)?)?, &policy, settings, output).await
+        }
+        LocalCommand::Derpmap { state, settings, wait } => {
+            let text = text_or_file("--settings", &settings)?;
+            let settings = MapSettings::parse_json(&text).map_err(|why| Failure::Usage(format!("--settings: {why}")))?;
+            let fleet = FleetDir::new(&state.state_dir)?;
+            let edited = formation::set_derp_map(&background::asked(&fleet)?, settings.to_message(), wait).await?;
+            Ok(output.one(&edited, || format!("settings applied; regions edited: {}", edited.regions.len()))?)
+        }
+        LocalCommand::Status { state, asked } => {
+            let fleet = FleetDir::new(&state.state_dir)?;
+            fleet_status::tell(async || background::status(&fleet).await, STATUS_INTERVAL, &asked, output).await
+        }
+        LocalCommand::Clean { state } => {
+            let removed = background::clean(&FleetDir::new(&state.state_dir)?).await?;
+            Ok(output.one(&removed, || format!("removed {} nodes", removed.len()))?)
+        }
+        LocalCommand::Supervise { state, node, leash } => {
+            Ok(background::supervise(&FleetDir::new(&state.state_dir)?, &node, leash.as_deref()).await?)
+        }
+    }
+}
+
+async fn leave(fleet: &FleetDir, name: &str, how: &GoArgs, settings: &Settings) -> Result<(), Failure> {
+    let dir = fleet.node(name)?;
+    if node::running(&dir).is_some() && !fleet.teardown().exists() {
+        leave::go(name, dir.socket(), how, settings).await?;
+    }
+    Ok(background::stop(&dir).await?)
+}
+
+fn usage(error: anyhow::Error) -> Failure {
+    Failure::Usage(with_causes(error.as_ref()))
+}
+
+fn read_config(config: &str) -> Result<NodeSpec, Failure> {
+    NodeSpec::parse(&text_or_file("--config", config)?).map_err(usage)
+}
+
+async fn init(
+    fleet: &FleetDir,
+    voters: Vec<String>,
+    operator_ca_der: Vec<u8>,
+    before_policy: bool,
+    wait: Duration,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    remove_file(&fleet.teardown())?;
+    let nodes = fleet.nodes()?;
+    let specs: Vec<NodeSpec> = nodes.iter().map(prepare::read_spec).collect::<anyhow::Result<_>>()?;
+    for voter in &voters {
+        if !specs.iter().any(|spec| spec.name == *voter) {
+            return Err(Failure::NotFound(format!("--voters: there is no node {voter:?} in {}", fleet.path().display())));
+        }
+    }
+    let voters = if voters.is_empty() { membership::default_voters(&specs) } else { voters };
+    let first = nodes.iter().find(|node| voters.iter().any(|voter| voter == node.name()));
+    let first = first.ok_or_else(|| Failure::NotFound(format!("{}: no voter found", fleet.path().display())))?;
+    let members = Members::of(fleet, &voters)?;
+    let (asked, request) = (background::asked(fleet)?, Init { voters, nodes: specs.len(), operator_ca_der, wait });
+    members::provision(&asked, &members, fleet, request, before_policy).await?;
+    membership::export_fleet_ca(fleet, first.socket()).await?;
+    let status = background::status(fleet).await?;
+    Ok(output.one(&status, || text(&status))?)
+}
+
+fn table(nodes: &[LocalNode]) -> Table {
+    let mut table = Table::new(["NODE", "REGION", "RUNNING", "PID", "DERP", "MESH", "OPERATOR SOCKET"]);
+    for node in nodes {
+        table.row([
+            node.node.name.clone(),
+            format!("{} ({})", node.node.region, node.node.region_id),
+            yes_no(node.running),
+            if node.node.pid == 0 { String::new() } else { node.node.pid.to_string() },
+            node.node.listeners.derp.clone(),
+            node.node.listeners.mesh.clone(),
+            node.node.listeners.operator_socket.clone(),
+        ]);
+    }
+    table
+}
+
+impl FleetStatus for LocalStatus {
+    fn ailing(&self) -> Option<&[String]> {
+        (!self.healthy).then_some(&self.problems)
+    }
+
+    fn told(&self) -> String {
+        text(self)
+    }
+}
+
+fn text(status: &LocalStatus) -> String {
+    let mut properties = Table::properties();
+    properties
+        .property("healthy", yes_no(status.healthy))
+        .property("fleet", &*status.fleet_id)
+        .property("leader", &*status.leader)
+        .property("DERP map", &*status.derpmap_url)
+        .property("CA", status.ca_file.display().to_string());
+    for problem in &status.problems {
+        properties.property("problem", &**problem);
+    }
+    format!("{properties}\n{}", table(&status.nodes))
+}

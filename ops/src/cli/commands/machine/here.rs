@@ -1,0 +1,77 @@
+//! `causeway machine here`: what the other subcommands run on the machine itself.
+
+use std::os::unix::fs::chown;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use futures::StreamExt;
+use rustix::fs::Mode;
+use tokio::net::{UnixListener, UnixStream};
+use tokio_stream::wrappers::UnixListenerStream;
+
+use crate::base::output::Output;
+use crate::base::signals::stop_requested;
+use crate::base::stdio::standard_input;
+use crate::base::text;
+use crate::cli::args::HereCommand;
+use crate::client::connection::{DEFAULT_SOCKET, Settings};
+use crate::install::machine::spec::{Settled, Wanted};
+use crate::install::machine::{host, service};
+use crate::operate::leave;
+
+/// What a machine is told is no longer.
+const WANTED_LEN_MAX: usize = 1 << 20;
+/// How long a node may take to serve after a restart.
+const SERVE_WAIT: Duration = Duration::from_secs(60);
+
+pub(super) async fn run(command: HereCommand, settings: &Settings, output: &mut Output<'_>) -> anyhow::Result<()> {
+    match command {
+        HereCommand::Settle => {
+            let text = text::read_stdin(WANTED_LEN_MAX).context("standard input")?;
+            // Without what was read: it holds the mesh key.
+            let wanted: Wanted = serde_json::from_str(&text).map_err(|error| {
+                anyhow!("invalid machine specification on standard input (line {}, column {})", error.line(), error.column())
+            })?;
+            let settled = Settled { has_next_mesh_key: host::settle(&wanted).await? };
+            Ok(output.raw(&serde_json::to_vec(&settled)?)?)
+        }
+        HereCommand::Vouch { name } => Ok(output.raw(&serde_json::to_vec(&host::vouch(&name)?)?)?),
+        HereCommand::Restart => host::restart(SERVE_WAIT).await,
+        // Nobody shall be drained later for an apply that was interrupted while it waited for its turn.
+        HereCommand::Leave { name, how } => {
+            let mut input = standard_input()?;
+            tokio::select! {
+                left = leave::go(&name, DEFAULT_SOCKET.into(), &how, settings) => Ok(left?),
+                None = input.recv() => Err(anyhow!("cancelled: the SSH session has closed")),
+            }
+        }
+        HereCommand::Remove => host::remove().await,
+        HereCommand::Supervise => service::supervise().await,
+        HereCommand::Forward { path } => forward_operator(&path, output).await,
+    }
+}
+
+/// Forwards `socket`, which only the user of sudo can open, to the operator socket. Prints a line once it listens.
+async fn forward_operator(socket: &Path, output: &mut Output<'_>) -> anyhow::Result<()> {
+    let user =
+        std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok()).context("SUDO_UID is not set: run this with sudo")?;
+    let (mut input, stop) = (standard_input()?, stop_requested()?);
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    let listener = UnixListener::bind(socket).with_context(|| socket.display().to_string())?;
+    let _removed_on_drop = tempfile::TempPath::try_from_path(socket)?;
+    chown(socket, Some(user), None)?;
+    output.raw(b"\n")?;
+    let forward = UnixListenerStream::new(listener).for_each_concurrent(None, async |client| {
+        // The client sees a failure as a closed connection.
+        if let (Ok(mut client), Ok(mut node)) = (client, UnixStream::connect(DEFAULT_SOCKET).await) {
+            drop(tokio::io::copy_bidirectional(&mut client, &mut node).await);
+        }
+    });
+    tokio::select! {
+        () = forward => {}
+        None = input.recv() => {}
+        _ = stop => {}
+    }
+    Ok(())
+}

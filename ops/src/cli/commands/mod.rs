@@ -1,0 +1,149 @@
+//! The implementation of each command in [`super::args`].
+
+mod client;
+pub(crate) mod cluster;
+pub(crate) mod completion;
+#[cfg(target_os = "linux")]
+mod container;
+#[cfg(target_os = "linux")]
+pub(crate) mod demo;
+pub(crate) mod derpmap;
+#[cfg(target_os = "linux")]
+pub(crate) mod dev;
+mod doctor;
+mod events;
+mod fleet_status;
+pub(crate) mod import;
+#[cfg(target_os = "linux")]
+mod init;
+mod install_policy;
+#[cfg(target_os = "linux")]
+mod join;
+pub(crate) mod keys;
+#[cfg(target_os = "linux")]
+mod link;
+#[cfg(target_os = "linux")]
+pub(crate) mod local;
+pub(crate) mod machine;
+pub(crate) mod node;
+pub(crate) mod policy;
+pub(crate) mod presence;
+mod provisioning;
+pub(crate) mod quicpipe;
+pub(crate) mod raft;
+mod refusals;
+mod registered;
+mod rejoin;
+pub(crate) mod routing;
+mod status;
+pub(crate) mod terraform;
+mod token;
+mod tunnel;
+pub(crate) mod turbo;
+pub(crate) mod tx3;
+mod ui;
+mod upgrade;
+mod usage;
+
+use std::io::Write;
+
+use super::args::{self, AnyNodeCommand, Cli, Command, DerpmapCommand, InspectCommand, Invocation};
+use crate::base::failure::Failure;
+use crate::base::output::Output;
+use crate::client::connection::Settings;
+use crate::install::machine::ssh::Ssh;
+use crate::observe::top;
+use crate::operate::{enrol, rollout};
+use crate::tunnels::{self, transfer};
+
+/// Runs a command line. Results go to `out`.
+///
+/// # Errors
+/// See [`Failure`].
+pub async fn invoke(Invocation(Cli { global, command }): Invocation, out: &mut dyn Write) -> Result<(), Failure> {
+    let settings = Settings::resolve(&global, &|name| std::env::var_os(name))?;
+    let output = &mut Output::new(settings.format, out);
+    match (command, &global.ssh) {
+        (Command::Upgrade(args), Some(destination)) => upgrade::run(args, destination, &settings, output).await,
+        (command, Some(destination)) => {
+            let run = async |settings| Box::pin(run(command, settings, output)).await;
+            Ssh::as_user(destination)?.connected(global.socket.as_deref(), &settings, run).await
+        }
+        (command, None) => run(command, settings, output).await,
+    }
+}
+
+async fn run(command: Command, settings: Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    match command {
+        #[cfg(target_os = "linux")]
+        Command::Init(args) => init::run(&args, output).await,
+        #[cfg(target_os = "linux")]
+        Command::Join(args) => join::run(&args, output).await,
+        #[cfg(target_os = "linux")]
+        Command::Link(args) => link::run(&args, output).await,
+        #[cfg(not(target_os = "linux"))]
+        Command::Init(_) | Command::Join(_) | Command::Link(_) => Err(needs_linux()),
+        Command::Status => status::run(&settings, output).await,
+        Command::Token(command) => token::run(command, &settings, output).await,
+        Command::Upgrade(_) => Err(Failure::Usage("--ssh is missing: name any node's server, as in --ssh root@fra".to_owned())),
+        #[cfg(target_os = "linux")]
+        Command::Dev(args) => dev::run(args, output).await,
+        #[cfg(target_os = "linux")]
+        Command::Demo(args) => demo::run(&args, output).await,
+        #[cfg(target_os = "linux")]
+        Command::Local(command) => local::run(command, &settings, output).await,
+        #[cfg(target_os = "linux")]
+        Command::Container(args) => match &args.follow_policy {
+            Some(file) => install_policy::follow(file, &settings, output).await,
+            None => container::run(&args.arguments),
+        },
+        #[cfg(not(target_os = "linux"))]
+        Command::Dev(_) | Command::Demo(_) | Command::Local(_) | Command::Container(_) => Err(needs_linux()),
+        Command::Machine(command) => machine::run(command, &settings, output).await,
+        Command::Cluster(command) => cluster::run(command, &settings, output).await,
+        Command::Node(AnyNodeCommand::Enrol(args)) => enrol::run(&args, output).await,
+        Command::Node(AnyNodeCommand::Leave { node, how, machine }) => node::leave(node, how, &machine, &settings, output).await,
+        Command::Node(AnyNodeCommand::Rejoin { accept_loss }) => rejoin::run(accept_loss, &settings, output).await,
+        Command::Node(AnyNodeCommand::OfFleet(command)) => node::run(command, &settings, output).await,
+        Command::Rollout(args) => rollout::run(args, &settings, output).await,
+        Command::Region(command) => node::run_region(command, &settings, output).await,
+        Command::Presence(command) => presence::run(command, &settings, output).await,
+        Command::Derpmap { command } => {
+            derpmap::run(command.unwrap_or(DerpmapCommand::Show { yaml: false }), &settings, output).await
+        }
+        Command::Raft(command) => raft::run(command, &settings, output).await,
+        Command::Trace { src, dst } => routing::trace(src, dst, &settings, output).await,
+        Command::Ping { node, count } => routing::ping(&node, count, &settings, output).await,
+        Command::Tx3(command) => tx3::run(command, &settings, output).await,
+        Command::Turbo(command) => turbo::run(command, &settings, output).await,
+        Command::Quicpipe(command) => quicpipe::run(command, &settings, output).await,
+        Command::Send(args) => transfer::send(args, &settings, output).await,
+        Command::Receive(args) => transfer::receive(args, &settings, output).await,
+        Command::OperatorCa(command) => keys::operator_ca(command, output),
+        Command::MeshKey(command) => keys::mesh_key(command, output),
+        Command::Terraform(command) => terraform::run(command, output),
+        Command::Import(command) => import::run(command, output),
+        Command::Version => completion::version(output),
+        Command::Completion { shell } => completion::print(shell, output),
+        Command::Doctor(args) => doctor::run(&args, &settings, output).await,
+        Command::Tunnel(command) => tunnel::fleet::run(command, &settings, output).await,
+        Command::Login { invitation, relay } => tunnels::invitation::login(invitation, relay, &settings, output).await,
+        Command::Expose(args) => tunnels::expose::run(args, &settings, output).await,
+        Command::Connect { address, listen, relay } => tunnels::connect::run(&address, listen, relay, &settings).await,
+        Command::Usage(args) => usage::run(&args, &settings, output).await,
+        Command::Policy(command) => policy::run(command, &settings, output).await,
+        Command::Budget => usage::run_budget(&settings, output).await,
+        Command::Ui { port } => ui::run(port, &settings, output).await,
+        Command::Top { once } => top::run(once, &settings, output).await,
+        Command::Events(args) => events::run(&args, &settings, output).await,
+        Command::Client(InspectCommand::Refusals { limit }) => refusals::list(limit, &settings, output).await,
+        Command::Client(InspectCommand::Get { client }) => client::get(&client, &settings, output).await,
+        Command::Man { dir } => args::write_man_pages(&dir)
+            .map_err(|error| Failure::Failed(anyhow::anyhow!("failed to write the man pages to {}: {error}", dir.display()))),
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn needs_linux() -> Failure {
+    Failure::Usage("this command runs causewayd on this machine, which needs Linux".to_owned())
+}

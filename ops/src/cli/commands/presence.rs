@@ -1,0 +1,411 @@
+//! `causeway presence`: who holds which key.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use causeway_proto::turbo::mesh::SessionName;
+use causeway_rpc::wire::v1;
+use futures::StreamExt;
+use serde::Serialize;
+
+use crate::base::failure::Failure;
+use crate::base::output::{Format, Output, Table, count, timestamp, yes_no};
+use crate::base::signals::interrupted;
+use crate::cli::args::{ClientFilter, KeyArg, PresenceCommand, Space, SpaceArg};
+use crate::client::api::Operator;
+use crate::client::connection::Settings;
+use crate::client::machines::{self, History, Identity, LastSeen, Unanswered};
+use crate::client::names::{Names, key_text, kind_text};
+
+/// The most entries or changes whose names are looked up at once.
+const BATCH_LEN: usize = 10_000;
+
+/// The pause after a lookup during a watch, which keeps it below the request limit of the operator port.
+const LOOKUP_PAUSE: Duration = Duration::from_millis(200);
+
+/// One key and all claims on it, preferred first.
+#[derive(Debug, Clone, Serialize)]
+pub struct Entry {
+    /// `nodekey:` and 64 hex digits for a DERP client, `session:` and as many for a session, the digits only for others.
+    pub key: String,
+    /// All claims, in the asked node's order of preference.
+    pub claims: Vec<Claim>,
+    /// Whose key it is, as `--space` takes it.
+    pub space: &'static str,
+}
+
+/// One node's claim on a key.
+#[derive(Debug, Clone, Serialize)]
+pub struct Claim {
+    /// Name of the node.
+    pub node: String,
+    /// 16 hex digits.
+    pub node_id: String,
+    /// Code of its region.
+    pub region: String,
+    /// Whether the client called this its home.
+    pub home: bool,
+    /// derp, tx3, turbo or quicpipe.
+    pub kind: &'static str,
+    /// When it was minted, microseconds since the Unix epoch.
+    pub clock_us: u64,
+    /// Start of the node it belongs to.
+    pub epoch: u64,
+    /// Whether it counts.
+    pub valid: bool,
+    /// Whether packets go there.
+    pub preferred: bool,
+    /// What decided its place.
+    pub why: String,
+}
+
+impl Entry {
+    /// Asks a node who holds `key` of `space`.
+    ///
+    /// # Errors
+    /// [`Failure::NotFound`] if nobody does; others see [`Failure`].
+    pub(crate) async fn fetch(operator: &mut Operator, key: KeyArg, space: Space, consistent: bool) -> Result<Self, Failure> {
+        let request = v1::GetPresenceRequest { key: bytes_of(key), consistent, space: number(space) };
+        Self::new(operator.get_presence(request).await?.into_inner(), space)
+    }
+
+    fn new(entry: v1::PresenceEntry, asked: Space) -> Result<Self, Failure> {
+        check_space(asked, entry.space)?;
+        let claim = |claim: v1::PresenceClaim| {
+            let rank = claim.rank.unwrap_or_default();
+            Claim {
+                node: claim.node_name,
+                node_id: crate::client::names::node_id_text(rank.node_id),
+                region: claim.region_code,
+                home: claim.home,
+                kind: kind_text(claim.kind),
+                clock_us: rank.clock_us,
+                epoch: claim.epoch,
+                valid: claim.valid,
+                preferred: claim.preferred,
+                why: claim.why,
+            }
+        };
+        let claims = entry.claims.into_iter().map(claim).collect();
+        Ok(Self { key: text_of(asked, &entry.key), claims, space: asked.name() })
+    }
+
+    /// As a table for people.
+    #[must_use]
+    pub fn text(&self) -> String {
+        let mut table = Table::new(["NODE", "REGION", "PREFERRED", "VALID", "HOME", "KIND", "CLAIMED (UTC)", "WHY"]);
+        for claim in &self.claims {
+            table.row([
+                claim.node.clone(),
+                claim.region.clone(),
+                yes_no(claim.preferred),
+                yes_no(claim.valid),
+                yes_no(claim.home),
+                claim.kind.to_owned(),
+                timestamp(claim.clock_us),
+                claim.why.clone(),
+            ]);
+        }
+        format!("{}\n{table}", self.key)
+    }
+}
+
+/// An [`Entry`] with the names of its client.
+#[derive(Serialize)]
+struct NamedEntry {
+    #[serde(flatten)]
+    entry: Entry,
+    #[serde(flatten)]
+    identity: Identity,
+    /// Only if there are no claims.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_seen: Option<LastSeen>,
+}
+
+impl NamedEntry {
+    fn summary(&self) -> [String; 6] {
+        let Self { entry: Entry { key, claims, .. }, identity, .. } = self;
+        let preferred = claims.iter().find(|claim| claim.preferred);
+        let others: Vec<String> = claims.iter().filter(|claim| !claim.preferred).map(|claim| claim.node.clone()).collect();
+        let Identity { name, user, network } = identity.clone();
+        let preferred = preferred.map(|claim| format!("{} ({})", claim.node, claim.region)).unwrap_or_default();
+        [key.clone(), preferred, others.join(", "), name, user, network]
+    }
+}
+
+fn bytes_of(key: KeyArg) -> Bytes {
+    Bytes::copy_from_slice(key.0.as_bytes())
+}
+
+/// Only DERP clients have names.
+fn with_names(space: Space, keys: impl Iterator<Item = Bytes>) -> Vec<Bytes> {
+    keys.filter(|key| space == Space::Derp && !key.is_empty()).collect()
+}
+
+fn number(space: Space) -> i32 {
+    let space = match space {
+        Space::Derp => v1::KeySpace::Derp,
+        Space::Certificate => v1::KeySpace::Certificate,
+        Space::Session => v1::KeySpace::Session,
+        Space::ConnectionId => v1::KeySpace::ConnectionId,
+    };
+    space.into()
+}
+
+/// Checks that the node spoke of the space it was asked for: older releases always speak of DERP clients.
+fn check_space(asked: Space, told: i32) -> Result<(), Failure> {
+    if told == number(asked) {
+        return Ok(());
+    }
+    Err(anyhow::anyhow!("this node runs an older release that tracks only DERP clients: connect to another node").into())
+}
+
+fn text_of(space: Space, key: &[u8]) -> String {
+    let digits = || data_encoding::HEXLOWER.encode(key);
+    match space {
+        Space::Derp => key_text(key),
+        Space::Session => key.try_into().map_or_else(|_| digits(), |name| SessionName::from_bytes(name).to_string()),
+        Space::Certificate | Space::ConnectionId => digits(),
+    }
+}
+
+#[derive(Serialize)]
+struct Change {
+    at_us: u64,
+    change: String,
+    key: String,
+    node: String,
+    node_id: String,
+    home: bool,
+    kind: &'static str,
+    clock_us: u64,
+    space: &'static str,
+    name: String,
+}
+
+#[derive(Serialize)]
+struct Counts {
+    keys: u64,
+    claims: u64,
+    home_claims: u64,
+    by_node: Vec<NodeCount>,
+    space: &'static str,
+}
+
+#[derive(Serialize)]
+struct NodeCount {
+    node: String,
+    node_id: String,
+    claims: u64,
+}
+
+/// Runs `causeway presence ...`.
+pub(crate) async fn run(command: PresenceCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let mut operator = settings.open().await?;
+    match command {
+        PresenceCommand::Get { key: client, consistent, of: SpaceArg { space } } => {
+            let key = machines::resolve(&operator, client).await?;
+            get(&mut operator, key.key, space.of(&key), consistent, output).await
+        }
+        PresenceCommand::Ls { node, region, limit, of: SpaceArg { space }, filter } => {
+            let asked = v1::ListPresenceRequest {
+                node_id: find_node(&mut operator, node).await?,
+                region_id: find_region(&mut operator, region).await?,
+                limit,
+                space: number(space),
+            };
+            list(&mut operator, asked, space, filter, output).await
+        }
+        PresenceCommand::Watch { key: client, changes_only, of: SpaceArg { space } } => {
+            let key = match client {
+                Some(client) => Some(machines::resolve(&operator, client).await?),
+                None => None,
+            };
+            let space = key.as_ref().map_or(space, |key| space.of(key));
+            watch(&mut operator, key.map(|key| key.key), space, changes_only, output).await
+        }
+        PresenceCommand::Count { of: SpaceArg { space } } => {
+            let request = v1::CountPresenceRequest { space: number(space) };
+            let counts = operator.count_presence(request).await?.into_inner();
+            check_space(space, counts.space)?;
+            let by_node = counts.by_node.into_iter().map(|node| NodeCount {
+                node: node.name,
+                node_id: crate::client::names::node_id_text(node.node_id),
+                claims: node.claims,
+            });
+            let counts = Counts {
+                keys: counts.keys,
+                claims: counts.claims,
+                home_claims: counts.home_claims,
+                by_node: by_node.collect(),
+                space: space.name(),
+            };
+            Ok(output.one(&counts, || counts_text(&counts))?)
+        }
+    }
+}
+
+fn counts_text(counts: &Counts) -> String {
+    let mut table = Table::new(["NODE", "CLAIMS"]);
+    for node in &counts.by_node {
+        table.row([node.node.clone(), count(node.claims)]);
+    }
+    let (keys, claims, home) = (count(counts.keys), count(counts.claims), count(counts.home_claims));
+    format!("{keys} keys, {claims} claims, {home} of them home\n\n{table}")
+}
+
+async fn get(
+    operator: &mut Operator,
+    key: KeyArg,
+    space: Space,
+    consistent: bool,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let entry = match Entry::fetch(operator, key, space, consistent).await {
+        Err(Failure::NotFound(why)) if space == Space::Derp => return explain_absence(operator, key, why, output).await,
+        entry => entry?,
+    };
+    let identity = machines::identify(operator, with_names(space, [bytes_of(key)].into_iter())).await.into_values().next();
+    let named = NamedEntry { entry, identity: identity.unwrap_or_default(), last_seen: None };
+    Ok(output.one(&named, || {
+        named.entry.text().replacen('\n', &format!("{}\n", format!("  {}", named.identity.text()).trim_end()), 1)
+    })?)
+}
+
+/// Prints what the nodes remember of a client without claims, and fails with `why`.
+async fn explain_absence(operator: &Operator, key: KeyArg, why: String, output: &mut Output<'_>) -> Result<(), Failure> {
+    let History { identity, last_seen, unanswered } = machines::history(operator, bytes_of(key)).await;
+    if let Some(identity) = identity {
+        let entry = Entry { key: key.0.to_text(), claims: Vec::new(), space: Space::Derp.name() };
+        let seen = LastSeen::describe(last_seen.as_ref());
+        let text = format!("{}  {}\n{seen}", entry.key, identity.text());
+        output.one(&NamedEntry { entry, identity, last_seen }, || text)?;
+    }
+    let silent = Unanswered::list(&unanswered).map(|nodes| format!("; it may have been on a node that did not answer: {nodes}"));
+    Err(Failure::NotFound(why + &silent.unwrap_or_default()))
+}
+
+async fn list(
+    operator: &mut Operator,
+    asked: v1::ListPresenceRequest,
+    space: Space,
+    filter: ClientFilter,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let limit = if asked.limit == 0 { usize::MAX } else { asked.limit as usize };
+    let is_filtered = filter != ClientFilter::default();
+    let mut identities = if is_filtered {
+        machines::connected(operator, filter.user.unwrap_or_default(), filter.network.unwrap_or_default()).await?
+    } else {
+        HashMap::new()
+    };
+    // One more than is shown tells whether there are more.
+    let one_more = if is_filtered || asked.limit == 0 { 0 } else { asked.limit.saturating_add(1) };
+    let mut stream =
+        operator.list_presence(v1::ListPresenceRequest { limit: one_more, ..asked }).await?.into_inner().chunks(BATCH_LEN);
+    let (mut entries, mut shown, mut more) = (Vec::new(), 0, false);
+    while !more && let Some(batch) = stream.next().await {
+        let mut batch = batch.into_iter().collect::<Result<Vec<_>, _>>()?;
+        if is_filtered {
+            batch.retain(|entry| identities.contains_key(&entry.key));
+        } else {
+            identities = machines::identify(operator, with_names(space, batch.iter().map(|entry| entry.key.clone()))).await;
+        }
+        more = batch.len() > limit - shown;
+        for entry in batch.into_iter().take(limit - shown) {
+            shown += 1;
+            let identity = identities.remove(&entry.key).unwrap_or_default();
+            let entry = NamedEntry { entry: Entry::new(entry, space)?, identity, last_seen: None };
+            // Lines go out as they come, so that a million keys need no memory here; the other formats need the whole list.
+            if output.format() == Format::Jsonl {
+                output.event(&entry, String::new)?;
+            } else {
+                entries.push(entry);
+            }
+        }
+    }
+    if output.format() != Format::Jsonl {
+        output.list(&entries, |entries| {
+            let mut table = Table::new(["KEY", "PREFERRED", "OTHER NODES", "NAME", "USER", "NETWORK"]);
+            for entry in entries {
+                table.row(entry.summary());
+            }
+            table
+        })?;
+    }
+    if more {
+        crate::base::output::note(&format!("only the first {} keys are shown: `--limit 0` lists all", count(asked.limit.into())));
+    }
+    Ok(())
+}
+
+/// The id of the node with this name or id; 0 if none is named.
+async fn find_node(operator: &mut Operator, node: Option<String>) -> Result<u64, Failure> {
+    let Some(node) = node else { return Ok(0) };
+    Ok(Names::fetch(operator).await?.find(&node)?.node.as_ref().map_or(0, |record| record.node_id))
+}
+
+/// The id of the region with this code or id; 0 if none is named.
+async fn find_region(operator: &mut Operator, region: Option<String>) -> Result<u64, Failure> {
+    let Some(code_or_id) = region else { return Ok(0) };
+    let regions = operator.list_regions(v1::ListRegionsRequest {}).await?.into_inner().regions;
+    let known: Vec<v1::Region> = regions.into_iter().filter_map(|summary| summary.region).collect();
+    let wanted = code_or_id.parse::<u64>().ok();
+    let ids: Vec<u64> =
+        known.iter().filter(|region| region.code == code_or_id || Some(region.id) == wanted).map(|region| region.id).collect();
+    match ids.as_slice() {
+        [id] => Ok(*id),
+        [] => {
+            let codes: Vec<&str> = known.iter().map(|region| region.code.as_str()).collect();
+            Err(Failure::NotFound(format!("unknown region {code_or_id:?}; the regions are {}", codes.join(", "))))
+        }
+        several => {
+            let ids: Vec<String> = several.iter().map(u64::to_string).collect();
+            Err(Failure::Usage(format!("{code_or_id:?} matches the regions {}: use the region id", ids.join(" and "))))
+        }
+    }
+}
+
+async fn watch(
+    operator: &mut Operator,
+    key: Option<KeyArg>,
+    space: Space,
+    changes_only: bool,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let stop = interrupted()?;
+    let names = Names::fetch(operator).await?;
+    let request = v1::WatchPresenceRequest { key: key.map(bytes_of).unwrap_or_default(), changes_only, space: number(space) };
+    let mut stream = operator.watch_presence(request).await?.into_inner().ready_chunks(BATCH_LEN);
+    while let Some(batch) = stop.run_until_cancelled(stream.next()).await {
+        let batch = batch.ok_or_else(|| Failure::Unreachable("the node closed the stream".to_owned()))?;
+        let keys = with_names(space, batch.iter().flatten().map(|change| change.key.clone()));
+        let pause = if keys.is_empty() { Duration::ZERO } else { LOOKUP_PAUSE };
+        let identities = machines::identify_quickly(operator, keys).await;
+        for change in batch {
+            let change = change?;
+            check_space(space, change.space)?;
+            let rank = change.rank.unwrap_or_default();
+            let change = Change {
+                at_us: change.at_us,
+                change: v1::PresenceChangeKind::told(change.what, &change.change),
+                key: if change.key.is_empty() { String::new() } else { text_of(space, &change.key) },
+                node: names.of(rank.node_id),
+                node_id: crate::client::names::node_id_text(rank.node_id),
+                home: change.home,
+                kind: kind_text(change.kind),
+                clock_us: rank.clock_us,
+                space: space.name(),
+                name: identities.get(&change.key).map(|identity| identity.name.clone()).unwrap_or_default(),
+            };
+            output.event(&change, || {
+                let home = if change.home { " home" } else { "" };
+                let name = if change.name.is_empty() { String::new() } else { format!("  {}", change.name) };
+                format!("{}  {:<10} {} {}{home}{name}", timestamp(change.at_us), change.change, change.key, change.node)
+            })?;
+        }
+        tokio::time::sleep(pause).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,30 @@
+//! What `causeway local` and `causeway machine` share.
+
+use std::path::Path;
+
+use serde::Serialize;
+
+use crate::base::failure::Failure;
+use crate::base::output::Output;
+use crate::base::text;
+
+/// The result of a command about one node.
+#[derive(Serialize)]
+pub(super) struct Named<'a> {
+    pub(super) node: &'a str,
+}
+
+/// Tells that all nodes have the mesh key that was asked for.
+pub(super) fn tell_mesh_key(changed: bool, output: &mut Output<'_>) -> Result<(), Failure> {
+    let said = if changed { "every node has the new mesh key" } else { "every node already has this mesh key" };
+    Ok(output.one(&serde_json::json!({ "changed": changed }), || said.to_owned())?)
+}
+
+/// The value of a flag that takes a text or `@FILE`.
+pub(super) fn text_or_file(flag: &str, value: &str) -> Result<String, Failure> {
+    match value.strip_prefix('@') {
+        None => Ok(value.to_owned()),
+        Some(file) => text::read_at_most(Path::new(file), text::WITH_POLICY_LEN_MAX)
+            .map_err(|error| Failure::NotFound(format!("{flag} @{file}: {error}"))),
+    }
+}

@@ -1,0 +1,160 @@
+//! `causeway quicpipe`: who is reached by QUIC through the relays, and who may be.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use causeway_client::quicpipe::{Claims, RegistrationId, TokenKey};
+use causeway_rpc::wire::v1;
+use serde::Serialize;
+
+use super::registered::{Place, all, one};
+use crate::base::failure::Failure;
+use crate::base::output::{Output, Table, count, timestamp};
+use crate::cli::args::{QuicpipeCommand, TokenArgs, XdpCommand};
+use crate::client::connection::Settings;
+
+/// A peer, where it registered last.
+#[derive(Debug, Serialize)]
+struct Peer {
+    registration: String,
+    #[serde(flatten)]
+    place: Place,
+}
+
+/// The same, with what its node knows.
+#[derive(Debug, Serialize)]
+struct Details {
+    #[serde(flatten)]
+    peer: Peer,
+    /// Known to the node where it is, and empty at others.
+    address: String,
+    subject: String,
+}
+
+#[derive(Debug, Serialize)]
+struct Stats {
+    registrations: u64,
+    forwarded_bytes: u64,
+    datagrams: BTreeMap<String, u64>,
+}
+
+#[derive(Debug, Serialize)]
+struct XdpStatus {
+    /// In words.
+    state: String,
+    ways: u64,
+    counts: BTreeMap<String, u64>,
+}
+
+#[derive(Debug, Serialize)]
+struct Token {
+    token: String,
+    /// What `quicpipe.token_keys` needs.
+    public_key: String,
+}
+
+/// Does it.
+///
+/// # Errors
+/// [`Failure::NotFound`] if there is no such peer, or no relay at the node asked.
+pub(crate) async fn run(command: QuicpipeCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    match command {
+        QuicpipeCommand::Ls => list(settings, output).await,
+        QuicpipeCommand::Get { registration } => get(registration, settings, output).await,
+        QuicpipeCommand::Stats => stats(settings, output).await,
+        QuicpipeCommand::Xdp(XdpCommand::Status) => xdp_status(settings, output).await,
+        QuicpipeCommand::Token(args) => token(&args, settings, output),
+    }
+}
+
+async fn list(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let peers = all(settings, v1::KeySpace::ConnectionId).await?.into_iter();
+    let mut peers: Vec<_> = peers.filter_map(|(key, place)| Some(Peer { registration: name(&key)?, place })).collect();
+    peers.sort_by(|a, b| a.registration.cmp(&b.registration));
+    Ok(output.list(&peers, |peers| {
+        let mut table = Table::new(["PEER", "NODE", "REGION", "REGISTERED (UTC)"]);
+        for Peer { registration, place } in peers {
+            table.row([registration.clone(), place.node.clone(), place.region.clone(), timestamp(place.registered_us)]);
+        }
+        table
+    })?)
+}
+
+/// Claims are on 32 bytes: the name, and zeros.
+fn name(key: &[u8]) -> Option<String> {
+    key.first_chunk().map(|bytes| RegistrationId::from_bytes(*bytes).to_string())
+}
+
+async fn get(registration: RegistrationId, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let mut key = registration.as_bytes().to_vec();
+    key.resize(32, 0);
+    let place = one(settings, v1::KeySpace::ConnectionId, key).await?;
+    let place = place.ok_or_else(|| Failure::NotFound(format!("no peer {registration} is registered")))?;
+    let request = v1::GetQuicpipeStatusRequest { registration: registration.as_bytes().to_vec().into() };
+    let here = match settings.open().await?.get_quicpipe_status(request).await {
+        Ok(status) => status.into_inner().peer.unwrap_or_default(),
+        // The node asked has no relay, or is of an older release.
+        Err(status) if matches!(status.code(), tonic::Code::NotFound | tonic::Code::Unimplemented) => v1::QuicpipePeer::default(),
+        Err(status) => return Err(status.into()),
+    };
+    let peer = Peer { registration: registration.to_string(), place };
+    let details = Details { peer, address: here.address, subject: here.subject };
+    Ok(output.one(&details, || {
+        let mut table = Table::properties();
+        let Details { peer: Peer { registration, place }, address, subject } = &details;
+        table.property("peer", registration).property("node", &place.node).property("region", &place.region);
+        table.property("registered (UTC)", timestamp(place.registered_us));
+        if !address.is_empty() {
+            table.property("address", address).property("subject", subject);
+        }
+        table.to_string()
+    })?)
+}
+
+async fn stats(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let request = v1::GetQuicpipeStatusRequest::default();
+    let status = settings.open().await?.get_quicpipe_status(request).await?.into_inner();
+    let v1::QuicpipeStatus { registrations, forwarded_bytes, datagrams, .. } = status;
+    let stats = Stats { registrations, forwarded_bytes, datagrams: datagrams.into_iter().collect() };
+    Ok(output.one(&stats, || {
+        let mut table = Table::properties();
+        table.property("registrations", count(stats.registrations)).property("bytes forwarded", count(stats.forwarded_bytes));
+        for (outcome, datagrams) in &stats.datagrams {
+            table.property(&format!("datagrams: {outcome}"), count(*datagrams));
+        }
+        table.to_string()
+    })?)
+}
+
+async fn xdp_status(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let request = v1::GetQuicpipeStatusRequest::default();
+    let status = settings.open().await?.get_quicpipe_status(request).await?.into_inner();
+    let xdp = status.xdp.ok_or_else(|| Failure::NotFound("this node runs a release without XDP support".to_owned()))?;
+    let status = XdpStatus { state: xdp.state, ways: xdp.ways, counts: xdp.counts.into_iter().collect() };
+    Ok(output.one(&status, || {
+        let mut table = Table::properties();
+        table.property("state", &status.state).property("flow entries", count(status.ways));
+        for (name, counted) in &status.counts {
+            table.property(&name.replace('_', " "), count(*counted));
+        }
+        table.to_string()
+    })?)
+}
+
+fn token(args: &TokenArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let file = settings.own_file(args.key_file.as_deref(), "quicpipe-tokens.key", "key", "--key-file")?;
+    let key = TokenKey::load_or_make(&file).map_err(|error| Failure::Failed(anyhow::Error::new(error).context("--key-file")))?;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let mut claims = Claims::new(&args.subject, (now + Duration::from_secs(args.days * 24 * 3600)).as_secs());
+    claims.tenant.clone_from(&args.tenant);
+    claims.peers.clone_from(&args.let_in);
+    (claims.max_regs, claims.max_pps, claims.max_bps) = (args.registrations, args.packets_per_second, args.bytes_per_second);
+    claims.tenant_regs = args.tenant_registrations;
+    (claims.tenant_pps, claims.tenant_bps) = (args.tenant_packets_per_second, args.tenant_bytes_per_second);
+    claims.open_ingress = args.open_ingress;
+    let token = Token { token: key.sign(&claims), public_key: key.public() };
+    if args.public_key {
+        return Ok(output.one(&token, || token.public_key.clone())?);
+    }
+    Ok(output.one(&token, || token.token.clone())?)
+}

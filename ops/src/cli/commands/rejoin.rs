@@ -1,0 +1,53 @@
+//! `causeway node rejoin`.
+
+use std::time::Duration;
+
+use causeway_rpc::wire::v1;
+use serde::Serialize;
+use tokio::time::Instant;
+
+use crate::base::failure::Failure;
+use crate::base::output::Output;
+use crate::client::connection::Settings;
+use crate::client::names::node_id_text;
+
+/// Without `--timeout`: enough for a restart, and for the fleet to notice that the node's old identity is gone.
+const WAIT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Serialize)]
+struct Rejoined {
+    fleet_id: String,
+    node_id: String,
+}
+
+pub(super) async fn run(accept_loss: bool, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let deadline = Instant::now() + settings.limit.unwrap_or(WAIT);
+    let mut operator = settings.open().await?;
+    let before = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner();
+    operator.rejoin_node(v1::RejoinNodeRequest { accept_loss }).await?;
+    drop(operator);
+    loop {
+        match rejoined(settings, before.epoch).await {
+            Ok(node) => return Ok(output.one(&node, || format!("joined the fleet {} as node {}", node.fleet_id, node.node_id))?),
+            Err(cause) if Instant::now() >= deadline => {
+                return Err(Failure::Late(format!("the node has not joined yet, and keeps trying: {cause}")));
+            }
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// Succeeds once the node has restarted since `old_epoch` and is a member.
+async fn rejoined(settings: &Settings, old_epoch: u64) -> Result<Rejoined, Failure> {
+    let mut operator = settings.open().await?;
+    let status = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner();
+    let cluster = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
+    let id = status.node.unwrap_or_default().node_id;
+    let own = cluster.nodes.iter().find(|summary| summary.node.as_ref().is_some_and(|node| node.node_id == id));
+    if status.epoch > old_epoch && !cluster.fleet_id.is_empty() && own.is_some_and(|own| own.role() != v1::RaftRole::None) {
+        Ok(Rejoined { fleet_id: cluster.fleet_id, node_id: node_id_text(id) })
+    } else {
+        Err(Failure::Late(cluster.problems.join("; ")))
+    }
+}

@@ -1,0 +1,143 @@
+//! Reduces the findings to one for each cause. Nodes report a shared cause separately, as metrics and alerts need it.
+
+use causeway_proto::checks::{Code, Severity, Subject};
+use causeway_rpc::wire::monitor::Finding;
+use serde::Serialize;
+
+use crate::base::output::one_line;
+
+/// One cause, with the findings of all nodes that report it.
+#[derive(Debug, Serialize)]
+pub(super) struct Cause {
+    severity: String,
+    code: String,
+    /// Empty if it concerns the fleet.
+    nodes: Vec<String>,
+    message: String,
+    remedy: String,
+}
+
+impl Cause {
+    pub(super) fn is_failure_of(&self, subject: Subject) -> bool {
+        self.severity == Severity::Failure.name() && Code::named(&self.code).map_or(Subject::Node, Code::subject) == subject
+    }
+
+    pub(super) fn text(&self) -> String {
+        // These codes have several causes, and the message has the remedy for the one at hand.
+        let is_specific = matches!(
+            Code::named(&self.code),
+            Some(Code::RaftFault | Code::NodeUnreachable | Code::LinkDown | Code::AdmissionUnavailable)
+        );
+        let line = format!("\n{}: {}\n", self.severity, one_line(&self.message));
+        if is_specific || self.message.contains(&self.remedy) || self.message.contains("`causeway ") {
+            return line;
+        }
+        format!("{line}  to do: {}\n", self.remedy)
+    }
+}
+
+pub(super) fn has(findings: &[Finding], node: &str, code: Code) -> bool {
+    findings.iter().any(|finding| finding.node == node && finding.code == code.entry().name)
+}
+
+/// Whether another finding explains this one, and has its remedy.
+fn is_consequence(finding: &Finding, all: &[Finding]) -> bool {
+    let is_warning = finding.severity == Severity::Warning.name();
+    match Code::named(&finding.code) {
+        Some(Code::NodeFull) => is_warning && has(all, &finding.node, Code::EgressBudgetSpent),
+        Some(Code::CertificateUntrusted) => is_warning && has(all, &finding.node, Code::CertificateDoubtful),
+        // Only a lag behind a broken link is a warning.
+        Some(Code::RaftFault) => is_warning,
+        Some(Code::LeaderUnreachable) => all.iter().any(|other| other.code == Code::LinkDown.entry().name),
+        _ => false,
+    }
+}
+
+/// What a node reports about its own service, without its name.
+fn report(finding: &Finding) -> Option<&str> {
+    finding.message.strip_prefix(&format!("node `{}`: ", finding.node))
+}
+
+fn have_one_cause(one: &Finding, other: &Finding) -> bool {
+    if one.severity != other.severity {
+        return false;
+    }
+    match (Code::named(&one.code), Code::named(&other.code)) {
+        // Both ends report a broken link.
+        (Some(Code::LinkDown), Some(Code::LinkDown)) => true,
+        // Nothing answers at that address.
+        (Some(Code::PortUnreachable), Some(Code::StunUnanswered)) => one.node == other.node,
+        _ => one.code == other.code && report(one).is_some() && report(one) == report(other),
+    }
+}
+
+/// `findings` have the worst first, and so has the result.
+pub(super) fn of(findings: &[Finding]) -> Vec<Cause> {
+    let mut groups: Vec<Vec<&Finding>> = Vec::new();
+    for finding in findings.iter().filter(|finding| !is_consequence(finding, findings)) {
+        match groups.iter_mut().find(|group| have_one_cause(group[0], finding)) {
+            Some(group) => group.push(finding),
+            None => groups.push(vec![finding]),
+        }
+    }
+    // A lost quorum follows from the other failures.
+    groups.sort_by_key(|group| (group[0].severity != Severity::Failure.name(), group[0].code == Code::NoQuorum.entry().name));
+    groups.iter().map(|group| merge(group)).collect()
+}
+
+fn merge(group: &[&Finding]) -> Cause {
+    let first = group[0];
+    let mut nodes: Vec<String> = group.iter().map(|finding| finding.node.clone()).filter(|node| !node.is_empty()).collect();
+    nodes.dedup();
+    let message = match report(first) {
+        Some(report) if group.len() > 1 => format!("nodes `{}`: {report}", nodes.join("`, `")),
+        _ => group.iter().map(|finding| finding.message.as_str()).collect::<Vec<_>>().join(". Also, "),
+    };
+    Cause { severity: first.severity.clone(), code: first.code.clone(), nodes, message, remedy: first.remedy.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn finding(code: Code, node: &str, message: &str) -> Finding {
+        let entry = code.entry();
+        Finding {
+            code: entry.name.to_owned(),
+            severity: entry.severity.name().to_owned(),
+            node: node.to_owned(),
+            message: message.to_owned(),
+            cause: entry.cause.to_owned(),
+            remedy: entry.remedy.to_owned(),
+        }
+    }
+
+    #[test]
+    fn each_cause_is_named_once_and_before_its_effects() {
+        let causes = of(&[
+            finding(Code::NoQuorum, "", "no quorum"),
+            finding(Code::LeaderUnreachable, "a", "no leader"),
+            finding(Code::LinkDown, "a", "b to a"),
+            finding(Code::LinkDown, "b", "a to b"),
+            finding(Code::AdmissionUnavailable, "a", "node `a`: network guest"),
+            finding(Code::AdmissionUnavailable, "b", "node `b`: network main"),
+            finding(Code::AdmissionUnavailable, "b", "node `b`: network guest"),
+        ]);
+        let messages: Vec<&str> = causes.iter().map(|cause| cause.message.as_str()).collect();
+        assert_eq!(messages, ["b to a. Also, a to b", "no quorum", "nodes `a`, `b`: network guest", "node `b`: network main"]);
+    }
+
+    #[test]
+    fn a_silent_address_is_one_cause() {
+        let stun = |node| finding(Code::StunUnanswered, node, "no STUN");
+        let causes = of(&[finding(Code::PortUnreachable, "a", "no DERP"), stun("a"), stun("b")]);
+        assert_eq!(causes.iter().map(|cause| cause.nodes.join(" ")).collect::<Vec<_>>(), ["a", "b"]);
+    }
+
+    #[test]
+    fn a_damaged_log_has_only_its_own_remedy() {
+        let causes = of(&[finding(Code::RaftFault, "a", "node `a` has left Raft. Delete `raft`")]);
+        assert_eq!(causes[0].text(), "\nfailure: node `a` has left Raft. Delete `raft`\n");
+        assert!(!causes[0].remedy.contains("space"));
+    }
+}

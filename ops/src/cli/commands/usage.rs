@@ -1,0 +1,262 @@
+//! `causeway usage` and `causeway budget`.
+
+use std::time::SystemTime;
+
+use anyhow::Context;
+use causeway_rpc::report::{DAY_SECONDS, day_of};
+use causeway_rpc::wire::networks::{Budget, GetBudgetsRequest, GetUsageRequest, Grouping, Report, UsageRow};
+use serde::Serialize;
+
+use crate::base::failure::Failure;
+use crate::base::output::{Format, Output, Table, bytes, note};
+use crate::cli::args::{By, UsageArgs};
+use crate::client::api::receive;
+use crate::client::connection::Settings;
+use crate::client::machines::Unanswered;
+
+/// The fields that the grouping does not determine are left out.
+#[derive(Serialize)]
+struct Row<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    network: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    machine: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    protocol: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<&'a str>,
+    sent_bytes: u64,
+    received_bytes: u64,
+}
+
+/// The text columns of a grouping, as in [`Row`].
+const fn columns(by: By) -> &'static [&'static str] {
+    match by {
+        By::Network => &["network"],
+        By::User => &["network", "user"],
+        By::Machine => &["network", "machine", "user", "protocol", "id"],
+        By::Node => &["node"],
+        By::Protocol => &["protocol"],
+    }
+}
+
+impl<'a> Row<'a> {
+    fn new(row: &'a UsageRow, by: By) -> Self {
+        let column = |name, value: &'a str| columns(by).contains(&name).then_some(value);
+        Self {
+            node: column("node", &row.node),
+            network: column("network", &row.network),
+            machine: column("machine", &row.machine),
+            user: column("user", &row.user),
+            protocol: column("protocol", &row.protocol),
+            id: column("id", &row.id),
+            sent_bytes: row.sent_bytes,
+            received_bytes: row.received_bytes,
+        }
+    }
+
+    fn texts(&self) -> impl Iterator<Item = &'a str> {
+        [self.node, self.network, self.machine, self.user, self.protocol, self.id].into_iter().flatten()
+    }
+}
+
+#[derive(Serialize)]
+struct UsageView<'a> {
+    since: String,
+    until: String,
+    by: By,
+    rows: Vec<Row<'a>>,
+    unanswered: &'a [Unanswered],
+}
+
+#[derive(Serialize)]
+struct BudgetView {
+    node: String,
+    state: String,
+    /// `None`: the node has no budget.
+    limit_bytes: Option<u64>,
+    used_bytes: u64,
+    /// The part of it that the node's predecessors sent.
+    inherited_bytes: u64,
+    forecast_bytes: u64,
+    period_start: String,
+    resets_on: String,
+}
+
+#[derive(Serialize)]
+struct BudgetsView<'a> {
+    nodes: Vec<BudgetView>,
+    unanswered: &'a [Unanswered],
+}
+
+pub(super) async fn run(args: &UsageArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let mut unanswered = usage(args, settings, output).await?;
+    if args.accept_loss {
+        let lost: Vec<_> = unanswered.extract_if(.., |node| node.lost).collect();
+        if let Err(incomplete) = check_complete(&lost) {
+            note(&format!("warning: {incomplete}"));
+        }
+    } else if unanswered.iter().any(|node| node.lost) {
+        note("to accept a report without the lost records, add --accept-loss");
+    }
+    check_complete(&unanswered)
+}
+
+pub(super) async fn run_budget(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    check_complete(&budgets(settings, output).await?)
+}
+
+fn check_complete(unanswered: &[Unanswered]) -> Result<(), Failure> {
+    let (lost, silent): (Vec<_>, Vec<_>) = unanswered.iter().cloned().partition(|node| node.lost);
+    let causes = [("these nodes did not answer", silent), ("records of these nodes are missing", lost)];
+    let causes: Vec<_> =
+        causes.iter().filter_map(|(cause, nodes)| Some(format!("{cause}: {}", Unanswered::list(nodes)?))).collect();
+    if causes.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::Unreachable(format!("the report is incomplete, because {}", causes.join(", and "))))
+}
+
+async fn usage(args: &UsageArgs, settings: &Settings, output: &mut Output<'_>) -> Result<Vec<Unanswered>, Failure> {
+    let now = SystemTime::now();
+    let (first_day, last_day) = (args.since.number(now), args.until.map_or(day_of(now), |until| until.number(now)));
+    if first_day > last_day {
+        return Err(Failure::Usage(format!("--since {} is after the last day, {}", date(first_day), date(last_day))));
+    }
+    let by = match args.by {
+        By::Network => Grouping::Network,
+        By::User => Grouping::User,
+        By::Machine => Grouping::Machine,
+        By::Node => Grouping::Node,
+        By::Protocol => Grouping::Protocol,
+    };
+    let request = GetUsageRequest {
+        first_day,
+        last_day,
+        by: by.into(),
+        network: args.network.clone().unwrap_or_default(),
+        ..GetUsageRequest::default()
+    };
+    let Report { usage, unanswered, .. } = receive(settings.open().await?.networks()?.get_usage(request).await).await?;
+    let (rows, unanswered) = (usage.iter().map(|row| Row::new(row, args.by)).collect(), Unanswered::of(unanswered));
+    let view = UsageView { since: date(first_day), until: date(last_day), by: args.by, rows, unanswered: &unanswered };
+    match output.format() {
+        _ if args.csv => output.raw(&view.csv().context("failed to write CSV")?)?,
+        Format::Jsonl => output.list(&view.rows, |_| Table::default())?,
+        Format::Table | Format::Json => output.one(&view, || view.text())?,
+    }
+    Ok(unanswered)
+}
+
+impl UsageView<'_> {
+    fn text(&self) -> String {
+        let mut table = Table::properties();
+        let titles = columns(self.by).iter().chain(&["sent", "received"]);
+        table.push(titles.map(|title| title.to_uppercase()));
+        for row in &self.rows {
+            table.push(row.texts().map(str::to_owned).chain([row.sent_bytes, row.received_bytes].map(bytes)));
+        }
+        let total = |of: fn(&Row<'_>) -> u64| bytes(self.rows.iter().map(of).fold(0, u64::saturating_add));
+        let (sent, received) = (total(|row| row.sent_bytes), total(|row| row.received_bytes));
+        format!("{table}\nclients sent {sent} and received {received} from {} through {} (UTC)\n", self.since, self.until)
+    }
+
+    fn csv(&self) -> anyhow::Result<Vec<u8>> {
+        let mut csv = csv::Writer::from_writer(Vec::new());
+        csv.write_record(columns(self.by).iter().chain(&["sent_bytes", "received_bytes"]))?;
+        for row in &self.rows {
+            csv.write_record(
+                row.texts().map(spreadsheet_text).chain([row.sent_bytes, row.received_bytes].map(|bytes| bytes.to_string())),
+            )?;
+        }
+        Ok(csv.into_inner()?)
+    }
+}
+
+/// Keeps a spreadsheet from evaluating a name as a formula, also where it splits cells at semicolons.
+fn spreadsheet_text(text: &str) -> String {
+    let defuse = |part: &str| {
+        let is_formula = part.trim_start_matches([' ', '"']).starts_with(['=', '+', '-', '@', '\t']);
+        format!("{}{part}", if is_formula { "'" } else { "" })
+    };
+    causeway_proto::text::printable(text).split(';').map(defuse).collect::<Vec<_>>().join(";")
+}
+
+async fn budgets(settings: &Settings, output: &mut Output<'_>) -> Result<Vec<Unanswered>, Failure> {
+    let Report { mut budgets, unanswered, .. } =
+        receive(settings.open().await?.networks()?.get_budgets(GetBudgetsRequest {}).await).await?;
+    budgets.sort_by(|a, b| a.node.cmp(&b.node));
+    let unanswered = Unanswered::of(unanswered);
+    let view = BudgetsView { nodes: budgets.into_iter().map(BudgetView::new).collect(), unanswered: &unanswered };
+    if output.format() == Format::Json {
+        output.one(&view, String::new)?;
+    } else {
+        output.list(&view.nodes, budget_table)?;
+    }
+    Ok(unanswered)
+}
+
+impl BudgetView {
+    fn new(budget: Budget) -> Self {
+        Self {
+            node: budget.node,
+            state: budget.state,
+            limit_bytes: Some(budget.limit_bytes).filter(|limit| *limit > 0),
+            used_bytes: budget.used_bytes,
+            inherited_bytes: budget.inherited_bytes,
+            forecast_bytes: budget.forecast_bytes,
+            period_start: date(budget.first_day),
+            resets_on: date(budget.reset_day),
+        }
+    }
+}
+
+fn budget_table(budgets: &[BudgetView]) -> Table {
+    let mut table = Table::new(["NODE", "STATE", "BUDGET", "USED", "FORECAST", "RESETS (UTC)"]);
+    for budget in budgets {
+        let share = |amount: u64| match budget.limit_bytes {
+            Some(limit) => format!("{} ({} %)", bytes(amount), u128::from(amount) * 100 / u128::from(limit)),
+            None => bytes(amount),
+        };
+        let (limit, resets_on) = (budget.limit_bytes.map(bytes).unwrap_or_default(), budget.resets_on.clone());
+        table.row([
+            budget.node.clone(),
+            budget.state.clone(),
+            limit,
+            share(budget.used_bytes),
+            share(budget.forecast_bytes),
+            resets_on,
+        ]);
+    }
+    table
+}
+
+fn date(day: u32) -> String {
+    let start = i64::try_from(u64::from(day) * DAY_SECONDS)
+        .ok()
+        .and_then(|seconds| time::OffsetDateTime::from_unix_timestamp(seconds).ok());
+    start.map_or_else(|| format!("day {day}"), |start| start.date().to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_stay_text_in_csv() {
+        let row = |machine: &str| UsageRow { machine: machine.to_owned(), sent_bytes: 1, ..UsageRow::default() };
+        let usage = ["=cmd|' /C calc'!A0", "a,\"b\"", "x;@SUM(1)", "\u{1b}[2J"].map(row);
+        let rows = usage.iter().map(|row| Row::new(row, By::Machine)).collect();
+        let view = UsageView { since: String::new(), until: String::new(), by: By::Machine, rows, unanswered: &[] };
+        let expected = "network,machine,user,protocol,id,sent_bytes,received_bytes\n\
+                        ,'=cmd|' /C calc'!A0,,,,1,0\n\
+                        ,\"a,\"\"b\"\"\",,,,1,0\n\
+                        ,x;'@SUM(1),,,,1,0\n\
+                        ,\\u{1b}[2J,,,,1,0\n";
+        assert_eq!(String::from_utf8(view.csv().expect("written")).expect("text"), expected);
+    }
+}

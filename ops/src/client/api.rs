@@ -1,0 +1,364 @@
+//! A client of the operator API. For an operator who has a certificate it signs what changes the fleet, so that any node may be asked.
+
+use std::ops::{Deref, DerefMut};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::Context;
+use causeway_proto::id::NodeId;
+use causeway_proto::time::whole_us;
+use causeway_rpc::legacy;
+use causeway_rpc::order::signed_bytes;
+use causeway_rpc::policy::MESSAGE_LEN_MAX;
+use causeway_rpc::wire::backup::backup_client::BackupClient;
+use causeway_rpc::wire::backup::{Restoration, RestoreRequest, Restored};
+use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
+use causeway_rpc::wire::monitor::{GetHealthRequest, Health};
+use causeway_rpc::wire::networks::Report;
+use causeway_rpc::wire::networks::networks_client::NetworksClient;
+use causeway_rpc::wire::policy::policy_client::PolicyClient;
+use causeway_rpc::wire::policy::{Applied, ApplyPolicyRequest, Draft, GetPolicyRequest, Revision};
+use causeway_rpc::wire::tokens::tokens_client::TokensClient;
+use causeway_rpc::wire::tokens::{ChangeTokensRequest, ListTokensRequest, TokenChange, TokenList, token_change};
+use causeway_rpc::wire::tunnels::tunnels_client::TunnelsClient;
+use causeway_rpc::wire::tunnels::{
+    ChangeTunnelsRequest, GetTunnelsRequest, TunnelChange, TunnelOrder, TunnelStatus, tunnel_change,
+};
+use causeway_rpc::wire::v1;
+use causeway_rpc::wire::v1::maintenance_options::Action;
+use causeway_rpc::wire::v1::operator_client::OperatorClient;
+use causeway_rpc::wire::v1::order::Wish;
+use prost::Message;
+use rustls::SignatureScheme;
+use rustls::crypto::aws_lc_rs;
+use rustls::sign::CertifiedKey;
+use sha2::{Digest, Sha256};
+use tonic::transport::Channel;
+use tonic::{Response, Status, Streaming};
+
+use crate::base::failure::Failure;
+use crate::base::{ca, text};
+
+/// The largest response that is accepted. It must hold the DERP map of a large fleet.
+pub(crate) const ANSWER_LEN_MAX: usize = 16 << 20;
+
+/// How keys sign, whatever kind they are.
+const SCHEMES: [SignatureScheme; 5] = [
+    SignatureScheme::ECDSA_NISTP256_SHA256,
+    SignatureScheme::ECDSA_NISTP384_SHA384,
+    SignatureScheme::ECDSA_NISTP521_SHA512,
+    SignatureScheme::ED25519,
+    SignatureScheme::RSA_PSS_SHA256,
+];
+
+pub(crate) type Answer<T> = Result<Response<T>, Status>;
+
+/// The client. What it does not sign are the calls of [`OperatorClient`].
+#[derive(Clone)]
+pub(crate) struct Operator {
+    client: OperatorClient<Channel>,
+    /// The same connection. `None` if a program supplied only `client`.
+    channel: Option<Channel>,
+    identity: Option<Arc<CertifiedKey>>,
+    /// Certificate and key files that are read only if the fleet requires signatures.
+    if_required: Option<(PathBuf, PathBuf)>,
+}
+
+impl std::fmt::Debug for Operator {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Operator").field("signs", &self.identity.is_some()).finish_non_exhaustive()
+    }
+}
+
+impl Deref for Operator {
+    type Target = OperatorClient<Channel>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.client
+    }
+}
+
+impl DerefMut for Operator {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.client
+    }
+}
+
+/// An operator's certificate, with those that lead to his CA, and its key.
+///
+/// # Errors
+/// Naming the flag and the file.
+pub fn identity(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
+    let chain = text::read_pem(cert, "a certificate").context("--cert")?;
+    let key_der = ca::read_private_key(key).context("--key")?;
+    CertifiedKey::from_der(chain, key_der, &aws_lc_rs::default_provider())
+        .with_context(|| format!("--cert {} and --key {} do not match", cert.display(), key.display()))
+}
+
+impl Operator {
+    /// A client that signs if there is an `identity`.
+    #[must_use]
+    pub(crate) const fn new(client: OperatorClient<Channel>, identity: Option<Arc<CertifiedKey>>) -> Self {
+        Self { client, channel: None, identity, if_required: None }
+    }
+
+    /// The same client, which signs from now on.
+    #[must_use]
+    pub(crate) fn signing(self, identity: CertifiedKey) -> Self {
+        Self { identity: Some(Arc::new(identity)), ..self }
+    }
+
+    /// As the API has it, signed. A running node is refused unless `even_if_alive` is set.
+    ///
+    /// # Errors
+    /// What the node says.
+    pub(crate) async fn evict_node(&mut self, request: v1::EvictNodeRequest) -> Answer<v1::EvictNodeResponse> {
+        let signed = self.sign(Wish::EvictNode(request.clone())).await?;
+        self.client.evict_node(legacy::request(v1::EvictNodeRequest { signed, only_if_down: true, ..request })).await
+    }
+
+    /// As the API has it, signed unless it is a dry run.
+    ///
+    /// # Errors
+    /// What the node says.
+    pub(crate) async fn set_derp_map_settings(
+        &mut self,
+        request: v1::SetDerpMapSettingsRequest,
+    ) -> Answer<v1::SetDerpMapSettingsResponse> {
+        let signed = if request.dry_run { None } else { self.sign(Wish::SetDerpMapSettings(request.clone())).await? };
+        self.client.set_derp_map_settings(v1::SetDerpMapSettingsRequest { signed, ..request }).await
+    }
+
+    /// As the API has it, signed where it changes a fleet.
+    ///
+    /// # Errors
+    /// What the node says.
+    pub(crate) async fn init_cluster(&mut self, request: v1::InitClusterRequest) -> Answer<v1::InitClusterResponse> {
+        let changes = request.change_access || request.change_voters;
+        let signed = if changes { self.sign(Wish::InitCluster(request.clone())).await? } else { None };
+        self.client.init_cluster(legacy::request(v1::InitClusterRequest { signed, ..request })).await
+    }
+
+    /// As the API has it, signed.
+    ///
+    /// # Errors
+    /// What the node says.
+    pub(crate) async fn drain_node(&mut self, request: v1::DrainNodeRequest) -> Answer<v1::DrainStatus> {
+        let signed = self.sign(Wish::DrainNode(request.clone())).await?;
+        let drain = Some(v1::Drain { signed, ..request.drain.unwrap_or_default() });
+        legacy::from_response(self.client.drain_node(v1::DrainNodeRequest { drain, ..request }).await?)
+    }
+
+    /// The progress of the drain of `node`, or of the connected node if that is empty.
+    pub(crate) async fn drain_status(&mut self, node: &str) -> Result<v1::DrainStatus, Status> {
+        self.get_drain(v1::GetDrainRequest { node: node.to_owned(), options: None }).await
+    }
+
+    async fn get_drain(&mut self, request: v1::GetDrainRequest) -> Result<v1::DrainStatus, Status> {
+        legacy::from_response(self.client.get_drain(legacy::request(request)).await?).map(Response::into_inner)
+    }
+
+    /// The fleet as the connected node sees it.
+    pub(crate) async fn cluster_status(&mut self) -> Result<v1::ClusterStatus, Status> {
+        legacy::from_response(self.client.get_cluster_status(v1::GetClusterStatusRequest {}).await?).map(Response::into_inner)
+    }
+
+    /// The fleet's status and health. This is one call, except with a node before 0.3.0.
+    pub(crate) async fn cluster_health(&mut self) -> Result<(v1::ClusterStatus, Health), Status> {
+        let mut status = self.cluster_status().await?;
+        if let Some(health) = status.health.take() {
+            return Ok((status, health));
+        }
+        let node = self.client.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().node;
+        let health = self.monitor()?.get_health(GetHealthRequest {}).await.map(Response::into_inner);
+        // The fleet may have changed between the two answers.
+        let health = health.ok().filter(|health| (health.state == "healthy") == status.healthy);
+        let health = health.unwrap_or_else(|| Health { state: legacy::state_of(&status).to_owned(), ..Health::default() });
+        Ok((status, Health { view_of: node.unwrap_or_default().name, ..health }))
+    }
+
+    /// As the API has it, signed where it changes them.
+    ///
+    /// # Errors
+    /// What the node says.
+    pub(crate) async fn change_tx3_certificates(
+        &mut self,
+        request: v1::ChangeTx3CertificatesRequest,
+    ) -> Answer<v1::Tx3Certificates> {
+        let changes = request.add || !request.remove.is_empty();
+        let signed = if changes { self.sign(Wish::ChangeTx3Certificates(request.clone())).await? } else { None };
+        self.client.change_tx3_certificates(v1::ChangeTx3CertificatesRequest { signed, ..request }).await
+    }
+
+    /// Undrains a node. With a certificate the request is signed, so that any node may forward it.
+    pub(crate) async fn undrain(&mut self, node: NodeId) -> Answer<v1::DrainStatus> {
+        let mut options = None;
+        if let Some(identity) = self.signer(false).await? {
+            let details = self.drain_status(&node.to_string()).await?.details.unwrap_or_default();
+            let undrain = v1::UndrainOrder { node_id: node.0, drain_id: details.drain_id };
+            options =
+                Some(v1::MaintenanceOptions { action: Some(Action::UndrainOrder(signed(&identity, undrain.encode_to_vec())?)) });
+        }
+        self.client.undrain_node(legacy::request(v1::UndrainNodeRequest { node: node.to_string(), options })).await
+    }
+
+    /// Applies a rollout action on all nodes, and returns the rollout lock that is held afterwards.
+    pub(crate) async fn coordinate_rollout(&mut self, action: Action) -> Result<Option<v1::RolloutLock>, Status> {
+        let options = Some(v1::MaintenanceOptions { action: Some(action) });
+        let status = self.get_drain(v1::GetDrainRequest { node: String::new(), options }).await?;
+        Ok(status.details.and_then(|details| details.rollout))
+    }
+
+    /// The same client, which sends its calls through `client`.
+    pub(crate) fn with_client(self, client: OperatorClient<Channel>) -> Self {
+        Self { client, ..self }
+    }
+
+    /// The same client, which also reaches the other services of the operator API over `channel`.
+    pub(crate) fn with_channel(self, channel: Channel) -> Self {
+        Self { channel: Some(channel), ..self }
+    }
+
+    fn channel(&self) -> Result<Channel, Status> {
+        self.channel.clone().ok_or_else(|| Status::internal("this client reaches only the Operator service"))
+    }
+
+    fn tunnels_client(&self) -> Result<TunnelsClient<Channel>, Status> {
+        self.channel().map(TunnelsClient::new)
+    }
+
+    pub(crate) fn networks(&self) -> Result<NetworksClient<Channel>, Status> {
+        self.channel().map(NetworksClient::new)
+    }
+
+    pub(crate) fn monitor(&self) -> Result<MonitorClient<Channel>, Status> {
+        Ok(MonitorClient::new(self.channel()?).max_decoding_message_size(ANSWER_LEN_MAX))
+    }
+
+    pub(crate) fn policy_client(&self) -> Result<PolicyClient<Channel>, Status> {
+        Ok(PolicyClient::new(self.channel()?).max_decoding_message_size(MESSAGE_LEN_MAX))
+    }
+
+    /// The current revision of the policy, or the `previous` one.
+    pub(crate) async fn policy(&self, previous: bool) -> Result<Revision, Status> {
+        supported("a fleet policy", self.policy_client()?.get_policy(GetPolicyRequest { previous }).await)
+    }
+
+    /// Commits a policy, with a signature if there is a certificate.
+    pub(crate) async fn apply_policy(&mut self, draft: Draft) -> Result<Applied, Status> {
+        let signed = self.sign(Wish::ApplyPolicy(Sha256::digest(draft.encode_to_vec()).to_vec().into())).await?;
+        Ok(self.policy_client()?.apply_policy(ApplyPolicyRequest { draft: Some(draft), signed }).await?.into_inner())
+    }
+
+    pub(crate) fn backup_client(&self) -> Result<BackupClient<Channel>, Status> {
+        Ok(BackupClient::new(self.channel()?).max_decoding_message_size(MESSAGE_LEN_MAX))
+    }
+
+    /// Restores sealed items, with a signature if there is a certificate.
+    pub(crate) async fn restore(&mut self, restoration: Restoration) -> Result<Restored, Status> {
+        let signed = self.sign(Wish::Restore(Sha256::digest(restoration.encode_to_vec()).to_vec().into())).await?;
+        supported(
+            "sealed backups",
+            self.backup_client()?.restore(RestoreRequest { restoration: Some(restoration), signed }).await,
+        )
+    }
+
+    pub(crate) async fn tokens(&self) -> Result<TokenList, Status> {
+        supported("tokens", TokensClient::new(self.channel()?).list_tokens(ListTokensRequest {}).await)
+    }
+
+    /// Creates or revokes a token, with a signature if there is a certificate.
+    pub(crate) async fn change_tokens(&mut self, action: token_change::Action) -> Result<TokenList, Status> {
+        let change = TokenChange { action: Some(action) };
+        let signed = self.sign(Wish::ChangeTokens(Sha256::digest(change.encode_to_vec()).to_vec().into())).await?;
+        let request = ChangeTokensRequest { change: Some(change), signed };
+        supported("tokens", TokensClient::new(self.channel()?).change_tokens(request).await)
+    }
+
+    /// The same client, which no longer signs.
+    pub(crate) fn unsigned(self) -> Self {
+        Self { identity: None, ..self }
+    }
+
+    /// The fleet's tunnel settings. `with_active` also asks every node for its tunnels.
+    pub(crate) async fn tunnels(&mut self, with_active: bool) -> Result<TunnelStatus, Status> {
+        supported("tunnels", self.tunnels_client()?.get_tunnels(GetTunnelsRequest { with_active }).await)
+    }
+
+    /// Changes the fleet's tunnel settings, with a signature if there is a certificate.
+    pub(crate) async fn change_tunnels(&mut self, action: tunnel_change::Action) -> Result<TunnelStatus, Status> {
+        let mut request = ChangeTunnelsRequest { change: Some(TunnelChange { action: Some(action) }), ..Default::default() };
+        if let Some(identity) = self.signer(false).await? {
+            let (fleet_id, signed_at_us) = self.order_context().await?;
+            let order = TunnelOrder { fleet_id, signed_at_us, change: request.change.clone() };
+            request.signed = signed(&identity, order.encode_to_vec())?.encode_to_vec().into();
+        }
+        supported("tunnels", self.tunnels_client()?.change_tunnels(request).await)
+    }
+
+    /// The same client, which signs with these certificate and key files if the fleet requires signatures.
+    pub(crate) fn signing_if_required(self, files: Option<(PathBuf, PathBuf)>) -> Self {
+        Self { if_required: files, ..self }
+    }
+
+    /// The identity to sign with, if any. `is_required` says that the request needs a signature on any fleet.
+    pub(crate) async fn signer(&mut self, is_required: bool) -> Result<Option<Arc<CertifiedKey>>, Status> {
+        if self.identity.is_none()
+            && let Some((cert, key)) = &self.if_required
+            && (is_required || self.client.get_cluster_status(v1::GetClusterStatusRequest {}).await?.get_ref().signed_changes)
+        {
+            let unusable = |error| Status::invalid_argument(format!("CAUSEWAY_CERT and CAUSEWAY_KEY: {error:#}"));
+            self.identity = Some(Arc::new(identity(cert, key).map_err(unusable)?));
+        }
+        Ok(self.identity.clone())
+    }
+
+    /// The signed order for `wish`; `None` without a certificate.
+    async fn sign(&mut self, wish: Wish) -> Result<Option<v1::SignedOrder>, Status> {
+        let is_required = matches!(&wish, Wish::InitCluster(request) if request.signed_changes == Some(true));
+        let Some(identity) = self.signer(is_required).await? else { return Ok(None) };
+        let (fleet_id, signed_at_us) = self.order_context().await?;
+        signed(&identity, v1::Order { fleet_id, signed_at_us, wish: Some(wish) }.encode_to_vec()).map(Some)
+    }
+
+    /// The fleet and the time that a signature is bound to.
+    async fn order_context(&mut self) -> Result<(String, u64), Status> {
+        let fleet_id = self.client.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().fleet_id;
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        Ok((fleet_id, whole_us(now)))
+    }
+}
+
+/// Reads the answer to a call of the `Networks` service.
+pub(crate) async fn receive(answer: Answer<Streaming<Report>>) -> Result<Report, Failure> {
+    Ok(Report::receive(answer.map_err(explain)?.into_inner()).await?)
+}
+
+/// Explains the failure of a call of the `Networks` service.
+pub(crate) fn explain(status: Status) -> Failure {
+    match status.code() {
+        tonic::Code::Unimplemented => {
+            anyhow::anyhow!("this node runs a release without machine names and usage: upgrade the fleet").into()
+        }
+        _ => status.into(),
+    }
+}
+
+/// Explains the answer of a release that lacks `feature`.
+fn supported<T>(feature: &str, answer: Answer<T>) -> Result<T, Status> {
+    answer.map(Response::into_inner).map_err(|status| match status.code() {
+        tonic::Code::Unimplemented => {
+            Status::failed_precondition(format!("this node runs a release without {feature}: upgrade the fleet"))
+        }
+        _ => status,
+    })
+}
+
+fn signed(identity: &CertifiedKey, order: Vec<u8>) -> Result<v1::SignedOrder, Status> {
+    let signer = identity.key.choose_scheme(&SCHEMES);
+    let signer = signer.ok_or_else(|| Status::invalid_argument("--key: unsupported key type; use ECDSA, Ed25519 or RSA"))?;
+    let signature = signer.sign(&signed_bytes(&order)).map_err(|error| Status::internal(format!("--key: {error}")))?;
+    let certificates = identity.cert.iter().map(|der| der.to_vec().into()).collect();
+    Ok(v1::SignedOrder { order: order.into(), signature: signature.into(), certificates })
+}

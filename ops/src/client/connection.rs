@@ -1,0 +1,404 @@
+//! Reaching a node's operator API: where (flags, environment, configuration file) and how (Unix socket or mutual TLS).
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use causeway_proto::text::with_causes;
+use causeway_rpc::wire::v1::operator_client::OperatorClient;
+use hyper_util::rt::TokioIo;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::CryptoProvider;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use serde::Deserialize;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tonic::transport::Endpoint;
+
+use super::api::{ANSWER_LEN_MAX, Operator as Client, identity};
+use crate::base::failure::{Failure, innermost};
+use crate::base::output::Format;
+use crate::base::{ca, text};
+use crate::cli::args::{Global, parse_duration};
+
+/// Where a node's packages put its operator socket.
+pub const DEFAULT_SOCKET: &str = "/var/lib/causeway/operator.sock";
+/// How long an answer may take unless told otherwise.
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a connection may take to come up.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a monitored connection may be silent during a call before it is pinged.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the answer to that ping may take.
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
+/// The name asked for in TLS. Node certificates carry no DNS name; the chain to the fleet's CA is the check.
+const SERVER_NAME: &str = "node.causeway.internal";
+
+/// Where a node's operator API is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Target {
+    /// A Unix socket on this machine, guarded by file permissions.
+    Socket(PathBuf),
+    /// A node's operator port, with operator credentials.
+    Endpoint {
+        /// HOST:PORT.
+        address: String,
+        /// The operator's certificate, PEM file.
+        cert: PathBuf,
+        /// Its private key, PEM file.
+        key: PathBuf,
+        /// The fleet CA's certificate, PEM file.
+        ca: PathBuf,
+    },
+}
+
+/// Everything flags, environment and configuration file decide.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Settings {
+    /// The node to connect to, or an error for the commands that need one.
+    pub(crate) target: Result<Target, String>,
+    /// The certificate and key from the flags, to sign changes at a socket.
+    pub(crate) signing: Option<(PathBuf, PathBuf)>,
+    /// How long an answer may take.
+    pub(crate) timeout: Duration,
+    /// `--timeout`, if given. It also limits the total time of commands that wait.
+    pub(crate) limit: Option<Duration>,
+    /// How results are printed.
+    pub(crate) format: Format,
+    /// The relay of `causeway tx3 expose`, unparsed.
+    pub(crate) tx3_relay: Option<String>,
+    /// The relays of `causeway send`, unparsed.
+    pub(crate) relay: Option<String>,
+    /// The CA certificates that verify relays.
+    pub(crate) tls_ca: Option<PathBuf>,
+    /// The directory of the configuration file and the user's keys; `None` without a home directory.
+    pub(crate) config_dir: Option<PathBuf>,
+}
+
+/// The configuration file, `~/.config/causeway/config.toml`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct FileSettings {
+    socket: Option<PathBuf>,
+    endpoint: Option<String>,
+    cert: Option<PathBuf>,
+    key: Option<PathBuf>,
+    ca: Option<PathBuf>,
+    timeout: Option<String>,
+    output: Option<Format>,
+    tx3_relay: Option<String>,
+    relay: Option<String>,
+    tls_ca: Option<PathBuf>,
+}
+
+impl Settings {
+    /// The file in which somebody keeps his `what`: the one that he names by `flag`, else `name` beside the configuration.
+    ///
+    /// # Errors
+    /// [`Failure::Usage`] if he names none and has no home.
+    pub(crate) fn own_file(&self, named: Option<&Path>, name: &str, what: &str, flag: &str) -> Result<PathBuf, Failure> {
+        let file = named.map(Path::to_owned).or_else(|| Some(self.config_dir.as_ref()?.join(name)));
+        file.ok_or_else(|| Failure::Usage(format!("no home directory in which to store your {what}: specify a file with {flag}")))
+    }
+
+    /// Decides by flag, else environment variable, else configuration file, else default.
+    ///
+    /// Where to connect is decided as a whole: a socket or endpoint named by one source hides both of the sources after it.
+    ///
+    /// # Errors
+    /// [`Failure::Usage`] naming the flag, variable or file and what would be right.
+    pub(crate) fn resolve(global: &Global, environment: &dyn Fn(&str) -> Option<OsString>) -> Result<Self, Failure> {
+        let file = read_file(environment)?;
+        let from_environment = variable_text(environment, "CAUSEWAY_TIMEOUT").map_err(Failure::Usage)?;
+        let timeout = match (global.timeout, from_environment, &file.timeout) {
+            (Some(timeout), _, _) => timeout,
+            (None, Some(from_environment), _) => {
+                parse_duration(&from_environment).map_err(|why| Failure::Usage(format!("CAUSEWAY_TIMEOUT: {why}")))?
+            }
+            (None, None, Some(from_file)) => {
+                parse_duration(from_file).map_err(|why| Failure::Usage(format!("configuration file: timeout: {why}")))?
+            }
+            (None, None, None) => DEFAULT_TIMEOUT,
+        };
+        let target = resolve_target(global, &file, environment);
+        let tx3_relay = variable_text(environment, "CAUSEWAY_TX3_RELAY").map_err(Failure::Usage)?;
+        let relay = variable_text(environment, "CAUSEWAY_RELAY").map_err(Failure::Usage)?;
+        Ok(Self {
+            target,
+            // Of the flags only: those of a file may be for another fleet than that of the socket.
+            signing: global.cert.clone().zip(global.key.clone()),
+            timeout,
+            limit: global.timeout,
+            format: global.output.or(file.output).unwrap_or_default(),
+            tx3_relay: tx3_relay.or(file.tx3_relay),
+            relay: relay.or(file.relay),
+            tls_ca: variable_path(environment, "CAUSEWAY_TLS_CA").or(file.tls_ca),
+            config_dir: config_file(environment).and_then(|(file, _)| Some(file.parent()?.to_owned())),
+        })
+    }
+
+    /// Connects to the node.
+    ///
+    /// # Errors
+    /// [`Failure::Unreachable`] if nothing answers there, [`Failure::Usage`] for unusable credentials.
+    pub(crate) async fn open(&self) -> Result<Client, Failure> {
+        let target = self.target.as_ref().map_err(|why| Failure::Usage(why.clone()))?;
+        let operator = open(target, self.timeout).await?;
+        match (target, &self.signing) {
+            (Target::Socket(_), Some((cert, key))) => {
+                let identity = identity(cert, key).map_err(|error| Failure::Usage(with_causes(error.as_ref())))?;
+                Ok(operator.signing(identity))
+            }
+            _ => Ok(operator),
+        }
+    }
+
+    /// As [`Self::open`], for calls that replicate megabytes. A node that does not respond still fails within the usual time.
+    pub(crate) async fn open_for_replication(&self) -> Result<Client, Failure> {
+        self.open().await?.cluster_status().await?;
+        Self { timeout: self.limit.unwrap_or(causeway_rpc::policy::REPLICATION_TIMEOUT), ..self.clone() }.open().await
+    }
+}
+
+fn variable_path(environment: &dyn Fn(&str) -> Option<OsString>, variable: &str) -> Option<PathBuf> {
+    environment(variable).filter(|value| !value.is_empty()).map(PathBuf::from)
+}
+
+fn variable_text(environment: &dyn Fn(&str) -> Option<OsString>, variable: &str) -> Result<Option<String>, String> {
+    let value = environment(variable).filter(|value| !value.is_empty());
+    value.map(|value| value.into_string().map_err(|_| format!("{variable}: not valid UTF-8"))).transpose()
+}
+
+fn resolve_target(
+    global: &Global,
+    file: &FileSettings,
+    environment: &dyn Fn(&str) -> Option<OsString>,
+) -> Result<Target, String> {
+    let sources = [
+        (global.socket.clone(), global.endpoint.clone(), "the flags specify"),
+        (
+            variable_path(environment, "CAUSEWAY_SOCKET"),
+            variable_text(environment, "CAUSEWAY_ENDPOINT")?,
+            "CAUSEWAY_SOCKET and CAUSEWAY_ENDPOINT specify",
+        ),
+        (file.socket.clone(), file.endpoint.clone(), "the configuration file specifies"),
+    ];
+    let credential = |from_flag: &Option<PathBuf>, from_file: &Option<PathBuf>, flag: &str, variable: &str| {
+        let path = from_flag.clone().or_else(|| variable_path(environment, variable)).or_else(|| from_file.clone());
+        path.ok_or_else(|| format!("an endpoint needs operator credentials: --{flag} FILE (or {variable}) is missing"))
+    };
+    match sources.into_iter().find(|(socket, endpoint, _)| socket.is_some() || endpoint.is_some()) {
+        Some((Some(_), Some(_), source)) => Err(format!("{source} both a socket and an endpoint: use only one")),
+        Some((Some(socket), None, _)) => Ok(Target::Socket(socket)),
+        Some((None, Some(address), _)) => Ok(Target::Endpoint {
+            address,
+            cert: credential(&global.cert, &file.cert, "cert", "CAUSEWAY_CERT")?,
+            key: credential(&global.key, &file.key, "key", "CAUSEWAY_KEY")?,
+            ca: credential(&global.ca, &file.ca, "ca", "CAUSEWAY_CA")?,
+        }),
+        Some((None, None, _)) | None => Ok(Target::Socket(DEFAULT_SOCKET.into())),
+    }
+}
+
+/// The configuration file, and whether it must be there.
+fn config_file(environment: &dyn Fn(&str) -> Option<OsString>) -> Option<(PathBuf, bool)> {
+    let home = environment("HOME").or_else(|| environment("USERPROFILE").filter(|_| cfg!(windows)));
+    match (environment("CAUSEWAY_CONFIG"), environment("XDG_CONFIG_HOME"), home) {
+        (Some(file), _, _) => Some((PathBuf::from(file), true)),
+        (None, Some(base), _) if !base.is_empty() => Some((Path::new(&base).join("causeway/config.toml"), false)),
+        (None, _, Some(home)) => Some((Path::new(&home).join(".config/causeway/config.toml"), false)),
+        (None, _, None) => None,
+    }
+}
+
+fn read_file(environment: &dyn Fn(&str) -> Option<OsString>) -> Result<FileSettings, Failure> {
+    let Some((file, required)) = config_file(environment) else { return Ok(FileSettings::default()) };
+    match text::read(&file) {
+        Ok(text) => text::parse_toml(&text).map_err(|error| Failure::Usage(format!("{}: {error}", file.display()))),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound && !required => Ok(FileSettings::default()),
+        Err(error) => Err(Failure::Usage(format!("{}: {error}", file.display()))),
+    }
+}
+
+/// Connects to the operator API at `target`; each call may take `timeout`.
+///
+/// At a socket, `CAUSEWAY_CERT` and `CAUSEWAY_KEY` sign changes if the fleet requires signatures.
+///
+/// # Errors
+/// [`Failure::Unreachable`] if nothing answers there, [`Failure::Usage`] for unusable credentials.
+pub(crate) async fn open(target: &Target, timeout: Duration) -> Result<Client, Failure> {
+    connect_with(target, endpoint(timeout), usize::MAX).await
+}
+
+/// As [`open`], but calls fail within seconds if the node hangs, and a lost connection stays lost: another fleet's node may
+/// have taken over the address.
+pub(crate) async fn open_monitored(target: &Target, timeout: Duration) -> Result<Client, Failure> {
+    connect_with(target, endpoint(timeout).http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT), 1).await
+}
+
+fn endpoint(timeout: Duration) -> Endpoint {
+    // The authority is never resolved: the connectors know where to go.
+    Endpoint::from_static("http://operator.causeway.internal").timeout(timeout).connect_timeout(CONNECT_TIMEOUT.min(timeout))
+}
+
+async fn connect_with(target: &Target, endpoint: Endpoint, connections_max: usize) -> Result<Client, Failure> {
+    let mut connections = 0..connections_max;
+    let mut permit = move || connections.next().ok_or(std::io::ErrorKind::NotConnected);
+    let mut signs = None;
+    let (channel, place) = match target {
+        Target::Socket(path) => {
+            let place = format!("the operator socket {}", path.display());
+            let path = path.clone();
+            let connector = tower::service_fn(move |_: http::Uri| {
+                let (path, permit) = (path.clone(), permit());
+                async move {
+                    permit?;
+                    connect_socket(path).await.map(TokioIo::new)
+                }
+            });
+            (endpoint.connect_with_connector(connector).await, place)
+        }
+        Target::Endpoint { address, cert, key, ca } => {
+            let place = format!("the operator port {address}");
+            let unusable = |error: anyhow::Error| Failure::Usage(with_causes(error.as_ref()));
+            let identity = identity(cert, key).map_err(unusable)?;
+            let tls = TlsConnector::from(Arc::new(client_config(identity.clone(), ca).map_err(unusable)?));
+            signs = Some(Arc::new(identity));
+            let address = address.clone();
+            let connector = tower::service_fn(move |_: http::Uri| {
+                let (address, tls, permit) = (address.clone(), tls.clone(), permit());
+                async move {
+                    permit?;
+                    let stream = TcpStream::connect(address).await?;
+                    stream.set_nodelay(true)?;
+                    let name = ServerName::try_from(SERVER_NAME).map_err(std::io::Error::other)?;
+                    tls.connect(name, stream).await.map(TokioIo::new)
+                }
+            });
+            (endpoint.connect_with_connector(connector).await, place)
+        }
+    };
+    match channel {
+        Ok(channel) => {
+            let client = OperatorClient::new(channel.clone()).max_decoding_message_size(ANSWER_LEN_MAX);
+            Ok(Client::new(client, signs).with_channel(channel).signing_if_required(credentials_from_environment()))
+        }
+        Err(error) if is_untrusted(innermost(&error)) => Err(Failure::Unreachable(format!(
+            "the certificate of {place} was not issued by the CA in --ca ({}): the fleet CA changes with the mesh key, so after a \
+             key rotation export it again with `causeway cluster ca` on a node; otherwise the node belongs to another fleet",
+            innermost(&error)
+        ))),
+        Err(error) if matches!(target, Target::Socket(_)) && is_denied(innermost(&error)) => Err(Failure::Unreachable(format!(
+            "permission denied for {place}: run this as root or as the node's user, or use --endpoint with an operator \
+             certificate"
+        ))),
+        Err(error) if is_broken(innermost(&error)) => Err(Failure::broken_connection(&error)),
+        Err(error) => Err(Failure::Unreachable(format!("failed to connect to {place}: {}", innermost(&error)))),
+    }
+}
+
+#[cfg(unix)]
+async fn connect_socket(path: PathBuf) -> std::io::Result<tokio::net::UnixStream> {
+    tokio::net::UnixStream::connect(path).await
+}
+
+#[cfg(not(unix))]
+fn connect_socket(_: PathBuf) -> std::future::Ready<std::io::Result<TcpStream>> {
+    std::future::ready(Err(std::io::Error::other("nodes run only on Linux: connect to one with --endpoint")))
+}
+
+/// They may be meant for another fleet than the one behind a socket, so they sign there only if an unsigned change would be refused.
+fn credentials_from_environment() -> Option<(PathBuf, PathBuf)> {
+    let path = |variable| variable_path(&|name| std::env::var_os(name), variable);
+    path("CAUSEWAY_CERT").zip(path("CAUSEWAY_KEY"))
+}
+
+/// Whether the node's certificate does not chain to the given CA.
+fn is_untrusted(error: &(dyn std::error::Error + 'static)) -> bool {
+    let tls = error.downcast_ref::<std::io::Error>().and_then(|error| error.get_ref()?.downcast_ref::<rustls::Error>());
+    matches!(tls, Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)))
+}
+
+fn is_denied(error: &(dyn std::error::Error + 'static)) -> bool {
+    error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+}
+
+/// Whether something answered at first and then ended the connection.
+fn is_broken(error: &(dyn std::error::Error + 'static)) -> bool {
+    use std::io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset};
+    error
+        .downcast_ref::<std::io::Error>()
+        .is_some_and(|error| matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset))
+}
+
+fn client_config(identity: CertifiedKey, ca: &Path) -> anyhow::Result<ClientConfig> {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let mut roots = RootCertStore::empty();
+    roots
+        .add(ca::read_certificate(ca).context("--ca")?)
+        .with_context(|| format!("--ca {}: not a CA certificate", ca.display()))?;
+    let verifier = FleetVerifier::new(roots, Arc::clone(&provider))?;
+    let mut config = ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&rustls::version::TLS13])?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier))
+        .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    Ok(config)
+}
+
+/// Accepts any node of the fleet: the certificate must chain to the fleet's CA and be valid now; which node it is does not matter.
+#[derive(Debug)]
+struct FleetVerifier(Arc<WebPkiServerVerifier>);
+
+impl FleetVerifier {
+    fn new(roots: RootCertStore, provider: Arc<CryptoProvider>) -> anyhow::Result<Self> {
+        Ok(Self(WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build()?))
+    }
+}
+
+impl ServerCertVerifier for FleetVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        match self.0.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
+            // The name is looked at last, after chain, time and key usage: nothing else is forgiven here.
+            Err(rustls::Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            )) => Ok(ServerCertVerified::assertion()),
+            other => other,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls12_signature(message, cert, dss)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls13_signature(message, cert, dss)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
+    }
+}

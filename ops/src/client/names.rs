@@ -1,0 +1,59 @@
+//! Node IDs, node names and keys as text.
+
+use causeway_rpc::naming::{self, Named, NotOneNode};
+use causeway_rpc::wire::v1;
+
+use crate::base::failure::Failure;
+
+/// 16 hex digits; empty for "none".
+pub(crate) fn node_id_text(id: u64) -> String {
+    if id == 0 { String::new() } else { causeway_proto::id::NodeId(id).to_string() }
+}
+
+/// `nodekey:` and 64 hex digits, or plain hex for what is no key.
+pub(crate) fn key_text(key: &[u8]) -> String {
+    <[u8; 32]>::try_from(key).map_or_else(
+        |_| data_encoding::HEXLOWER.encode(key),
+        |bytes| causeway_proto::key::NodePublic::from_bytes(bytes).to_text(),
+    )
+}
+
+/// The name of a kind of claim.
+pub(crate) fn kind_text(kind: i32) -> &'static str {
+    use causeway_rpc::wire::v1::ClaimKind;
+    match ClaimKind::try_from(kind) {
+        Ok(ClaimKind::Derp) => "derp",
+        Ok(ClaimKind::Tx3) => "tx3",
+        Ok(ClaimKind::Turbo) => "turbo",
+        Ok(ClaimKind::Quicpipe) => "quicpipe",
+        Ok(ClaimKind::Derper) => "derper",
+        Err(_) => "unknown",
+    }
+}
+
+/// Names of the fleet's nodes, for answers that hold ids only.
+#[derive(Debug)]
+pub(crate) struct Names(pub(crate) Vec<v1::NodeSummary>);
+
+impl Names {
+    pub(crate) async fn fetch(operator: &mut super::api::Operator) -> Result<Self, Failure> {
+        let nodes = operator.list_nodes(v1::ListNodesRequest {}).await?.into_inner().nodes;
+        Ok(Self(nodes))
+    }
+
+    /// The name, or the id of a node that is not known; empty for "none".
+    pub(crate) fn of(&self, id: u64) -> String {
+        let records = self.0.iter().filter_map(|summary| summary.node.as_ref());
+        records.clone().find(|record| record.node_id == id).map_or_else(|| node_id_text(id), |record| record.name.clone())
+    }
+
+    /// The one node with this name or id.
+    pub(crate) fn find(&self, name_or_id: &str) -> Result<&v1::NodeSummary, Failure> {
+        let id = naming::find(self.0.iter().filter_map(Named::of_summary), name_or_id).map_err(|error| match error {
+            NotOneNode::None(why) => Failure::NotFound(why),
+            NotOneNode::Several(why) => Failure::Usage(why),
+        })?;
+        let is_it = |summary: &&v1::NodeSummary| summary.node.as_ref().is_some_and(|record| record.node_id == id.0);
+        self.0.iter().find(is_it).ok_or_else(|| Failure::NotFound(format!("there is no node {name_or_id:?}")))
+    }
+}

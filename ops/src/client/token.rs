@@ -1,0 +1,112 @@
+//! Calls a fleet with a join or link token, through any of its DERP ports.
+
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use causeway_client::{Endpoint, token};
+use causeway_proto::derpmap::{DerpMap, NodeAddress};
+use causeway_proto::tunnel::ticket::{Kind, TICKET_LEN_MAX, Ticket};
+use causeway_rpc::wire::tokens::{Answer, Request, request};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use prost::Message;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::base::failure::Failure;
+use crate::base::text;
+
+/// Holds the link token of `causeway derpmap sync`.
+pub(crate) const LINK_TOKEN_VARIABLE: &str = "CAUSEWAY_LINK_TOKEN";
+/// How long a relay may take before the next one is dialled too.
+const HEAD_START: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(6);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(45);
+/// How many failed relays an error lists.
+const FAILURES_SHOWN: usize = 4;
+
+pub(crate) struct TokenClient {
+    pub(crate) ticket: Ticket,
+    /// The relays of the last map, which outlive those in the token.
+    learned: watch::Sender<Vec<Endpoint>>,
+}
+
+impl TokenClient {
+    /// Parses a token, or reads it from standard input for `-`.
+    pub(crate) fn new(kind: Kind, typed: &str) -> Result<Self, Failure> {
+        let input = (typed == "-").then(|| text::read_stdin(4 * TICKET_LEN_MAX)).transpose();
+        let input = input.map_err(|error| Failure::Usage(format!("standard input: {error}")))?;
+        let ticket = Ticket::parse(kind, input.as_deref().unwrap_or(typed).trim().trim_matches(['\'', '"']));
+        Ok(Self {
+            ticket: ticket.map_err(|error| Failure::Usage(format!("invalid token: {error}")))?,
+            learned: watch::Sender::default(),
+        })
+    }
+
+    pub(crate) fn learn(&self, map: &DerpMap) {
+        let own_nodes = map.regions.values().flat_map(|region| &region.nodes).filter(|node| !node.name.contains('@'));
+        self.learned.send_replace(own_nodes.filter_map(Endpoint::of_node).collect());
+    }
+
+    /// IPv4 comes first, because a joining machine is published at the address from which it connects.
+    fn relays(&self) -> Vec<Endpoint> {
+        let mut relays = self.learned.borrow().clone();
+        for relay in self.ticket.address().places().iter().filter_map(|place| Endpoint::new(&place.to_string()).ok()) {
+            if relays.iter().all(|known| (&known.host_name, known.port) != (&relay.host_name, relay.port)) {
+                let is_name = relay.host_name.parse::<IpAddr>().is_err();
+                relays.extend(is_name.then(|| Endpoint { ipv6: NodeAddress::Disabled, ..relay.clone() }));
+                relays.push(relay);
+            }
+        }
+        relays
+    }
+
+    /// Sends a request to one relay after another, until one gives the fleet's answer. `request` is called for each.
+    pub(crate) async fn call(&self, request: impl Fn() -> request::Kind) -> Result<Answer, Failure> {
+        let relays = self.relays();
+        let dial = async |(turn, relay)| {
+            sleep(HEAD_START * turn).await;
+            (relay, within(CONNECT_TIMEOUT, token::connect(relay, self.ticket.secret())).await)
+        };
+        let mut dialled: FuturesUnordered<_> = (0_u32..).zip(&relays).map(dial).collect();
+        let (mut failures, mut is_unknown, mut is_known) = (Vec::new(), false, false);
+        while let Some((relay, session)) = dialled.next().await {
+            is_known |= session.is_ok();
+            let exchange = async {
+                let mut session = session?;
+                session.send(&Request { kind: Some(request()) }.encode_to_vec()).await?;
+                Ok(Answer::decode(&session.receive().await?[..])?)
+            };
+            let why = match within(ANSWER_TIMEOUT, exchange).await {
+                Ok(answer) if answer.error.is_empty() => return Ok(answer),
+                Ok(answer) if answer.try_another => answer.error,
+                Ok(answer) => return Err(anyhow!(answer.error).into()),
+                Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                    format!("{error}, so it runs an older release, or its proxy does not pass WebSockets below /derp")
+                }
+                Err(error) => {
+                    is_unknown |= error.kind() == io::ErrorKind::PermissionDenied;
+                    error.to_string()
+                }
+            };
+            failures.push(format!("{relay}: {why}"));
+        }
+        failures.sort();
+        failures.dedup();
+        let failures = failures[..failures.len().min(FAILURES_SHOWN)].join("; ");
+        if is_unknown && !is_known {
+            return Err(
+                anyhow!("the token is revoked, or another fleet answers ({failures}): create one with `causeway token`").into()
+            );
+        }
+        Err(Failure::Unreachable(format!(
+            "no node of the fleet can answer ({failures}): check its DERP port, and `causeway status` there"
+        )))
+    }
+}
+
+async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    timeout(limit, work).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}

@@ -1,0 +1,296 @@
+//! From a derper's command line, files and variables to a node's configuration.
+
+mod doors;
+mod keys;
+mod rules;
+mod volume;
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use causeway_proto::derpmap::is_host_name;
+use serde::Serialize;
+use toml::{Table, Value};
+
+use super::flags::{Flags, parse_int};
+use super::image;
+use crate::base::{quote, text};
+
+/// What a derper does not say of itself.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The node's name; `None`: the host name.
+    pub name: Option<String>,
+    /// The region as the DERP map has it.
+    pub region_id: u64,
+    /// Its short code.
+    pub region_code: String,
+    /// Where the node keeps its state.
+    pub data_dir: PathBuf,
+    /// Where the secrets will lie.
+    pub out: PathBuf,
+}
+
+/// What a derper's way of running becomes.
+#[derive(Debug)]
+pub struct Imported {
+    /// The configuration.
+    pub config: String,
+    /// Files for the node's owner only.
+    pub secrets: Vec<Secret>,
+    /// What became of each flag and variable.
+    pub notes: Vec<Note>,
+}
+
+/// A secret in a file of its own.
+pub struct Secret {
+    /// Its name inside [`Options::out`].
+    pub file_name: &'static str,
+    /// What it holds.
+    pub text: String,
+}
+
+impl std::fmt::Debug for Secret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Secret").field("file_name", &self.file_name).finish_non_exhaustive()
+    }
+}
+
+/// What became of a flag or variable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Fate {
+    /// A field of the configuration says the same.
+    Kept,
+    /// The node does something else; the text says what, and what to do.
+    Differs,
+}
+
+/// One line of the report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Note {
+    /// A flag with its dash, or a variable.
+    pub subject: String,
+    /// What became of it.
+    pub fate: Fate,
+    /// The field, or the reason and what to do.
+    pub text: String,
+}
+
+/// The environment, as far as it is asked for.
+pub type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// Largest file worth reading.
+const FILE_LEN_MAX: usize = 64 * 1024;
+
+/// Converts. Reads the files that the flags name.
+///
+/// # Errors
+/// What derper itself would refuse, what contradicts itself, and what no node does; each names the flag and what to do.
+pub fn convert(flags: &Flags, environment: Environment<'_>, options: &Options) -> Result<Imported, String> {
+    convert_flags(flags, environment, options).map_err(|why| if flags.is_from_image { image::with_variable(why) } else { why })
+}
+
+fn convert_flags(flags: &Flags, environment: Environment<'_>, options: &Options) -> Result<Imported, String> {
+    let mut work = Work { flags, environment, options, config: Table::new(), secrets: Vec::new(), notes: Vec::new() };
+    work.refuse()?;
+    work.identity()?;
+    work.listeners()?;
+    work.server_key()?;
+    work.mesh()?;
+    work.admission();
+    work.limits()?;
+    work.pages()?;
+    work.timeouts();
+    work.variables();
+    work.container()?;
+    work.finish()
+}
+
+struct Work<'a> {
+    flags: &'a Flags,
+    environment: Environment<'a>,
+    options: &'a Options,
+    config: Table,
+    secrets: Vec<Secret>,
+    notes: Vec<Note>,
+}
+
+impl Work<'_> {
+    /// What cannot be done at all.
+    fn refuse(&self) -> Result<(), String> {
+        for (name, why) in [
+            ("version", "only prints derper's version: remove it"),
+            ("dev", "is derper's development mode: `causeway dev` runs a whole fleet on this machine"),
+            ("ace", "a node is not a CONNECT proxy: remove it, or keep a derper with -derp=false for that purpose"),
+        ] {
+            if self.flags.is_on(name) {
+                return Err(format!("-{name}: {why}"));
+            }
+        }
+        if !self.flags.is_on("derp") {
+            return Err("-derp=false: a node always relays: keep the derper until you no longer need its bootstrap DNS".into());
+        }
+        Ok(())
+    }
+
+    fn identity(&mut self) -> Result<(), String> {
+        let Some(host) = self.flags.given("hostname").map(|host| host.trim_end_matches('.')).filter(|host| !host.is_empty())
+        else {
+            return Err(
+                "-hostname: is missing, and derper would default to derp.tailscale.com; pass the name that clients connect to"
+                    .into(),
+            );
+        };
+        if !is_host_name(host) {
+            return Err(format!("-hostname: {host:?} is not a host name: omit the scheme and port"));
+        }
+        let name = self.options.name.clone().unwrap_or_else(|| node_name(host));
+        self.set("name", name);
+        self.set("standalone", true);
+        self.set("data_dir", text_of(&absolute(&self.options.data_dir)));
+        self.set("region.id", i64::try_from(self.options.region_id).unwrap_or(i64::MAX));
+        self.set("region.code", self.options.region_code.clone());
+        self.set("advertise.host_name", host);
+        match host.parse() {
+            Ok(IpAddr::V4(address)) => self.set("advertise.ipv4", address.to_string()),
+            Ok(IpAddr::V6(address)) => self.set("advertise.ipv6", address.to_string()),
+            Err(_) => {}
+        }
+        self.kept("hostname", "name, advertise.host_name");
+        Ok(())
+    }
+
+    /// Reports what a container has that no flag accounts for.
+    fn container(&mut self) -> Result<(), String> {
+        for (subject, text) in self.flags.mappings.untranslated() {
+            self.differs(subject, text);
+        }
+        for name in image::unknown_variables(&self.flags.variables).filter(|_| self.flags.is_from_image) {
+            if self.may_restrict_admission(name) {
+                return Err(format!(
+                    "{name} is unknown, and ignoring it could admit strangers: use DERP_VERIFY_CLIENTS, DERP_VERIFY_CLIENT_URL or \
+                     DERP_VERIFY_CLIENT_URL_FAIL_OPEN"
+                ));
+            }
+            self.differs(name, "is ignored: it corresponds to no flag of derper");
+        }
+        Ok(())
+    }
+
+    /// Whether an unknown variable seems to ask for a verification of clients that the known ones do not provide.
+    fn may_restrict_admission(&self, name: &str) -> bool {
+        let value = self.flags.variables[name].trim_matches([' ', '"', '\'']).to_ascii_lowercase();
+        if !name.contains("VERIFY") || value.is_empty() {
+            return false;
+        }
+        let is_off = ["false", "f", "0", "no", "n", "off", "none", "disable", "disabled"].contains(&value.as_str());
+        let relaxes = ["OPEN", "_NO_", "NOVERIFY", "SKIP", "DISABLE"].iter().any(|word| name.contains(word));
+        let restricts = if relaxes { is_off } else { !is_off };
+        if !restricts || self.flags.is_on("verify-clients") {
+            return false;
+        }
+        let has_url = !self.flags.text("verify-client-url").is_empty();
+        if name.contains("FAIL") { has_url && self.flags.is_on("verify-client-url-fail-open") } else { !has_url }
+    }
+
+    fn finish(mut self) -> Result<Imported, String> {
+        let head = "# Generated by `causeway import derper`. node/config.example.toml documents every field.\n\n";
+        let body = toml::to_string(&self.config)
+            .map(|text| quote::toml(&text))
+            .map_err(|error| format!("failed to encode the configuration: {error}"))?;
+        self.notes.sort_by(|a, b| a.subject.cmp(&b.subject));
+        Ok(Imported { config: format!("{head}{body}"), secrets: self.secrets, notes: self.notes })
+    }
+}
+
+impl Work<'_> {
+    /// Sets a field by its TOML path.
+    fn set(&mut self, path: &str, value: impl Into<Value>) {
+        let mut at = &mut self.config;
+        let (sections, field) = path.rsplit_once('.').map_or((None, path), |(sections, field)| (Some(sections), field));
+        for section in sections.into_iter().flat_map(|sections| sections.split('.')) {
+            let entry = at.entry(section).or_insert_with(|| Value::Table(Table::new()));
+            let Value::Table(table) = entry else { return };
+            at = table;
+        }
+        at.insert(field.to_owned(), value.into());
+    }
+
+    /// Adds to a list of `section.field`.
+    fn append(&mut self, path: &str, more: Vec<String>) {
+        let (section, field) = path.split_once('.').unwrap_or(("", path));
+        let present = self.config.get(section).and_then(|section| section.get(field)).and_then(Value::as_array);
+        let mut all = present.cloned().unwrap_or_default();
+        all.extend(more.into_iter().map(Value::String));
+        self.set(path, all);
+    }
+
+    /// Keeps a secret in a file of its own; returns its path.
+    fn secret(&mut self, file_name: &'static str, text: String) -> String {
+        self.secrets.push(Secret { file_name, text });
+        text_of(&absolute(&self.options.out.join(file_name)))
+    }
+
+    /// A flag that a field stands for now; said only of those given.
+    fn kept(&mut self, flag: &str, text: &str) {
+        self.unused(flag, text);
+    }
+
+    /// A flag that needs nothing; said only of those given.
+    fn unused(&mut self, flag: &str, text: &str) {
+        if self.flags.given(flag).is_some() {
+            self.note(format!("-{flag}"), Fate::Kept, text);
+        }
+    }
+
+    fn differs(&mut self, subject: &str, text: &str) {
+        self.note(subject.to_owned(), Fate::Differs, text);
+    }
+
+    fn note(&mut self, subject: String, fate: Fate, text: &str) {
+        self.notes.push(Note { subject, fate, text: text.to_owned() });
+    }
+
+    /// Where a file that derper sees at `path` is on this machine.
+    fn host_path(&self, path: &str) -> PathBuf {
+        self.flags.mappings.host_path(Path::new(path))
+    }
+
+    fn port(&self, flag: &str) -> Result<u16, String> {
+        let text = self.flags.text(flag);
+        parse_int(text).and_then(|port| port.try_into().ok()).ok_or_else(|| format!("-{flag}: {text} is not a valid port"))
+    }
+}
+
+/// A node's name for a host: its first labels, as far as they fit.
+fn node_name(host: &str) -> String {
+    const LEN_MAX: usize = 63;
+    let good = |c: char| if c.is_ascii_alphanumeric() || c == '.' { c.to_ascii_lowercase() } else { '-' };
+    let mut name: String = host.chars().map(good).collect();
+    while name.len() > LEN_MAX {
+        name.truncate(name.rfind('.').unwrap_or(LEN_MAX));
+    }
+    name.trim_matches('-').to_owned()
+}
+
+fn list(text: &str) -> Vec<String> {
+    text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
+}
+
+fn text_of(path: &Path) -> String {
+    path.display().to_string()
+}
+
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
+
+/// Reads a small file; `subject` is who names it.
+fn read(path: &Path, subject: &str) -> Result<String, String> {
+    let failed = |error: std::io::Error| format!("{subject}: {}: {error}", path.display());
+    text::read_at_most(path, FILE_LEN_MAX).map_err(failed)
+}
+
+#[cfg(test)]
+mod tests;

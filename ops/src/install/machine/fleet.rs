@@ -1,0 +1,152 @@
+//! A fleet whose machines are reached by SSH: the ways to all operator sockets at once, and what is asked through them.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context;
+use causeway_proto::id::NodeId;
+use causeway_proto::time::whole_ms;
+use causeway_rpc::wire::v1;
+use futures::future::try_join_all;
+use serde::Serialize;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::paths::ROSTER;
+use super::spec::{Machine, Wanted};
+use super::ssh::{Ssh, Tunnel};
+use crate::base::failure::Failure;
+use crate::client::api::Operator;
+use crate::client::connection::{DEFAULT_TIMEOUT, Target, open};
+use crate::operate::formation::{self, Asked};
+use crate::operate::members::Members;
+use crate::operate::mesh_key;
+use crate::operate::roster::{Roster, Store};
+use crate::publish::headscale::for_headscale;
+
+/// The machines, and open ways to their nodes.
+#[derive(Debug)]
+pub struct Fleet<'a> {
+    machines: &'a [Machine],
+    /// Name and way to the operator socket of each node.
+    pub asked: Vec<Asked>,
+    _ways: Vec<Tunnel>,
+}
+
+/// How the fleet is: the JSON of `machine status`.
+#[derive(Debug, Clone, Serialize)]
+pub struct Status {
+    /// Whether nothing is wrong.
+    pub healthy: bool,
+    /// What is wrong, a sentence each.
+    pub problems: Vec<String>,
+    /// Empty until the fleet is formed.
+    pub fleet_id: String,
+    /// Name of the leader; empty while none is known.
+    pub leader: String,
+    /// Release of each node, by its name.
+    pub nodes: std::collections::BTreeMap<String, String>,
+    /// The map that the fleet serves; null until there is one.
+    pub derp_map: Value,
+    /// The same as Headscale reads it.
+    pub headscale_yaml: String,
+}
+
+impl<'a> Fleet<'a> {
+    /// Opens the ways to all machines.
+    ///
+    /// # Errors
+    /// [`Failure::Unreachable`], naming a machine that does not answer.
+    pub async fn reach(machines: &'a [Machine]) -> Result<Self, Failure> {
+        let ways = try_join_all(machines.iter().map(async |machine| Ssh::to(machine).await?.operator().await)).await?;
+        let asked = machines.iter().zip(&ways);
+        let asked = asked.map(|(machine, way)| Asked { name: machine.name.clone(), socket: way.socket.clone() }).collect();
+        Ok(Self { machines, asked, _ways: ways })
+    }
+
+    async fn operators(&self) -> Result<Vec<Operator>, Failure> {
+        try_join_all(self.asked.iter().map(async |node| open(&Target::Socket(node.socket.clone()), DEFAULT_TIMEOUT).await)).await
+    }
+
+    /// The nodes of these machines, of which those named vote.
+    ///
+    /// # Errors
+    /// If a node does not answer.
+    pub async fn members(&self, voters: &[String]) -> Result<Members, Failure> {
+        let mut members = Members::default();
+        for (node, mut operator) in self.asked.iter().zip(self.operators().await?) {
+            let status = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner();
+            let id = NodeId(status.node.unwrap_or_default().node_id);
+            members.present.insert(id);
+            if voters.contains(&node.name) {
+                members.voters.insert(id);
+            }
+        }
+        Ok(members)
+    }
+
+    /// How the fleet is now.
+    pub async fn status(&self) -> Status {
+        let report = formation::ask(&self.asked).await;
+        let cluster = report.cluster.unwrap_or_default();
+        let records = cluster.nodes.into_iter().filter_map(|summary| summary.node);
+        let leader = records.clone().find(|record| record.node_id == cluster.leader);
+        let mut derp_map = Value::Null;
+        if let Some(node) = self.asked.first()
+            && let Ok(mut operator) = open(&Target::Socket(node.socket.clone()), DEFAULT_TIMEOUT).await
+            && let Ok(map) = operator.get_derp_map(v1::GetDerpMapRequest::default()).await
+        {
+            derp_map = serde_json::from_str(&map.into_inner().json).unwrap_or_default();
+        }
+        Status {
+            healthy: report.problems.is_empty(),
+            problems: report.problems,
+            fleet_id: cluster.fleet_id,
+            leader: leader.map(|record| record.name).unwrap_or_default(),
+            nodes: records.map(|record| (record.name, record.version)).collect(),
+            headscale_yaml: for_headscale(&derp_map),
+            derp_map,
+        }
+    }
+
+    /// Gives all nodes the mesh key in `file`, first beside the present one and then in its place (`docs/operations/rotation.md`).
+    /// Returns whether any had another.
+    ///
+    /// # Errors
+    /// What is in the way when `wait` is over.
+    pub async fn change_mesh_key(&self, file: &Path, wait: Duration) -> Result<bool, Failure> {
+        let deadline = Instant::now() + wait;
+        let key = mesh_key::read(file)?.expose_hex();
+        let tell = async |wanted: &Wanted| {
+            try_join_all(self.machines.iter().map(async |machine| Ssh::to(machine).await?.settle(wanted).await)).await
+        };
+        let wait_ms = whole_ms(wait);
+        let settled = tell(&Wanted { next_mesh_key: Some(key.clone()), wait_ms, ..Wanted::default() }).await?;
+        let with_next = self.asked.iter().zip(settled).filter(|(_, settled)| settled.has_next_mesh_key);
+        let behind: Vec<&Asked> = with_next.map(|(node, _)| node).collect();
+        if behind.is_empty() {
+            return Ok(false);
+        }
+        mesh_key::wait_next_in_use(behind, deadline).await?;
+        tell(&Wanted { mesh_key: Some(key), wait_ms, ..Wanted::default() }).await?;
+        Ok(true)
+    }
+}
+
+/// Every machine has a copy, so the roster outlives any of them, and the computer that runs Terraform.
+impl Store for Fleet<'_> {
+    async fn load(&self) -> Result<Option<Roster>, Failure> {
+        let copies = try_join_all(self.machines.iter().map(async |machine| Ssh::to(machine).await?.read(ROSTER).await)).await?;
+        let mut roster: Option<Roster> = None;
+        for (machine, text) in self.machines.iter().zip(copies).filter(|(_, text)| !text.is_empty()) {
+            let copy = Roster::parse(&text).with_context(|| format!("{}: {ROSTER}", machine.name))?;
+            roster.get_or_insert_default().0.extend(copy.0);
+        }
+        Ok(roster)
+    }
+
+    async fn save(&self, roster: &Roster) -> Result<(), Failure> {
+        let text = roster.to_json();
+        try_join_all(self.machines.iter().map(async |machine| Ssh::to(machine).await?.write(ROSTER, &text).await)).await.map(drop)
+    }
+}

@@ -1,0 +1,173 @@
+//! What keeps the node of this machine running: systemd, or a supervisor of our own where there is none, such as in a container.
+
+use std::path::Path;
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use causeway_secret_file::atomic_file;
+use tokio::process::Command;
+
+use super::paths::{CONFIG, DATA, PROGRAM};
+use crate::base::files::{make_private_dir, remove_dir, remove_file, write_atomically};
+use crate::install::local::eviction;
+use crate::install::local::process::{Identity, STOP_GRACE, detached, launch};
+use crate::install::local::ready::NodeReady;
+use crate::install::local::supervisor::{self, Post, SUPERVISOR_GRACE};
+
+const NAME: &str = "causeway";
+const UNIT: &str = include_str!("../../../systemd/causeway.service");
+/// What a package installs besides its unit, and where it goes without a package.
+const SYSTEM_FILES: [(&str, &str); 3] = [
+    (OWN_ACCOUNT, include_str!("../../../systemd/causeway.sysusers")),
+    ("/etc/modules-load.d/causeway.conf", include_str!("../../../systemd/causeway.modules")),
+    ("/etc/sysctl.d/50-causeway.conf", include_str!("../../../systemd/causeway.sysctl")),
+];
+const TUNE: &str = include_str!("../../../systemd/tune");
+/// Where a package has its unit.
+const PACKAGED_UNIT: &str = "/usr/lib/systemd/system/causeway.service";
+const OWN_UNIT: &str = "/etc/systemd/system/causeway.service";
+const OWN_ACCOUNT: &str = "/etc/sysusers.d/causeway.conf";
+
+/// The supervisor's own files.
+const RUN: &str = "/run/causeway";
+const LOG: &str = "/var/log/causeway.log";
+/// How much of the log an error shows.
+const LOG_LINES: &str = "12";
+/// How often a supervisor that was started is looked for.
+const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Who starts the node, and starts it again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Service {
+    /// The unit `causeway.service`.
+    Systemd,
+    /// `causeway machine here supervise`, which does not outlive the machine's next start.
+    Supervisor,
+}
+
+async fn run(program: &str, arguments: &[&str]) -> anyhow::Result<Output> {
+    let output = Command::new(program).args(arguments).stdin(Stdio::null()).output().await;
+    output.with_context(|| format!("failed to run {program}"))
+}
+
+pub(crate) async fn succeed(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
+    let output = run(program, arguments).await?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{program} {}: {}", arguments.join(" "), said.trim());
+    Ok(())
+}
+
+fn supervisor() -> Option<Identity> {
+    Identity::read(&Path::new(RUN).join("supervisor.json"))
+}
+
+impl Service {
+    /// That of this machine.
+    #[must_use]
+    pub fn here() -> Self {
+        if Path::new("/run/systemd/system").is_dir() { Self::Systemd } else { Self::Supervisor }
+    }
+
+    /// Whether the node runs, or is about to.
+    pub async fn runs(self) -> bool {
+        match self {
+            Self::Systemd => {
+                let state = run("systemctl", &["show", "--property=ActiveState", "--value", NAME]).await;
+                state.is_ok_and(|state| !matches!(state.stdout.trim_ascii(), b"inactive" | b"failed"))
+            }
+            Self::Supervisor => supervisor().is_some_and(|supervisor| supervisor.is_alive()),
+        }
+    }
+
+    /// Starts the node, anew if it runs.
+    ///
+    /// # Errors
+    /// What is in the way.
+    pub async fn restart(self) -> anyhow::Result<()> {
+        if self == Self::Systemd {
+            if !Path::new(PACKAGED_UNIT).exists() {
+                write_atomically(Path::new(OWN_UNIT), UNIT, 0o644)?;
+                for (path, text) in SYSTEM_FILES.map(|(path, text)| (Path::new(path), text)) {
+                    std::fs::create_dir_all(atomic_file::parent(path))?;
+                    write_atomically(path, text, 0o644)?;
+                }
+                succeed("sh", &["-c", TUNE]).await?;
+                succeed("systemd-sysusers", &[OWN_ACCOUNT]).await?;
+                succeed("systemctl", &["daemon-reload"]).await?;
+            }
+            succeed("systemctl", &["enable", "--quiet", NAME]).await?;
+            return succeed("systemctl", &["restart", NAME]).await;
+        }
+        self.stop().await?;
+        make_private_dir(Path::new(RUN))?;
+        let mut command = detached(Path::new("/usr/bin/causeway"), Path::new(LOG))?;
+        command.args(["machine", "here", "supervise"]).current_dir("/");
+        let started = Identity::of(command.spawn().context("failed to start the supervisor")?.id())?;
+        while supervisor().as_ref() != Some(&started) && started.is_alive() {
+            tokio::time::sleep(LOOK_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Ends the node in good order; one that does not run is fine.
+    ///
+    /// # Errors
+    /// If it cannot be ended.
+    pub async fn stop(self) -> anyhow::Result<()> {
+        if self == Self::Systemd {
+            return if self.runs().await { succeed("systemctl", &["stop", NAME]).await } else { Ok(()) };
+        }
+        if let Some(supervisor) = supervisor() {
+            supervisor.stop(SUPERVISOR_GRACE).await.context("failed to stop the node's supervisor")?;
+        }
+        if let Some(node) = Identity::read(&Path::new(RUN).join("node.json")) {
+            node.stop(STOP_GRACE).await.context("failed to stop the node")?;
+        }
+        Ok(())
+    }
+
+    /// The end of what the node said.
+    pub async fn last_words(self) -> String {
+        let said = match self {
+            Self::Systemd => run("journalctl", &["-u", NAME, "-n", LOG_LINES, "--no-pager", "-o", "cat"]).await,
+            Self::Supervisor => run("tail", &["-n", LOG_LINES, LOG]).await,
+        };
+        said.map_or_else(|error| format!("{error:#}"), |said| String::from_utf8_lossy(&said.stdout).into_owned())
+    }
+
+    /// Removes what [`Self::restart`] made, after the node has ended.
+    ///
+    /// # Errors
+    /// Naming the file.
+    pub async fn remove(self) -> anyhow::Result<()> {
+        if self == Self::Systemd && Path::new(OWN_UNIT).exists() {
+            succeed("systemctl", &["disable", "--quiet", NAME]).await?;
+            remove_file(Path::new(OWN_UNIT))?;
+            SYSTEM_FILES.iter().try_for_each(|(path, _)| remove_file(Path::new(path)))?;
+            succeed("systemctl", &["daemon-reload"]).await?;
+            succeed("userdel", &[NAME]).await?;
+        }
+        remove_file(Path::new(LOG))?;
+        remove_dir(Path::new(RUN))
+    }
+}
+
+/// Keeps the node running; what [`Service::restart`] leaves behind where there is no systemd.
+///
+/// # Errors
+/// See [`supervisor::supervise`].
+pub async fn supervise() -> anyhow::Result<()> {
+    let [lock, identity, process, ready] =
+        ["lock", "supervisor.json", "node.json", "ready.json"].map(|name| Path::new(RUN).join(name));
+    let start = || {
+        eviction::check_may_start(Path::new(DATA))?;
+        remove_file(&ready)?;
+        let mut command = detached(Path::new(PROGRAM), Path::new(LOG))?;
+        command.args(["--config", CONFIG, "--ready-file"]).arg(&ready).arg("--leash").arg(&lock);
+        launch(command, &process)
+    };
+    let has_served =
+        |process: &Identity| NodeReady::read(&ready).is_ok_and(|ready| ready.is_some_and(|ready| ready.pid == process.pid));
+    supervisor::supervise(Post { node: NAME, lock: &lock, identity: &identity, leash: None }, start, has_served).await
+}

@@ -1,0 +1,386 @@
+//! Reaches a machine through the `ssh` program, which has the operator's agent, keys and jump hosts.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use causeway_proto::enrolment::Nonce;
+use causeway_secret_file::input;
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::process::{Child, Command};
+
+use super::spec::{HostKey, Machine, Settled, Wanted};
+use super::voucher::Voucher;
+use crate::base::failure::Failure;
+use crate::base::files::{make_private_dir, remove_file, write_atomically};
+use crate::client::connection::{DEFAULT_SOCKET, Settings, Target};
+use crate::operate::mesh_key;
+use crate::operate::release::Release;
+
+/// What `ssh` itself ends with when there is no way to the machine.
+const NO_WAY: i32 = 255;
+/// What a shell ends with when it does not find a program.
+const NO_PROGRAM: i32 = 127;
+/// How long a machine may take to answer.
+const CONNECT_SECONDS: u32 = 10;
+
+/// Runs its arguments as root. The inner shell keeps the exit code of a missing program, which sudo would turn into 1.
+const AS_ROOT: &str = r#"[ "$(id -u)" = 0 ] || set -- sudo -n sh -c 'exec "$@"' sh "$@"; exec "$@""#;
+const RECONNECT_PAUSE: Duration = Duration::from_secs(2);
+const FIRST_BOOT: &str = include_str!("first-boot.sh");
+
+/// Leaves room for the directory and the socket within the 104 bytes of a socket's path.
+const TEMP_DIR_LEN_MAX: usize = 70;
+
+/// A directory for the socket and the host key. It is in `/tmp` if `preferred` is too long, or if ssh would split or expand it.
+fn private_dir(preferred: &Path) -> anyhow::Result<TempDir> {
+    let is_plain = |c: char| c.is_alphanumeric() || "/._-+".contains(c);
+    let suits = |path: &str| path.starts_with('/') && path.len() <= TEMP_DIR_LEN_MAX && path.chars().all(is_plain);
+    let parent = if cfg!(windows) || preferred.to_str().is_some_and(suits) { preferred } else { Path::new("/tmp") };
+    let create = |parent| tempfile::Builder::new().prefix("causeway").tempdir_in(parent);
+    create(parent).or_else(|_| create(preferred)).context("failed to create a temporary directory: check TMPDIR")
+}
+
+/// What a command on a machine reads.
+enum Input<'a> {
+    /// Nothing; it ends with this program, however that ends.
+    Nothing,
+    Text(&'a str),
+    File(File),
+}
+
+/// The way to one machine.
+#[derive(Debug)]
+pub struct Ssh<'a> {
+    /// Pins the host key. `None` leaves everything to the user's configuration.
+    machine: Option<&'a Machine>,
+    /// For messages.
+    name: &'a str,
+    /// The destination for `ssh`.
+    host: &'a str,
+    dir: TempDir,
+    is_known: bool,
+}
+
+impl<'a> Ssh<'a> {
+    /// Prepares it.
+    ///
+    /// # Errors
+    /// If the machine is described wrongly; of one that vouches for its key also as [`Self::to_newborn`].
+    pub async fn to(machine: &'a Machine) -> Result<Self, Failure> {
+        Self::open(machine, None).await
+    }
+
+    /// The same, to a machine that may still wait for the mesh key.
+    ///
+    /// # Errors
+    /// [`Failure::Unreachable`] while it does not answer, or is still at its first boot; [`Failure::Failed`] if somebody else answers.
+    pub async fn to_newborn(machine: &'a Machine, nonce: &Nonce) -> Result<Self, Failure> {
+        Self::open(machine, Some(nonce)).await
+    }
+
+    async fn open(machine: &'a Machine, nonce: Option<&Nonce>) -> Result<Self, Failure> {
+        machine.check()?;
+        let (kept_in, mesh_key_file) = match &machine.ssh.host_key {
+            HostKey::Given(key) => return Ok(Self::with_key(machine, Some(key))?),
+            HostKey::Vouched { kept_in, mesh_key_file } => (kept_in, mesh_key_file),
+        };
+        let (name, host, kept) = (&machine.name, &machine.ssh.host, kept_in.join(format!("{}.pub", machine.name)));
+        if let Ok(key) = input::read_string(&kept) {
+            let known = Self::with_key(machine, Some(&key))?;
+            if known.run(&["true"], Input::Nothing).await.is_ok() {
+                return Ok(known);
+            }
+        }
+        let mesh_key = mesh_key::read(mesh_key_file).context("mesh_key_file")?;
+        let said = Self::with_key(machine, None)?.causeway(&["machine", "here", "vouch", name]).await;
+        let said = said.map_err(|failure| Failure::Unreachable(failure.to_string()))?.ok_or_else(|| {
+            Failure::Unreachable(format!("{name}: no release is installed on {host}; see /var/log/cloud-init-output.log there"))
+        })?;
+        let secrets = nonce.map(Nonce::expose_bytes).into_iter().chain([mesh_key.expose_bytes()]);
+        let key =
+            serde_json::from_str(&said).ok().and_then(|voucher: Voucher| voucher.proven(name, secrets)).with_context(|| {
+                format!(
+                    "{name}: the server at {host} knows neither this machine's nonce nor the mesh key in {}, so no secret was \
+                 sent to it. If that key is new, apply once with the old one first, or save the machine's public SSH key as {}",
+                    mesh_key_file.display(),
+                    kept.display()
+                )
+            })?;
+        make_private_dir(kept_in)?;
+        write_atomically(&kept, &format!("{key}\n"), 0o644)?;
+        Ok(Self::with_key(machine, Some(&key))?)
+    }
+
+    /// Without a key anybody may answer, so nothing may be told or believed on this way.
+    fn with_key(machine: &'a Machine, key: Option<&str>) -> anyhow::Result<Self> {
+        let dir = private_dir(&std::env::temp_dir())?;
+        if let Some(key) = key {
+            std::fs::write(dir.path().join("known_hosts"), format!("{} {}\n", machine.name, key.trim()))?;
+        }
+        Ok(Self { machine: Some(machine), name: &machine.name, host: &machine.ssh.host, dir, is_known: key.is_some() })
+    }
+
+    /// Connects as `ssh DESTINATION` would.
+    pub(crate) fn as_user(destination: &'a str) -> anyhow::Result<Self> {
+        let dir = private_dir(&std::env::temp_dir())?;
+        Ok(Self { machine: None, name: destination, host: destination, dir, is_known: true })
+    }
+
+    fn is_root(&self) -> bool {
+        self.machine.map_or_else(|| self.host.starts_with("root@"), |machine| machine.ssh.user == "root")
+    }
+
+    /// `ssh` with what concerns the machine; what it runs there comes last.
+    fn command(&self) -> Command {
+        let mut command = Command::new("ssh");
+        command.args(["-T", "-o", &format!("ConnectTimeout={CONNECT_SECONDS}"), "-o", "ServerAliveInterval=15"]);
+        command.kill_on_drop(true).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let Some(Machine { ssh: access, .. }) = self.machine else { return command };
+        for (option, value) in [
+            ("BatchMode", "yes".to_owned()),
+            ("StrictHostKeyChecking", if self.is_known { "yes" } else { "accept-new" }.to_owned()),
+            // A connection that is shared would be one whose key was not looked at.
+            ("ControlPath", "none".to_owned()),
+            ("ForwardAgent", "no".to_owned()),
+            ("UserKnownHostsFile", self.dir.path().join("known_hosts").display().to_string()),
+            ("GlobalKnownHostsFile", "/dev/null".to_owned()),
+            ("HostKeyAlias", self.name.to_owned()),
+            ("UpdateHostKeys", "no".to_owned()),
+            ("LogLevel", "ERROR".to_owned()),
+        ] {
+            command.arg("-o").arg(format!("{option}={value}"));
+        }
+        if let Some(key) = &access.key_file {
+            command.arg("-o").arg("IdentitiesOnly=yes").arg("-i").arg(key);
+        }
+        command.args(["-l", &access.user, "-p", &access.port.to_string()]);
+        command
+    }
+
+    /// The command line that runs `arguments` as root, for the remote shell.
+    fn as_root(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        let wrapper: &[&str] = if self.is_root() { &[] } else { &["sh", "-c", AS_ROOT, "sh"] };
+        shlex::try_join(wrapper.iter().chain(arguments).copied()).map_err(|error| anyhow!("{arguments:?}: {error}"))
+    }
+
+    /// Whether the user that logs in is not root.
+    async fn needs_sudo(&self) -> Result<bool, Failure> {
+        Ok(!self.is_root()
+            && self.run(&["sh", "-c", "echo $SUDO_UID"], Input::Nothing).await?.is_some_and(|uid| !uid.trim().is_empty()))
+    }
+
+    /// Completes the first boot of a cloud machine: installs `release`, or else reruns the installation of its first-boot data.
+    ///
+    /// The host key is not verified yet, so this sends nothing but the release, and its result is not trusted.
+    pub(crate) async fn complete_first_boot(machine: &'a Machine, release: Option<&Release>) -> Result<(), Failure> {
+        machine.check()?;
+        let ssh = Self::with_key(machine, None)?;
+        let step = async |step: &str| ssh.run(&["sh", "-c", FIRST_BOOT, "sh", step, &machine.name], Input::Nothing).await;
+        if step("wait").await?.is_some_and(|state| state.trim() == "complete") {
+            return Ok(());
+        }
+        match release {
+            Some(release) => {
+                ssh.install(release).await?;
+                step("activate").await.map(drop)
+            }
+            None => step("install").await.map(drop),
+        }
+    }
+
+    /// Runs a command there, and returns what it prints; `None` if there is no such program.
+    async fn run(&self, arguments: &[&str], input: Input<'_>) -> Result<Option<String>, Failure> {
+        let mut command = self.command();
+        command.args(["--", self.host, &self.as_root(arguments)?]);
+        let (stdin, text) = match input {
+            Input::Nothing => (Stdio::piped(), None),
+            Input::Text(text) => (Stdio::piped(), Some(text)),
+            Input::File(file) => (file.into(), None),
+        };
+        let mut running =
+            command.stdin(stdin).spawn().context("failed to run ssh: check that the OpenSSH client is installed")?;
+        let mut open = running.stdin.take();
+        let write = text.and_then(|text| Some((open.take()?, text)));
+        let writing = async {
+            if let Some((mut pipe, text)) = write {
+                // Whoever ends before it has read all says why.
+                drop(pipe.write_all(text.as_bytes()).await);
+            }
+        };
+        let (ended, ()) = tokio::join!(running.wait_with_output(), writing);
+        let ended = ended.context("ssh")?;
+        let (name, host) = (self.name, self.host);
+        let said = String::from_utf8_lossy(&ended.stderr).trim().replace('\r', "");
+        match ended.status.code() {
+            Some(0) => Ok(Some(String::from_utf8_lossy(&ended.stdout).into_owned())),
+            Some(NO_PROGRAM) => Ok(None),
+            Some(NO_WAY) => Err(Failure::Unreachable(format!("{name}: SSH connection to {host} failed: {said}"))),
+            _ if said.starts_with("sudo:") => Err(Failure::Failed(anyhow!("{name}: {said}: the user needs passwordless sudo"))),
+            _ => Err(Failure::Failed(anyhow!("{name}: {}", said.trim_start_matches("causeway: ")))),
+        }
+    }
+
+    /// Runs `causeway` there; `None` if the machine has none.
+    ///
+    /// # Errors
+    /// [`Failure::Unreachable`] if the machine does not answer, else what the command says.
+    pub async fn causeway(&self, arguments: &[&str]) -> Result<Option<String>, Failure> {
+        self.run(&[&["/usr/bin/causeway"], arguments].concat(), Input::Nothing).await
+    }
+
+    /// Makes the machine what is wanted.
+    ///
+    /// # Errors
+    /// As [`Self::causeway`].
+    pub async fn settle(&self, wanted: &Wanted) -> Result<Settled, Failure> {
+        let text = serde_json::to_string(wanted).context("failed to encode the machine specification")?;
+        let done = self.run(&["/usr/bin/causeway", "machine", "here", "settle"], Input::Text(&text)).await?;
+        let gone = || anyhow!("{}: /usr/bin/causeway no longer exists", self.name);
+        Ok(serde_json::from_str(&done.ok_or_else(gone)?).with_context(|| format!("{}: invalid response", self.name))?)
+    }
+
+    /// The node's configuration file.
+    pub(crate) async fn config(&self) -> Result<String, Failure> {
+        let text = self.run(&["cat", super::paths::CONFIG], Input::Nothing).await?;
+        Ok(text.with_context(|| format!("{}: cat is not installed", self.name))?)
+    }
+
+    /// The text of a file there; empty if there is none.
+    pub(super) async fn read(&self, path: &str) -> Result<String, Failure> {
+        let text = self.run(&["sh", "-c", r#"[ ! -e "$1" ] || cat "$1""#, "sh", path], Input::Nothing).await?;
+        Ok(text.with_context(|| format!("{}: cat is not installed", self.name))?)
+    }
+
+    /// Replaces a file there atomically. The length check covers a connection that breaks.
+    pub(super) async fn write(&self, path: &str, text: &str) -> Result<(), Failure> {
+        let script = r#"cat >"$1.new" && [ "$(wc -c <"$1.new")" -eq "$2" ] && mv "$1.new" "$1""#;
+        let done = self.run(&["sh", "-c", script, "sh", path, &text.len().to_string()], Input::Text(text)).await?;
+        Ok(done.map(drop).with_context(|| format!("{}: cat or mv is not installed", self.name))?)
+    }
+
+    /// The release that is installed there; empty if there is none.
+    ///
+    /// # Errors
+    /// As [`Self::causeway`].
+    pub async fn installed(&self) -> Result<String, Failure> {
+        let said = self.run(&["/usr/bin/causewayd", "--version"], Input::Nothing).await?.unwrap_or_default();
+        Ok(said.trim().trim_start_matches("causewayd ").to_owned())
+    }
+
+    /// Puts a release in place. What runs there goes on with the one before.
+    ///
+    /// # Errors
+    /// As [`Self::causeway`]; also if the release is none, or another one than its digest says.
+    pub async fn install(&self, release: &Release) -> Result<(), Failure> {
+        self.install_into(release, "/usr/bin").await
+    }
+
+    /// Runs a shell script as root, and returns its output.
+    pub(crate) async fn script(&self, script: &str, arguments: &[&str]) -> Result<String, Failure> {
+        let output = self.run(&[&["sh", "-ec", script, "sh"], arguments].concat(), Input::Nothing).await?;
+        Ok(output.with_context(|| format!("{}: Causeway is not installed", self.name))?)
+    }
+
+    pub(crate) async fn install_into(&self, release: &Release, folder: &str) -> Result<(), Failure> {
+        let (command, file) = release.installation(folder)?;
+        let done = self.run(&command, file.map_or(Input::Nothing, Input::File)).await?;
+        let lacks = || Failure::Failed(anyhow!("{}: tar, sha256sum or (for a URL) curl is not installed", self.name));
+        done.map(drop).ok_or_else(lacks)
+    }
+
+    /// Opens the way to the node's operator socket, for as long as the returned value lives.
+    ///
+    /// # Errors
+    /// [`Failure::Unreachable`] if the machine does not answer.
+    pub async fn operator(self) -> Result<Tunnel, Failure> {
+        let ssh = self.forward(None).await?;
+        Ok(Tunnel { socket: self.local_socket(), _ssh: ssh, _dir: self.dir })
+    }
+
+    /// Runs `work` with settings that lead to the operator socket there, or to `socket`. Reconnects when ssh exits.
+    pub(crate) async fn connected<T>(
+        &self,
+        socket: Option<&Path>,
+        settings: &Settings,
+        work: impl AsyncFnOnce(Settings) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let mut ssh = Some(self.forward(socket).await?);
+        let settings = Settings { target: Ok(Target::Socket(self.local_socket())), ..settings.clone() };
+        if let Err(Failure::Unreachable(_)) = async { Ok(settings.open().await?.cluster_status().await?) }.await {
+            let socket = socket.unwrap_or(Path::new(DEFAULT_SOCKET)).display();
+            return Err(Failure::Unreachable(format!(
+                "{}: no node answers at {socket}: check `systemctl status causeway`, and that sshd allows forwarding",
+                self.name
+            )));
+        }
+        let reconnect = async {
+            loop {
+                if let Some(mut ssh) = ssh {
+                    // Waiting would close it, which ends the session.
+                    let _input = ssh.stdin.take();
+                    drop(ssh.wait_with_output().await);
+                }
+                tokio::time::sleep(RECONNECT_PAUSE).await;
+                ssh = self.forward(socket).await.ok();
+            }
+        };
+        tokio::select! { done = work(settings) => done, never = reconnect => never }
+    }
+
+    fn local_socket(&self) -> PathBuf {
+        self.dir.path().join("operator.sock")
+    }
+
+    async fn forward(&self, remote: Option<&Path>) -> Result<Child, Failure> {
+        let socket = self.local_socket();
+        remove_file(&socket)?;
+        // sshd opens the remote socket as the user, who may not open the node's own.
+        let forwarded = format!("/run/causeway-operator-{:016x}.sock", rand::random::<u64>());
+        let (remote_socket, remote_command) = if remote.is_none() && self.needs_sudo().await? {
+            (forwarded.as_str(), self.as_root(&["/usr/bin/causeway", "machine", "here", "forward", &forwarded])?)
+        } else {
+            (remote.and_then(Path::to_str).unwrap_or(DEFAULT_SOCKET), "echo && exec cat".to_owned())
+        };
+        let mut command = self.command();
+        command.args(["-o", "ExitOnForwardFailure=yes", "-L", &format!("{}:{remote_socket}", socket.display())]);
+        // It ends with its standard input, so also if this program is killed.
+        command.args(["--", self.host, &remote_command]).stdin(Stdio::piped());
+        let mut ssh = command.spawn().context("failed to run ssh")?;
+        // Both commands print a line once the remote socket exists. ssh binds the local one before it runs them.
+        if ssh.stdout.as_mut().context("ssh has no output")?.read_u8().await.is_err() {
+            let said = ssh.wait_with_output().await.context("ssh")?.stderr;
+            let said = String::from_utf8_lossy(&said).trim().replace('\r', "");
+            return Err(Failure::Unreachable(format!("{}: SSH connection failed: {said}", self.name)));
+        }
+        Ok(ssh)
+    }
+}
+
+/// The way to an operator socket on another machine.
+#[derive(Debug)]
+pub struct Tunnel {
+    /// Leads there.
+    pub socket: PathBuf,
+    _ssh: Child,
+    _dir: TempDir,
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ssh_gets_no_path_that_it_would_misread() -> anyhow::Result<()> {
+        let root = tempfile::tempdir_in("/tmp")?;
+        for name in ["plain", "a:b", "%h", "a b", "${HOME}", &"x".repeat(80)] {
+            let preferred = root.path().join(name);
+            std::fs::create_dir(&preferred)?;
+            assert_eq!(private_dir(&preferred)?.path().starts_with(&preferred), name == "plain", "{name}");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,96 @@
+//! Puts an installation back as it was, when `init` or `join` fails.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, anyhow};
+use causeway_secret_file::input;
+
+use super::Installation;
+use crate::base::failure::Failure;
+use crate::base::files::{make_private_dir, remove_dir, remove_file, write_atomically};
+use crate::install::machine::service::succeed;
+
+/// The copy of the data directory, inside it.
+const COPY: &str = "before-setup";
+/// CAs limit how often a certificate is issued, so this directory stays in any case.
+const ACME: &str = "acme";
+
+pub(crate) struct Snapshot {
+    /// The configuration and the keys, with their contents if they existed.
+    files: Vec<(PathBuf, Option<String>)>,
+    copy: PathBuf,
+}
+
+fn entries(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.filter(|path| !path.ends_with(COPY) && !path.ends_with(ACME)).collect()
+}
+
+impl Snapshot {
+    /// Stops the node first.
+    pub(crate) async fn take(installation: &mut Installation) -> anyhow::Result<Self> {
+        installation.stop().await?;
+        let files = installation.key_files().into_iter().chain([installation.file.clone()]);
+        let files = files.map(|file| (file.clone(), input::read_string(file).ok())).collect();
+        let this = Self { files, copy: installation.data_dir.join(COPY) };
+        if let Err(error) = this.copy_from(&installation.data_dir).await {
+            this.discard()?;
+            resume(installation).await?;
+            return Err(error);
+        }
+        Ok(this)
+    }
+
+    async fn copy_from(&self, data_dir: &Path) -> anyhow::Result<()> {
+        remove_dir(&self.copy)?;
+        for entry in entries(data_dir) {
+            make_private_dir(&self.copy)?;
+            succeed("cp", &["-a", "--", &entry.to_string_lossy(), &self.copy.to_string_lossy()]).await?;
+        }
+        Ok(())
+    }
+
+    fn discard(&self) -> anyhow::Result<()> {
+        remove_dir(&self.copy)
+    }
+
+    /// Keeps the changes if `result` is a success, and otherwise undoes them. `None` stands for an interruption.
+    pub(crate) async fn settle<T>(
+        self,
+        installation: &mut Installation,
+        result: Option<Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let failure = match result {
+            Some(Ok(done)) => return Ok(self.discard().map(|()| done)?),
+            Some(Err(failure)) => failure,
+            None => anyhow!("interrupted").into(),
+        };
+        let outcome = match self.restore(installation).await {
+            Ok(()) => "This machine is as it was, so you can run the command again.".to_owned(),
+            Err(error) => format!("Undoing the changes failed too: {error:#}"),
+        };
+        Err(Failure::Other { code: failure.code(), text: format!("{failure}\n{outcome}") })
+    }
+
+    async fn restore(&self, installation: &mut Installation) -> anyhow::Result<()> {
+        installation.stop().await?;
+        for entry in entries(&installation.data_dir) {
+            if entry.is_dir() && !entry.is_symlink() { remove_dir(&entry)? } else { remove_file(&entry)? }
+        }
+        for entry in entries(&self.copy) {
+            fs::rename(&entry, installation.data_dir.join(entry.strip_prefix(&self.copy)?))
+                .context(entry.display().to_string())?;
+        }
+        for (file, text) in &self.files {
+            text.as_ref().map_or_else(|| remove_file(file), |text| write_atomically(file, text, 0o600))?;
+        }
+        self.discard()?;
+        resume(installation).await
+    }
+}
+
+/// Starts the node that was there before, if there was one.
+async fn resume(installation: &mut Installation) -> anyhow::Result<()> {
+    if installation.existing.is_some() && !installation.has_left() { installation.start().await.map(drop) } else { Ok(()) }
+}

@@ -1,0 +1,109 @@
+//! Checks a node that was just set up: by the fleet's verdict, and by dialling its published entry.
+
+use std::fmt;
+use std::net::UdpSocket;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use causeway_client::probe::{self, Check};
+use causeway_proto::checks::Code;
+use causeway_proto::derpmap::{DerpMap, Node};
+use causeway_rpc::wire::v1::{GetDerpMapRequest, Proof, Verdict};
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use crate::base::failure::Failure;
+use crate::base::output::{News, note};
+use crate::client::api::Operator;
+use crate::observe::doctor::{self, Doctor, Target, explain, is_unreachable};
+
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The findings of a start clear within this time, so they are not worth a line.
+const QUIET_TIME: Duration = Duration::from_secs(4);
+
+#[derive(Serialize)]
+pub(crate) struct Relay {
+    node: String,
+    region: String,
+    region_id: u64,
+    host: String,
+    port: u32,
+    /// A probe has sent a packet through its published entry.
+    verified: bool,
+}
+
+impl fmt::Display for Relay {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { node, region, region_id, host, port, verified } = self;
+        write!(f, "{node} runs at {host}, port {port}, in region {region_id} ({region}). ")?;
+        if *verified {
+            f.write_str("A test packet has passed through it.")
+        } else {
+            f.write_str("It is NOT verified: this machine cannot reach that address, as is usual behind a NAT. Check it from ")?;
+            f.write_str("another machine with `causeway doctor --ssh THIS-SERVER`.")
+        }
+    }
+}
+
+/// Waits until the connected node works for clients. With `is_closed`, it must refuse a stranger.
+pub(crate) async fn verify(operator: &mut Operator, is_closed: bool, wait: Duration) -> Result<Relay, Failure> {
+    let doctor =
+        Doctor { client: doctor::client(None)?, key: None, expects_refusal: is_closed, is_strict: false, measures_speed: false };
+    let (started, mut news) = (Instant::now(), News::default());
+    loop {
+        match attempt(operator, &doctor).await? {
+            Ok(relay) => return Ok(relay),
+            Err(why) if started.elapsed() >= wait => return Err(anyhow!("the relay does not pass its checks: {why}").into()),
+            Err(why) if started.elapsed() >= QUIET_TIME => drop(news.tell(format!("waiting: {why}"))),
+            Err(_) => {}
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// The inner error says what the node is waiting for.
+async fn attempt(operator: &mut Operator, doctor: &Doctor) -> Result<Result<Relay, String>, Failure> {
+    let (fleet, health) = operator.cluster_health().await?;
+    let findings = || health.findings.iter().filter(|finding| finding.node == health.view_of);
+    let mut nodes =
+        fleet.nodes.iter().filter(|summary| summary.heard).filter_map(|summary| Some((summary.node.clone()?, summary)));
+    let (own, summary) = nodes.find(|(node, _)| node.name == health.view_of).context("the node does not list itself")?;
+    if let Some(finding) = findings().find(|finding| finding.severity != "warning") {
+        return Ok(Err(finding.message.clone()));
+    }
+    let map = operator
+        .get_derp_map(GetDerpMapRequest {})
+        .await
+        .ok()
+        .and_then(|map| DerpMap::from_json(map.get_ref().json.as_bytes()).ok());
+    // Behind a load balancer, a node has no entry of its own.
+    let entry = map.unwrap_or_default().regions.into_values().flat_map(|region| region.nodes).find(|node| node.name == own.name);
+    let mut is_behind_nat = false;
+    if let Some(entry) = entry
+        && let Some(check) = doctor.examine(&Target::Entry(entry.clone())).await.into_iter().find(Check::has_failed)
+    {
+        is_behind_nat = is_unreachable(&check) && check.code != Some(Code::DnsNoAddress) && !is_this_machine(&entry).await;
+        if !is_behind_nat {
+            return Ok(Err(explain(&check)));
+        }
+    }
+    // The nodes may not know a private CA that this command has just accepted.
+    let verified = summary.verdict() == Verdict::Verified || summary.proofs().any(|proof| proof == Proof::Relay);
+    if !(verified || is_behind_nat && fleet.nodes.len() == 1) {
+        return Ok(Err(findings().next().map_or("no probe has passed yet", |finding| &finding.message).to_owned()));
+    }
+    findings().for_each(|finding| note(&format!("warning: {}", finding.message)));
+    let (region, relay) = (own.region.unwrap_or_default(), own.relay.unwrap_or_default());
+    Ok(Ok(Relay {
+        node: own.name,
+        region: region.name,
+        region_id: region.id,
+        host: relay.host_name,
+        port: relay.derp_port,
+        verified,
+    }))
+}
+
+async fn is_this_machine(entry: &Node) -> bool {
+    probe::resolve(entry).await.1.into_iter().any(|address| UdpSocket::bind((address, 0)).is_ok())
+}

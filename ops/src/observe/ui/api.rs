@@ -1,0 +1,283 @@
+//! The JSON that the front end polls. It is private to the console: `ops/web/src/types.d.ts` describes it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use axum::extract::{Query, State};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use bytes::Bytes;
+use causeway_proto::id::NodeId;
+use causeway_proto::key::NodePublic;
+use causeway_rpc::report::day_of;
+use causeway_rpc::wire::monitor::{ClientPage, ListClientsRequest, ListEventsRequest};
+use causeway_rpc::wire::networks::{GetUsageRequest, Grouping, Report, UsageRow};
+use causeway_rpc::wire::v1;
+use http::{StatusCode, header};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::cache::Cache;
+use crate::base::failure::Failure;
+use crate::client::monitor::{FleetClient, complete_key, drop_cause};
+
+/// How long live data is shared. A little less than the interval at which a tab polls it.
+const LIVE: Duration = Duration::from_millis(1500);
+/// Every node reads its usage files for a report.
+const REPORTS: Duration = Duration::from_secs(10);
+const MAX_ROWS: u32 = 100;
+const MAX_EVENTS: u32 = 2000;
+const MAX_DAYS: u32 = 366;
+
+/// A JSON body, serialised once for all tabs.
+type Answer = Result<Bytes, ApiError>;
+
+struct Api {
+    client: FleetClient,
+    fleet: Cache<FleetQuery, Answer>,
+    clients: Cache<ClientsQuery, Answer>,
+    refusals: Cache<ClientsQuery, Answer>,
+    derp_map: Cache<(), Answer>,
+    trace: Cache<TraceQuery, Answer>,
+    events: Cache<EventsQuery, Answer>,
+    usage: Cache<(Grouping, u32), Result<Arc<Report>, ApiError>>,
+    budgets: Cache<(), Answer>,
+}
+
+pub(super) fn router(client: FleetClient) -> Router {
+    let api = Api {
+        client,
+        fleet: Cache::new(LIVE),
+        clients: Cache::new(LIVE),
+        refusals: Cache::new(LIVE),
+        derp_map: Cache::new(LIVE),
+        trace: Cache::new(LIVE),
+        events: Cache::new(LIVE),
+        usage: Cache::new(REPORTS),
+        budgets: Cache::new(REPORTS),
+    };
+    Router::new()
+        .route("/fleet", get(fleet))
+        .route("/clients", get(clients))
+        .route("/refusals", get(refusals))
+        .route("/derpmap", get(derp_map))
+        .route("/trace", get(trace))
+        .route("/events", get(events))
+        .route("/usage", get(usage))
+        .route("/budgets", get(budgets))
+        .with_state(Arc::new(api))
+}
+
+#[derive(Clone)]
+pub(super) struct ApiError {
+    status: StatusCode,
+    message: String,
+}
+
+impl ApiError {
+    pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self { status, message: message.into() }
+    }
+}
+
+impl From<Failure> for ApiError {
+    fn from(failure: Failure) -> Self {
+        let status = match failure {
+            Failure::Usage(_) => StatusCode::BAD_REQUEST,
+            Failure::NotFound(_) => StatusCode::NOT_FOUND,
+            _ => StatusCode::BAD_GATEWAY,
+        };
+        Self::new(status, failure.to_string())
+    }
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        (self.status, Json(json!({ "error": self.message }))).into_response()
+    }
+}
+
+fn encode(value: &impl Serialize) -> Answer {
+    let encoded = serde_json::to_vec(value);
+    encoded.map(Bytes::from).map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
+}
+
+fn respond(answer: Answer) -> Response {
+    answer.map(|body| ([(header::CONTENT_TYPE, "application/json")], body)).into_response()
+}
+
+fn at_most(name: &str, value: u32, max: u32) -> Result<u32, Failure> {
+    (1..=max).contains(&value).then_some(value).ok_or_else(|| Failure::Usage(format!("invalid {name}: expected 1 to {max}")))
+}
+
+#[derive(Deserialize, Clone, Copy, PartialEq, Eq, Hash)]
+struct FleetQuery {
+    #[serde(default)]
+    history: bool,
+}
+
+async fn fleet(State(api): State<Arc<Api>>, Query(query): Query<FleetQuery>) -> Response {
+    respond(api.fleet.get(query, async { encode(&api.client.fleet(query.history).await?) }).await)
+}
+
+#[derive(Deserialize, Default, Clone, PartialEq, Eq, Hash)]
+#[serde(default)]
+struct ClientsQuery {
+    search: String,
+    exact: bool,
+    offset: u32,
+    limit: u32,
+}
+
+impl ClientsQuery {
+    fn request(&self) -> Result<ListClientsRequest, Failure> {
+        let Self { search, exact, offset, limit } = self.clone();
+        Ok(ListClientsRequest { search, exact, offset, limit: at_most("limit", limit, MAX_ROWS)? })
+    }
+}
+
+async fn refusals(State(api): State<Arc<Api>>, Query(query): Query<ClientsQuery>) -> Response {
+    let too_old = || ApiError::new(StatusCode::NOT_IMPLEMENTED, "the connected node's release keeps no refusals");
+    let call = async { encode(&api.client.refusals(query.request()?).await?.ok_or_else(too_old)?) };
+    respond(api.refusals.get(query.clone(), call).await)
+}
+
+async fn derp_map(State(api): State<Arc<Api>>) -> Response {
+    respond(api.derp_map.get((), async { Ok(api.client.derp_map().await?.into()) }).await)
+}
+
+async fn clients(State(api): State<Arc<Api>>, Query(query): Query<ClientsQuery>) -> Response {
+    let call = async {
+        let ClientPage { clients, total, unanswered } = api.client.clients(query.request()?).await?;
+        let reasons = clients.iter().flat_map(|client| client.drops_to.keys().chain(client.drops_from.keys()));
+        let drop_causes: BTreeMap<&String, &str> = reasons.map(|reason| (reason, drop_cause(reason))).collect();
+        encode(&json!({ "clients": clients, "total": total, "unanswered": unanswered, "drop_causes": drop_causes }))
+    };
+    respond(api.clients.get(query.clone(), call).await)
+}
+
+#[derive(Deserialize, Clone, Copy, PartialEq, Eq, Hash)]
+struct EventsQuery {
+    limit: u32,
+}
+
+async fn events(State(api): State<Arc<Api>>, Query(query): Query<EventsQuery>) -> Response {
+    let call = async {
+        let request = ListEventsRequest { limit: at_most("limit", query.limit, MAX_EVENTS)?, ..ListEventsRequest::default() };
+        encode(&json!({ "events": api.client.events(request).await?.events }))
+    };
+    respond(api.events.get(query, call).await)
+}
+
+/// Each end is a key, or the name of a connected client.
+#[derive(Deserialize, Clone, PartialEq, Eq, Hash)]
+struct TraceQuery {
+    from: String,
+    to: String,
+}
+
+async fn trace(State(api): State<Arc<Api>>, Query(query): Query<TraceQuery>) -> Response {
+    let call = async {
+        let ((src, from), (dst, to)) = tokio::try_join!(find_end(&api.client, &query.from), find_end(&api.client, &query.to))?;
+        let v1::TraceResponse { hops, delivered, unanswered } = api.client.trace(src, dst).await?;
+        let hops = hops.into_iter().map(|hop| {
+            json!({
+                "node_id": NodeId(hop.node_id).to_string(),
+                "role": v1::HopRole::told(hop.hop_role, &hop.role),
+                "action": v1::HopAction::told(hop.hop_action, &hop.action),
+                "drop_reason": v1::DropReason::told(hop.dropped, &hop.drop_reason),
+                "why": hop.why,
+            })
+        });
+        let unanswered = unanswered.map(|node| json!({ "node_id": NodeId(node.node_id).to_string(), "why": node.why }));
+        encode(
+            &json!({ "from": from, "to": to, "hops": Value::from_iter(hops), "delivered": delivered, "unanswered": unanswered }),
+        )
+    };
+    respond(api.trace.get(query.clone(), call).await)
+}
+
+/// The key that `text` stands for, and its description, which has a connection if the client is connected.
+async fn find_end(client: &FleetClient, text: &str) -> Result<(NodePublic, Value), Failure> {
+    let typed = NodePublic::from_typed(text).ok();
+    let search = typed.map_or_else(|| text.to_owned(), |key| key.to_text());
+    if search.is_empty() {
+        return Err(Failure::Usage("a path needs two clients: give the name or key of each".to_owned()));
+    }
+    let find = |search| client.clients(ListClientsRequest { search, exact: true, ..ListClientsRequest::default() });
+    let mut found = find(search).await?.clients;
+    if found.is_empty()
+        && let Some(key) = client.call(|operator| async move { complete_key(&operator, text).await }).await?
+    {
+        found = find(key.to_text()).await?.clients;
+    }
+    if found.iter().any(|other| other.key != found[0].key) {
+        return Err(Failure::Usage(format!("several clients are named \"{text}\": use a key")));
+    }
+    let key = typed.or_else(|| NodePublic::from_typed(&found.first()?.key).ok());
+    let key = key.ok_or_else(|| Failure::NotFound(format!("no connected client is named \"{text}\"")))?;
+    Ok((key, json!({ "key": key.to_text(), "connection": found.first() })))
+}
+
+#[derive(Deserialize)]
+struct UsageQuery {
+    by: String,
+    /// Including today.
+    days: u32,
+    offset: usize,
+    limit: u32,
+}
+
+async fn usage(State(api): State<Arc<Api>>, Query(query): Query<UsageQuery>) -> Result<Json<Value>, ApiError> {
+    let by = Grouping::from_str_name(&format!("GROUPING_{}", query.by.to_uppercase()))
+        .ok_or_else(|| Failure::Usage("invalid by: expected network, user, machine, node or protocol".to_owned()))?;
+    let (days, limit) = (at_most("days", query.days, MAX_DAYS)?, at_most("limit", query.limit, MAX_ROWS)?);
+    let last_day = day_of(SystemTime::now());
+    let request =
+        GetUsageRequest { first_day: last_day.saturating_sub(days - 1), last_day, by: by.into(), ..GetUsageRequest::default() };
+    let report = api.usage.get((by, days), async { Ok(Arc::new(api.client.usage(request).await?)) }).await?;
+    let sum = |of: fn(&UsageRow) -> u64| report.usage.iter().map(of).fold(0, u64::saturating_add);
+    let rows = report.usage.iter().skip(query.offset).take(limit as usize).map(|row| {
+        json!({
+            "node": row.node,
+            "network": row.network,
+            "protocol": row.protocol,
+            "user": row.user,
+            "machine": row.machine,
+            "id": row.id,
+            "sent_bytes": row.sent_bytes,
+            "received_bytes": row.received_bytes,
+        })
+    });
+    Ok(Json(json!({
+        "rows": Value::from_iter(rows),
+        "total": report.usage.len(),
+        "sent_bytes": sum(|row| row.sent_bytes),
+        "received_bytes": sum(|row| row.received_bytes),
+        "unanswered": unanswered(&report),
+    })))
+}
+
+async fn budgets(State(api): State<Arc<Api>>) -> Response {
+    let call = async {
+        let report = api.client.budgets().await?;
+        let budgets = report.budgets.iter().map(|budget| {
+            json!({
+                "node": budget.node,
+                "state": budget.state,
+                "limit_bytes": budget.limit_bytes,
+                "used_bytes": budget.used_bytes,
+                "forecast_bytes": budget.forecast_bytes,
+                "reset_day": budget.reset_day,
+            })
+        });
+        encode(&json!({ "budgets": Value::from_iter(budgets), "unanswered": unanswered(&report) }))
+    };
+    respond(api.budgets.get((), call).await)
+}
+
+fn unanswered(report: &Report) -> Value {
+    report.unanswered.iter().map(|node| json!({ "node": node.node, "why": node.why })).collect()
+}

@@ -1,0 +1,334 @@
+//! `causeway node drain`, `undrain` and `leave`.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use causeway_proto::id::NodeId;
+use causeway_proto::time::whole_ms;
+use causeway_rpc::legacy;
+use causeway_rpc::reason::Reason;
+use causeway_rpc::wire::networks::{ListLedgersRequest, Report};
+use causeway_rpc::wire::v1;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use super::drain::{ASK_INTERVAL, TURN_INTERVAL, begin, end_abandoned, follow};
+use super::members;
+use crate::base::failure::Failure;
+use crate::base::output::{News, Output, note};
+use crate::base::quote;
+use crate::cli::args::{DrainArgs, GoArgs, LeaveArgs, Unreachable};
+use crate::client::api::{Operator, receive};
+use crate::client::connection::{DEFAULT_TIMEOUT, Settings, Target};
+use crate::client::names::{Names, node_id_text};
+
+/// The feature level from which any node forwards a signed change.
+const SIGNED_CHANGES_LEVEL: u32 = 6;
+
+/// With `1`, nobody needs to leave: the whole fleet goes.
+const TEARDOWN_VARIABLE: &str = "CAUSEWAY_TEARDOWN";
+
+/// How far a node is.
+#[derive(Serialize)]
+struct DrainView {
+    name: String,
+    node_id: String,
+    /// `serving`, `draining` or `drained`.
+    stage: String,
+    clients: u64,
+    /// Tunnel streams that were still open at the deadline.
+    cut_streams: u64,
+}
+
+impl DrainView {
+    fn new(name: &str, status: &v1::DrainStatus) -> Self {
+        let stage = status.stage().as_str_name().trim_start_matches("DRAIN_STAGE_").to_ascii_lowercase();
+        Self {
+            name: name.to_owned(),
+            node_id: node_id_text(status.node_id),
+            stage,
+            clients: status.clients,
+            cut_streams: status.cut_streams,
+        }
+    }
+}
+
+/// Drains a node for `reason`, which replaces `how.why`. Returns when no client is left.
+pub(crate) async fn drain(
+    operator: &mut Operator,
+    record: &v1::NodeRecord,
+    reason: Reason<'_>,
+    how: &DrainArgs,
+) -> Result<v1::DrainStatus, Failure> {
+    let drain = v1::Drain {
+        over_ms: how.over.map_or(0, whole_ms),
+        without_lease: how.without_lease,
+        even_if_crowded: how.even_if_crowded,
+        ..reason.into()
+    };
+    let begun = begin(operator, &record.name, &node_id_text(record.node_id), drain, Instant::now() + how.wait).await?;
+    follow(operator, &record.name, begun).await
+}
+
+pub(crate) fn warn_if_alone(drained: &v1::NodeRecord, names: &Names) {
+    if names.0.len() == 1 {
+        note(&format!("{} is the only node, so no client can connect while it is drained", drained.name));
+    }
+}
+
+/// Tells how far a node is.
+pub(crate) fn print(name: &str, status: &v1::DrainStatus, output: &mut Output<'_>) -> Result<(), Failure> {
+    let view = DrainView::new(name, status);
+    Ok(output.one(&view, || match status.stage() {
+        v1::DrainStage::Drained => {
+            format!("{name} is drained: stop it, or return it to service with `causeway node undrain {}`", quote::operand(name))
+        }
+        _ => format!("{name} accepts clients"),
+    })?)
+}
+
+/// How a node came to be out of its fleet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Left {
+    /// It left now.
+    Now,
+    /// It is empty, and the fleet removes it once it has ended.
+    Emptied,
+    /// It had left before.
+    Already,
+    /// No fleet answers, or all of it goes.
+    NoFleet,
+}
+
+impl fmt::Display for Left {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Now => "has left the fleet",
+            Self::Emptied => "is drained: stop it, and the fleet will remove it",
+            Self::Already => "is not in the fleet",
+            Self::NoFleet => "has no fleet to leave",
+        })
+    }
+}
+
+/// Whether the whole fleet is being taken down, so that nobody needs to leave in good order.
+pub(crate) fn is_teardown() -> bool {
+    std::env::var_os(TEARDOWN_VARIABLE).is_some_and(|value| value == "1")
+}
+
+/// Returns when the node behind `socket` may be ended for good.
+pub(crate) async fn go(name: &str, socket: PathBuf, how: &GoArgs, settings: &Settings) -> Result<(), Failure> {
+    let (successor, unreachable) = (how.successor, Some(Unreachable::Continue));
+    let then = LeaveArgs { ends: !successor, successor, id: None, unreachable, after: how.after };
+    let settings = Settings { target: Ok(Target::Socket(socket)), limit: Some(how.wait), ..settings.clone() };
+    leave(name, DrainArgs::default(), &then, &settings).await.map(drop)
+}
+
+/// Lets a node leave the fleet, and returns when it has left.
+pub(crate) async fn leave(node: &str, how: DrainArgs, machine: &LeaveArgs, settings: &Settings) -> Result<Left, Failure> {
+    if is_teardown() {
+        return Ok(Left::NoFleet);
+    }
+    // For each answer it would be too long.
+    let each = Settings { timeout: settings.timeout.min(DEFAULT_TIMEOUT), ..settings.clone() };
+    let how = DrainArgs { wait: how.wait.max(settings.limit.unwrap_or_default()), ..how };
+    let leaving = async {
+        let mut answered = Instant::now();
+        loop {
+            match try_to_leave(node, &how, machine, &each, &mut answered).await {
+                Err(Failure::Unreachable(_)) if machine.unreachable.is_some() => {
+                    if answered.elapsed() >= machine.after {
+                        return Ok(Left::NoFleet);
+                    }
+                    sleep(TURN_INTERVAL.min(machine.after)).await;
+                }
+                done => return done,
+            }
+        }
+    };
+    match settings.limit {
+        None => leaving.await,
+        Some(limit) => tokio::time::timeout(limit, leaving).await.unwrap_or_else(|_| {
+            Err(Failure::Late(format!("{node} did not leave within {} s; run the command again", limit.as_secs())))
+        }),
+    }
+}
+
+/// `answered` becomes the time of the last answer.
+async fn try_to_leave(
+    node: &str,
+    how: &DrainArgs,
+    machine: &LeaveArgs,
+    settings: &Settings,
+    answered: &mut Instant,
+) -> Result<Left, Failure> {
+    let mut operator = settings.open().await?;
+    let asked = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner();
+    *answered = Instant::now();
+    if asked.fleet_id.is_empty() {
+        return Ok(Left::Already);
+    }
+    let names = Names::fetch(&mut operator).await?;
+    let wanted = machine.id.as_deref().unwrap_or(node);
+    let summary = match names.find(wanted) {
+        Ok(summary) => summary,
+        // A script that passes --unreachable also removes machines that never joined.
+        Err(unknown @ Failure::NotFound(_)) => {
+            let is_typo = machine.unreachable.is_none() && was_never_member(&mut operator, wanted).await;
+            return if is_typo { Err(unknown) } else { Ok(Left::Already) };
+        }
+        Err(other) => return Err(other),
+    };
+    let record = summary.node.clone().unwrap_or_default();
+    let reason = match machine {
+        LeaveArgs { successor: true, .. } => Reason::Replace,
+        LeaveArgs { ends: true, .. } => Reason::Leave,
+        _ => Reason::Maintenance(&how.why),
+    };
+    // The clients of the last node have nowhere to go, however long one waits.
+    let even_if_crowded = how.even_if_crowded || (reason.is_permanent() && names.0.len() == 1);
+    let how = DrainArgs { even_if_crowded, ..how.clone() };
+    let fleet = operator.cluster_status().await?;
+    if machine.successor && members::is_closed(&fleet) {
+        return Err(members::kept_out(&format!("the successor of {}", record.name)).into());
+    }
+    if summary.heard && (machine.successor || machine.ends) {
+        end_abandoned(&mut operator).await;
+        let drained = drain(&mut operator, &record, reason, &how).await;
+        *answered = Instant::now();
+        drained?;
+        warn_if_alone(&record, &names);
+        warn_unless_handed_over(&operator, &record).await;
+        wait_dispensable(&mut operator, &record, how.wait.max(DEFAULT_TIMEOUT)).await?;
+        return Ok(Left::Emptied);
+    }
+    check_may_evict(&mut operator, &fleet, asked.node.unwrap_or_default().node_id, &names).await?;
+    // The eviction would be refused, but only after the drain has disconnected the clients.
+    if fleet.voters == [record.node_id] && names.0.len() <= 2 {
+        let remedy = match names.0.len() {
+            2 => "first move its vote with `causeway cluster voters OTHER-NODE`",
+            _ => "it is the last node, so stop its service instead",
+        };
+        return Err(anyhow::anyhow!(
+            "removing {}, the only voter, would leave the fleet without a quorum: {remedy}",
+            record.name
+        )
+        .into());
+    }
+    let mut started_drain = false;
+    if summary.heard {
+        let before = operator.drain_status(&node_id_text(record.node_id)).await?;
+        started_drain = before.stage() == v1::DrainStage::Serving;
+        // Draining a node and then letting it leave is one piece of work, whatever reason the drain was given.
+        let reason = if started_drain { reason } else { before.reason() };
+        let drained = drain(&mut operator, &record, reason, &how).await;
+        *answered = Instant::now();
+        drained?;
+    }
+    warn_unless_handed_over(&operator, &record).await;
+    let evict = v1::EvictNodeRequest { node: node_id_text(record.node_id), even_if_alive: summary.heard, ..Default::default() };
+    let evicted = operator.evict_node(evict).await;
+    if started_drain && evicted.as_ref().is_err_and(|refused| refused.code() == tonic::Code::FailedPrecondition) {
+        match operator.undrain(NodeId(record.node_id)).await {
+            Ok(_) => note(&format!("{} stays in the fleet and accepts clients again", record.name)),
+            Err(error) => note(&format!("{} is still drained: {}", record.name, error.message())),
+        }
+    }
+    Ok(evicted.map(|_| Left::Now)?)
+}
+
+/// Whether the fleet says that no node ever had this name or id. Older releases do not say.
+async fn was_never_member(operator: &mut Operator, node: &str) -> bool {
+    operator.drain_status(node).await.is_err_and(|unknown| legacy::is_never_member(&unknown))
+}
+
+/// Fails if the node `asked` would not forward an eviction.
+async fn check_may_evict(operator: &mut Operator, fleet: &v1::ClusterStatus, asked: u64, names: &Names) -> Result<(), Failure> {
+    if fleet.voters.contains(&asked) || (fleet.feature_level >= SIGNED_CHANGES_LEVEL && operator.signer(false).await?.is_some()) {
+        return Ok(());
+    }
+    let voters: Vec<String> = fleet.voters.iter().map(|voter| names.of(*voter)).collect();
+    let text = format!(
+        "nothing was changed: {} does not vote, so it cannot remove a node; run the command at {}, or pass --ends and then stop \
+         the leaving node",
+        names.of(asked),
+        voters.join(" or ")
+    );
+    // The exit code of the node's own refusal. As `Unreachable`, --unreachable would take the fleet for gone.
+    Err(Failure::Other { code: 4, text })
+}
+
+/// Returns when the node may end without taking the fleet's majority with it.
+async fn wait_dispensable(operator: &mut Operator, record: &v1::NodeRecord, wait: Duration) -> Result<(), Failure> {
+    let (deadline, mut news) = (Instant::now() + wait, News::default());
+    let needed =
+        format!("{} is waiting: the fleet needs its vote for a quorum, and no other node has taken it over yet", record.name);
+    while is_needed(&operator.cluster_status().await?, record.node_id) {
+        if Instant::now() >= deadline {
+            return Err(Failure::Late(needed));
+        }
+        news.tell(needed.clone());
+        sleep(ASK_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Whether the others need this node to decide anything. The last one that may vote is needed by nobody.
+fn is_needed(fleet: &v1::ClusterStatus, node: u64) -> bool {
+    let others = || {
+        let all = fleet.nodes.iter().filter_map(|summary| Some((summary.node.as_ref()?, summary.heard)));
+        all.filter(|(other, _)| other.node_id != node)
+    };
+    if !fleet.voters.contains(&node) {
+        return fleet.leader == node;
+    }
+    let is_expected = |other: u64| fleet.leases.iter().any(|lease| lease.node_id == other);
+    fleet.needs_vote_of(NodeId(node))
+        && others().any(|(other, heard)| other.voter_eligible && (heard || is_expected(other.node_id)))
+}
+
+/// Warns unless another node has the final usage records of a node that is leaving.
+pub(crate) async fn warn_unless_handed_over(operator: &Operator, node: &v1::NodeRecord) {
+    let listed = async { receive(operator.networks()?.list_ledgers(ListLedgersRequest {}).await).await };
+    // A node before 0.3.0 cannot tell.
+    let Ok(Report { holdings, .. }) = listed.await else { return };
+    let copies = holdings.iter().filter(|held| held.node_id != node.node_id).flat_map(|held| held.copies.values());
+    let newest = copies.filter(|ledger| ledger.node_ids.contains(&node.node_id)).max_by_key(|ledger| ledger.version);
+    let lacking = match newest {
+        Some(ledger) if ledger.closed => return,
+        Some(_) => "the latest usage",
+        None => "the usage",
+    };
+    note(&format!("no other node has {lacking} of {}, so reports and its successor's budget will lack it", node.name));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether node 1 of three is needed, where the last voter leads.
+    fn needed(voters: &[u64], heard: &[u64], leased: &[u64]) -> bool {
+        let node = |node_id| v1::NodeSummary {
+            node: Some(v1::NodeRecord { node_id, voter_eligible: true, ..Default::default() }),
+            heard: heard.contains(&node_id),
+            ..Default::default()
+        };
+        let leases = leased.iter().map(|node_id| v1::Lease { node_id: *node_id, ..Default::default() }).collect();
+        let (nodes, leader) = ((1..=3).map(node).collect(), voters[voters.len() - 1]);
+        let voters_unreachable = voters.iter().copied().filter(|voter| !heard.contains(voter)).collect();
+        is_needed(
+            &v1::ClusterStatus { nodes, leases, leader, voters: voters.to_vec(), voters_unreachable, ..Default::default() },
+            1,
+        )
+    }
+
+    #[test]
+    fn a_node_may_end_when_the_others_have_a_majority_or_there_are_none() {
+        assert!(!needed(&[1, 2, 3], &[1, 2, 3], &[]) && !needed(&[2], &[1, 2], &[]));
+        assert!(needed(&[1, 2, 3], &[1, 3], &[]) && needed(&[1, 2], &[1, 2], &[]) && needed(&[1], &[1, 2], &[]));
+        assert!(needed(&[1], &[1], &[2]), "a successor is on its way");
+        assert!(!needed(&[1], &[1], &[]), "the last one");
+    }
+}

@@ -1,0 +1,214 @@
+//! Brings a formed fleet in line with the nodes there are on this machine: those that were removed leave it, and the voters are as wanted.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use causeway_proto::id::NodeId;
+use causeway_rpc::wire::v1;
+use tokio::time::Instant;
+
+use super::drain;
+use super::formation::{self, ASK_INTERVAL, Asked, Init, QUESTION_TIMEOUT};
+use super::roster::{Roster, Store};
+use crate::base::failure::Failure;
+use crate::base::output::note;
+use crate::client::api::Operator;
+use crate::client::connection::{DEFAULT_TIMEOUT, Target, open};
+pub use crate::released::operator::change_voters;
+
+/// A node that was removed may be heard for so long after its end; one that is heard longer runs elsewhere, and stays.
+const SILENCE_WAIT: Duration = Duration::from_secs(8);
+
+/// What a formed fleet on this machine should be.
+#[derive(Debug, Clone, Default)]
+pub struct Members {
+    /// Ids of the nodes there are.
+    pub present: BTreeSet<NodeId>,
+    /// Ids of those that shall vote.
+    pub voters: BTreeSet<NodeId>,
+}
+
+/// Whether any of the nodes is in a fleet.
+pub async fn is_formed(nodes: &[Asked]) -> bool {
+    statuses(nodes).await.iter().any(|(_, status)| !status.fleet_id.is_empty())
+}
+
+/// The fleet as each node that answers sees it.
+async fn statuses(nodes: &[Asked]) -> Vec<(&Asked, v1::ClusterStatus)> {
+    let ask = async |node: &Asked| {
+        let mut operator = open(&Target::Socket(node.socket.clone()), QUESTION_TIMEOUT).await.ok()?;
+        Some(operator.get_cluster_status(v1::GetClusterStatusRequest {}).await.ok()?.into_inner())
+    };
+    let answers = futures::future::join_all(nodes.iter().map(ask)).await;
+    nodes.iter().zip(answers).filter_map(|(node, status)| Some((node, status?))).collect()
+}
+
+/// Whether the fleet admits no new nodes.
+pub(crate) fn is_closed(fleet: &v1::ClusterStatus) -> bool {
+    v1::JoinPolicy::told(fleet.joining, &fleet.join_policy) == v1::JoinPolicy::Closed.word()
+}
+
+/// The error for `nodes` that a closed fleet would not admit.
+pub(crate) fn kept_out(nodes: &str) -> anyhow::Error {
+    anyhow::anyhow!(
+        "the fleet's join policy is `closed`, so {nodes} cannot join: run `causeway cluster access --join open`, try again, \
+         and close it afterwards"
+    )
+}
+
+/// A node that votes: it can be asked for everything.
+///
+/// # Errors
+/// If a node does not answer, or none votes.
+pub async fn voter(nodes: &[Asked]) -> Result<&Asked, Failure> {
+    for node in nodes {
+        let mut operator = open(&Target::Socket(node.socket.clone()), DEFAULT_TIMEOUT).await?;
+        let own = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().node.unwrap_or_default().node_id;
+        if operator.cluster_status().await?.voters.contains(&own) {
+            return Ok(node);
+        }
+    }
+    Err(Failure::Failed(anyhow::anyhow!(
+        "none of these nodes is a voter: `causeway cluster status` on any of them lists the voters"
+    )))
+}
+
+/// Forms a fleet of these nodes, or brings the one there is in line with them, and waits until it is healthy.
+///
+/// # Errors
+/// What is in the way when the time is over.
+pub async fn form(nodes: &[Asked], members: &Members, request: Init) -> anyhow::Result<()> {
+    let deadline = Instant::now() + request.wait;
+    reconcile(nodes, members, None, request).await?;
+    formation::wait_healthy(nodes, deadline.saturating_duration_since(Instant::now())).await.map(drop)
+}
+
+/// As [`form`], with the roster in `store`. A fleet is not healthy `before_policy`, so that skips the wait.
+pub(crate) async fn provision(
+    nodes: &[Asked],
+    members: &Members,
+    store: &impl Store,
+    request: Init,
+    before_policy: bool,
+) -> Result<(), Failure> {
+    let deadline = Instant::now() + request.wait;
+    if let Some(mut roster) = store.load().await? {
+        roster.0.extend(&members.present);
+        store.save(&roster).await?;
+        reconcile(nodes, members, Some(&roster), request).await?;
+    } else {
+        reconcile(nodes, members, None, request).await?;
+        // Only now, so that a rerun after a failure still evicts what an earlier release has created.
+        store.save(&Roster(members.present.clone())).await?;
+    }
+    if !before_policy {
+        formation::wait_healthy(nodes, deadline.saturating_duration_since(Instant::now())).await?;
+    }
+    Ok(())
+}
+
+async fn reconcile(nodes: &[Asked], members: &Members, roster: Option<&Roster>, request: Init) -> anyhow::Result<()> {
+    let first = nodes.iter().find(|node| request.voters.contains(&node.name)).context("none of the nodes is among the voters")?;
+    let (inside, outside): (Vec<_>, Vec<_>) =
+        statuses(nodes).await.into_iter().partition(|(_, status)| !status.fleet_id.is_empty());
+    if let Some((member, fleet)) = inside.first() {
+        // Initialising opens a fleet of one, such as that of a node that was standalone.
+        if is_closed(fleet) && inside.len() > 1 && !outside.is_empty() {
+            return Err(kept_out(&outside.iter().map(|(node, _)| &*node.name).collect::<Vec<_>>().join(", ")));
+        }
+        drain::end_abandoned(&mut open(&Target::Socket(member.socket.clone()), DEFAULT_TIMEOUT).await?).await;
+        members.settle_with(nodes, roster, request.wait).await?;
+    }
+    formation::init(first.socket.clone(), request).await.map(drop)
+}
+
+/// Lets these nodes vote, and no others.
+///
+/// # Errors
+/// What keeps one of them from voting.
+pub(crate) async fn set_voters(operator: &mut Operator, voters: &BTreeSet<NodeId>) -> Result<(), Failure> {
+    let names = voters.iter().map(NodeId::to_string).collect();
+    let request = v1::InitClusterRequest { voters: names, change_voters: true, ..Default::default() };
+    let voting = operator.init_cluster(request).await?.into_inner().voters;
+    if voting.into_iter().map(NodeId).collect::<BTreeSet<_>>() == *voters {
+        return Ok(());
+    }
+    // It reports the voters there are.
+    Err(Failure::older_release())
+}
+
+impl Members {
+    /// Changes the fleet until it is so, through whichever node passes it on to the leader.
+    ///
+    /// # Errors
+    /// Everything that was in the way when `wait` was over.
+    pub async fn settle(&self, nodes: &[Asked], wait: Duration) -> anyhow::Result<()> {
+        self.settle_with(nodes, None, wait).await
+    }
+
+    async fn settle_with(&self, nodes: &[Asked], roster: Option<&Roster>, wait: Duration) -> anyhow::Result<()> {
+        let began = Instant::now();
+        loop {
+            let mut problems = Vec::new();
+            for node in nodes {
+                match self.settle_at(node, roster, began.elapsed() < SILENCE_WAIT).await {
+                    Ok(()) => return Ok(()),
+                    Err(refused) if refused.is_unauthorised() => return Err(refused.into()),
+                    Err(problem) => problems.push(format!("{}: {problem}", node.name)),
+                }
+            }
+            if began.elapsed() >= wait {
+                bail!("failed to update the fleet's membership within {} s:\n  {}", wait.as_secs(), problems.join("\n  "));
+            }
+            tokio::time::sleep(ASK_INTERVAL).await;
+        }
+    }
+
+    async fn settle_at(&self, node: &Asked, roster: Option<&Roster>, may_fall_silent: bool) -> Result<(), Failure> {
+        let mut operator = open(&Target::Socket(node.socket.clone()), QUESTION_TIMEOUT * 4).await?;
+        let cluster = operator.cluster_status().await?;
+        let roster = match roster {
+            Some(roster) => roster,
+            None => &self.infer_roster(&operator, &cluster).await?,
+        };
+        let members = cluster.nodes.iter().filter_map(|summary| Some((summary.node.as_ref()?, summary.heard)));
+        let absent = members.filter(|(record, _)| !self.present.contains(&NodeId(record.node_id)));
+        let (removed, foreign): (Vec<_>, Vec<_>) = absent.partition(|(record, _)| roster.0.contains(&NodeId(record.node_id)));
+        for (record, is_reachable) in removed {
+            let (id, name) = (NodeId(record.node_id), &record.name);
+            if !is_reachable {
+                operator.evict_node(v1::EvictNodeRequest { node: id.to_string(), ..Default::default() }).await?;
+                note(&format!("evicted {name} ({id}), which was removed or replaced"));
+            } else if may_fall_silent {
+                return Err(Failure::Failed(anyhow::anyhow!("{name} was removed but is still reachable")));
+            }
+        }
+        let voters: BTreeSet<NodeId> = cluster.voters.iter().copied().map(NodeId).collect();
+        if voters != self.voters {
+            set_voters(&mut operator, &self.voters).await?;
+        }
+        for (record, is_reachable) in foreign {
+            let (id, name) = (NodeId(record.node_id), &record.name);
+            if voters.contains(&id) {
+                note(&format!("{name} no longer votes, because it is not among the requested voters"));
+            }
+            if !is_reachable {
+                note(&format!(
+                    "warning: {name} is unreachable, but stays in the fleet because it is not known to be created here: start it, or run \
+                     `causeway node evict {id}`"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    async fn infer_roster(&self, operator: &Operator, cluster: &v1::ClusterStatus) -> Result<Roster, Failure> {
+        let tokens = match operator.tokens().await {
+            // Releases before 0.3.0 have no tokens.
+            Err(status) if status.code() == tonic::Code::FailedPrecondition => Vec::new(),
+            listed => listed?.tokens,
+        };
+        Ok(Roster::infer(cluster, &self.present, &tokens))
+    }
+}

@@ -1,0 +1,12 @@
+//! Changes a running fleet: its members, policy, keys and release.
+
+pub(crate) mod drain;
+pub(crate) mod enrol;
+pub(crate) mod formation;
+pub(crate) mod leave;
+pub mod members;
+pub mod mesh_key;
+pub(crate) mod policy;
+pub mod release;
+pub(crate) mod rollout;
+pub(crate) mod roster;

@@ -1,0 +1,291 @@
+//! `causeway rollout`: another release on every node, one after the other.
+//!
+//! What is done is seen in the fleet itself: each node says which release it runs, and its lease says why it is away. So a rollout that was
+//! killed goes on where it stopped.
+
+mod gate;
+mod lock;
+mod order;
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use causeway_proto::time::whole_ms;
+use causeway_rpc::wire::v1;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+use tonic::Code;
+
+use self::gate::{Before, Turn};
+use self::lock::Lock;
+pub(crate) use self::order::runs;
+use self::order::{Next, Rollout};
+use super::formation::Asked;
+use super::release::Release;
+use super::{drain, members};
+use crate::VERSION;
+use crate::base::failure::Failure;
+use crate::base::output::{News, Output, Table, note};
+use crate::cli::args::{ReleaseArgs, RolloutArgs};
+use crate::client::api::Operator;
+use crate::client::connection::{Settings, Target};
+use crate::client::names::Names;
+use crate::install::machine::spec::parse;
+
+/// Stands for a node's name in the command.
+const PLACE: &str = "{node}";
+/// Between looks at the fleet.
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a node without proofs gets for its first probe, as in a fleet that has just formed.
+const FIRST_PROBE_WAIT: Duration = Duration::from_secs(3);
+
+#[derive(Serialize)]
+struct Rolled {
+    to: String,
+    /// In the order in which they got it.
+    replaced: Vec<String>,
+}
+
+/// Runs `causeway rollout`.
+///
+/// # Errors
+/// See [`Failure`]; it names the node at which the rollout stopped.
+pub(crate) async fn run(args: RolloutArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    if !args.dry_run && !args.command.iter().any(|part| part.contains(PLACE)) {
+        return Err(Failure::Usage(format!("COMMAND must contain {PLACE}, which is replaced by the name of each node")));
+    }
+    let command = args.command.clone();
+    run_with(args, async |node: &str| run_command(&command, node).await, "--to", settings, output).await
+}
+
+/// Runs the operator's command. Its output is not a result of ours, so it goes to standard error.
+async fn run_command(command: &[String], node: &str) -> Result<(), Failure> {
+    let mut parts = command.iter().map(|part| part.replace(PLACE, node));
+    let program = parts.next().unwrap_or_default();
+    let ended = tokio::process::Command::new(&program).args(parts).stdout(Stdio::from(std::io::stderr())).status().await;
+    let ended = ended.with_context(|| format!("failed to run {program}"))?;
+    if ended.success() { Ok(()) } else { Err(anyhow!("COMMAND failed ({ended})").into()) }
+}
+
+/// A rollout in which `install` upgrades and restarts the named node. `way_back` says what to roll back with.
+pub(crate) async fn run_with(
+    args: RolloutArgs,
+    install: impl AsyncFn(&str) -> Result<(), Failure>,
+    way_back: &str,
+    settings: &Settings,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let mut operator = settings.open().await?;
+    let names = Names::fetch(&mut operator).await?;
+    let only = args.only.iter().map(|node| names.find(node).map(|found| found.node.as_ref().map_or(0, |node| node.node_id)));
+    let rollout = Rollout { to: args.to.clone().unwrap_or_else(|| VERSION.to_owned()), only: only.collect::<Result<_, _>>()? };
+    if args.dry_run {
+        let status = operator.cluster_status().await?;
+        rollout.check_names(&status)?;
+        return Ok(output.list(&rollout.order(&status), |nodes| {
+            let mut table = Table::new(["NODE", "REGION", "RAFT", "VERSION"]);
+            for node in nodes {
+                table.row([&node.name, &node.region, &node.raft_role, &node.version].map(Clone::clone));
+            }
+            table
+        })?);
+    }
+    let mut lock = Lock::new(operator.clone(), &rollout.to);
+    lock.acquire().await?;
+    let mut at_work = AtWork {
+        operator,
+        rollout,
+        args,
+        install,
+        lock: lock.clone(),
+        replaced: Vec::new(),
+        is_rollback: false,
+        unrelated: gate::Unrelated::default(),
+    };
+    let done = tokio::select! {
+        done = at_work.replace_all(way_back) => done,
+        never = lock.clone().keep() => match never {},
+    };
+    lock.release().await;
+    done?;
+    let selected: Vec<String> = at_work.rollout.only.iter().map(|id| names.of(*id)).collect();
+    let rolled = Rolled { to: at_work.rollout.to, replaced: at_work.replaced };
+    Ok(output.one(&rolled, || match (rolled.replaced.as_slice(), selected.as_slice()) {
+        ([], []) => format!("every node already runs {}", rolled.to),
+        ([], [node]) => format!("{node} already runs {}", rolled.to),
+        ([], nodes) => format!("{} already run {}", nodes.join(", "), rolled.to),
+        ([node], _) => format!("{node} now runs {}", rolled.to),
+        (nodes, _) => format!("{} now run {}", nodes.join(", "), rolled.to),
+    })?)
+}
+
+/// A rollout to `nodes`, by the command of this program that `upgrade` and a node's name make.
+pub(crate) async fn run_own(
+    nodes: &[Asked],
+    upgrade: &[&str],
+    how: &ReleaseArgs,
+    settings: &Settings,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let release: Release = parse("--release", &how.release)?;
+    let own = std::env::current_exe().context("failed to find the path of this executable")?.display().to_string();
+    let command = [&[&*own], upgrade, &[PLACE, "--release", &how.release]].concat().into_iter().map(str::to_owned).collect();
+    let args = RolloutArgs { to: Some(release.version), wait: how.wait, watch: how.watch, command, ..RolloutArgs::default() };
+    let voter = Target::Socket(members::voter(nodes).await?.socket.clone());
+    run(args, &Settings { target: Ok(voter), ..settings.clone() }, output).await
+}
+
+struct AtWork<F> {
+    install: F,
+    operator: Operator,
+    rollout: Rollout,
+    args: RolloutArgs,
+    lock: Lock,
+    /// Names of the nodes that are done, in order.
+    replaced: Vec<String>,
+    /// Some node has been seen with a higher version than the target.
+    is_rollback: bool,
+    /// As of the time before the first node was replaced.
+    unrelated: gate::Unrelated,
+}
+
+impl<F: AsyncFn(&str) -> Result<(), Failure>> AtWork<F> {
+    async fn replace_all(&mut self, way_back: &str) -> Result<(), Failure> {
+        while let Some((next, turn)) = self.next().await? {
+            self.lock.acquire().await?;
+            self.replace(&next, turn).await.map_err(|failure| {
+                Failure::Failed(anyhow!(
+                    "the rollout stopped at {}, and the remaining nodes are unchanged: {failure}; fix the cause and run the \
+                     command again to resume, or roll back with {way_back}",
+                    next.name
+                ))
+            })?;
+            self.replaced.push(next.name);
+        }
+        Ok(())
+    }
+
+    /// The status with its findings, which release 0.2.0 serves separately.
+    async fn status(&mut self) -> Result<v1::ClusterStatus, Failure> {
+        let (status, health) = self.operator.cluster_health().await?;
+        Ok(v1::ClusterStatus { health: Some(health), ..status })
+    }
+
+    /// The next node, once it may be taken out of service.
+    async fn next(&mut self) -> Result<Option<(Next, Turn)>, Failure> {
+        let (deadline, mut news) = (Instant::now() + self.args.wait, News::default());
+        loop {
+            let mut status = self.status().await?;
+            self.rollout.check_names(&status)?;
+            self.is_rollback |= gate::is_rollback(&status, &self.rollout.to);
+            let tolerates_faults = self.is_rollback || self.args.even_if_unhealthy;
+            if self.replaced.is_empty() {
+                self.unrelated = gate::Unrelated::new(&status, &self.rollout.to);
+            }
+            // A rollout that tolerates every fault goes ahead without leases instead.
+            status.healthy |= !tolerates_faults && self.unrelated.explains(&status);
+            let emptied = if status.healthy { None } else { self.emptied(&status).await };
+            let obstacle = match emptied.or_else(|| self.rollout.order(&status).into_iter().next()) {
+                // A node that fails after its upgrade stops the rollout, and is not upgraded over and over.
+                Some(next) if status.healthy || !self.replaced.contains(&next.name) => {
+                    match gate::turn(&status, &next, &self.rollout.to, tolerates_faults) {
+                        Ok(turn) => return Ok(Some((next, turn))),
+                        Err(obstacle) => obstacle,
+                    }
+                }
+                None if status.healthy || tolerates_faults || !self.rollout.only.is_empty() => return Ok(None),
+                _ => gate::unhealthy(&status.problems),
+            };
+            if Instant::now() >= deadline {
+                return Err(Failure::Failed(anyhow!("the rollout cannot continue while {obstacle}")));
+            }
+            news.tell(format!("waiting while {obstacle}"));
+            sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    /// The node that an earlier rollout, to any version, has left drained.
+    async fn emptied(&mut self, status: &v1::ClusterStatus) -> Option<Next> {
+        for node in self.rollout.selected(status).into_iter().filter(|node| node.is_heard && node.may_be_drained) {
+            // Whoever does not answer, or cannot be drained, was not.
+            let Ok(told) = self.operator.drain_status(&node.id).await else { continue };
+            if told.stage() != v1::DrainStage::Serving && told.reason().is_rollout() {
+                return Some(Next { is_away: true, ..node });
+            }
+        }
+        None
+    }
+
+    async fn replace(&mut self, node: &Next, turn: Turn) -> Result<(), Failure> {
+        note(&format!("{}: installing {} (last reported version: {})", node.name, self.rollout.to, node.version));
+        let before = self.before(node).await?;
+        if node.is_heard {
+            self.empty(node, turn).await?;
+        }
+        (self.install)(&node.name).await?;
+        self.wait_restored(node, &before).await
+    }
+
+    async fn before(&mut self, node: &Next) -> Result<Before, Failure> {
+        let deadline = Instant::now() + FIRST_PROBE_WAIT;
+        loop {
+            let before = Before::new(&self.status().await?, node, &self.rollout.to);
+            if before.proofs.contains(&v1::Proof::Dns)
+                || node.is_away
+                || node.verdict == v1::Verdict::Unspecified
+                || Instant::now() >= deadline
+            {
+                return Ok(before);
+            }
+            sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    /// Drains the node, if its release supports that.
+    async fn empty(&mut self, node: &Next, turn: Turn) -> Result<(), Failure> {
+        let deadline = Instant::now() + self.args.wait;
+        let drain = v1::Drain {
+            over_ms: self.args.over.map_or(0, whole_ms),
+            without_lease: !node.takes_lease || turn != Turn::Regular,
+            even_if_crowded: self.args.even_if_crowded || turn == Turn::Repair,
+            ..self.rollout.reason().into()
+        };
+        let begun = drain::begin(&mut self.operator, &node.name, &node.id, drain, deadline).await;
+        match begun {
+            Ok(status) => drain::follow(&mut self.operator, &node.name, status).await.map(drop),
+            Err(refused) if refused.code() == Code::Unimplemented => {
+                note(&format!(
+                    "{} is not drained, so its clients move when it stops: it, or the connected node, runs a release without \
+                     drain support",
+                    node.name
+                ));
+                Ok(())
+            }
+            Err(refused) => Err(refused.into()),
+        }
+    }
+
+    /// Waits until the node has run the release for long enough, with nothing worse than `before`.
+    async fn wait_restored(&mut self, node: &Next, before: &Before) -> Result<(), Failure> {
+        let deadline = Instant::now() + self.args.wait + self.args.watch;
+        let (mut restored_since, mut news) = (None, News::default());
+        loop {
+            // The node asked may be the one that restarts.
+            let status = self.status().await.map_err(|failure| failure.to_string());
+            match status.and_then(|status| before.compare(&status, node, &self.rollout.to)) {
+                Ok(notes) if restored_since.get_or_insert_with(Instant::now).elapsed() >= self.args.watch => {
+                    notes.iter().for_each(|line| note(line));
+                    return Ok(());
+                }
+                Ok(_) => {}
+                Err(why) if Instant::now() >= deadline => return Err(Failure::Failed(anyhow!("{why}"))),
+                Err(why) => {
+                    restored_since = None;
+                    news.tell(format!("{} is waiting: {why}", node.name));
+                }
+            }
+            sleep(LOOK_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Reads the names of machines from Headscale's API. Its key may do everything, so only the CLI holds it, never a node.
+
+use std::time::Duration;
+
+use anyhow::anyhow;
+use causeway_client::Trust;
+use causeway_proto::key::NodePublic;
+use causeway_proto::network::clean_name;
+use causeway_rpc::wire::networks::Machine;
+use reqwest::{Client, StatusCode, Url};
+use serde::Deserialize;
+use zeroize::Zeroizing;
+
+use crate::base::failure::Failure;
+use crate::base::web;
+
+const API: &str = "Headscale's API";
+pub(crate) const KEY_VARIABLE: &str = "HEADSCALE_API_KEY";
+const RESPONSE_LEN_MAX: usize = 512 << 20;
+
+pub(crate) struct Api {
+    client: Client,
+    nodes: Url,
+    key: Zeroizing<String>,
+}
+
+/// `nodes` is required: another JSON object must not pass for an empty network.
+#[derive(Deserialize)]
+struct NodeList {
+    nodes: Vec<Node>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Node {
+    id: String,
+    node_key: String,
+    given_name: String,
+    name: String,
+    user: Option<User>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct User {
+    name: String,
+    email: String,
+}
+
+impl Api {
+    pub(crate) fn from_environment(url: &str, trust: Option<Trust>, timeout: Duration) -> Result<Self, Failure> {
+        Self::new(url, &Zeroizing::new(std::env::var(KEY_VARIABLE).unwrap_or_default()), trust, timeout)
+    }
+
+    pub(crate) fn new(url: &str, key: &str, trust: Option<Trust>, timeout: Duration) -> Result<Self, Failure> {
+        let usage = |problem: &str| Failure::Usage(format!("--names: {problem}"));
+        let base =
+            web::secure_url(url).ok_or_else(|| usage("expected Headscale's https URL, such as https://headscale.example.com"))?;
+        let key = Some(Zeroizing::new(key.trim().to_owned())).filter(|key| !key.is_empty());
+        let key = key.ok_or_else(|| usage(&format!("set {KEY_VARIABLE} to a key from `headscale apikeys create`")))?;
+        Ok(Self { client: web::client(&base, trust, timeout)?, nodes: web::below(&base, ["api", "v1", "node"]), key })
+    }
+
+    pub(crate) async fn machines(&self) -> Result<Vec<Machine>, Failure> {
+        let (status, _, body) =
+            web::send(API, self.client.get(self.nodes.clone()).bearer_auth(&**self.key), RESPONSE_LEN_MAX).await?;
+        // The body can hold pre-auth keys, so no part of it goes into an error.
+        let body = Zeroizing::new(body);
+        match status {
+            StatusCode::OK => {
+                parse(&body).ok_or_else(|| anyhow!("{API}: the response is not a list of nodes; check --names").into())
+            }
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+                Err(Failure::Usage(format!("{API} rejects {KEY_VARIABLE}: it may have expired; run `headscale apikeys create`")))
+            }
+            _ => Err(anyhow!("{API}: HTTP {status}").into()),
+        }
+    }
+}
+
+fn parse(body: &[u8]) -> Option<Vec<Machine>> {
+    let either = |preferred: &str, other: &str| clean_name(if preferred.is_empty() { other } else { preferred });
+    let machines = serde_json::from_slice::<NodeList>(body).ok()?.nodes.into_iter().filter_map(|node| {
+        let (key, user) = (node.node_key.parse::<NodePublic>().ok()?, node.user.unwrap_or_default());
+        let (name, user) = (either(&node.given_name, &node.name), either(&user.name, &user.email));
+        Some(Machine { key: key.as_bytes().to_vec().into(), id: clean_name(&node.id), name, user })
+    });
+    Some(machines.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_without_a_user_or_a_key_do_not_spoil_the_list() {
+        let key = format!("nodekey:{}", "5c".repeat(32));
+        let list = serde_json::json!({ "nodes": [
+            { "id": "1", "nodeKey": key, "givenName": "nas-2", "name": "nas", "user": { "name": "", "email": "ann@example.com" } },
+            { "id": "2", "nodeKey": key, "name": "ci\u{1b}", "user": null, "preAuthKey": { "key": "secret" } },
+            { "id": "3", "nodeKey": "" },
+        ]});
+        let machines = parse(list.to_string().as_bytes()).expect("a list");
+        let names: Vec<[&str; 3]> = machines.iter().map(|machine| [&*machine.id, &machine.name, &machine.user]).collect();
+        assert_eq!(names, [["1", "nas-2", "ann@example.com"], ["2", "ci\\u{1b}", ""]]);
+        assert!(parse(br#"{"code":5,"message":"Not Found"}"#).is_none());
+    }
+}

@@ -1,0 +1,11 @@
+//! Publishes the DERP map to Headscale and Tailscale.
+
+pub(crate) mod headscale;
+pub(crate) mod map_file;
+mod names;
+mod roots;
+pub(crate) mod settings;
+mod source;
+pub(crate) mod sync;
+pub(crate) mod tailscale;
+mod verify;

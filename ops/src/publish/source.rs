@@ -1,0 +1,179 @@
+//! Fetches the fleet's current DERP map from any node that has a quorum.
+//!
+//! A node without a quorum serves the last map that it saw, which may be older than the published one. A node that is not ready
+//! for another reason still counts: Headscale cannot start without a map, and nodes are not ready without Headscale.
+
+use anyhow::{Context, bail, ensure};
+use causeway_client::{Endpoint, MapError, http_get, load_map_json, parse_http_url, probe};
+use causeway_proto::checks::Code;
+use causeway_proto::derpmap::DerpMap;
+use causeway_proto::text::printable;
+use causeway_rpc::wire::monitor::Health;
+use causeway_rpc::wire::tokens::GetMap;
+use causeway_rpc::wire::tokens::request::Kind;
+use causeway_rpc::wire::v1;
+
+use super::map_file::{MapFile, not_loaded};
+use super::roots::Roots;
+use crate::base::failure::Failure;
+use crate::base::output::News;
+use crate::client::connection::Settings;
+use crate::client::token::TokenClient;
+
+const MAP_PATH: &str = "/derpmap";
+
+/// How many failed sources an error lists.
+const FAILURES_SHOWN: usize = 5;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Source {
+    /// The node at `--socket` or `--endpoint`.
+    Connected,
+    Http {
+        endpoint: Endpoint,
+        path: String,
+    },
+}
+
+/// The sources that the operator named, and the nodes of the last map.
+pub(crate) struct Sources<'a> {
+    settings: &'a Settings,
+    /// If set, it is the only source.
+    token: Option<&'a TokenClient>,
+    roots: &'a Roots,
+    named: Vec<Source>,
+    /// Starts with the source that answered last.
+    known: Vec<Source>,
+    fallback: News,
+}
+
+impl<'a> Sources<'a> {
+    pub(crate) async fn new(
+        from: &[String],
+        token: Option<&'a TokenClient>,
+        roots: &'a Roots,
+        settings: &'a Settings,
+    ) -> Result<Self, Failure> {
+        let mut named = if from.is_empty() { vec![Source::Connected] } else { Vec::new() };
+        for source in from {
+            if source.contains("://") {
+                let invalid = || Failure::Usage(format!("--from {source}: expected a URL such as https://HOST{MAP_PATH}"));
+                let (endpoint, path) = parse_http_url(source).ok_or_else(invalid)?;
+                named.push(Source::Http { endpoint, path: if path == "/" { MAP_PATH.to_owned() } else { path } });
+            } else {
+                let bytes = load_map_json(source, None).await.map_err(|error| not_loaded(&error))?;
+                named.extend(nodes_of(&MapFile { source, bytes: &bytes }.map().with_context(|| format!("--from {source}"))?));
+            }
+        }
+        if named.is_empty() {
+            return Err(Failure::Usage("--from: the map lists no node with a certificate that can be verified".to_owned()));
+        }
+        Ok(Self {
+            settings,
+            token: token.filter(|_| from.is_empty()),
+            roots,
+            known: named.clone(),
+            named,
+            fallback: News::default(),
+        })
+    }
+
+    /// Asks the known sources, and then the nodes of the `published` map. Those do not become known, because the operator may have
+    /// named another fleet, which must win once it answers.
+    ///
+    /// # Errors
+    /// [`Failure::Unreachable`] if no node is ready and has a usable map.
+    pub(crate) async fn fetch(&mut self, published: &DerpMap) -> Result<DerpMap, Failure> {
+        if let Some(token) = self.token {
+            token.learn(published);
+            return Ok(parse(&token.call(|| Kind::GetMap(GetMap {})).await?.map).context("the fleet")?);
+        }
+        let mut failures = Vec::new();
+        for source in self.known.clone() {
+            match self.fetch_from(&source).await {
+                Ok(map) => {
+                    self.known = vec![source];
+                    for other in self.named.iter().cloned().chain(nodes_of(&map)) {
+                        if !self.known.contains(&other) {
+                            self.known.push(other);
+                        }
+                    }
+                    return Ok(map);
+                }
+                Err(error) => failures.push(format!("{error:#}")),
+            }
+        }
+        failures.truncate(FAILURES_SHOWN);
+        let others: Vec<Source> = nodes_of(published).filter(|node| !self.known.contains(node)).collect();
+        for source in others {
+            if let Ok(map) = self.fetch_from(&source).await {
+                self.fallback.tell(format!("{}; using a node of the published map", printable(&failures.join("; "))));
+                return Ok(map);
+            }
+        }
+        Err(Failure::Unreachable(format!("no node has a current DERP map, so nothing was published: {}", failures.join("; "))))
+    }
+
+    async fn fetch_from(&self, source: &Source) -> anyhow::Result<DerpMap> {
+        let (origin, json) = match source {
+            Source::Connected => ("the connected node".to_owned(), self.ask_connected().await?),
+            Source::Http { endpoint, path } => (endpoint.to_string(), self.get(endpoint, path).await?),
+        };
+        parse(&json).context(origin)
+    }
+
+    async fn ask_connected(&self) -> Result<Vec<u8>, Failure> {
+        let mut operator = self.settings.open().await?;
+        let status = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner();
+        if !status.ready && !is_current(operator.cluster_health().await?) {
+            return Err(Failure::Unreachable(format!(
+                "the connected node is not ready: {}",
+                status.not_ready_because.join(", ")
+            )));
+        }
+        Ok(operator.get_derp_map(v1::GetDerpMapRequest {}).await?.into_inner().json.into_bytes())
+    }
+
+    async fn get(&self, endpoint: &Endpoint, path: &str) -> anyhow::Result<Vec<u8>> {
+        let name = endpoint.to_string();
+        let get = async |path| {
+            let origin = format!("of {name}");
+            let mut response = http_get(endpoint, path, &origin, self.roots.ca()).await;
+            if let (Roots::Configured(_), Err(MapError::Connect { source, .. })) = (self.roots, &response)
+                && probe::classify(source, endpoint) == Code::CertificateUntrusted
+            {
+                response = http_get(endpoint, path, &origin, None).await;
+            }
+            response.map_err(|error| not_loaded(&error))
+        };
+        if path == MAP_PATH && get("/readyz?quorum").await?.0 == 503 {
+            bail!("{name} is not ready");
+        }
+        let (status, body) = get(path).await?;
+        ensure!(status == 200, "{name}: HTTP status {status}");
+        Ok(body)
+    }
+}
+
+fn is_current((fleet, health): (v1::ClusterStatus, Health)) -> bool {
+    fleet.quorum
+        && !health.findings.iter().any(|finding| finding.node == health.view_of && finding.code == Code::RaftFault.entry().name)
+}
+
+fn parse(json: &[u8]) -> anyhow::Result<DerpMap> {
+    let map = DerpMap::from_json(json)?;
+    map.validate()?;
+    // Any JSON object, such as a proxy's error, reads as an empty map.
+    ensure!(map.regions.values().any(|region| !region.nodes.is_empty()), "the map has no nodes");
+    Ok(map)
+}
+
+/// The nodes of `map` whose certificates can be verified, by a pin or by the trusted roots.
+fn nodes_of(map: &DerpMap) -> impl Iterator<Item = Source> {
+    let endpoints = map.regions.values().flat_map(|region| &region.nodes).filter_map(Endpoint::of_node);
+    endpoints.filter(|endpoint| !endpoint.insecure_for_tests).map(|endpoint| {
+        // A cross-listed node has several names.
+        let name = format!("{}:{}", endpoint.host_name, endpoint.port);
+        Source::Http { endpoint: Endpoint { name, ..endpoint }, path: MAP_PATH.to_owned() }
+    })
+}

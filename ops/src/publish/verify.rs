@@ -1,0 +1,130 @@
+//! Verifies the changed entries of a map as a client would, before they are published.
+
+use causeway_client::probe::{self, Check};
+use causeway_client::{ClientBuilder, Endpoint};
+use causeway_proto::checks::Code;
+use causeway_proto::derpmap::{DerpMap, Node};
+use futures::{StreamExt, stream};
+
+use super::roots::Roots;
+use crate::observe::doctor::{self, explain, is_unreachable};
+
+const CHECKS_AT_ONCE: usize = 16;
+
+#[derive(Default)]
+pub(crate) struct Verified {
+    /// An entry that is held back is as it was published, or absent.
+    pub(crate) map: DerpMap,
+    pub(crate) held_back: Vec<String>,
+    pub(crate) warnings: Vec<String>,
+}
+
+enum Outcome {
+    Passed,
+    /// The cause may be this machine or its network.
+    Unknown(String),
+    /// Clients would fail too.
+    Failed(String),
+}
+
+impl Outcome {
+    fn of_failed(check: &Check) -> Self {
+        if is_unreachable(check) || check.code == Some(Code::ClockWrong) {
+            Self::Unknown(explain(check))
+        } else {
+            Self::Failed(explain(check))
+        }
+    }
+}
+
+/// All that a client's connection depends on. A cross-listed node has several names.
+fn server(node: &Node) -> Option<Endpoint> {
+    Endpoint::of_node(node).map(|endpoint| Endpoint { name: format!("{}:{}", endpoint.host_name, endpoint.port), ..endpoint })
+}
+
+fn nodes(map: &DerpMap) -> impl Iterator<Item = &Node> {
+    map.regions.values().flat_map(|region| &region.nodes)
+}
+
+pub(crate) async fn verify(roots: &Roots, map: DerpMap, published: &DerpMap) -> Verified {
+    let (known, mut changed): (Vec<Endpoint>, Vec<Endpoint>) = (nodes(published).filter_map(server).collect(), Vec::new());
+    for endpoint in nodes(&map).filter_map(server) {
+        if !known.contains(&endpoint) && !changed.contains(&endpoint) {
+            changed.push(endpoint);
+        }
+    }
+    let mut checks =
+        stream::iter(&changed).map(async |endpoint| (endpoint, examine(roots, endpoint, &known).await)).buffered(CHECKS_AT_ONCE);
+    let (mut verified, mut held) = (Verified { map, ..Verified::default() }, Vec::new());
+    while let Some((endpoint, outcome)) = checks.next().await {
+        match outcome {
+            Outcome::Passed => {}
+            Outcome::Unknown(why) => verified.warnings.push(format!("warning: {endpoint} cannot be verified from here: {why}")),
+            Outcome::Failed(why) => {
+                verified.held_back.push(format!("{endpoint} is held back: {why}"));
+                held.push(Some(endpoint.clone()));
+            }
+        }
+    }
+    verified.map.regions.retain(|id, region| {
+        let before = published.regions.get(id).map_or(&[][..], |region| &region.nodes);
+        let had_relay = region.nodes.iter().any(|node| !node.stun_only);
+        let usable = |node: Node| {
+            if held.contains(&server(&node)) { before.iter().find(|old| old.name == node.name).cloned() } else { Some(node) }
+        };
+        region.nodes = std::mem::take(&mut region.nodes).into_iter().filter_map(usable).collect();
+        if had_relay && region.nodes.iter().all(|node| node.stun_only) {
+            region.nodes = before.to_vec();
+        }
+        !region.nodes.is_empty()
+    });
+    verified
+}
+
+async fn examine(roots: &Roots, endpoint: &Endpoint, published: &[Endpoint]) -> Outcome {
+    let mut client = match doctor::client(None) {
+        Ok(client) => client,
+        Err(unusable_proxy) => return Outcome::Unknown(unusable_proxy.to_string()),
+    };
+    // The node does not count this check as a client's rejection, so it comes first.
+    let mut certificate = probe::check_certificate(&client, endpoint).await;
+    if let (Some(Code::CertificateUntrusted), Some(ca)) = (certificate.code, roots.ca()) {
+        client = client.trust(ca.clone());
+        certificate = probe::check_certificate(&client, endpoint).await;
+    }
+    match certificate.code {
+        Some(Code::CertificateUntrusted) if loses_pin(&client, endpoint, published).await => Outcome::Failed(
+            "the entry has lost the pin by which clients trust its certificate: set it in advertise.cert_name".to_owned(),
+        ),
+        Some(Code::CertificateUntrusted) if !matches!(roots, Roots::Given(_)) => {
+            examine_without_ca(&client, endpoint, &certificate).await
+        }
+        // The next check distinguishes a silent proxy from a silent server.
+        Some(Code::TlsFailed) if probe::proxy_for(&client, endpoint).is_some() => examine_upgrade(&client, endpoint).await,
+        _ if certificate.has_failed() => Outcome::of_failed(&certificate),
+        _ => examine_upgrade(&client, endpoint).await,
+    }
+}
+
+/// Whether the entry lacks a published pin that still matches the server's certificate.
+async fn loses_pin(client: &ClientBuilder, endpoint: &Endpoint, published: &[Endpoint]) -> bool {
+    let is_pinned = |old: &&Endpoint| old.name == endpoint.name && old.cert_name.starts_with("sha256-raw:");
+    let Some(pinned) = published.iter().find(is_pinned) else { return false };
+    endpoint.cert_name.is_empty() && !probe::check_certificate(client, pinned).await.has_failed()
+}
+
+/// Clients may trust a CA that this machine does not, so only the other checks can fail.
+async fn examine_without_ca(client: &ClientBuilder, endpoint: &Endpoint, untrusted: &Check) -> Outcome {
+    let (client, endpoint) = probe::without_verification(client, endpoint);
+    match examine_upgrade(&client, &endpoint).await {
+        Outcome::Passed => Outcome::Unknown(format!(
+            "this machine does not trust the certificate ({}): pass its CA with --tls-ca",
+            untrusted.detail
+        )),
+        outcome => outcome,
+    }
+}
+
+async fn examine_upgrade(client: &ClientBuilder, endpoint: &Endpoint) -> Outcome {
+    probe::check_https(client, endpoint).await.iter().find(|check| check.has_failed()).map_or(Outcome::Passed, Outcome::of_failed)
+}

@@ -1,0 +1,31 @@
+//! The public modules, at their released paths.
+
+pub use super::{command, connect};
+pub use crate::base::{ca, failure, output, text};
+pub use crate::install::{derper, guard, machine};
+#[cfg(target_os = "linux")]
+pub use crate::sandbox::demo;
+
+/// Fleets of `causewayd` processes on one machine, as `causeway dev`, `causeway local` and `causeway demo` run them.
+pub mod fleet {
+    pub use crate::base::progress;
+    #[cfg(target_os = "linux")]
+    pub use crate::install::local::{background as local, leash, node, prepare, process, supervisor};
+    pub use crate::install::local::{ready, spec};
+    pub use crate::operate::{members, mesh_key, release};
+    pub use crate::released::health;
+    #[cfg(target_os = "linux")]
+    pub use crate::sandbox::{dev, sweeper};
+
+    /// Where the files of a fleet on this machine are, and how they are written.
+    pub mod layout {
+        pub use crate::base::files::{FileLock, make_private_dir, remove_dir, remove_file, write_atomically};
+        pub use crate::install::local::layout::{FleetDir, NodeDir, check_node_name};
+    }
+}
+
+/// A client of the operator API, which signs changes to the fleet if it has an operator's certificate.
+pub mod operator {
+    pub use crate::client::api::identity;
+    pub use crate::released::operator::Operator;
+}

@@ -1,0 +1,201 @@
+//! `causeway expose`.
+
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use causeway_client::session::{CLOSE_TIMEOUT, SIDE_ALPN};
+use causeway_client::tunnel::{Accepted, Channel, Host, SESSION_ALPN};
+use causeway_client::tx3::{self, Identity, Peer};
+use causeway_client::{CancellationToken, TaskTracker, turbo};
+use causeway_proto::tunnel::ticket::{Kind, Ticket};
+use causeway_proto::turbo::dialect::Answer;
+use serde::Serialize;
+use tokio::io::AsyncWriteExt;
+use tokio::time::{sleep, timeout};
+
+use super::guests::{DEFAULT, Guest, Guests};
+use super::invitation::{invited, stored};
+use super::relays::remembered;
+use super::status::{Credential, credentials};
+use super::target::{Target, connect_service, failed, note};
+use crate::base::failure::Failure;
+use crate::base::output::{News, Output};
+use crate::base::quote;
+use crate::base::signals::interrupted;
+use crate::cli::args::ExposeServiceArgs;
+use crate::client::connection::Settings;
+
+/// A removed guest's open connections end within this time.
+const GUESTS_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Serialize)]
+struct Exposed<'a> {
+    /// Empty if the default guest was removed.
+    address: &'a str,
+    service: &'a str,
+}
+
+/// Serves until interrupted or until the invitation ends, or else manages the guests.
+pub(crate) async fn run(args: ExposeServiceArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    let invitation = stored(settings)?.ok_or_else(|| {
+        Failure::Usage("no invitation: run `causeway login` with one from the operator's `causeway tunnel invite`".to_owned())
+    })?;
+    let file = settings.own_file(args.identity.as_deref(), &identity_name(&args.service), "identity", "--identity")?;
+    let only_lists = args.guests || args.remove_guest.is_some();
+    if only_lists && !file.exists() {
+        return Err(Failure::NotFound(format!("{} was never exposed: its key {} does not exist", args.service, file.display())));
+    }
+    let identity = Identity::load_or_make(&file).map_err(|error| anyhow::Error::new(error).context("--identity"))?;
+    let (guests, digest, relays) =
+        (Guests::of(&identity, &file), identity.digest(), remembered(&invitation, Vec::new(), settings));
+    if only_lists {
+        args.remove_guest.map_or(Ok(()), |name| guests.remove(&name))?;
+        let view = |(name, guest): (_, Guest)| Credential {
+            name,
+            expires_at_us: guest.expires_at_us,
+            expired: guest.valid_secret().is_none(),
+        };
+        return Ok(output.list(&guests.list()?.into_iter().map(view).collect::<Vec<_>>(), |guests| credentials("GUEST", guests))?);
+    }
+    let mut print_address = |secret: Option<_>| {
+        let ticket = secret.and_then(|secret| Ticket::new(Kind::Address, secret, digest, &relays.to_publish()));
+        let address = ticket.map(|ticket| ticket.expose_text()).unwrap_or_default();
+        let printed = output.one(&Exposed { address: &address, service: &args.service }, || address.clone());
+        printed.map_err(|error| Failure::from(error).even_if_output_is_closed())
+    };
+    if let Some(name) = &args.add_guest {
+        let secret = guests.add(name, args.expires)?;
+        let flag = args.identity.as_ref().map(|file| format!(" --identity {}", quote::path(file))).unwrap_or_default();
+        note(&format!(
+            "give this address to {name}; it works while `causeway expose {}{flag}` runs:",
+            quote::shell(&args.service)
+        ));
+        return print_address(Some(secret));
+    }
+
+    let peer = Peer::new(identity).map_err(|error| failed(&error))?.with_options(invited(&invitation, Arc::clone(&relays))?);
+    let (interrupted, protocols) = (interrupted()?, [SESSION_ALPN, SIDE_ALPN].map(str::to_owned).into());
+    let registering = Target::register_unique(peer, protocols, invitation.address(), &file, args.replace, true);
+    let Some(target) = interrupted.run_until_cancelled(registering).await.transpose()? else { return Ok(()) };
+    let secret = guests.list()?.get(DEFAULT).and_then(Guest::valid_secret);
+    let who = secret.map_or(
+        "only guests from --add-guest can reach it",
+        |_| "anyone who has this address can reach it with `causeway connect`:",
+    );
+    note(&format!("exposing {}; {who}", args.service));
+    print_address(secret)?;
+    serve(target, args.service, guests, &interrupted).await
+}
+
+async fn serve(mut target: Target, place: String, guests: Guests, interrupted: &CancellationToken) -> Result<(), Failure> {
+    let (tasks, cancel) = (TaskTracker::new(), CancellationToken::new());
+    let host = Host::new(target.peer().clone(), note, &tasks);
+    let service =
+        Arc::new(Service { place, host, guests, problem: Mutex::default(), tasks: tasks.clone(), cancel: cancel.clone() });
+    let served = Arc::clone(&service);
+    let follow_guests = async {
+        loop {
+            service.load_guests();
+            sleep(GUESTS_INTERVAL).await;
+        }
+    };
+    let failure = tokio::select! {
+        () = interrupted.cancelled() => None,
+        failure = target.serve((&tasks, &cancel), move |stream, from| Arc::clone(&served).serve(stream, from)) => Some(failure),
+        never = follow_guests => never,
+    };
+    drop(target);
+    let why = failure.as_ref().map_or_else(|| "was stopped".to_owned(), |failure| format!("has ended: {failure}"));
+    service.host.close(&format!("`causeway expose` {why}")).await;
+    cancel.cancel();
+    tasks.close();
+    drop(timeout(CLOSE_TIMEOUT, tasks.wait()).await);
+    failure.map_or(Ok(()), Err)
+}
+
+/// Each service has an identity of its own, so that one address never leads to another service.
+fn identity_name(service: &str) -> String {
+    let escape = |c: char| match c {
+        ':' => "_".to_owned(),
+        c if c.is_ascii_alphanumeric() || c == '.' || c == '-' => c.to_ascii_lowercase().into(),
+        c => format!("%{:x}", u32::from(c)),
+    };
+    format!("services/{}.pem", service.chars().map(escape).collect::<String>())
+}
+
+struct Service {
+    place: String,
+    host: Host,
+    guests: Guests,
+    /// Why the guests cannot be read. Its lock also keeps an older list from replacing a newer one.
+    problem: Mutex<News>,
+    tasks: TaskTracker,
+    cancel: CancellationToken,
+}
+
+impl Service {
+    fn load_guests(&self) {
+        let mut problem = self.problem.lock().unwrap_or_else(PoisonError::into_inner);
+        match self.guests.list() {
+            Ok(guests) => {
+                self.host.set_guests(guests.into_iter().filter_map(|(name, guest)| Some((name, guest.valid_secret()?))).collect())
+            }
+            Err(error) => drop(problem.tell(format!("keeping the last known guests: {error:#}"))),
+        }
+    }
+
+    async fn serve(self: Arc<Self>, stream: tx3::Stream, from: String) {
+        self.load_guests();
+        match stream.service() {
+            Some(SESSION_ALPN) => match self.host.accept(stream).await {
+                Ok(Accepted { guest, streams: Some(streams) }) => {
+                    note(&format!("{from} has connected as the guest {guest}"));
+                    self.serve_streams(streams).await;
+                }
+                Ok(_) => note(&format!("{from} has resumed its session")),
+                Err(error) => note(&format!("refused {from}: {error}")),
+            },
+            Some(SIDE_ALPN) => {
+                if let Some(reason) = self.host.serve_side(stream).await {
+                    note(&format!("{from} has disconnected: {reason}"));
+                }
+            }
+            _ => note(&format!("refused {from}: it does not run `causeway connect`")),
+        }
+    }
+
+    async fn serve_streams(self: Arc<Self>, streams: turbo::Session) {
+        while let Some(stream) = streams.accept().await {
+            let (service, tunnel) = (Arc::clone(&self), streams.carriers());
+            self.tasks.spawn(self.cancel.clone().run_until_cancelled_owned(async move {
+                // Why a tunnel was closed is reported once, not for each stream.
+                if let Err(error) = service.forward(stream).await
+                    && tunnel.end() != Some(turbo::SessionEnd::Closed)
+                {
+                    note(&format!("a connection to {} failed: {error}", service.place));
+                }
+            }));
+        }
+    }
+
+    async fn forward(&self, mut stream: turbo::Stream) -> io::Result<()> {
+        let connected = connect_service(&self.place).await;
+        stream.write_u8(if connected.is_ok() { Answer::Joined } else { Answer::Unreachable } as u8).await?;
+        Channel::Checked(stream).forward_socket(&mut connected?).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn different_services_have_different_identity_files() {
+        let names = ["localhost:22", "a_b:1", "a:b:1", "[::1]:22", "../x:1"].map(identity_name);
+        assert_eq!(
+            names.map(|name| name.replace("services/", "")),
+            ["localhost_22.pem", "a%5fb_1.pem", "a_b_1.pem", "%5b__1%5d_22.pem", "..%2fx_1.pem"]
+        );
+    }
+}

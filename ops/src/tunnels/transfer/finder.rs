@@ -1,0 +1,148 @@
+//! Connects the receiver to the sender, over TCP or QUIC.
+
+use std::future::pending;
+use std::pin::pin;
+use std::time::Duration;
+
+use causeway_client::quicpipe::quinn::Connection;
+use causeway_client::session::{ATTEMPT_TIMEOUT, Limits, retry};
+use causeway_client::tx3::{Address, ConnectError, Peer, Stream};
+use causeway_client::{CancellationToken, NodePrivate};
+use causeway_proto::transfer::{Code, Relay};
+use futures::future::{Either, FutureExt, select};
+use tokio::io::AsyncWriteExt;
+use tokio::time::timeout;
+
+use super::link::{Broken, Link};
+use super::progress::Progress;
+use super::quic::{End, no_sender};
+use super::tcp;
+use crate::base::failure::Failure;
+use crate::cli::args::EndArgs;
+use crate::client::connection::Settings;
+use crate::tunnels::invitation::resumable;
+use crate::tunnels::relays::transient;
+use crate::tunnels::target;
+
+/// How long QUIC waits for the first attempt over TCP, which may show that the sender has no QUIC.
+const QUIC_DELAY: Duration = Duration::from_secs(1);
+/// How long a TCP connection waits for QUIC, which can find a direct path.
+const QUIC_GRACE: Duration = Duration::from_secs(3);
+
+pub(super) struct Finder<'a> {
+    pub(super) peer: Peer,
+    pub(super) sender: Address,
+    quic: Quic<'a>,
+    /// Until the sender says that it has no QUIC, or only TCP gets through.
+    tries_quic: bool,
+}
+
+struct Quic<'a> {
+    code: &'a Code,
+    relays: &'a [Relay],
+    args: &'a EndArgs,
+    settings: &'a Settings,
+    /// Opened on first use.
+    end: Option<End>,
+}
+
+impl Quic<'_> {
+    async fn connect(&mut self, limits: Limits) -> Result<Connection, Failure> {
+        let end = match self.end.take() {
+            Some(end) => end,
+            None => End::open(self.relays, NodePrivate::generate(), self.args, self.settings).await?,
+        };
+        self.end.insert(end).call(self.code, limits).await
+    }
+}
+
+impl<'a> Finder<'a> {
+    pub(super) fn new(code: &'a Code, relays: &'a [Relay], args: &'a EndArgs, settings: &'a Settings) -> Result<Self, Failure> {
+        let relay = tcp::address(relays)?;
+        let peer = tcp::peer(&code.proof(), resumable(transient(relay.places()))?)?;
+        let quic = Quic { code, relays, args, settings, end: None };
+        Ok(Self { sender: relay.with_digest(peer.digest()), peer, quic, tries_quic: true })
+    }
+
+    pub(super) async fn close(self) {
+        if let Some(end) = self.quic.end {
+            end.close().await;
+        }
+    }
+
+    /// Looks for a direct path, and keeps the DERP connection alive. Never returns.
+    pub(super) async fn maintain<T>(&mut self, connection: Option<&Connection>, progress: &Progress) -> T {
+        let Some(End { peer, derp, .. }) = &mut self.quic.end else { return pending().await };
+        let direct = async {
+            if let Some(connection) = connection.filter(|_| !self.quic.args.relay_only)
+                && let Ok(stream) = connection.open_bi().await
+            {
+                peer.go_direct(connection, stream, |address| progress.set_direct(address)).await;
+            }
+        };
+        tokio::join!(direct, async { while derp.recv().await.is_some() {} });
+        pending().await
+    }
+
+    /// Tries TCP and QUIC side by side, and prefers QUIC if the sender has both.
+    pub(super) async fn connect(&mut self, limits: Limits) -> Result<Link, Broken> {
+        match self.race(limits).await.map_err(Broken::Here)? {
+            Either::Left(mut stream) => {
+                self.tries_quic = false;
+                stream.write_u8(tcp::CHOSEN).await?;
+                stream.flush().await?;
+                Ok(Link::tcp(stream))
+            }
+            Either::Right(connection) => {
+                let (send, receive) = connection.accept_bi().await?;
+                Ok(Link::Quic(connection, send, receive))
+            }
+        }
+    }
+
+    async fn race(&mut self, limits: Limits) -> Result<Either<Stream, Connection>, Failure> {
+        let tried_tcp = CancellationToken::new();
+        let over_tcp = pin!(connect_tcp(&self.peer, &self.sender, limits, &tried_tcp));
+        if !self.tries_quic {
+            return over_tcp.await.map(Either::Left);
+        }
+        let over_quic = async {
+            drop(timeout(QUIC_DELAY, tried_tcp.cancelled()).await);
+            self.quic.connect(limits).await
+        };
+        let (tcp, udp) = match select(over_tcp, pin!(over_quic)).await {
+            Either::Left((Ok(stream), over_quic)) if stream.service().is_some_and(|name| name.ends_with(tcp::OR_QUIC)) => {
+                let connection = timeout(QUIC_GRACE, over_quic).await.ok().and_then(Result::ok);
+                return Ok(connection.map_or(Either::Left(stream), Either::Right));
+            }
+            Either::Left((Ok(stream), _)) => return Ok(Either::Left(stream)),
+            Either::Right((Ok(connection), _)) => return Ok(Either::Right(connection)),
+            Either::Left((tcp, over_quic)) => (tcp, over_quic.await),
+            Either::Right((udp, over_tcp)) => (over_tcp.await, udp),
+        };
+        match (tcp, udp) {
+            (Ok(stream), _) => Ok(Either::Left(stream)),
+            (_, Ok(connection)) => Ok(Either::Right(connection)),
+            // The relay answered over TCP, so it is not what is missing.
+            (Err(absent @ Failure::NotFound(_)), Err(Failure::Unreachable(_))) if self.quic.end.is_none() => Err(absent),
+            (Err(Failure::NotFound(absent)), Err(udp)) if self.quic.end.is_none() => {
+                Err(Failure::NotFound(format!("{absent}; a sender of an older release needs QUIC: {udp}")))
+            }
+            (Err(tcp), Err(Failure::Unreachable(udp))) if self.quic.end.is_none() => {
+                Err(Failure::Unreachable(format!("{udp}; over TCP: {tcp}")))
+            }
+            (Err(_), Err(udp)) => Err(udp),
+        }
+    }
+}
+
+/// Cancels `tried` after the first attempt.
+async fn connect_tcp(peer: &Peer, sender: &Address, limits: Limits, tried: &CancellationToken) -> Result<Stream, Failure> {
+    let names = [tcp::OR_QUIC, ""].map(tcp::protocols).concat();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let attempt = || peer.connect_offering(sender, &names, ATTEMPT_TIMEOUT.min(limits.silent)).inspect(|_| tried.cancel());
+    retry(attempt, |error| limits.after(error)).await.map_err(|error| match error {
+        ConnectError::Closed { .. } => no_sender(),
+        error => target::failed(&error),
+    })
+}

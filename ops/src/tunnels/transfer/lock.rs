@@ -1,0 +1,49 @@
+//! The lock of a staging directory. A receiver holds it only while connected, so that one with a new code can take over.
+
+use std::fs::{File, OpenOptions, TryLockError};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+
+use crate::base::platform;
+
+pub(super) struct Lock {
+    pub(super) file: File,
+    path: PathBuf,
+    /// The file's content while no other receiver has had the lock.
+    owner: [u8; 32],
+}
+
+impl Lock {
+    /// Creates `dir` if needed, and locks it. Returns `None` if another receiver has the lock.
+    pub(super) fn acquire(dir: &Path) -> io::Result<Option<Self>> {
+        let path = dir.join("lock");
+        platform::create_private_dir(dir)?;
+        if dir.is_symlink() || path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+            return Err(io::Error::other("its staging directory is or holds a link"));
+        }
+        let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
+        let mut lock = Self { file, path, owner: rand::random() };
+        if !lock.try_lock() {
+            return Ok(None);
+        }
+        lock.file.write_all(&lock.owner)?;
+        Ok(Some(lock))
+    }
+
+    /// Some file systems have no locks.
+    fn try_lock(&self) -> bool {
+        !matches!(self.file.try_lock(), Err(TryLockError::WouldBlock))
+    }
+
+    /// Unlocks. Returns whether the directory is still as this receiver left it.
+    pub(super) fn release(&self) -> bool {
+        drop(self.file.unlock());
+        let mut owner = [0; 32];
+        File::open(&self.path).and_then(|mut file| file.read_exact(&mut owner)).is_ok() && owner == self.owner
+    }
+
+    /// Locks again, unless another receiver has taken over.
+    pub(super) fn reacquire(&self) -> bool {
+        self.release() && self.try_lock()
+    }
+}

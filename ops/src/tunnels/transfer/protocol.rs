@@ -1,0 +1,245 @@
+//! The messages of a transfer (`tunnels.md` section 5), as the sender and the receiver exchange them.
+
+use causeway_proto::transfer::manifest::{Content, ENTRIES_MAX, Entry, Manifest, PATHS_LEN_MAX, is_local_name};
+use causeway_proto::transfer::{Offer, file_name};
+
+use super::destination::{Destination, Incoming};
+use super::notice::{Notices, Stored};
+use super::progress::Progress;
+use super::source::Source;
+use super::tree::Piece;
+use super::wire::{Stopped, Version, Wire};
+use crate::base::failure::Failure;
+use crate::base::output::one_line;
+
+/// The receiver has stored everything; then the sender has heard so.
+const DONE: [u8; 1] = [1];
+
+/// In place of a chunk's length: the receiver keeps what it has of the next file, or drops the current one.
+const KEEP: u32 = u32::MAX;
+const SKIP: u32 = u32::MAX - 1;
+
+/// The longest reason for a skip that is kept.
+const REASON_LEN_MAX: usize = 200;
+
+const COMPARING: &str = "comparing what has already arrived";
+
+fn failed(why: impl std::fmt::Display) -> Stopped {
+    Failure::Failed(anyhow::anyhow!(one_line(&why.to_string()))).into()
+}
+
+fn write_json(wire: &mut Wire, value: &impl serde::Serialize) -> Result<(), Stopped> {
+    let json = serde_json::to_vec(value).map_err(failed)?;
+    wire.write(&u16::try_from(json.len()).map_err(failed)?.to_be_bytes())?;
+    wire.write(&json)
+}
+
+fn read_json(wire: &mut Wire) -> Result<Vec<u8>, Stopped> {
+    let mut json = vec![0; u16::from_be_bytes(wire.read()?).into()];
+    wire.read_exact(&mut json).map(|()| json)
+}
+
+fn write_notices(wire: &mut Wire, notices: &Notices) -> Result<(), Stopped> {
+    if wire.version < Version::Three {
+        return Ok(());
+    }
+    notices.iter().try_for_each(|notice| write_json(wire, notice))?;
+    wire.write(&0_u16.to_be_bytes())
+}
+
+fn read_notices(wire: &mut Wire) -> Result<Notices, Stopped> {
+    let (mut notices, mut room) = (Notices::new(), 2 * PATHS_LEN_MAX);
+    while wire.version >= Version::Three
+        && let json @ [_, ..] = &read_json(wire)?[..]
+    {
+        room = room.checked_sub(json.len()).ok_or_else(|| failed("the peer reports too many entries"))?;
+        notices.insert(serde_json::from_slice(json).map_err(|error| failed(format!("invalid notice: {error}")))?);
+    }
+    Ok(notices)
+}
+
+/// Sends what the receiver lacks. Returns once the receiver has stored it.
+pub(super) fn give(source: &mut Source, wire: &mut Wire, progress: &Progress) -> Result<Stored, Stopped> {
+    source.connect()?;
+    let offer = source.offer();
+    // A single file arrives whole or not at all, and so does anything for an older receiver.
+    let may_skip = wire.version >= Version::Three && offer.entries.is_some();
+    let advice = if offer.entries.is_some() { "use --exclude, or upgrade the receiver's older release" } else { "send it again" };
+    let check = |notices: Notices| match notices.iter().find(|notice| notice.is_failure() && !may_skip) {
+        Some(notice) => Err(failed(format!("{notice}: {advice}"))),
+        None => Ok(notices),
+    };
+    if wire.version == Version::One && (offer.is_stream || offer.entries.is_some()) {
+        return Err(failed("the receiver runs an older release of causeway, which takes only a single file: upgrade it"));
+    }
+    if !may_skip {
+        check(source.check())?;
+        if let Some(link) = source.entries().iter().find(|entry| entry.leads_outside()) {
+            return Err(failed(format!("{}: the symbolic link may point outside the directory: {advice}", link.path)));
+        }
+    }
+    source.tree().inspect(|tree| progress.report(&tree.notices));
+    write_json(wire, &offer)?;
+    source.entries().iter().try_for_each(|entry| write_json(wire, entry))?;
+    progress.begin(negotiate_start(source, wire, progress)?, offer.bytes);
+
+    loop {
+        progress.set_activity(if offer.is_stream { "waiting for standard input" } else { "reading the files" });
+        let piece = source.next_piece(wire)?;
+        progress.set_activity("waiting for the receiver");
+        let (len, is_data) = (piece.len(), matches!(piece, Piece::Data(_)));
+        match piece {
+            Piece::Data(chunk) if wire.version == Version::One => wire.write_chunk(chunk)?,
+            Piece::Data(chunk) => wire.write(&(len as u32).to_be_bytes()).and_then(|()| wire.write_chunk(chunk))?,
+            Piece::Kept(_) => wire.write(&KEEP.to_be_bytes()).and_then(|()| wire.flush())?,
+            Piece::Skipped { why, .. } if may_skip => wire.write(&SKIP.to_be_bytes()).and_then(|()| write_json(wire, &why))?,
+            Piece::Skipped { file, why, .. } => return Err(failed(format!("{file}: {why}: {advice}"))),
+        }
+        if len == 0 {
+            break;
+        }
+        progress.add(len, is_data);
+    }
+    let (hash, mut notices) = (source.hash(), check(source.check())?);
+    write_notices(wire, &notices)?;
+    wire.write(&hash)?;
+    progress.set_activity("waiting for the receiver to store everything");
+    notices.append(&mut read_notices(wire)?);
+    wire.read::<1>()?;
+    // The receiver has everything, whether or not this arrives.
+    drop(wire.write(&DONE).and_then(|()| wire.flush()));
+    Ok(Stored { hash, notices })
+}
+
+/// Learns what the receiver has, and returns the offset at which to start.
+fn negotiate_start(source: &mut Source, wire: &mut Wire, progress: &Progress) -> Result<u64, Stopped> {
+    progress.set_activity("waiting for the receiver to prepare its destination");
+    let offset = u64::from_be_bytes(wire.read()?);
+    let prefix = if wire.version == Version::One { None } else { Some(wire.read::<32>()?) };
+    progress.set_activity(COMPARING);
+    let start = source.resume(offset, prefix, wire)?;
+    if wire.version > Version::One {
+        wire.write(&start.to_be_bytes())?;
+    } else if start != offset {
+        return Err(failed("the receiver asked for an offset beyond the end of the file"));
+    }
+    while wire.version >= Version::Three
+        && let len @ 1.. = u64::from_be_bytes(wire.read()?)
+    {
+        source.set_kept(u32::from_be_bytes(wire.read()?) as usize, len, wire.read()?);
+    }
+    // Standard input may have nothing to read for a long time.
+    wire.flush().map(|()| start)
+}
+
+/// Receives what the destination lacks, and completes it. Returns once the sender knows.
+pub(super) fn take(destination: &mut Destination, wire: &mut Wire, progress: &Progress) -> Result<(), Stopped> {
+    progress.set_activity("waiting for the sender's offer");
+    let offer = Offer::from_json(&read_json(wire)?).ok_or_else(|| failed("the sender's offer is invalid"))?;
+    let manifest = read_manifest(&offer, wire)?;
+    let content = destination.open(&offer, manifest, wire, progress)?;
+    progress.set_activity(COMPARING);
+    wire.write(&content.len().to_be_bytes())?;
+    if wire.version > Version::One {
+        wire.write(&content.hash())?;
+        match u64::from_be_bytes(wire.read()?) {
+            start if start == content.len() => {}
+            0 => content.restart()?,
+            _ => return Err(failed("the sender resumed at the wrong offset")),
+        }
+    }
+    if wire.version >= Version::Three {
+        for (index, len, hash) in content.kept_files(wire)? {
+            wire.write(&[&len.to_be_bytes()[..], &(index as u32).to_be_bytes(), &hash].concat())?;
+        }
+        wire.write(&0_u64.to_be_bytes())?;
+    }
+    progress.begin(content.len(), offer.bytes);
+    take_content(content, &offer, wire, progress)?;
+
+    let sent = Stored { notices: read_notices(wire)?, hash: wire.read()? };
+    progress.set_activity("writing everything to the disk");
+    let stored = destination.complete(sent)?;
+    write_notices(wire, &stored.notices)?;
+    if let Some(notice) = stored.notices.iter().find(|notice| notice.is_failure() && wire.version < Version::Three) {
+        // An older sender would take the confirmation for success.
+        return Err(failed(notice));
+    }
+    wire.write(&DONE)?;
+    wire.flush()?;
+    if wire.version > Version::One {
+        progress.set_activity("waiting for the sender to confirm");
+        wire.read::<1>()?;
+    }
+    Ok(())
+}
+
+fn take_content(content: &mut Incoming, offer: &Offer, wire: &mut Wire, progress: &Progress) -> Result<(), Stopped> {
+    const WAITING: &str = "waiting for data from the sender";
+    let is_per_entry = wire.version >= Version::Three && offer.entries.is_some();
+    loop {
+        progress.set_activity(WAITING);
+        let mut left = match (wire.version > Version::One).then(|| wire.read()).transpose()?.map(u32::from_be_bytes) {
+            None => offer.bytes - content.len(),
+            Some(KEEP) if is_per_entry => {
+                progress.set_activity(COMPARING);
+                progress.add(content.keep(wire)?, false);
+                continue;
+            }
+            Some(SKIP) if is_per_entry => {
+                let why: String = serde_json::from_slice(&read_json(wire)?).map_err(failed)?;
+                progress.add(content.skip(&why[..why.floor_char_boundary(REASON_LEN_MAX)])?, false);
+                continue;
+            }
+            Some(len) => len.into(),
+        };
+        if left == 0 {
+            break;
+        }
+        if !offer.is_stream && left > offer.bytes - content.len() {
+            return Err(failed("the sender sent more than it offered"));
+        }
+        while left > 0 {
+            let bytes = wire.read_some(usize::try_from(left).unwrap_or(usize::MAX))?;
+            progress.set_activity("waiting for the destination to accept more");
+            content.write(&bytes)?;
+            progress.set_activity(WAITING);
+            progress.add(bytes.len() as u64, true);
+            left -= bytes.len() as u64;
+        }
+    }
+    if offer.is_stream || content.len() == offer.bytes { Ok(()) } else { Err(failed("the sender sent less than it offered")) }
+}
+
+/// A single file or a stream becomes a manifest of one entry.
+fn read_manifest(offer: &Offer, wire: &mut Wire) -> Result<Manifest, Stopped> {
+    let mut manifest = Manifest::default();
+    let mut push = |entry: Entry| {
+        let path = entry.path.clone();
+        manifest.push(entry).map_err(|why| failed(format!("the sender offered {path:?}: {why}")))
+    };
+    match offer.entries {
+        None => push(Entry {
+            path: if is_local_name(&offer.name) { offer.name.clone() } else { file_name(&offer.name) },
+            content: Content::File(if offer.is_stream { u64::MAX } else { offer.bytes }),
+            mode: offer.mode,
+            modified_ns: offer.modified_ns,
+        })?,
+        Some(count) if offer.is_stream || !(1..=ENTRIES_MAX as u64).contains(&count) => {
+            return Err(failed(format!("the sender offered {count} entries: expected 1 to {ENTRIES_MAX}")));
+        }
+        Some(count) => {
+            for _ in 0..count {
+                push(serde_json::from_slice(&read_json(wire)?).map_err(|error| failed(format!("invalid manifest: {error}")))?)?;
+            }
+        }
+    }
+    if offer.is_stream || manifest.bytes() == offer.bytes {
+        Ok(manifest)
+    } else {
+        Err(failed("the sender's manifest contradicts its offer"))
+    }
+}
+
+#[cfg(test)]
+mod tests;

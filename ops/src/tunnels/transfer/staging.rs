@@ -1,0 +1,292 @@
+//! Received files wait in a private directory beside their target until all of them are complete, so that a part is never taken for
+//! the whole, and a later process can resume.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use causeway_client::session::CLOSE_TIMEOUT;
+use causeway_proto::transfer::manifest::{Content, Entry, Manifest};
+use causeway_proto::transfer::offer::NAME_LEN_MAX;
+use causeway_secret_file::atomic_file;
+use tokio::time::sleep;
+
+use super::hash::{Hash, Hasher};
+use super::layout::{self, SUFFIX, Slot, portable_name, root_name};
+use super::lock::Lock;
+use super::notice::{Notice, Notices};
+use super::placement::{Target, check_free, place_all, set_attributes};
+use super::progress::Progress;
+use super::wire::{Stopped, Wire};
+use super::{CHUNK_LEN, file_failure, quic};
+use crate::base::failure::Failure;
+use crate::base::output::bytes;
+use crate::base::platform;
+
+/// Up to this many files are synced one by one. For more, Linux syncs their file system once.
+const SYNCED_SINGLY_MAX: usize = 8;
+
+/// A receiver whose sender has died releases the lock within this time.
+const LOCK_TIMEOUT: Duration = quic::IDLE_TIMEOUT.saturating_add(CLOSE_TIMEOUT);
+const LOCK_INTERVAL: Duration = Duration::from_millis(200);
+
+const TAMPERED: &str = "another program has removed or truncated it: run the same command to get it again";
+
+pub(super) struct Staging {
+    dir: PathBuf,
+    /// In `dir`.
+    data: PathBuf,
+    pub(super) lock: Lock,
+    manifest: Manifest,
+    slots: Vec<Slot>,
+    target: Target,
+    overwrite: bool,
+    pub(super) notices: Notices,
+    /// The index of the first entry that is not complete, and how many of its bytes have arrived.
+    next: usize,
+    written: u64,
+    open: Option<File>,
+}
+
+impl Staging {
+    /// Opens the staging directory, and checks the manifest against the destination.
+    pub(super) fn open(
+        manifest: Manifest,
+        target: Target,
+        overwrite: bool,
+        wire: &Wire,
+        progress: &Progress,
+    ) -> Result<Self, Stopped> {
+        let roots: Vec<_> = manifest.roots().map(|root| target.of(Path::new(&root_name(&root.path)))).collect();
+        roots.iter().try_for_each(|root| check_free(root, overwrite))?;
+        let (first, deadline) = (roots.into_iter().next().unwrap_or_default(), Instant::now() + LOCK_TIMEOUT);
+        progress.set_activity("waiting for another `causeway receive` that is writing the same file");
+        let (dir, lock) = loop {
+            match lock_beside(&first).map_err(|error| file_failure(&first, format!("{error}; choose another path with --to")))? {
+                Some(locked) => break locked,
+                None if Instant::now() < deadline => wire.wait_for(async { sleep(LOCK_INTERVAL).await })?,
+                None => return Err(file_failure(&first, "another `causeway receive` is writing this file").into()),
+            }
+        };
+        progress.set_activity("preparing the destination");
+        let (data, slots, notices) = (dir.join("data"), Vec::new(), Notices::new());
+        let mut staging = Self { dir, data, lock, manifest, slots, target, overwrite, notices, next: 0, written: 0, open: None };
+        staging.rewind()?;
+        staging.check_targets()?;
+        Ok(staging)
+    }
+
+    /// Starts again at the first entry. What has arrived stays, until it is overwritten.
+    pub(super) fn rewind(&mut self) -> Result<(), Failure> {
+        (self.next, self.written, self.open, self.notices) = (0, 0, None, Notices::new());
+        self.slots =
+            layout::prepare(&self.data, &self.manifest, &mut self.notices).map_err(|error| file_failure(&self.dir, error))?;
+        let is_named_by_user = |entry: &Entry| matches!(self.target, Target::Path(_)) && !entry.path.contains('/');
+        let renamed: Vec<_> = self
+            .staged()
+            .filter(|(entry, _)| !is_named_by_user(entry))
+            .filter_map(|(entry, path)| layout::renamed(entry, path))
+            .collect();
+        self.notices.extend(renamed);
+        Ok(())
+    }
+
+    fn staged(&self) -> impl Iterator<Item = (&Entry, &Path)> {
+        self.manifest.entries().iter().zip(&self.slots).filter_map(|(entry, slot)| Some((entry, slot.path.as_deref()?)))
+    }
+
+    /// The final path of each root.
+    pub(super) fn targets(&self) -> Vec<PathBuf> {
+        self.staged().filter(|(entry, _)| !entry.path.contains('/')).map(|(_, path)| self.target.of(path)).collect()
+    }
+
+    fn check_targets(&self) -> Result<(), Failure> {
+        self.targets().iter().try_for_each(|target| check_free(target, self.overwrite))
+    }
+
+    /// Fails if `offered` bytes do not fit. The staging directory is then removed if it holds no content.
+    pub(super) fn check_space(self, offered: u64) -> Result<Self, Failure> {
+        let kept: u64 = self.slots.iter().map(|slot| slot.kept).sum();
+        let missing = offered.saturating_sub(kept);
+        let Some(free) = platform::free_space(&self.dir).filter(|free| *free < missing) else { return Ok(self) };
+        let (needed, free) = (bytes(missing), bytes(free));
+        let failure = file_failure(
+            &self.dir,
+            format!("not enough disk space: {needed} needed, {free} free; choose another path with --to"),
+        );
+        if kept == 0 {
+            self.discard();
+        }
+        Err(failure)
+    }
+
+    /// Continues after what an earlier attempt has left in the next file. Adds that to `hash`, and returns its length.
+    pub(super) fn keep(&mut self, hash: &mut Hasher, wire: &Wire) -> Result<u64, Stopped> {
+        if self.advance().map_err(|error| self.failure(&error))? == 0 || self.written > 0 {
+            return Ok(0);
+        }
+        *hash = self.hash_kept(self.next, hash.clone(), wire)?;
+        self.written = self.slots[self.next].kept;
+        Ok(self.written)
+    }
+
+    /// The index, length and hash of what earlier attempts have left in the files that are still to come.
+    pub(super) fn kept_files(&self, wire: &Wire) -> Result<Vec<(usize, u64, Hash)>, Stopped> {
+        // A single file has been compared already.
+        let first = self.next + usize::from(self.written > 0 || self.slots.len() == 1);
+        let kept = self.slots.iter().enumerate().skip(first).filter(|(_, slot)| slot.kept > 0);
+        kept.map(|(index, slot)| Ok((index, slot.kept, self.hash_kept(index, Hasher::default(), wire)?.hash()))).collect()
+    }
+
+    fn hash_kept(&self, index: usize, mut hash: Hasher, wire: &Wire) -> Result<Hasher, Stopped> {
+        let Slot { path: Some(path), kept: kept @ 1.. } = &self.slots[index] else { return Ok(hash) };
+        let (path, mut buffer) = (self.data.join(path), vec![0; (*kept).min(CHUNK_LEN as u64) as usize]);
+        let mut file = File::open(&path).map_err(|error| file_failure(&path, error))?.take(*kept);
+        while let len @ 1.. = file.read(&mut buffer).map_err(|error| file_failure(&path, error))? {
+            wire.check()?;
+            hash.update(&buffer[..len]);
+        }
+        Ok(hash)
+    }
+
+    /// Drops the current file, which the sender cannot send. Returns how many of its bytes were missing.
+    pub(super) fn skip(&mut self, why: &str) -> Result<u64, Failure> {
+        let missing = self.advance().map_err(|error| self.failure(&error))?;
+        if let Some(entry) = self.manifest.entries().get(self.next) {
+            (self.open, self.written) = (None, entry.bytes());
+            self.notices.insert(Notice::skipped(&entry.path, why));
+            let path = self.slots[self.next].path.take();
+            path.map_or(Ok(()), |path| fs::remove_file(self.data.join(path))).map_err(|error| self.failure(&error))?;
+        }
+        Ok(missing)
+    }
+
+    /// Appends content, which may span several files.
+    pub(super) fn write(&mut self, mut content: &[u8]) -> Result<(), Failure> {
+        while !content.is_empty() {
+            self.write_some(&mut content).map_err(|error| self.failure(&error))?;
+        }
+        Ok(())
+    }
+
+    fn write_some(&mut self, content: &mut &[u8]) -> io::Result<()> {
+        let missing = Some(self.advance()?).filter(|missing| *missing > 0).ok_or(io::ErrorKind::FileTooLarge)?;
+        let (part, rest) = content.split_at(missing.min(content.len() as u64) as usize);
+        let end = self.written + part.len() as u64;
+        self.open = self.take_file()?;
+        match &mut self.open {
+            // A write would fill the gap with zeros.
+            Some(file) if file.metadata()?.len() != self.written => return Err(io::Error::other(TAMPERED)),
+            // A hole, so that a sparse file stays sparse.
+            Some(file) if part[0] == 0 && part[1..] == part[..part.len() - 1] => {
+                file.set_len(end)?;
+                file.seek(SeekFrom::Start(end))?;
+            }
+            Some(file) => file.write_all(part)?,
+            None => {}
+        }
+        (self.written, *content) = (end, rest);
+        Ok(())
+    }
+
+    /// The current file, cut to the bytes that have arrived. `None` if it is skipped.
+    fn take_file(&mut self) -> io::Result<Option<File>> {
+        let (None, Slot { path: Some(path), kept }) = (&self.open, &mut self.slots[self.next]) else {
+            return Ok(self.open.take());
+        };
+        // Windows syncs only a file that is open for writing.
+        let mut file = OpenOptions::new().write(true).open(self.data.join(path))?;
+        if std::mem::take(kept) > 0 {
+            file.set_len(self.written)?;
+            file.seek(SeekFrom::Start(self.written))?;
+        }
+        Ok(Some(file))
+    }
+
+    /// Finishes entries up to one that lacks content. Returns how much that lacks, or 0 at the end.
+    fn advance(&mut self) -> io::Result<u64> {
+        while let Some(entry) = self.manifest.entries().get(self.next) {
+            match entry.bytes() - self.written {
+                0 => self.finish()?,
+                missing => return Ok(missing),
+            }
+        }
+        Ok(0)
+    }
+
+    fn finish(&mut self) -> io::Result<()> {
+        if matches!(self.manifest.entries()[self.next].content, Content::File(_))
+            && let Some(file) = self.take_file()?
+        {
+            set_attributes(&file, &self.manifest.entries()[self.next])?;
+            if !self.syncs_once() {
+                file.sync_all()?;
+            }
+        }
+        (self.next, self.written) = (self.next + 1, 0);
+        Ok(())
+    }
+
+    fn syncs_once(&self) -> bool {
+        cfg!(target_os = "linux") && self.manifest.entries().len() > SYNCED_SINGLY_MAX
+    }
+
+    fn failure(&self, error: &io::Error) -> Failure {
+        let path = self.slots.get(self.next).and_then(|slot| slot.path.as_ref());
+        file_failure(&path.map_or_else(|| self.dir.clone(), |path| self.data.join(path)), error)
+    }
+
+    /// Makes everything durable, and moves it to its targets.
+    pub(super) fn commit(mut self) -> Result<Notices, Failure> {
+        // A stream ends before the length that its entry has.
+        let (last, last_len) = (self.next, self.written);
+        let finished = (self.next..self.slots.len()).try_for_each(|_| self.finish());
+        finished.and_then(|()| self.sync_many()).map_err(|error| self.failure(&error))?;
+        self.check_staged(|index, len| if index == last { last_len } else { len })?;
+        self.check_targets()?;
+        let mut notices = std::mem::take(&mut self.notices);
+        place_all(&self.data, &self.manifest, &self.slots, &self.target, &mut notices)?;
+        let parent = atomic_file::parent(&self.dir).to_owned();
+        let synced = self.sync_many().and_then(|()| atomic_file::sync_dir(&parent));
+        self.discard();
+        synced.map(|()| notices).map_err(|error| file_failure(&parent, error))
+    }
+
+    /// The hash covers what was written. A virus scanner, or a user who frees space, may have taken files away since.
+    fn check_staged(&self, written: impl Fn(usize, u64) -> u64) -> Result<(), Failure> {
+        for (index, (entry, slot)) in self.manifest.entries().iter().zip(&self.slots).enumerate() {
+            let Some(path) = slot.path.as_ref().map(|path| self.data.join(path)) else { continue };
+            if !path.symlink_metadata().is_ok_and(|found| !found.is_file() || found.len() == written(index, entry.bytes())) {
+                return Err(file_failure(&path, TAMPERED));
+            }
+        }
+        Ok(())
+    }
+
+    fn sync_many(&self) -> io::Result<()> {
+        #[cfg(target_os = "linux")]
+        if self.syncs_once() {
+            rustix::fs::syncfs(&self.lock.file)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the staging directory.
+    pub(super) fn discard(self) {
+        // Windows does not remove open files.
+        drop((self.open, self.lock));
+        drop(fs::remove_dir_all(&self.dir));
+    }
+}
+
+/// Locks the staging directory of `target`, and returns its path.
+fn lock_beside(target: &Path) -> io::Result<Option<(PathBuf, Lock)>> {
+    atomic_file::parent(target).metadata()?;
+    let lock = |name: &str| {
+        let dir = target.with_file_name(format!("{name}{SUFFIX}"));
+        Ok(Lock::acquire(&dir)?.map(|lock| (dir, lock)))
+    };
+    let name = target.file_name().unwrap_or_default().to_string_lossy();
+    lock(&name[..name.floor_char_boundary(NAME_LEN_MAX)]).or_else(|_: io::Error| lock(&portable_name(&name)))
+}
