@@ -15,7 +15,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use time::{Duration, OffsetDateTime};
 
 use super::text;
-use crate::cli::args::Role;
+use super::values::Role;
 
 /// How far back certificates are valid, for machines whose clock is behind.
 const BACKDATED: Duration = Duration::hours(48);

@@ -11,4 +11,5 @@ pub(crate) mod quote;
 pub(crate) mod signals;
 pub(crate) mod stdio;
 pub mod text;
+pub(crate) mod values;
 pub(crate) mod web;

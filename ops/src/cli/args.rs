@@ -19,65 +19,56 @@ mod quicpipe;
 #[cfg(test)]
 mod reference;
 mod remote;
-mod rollout;
 mod separated;
 mod setup;
-mod sync;
 mod terraform;
-mod transfer;
 mod tunnel;
 pub(crate) mod turbo;
 pub(crate) mod tx3;
 mod usage;
-pub(crate) mod values;
 
 use std::borrow::Cow;
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use causeway_proto::text::printable;
 use causeway_proto::tx3::Place;
-use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
+use clap::{CommandFactory, Parser, Subcommand, ValueEnum};
 
-use self::values::{number, parse_socket_address};
-use crate::base::output::Format;
+use crate::base::values::{ClientArg, number, parse_socket_address};
+use crate::client::connection::Global;
+use crate::install::upgrade::UpgradeArgs;
+use crate::operate::rollout::RolloutArgs;
+use crate::tunnels::transfer::options::{ReceiveArgs, SendArgs};
 
 pub(crate) use container::ContainerArgs;
 pub(crate) use doctor::DoctorArgs;
-pub(crate) use enrol::{AnyNodeCommand, EnrolArgs};
-pub use files::Role;
+pub(crate) use enrol::AnyNodeCommand;
 pub(crate) use files::{DerperArgs, ImportCommand, MeshKeyCommand, OperatorCaCommand};
-pub use fleet::{Changes, JoinPolicy, Space, Unreachable};
+pub use fleet::{Changes, JoinPolicy, Space};
 pub(crate) use fleet::{
-    ClientFilter, ClusterCommand, DerpmapCommand, DrainArgs, LeaveArgs, NodeCommand, PresenceCommand, RaftCommand, RegionCommand,
-    SpaceArg,
+    ClientFilter, ClusterCommand, DerpmapCommand, NodeCommand, PresenceCommand, RaftCommand, RegionCommand, SpaceArg,
 };
 pub use machine::DemoBy;
 pub(crate) use machine::{
-    BirthArgs, DemoArgs, DevAction, DevArgs, DevNode, DevRunArgs, GoArgs, InstallPolicyArgs, LocalCommand, MeshKeyArgs,
-    ReleaseArgs, StateDir, StatusArgs,
+    BirthArgs, DemoArgs, DevAction, DevArgs, DevNode, DevRunArgs, InstallPolicyArgs, LocalCommand, MeshKeyArgs, StateDir,
+    StatusArgs,
 };
 pub(crate) use monitor::{EventsArgs, InspectCommand};
 pub(crate) use policy::{Consent, PolicyCommand};
 pub(crate) use quicpipe::{QuicpipeCommand, TokenArgs, XdpCommand};
 pub(crate) use remote::{HereCommand, MachineArg, MachineCommand, MachinesArg};
-pub(crate) use rollout::RolloutArgs;
-pub(crate) use setup::{InitArgs, JoinArgs, LinkArgs, TokenCommand, UpgradeArgs};
+pub(crate) use setup::{InitArgs, JoinArgs, LinkArgs, TokenCommand};
 #[cfg(target_os = "linux")]
 pub(crate) use setup::{JOIN_TTL, JOIN_USES, NodeArgs, Proxy};
-pub(crate) use sync::SyncArgs;
 pub(crate) use terraform::TerraformCommand;
-pub(crate) use transfer::{EndArgs, ReceiveArgs, SendArgs};
 pub(crate) use tunnel::{ExposeServiceArgs, FleetTunnelCommand};
 pub(crate) use turbo::{TurboCommand, TurboConnectArgs, TurboKeyArgs};
 pub use tx3::Service;
 pub(crate) use tx3::{ConnectArgs, ExposeArgs, IdentityArgs, Tx3Command, parse_relay_address};
 pub(crate) use usage::{By, UsageArgs};
-pub(crate) use values::ClientArg;
-pub use values::{AnyKeyArg, KeyArg, parse_duration};
 
 /// Operate a Causeway relay fleet, and use its tunnels and file transfer.
 #[derive(Debug, Parser)]
@@ -145,36 +136,6 @@ fn end(error: &clap::Error) -> ! {
         std::process::exit(error.exit_code())
     }
     error.exit()
-}
-
-/// Options that every command accepts. A flag overrides the environment, which overrides the configuration file.
-#[derive(Debug, Clone, Default, Args)]
-pub(crate) struct Global {
-    /// Output format [default: table].
-    #[arg(short, long, global = true, value_enum, value_name = "FORMAT")]
-    pub(crate) output: Option<Format>,
-    /// Connect to the node on this server, with your own ssh; needs root or passwordless sudo there.
-    #[arg(long, global = true, value_name = "[USER@]HOST", conflicts_with = "endpoint")]
-    pub(crate) ssh: Option<String>,
-    /// Operator socket of a node on this machine [env: CAUSEWAY_SOCKET] [default: /var/lib/causeway/operator.sock].
-    #[arg(long, global = true, value_name = "PATH", conflicts_with = "endpoint")]
-    pub(crate) socket: Option<PathBuf>,
-    /// Operator port of a remote node; requires --cert, --key and --ca [env: CAUSEWAY_ENDPOINT].
-    #[arg(long, global = true, value_name = "HOST:PORT")]
-    pub(crate) endpoint: Option<String>,
-    /// Operator certificate (PEM) from `causeway operator-ca issue`; with --key, it also signs changes to the fleet
-    /// [env: CAUSEWAY_CERT].
-    #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) cert: Option<PathBuf>,
-    /// Private key (PEM) of the operator certificate [env: CAUSEWAY_KEY].
-    #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) key: Option<PathBuf>,
-    /// Fleet CA certificate (PEM) from `causeway cluster ca` [env: CAUSEWAY_CA].
-    #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) ca: Option<PathBuf>,
-    /// Time to wait for a response, such as 500ms, 30s or 1h30m [env: CAUSEWAY_TIMEOUT] [default: 30s].
-    #[arg(long, global = true, value_name = "TIME", value_parser = parse_duration)]
-    pub(crate) timeout: Option<Duration>,
 }
 
 /// The commands.
@@ -419,6 +380,7 @@ mod tests {
     #![allow(clippy::disallowed_methods, reason = "tests read their own files")]
 
     use super::*;
+    use crate::base::values::KeyArg;
 
     #[test]
     fn the_definition_is_consistent() {
@@ -500,6 +462,39 @@ mod tests {
             &["causeway", "-o", "xml", "node", "ls"],
         ] {
             assert_eq!(Cli::try_parse_from(wrong).expect_err("refused").exit_code(), 2, "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn keys_are_taken_in_both_forms_and_private_keys_are_not_echoed() {
+        let private = causeway_proto::key::NodePrivate::generate();
+        let public = private.public();
+        assert_eq!(public.to_text().parse(), Ok(KeyArg(public)));
+        assert_eq!(public.to_untyped_hex().parse(), Ok(KeyArg(public)));
+        let refused = private.expose_text().parse::<KeyArg>().expect_err("private");
+        assert_eq!(refused, causeway_proto::key::TypedKeyError::Private);
+        for typed in [private.expose_text(), format!("nodekey:{}", &private.expose_text()[9..])] {
+            let refused = Cli::try_parse_from(["causeway", "presence", "get", &typed]).expect_err("refused").to_string();
+            assert!(refused.contains("public") && !refused.contains(&typed[10..70]), "{refused}");
+        }
+    }
+
+    #[test]
+    fn value_errors_say_what_was_expected() {
+        for (line, expected) in [
+            ("--timeout 10 node ls", "a duration with units"),
+            ("cluster status --wait 2m", "healthy=TIME"),
+            ("cluster init --expect three", "a whole number"),
+            ("presence ls --limit 99999999999", "a number with fewer digits"),
+            ("dev --regions 27", "a whole number from 1 to 26"),
+            ("dev --bind localhost", "an IP address"),
+            ("dev --set novalue", "KEY=VALUE"),
+            ("tx3 expose 22", "HOST:PORT"),
+            ("turbo connect relay:8443 ssh --listen 2222", "an IP address and a port"),
+            ("turbo connect relay:8443 --stock 3", "smux version 1 or 2"),
+        ] {
+            let error = Cli::try_parse_from(["causeway"].into_iter().chain(line.split(' '))).expect_err(line).to_string();
+            assert!(error.contains(&format!("expected {expected}")), "{error}");
         }
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use causeway_proto::text::with_causes;
 use causeway_rpc::wire::v1::operator_client::OperatorClient;
+use clap::Args;
 use hyper_util::rt::TokioIo;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -23,8 +24,8 @@ use tonic::transport::Endpoint;
 use super::api::{ANSWER_LEN_MAX, Operator as Client, identity};
 use crate::base::failure::{Failure, innermost};
 use crate::base::output::Format;
+use crate::base::values::parse_duration;
 use crate::base::{ca, text};
-use crate::cli::args::{Global, parse_duration};
 
 /// Where a node's packages put its operator socket.
 pub const DEFAULT_SOCKET: &str = "/var/lib/causeway/operator.sock";
@@ -38,6 +39,36 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// The name asked for in TLS. Node certificates carry no DNS name; the chain to the fleet's CA is the check.
 const SERVER_NAME: &str = "node.causeway.internal";
+
+/// Options that every command accepts. A flag overrides the environment, which overrides the configuration file.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct Global {
+    /// Output format [default: table].
+    #[arg(short, long, global = true, value_enum, value_name = "FORMAT")]
+    pub(crate) output: Option<Format>,
+    /// Connect to the node on this server, with your own ssh; needs root or passwordless sudo there.
+    #[arg(long, global = true, value_name = "[USER@]HOST", conflicts_with = "endpoint")]
+    pub(crate) ssh: Option<String>,
+    /// Operator socket of a node on this machine [env: CAUSEWAY_SOCKET] [default: /var/lib/causeway/operator.sock].
+    #[arg(long, global = true, value_name = "PATH", conflicts_with = "endpoint")]
+    pub(crate) socket: Option<PathBuf>,
+    /// Operator port of a remote node; requires --cert, --key and --ca [env: CAUSEWAY_ENDPOINT].
+    #[arg(long, global = true, value_name = "HOST:PORT")]
+    pub(crate) endpoint: Option<String>,
+    /// Operator certificate (PEM) from `causeway operator-ca issue`; with --key, it also signs changes to the fleet
+    /// [env: CAUSEWAY_CERT].
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) cert: Option<PathBuf>,
+    /// Private key (PEM) of the operator certificate [env: CAUSEWAY_KEY].
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) key: Option<PathBuf>,
+    /// Fleet CA certificate (PEM) from `causeway cluster ca` [env: CAUSEWAY_CA].
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) ca: Option<PathBuf>,
+    /// Time to wait for a response, such as 500ms, 30s or 1h30m [env: CAUSEWAY_TIMEOUT] [default: 30s].
+    #[arg(long, global = true, value_name = "TIME", value_parser = parse_duration)]
+    pub(crate) timeout: Option<Duration>,
+}
 
 /// Where a node's operator API is.
 #[derive(Debug, Clone, PartialEq, Eq)]

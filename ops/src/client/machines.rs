@@ -14,7 +14,7 @@ use super::monitor::complete_key;
 use super::names::key_text;
 use crate::base::failure::Failure;
 use crate::base::output::{Table, note, timestamp};
-use crate::cli::args::{AnyKeyArg, ClientArg, KeyArg};
+use crate::base::values::{AnyKeyArg, ClientArg, KeyArg};
 
 /// The most candidates that an error lists.
 const CANDIDATES_MAX: usize = 20;

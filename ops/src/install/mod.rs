@@ -6,3 +6,4 @@ pub(crate) mod local;
 pub mod machine;
 #[cfg(target_os = "linux")]
 pub(crate) mod setup;
+pub(crate) mod upgrade;

@@ -2,13 +2,14 @@
 
 use std::ffi::OsStr;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
 use causeway_client::enrolment::Channel;
 use causeway_proto::enrolment::{Incarnation, Message, Nonce, Prover, Refusal};
 use causeway_proto::key::MeshKey;
+use clap::Args;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -16,7 +17,7 @@ use super::mesh_key;
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::base::text;
-use crate::cli::args::EnrolArgs;
+use crate::base::values::parse_duration;
 
 /// Exit codes of this command.
 const OTHER_INCARNATION: u8 = 2;
@@ -29,6 +30,29 @@ const ATTEMPT_TIME: Duration = Duration::from_secs(10);
 
 /// Where the mesh key may stand instead of in a file, for Terraform's ephemeral values.
 const MESH_KEY_VARIABLE: &str = "CAUSEWAY_MESH_KEY";
+
+/// Options of `causeway node enrol`.
+#[derive(Debug, Args)]
+pub(crate) struct EnrolArgs {
+    /// Node name from the machine's configuration.
+    pub(crate) name: String,
+    /// Address of the machine's mesh port.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) internal: String,
+    /// Incarnation of the machine: the first 16 hex digits of the SHA-256 of its nonce.
+    #[arg(long, value_name = "ID")]
+    pub(crate) incarnation: Incarnation,
+    /// File that contains the machine's nonce (64 hex digits).
+    #[arg(long, value_name = "FILE")]
+    pub(crate) nonce_file: PathBuf,
+    /// File that contains the mesh key; FILE.next is also delivered if it exists [default: the key in the variable
+    /// CAUSEWAY_MESH_KEY].
+    #[arg(long, value_name = "FILE")]
+    pub(crate) mesh_key_file: Option<PathBuf>,
+    /// Time to wait for the machine to boot.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "300s")]
+    pub(crate) wait: Duration,
+}
 
 #[derive(Serialize)]
 struct Enrolled<'a> {

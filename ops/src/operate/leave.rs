@@ -10,6 +10,7 @@ use causeway_rpc::legacy;
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::networks::{ListLedgersRequest, Report};
 use causeway_rpc::wire::v1;
+use clap::{Args, ValueEnum};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -18,7 +19,7 @@ use super::members;
 use crate::base::failure::Failure;
 use crate::base::output::{News, Output, note};
 use crate::base::quote;
-use crate::cli::args::{DrainArgs, GoArgs, LeaveArgs, Unreachable};
+use crate::base::values::parse_duration;
 use crate::client::api::{Operator, receive};
 use crate::client::connection::{DEFAULT_TIMEOUT, Settings, Target};
 use crate::client::names::{Names, node_id_text};
@@ -28,6 +29,68 @@ const SIGNED_CHANGES_LEVEL: u32 = 6;
 
 /// With `1`, nobody needs to leave: the whole fleet goes.
 const TEARDOWN_VARIABLE: &str = "CAUSEWAY_TEARDOWN";
+
+/// Options of a drain.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct DrainArgs {
+    /// Reason to show to other operators.
+    #[arg(long, value_name = "TEXT", default_value = "drained")]
+    pub(crate) why: String,
+    /// Spread the disconnections over this time [default: as fast as other nodes accept the clients].
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub(crate) over: Option<Duration>,
+    /// Time to wait for the maintenance lease while other nodes are out of service.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "0s")]
+    pub(crate) wait: Duration,
+    /// Drain without the maintenance lease; several nodes of a region, or several voters, may then be out of service.
+    #[arg(long)]
+    pub(crate) without_lease: bool,
+    /// Drain even if the other nodes lack the capacity for all clients.
+    #[arg(long)]
+    pub(crate) even_if_crowded: bool,
+}
+
+/// Options of `causeway node leave` for provisioning tools.
+#[derive(Debug, Default, Args)]
+pub(crate) struct LeaveArgs {
+    /// Only drain: the caller stops the node next, and the fleet then removes it. You may connect to the node itself.
+    #[arg(long)]
+    pub(crate) ends: bool,
+    /// Like --ends, but a machine with the same name replaces the node; the lease is held until it serves, for at most
+    /// nine minutes.
+    #[arg(long, conflicts_with = "ends")]
+    pub(crate) successor: bool,
+    /// Remove only the node with this ID (16 hex digits), not another node with the same name.
+    #[arg(long, value_name = "ID")]
+    pub(crate) id: Option<String>,
+    /// What to do if the fleet is unreachable for the time given by --after.
+    #[arg(long, value_enum, value_name = "ACTION")]
+    pub(crate) unreachable: Option<Unreachable>,
+    /// Time after which --unreachable applies.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "30s", requires = "unreachable")]
+    pub(crate) after: Duration,
+}
+
+/// What to do if the fleet is unreachable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Unreachable {
+    /// Assume that the fleet no longer exists, and succeed.
+    Continue,
+}
+
+/// Options for removing a node permanently.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct GoArgs {
+    /// A new node with the same name will replace this one and take over its vote.
+    #[arg(long)]
+    pub(crate) successor: bool,
+    /// Time to wait for the maintenance lease and the drain.
+    #[arg(long, value_name = "TIME", default_value = "30m", value_parser = parse_duration)]
+    pub(crate) wait: Duration,
+    /// Treat the machine as gone if it is unreachable for this long.
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
+    pub(crate) after: Duration,
+}
 
 /// How far a node is.
 #[derive(Serialize)]

@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use causeway_proto::time::whole_ms;
 use causeway_rpc::wire::v1;
+use clap::Args;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
@@ -27,11 +28,10 @@ use super::{drain, members};
 use crate::VERSION;
 use crate::base::failure::Failure;
 use crate::base::output::{News, Output, Table, note};
-use crate::cli::args::{ReleaseArgs, RolloutArgs};
+use crate::base::values::parse_duration;
 use crate::client::api::Operator;
 use crate::client::connection::{Settings, Target};
 use crate::client::names::Names;
-use crate::install::machine::spec::parse;
 
 /// Stands for a node's name in the command.
 const PLACE: &str = "{node}";
@@ -39,6 +39,54 @@ const PLACE: &str = "{node}";
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a node without proofs gets for its first probe, as in a fleet that has just formed.
 const FIRST_PROBE_WAIT: Duration = Duration::from_secs(3);
+
+/// Options of `local rollout` and `machine rollout`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ReleaseArgs {
+    /// The release as JSON: `version`, `source` (a local file or an https URL) and `sha256`.
+    #[arg(long, value_name = "JSON")]
+    pub(crate) release: String,
+    /// Time limit for each step of a node: getting the maintenance lease, draining, and the fleet becoming healthy.
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
+    pub(crate) wait: Duration,
+    /// Time that the fleet must stay healthy before the next node is upgraded.
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    pub(crate) watch: Duration,
+}
+
+/// Options of `causeway rollout`.
+#[derive(Debug, Default, Args)]
+pub(crate) struct RolloutArgs {
+    /// Target version, as printed by `causewayd --version`; the part after `+` is optional [default: the version of
+    /// this program].
+    #[arg(long, value_name = "VERSION")]
+    pub(crate) to: Option<String>,
+    /// Upgrade only these nodes (comma-separated names or IDs).
+    #[arg(long, value_name = "NODES", value_delimiter = ',')]
+    pub(crate) only: Vec<String>,
+    /// List the nodes in upgrade order without changing anything.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Time limit for each step of a node: getting the maintenance lease, draining, and the fleet becoming healthy.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10m")]
+    pub(crate) wait: Duration,
+    /// Time that the fleet must stay healthy before the next node is upgraded.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10s")]
+    pub(crate) watch: Duration,
+    /// Spread each node's disconnections over this time [default: as fast as other nodes accept the clients].
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub(crate) over: Option<Duration>,
+    /// Drain a node even if the others lack the capacity for all its clients.
+    #[arg(long)]
+    pub(crate) even_if_crowded: bool,
+    /// Continue while the fleet is unhealthy, as a rollback to a lower version does. A new failure still stops the rollout.
+    #[arg(long)]
+    pub(crate) even_if_unhealthy: bool,
+    /// Command to run for each node, with `{node}` replaced by its name. It must install the release, restart the node
+    /// and be idempotent.
+    #[arg(last = true, value_name = "COMMAND", required_unless_present = "dry_run")]
+    pub(crate) command: Vec<String>,
+}
 
 #[derive(Serialize)]
 struct Rolled {
@@ -128,7 +176,7 @@ pub(crate) async fn run_own(
     settings: &Settings,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let release: Release = parse("--release", &how.release)?;
+    let release: Release = serde_json::from_str(&how.release).map_err(|error| Failure::Usage(format!("--release: {error}")))?;
     let own = std::env::current_exe().context("failed to find the path of this executable")?.display().to_string();
     let command = [&[&*own], upgrade, &[PLACE, "--release", &how.release]].concat().into_iter().map(str::to_owned).collect();
     let args = RolloutArgs { to: Some(release.version), wait: how.wait, watch: how.watch, command, ..RolloutArgs::default() };

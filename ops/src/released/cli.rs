@@ -15,9 +15,10 @@ pub use types::{
     XdpCommand,
 };
 
-pub use crate::cli::args::{
-    AnyKeyArg, Changes, DemoBy, Invocation, JoinPolicy, KeyArg, Role, Service, Shell, Space, Unreachable, parse_duration,
-};
+pub use crate::base::values::Role;
+pub use crate::base::values::{AnyKeyArg, KeyArg, parse_duration};
+pub use crate::cli::args::{Changes, DemoBy, Invocation, JoinPolicy, Service, Shell, Space};
+pub use crate::operate::leave::Unreachable;
 
 impl Cli {
     /// Parses a command line. Exits the process after printing help, the version or a usage error.

@@ -11,7 +11,8 @@ use rustls::sign::CertifiedKey;
 use tonic::transport::Channel;
 
 use crate::base::failure::Failure;
-use crate::cli::args::{KeyArg, Space};
+use crate::base::values::KeyArg;
+use crate::cli::args::Space;
 use crate::cli::commands::presence::Entry;
 use crate::cli::commands::routing::Trace;
 use crate::client::api::{self, Answer};

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::parse_duration;
-use super::values::number;
+use crate::base::values::{number, parse_duration};
 
 /// Find out why clients cannot use a relay.
 ///

@@ -1,13 +1,10 @@
 //! `causeway node`: enrolment and removal, and the other node commands.
 
-use std::path::PathBuf;
-use std::time::Duration;
+use clap::Subcommand;
 
-use causeway_proto::enrolment::Incarnation;
-use clap::{Args, Subcommand};
-
-use super::fleet::{DrainArgs, LeaveArgs, NodeCommand};
-use super::values::parse_duration;
+use super::fleet::NodeCommand;
+use crate::operate::enrol::EnrolArgs;
+use crate::operate::leave::{DrainArgs, LeaveArgs};
 
 /// Subcommands of `causeway node`.
 #[derive(Debug, Subcommand)]
@@ -45,27 +42,4 @@ pub(crate) enum AnyNodeCommand {
     /// The other node commands.
     #[command(flatten)]
     OfFleet(NodeCommand),
-}
-
-/// Options of `causeway node enrol`.
-#[derive(Debug, Args)]
-pub(crate) struct EnrolArgs {
-    /// Node name from the machine's configuration.
-    pub(crate) name: String,
-    /// Address of the machine's mesh port.
-    #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) internal: String,
-    /// Incarnation of the machine: the first 16 hex digits of the SHA-256 of its nonce.
-    #[arg(long, value_name = "ID")]
-    pub(crate) incarnation: Incarnation,
-    /// File that contains the machine's nonce (64 hex digits).
-    #[arg(long, value_name = "FILE")]
-    pub(crate) nonce_file: PathBuf,
-    /// File that contains the mesh key; FILE.next is also delivered if it exists [default: the key in the variable
-    /// CAUSEWAY_MESH_KEY].
-    #[arg(long, value_name = "FILE")]
-    pub(crate) mesh_key_file: Option<PathBuf>,
-    /// Time to wait for the machine to boot.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "300s")]
-    pub(crate) wait: Duration,
 }

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 
-use super::values::{any_number, number};
+use crate::base::values::{Role, any_number, number};
 
 /// Subcommands of `causeway operator-ca`.
 #[derive(Debug, Subcommand)]
@@ -40,26 +40,6 @@ pub(crate) enum OperatorCaCommand {
         #[arg(long, default_value_t = 90, value_parser = number::<u32>(1..=3650))]
         days: u32,
     },
-}
-
-/// What an operator may do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Role {
-    /// Read-only access.
-    Viewer,
-    /// Read and write access.
-    Operator,
-}
-
-impl Role {
-    /// The Organization of the certificate.
-    #[must_use]
-    pub const fn organization(self) -> &'static str {
-        match self {
-            Self::Viewer => "viewer",
-            Self::Operator => "operator",
-        }
-    }
 }
 
 /// Subcommands of `causeway mesh-key`.

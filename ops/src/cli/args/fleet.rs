@@ -9,8 +9,9 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::{Deserialize, Serialize};
 
-use super::sync::SyncArgs;
-use super::values::{AnyKeyArg, ClientArg, any_number, number, parse_duration, parse_wait_healthy};
+use crate::base::values::{AnyKeyArg, ClientArg, any_number, number, parse_wait_healthy};
+use crate::operate::leave::DrainArgs;
+use crate::publish::sync::SyncArgs;
 
 /// Subcommands of `causeway cluster`.
 #[derive(Debug, Subcommand)]
@@ -193,54 +194,6 @@ pub(crate) enum NodeCommand {
         #[arg(long)]
         lose_quorum: bool,
     },
-}
-
-/// Options of a drain.
-#[derive(Debug, Clone, Default, Args)]
-pub(crate) struct DrainArgs {
-    /// Reason to show to other operators.
-    #[arg(long, value_name = "TEXT", default_value = "drained")]
-    pub(crate) why: String,
-    /// Spread the disconnections over this time [default: as fast as other nodes accept the clients].
-    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
-    pub(crate) over: Option<Duration>,
-    /// Time to wait for the maintenance lease while other nodes are out of service.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "0s")]
-    pub(crate) wait: Duration,
-    /// Drain without the maintenance lease; several nodes of a region, or several voters, may then be out of service.
-    #[arg(long)]
-    pub(crate) without_lease: bool,
-    /// Drain even if the other nodes lack the capacity for all clients.
-    #[arg(long)]
-    pub(crate) even_if_crowded: bool,
-}
-
-/// Options of `causeway node leave` for provisioning tools.
-#[derive(Debug, Default, Args)]
-pub(crate) struct LeaveArgs {
-    /// Only drain: the caller stops the node next, and the fleet then removes it. You may connect to the node itself.
-    #[arg(long)]
-    pub(crate) ends: bool,
-    /// Like --ends, but a machine with the same name replaces the node; the lease is held until it serves, for at most
-    /// nine minutes.
-    #[arg(long, conflicts_with = "ends")]
-    pub(crate) successor: bool,
-    /// Remove only the node with this ID (16 hex digits), not another node with the same name.
-    #[arg(long, value_name = "ID")]
-    pub(crate) id: Option<String>,
-    /// What to do if the fleet is unreachable for the time given by --after.
-    #[arg(long, value_enum, value_name = "ACTION")]
-    pub(crate) unreachable: Option<Unreachable>,
-    /// Time after which --unreachable applies.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "30s", requires = "unreachable")]
-    pub(crate) after: Duration,
-}
-
-/// What to do if the fleet is unreachable.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Unreachable {
-    /// Assume that the fleet no longer exists, and succeed.
-    Continue,
 }
 
 /// Subcommands of `causeway region`.

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::values::{any_number, number, parse_duration, parse_ip_address, parse_set, parse_wait_healthy};
+use crate::base::values::{any_number, number, parse_duration, parse_ip_address, parse_set, parse_wait_healthy};
+use crate::operate::leave::GoArgs;
+use crate::operate::rollout::ReleaseArgs;
 
 /// Options of `causeway dev`.
 #[derive(Debug, Args)]
@@ -127,20 +129,6 @@ pub(crate) struct StatusArgs {
     pub(crate) file: Option<PathBuf>,
 }
 
-/// Options of `local rollout` and `machine rollout`.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct ReleaseArgs {
-    /// The release as JSON: `version`, `source` (a local file or an https URL) and `sha256`.
-    #[arg(long, value_name = "JSON")]
-    pub(crate) release: String,
-    /// Time limit for each step of a node: getting the maintenance lease, draining, and the fleet becoming healthy.
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
-    pub(crate) wait: Duration,
-    /// Time that the fleet must stay healthy before the next node is upgraded.
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
-    pub(crate) watch: Duration,
-}
-
 /// Options of a mesh key rotation.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct MeshKeyArgs {
@@ -164,20 +152,6 @@ pub(crate) struct InstallPolicyArgs {
     /// Time to wait for the fleet to accept the policy.
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
     pub(crate) wait: Duration,
-}
-
-/// Options for removing a node permanently.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct GoArgs {
-    /// A new node with the same name will replace this one and take over its vote.
-    #[arg(long)]
-    pub(crate) successor: bool,
-    /// Time to wait for the maintenance lease and the drain.
-    #[arg(long, value_name = "TIME", default_value = "30m", value_parser = parse_duration)]
-    pub(crate) wait: Duration,
-    /// Treat the machine as gone if it is unreachable for this long.
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
-    pub(crate) after: Duration,
 }
 
 /// First-boot options of a local node.

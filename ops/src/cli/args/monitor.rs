@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::values::number;
-use super::{ClientArg, parse_duration};
+use crate::base::values::{ClientArg, number, parse_duration};
 
 #[derive(Debug, Args)]
 pub(crate) struct EventsArgs {

@@ -6,7 +6,7 @@ use causeway_client::quicpipe::RegistrationId;
 use causeway_proto::units::Unit;
 use clap::{Args, Subcommand};
 
-use super::values::{any_number, number};
+use crate::base::values::{any_number, number};
 
 /// Subcommands of `causeway quicpipe`.
 #[derive(Debug, Subcommand)]

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::machine::{GoArgs, InstallPolicyArgs, MeshKeyArgs, ReleaseArgs, StatusArgs};
-use super::values::parse_duration;
+use super::machine::{InstallPolicyArgs, MeshKeyArgs, StatusArgs};
+use crate::base::values::parse_duration;
+use crate::operate::leave::GoArgs;
+use crate::operate::rollout::ReleaseArgs;
 
 /// One machine.
 #[derive(Debug, Clone, Args)]

@@ -8,7 +8,7 @@ use causeway_proto::derpmap::is_host_name;
 use causeway_proto::network::DEFAULT_NETWORK;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
-use super::values::{number, parse_duration, parse_set};
+use crate::base::values::{number, parse_duration, parse_set};
 
 /// Start a relay on this server, as a fleet of one.
 ///
@@ -166,35 +166,6 @@ pub(crate) enum TokenCommand {
     },
 }
 
-/// Install a release on every node, over SSH.
-///
-/// Needs --ssh. Checks that it can log in to every node, and then upgrades one at a time, as `causeway rollout` does. Safe to
-/// interrupt and rerun. To roll back, run it with the earlier release.
-#[derive(Debug, Args)]
-pub(crate) struct UpgradeArgs {
-    /// A Debian package or a static archive of Causeway.
-    pub(crate) file: PathBuf,
-    /// Where ssh reaches a node; repeatable [default: a host in ~/.ssh/config with its name or region code, or else the user
-    /// of --ssh at its address].
-    #[arg(long, value_name = "NODE=DESTINATION", value_parser = parse_destination)]
-    pub(crate) host: Vec<(String, String)>,
-    /// Check the file and the logins, and list the nodes in upgrade order.
-    #[arg(long)]
-    pub(crate) dry_run: bool,
-    /// Time limit for each step of a node.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10m")]
-    pub(crate) wait: Duration,
-    /// Time that the fleet must stay healthy before the next node is upgraded.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10s")]
-    pub(crate) watch: Duration,
-    /// Drain a node even if the others lack the capacity for all its clients.
-    #[arg(long)]
-    pub(crate) even_if_crowded: bool,
-    /// Continue while the fleet is unhealthy. A new failure still stops the upgrade.
-    #[arg(long)]
-    pub(crate) even_if_unhealthy: bool,
-}
-
 /// The defaults of a join token.
 pub(crate) const JOIN_TTL: &str = "1h";
 pub(crate) const JOIN_USES: u32 = 5;
@@ -216,9 +187,4 @@ fn parse_region(code: &str) -> Result<String, &'static str> {
     }
     let is_valid = (1..=32).contains(&code.len()) && code.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     is_valid.then(|| code.to_ascii_lowercase()).ok_or("expected up to 32 ASCII letters, digits, `-`, `_` and `.`, such as fra")
-}
-
-fn parse_destination(text: &str) -> Result<(String, String), &'static str> {
-    let (node, destination) = text.split_once('=').ok_or("expected NODE=DESTINATION, such as nyc-1=root@192.0.2.7")?;
-    Ok((node.to_owned(), destination.to_owned()))
 }

@@ -9,7 +9,7 @@ use causeway_proto::tx3::Place;
 use clap::{Args, Subcommand};
 
 use super::tx3::{REPLACE_HELP, Service};
-use super::values::parse_duration;
+use crate::base::values::parse_duration;
 
 /// Subcommands of `causeway tunnel`.
 #[derive(Debug, Subcommand)]

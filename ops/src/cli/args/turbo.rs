@@ -8,7 +8,7 @@ use causeway_proto::turbo::dialect::{SERVICE_LEN_MAX, is_service};
 use causeway_proto::turbo::smux::Version;
 use clap::{Args, Subcommand};
 
-use super::values::parse_socket_address;
+use crate::base::values::parse_socket_address;
 
 /// Subcommands of `causeway turbo`.
 #[derive(Debug, Subcommand)]

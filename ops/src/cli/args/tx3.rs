@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use causeway_client::tx3::{Address, CertDigest};
 use clap::{Args, Subcommand};
 
-use super::values::parse_socket_address;
+use crate::base::values::parse_socket_address;
 
 pub(super) const REPLACE_HELP: &str = "Take the address over from another process that has the same identity";
 

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use causeway_rpc::report::day_of;
 use clap::{Args, ValueEnum};
 
-use super::parse_duration;
+use crate::base::values::parse_duration;
 
 #[derive(Debug, Args)]
 pub(crate) struct UsageArgs {

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::base::failure::Failure;
 use crate::base::output::{Output, Table, byte_rate, bytes, count, microseconds, note, one_line, timestamp};
-use crate::cli::args::ClientArg;
+use crate::base::values::ClientArg;
 use crate::client::connection::Settings;
 use crate::client::machines::{self, History, Identity, LastSeen, Unanswered};
 use crate::client::monitor::{FleetClient, drop_cause};

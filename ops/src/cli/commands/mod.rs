@@ -42,7 +42,6 @@ mod tunnel;
 pub(crate) mod turbo;
 pub(crate) mod tx3;
 mod ui;
-mod upgrade;
 mod usage;
 
 use std::io::Write;
@@ -52,6 +51,7 @@ use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::client::connection::Settings;
 use crate::install::machine::ssh::Ssh;
+use crate::install::upgrade;
 use crate::observe::top;
 use crate::operate::{enrol, rollout};
 use crate::tunnels::{self, transfer};

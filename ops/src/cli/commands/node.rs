@@ -10,11 +10,11 @@ use serde::Serialize;
 use crate::base::failure::Failure;
 use crate::base::output::{Output, Table, count, milliseconds, note, yes_no};
 use crate::base::{prompt, quote};
-use crate::cli::args::{DrainArgs, LeaveArgs, NodeCommand, RegionCommand};
+use crate::cli::args::{NodeCommand, RegionCommand};
 use crate::client::api::Operator;
 use crate::client::connection::Settings;
 use crate::client::names::{Names, node_id_text};
-use crate::operate::leave;
+use crate::operate::leave::{self, DrainArgs, LeaveArgs};
 
 /// A node as lists show it.
 #[derive(Debug, Serialize)]

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::base::failure::Failure;
 use crate::base::output::{Output, Table, microseconds};
-use crate::cli::args::{ClientArg, KeyArg};
+use crate::base::values::{ClientArg, KeyArg};
 use crate::client::api::Operator;
 use crate::client::connection::Settings;
 use crate::client::machines::{self, Identity};

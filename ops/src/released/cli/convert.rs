@@ -6,7 +6,17 @@
 use clap::{Args, Subcommand};
 
 use super::types;
-use crate::cli::args::{self, AnyKeyArg, ClientArg, KeyArg};
+use crate::base::values::{AnyKeyArg, ClientArg, KeyArg};
+
+/// The live types. Options of one engine are declared beside it.
+mod args {
+    pub(super) use crate::cli::args::*;
+    pub(super) use crate::client::connection::Global;
+    pub(super) use crate::operate::enrol::EnrolArgs;
+    pub(super) use crate::operate::leave::{DrainArgs, GoArgs, LeaveArgs};
+    pub(super) use crate::operate::rollout::{ReleaseArgs, RolloutArgs};
+    pub(super) use crate::tunnels::transfer::options::{EndArgs, ReceiveArgs, SendArgs};
+}
 
 /// Converts a released value to the one that working code uses.
 pub(crate) trait IntoLive<Live> {

@@ -13,13 +13,15 @@ use causeway_proto::turbo::smux::Version;
 use clap::{Args, Parser, Subcommand};
 
 use crate::base::output::Format;
+use crate::base::values::{
+    AnyKeyArg, KeyArg, Role, any_number, number, parse_duration, parse_ip_address, parse_set, parse_socket_address,
+    parse_wait_healthy,
+};
 use crate::cli::args::turbo::{parse_endpoint, parse_service, parse_version};
 use crate::cli::args::tx3::{parse_relay_address, parse_service_name};
-use crate::cli::args::values::{any_number, number, parse_ip_address, parse_set, parse_socket_address, parse_wait_healthy};
-use crate::cli::args::{
-    AnyKeyArg, Changes, DemoBy, JoinPolicy, KeyArg, Role, Service, Shell, Space, Unreachable, parse_duration,
-};
+use crate::cli::args::{Changes, DemoBy, JoinPolicy, Service, Shell, Space};
 use crate::install::guard::Rule;
+use crate::operate::leave::Unreachable;
 
 /// Operate a Causeway relay fleet, and use its tunnels and file transfer.
 #[derive(Debug, Parser)]

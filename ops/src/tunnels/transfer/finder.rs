@@ -14,11 +14,11 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
 use super::link::{Broken, Link};
+use super::options::EndArgs;
 use super::progress::Progress;
 use super::quic::{End, no_sender};
 use super::tcp;
 use crate::base::failure::Failure;
-use crate::cli::args::EndArgs;
 use crate::client::connection::Settings;
 use crate::tunnels::invitation::resumable;
 use crate::tunnels::relays::transient;

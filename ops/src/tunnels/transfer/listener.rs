@@ -21,10 +21,10 @@ use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
 
 use super::link::Link;
+use super::options::EndArgs;
 use super::quic::{self, End};
 use super::tcp;
 use crate::base::failure::Failure;
-use crate::cli::args::EndArgs;
 use crate::client::connection::Settings;
 use crate::tunnels::invitation::{invited, resumable, stored};
 use crate::tunnels::relays::{remembered, transient};

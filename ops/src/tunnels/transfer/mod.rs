@@ -23,6 +23,7 @@ mod listener;
 mod lock;
 mod meter;
 mod notice;
+pub(crate) mod options;
 mod placement;
 mod progress;
 mod protocol;

@@ -24,11 +24,11 @@ use rustls::server::WebPkiClientVerifier;
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use tokio::time::{Instant, interval, sleep, sleep_until, timeout};
 
+use super::options::EndArgs;
 use super::tcp::{NAME, certificate};
 use super::wire::Version;
 use crate::base::failure::Failure;
 use crate::base::text;
-use crate::cli::args::EndArgs;
 use crate::client::connection::Settings;
 
 /// The file beside the configuration where somebody keeps his token.

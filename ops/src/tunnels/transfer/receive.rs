@@ -15,12 +15,12 @@ use super::finder::Finder;
 use super::link::{Broken, Link};
 use super::meter::{Meter, note};
 use super::notice::Stored;
+use super::options::ReceiveArgs;
 use super::progress::Progress;
 use super::protocol;
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::base::signals::Signals;
-use crate::cli::args::ReceiveArgs;
 use crate::client::connection::Settings;
 use crate::tunnels::pasted;
 

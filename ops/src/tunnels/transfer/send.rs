@@ -16,6 +16,7 @@ use super::link::{Broken, Link};
 use super::listener::{HANDSHAKES_MAX, Listener, accept_quic, accept_tcp};
 use super::meter::{Meter, note};
 use super::notice::Stored;
+use super::options::SendArgs;
 use super::progress::Progress;
 use super::source::Source;
 use super::{STDIO, and_more, protocol};
@@ -24,7 +25,6 @@ use crate::base::output::Output;
 use crate::base::quote;
 use crate::base::signals::Signals;
 use crate::base::stdio::complete_input;
-use crate::cli::args::SendArgs;
 use crate::client::connection::Settings;
 
 /// What a receiver sent before it reconnected has arrived after this time.

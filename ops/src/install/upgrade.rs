@@ -2,22 +2,24 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use causeway_rpc::wire::v1;
 use causeway_secret_file::input;
+use clap::Args;
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
 
+use super::machine::ssh::Ssh;
 use crate::base::failure::Failure;
 use crate::base::output::{Output, note};
-use crate::cli::args::{RolloutArgs, UpgradeArgs};
+use crate::base::values::parse_duration;
 use crate::client::connection::Settings;
 use crate::client::names::node_id_text;
-use crate::install::machine::ssh::Ssh;
 use crate::operate::release::Release;
-use crate::operate::rollout;
+use crate::operate::rollout::{self, RolloutArgs};
 
 /// Prints the machine's architecture, and then its node's status, or its name if it is down.
 const IDENTIFY: &str = r#"
@@ -34,7 +36,41 @@ const IS_PACKAGED: &str = "if dpkg-query -S /usr/bin/causewayd >/dev/null 2>&1; 
 const RESTART: &str =
     r#"case $1 in *.deb) systemctl --quiet is-active causeway && exit ;; esac; /usr/bin/causeway machine here restart"#;
 
-pub(super) async fn run(args: UpgradeArgs, first: &str, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+/// Install a release on every node, over SSH.
+///
+/// Needs --ssh. Checks that it can log in to every node, and then upgrades one at a time, as `causeway rollout` does. Safe to
+/// interrupt and rerun. To roll back, run it with the earlier release.
+#[derive(Debug, Args)]
+pub(crate) struct UpgradeArgs {
+    /// A Debian package or a static archive of Causeway.
+    pub(crate) file: PathBuf,
+    /// Where ssh reaches a node; repeatable [default: a host in ~/.ssh/config with its name or region code, or else the user
+    /// of --ssh at its address].
+    #[arg(long, value_name = "NODE=DESTINATION", value_parser = parse_destination)]
+    pub(crate) host: Vec<(String, String)>,
+    /// Check the file and the logins, and list the nodes in upgrade order.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Time limit for each step of a node.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10m")]
+    pub(crate) wait: Duration,
+    /// Time that the fleet must stay healthy before the next node is upgraded.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10s")]
+    pub(crate) watch: Duration,
+    /// Drain a node even if the others lack the capacity for all its clients.
+    #[arg(long)]
+    pub(crate) even_if_crowded: bool,
+    /// Continue while the fleet is unhealthy. A new failure still stops the upgrade.
+    #[arg(long)]
+    pub(crate) even_if_unhealthy: bool,
+}
+
+fn parse_destination(text: &str) -> Result<(String, String), &'static str> {
+    let (node, destination) = text.split_once('=').ok_or("expected NODE=DESTINATION, such as nyc-1=root@192.0.2.7")?;
+    Ok((node.to_owned(), destination.to_owned()))
+}
+
+pub(crate) async fn run(args: UpgradeArgs, first: &str, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let release = release_in(&args.file).map_err(|error| Failure::Usage(format!("{}: {error}", args.file.display())))?;
     let ssh = Ssh::as_user(first)?;
     let (fleet, health) =

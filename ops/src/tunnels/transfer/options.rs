@@ -1,4 +1,4 @@
-//! `causeway send` and `causeway receive`: file transfer.
+//! The options of `causeway send` and `causeway receive`.
 
 use std::path::PathBuf;
 
