@@ -188,6 +188,12 @@ impl Role {
     }
 }
 
+pub(crate) fn parse_lifetime(text: &str) -> Result<Duration, String> {
+    Some(parse_duration(text)?)
+        .filter(|time| !time.is_zero())
+        .ok_or_else(|| "expected more than 0; omit it for no expiry".to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

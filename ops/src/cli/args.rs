@@ -23,8 +23,8 @@ mod separated;
 mod setup;
 mod terraform;
 mod tunnel;
-pub(crate) mod turbo;
-pub(crate) mod tx3;
+mod turbo;
+mod tx3;
 mod usage;
 
 use std::borrow::Cow;
@@ -41,13 +41,14 @@ use crate::base::values::{ClientArg, number, parse_socket_address};
 use crate::client::connection::Global;
 use crate::install::upgrade::UpgradeArgs;
 use crate::operate::rollout::RolloutArgs;
+use crate::tunnels::expose::ExposeServiceArgs;
 use crate::tunnels::transfer::options::{ReceiveArgs, SendArgs};
 
 pub(crate) use container::ContainerArgs;
 pub(crate) use doctor::DoctorArgs;
 pub(crate) use enrol::AnyNodeCommand;
 pub(crate) use files::{DerperArgs, ImportCommand, MeshKeyCommand, OperatorCaCommand};
-pub use fleet::{Changes, JoinPolicy, Space};
+pub use fleet::Changes;
 pub(crate) use fleet::{
     ClientFilter, ClusterCommand, DerpmapCommand, NodeCommand, PresenceCommand, RaftCommand, RegionCommand, SpaceArg,
 };
@@ -64,10 +65,9 @@ pub(crate) use setup::{InitArgs, JoinArgs, LinkArgs, TokenCommand};
 #[cfg(target_os = "linux")]
 pub(crate) use setup::{JOIN_TTL, JOIN_USES, NodeArgs, Proxy};
 pub(crate) use terraform::TerraformCommand;
-pub(crate) use tunnel::{ExposeServiceArgs, FleetTunnelCommand};
-pub(crate) use turbo::{TurboCommand, TurboConnectArgs, TurboKeyArgs};
-pub use tx3::Service;
-pub(crate) use tx3::{ConnectArgs, ExposeArgs, IdentityArgs, Tx3Command, parse_relay_address};
+pub(crate) use tunnel::FleetTunnelCommand;
+pub(crate) use turbo::TurboCommand;
+pub(crate) use tx3::Tx3Command;
 pub(crate) use usage::{By, UsageArgs};
 
 /// Operate a Causeway relay fleet, and use its tunnels and file transfer.

@@ -1,5 +1,8 @@
 //! Looks at a fleet without changing it.
 
 pub(crate) mod doctor;
+pub(crate) mod health;
+pub(crate) mod presence;
 pub(crate) mod top;
+pub(crate) mod trace;
 pub(crate) mod ui;

@@ -17,8 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::drain::{ASK_INTERVAL, TURN_INTERVAL, begin, end_abandoned, follow};
 use super::members;
 use crate::base::failure::Failure;
-use crate::base::output::{News, Output, note};
-use crate::base::quote;
+use crate::base::output::{News, note};
 use crate::base::values::parse_duration;
 use crate::client::api::{Operator, receive};
 use crate::client::connection::{DEFAULT_TIMEOUT, Settings, Target};
@@ -92,31 +91,6 @@ pub(crate) struct GoArgs {
     pub(crate) after: Duration,
 }
 
-/// How far a node is.
-#[derive(Serialize)]
-struct DrainView {
-    name: String,
-    node_id: String,
-    /// `serving`, `draining` or `drained`.
-    stage: String,
-    clients: u64,
-    /// Tunnel streams that were still open at the deadline.
-    cut_streams: u64,
-}
-
-impl DrainView {
-    fn new(name: &str, status: &v1::DrainStatus) -> Self {
-        let stage = status.stage().as_str_name().trim_start_matches("DRAIN_STAGE_").to_ascii_lowercase();
-        Self {
-            name: name.to_owned(),
-            node_id: node_id_text(status.node_id),
-            stage,
-            clients: status.clients,
-            cut_streams: status.cut_streams,
-        }
-    }
-}
-
 /// Drains a node for `reason`, which replaces `how.why`. Returns when no client is left.
 pub(crate) async fn drain(
     operator: &mut Operator,
@@ -138,17 +112,6 @@ pub(crate) fn warn_if_alone(drained: &v1::NodeRecord, names: &Names) {
     if names.0.len() == 1 {
         note(&format!("{} is the only node, so no client can connect while it is drained", drained.name));
     }
-}
-
-/// Tells how far a node is.
-pub(crate) fn print(name: &str, status: &v1::DrainStatus, output: &mut Output<'_>) -> Result<(), Failure> {
-    let view = DrainView::new(name, status);
-    Ok(output.one(&view, || match status.stage() {
-        v1::DrainStage::Drained => {
-            format!("{name} is drained: stop it, or return it to service with `causeway node undrain {}`", quote::operand(name))
-        }
-        _ => format!("{name} accepts clients"),
-    })?)
 }
 
 /// How a node came to be out of its fleet.

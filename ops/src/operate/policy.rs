@@ -5,6 +5,8 @@
 //! rollback. Nodes validate the rest.
 
 mod identity;
+pub(crate) mod plan;
+pub(crate) mod preview;
 mod units;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,6 @@
 //! Publishes the DERP map to Headscale and Tailscale.
 
 pub(crate) mod headscale;
-pub(crate) mod map_file;
 mod names;
 mod roots;
 pub(crate) mod settings;

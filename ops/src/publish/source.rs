@@ -13,9 +13,9 @@ use causeway_rpc::wire::tokens::GetMap;
 use causeway_rpc::wire::tokens::request::Kind;
 use causeway_rpc::wire::v1;
 
-use super::map_file::{MapFile, not_loaded};
 use super::roots::Roots;
 use crate::base::failure::Failure;
+use crate::base::map_file::{MapFile, not_loaded};
 use crate::base::output::News;
 use crate::client::connection::Settings;
 use crate::client::token::TokenClient;

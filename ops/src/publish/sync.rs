@@ -17,7 +17,6 @@ use similar::TextDiff;
 use tokio::time::{Instant, sleep};
 
 use super::headscale::{self, HEADER, for_headscale};
-use super::map_file::MapFile;
 use super::names::NamePusher;
 use super::roots::Roots;
 use super::source::Sources;
@@ -25,6 +24,7 @@ use super::tailscale::api::Api;
 use super::tailscale::policy::{lost_values, regions_of, with_regions};
 use super::verify::{Verified, verify};
 use crate::base::failure::Failure;
+use crate::base::map_file::MapFile;
 use crate::base::output::{News, Output, note};
 use crate::base::signals::interrupted;
 use crate::base::text;

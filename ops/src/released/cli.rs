@@ -17,8 +17,11 @@ pub use types::{
 
 pub use crate::base::values::Role;
 pub use crate::base::values::{AnyKeyArg, KeyArg, parse_duration};
-pub use crate::cli::args::{Changes, DemoBy, Invocation, JoinPolicy, Service, Shell, Space};
+pub use crate::cli::args::{Changes, DemoBy, Invocation, Shell};
+pub use crate::observe::presence::Space;
+pub use crate::operate::access::JoinPolicy;
 pub use crate::operate::leave::Unreachable;
+pub use crate::tunnels::tx3::options::Service;
 
 impl Cli {
     /// Parses a command line. Exits the process after printing help, the version or a usage error.

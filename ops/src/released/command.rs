@@ -204,7 +204,7 @@ pub mod node {
 /// `causeway presence`.
 pub mod presence {
     use super::*;
-    pub use crate::cli::commands::presence::{Claim, Entry};
+    pub use crate::observe::presence::{Claim, Entry};
 
     /// Runs `causeway presence`.
     ///
@@ -257,7 +257,7 @@ pub mod rollout {
 /// `causeway trace` and `ping`.
 pub mod routing {
     use super::*;
-    pub use crate::cli::commands::routing::{Hop, Trace, Unanswered};
+    pub use crate::observe::trace::{Hop, Trace, Unanswered};
 
     /// Runs `causeway trace`.
     ///

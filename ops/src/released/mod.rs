@@ -8,9 +8,3 @@ pub(crate) mod dev;
 pub mod health;
 pub(crate) mod operator;
 pub(crate) mod paths;
-
-/// The steps of the demo.
-#[cfg(target_os = "linux")]
-pub mod tour {
-    pub use crate::cli::commands::demo::tour::run;
-}

@@ -12,10 +12,9 @@ use tonic::transport::Channel;
 
 use crate::base::failure::Failure;
 use crate::base::values::KeyArg;
-use crate::cli::args::Space;
-use crate::cli::commands::presence::Entry;
-use crate::cli::commands::routing::Trace;
 use crate::client::api::{self, Answer};
+use crate::observe::presence::{Entry, Space};
+use crate::observe::trace::Trace;
 use crate::operate::members;
 
 /// A client of the operator API. Its own methods sign their requests; those of [`OperatorClient`] do not.

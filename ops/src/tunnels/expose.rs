@@ -1,6 +1,7 @@
 //! `causeway expose`.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use causeway_client::tx3::{self, Identity, Peer};
 use causeway_client::{CancellationToken, TaskTracker, turbo};
 use causeway_proto::tunnel::ticket::{Kind, Ticket};
 use causeway_proto::turbo::dialect::Answer;
+use clap::Args;
 use serde::Serialize;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
@@ -19,15 +21,57 @@ use super::invitation::{invited, stored};
 use super::relays::remembered;
 use super::status::{Credential, credentials};
 use super::target::{Target, connect_service, failed, note};
+use super::tx3::options::{self, REPLACE_HELP};
 use crate::base::failure::Failure;
 use crate::base::output::{News, Output};
 use crate::base::quote;
 use crate::base::signals::interrupted;
-use crate::cli::args::ExposeServiceArgs;
+use crate::base::values::parse_lifetime;
 use crate::client::connection::Settings;
 
 /// A removed guest's open connections end within this time.
 const GUESTS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Options of `causeway expose`.
+#[derive(Debug, Args)]
+pub(crate) struct ExposeServiceArgs {
+    /// Service to expose, such as 22 or printer.local:631.
+    #[arg(value_name = "[HOST:]PORT", value_parser = parse_service)]
+    pub(crate) service: String,
+    /// Key that determines the address; created with mode 0600 if missing [default: one for each service, in
+    /// ~/.config/causeway/services].
+    #[arg(long, value_name = "FILE")]
+    pub(crate) identity: Option<PathBuf>,
+    #[arg(long, help = REPLACE_HELP, group = "action")]
+    pub(crate) replace: bool,
+    /// Print an address for one guest, and exit. A running `expose` admits it at once.
+    #[arg(long, value_name = "NAME", value_parser = parse_guest, group = "action")]
+    pub(crate) add_guest: Option<String>,
+    /// End that guest's access after this time, such as 8h [default: never].
+    #[arg(long, value_name = "TIME", value_parser = parse_lifetime, requires = "add_guest")]
+    pub(crate) expires: Option<Duration>,
+    /// End a guest's access and connections, and exit. The guest `default` has the address that `expose` prints.
+    #[arg(long, value_name = "NAME", value_parser = parse_guest, group = "action")]
+    pub(crate) remove_guest: Option<String>,
+    /// List the guests, and exit.
+    #[arg(long, group = "action")]
+    pub(crate) guests: bool,
+}
+
+/// It becomes a file name, on file systems that ignore case too.
+fn parse_guest(name: &str) -> Result<String, &'static str> {
+    let is_valid = name.len() < 64
+        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "._@-".contains(c));
+    is_valid.then(|| name.to_ascii_lowercase()).ok_or("expected a letter or digit, and up to 62 more or `.`, `_`, `@` and `-`")
+}
+
+fn parse_service(text: &str) -> Result<String, String> {
+    let place = if text.contains(':') { text.to_owned() } else { format!("localhost:{text}") };
+    let service =
+        place.parse::<options::Service>().ok().filter(|service| service.name.is_empty() && !text.contains(['/', '@', ' ']));
+    service.map(|service| service.place).ok_or_else(|| "expected PORT or HOST:PORT, such as 22 or 127.0.0.1:8080".to_owned())
+}
 
 #[derive(Serialize)]
 struct Exposed<'a> {

@@ -10,3 +10,5 @@ pub(crate) mod relays;
 pub(crate) mod status;
 pub(crate) mod target;
 pub(crate) mod transfer;
+pub(crate) mod turbo;
+pub(crate) mod tx3;

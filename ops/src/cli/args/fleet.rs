@@ -3,13 +3,15 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use causeway_proto::presence::KeySpace;
 use causeway_rpc::wire::v1;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
-use crate::base::values::{AnyKeyArg, ClientArg, any_number, number, parse_wait_healthy};
+use crate::base::values::{ClientArg, any_number, number, parse_wait_healthy};
+use crate::observe::presence::Space;
+use crate::operate::access::JoinPolicy;
+use crate::operate::backup::Selection;
 use crate::operate::leave::DrainArgs;
 use crate::publish::sync::SyncArgs;
 
@@ -83,18 +85,8 @@ pub(crate) enum ClusterCommand {
     Restore {
         /// File from `causeway cluster backup`.
         file: PathBuf,
-        /// Restore only the keys of this node.
-        #[arg(long, value_name = "NAME")]
-        node: Option<String>,
-        /// The key that sealed the backup, if the fleet has another: a former mesh key, or a standalone node's standalone.key.
-        #[arg(long, value_name = "FILE")]
-        mesh_key_file: Option<PathBuf>,
-        /// Also restore the policy and invitations where the fleet has its own. This undoes later revocations.
-        #[arg(long, conflicts_with = "node")]
-        overwrite: bool,
-        /// Restore only the DERP map settings, the join and signing policies and the operator CA, which need no mesh key.
-        #[arg(long, conflicts_with_all = ["node", "mesh_key_file", "overwrite"])]
-        settings_only: bool,
+        #[command(flatten)]
+        selection: Selection,
     },
     /// Show the fleet's health, leader, voters and nodes.
     ///
@@ -111,16 +103,6 @@ pub(crate) enum ClusterCommand {
     RaiseLevel,
     /// Print the fleet CA certificate (PEM), for --ca.
     Ca,
-}
-
-/// Who may join a fleet.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum JoinPolicy {
-    /// Any node that has the mesh key may join.
-    Open,
-    /// No new node may join.
-    Closed,
 }
 
 impl From<JoinPolicy> for v1::JoinPolicy {
@@ -273,42 +255,6 @@ pub(crate) struct SpaceArg {
     /// Kind of key; IDs shorter than 32 bytes are padded with zeros.
     #[arg(long, value_enum, default_value_t = Space::Derp)]
     pub(crate) space: Space,
-}
-
-/// A key space.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Space {
-    /// Public keys of DERP clients.
-    Derp,
-    /// Certificate digests of tx3 targets.
-    Certificate,
-    /// IDs of Turbo Tunnel sessions.
-    Session,
-    /// QUIC connection IDs of quicpipe peers.
-    ConnectionId,
-}
-
-impl Space {
-    /// Returns the space that the syntax of `key` implies, or else `self`.
-    #[must_use]
-    pub const fn of(self, key: &AnyKeyArg) -> Self {
-        match key.space {
-            Some(KeySpace::Certificate) => Self::Certificate,
-            Some(KeySpace::Session) => Self::Session,
-            _ => self,
-        }
-    }
-
-    /// Returns the name used on the command line.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Derp => "derp",
-            Self::Certificate => "certificate",
-            Self::Session => "session",
-            Self::ConnectionId => "connection-id",
-        }
-    }
 }
 
 /// Subcommands of `causeway derpmap`.

@@ -1,7 +1,5 @@
 //! `causeway cluster`: forming a fleet, and how it is.
 
-mod backup;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -17,11 +15,12 @@ use super::node::{NodeView, known_levels, node_table};
 use crate::base::ca;
 use crate::base::failure::Failure;
 use crate::base::output::{Output, Table, count, milliseconds, note, yes_no};
-use crate::cli::args::{Changes, ClusterCommand, JoinPolicy};
+use crate::cli::args::{Changes, ClusterCommand};
 use crate::client::api::Operator;
 use crate::client::connection::Settings;
 use crate::client::names::{Names, node_id_text};
-use crate::operate::{formation, members};
+use crate::operate::access::{change_access, joining};
+use crate::operate::{backup, formation, members};
 
 /// How often `cluster status --wait` asks.
 const ASK_INTERVAL: Duration = Duration::from_millis(200);
@@ -248,9 +247,7 @@ pub(crate) async fn run(command: ClusterCommand, settings: &Settings, output: &m
             })?)
         }
         ClusterCommand::Backup { file, settings_only } => backup::save(&file, settings_only, settings, output).await,
-        ClusterCommand::Restore { file, node, mesh_key_file, overwrite, settings_only } => {
-            backup::restore(&file, backup::Selection { node, mesh_key_file, overwrite, settings_only }, settings, output).await
-        }
+        ClusterCommand::Restore { file, selection } => backup::restore(&file, selection, settings, output).await,
         ClusterCommand::Status { wait } => status(wait, settings, output).await,
         ClusterCommand::RaiseLevel => {
             let response = settings.open().await?.raise_feature_level(v1::RaiseFeatureLevelRequest {}).await?;
@@ -264,22 +261,9 @@ pub(crate) async fn run(command: ClusterCommand, settings: &Settings, output: &m
     }
 }
 
-/// A request that says who may join, by number and by word.
-fn joining(join: Option<JoinPolicy>) -> v1::InitClusterRequest {
-    let joining = join.map_or(v1::JoinPolicy::Unspecified, Into::into);
-    v1::InitClusterRequest { join_policy: joining.word(), joining: joining.into(), ..Default::default() }
-}
-
 /// Which changes a fleet takes.
 const fn changes(signed: bool) -> Changes {
     if signed { Changes::Signed } else { Changes::Any }
-}
-
-/// Changes who may join and operate the fleet; what the request leaves out stays.
-async fn change_access(operator: &mut Operator, request: v1::InitClusterRequest) -> Result<(), Failure> {
-    let request = v1::InitClusterRequest { change_access: true, ..request };
-    let changed = operator.init_cluster(request).await?.into_inner().access_changed;
-    if changed { Ok(()) } else { Err(Failure::older_release()) }
 }
 
 /// The certificate in a file, DER; empty without one.

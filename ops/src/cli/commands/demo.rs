@@ -1,14 +1,12 @@
 //! `causeway demo`: a fleet, a tour of it, and nothing left behind.
 
-pub(crate) mod tour;
-mod traffic;
-
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::base::progress::Progress;
 use crate::base::signals::interrupted;
 use crate::cli::args::DemoArgs;
 use crate::sandbox::demo::bring_up::DemoFleet;
+use crate::sandbox::demo::tour;
 
 /// Runs `causeway demo`.
 pub(crate) async fn run(args: &DemoArgs, output: &mut Output<'_>) -> Result<(), Failure> {

@@ -13,12 +13,12 @@ use serde::Serialize;
 use settings::MapSettings;
 
 use crate::base::failure::Failure;
+use crate::base::map_file::{MapFile, not_loaded};
 use crate::base::output::{Output, Table};
 use crate::base::{quote, text};
 use crate::cli::args::DerpmapCommand;
 use crate::client::connection::Settings;
 use crate::publish::headscale::for_headscale;
-use crate::publish::map_file::{MapFile, not_loaded};
 use crate::publish::{settings, sync};
 
 /// Stands for standard input.

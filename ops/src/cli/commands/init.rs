@@ -8,7 +8,6 @@ use serde::Serialize;
 use toml_edit::Value;
 
 use super::join::await_fleet;
-use super::{policy, token};
 use crate::base::failure::Failure;
 use crate::base::output::{Output, note};
 use crate::base::signals::interrupted;
@@ -17,6 +16,8 @@ use crate::cli::args::{InitArgs, JOIN_TTL, JOIN_USES};
 use crate::install::setup::config::Config;
 use crate::install::setup::{Installation, Relay, Snapshot, regions, verify};
 use crate::operate::policy::Document;
+use crate::operate::policy::plan::apply_first;
+use crate::operate::tokens;
 
 /// 900 is the usual ID of a hand-written region, which may stay in use beside this fleet.
 const REGION_ID: u64 = 901;
@@ -152,14 +153,14 @@ async fn start(args: &InitArgs, installation: &mut Installation) -> Result<Start
     await_fleet(operator, |_| true).await?;
     let is_new = operator.policy(false).await?.number == 0;
     if is_new {
-        policy::apply_first(operator, first_policy(args)?).await?;
+        apply_first(operator, first_policy(args)?).await?;
     }
     let relay = verify(operator, is_new && !args.open, args.node.wait).await?;
     let mut started = Started { relay, link_token: None, join_token: None };
     if is_new {
-        started.link_token = Some(token::create_link(operator, DEFAULT_NETWORK).await?.token);
+        started.link_token = Some(tokens::create_link(operator, DEFAULT_NETWORK).await?.token);
         let ttl = humantime::parse_duration(JOIN_TTL).map_err(anyhow::Error::new)?;
-        started.join_token = Some(token::create_join(operator, ttl, JOIN_USES).await?.token);
+        started.join_token = Some(tokens::create_join(operator, ttl, JOIN_USES).await?.token);
     }
     Ok(started)
 }

@@ -126,7 +126,7 @@ async fn run(command: Command, settings: Settings, output: &mut Output<'_>) -> R
         Command::Version => completion::version(output),
         Command::Completion { shell } => completion::print(shell, output),
         Command::Doctor(args) => doctor::run(&args, &settings, output).await,
-        Command::Tunnel(command) => tunnel::fleet::run(command, &settings, output).await,
+        Command::Tunnel(command) => tunnel::run(command, &settings, output).await,
         Command::Login { invitation, relay } => tunnels::invitation::login(invitation, relay, &settings, output).await,
         Command::Expose(args) => tunnels::expose::run(args, &settings, output).await,
         Command::Connect { address, listen, relay } => tunnels::connect::run(&address, listen, relay, &settings).await,

@@ -363,11 +363,11 @@ pub(crate) async fn run(command: NodeCommand, settings: &Settings, output: &mut 
             let record = record_of(&node, &names, &mut operator).await?;
             let status = leave::drain(&mut operator, &record, Reason::Maintenance(&how.why), &how).await?;
             leave::warn_if_alone(&record, &names);
-            leave::print(&record.name, &status, output)
+            print_drain(&record.name, &status, output)
         }
         NodeCommand::Undrain { node } => {
             let record = record_of(&node, &names, &mut operator).await?;
-            leave::print(&record.name, operator.undrain(NodeId(record.node_id)).await?.get_ref(), output)
+            print_drain(&record.name, operator.undrain(NodeId(record.node_id)).await?.get_ref(), output)
         }
         NodeCommand::Evict { node, even_if_alive, lose_quorum } => {
             // A voter that a recovery gave up is listed only while it runs, but can always be evicted by name.
@@ -479,6 +479,41 @@ pub(crate) async fn run_region(command: RegionCommand, settings: &Settings, outp
             ]);
         }
         table
+    })?)
+}
+
+/// The progress of a drain.
+#[derive(Serialize)]
+struct DrainView {
+    name: String,
+    node_id: String,
+    /// `serving`, `draining` or `drained`.
+    stage: String,
+    clients: u64,
+    /// Tunnel streams that were still open at the deadline.
+    cut_streams: u64,
+}
+
+impl DrainView {
+    fn new(name: &str, status: &v1::DrainStatus) -> Self {
+        let stage = status.stage().as_str_name().trim_start_matches("DRAIN_STAGE_").to_ascii_lowercase();
+        Self {
+            name: name.to_owned(),
+            node_id: node_id_text(status.node_id),
+            stage,
+            clients: status.clients,
+            cut_streams: status.cut_streams,
+        }
+    }
+}
+
+fn print_drain(name: &str, status: &v1::DrainStatus, output: &mut Output<'_>) -> Result<(), Failure> {
+    let view = DrainView::new(name, status);
+    Ok(output.one(&view, || match status.stage() {
+        v1::DrainStage::Drained => {
+            format!("{name} is drained: stop it, or return it to service with `causeway node undrain {}`", quote::operand(name))
+        }
+        _ => format!("{name} accepts clients"),
     })?)
 }
 

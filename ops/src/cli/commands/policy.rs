@@ -1,14 +1,9 @@
 //! `causeway policy`.
 
-mod preview;
-
 use std::path::Path;
 
 use anyhow::{Context, anyhow};
-use causeway_proto::key_list::is_vacant;
-use causeway_rpc::policy::EMBEDDED;
-use causeway_rpc::wire::policy::{Applied, Content, Draft, ExportRulesRequest, File, Missing, Revision};
-use preview::Preview;
+use causeway_rpc::wire::policy::{Applied, ExportRulesRequest, Missing, Revision};
 use serde::Serialize;
 
 use crate::base::failure::Failure;
@@ -16,8 +11,9 @@ use crate::base::files::write_atomically;
 use crate::base::output::{Format, Output, note, one_line};
 use crate::base::{prompt, quote};
 use crate::cli::args::{Consent, PolicyCommand};
-use crate::client::api::Operator;
 use crate::client::connection::Settings;
+use crate::operate::policy::plan::plan;
+use crate::operate::policy::preview::Preview;
 use crate::operate::policy::{self, Document};
 
 #[derive(Serialize)]
@@ -91,15 +87,6 @@ pub(crate) async fn run(command: PolicyCommand, settings: &Settings, output: &mu
     )?)
 }
 
-/// Gives a new fleet its first policy, provided that its sources answer.
-pub(super) async fn apply_first(operator: &mut Operator, document: Document) -> Result<(), Failure> {
-    let (draft, preview) = plan(operator, Revision::default(), Some(document)).await?;
-    if !preview.faults.is_empty() {
-        return Err(anyhow!("no client could be admitted: {}", preview.faults.join("; ")).into());
-    }
-    Ok(operator.apply_policy(draft).await.map(drop)?)
-}
-
 fn no_policy() -> Failure {
     Failure::NotFound("the fleet has no policy: `causeway policy adopt` or `causeway policy apply FILE` creates one".to_owned())
 }
@@ -126,45 +113,6 @@ fn get(Revision { number, content, .. }: Revision, dir: Option<&Path>, output: &
         (dir.join("policy.toml"), show(&Document::of_content(&content).map_err(Failure::Usage)?.with_local_files()));
     write_atomically(&file, &shown.policy, 0o644)?;
     Ok(output.one(&shown, || file.display().to_string())?)
-}
-
-/// Has every node check `document`, or else the previous revision.
-async fn plan(operator: &Operator, current: Revision, document: Option<Document>) -> Result<(Draft, Preview), Failure> {
-    let (base, old) = (current.number, current.content.unwrap_or_default());
-    let outdated = document.as_ref().and_then(|document| document.revision).filter(|revision| *revision != base);
-    let (content, remarks) = document.clone().map(|document| document.into_draft(&old)).unzip();
-    let draft = Draft { base, content };
-    let explain = |failure| match (failure, &document, &draft.content) {
-        (Failure::Usage(why), Some(document), Some(content)) => Failure::Usage(document.with_own_names(content, why)),
-        (failure, ..) => failure,
-    };
-    draft.content.iter().try_for_each(|new| check_not_emptied(&old, new)).map_err(explain)?;
-    let mut plan =
-        operator.policy_client()?.plan_policy(draft.clone()).await.map_err(|status| explain(status.into()))?.into_inner();
-    if let Some(revision) = outdated.filter(|_| !plan.unchanged) {
-        let remedy = "make your change to a new `causeway policy get`, or delete the line `revision` to overwrite the policy";
-        return Err(anyhow!("the policy is at revision {base}, but this file is based on revision {revision}: {remedy}").into());
-    }
-    if let Some(effect) = plan.effects.iter().find(|effect| !effect.invalid.is_empty()) {
-        return Err(Failure::Usage(format!("node `{}` cannot use it: {}", effect.node, effect.invalid)));
-    }
-    let new: Content = match &draft.content {
-        Some(content) => content.clone(),
-        None => operator.policy(true).await?.content.unwrap_or_default(),
-    };
-    plan.warnings.extend(document.iter().flat_map(|document| document.remarks_on_lists(&new)));
-    Ok((draft, Preview::new(plan, (&old, &new), remarks.unwrap_or_default())))
-}
-
-/// A file that has become empty is probably the work of a failed script. As a deny list, it would readmit every revoked key.
-fn check_not_emptied(old: &Content, new: &Content) -> Result<(), Failure> {
-    let is_blank = |file: &File| file.copy_of.is_empty() && is_vacant(&String::from_utf8_lossy(&file.data));
-    match new.files.iter().find(|file| is_blank(file) && old.file(&file.name).is_some_and(|old| !is_blank(old))) {
-        Some(File { name, .. }) => Err(Failure::Usage(format!(
-            "{EMBEDDED}{name} has become empty: restore it, or write a comment such as `# nobody` to confirm an empty list"
-        ))),
-        None => Ok(()),
-    }
 }
 
 async fn confirm(preview: &Preview, consent: &Consent) -> anyhow::Result<()> {

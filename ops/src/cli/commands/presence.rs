@@ -4,113 +4,26 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use causeway_proto::turbo::mesh::SessionName;
 use causeway_rpc::wire::v1;
 use futures::StreamExt;
 use serde::Serialize;
 
 use crate::base::failure::Failure;
-use crate::base::output::{Format, Output, Table, count, timestamp, yes_no};
+use crate::base::output::{Format, Output, Table, count, timestamp};
 use crate::base::signals::interrupted;
 use crate::base::values::KeyArg;
-use crate::cli::args::{ClientFilter, PresenceCommand, Space, SpaceArg};
+use crate::cli::args::{ClientFilter, PresenceCommand, SpaceArg};
 use crate::client::api::Operator;
 use crate::client::connection::Settings;
 use crate::client::machines::{self, History, Identity, LastSeen, Unanswered};
-use crate::client::names::{Names, key_text, kind_text};
+use crate::client::names::{Names, kind_text};
+use crate::observe::presence::{Entry, Space, bytes_of, check_space, number, text_of};
 
 /// The most entries or changes whose names are looked up at once.
 const BATCH_LEN: usize = 10_000;
 
 /// The pause after a lookup during a watch, which keeps it below the request limit of the operator port.
 const LOOKUP_PAUSE: Duration = Duration::from_millis(200);
-
-/// One key and all claims on it, preferred first.
-#[derive(Debug, Clone, Serialize)]
-pub struct Entry {
-    /// `nodekey:` and 64 hex digits for a DERP client, `session:` and as many for a session, the digits only for others.
-    pub key: String,
-    /// All claims, in the asked node's order of preference.
-    pub claims: Vec<Claim>,
-    /// Whose key it is, as `--space` takes it.
-    pub space: &'static str,
-}
-
-/// One node's claim on a key.
-#[derive(Debug, Clone, Serialize)]
-pub struct Claim {
-    /// Name of the node.
-    pub node: String,
-    /// 16 hex digits.
-    pub node_id: String,
-    /// Code of its region.
-    pub region: String,
-    /// Whether the client called this its home.
-    pub home: bool,
-    /// derp, tx3, turbo or quicpipe.
-    pub kind: &'static str,
-    /// When it was minted, microseconds since the Unix epoch.
-    pub clock_us: u64,
-    /// Start of the node it belongs to.
-    pub epoch: u64,
-    /// Whether it counts.
-    pub valid: bool,
-    /// Whether packets go there.
-    pub preferred: bool,
-    /// What decided its place.
-    pub why: String,
-}
-
-impl Entry {
-    /// Asks a node who holds `key` of `space`.
-    ///
-    /// # Errors
-    /// [`Failure::NotFound`] if nobody does; others see [`Failure`].
-    pub(crate) async fn fetch(operator: &mut Operator, key: KeyArg, space: Space, consistent: bool) -> Result<Self, Failure> {
-        let request = v1::GetPresenceRequest { key: bytes_of(key), consistent, space: number(space) };
-        Self::new(operator.get_presence(request).await?.into_inner(), space)
-    }
-
-    fn new(entry: v1::PresenceEntry, asked: Space) -> Result<Self, Failure> {
-        check_space(asked, entry.space)?;
-        let claim = |claim: v1::PresenceClaim| {
-            let rank = claim.rank.unwrap_or_default();
-            Claim {
-                node: claim.node_name,
-                node_id: crate::client::names::node_id_text(rank.node_id),
-                region: claim.region_code,
-                home: claim.home,
-                kind: kind_text(claim.kind),
-                clock_us: rank.clock_us,
-                epoch: claim.epoch,
-                valid: claim.valid,
-                preferred: claim.preferred,
-                why: claim.why,
-            }
-        };
-        let claims = entry.claims.into_iter().map(claim).collect();
-        Ok(Self { key: text_of(asked, &entry.key), claims, space: asked.name() })
-    }
-
-    /// As a table for people.
-    #[must_use]
-    pub fn text(&self) -> String {
-        let mut table = Table::new(["NODE", "REGION", "PREFERRED", "VALID", "HOME", "KIND", "CLAIMED (UTC)", "WHY"]);
-        for claim in &self.claims {
-            table.row([
-                claim.node.clone(),
-                claim.region.clone(),
-                yes_no(claim.preferred),
-                yes_no(claim.valid),
-                yes_no(claim.home),
-                claim.kind.to_owned(),
-                timestamp(claim.clock_us),
-                claim.why.clone(),
-            ]);
-        }
-        format!("{}\n{table}", self.key)
-    }
-}
 
 /// An [`Entry`] with the names of its client.
 #[derive(Serialize)]
@@ -135,40 +48,9 @@ impl NamedEntry {
     }
 }
 
-fn bytes_of(key: KeyArg) -> Bytes {
-    Bytes::copy_from_slice(key.0.as_bytes())
-}
-
 /// Only DERP clients have names.
 fn with_names(space: Space, keys: impl Iterator<Item = Bytes>) -> Vec<Bytes> {
     keys.filter(|key| space == Space::Derp && !key.is_empty()).collect()
-}
-
-fn number(space: Space) -> i32 {
-    let space = match space {
-        Space::Derp => v1::KeySpace::Derp,
-        Space::Certificate => v1::KeySpace::Certificate,
-        Space::Session => v1::KeySpace::Session,
-        Space::ConnectionId => v1::KeySpace::ConnectionId,
-    };
-    space.into()
-}
-
-/// Checks that the node spoke of the space it was asked for: older releases always speak of DERP clients.
-fn check_space(asked: Space, told: i32) -> Result<(), Failure> {
-    if told == number(asked) {
-        return Ok(());
-    }
-    Err(anyhow::anyhow!("this node runs an older release that tracks only DERP clients: connect to another node").into())
-}
-
-fn text_of(space: Space, key: &[u8]) -> String {
-    let digits = || data_encoding::HEXLOWER.encode(key);
-    match space {
-        Space::Derp => key_text(key),
-        Space::Session => key.try_into().map_or_else(|_| digits(), |name| SessionName::from_bytes(name).to_string()),
-        Space::Certificate | Space::ConnectionId => digits(),
-    }
 }
 
 #[derive(Serialize)]

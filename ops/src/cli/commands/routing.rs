@@ -4,120 +4,12 @@ use causeway_rpc::wire::v1;
 use serde::Serialize;
 
 use crate::base::failure::Failure;
-use crate::base::output::{Output, Table, microseconds};
-use crate::base::values::{ClientArg, KeyArg};
-use crate::client::api::Operator;
+use crate::base::output::{Output, microseconds};
+use crate::base::values::ClientArg;
 use crate::client::connection::Settings;
 use crate::client::machines::{self, Identity};
-use crate::client::names::{Names, key_text, node_id_text};
-
-/// The way of a packet, as `causeway trace` prints it.
-#[derive(Debug, Clone, Serialize)]
-pub struct Trace {
-    /// Key of the sender.
-    pub src: String,
-    /// Key of the receiver.
-    pub dst: String,
-    /// Whether it would arrive.
-    pub delivered: bool,
-    /// The nodes it would pass.
-    pub hops: Vec<Hop>,
-    /// The node that could not be asked, if the way beyond the hops is not known.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub unanswered: Option<Unanswered>,
-}
-
-/// A node on the way that could not be asked.
-#[derive(Debug, Clone, Serialize)]
-pub struct Unanswered {
-    /// Its name.
-    pub node: String,
-    /// 16 hex digits.
-    pub node_id: String,
-    /// What went wrong.
-    pub why: String,
-}
-
-/// One node on the way.
-#[derive(Debug, Clone, Serialize)]
-pub struct Hop {
-    /// Its name.
-    pub node: String,
-    /// 16 hex digits.
-    pub node_id: String,
-    /// origin, transit or target.
-    pub role: String,
-    /// deliver, forward or drop.
-    pub action: String,
-    /// Name of the next node, with forward.
-    pub next: String,
-    /// Name of the node that shall deliver.
-    pub target: String,
-    /// One sentence.
-    pub why: String,
-    /// With drop.
-    pub drop_reason: String,
-}
-
-impl Trace {
-    /// Asks a node which way a packet would take.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub(crate) async fn fetch(operator: &mut Operator, src: KeyArg, dst: KeyArg) -> Result<Self, Failure> {
-        let names = Names::fetch(operator).await?;
-        let key = |key: KeyArg| bytes::Bytes::copy_from_slice(key.0.as_bytes());
-        let response = operator.trace(v1::TraceRequest { src: key(src), dst: key(dst) }).await?.into_inner();
-        let hop = |hop: v1::ExplainResponse| Hop {
-            node: names.of(hop.node_id),
-            node_id: node_id_text(hop.node_id),
-            role: v1::HopRole::told(hop.hop_role, &hop.role),
-            action: v1::HopAction::told(hop.hop_action, &hop.action),
-            next: names.of(hop.next_hop),
-            target: names.of(hop.target),
-            why: hop.why,
-            drop_reason: v1::DropReason::told(hop.dropped, &hop.drop_reason),
-        };
-        Ok(Self {
-            src: key_text(src.0.as_bytes()),
-            dst: key_text(dst.0.as_bytes()),
-            delivered: response.delivered,
-            hops: response.hops.into_iter().map(hop).collect(),
-            unanswered: response.unanswered.map(|unanswered| Unanswered {
-                node: names.of(unanswered.node_id),
-                node_id: node_id_text(unanswered.node_id),
-                why: unanswered.why,
-            }),
-        })
-    }
-
-    /// `a-1 -> b-2`: the nodes passed.
-    #[must_use]
-    pub fn path(&self) -> String {
-        let names: Vec<&str> = self.hops.iter().map(|hop| hop.node.as_str()).collect();
-        names.join(" -> ")
-    }
-
-    fn text(&self) -> String {
-        let mut table = Table::new(["NODE", "ROLE", "ACTION", "WHY"]);
-        for hop in &self.hops {
-            let action = match hop.action.as_str() {
-                "forward" => format!("forward to {}", hop.next),
-                "drop" => format!("drop ({})", hop.drop_reason),
-                other => other.to_owned(),
-            };
-            table.row([hop.node.clone(), hop.role.clone(), action, hop.why.clone()]);
-        }
-        match &self.unanswered {
-            Some(Unanswered { node, why, .. }) => {
-                let path: String = self.hops.iter().map(|hop| format!("{} -> ", hop.node)).collect();
-                format!("{table}trace incomplete: {path}{node} is unreachable: {why}\n")
-            }
-            None if self.delivered => format!("{table}delivered: {}\n", self.path()),
-            None => format!("{table}not delivered: {}\n", self.path()),
-        }
-    }
-}
+use crate::client::names::node_id_text;
+use crate::observe::trace::Trace;
 
 /// A [`Trace`] with the names of its ends.
 #[derive(Serialize)]

@@ -1,7 +1,5 @@
 //! `causeway status`: whether clients can connect, where, and what to do.
 
-mod causes;
-
 use causeway_proto::checks::{Code, Subject};
 use causeway_proto::derpmap::DERP_PORT_DEFAULT;
 use causeway_rpc::wire::monitor::{Finding, GetFleetRequest};
@@ -12,7 +10,7 @@ use crate::base::failure::Failure;
 use crate::base::output::{Output, Table};
 use crate::client::api::Operator;
 use crate::client::connection::Settings;
-use causes::Cause;
+use crate::observe::health::causes::{self, Cause};
 
 #[derive(Serialize)]
 struct Summary {

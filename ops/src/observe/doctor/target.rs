@@ -12,8 +12,8 @@ use causeway_proto::derpmap::{DERP_PORT_DEFAULT, DerpMap, Node, is_host_name};
 use causeway_proto::limits::DERP_MAP_LEN_MAX;
 
 use crate::base::failure::Failure;
+use crate::base::map_file::MapFile;
 use crate::base::text;
-use crate::publish::map_file::MapFile;
 
 #[derive(Debug)]
 pub(crate) enum Target {

@@ -16,6 +16,8 @@ mod args {
     pub(super) use crate::operate::leave::{DrainArgs, GoArgs, LeaveArgs};
     pub(super) use crate::operate::rollout::{ReleaseArgs, RolloutArgs};
     pub(super) use crate::tunnels::transfer::options::{EndArgs, ReceiveArgs, SendArgs};
+    pub(super) use crate::tunnels::turbo::{TurboConnectArgs, TurboKeyArgs};
+    pub(super) use crate::tunnels::tx3::options::{ConnectArgs, ExposeArgs, IdentityArgs};
 }
 
 /// Converts a released value to the one that working code uses.

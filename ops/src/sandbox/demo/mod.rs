@@ -3,5 +3,5 @@
 pub mod bring_up;
 pub mod guests;
 pub mod terraform;
-
-pub use crate::released::tour;
+pub mod tour;
+mod traffic;

@@ -8,7 +8,7 @@ use crate::base::output::one_line;
 
 /// One cause, with the findings of all nodes that report it.
 #[derive(Debug, Serialize)]
-pub(super) struct Cause {
+pub(crate) struct Cause {
     severity: String,
     code: String,
     /// Empty if it concerns the fleet.
@@ -18,11 +18,11 @@ pub(super) struct Cause {
 }
 
 impl Cause {
-    pub(super) fn is_failure_of(&self, subject: Subject) -> bool {
+    pub(crate) fn is_failure_of(&self, subject: Subject) -> bool {
         self.severity == Severity::Failure.name() && Code::named(&self.code).map_or(Subject::Node, Code::subject) == subject
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         // These codes have several causes, and the message has the remedy for the one at hand.
         let is_specific = matches!(
             Code::named(&self.code),
@@ -36,7 +36,7 @@ impl Cause {
     }
 }
 
-pub(super) fn has(findings: &[Finding], node: &str, code: Code) -> bool {
+pub(crate) fn has(findings: &[Finding], node: &str, code: Code) -> bool {
     findings.iter().any(|finding| finding.node == node && finding.code == code.entry().name)
 }
 
@@ -72,7 +72,7 @@ fn have_one_cause(one: &Finding, other: &Finding) -> bool {
 }
 
 /// `findings` have the worst first, and so has the result.
-pub(super) fn of(findings: &[Finding]) -> Vec<Cause> {
+pub(crate) fn of(findings: &[Finding]) -> Vec<Cause> {
     let mut groups: Vec<Vec<&Finding>> = Vec::new();
     for finding in findings.iter().filter(|finding| !is_consequence(finding, findings)) {
         match groups.iter_mut().find(|group| have_one_cause(group[0], finding)) {

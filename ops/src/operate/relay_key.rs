@@ -24,7 +24,7 @@ pub(crate) async fn remove(operator: &mut Operator, key: CertDigest) -> Result<(
 }
 
 /// Replaces all keys by a new one, and revokes all invitations.
-pub(super) async fn rotate(operator: &mut Operator, is_confirmed: bool) -> Result<(), Failure> {
+pub(crate) async fn rotate(operator: &mut Operator, is_confirmed: bool) -> Result<(), Failure> {
     let (keys, ended) = (list(operator, false).await?, operator.tunnels(false).await?.invitations);
     if keys.is_empty() {
         let why = "the fleet has no shared relay key: either tunnels were never enabled, or this is a standalone node, where you \

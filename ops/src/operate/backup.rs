@@ -21,12 +21,12 @@ use crate::base::failure::Failure;
 use crate::base::files::write_atomically;
 use crate::base::output::{Output, note, timestamp};
 use crate::base::{quote, text};
-use crate::cli::args::JoinPolicy;
 use crate::client::api::Operator;
 use crate::client::connection::Settings;
+use crate::operate::access::JoinPolicy;
 use crate::operate::members::is_closed;
 use crate::publish::settings::MapSettings;
-pub(super) use sealed::Selection;
+pub(crate) use sealed::Selection;
 
 /// Of the file. One without sealed items has version 1, so that older releases read it.
 const VERSION: u32 = 2;
@@ -82,7 +82,7 @@ struct Restored {
     outcome: Outcome,
 }
 
-pub(super) async fn save(file: &Path, settings_only: bool, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) async fn save(file: &Path, settings_only: bool, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let mut operator = settings.open().await?;
     let confirmed = timeout(CONFIRM_WAIT, catch_up(&mut operator)).await.unwrap_or(false);
     let status = operator.cluster_status().await?;
@@ -202,7 +202,7 @@ fn read(file: &Path) -> Result<Backup, Failure> {
     Ok(backup)
 }
 
-pub(super) async fn restore(
+pub(crate) async fn restore(
     file: &Path,
     selection: Selection,
     settings: &Settings,
@@ -278,12 +278,12 @@ async fn restore_settings(
     let access = v1::InitClusterRequest {
         operator_ca_der: new_ca.unwrap_or_default().to_vec().into(),
         signed_changes: backup.signed_changes.then_some(true),
-        ..super::joining(Some(backup.join))
+        ..crate::operate::access::joining(Some(backup.join))
     };
     // Access comes first, because it needs at least the authority that the map needs: if it is refused, nothing has changed.
     // A standalone node refuses the request even if it changes nothing.
     if closed != is_closed(fleet) || new_ca.is_some() || backup.signed_changes {
-        super::change_access(&mut operator, access).await?;
+        crate::operate::access::change_access(&mut operator, access).await?;
     }
     let applied = if may_sign { operator } else { operator.unsigned() }.set_derp_map_settings(map).await;
     let changes = [

@@ -16,8 +16,8 @@ const EXAMPLES_MAX: usize = 5;
 const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Serialize)]
-pub(super) struct Preview {
-    pub(super) changed: bool,
+pub(crate) struct Preview {
+    pub(crate) changed: bool,
     /// Of the text, in the unified format.
     diff: String,
     /// Changed files and renamed networks.
@@ -31,12 +31,12 @@ pub(super) struct Preview {
     /// A node would begin to admit any key.
     opens: bool,
     /// New sources that do not work, and limits that are used up.
-    pub(super) faults: Vec<String>,
+    pub(crate) faults: Vec<String>,
     warnings: Vec<String>,
 }
 
 impl Preview {
-    pub(super) fn new(plan: Plan, (old, new): (&Content, &Content), remarks: Vec<String>) -> Self {
+    pub(crate) fn new(plan: Plan, (old, new): (&Content, &Content), remarks: Vec<String>) -> Self {
         let Plan { unchanged, changed_files, mut effects, missing, mut warnings, raises_level, total } = plan;
         effects.sort_by(|a, b| a.node.cmp(&b.node));
         let sum = |count: fn(&Effect) -> u64| total.as_ref().map_or_else(|| effects.iter().map(count).sum(), count);
@@ -67,7 +67,7 @@ impl Preview {
     }
 
     /// What the operator must agree to.
-    pub(super) fn risks(&self) -> Vec<String> {
+    pub(crate) fn risks(&self) -> Vec<String> {
         let Self { clients, refused, moved, undecided, .. } = *self;
         let risks = [
             (
@@ -84,7 +84,7 @@ impl Preview {
         risks.into_iter().filter_map(|(applies, risk)| applies.then_some(risk)).chain(self.faults.iter().cloned()).collect()
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let is_harmless = self.refused + self.moved + self.undecided == 0;
         let harmless = is_harmless.then(|| format!("0 of {} connected clients would be refused or moved", self.clients));
         let warnings = self.warnings.iter().map(|warning| format!("warning: {warning}"));

@@ -28,7 +28,7 @@ struct Report {
 /// # Errors
 /// [`Failure::NotFound`], [`Failure::Usage`] if a file is not there or says what no node does; otherwise if it can be read by others, is none,
 /// or the identity is in the way.
-pub(super) fn run(file: &Path, out: &Path, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(file: &Path, out: &Path, output: &mut Output<'_>) -> Result<(), Failure> {
     let name = file.display();
     let metadata = std::fs::metadata(file).map_err(|error| Failure::NotFound(format!("{name}: {error}")))?;
     if let Some(mode) = crate::base::platform::mode(&metadata).filter(|mode| !matches!(mode, 0o400 | 0o600)) {

@@ -7,12 +7,12 @@ use causeway_client::tunnel::{Channel, Frame, FrameReader, PeerReset};
 use causeway_client::tx3::{Address, ConnectError, Peer, Stream};
 use tokio::time::timeout;
 
-use super::{checked_name, peer};
 use crate::base::failure::Failure;
-use crate::cli::args::ConnectArgs;
 use crate::client::connection::Settings;
 use crate::tunnels::byte_stream::{self, Remote};
 use crate::tunnels::target::failed;
+use crate::tunnels::tx3::options::ConnectArgs;
+use crate::tunnels::tx3::peer::{checked_name, peer};
 
 /// A target refuses a peer only after the handshake has finished for that peer, and its alert is often lost.
 const NOTHING_SAID: &str = "the target closed the connection without sending data; it may not allow you: its operator must pass your digest to \
@@ -22,7 +22,7 @@ const NOTHING_SAID: &str = "the target closed the connection without sending dat
 ///
 /// # Errors
 /// [`Failure::Unreachable`] if nobody answers, [`Failure::NotFound`] if there is no such service, [`Failure::Failed`] if somebody else answers.
-pub(super) async fn run(args: ConnectArgs, settings: &Settings) -> Result<(), Failure> {
+pub(crate) async fn run(args: ConnectArgs, settings: &Settings) -> Result<(), Failure> {
     let peer = peer(&args.identity, false, settings)?;
     byte_stream::run(Service { peer, address: args.address, name: args.service, timeout: settings.timeout }, args.listen).await
 }

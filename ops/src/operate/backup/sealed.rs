@@ -64,10 +64,19 @@ pub(super) async fn export(operator: &Operator, earlier: &[Sealed]) -> Result<(V
 }
 
 /// The flags of `cluster restore`.
+#[derive(Debug, clap::Args)]
 pub(crate) struct Selection {
+    /// Restore only the keys of this node.
+    #[arg(long, value_name = "NAME")]
     pub(crate) node: Option<String>,
+    /// The key that sealed the backup, if the fleet has another: a former mesh key, or a standalone node's standalone.key.
+    #[arg(long, value_name = "FILE")]
     pub(crate) mesh_key_file: Option<PathBuf>,
+    /// Also restore the policy and invitations where the fleet has its own. This undoes later revocations.
+    #[arg(long, conflicts_with = "node")]
     pub(crate) overwrite: bool,
+    /// Restore only the DERP map settings, the join and signing policies and the operator CA, which need no mesh key.
+    #[arg(long, conflicts_with_all = ["node", "mesh_key_file", "overwrite"])]
     pub(crate) settings_only: bool,
 }
 

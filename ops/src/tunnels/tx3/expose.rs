@@ -9,13 +9,14 @@ use causeway_client::{CancellationToken, TaskTracker};
 use causeway_proto::tunnel::CHECKED_PREFIX;
 use serde::Serialize;
 
-use super::{PLACES_MAX, checked_name, identity_file, peer, relay_of_node};
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::base::signals::interrupted;
-use crate::cli::args::{ExposeArgs, Service, parse_relay_address};
 use crate::client::connection::Settings;
 use crate::tunnels::target::{Target, connect_service, note};
+use crate::tunnels::tx3::options::{ExposeArgs, Service, parse_relay_address};
+use crate::tunnels::tx3::peer::{checked_name, identity_file, peer};
+use crate::tunnels::tx3::relay::{PLACES_MAX, relay_of_node};
 
 #[derive(Serialize)]
 struct Exposed<'a> {
@@ -27,7 +28,7 @@ struct Exposed<'a> {
 ///
 /// # Errors
 /// [`Failure::Unreachable`] if the relay does not answer at first; later it is tried again and again.
-pub(super) async fn run(args: ExposeArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) async fn run(args: ExposeArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let (services, replace) = (named(&args.services)?, args.replace);
     let relay = match (args.relay, &settings.tx3_relay) {
         (Some(relay), _) => relay,

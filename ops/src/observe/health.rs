@@ -1,0 +1,3 @@
+//! The health of a fleet.
+
+pub(crate) mod causes;

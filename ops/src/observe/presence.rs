@@ -1,0 +1,168 @@
+//! Which nodes have claimed a key.
+
+use bytes::Bytes;
+use causeway_proto::presence::KeySpace;
+use causeway_proto::turbo::mesh::SessionName;
+use causeway_rpc::wire::v1;
+use clap::ValueEnum;
+use serde::Serialize;
+
+use crate::base::failure::Failure;
+use crate::base::output::{Table, timestamp, yes_no};
+use crate::base::values::{AnyKeyArg, KeyArg};
+use crate::client::api::Operator;
+use crate::client::names::{key_text, kind_text};
+
+/// A key space.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Space {
+    /// Public keys of DERP clients.
+    Derp,
+    /// Certificate digests of tx3 targets.
+    Certificate,
+    /// IDs of Turbo Tunnel sessions.
+    Session,
+    /// QUIC connection IDs of quicpipe peers.
+    ConnectionId,
+}
+
+impl Space {
+    /// Returns the space that the syntax of `key` implies, or else `self`.
+    #[must_use]
+    pub const fn of(self, key: &AnyKeyArg) -> Self {
+        match key.space {
+            Some(KeySpace::Certificate) => Self::Certificate,
+            Some(KeySpace::Session) => Self::Session,
+            _ => self,
+        }
+    }
+
+    /// Returns the name used on the command line.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Derp => "derp",
+            Self::Certificate => "certificate",
+            Self::Session => "session",
+            Self::ConnectionId => "connection-id",
+        }
+    }
+}
+
+/// One key and all claims on it, preferred first.
+#[derive(Debug, Clone, Serialize)]
+pub struct Entry {
+    /// `nodekey:` and 64 hex digits for a DERP client, `session:` and as many for a session, the digits only for others.
+    pub key: String,
+    /// All claims, in the asked node's order of preference.
+    pub claims: Vec<Claim>,
+    /// Whose key it is, as `--space` takes it.
+    pub space: &'static str,
+}
+
+impl Entry {
+    /// Asks a node who holds `key` of `space`.
+    ///
+    /// # Errors
+    /// [`Failure::NotFound`] if nobody does; others see [`Failure`].
+    pub(crate) async fn fetch(operator: &mut Operator, key: KeyArg, space: Space, consistent: bool) -> Result<Self, Failure> {
+        let request = v1::GetPresenceRequest { key: bytes_of(key), consistent, space: number(space) };
+        Self::new(operator.get_presence(request).await?.into_inner(), space)
+    }
+
+    pub(crate) fn new(entry: v1::PresenceEntry, asked: Space) -> Result<Self, Failure> {
+        check_space(asked, entry.space)?;
+        let claim = |claim: v1::PresenceClaim| {
+            let rank = claim.rank.unwrap_or_default();
+            Claim {
+                node: claim.node_name,
+                node_id: crate::client::names::node_id_text(rank.node_id),
+                region: claim.region_code,
+                home: claim.home,
+                kind: kind_text(claim.kind),
+                clock_us: rank.clock_us,
+                epoch: claim.epoch,
+                valid: claim.valid,
+                preferred: claim.preferred,
+                why: claim.why,
+            }
+        };
+        let claims = entry.claims.into_iter().map(claim).collect();
+        Ok(Self { key: text_of(asked, &entry.key), claims, space: asked.name() })
+    }
+
+    /// As a table for people.
+    #[must_use]
+    pub fn text(&self) -> String {
+        let mut table = Table::new(["NODE", "REGION", "PREFERRED", "VALID", "HOME", "KIND", "CLAIMED (UTC)", "WHY"]);
+        for claim in &self.claims {
+            table.row([
+                claim.node.clone(),
+                claim.region.clone(),
+                yes_no(claim.preferred),
+                yes_no(claim.valid),
+                yes_no(claim.home),
+                claim.kind.to_owned(),
+                timestamp(claim.clock_us),
+                claim.why.clone(),
+            ]);
+        }
+        format!("{}\n{table}", self.key)
+    }
+}
+
+/// One node's claim on a key.
+#[derive(Debug, Clone, Serialize)]
+pub struct Claim {
+    /// Name of the node.
+    pub node: String,
+    /// 16 hex digits.
+    pub node_id: String,
+    /// Code of its region.
+    pub region: String,
+    /// Whether the client called this its home.
+    pub home: bool,
+    /// derp, tx3, turbo or quicpipe.
+    pub kind: &'static str,
+    /// When it was minted, microseconds since the Unix epoch.
+    pub clock_us: u64,
+    /// Start of the node it belongs to.
+    pub epoch: u64,
+    /// Whether it counts.
+    pub valid: bool,
+    /// Whether packets go there.
+    pub preferred: bool,
+    /// What decided its place.
+    pub why: String,
+}
+
+pub(crate) fn bytes_of(key: KeyArg) -> Bytes {
+    Bytes::copy_from_slice(key.0.as_bytes())
+}
+
+pub(crate) fn number(space: Space) -> i32 {
+    let space = match space {
+        Space::Derp => v1::KeySpace::Derp,
+        Space::Certificate => v1::KeySpace::Certificate,
+        Space::Session => v1::KeySpace::Session,
+        Space::ConnectionId => v1::KeySpace::ConnectionId,
+    };
+    space.into()
+}
+
+/// Checks that the node spoke of the space it was asked for: older releases always speak of DERP clients.
+pub(crate) fn check_space(asked: Space, told: i32) -> Result<(), Failure> {
+    if told == number(asked) {
+        return Ok(());
+    }
+    Err(anyhow::anyhow!("this node runs an older release that tracks only DERP clients: connect to another node").into())
+}
+
+pub(crate) fn text_of(space: Space, key: &[u8]) -> String {
+    let digits = || data_encoding::HEXLOWER.encode(key);
+    match space {
+        Space::Derp => key_text(key),
+        Space::Session => key.try_into().map_or_else(|_| digits(), |name| SessionName::from_bytes(name).to_string()),
+        Space::Certificate | Space::ConnectionId => digits(),
+    }
+}

@@ -1,0 +1,31 @@
+//! Who may join and operate a fleet.
+
+use causeway_rpc::wire::v1;
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+
+use crate::base::failure::Failure;
+use crate::client::api::Operator;
+
+/// Who may join a fleet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum JoinPolicy {
+    /// Any node that has the mesh key may join.
+    Open,
+    /// No new node may join.
+    Closed,
+}
+
+/// A request that says who may join, by number and by word.
+pub(crate) fn joining(join: Option<JoinPolicy>) -> v1::InitClusterRequest {
+    let joining = join.map_or(v1::JoinPolicy::Unspecified, Into::into);
+    v1::InitClusterRequest { join_policy: joining.word(), joining: joining.into(), ..Default::default() }
+}
+
+/// Changes who may join and operate the fleet; what the request leaves out stays.
+pub(crate) async fn change_access(operator: &mut Operator, request: v1::InitClusterRequest) -> Result<(), Failure> {
+    let request = v1::InitClusterRequest { change_access: true, ..request };
+    let changed = operator.init_cluster(request).await?.into_inner().access_changed;
+    if changed { Ok(()) } else { Err(Failure::older_release()) }
+}

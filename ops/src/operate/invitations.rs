@@ -1,0 +1,74 @@
+//! Invites users to the fleet's tunnels.
+
+use std::time::Duration;
+
+use causeway_proto::time::whole_us;
+use causeway_proto::tunnel::ticket::{Kind, RELAYS_MAX, SECRET_LEN, Ticket, secret_hash};
+use causeway_proto::tx3::{CertDigest, Place};
+use causeway_rpc::relays;
+use causeway_rpc::wire::tunnels::tunnel_change::Action;
+use causeway_rpc::wire::tunnels::{Invitation, TunnelStatus};
+use causeway_rpc::wire::v1;
+use tokio::time::{sleep, timeout};
+
+use crate::base::failure::Failure;
+use crate::client::api::Operator;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The name of a user's invitation. It has the network's `id`, so that it follows a rename.
+pub(crate) fn in_network(status: &TunnelStatus, network: &str, user: &str) -> String {
+    format!("{}/{user}", status.network_ids.get(network).map_or(network, String::as_str))
+}
+
+pub(crate) async fn invite(
+    operator: &mut Operator,
+    name: &str,
+    relays: Vec<Place>,
+    lifetime: Option<Duration>,
+    limit: Duration,
+) -> Result<Ticket, Failure> {
+    if relays.len() > RELAYS_MAX {
+        return Err(Failure::Usage(format!("--relay: an invitation holds at most {RELAYS_MAX} relays")));
+    }
+    let digest = relay_digest(operator, limit).await?;
+    let relays = if relays.is_empty() { derp_ports(operator).await? } else { relays };
+    let now_us = operator.tunnels(false).await?.now_us;
+    if lifetime.is_some() && now_us == 0 {
+        return Err(Failure::older_release());
+    }
+    let expires_at_us = lifetime.map(|lifetime| now_us.saturating_add(whole_us(lifetime)));
+    let secret: [u8; SECRET_LEN] = rand::random();
+    let ticket = Ticket::new(Kind::Invitation, secret, digest, &relays);
+    let ticket =
+        ticket.ok_or_else(|| Failure::Usage("no node has a DERP port that clients can reach: pass --relay".to_owned()))?;
+    let secret_hash = secret_hash(&secret).to_vec().into();
+    operator.change_tunnels(Action::Invite(Invitation { name: name.to_owned(), secret_hash, expires_at_us })).await?;
+    Ok(ticket)
+}
+
+/// Waits for the relays' certificate, which the fleet creates when tunnels are first enabled.
+pub(crate) async fn relay_digest(operator: &mut Operator, limit: Duration) -> Result<CertDigest, Failure> {
+    let poll = async {
+        loop {
+            let status = operator.tunnels(false).await?;
+            if !status.enabled {
+                return Err(Failure::Failed(anyhow::anyhow!("tunnels are disabled: run `causeway tunnel enable` first")));
+            }
+            match status.relay_digest.parse() {
+                Ok(digest) => return Ok(digest),
+                Err(_) => sleep(POLL_INTERVAL).await,
+            }
+        }
+    };
+    let late = |_| Failure::Unreachable("the relays have no certificate yet: `causeway cluster status` shows why".to_owned());
+    timeout(limit, poll).await.map_err(late)?
+}
+
+/// The DERP ports of the reachable nodes, and then those of the others.
+pub(crate) async fn derp_ports(operator: &mut Operator) -> Result<Vec<Place>, Failure> {
+    let nodes = operator.list_nodes(v1::ListNodesRequest {}).await?.into_inner().nodes;
+    let of =
+        |is_heard| relays::derp_ports(nodes.iter().filter(|node| node.heard == is_heard).filter_map(|node| node.node.as_ref()));
+    Ok([true, false].map(of).concat())
+}

@@ -1,0 +1,57 @@
+//! Creates join and link tokens.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use causeway_proto::time::whole_us;
+use causeway_proto::tunnel::ticket::{Kind, SECRET_LEN, Ticket, secret_hash, token_id};
+use causeway_proto::tx3::CertDigest;
+use causeway_rpc::wire::tokens::Token;
+use causeway_rpc::wire::tokens::token_change::Action;
+use serde::Serialize;
+
+use super::invitations::derp_ports;
+use crate::base::failure::Failure;
+use crate::base::output::note;
+use crate::base::web;
+use crate::client::api::Operator;
+
+const TTL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
+
+#[derive(Serialize)]
+pub(crate) struct Created {
+    pub(crate) id: String,
+    pub(crate) token: String,
+}
+
+pub(crate) async fn create_join(operator: &mut Operator, ttl: Duration, uses_max: u32) -> Result<Created, Failure> {
+    if ttl > TTL_MAX {
+        return Err(Failure::Usage("--ttl: a join token lasts at most 30d".to_owned()));
+    }
+    // The fleet's clock counts, not this machine's.
+    let expires_at_us = operator.tokens().await?.now_us + whole_us(ttl);
+    create(operator, Kind::Join, Token { expires_at_us, uses_max, ..Token::default() }).await
+}
+
+pub(crate) async fn create_link(operator: &mut Operator, network: &str) -> Result<Created, Failure> {
+    if network.is_empty() {
+        return Err(Failure::Usage("--network: expected the name of a network".to_owned()));
+    }
+    let network = operator.tunnels(false).await?.network_ids.remove(network).unwrap_or_else(|| network.to_owned());
+    create(operator, Kind::Link, Token { network, ..Token::default() }).await
+}
+
+async fn create(operator: &mut Operator, kind: Kind, token: Token) -> Result<Created, Failure> {
+    let secret: [u8; SECRET_LEN] = rand::random();
+    let fleet = CertDigest::of(operator.cluster_status().await?.fleet_id.as_bytes());
+    let ticket = Ticket::new(kind, secret, fleet, &derp_ports(operator).await?).context("the fleet has no DERP port")?;
+    if ticket.address().places().iter().all(|relay| web::is_loopback(relay.host())) {
+        note(
+            "warning: the token works only on this machine: set `advertise.host_name`, or a container's DERP_HOST, to a public address",
+        );
+    }
+    let hash = secret_hash(&secret);
+    let id = token_id(&hash);
+    operator.change_tokens(Action::Create(Token { id: id.clone(), secret_hash: hash.to_vec().into(), ..token })).await?;
+    Ok(Created { id, token: ticket.expose_text() })
+}

@@ -1,0 +1,43 @@
+//! The local tx3 peer and its identity.
+
+use std::path::{Path, PathBuf};
+
+use causeway_client::tx3::{Framing, Identity, Options, Peer};
+use causeway_proto::tunnel::CHECKED_PREFIX;
+
+use super::options::IdentityArgs;
+use crate::base::failure::Failure;
+use crate::client::connection::Settings;
+use crate::tunnels::target::{configured_trust, failed, note, options};
+
+/// The local peer. A CA file or a proxy that cannot be used is an error only if `verifies_relay`, for a relay address without a digest.
+///
+/// Other addresses are pinned, and release 0.1.0 reached them without reading either setting.
+pub(super) fn peer(args: &IdentityArgs, verifies_relay: bool, settings: &Settings) -> Result<Peer, Failure> {
+    let (trust, options) = (configured_trust(None, settings), options(Framing::Either));
+    let options = if verifies_relay {
+        Options { trust: trust?, ..options? }
+    } else {
+        let options = options.unwrap_or_else(|failure| {
+            note(&format!("{failure}; connecting without a proxy"));
+            Options { framing: Framing::Either, ..Options::default() }
+        });
+        // An HTTPS proxy may still need the CA.
+        Options { trust: trust.unwrap_or_default(), ..options }
+    };
+    let peer = Peer::new(identity_in(&identity_file(args, settings)?)?).map_err(|error| failed(&error))?;
+    Ok(peer.with_options(options))
+}
+
+/// The ALPN name of a checked stream to the service `name`, which is empty for the first one.
+pub(super) fn checked_name(name: &str) -> String {
+    format!("{CHECKED_PREFIX}{name}")
+}
+
+pub(crate) fn identity_file(args: &IdentityArgs, settings: &Settings) -> Result<PathBuf, Failure> {
+    settings.own_file(args.identity.as_deref(), "tx3.pem", "identity", "--identity")
+}
+
+pub(crate) fn identity_in(file: &Path) -> Result<Identity, Failure> {
+    Identity::load_or_make(file).map_err(|error| Failure::Failed(anyhow::Error::new(error).context("--identity")))
+}
