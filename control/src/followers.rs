@@ -10,6 +10,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::discovery::NodeSet;
 use crate::presence::PresenceView;
+use crate::task::spawn;
 use crate::watch::Follower;
 
 struct Following {
@@ -49,7 +50,7 @@ pub(crate) async fn follow_all(
                 continue;
             }
             let task = Following { addr: addr.clone(), wake: Arc::default(), cancel: cancel.child_token() };
-            tracker.spawn(Arc::clone(&follower).run(node.id(), Arc::clone(&task.wake), task.cancel.clone()));
+            spawn(&tracker, Arc::clone(&follower).run(node.id(), Arc::clone(&task.wake), task.cancel.clone()));
             following.insert(node.id(), task);
         }
         match cancel.run_until_cancelled(nodes.changed()).await {

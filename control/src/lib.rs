@@ -2,6 +2,9 @@
 //!
 //! The node links this library, starts it once with [`ControlPlane::start`] and then only holds [`Handles`]. Nothing here touches
 //! packets, and nothing the node serves to clients waits for Raft.
+//!
+//! An `async fn` is compiled again in each crate and codegen unit that awaits it. The large operations that many callers share
+//! therefore return boxed futures, and are never inlined.
 
 #![expect(unreachable_pub, reason = "modules are private: what is `pub` in them is for the rest of the crate")]
 // Hidden modules are public only because release 96b31bc exported them. The test build still reports what dependencies deprecate.
@@ -45,6 +48,7 @@ mod reports;
 mod start;
 #[doc(hidden)]
 pub mod status;
+mod task;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod ticker;

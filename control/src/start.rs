@@ -30,6 +30,7 @@ use crate::raft::Consensus;
 use crate::raft::fleet_state::check_record;
 use crate::records::record::TX3;
 use crate::refusals::CallsRefused;
+use crate::task::spawn;
 use crate::watch::{Follower, WatchMetrics, WatchService};
 use crate::{Admin, ControlMetrics, Handles, PeerChannels, Status};
 
@@ -208,27 +209,27 @@ fn start_tasks(
 ) -> watch::Receiver<Option<Arc<DerpMap>>> {
     let (tracker, cancel) = (&deps.tracker, &deps.cancel);
     let nodes = fleet.directory.subscribe();
-    tracker.spawn(follow_all(Arc::new(follower), Arc::clone(&fleet.view), nodes, tracker.clone(), cancel.clone()));
-    tracker.spawn(follow_state(Arc::clone(fleet), Arc::clone(mesh_tls), cancel.clone()));
-    tracker.spawn(sweep_presence(Arc::clone(&fleet.view), cancel.clone()));
-    tracker.spawn(stop_when_superseded(Arc::clone(fleet), cancel.clone()));
-    tracker.spawn(fleet::meet_and_join(Arc::clone(fleet), sources, cancel.clone()));
-    tracker.spawn(fleet::send_heartbeats(Arc::clone(fleet), cancel.clone()));
-    tracker.spawn(fleet::drive_fences(Arc::clone(fleet), cancel.clone()));
-    tracker.spawn(fleet::keep_members(Arc::clone(fleet), cancel.clone()));
-    tracker.spawn(fleet::keep_leases(Arc::clone(fleet), cancel.clone()));
-    tracker.spawn(fleet::exchange_reports(Arc::clone(fleet), cancel.clone()));
-    tracker.spawn(fleet::propose_own_log(Arc::clone(fleet), deps.tracing, cancel.clone()));
-    tracker.spawn(fleet::keep_leader_connected(Arc::clone(fleet), cancel.clone()));
-    tracker.spawn(fleet::change_mesh_keys(Arc::clone(fleet), Arc::clone(mesh_tls), cancel.clone()));
-    tracker.spawn(fleet::keep_records_readable(Arc::clone(fleet), cancel.clone()));
-    tracker.spawn(fleet::allow_all_spaces(Arc::clone(fleet), cancel.clone()));
+    spawn(tracker, follow_all(Arc::new(follower), Arc::clone(&fleet.view), nodes, tracker.clone(), cancel.clone()));
+    spawn(tracker, follow_state(Arc::clone(fleet), Arc::clone(mesh_tls), cancel.clone()));
+    spawn(tracker, sweep_presence(Arc::clone(&fleet.view), cancel.clone()));
+    spawn(tracker, stop_when_superseded(Arc::clone(fleet), cancel.clone()));
+    spawn(tracker, fleet::meet_and_join(Arc::clone(fleet), sources, cancel.clone()));
+    spawn(tracker, fleet::send_heartbeats(Arc::clone(fleet), cancel.clone()));
+    spawn(tracker, fleet::drive_fences(Arc::clone(fleet), cancel.clone()));
+    spawn(tracker, fleet::keep_members(Arc::clone(fleet), cancel.clone()));
+    spawn(tracker, fleet::keep_leases(Arc::clone(fleet), cancel.clone()));
+    spawn(tracker, fleet::exchange_reports(Arc::clone(fleet), cancel.clone()));
+    spawn(tracker, fleet::propose_own_log(Arc::clone(fleet), deps.tracing, cancel.clone()));
+    spawn(tracker, fleet::keep_leader_connected(Arc::clone(fleet), cancel.clone()));
+    spawn(tracker, fleet::change_mesh_keys(Arc::clone(fleet), Arc::clone(mesh_tls), cancel.clone()));
+    spawn(tracker, fleet::keep_records_readable(Arc::clone(fleet), cancel.clone()));
+    spawn(tracker, fleet::allow_all_spaces(Arc::clone(fleet), cancel.clone()));
     if config.standalone {
-        tracker.spawn(fleet::keep_standalone_formed(Arc::clone(fleet), cancel.clone()));
+        spawn(tracker, fleet::keep_standalone_formed(Arc::clone(fleet), cancel.clone()));
     }
-    tracker.spawn(keep_map_listing(Arc::clone(fleet), cancel.clone()));
+    spawn(tracker, keep_map_listing(Arc::clone(fleet), cancel.clone()));
     let derp_map = served_map.subscribe();
-    tracker.spawn(served_map.follow(fleet.consensus.machine().subscribe(), cancel.clone()));
+    spawn(tracker, served_map.follow(fleet.consensus.machine().subscribe(), cancel.clone()));
     derp_map
 }
 

@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::metrics::DiscoveryMetrics;
 use super::{Discovery, SEEDS_MAX};
+use crate::task::spawn;
 
 /// The mesh port of names that give none.
 pub const MESH_PORT: u16 = 7443;
@@ -123,7 +124,9 @@ impl DnsSeeds {
         let (publish, seeds) = watch::channel(None);
         let names = names.into_iter().take(DNS_NAMES_MAX).map(|name| Watched { name, last: BTreeSet::new(), failing: false });
         let watch = Watch { names: names.collect(), servers, pace, metrics, failures: 0 };
-        tracker.spawn(async move { cancel.run_until_cancelled(watch.run(publish)).await });
+        spawn(tracker, async move {
+            cancel.run_until_cancelled(watch.run(publish)).await;
+        });
         Self { seeds }
     }
 

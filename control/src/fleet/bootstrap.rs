@@ -10,6 +10,7 @@ use causeway_rpc::legacy;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::change_request::Change;
 use data_encoding::HEXLOWER;
+use futures::future::BoxFuture;
 use rand::RngCore;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -68,41 +69,44 @@ impl Fleet {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` for a request that names no voters or not this node; `UNAVAILABLE` if no leader is elected in time.
-    pub(crate) async fn form(&self, request: v1::FormRequest) -> Result<v1::FormResponse, Status> {
-        let _alone = self.formation.0.lock().await;
-        let voters: BTreeSet<NodeId> = request.voters.iter().copied().map(NodeId).collect();
-        let level = request.feature_level.unwrap_or(LEVEL_FIRST);
-        let mut already = !self.fleet_id().is_empty();
-        if !already && self.joining.is_restricted() {
-            return Err(Status::unavailable("it is rejoining an existing fleet: restart it to form a new one"));
-        }
-        if !already && self.consensus.is_pristine().await {
-            if !voters.contains(&self.own.id()) || voters.len() > VOTERS_MAX || request.fleet_id.is_empty() {
-                return Err(Status::invalid_argument(
-                    "invalid request: expected a fleet id and 1 to 5 voters, this node among them",
-                ));
+    #[inline(never)]
+    pub(crate) fn form(&self, request: v1::FormRequest) -> BoxFuture<'_, Result<v1::FormResponse, Status>> {
+        Box::pin(async move {
+            let _alone = self.formation.0.lock().await;
+            let voters: BTreeSet<NodeId> = request.voters.iter().copied().map(NodeId).collect();
+            let level = request.feature_level.unwrap_or(LEVEL_FIRST);
+            let mut already = !self.fleet_id().is_empty();
+            if !already && self.joining.is_restricted() {
+                return Err(Status::unavailable("it is rejoining an existing fleet: restart it to form a new one"));
             }
-            tracing::info!(fleet_id = request.fleet_id, ?voters, "forming a fleet");
-            self.consensus.initialize(&voters).await.map_err(|error| Status::unavailable(error.to_string()))?;
-        }
-        let deadline = Instant::now() + FORM_TIMEOUT;
-        let mut news = News::of(&self.consensus);
-        loop {
-            let fleet_id = self.fleet_id();
-            if !fleet_id.is_empty() {
-                already |= fleet_id != request.fleet_id;
-                return Ok(v1::FormResponse { fleet_id, already, voters: self.voters(), ask: 0 });
+            if !already && self.consensus.is_pristine().await {
+                if !voters.contains(&self.own.id()) || voters.len() > VOTERS_MAX || request.fleet_id.is_empty() {
+                    return Err(Status::invalid_argument(
+                        "invalid request: expected a fleet id and 1 to 5 voters, this node among them",
+                    ));
+                }
+                tracing::info!(fleet_id = request.fleet_id, ?voters, "forming a fleet");
+                self.consensus.initialize(&voters).await.map_err(|error| Status::unavailable(error.to_string()))?;
             }
-            match self.consensus.leader() {
-                Some(leader) if leader == self.own.id() => self.state_fleet(&request, level.min(LEVEL_KNOWN)).await?,
-                Some(leader) => return Ok(v1::FormResponse { ask: leader.0, ..Default::default() }),
-                None => {}
+            let deadline = Instant::now() + FORM_TIMEOUT;
+            let mut news = News::of(&self.consensus);
+            loop {
+                let fleet_id = self.fleet_id();
+                if !fleet_id.is_empty() {
+                    already |= fleet_id != request.fleet_id;
+                    return Ok(v1::FormResponse { fleet_id, already, voters: self.voters(), ask: 0 });
+                }
+                match self.consensus.leader() {
+                    Some(leader) if leader == self.own.id() => self.state_fleet(&request, level.min(LEVEL_KNOWN)).await?,
+                    Some(leader) => return Ok(v1::FormResponse { ask: leader.0, ..Default::default() }),
+                    None => {}
+                }
+                if Instant::now() >= deadline {
+                    return Err(Status::unavailable("no leader was elected in time: are all voters running and reachable?"));
+                }
+                news.wait(deadline).await;
             }
-            if Instant::now() >= deadline {
-                return Err(Status::unavailable("no leader was elected in time: are all voters running and reachable?"));
-            }
-            news.wait(deadline).await;
-        }
+        })
     }
 
     async fn state_fleet(&self, request: &v1::FormRequest, feature_level: u32) -> Result<(), Status> {
@@ -167,10 +171,15 @@ fn new_fleet_id() -> String {
 ///
 /// # Errors
 /// [`AdminError`], each naming what is missing; [`AdminError::Refused`] if the fleet there is differs from what is asked for.
-pub(crate) async fn init_cluster(
+#[inline(never)]
+pub(crate) fn init_cluster(
     fleet: &Fleet,
-    mut request: v1::InitClusterRequest,
-) -> Result<v1::InitClusterResponse, AdminError> {
+    request: v1::InitClusterRequest,
+) -> BoxFuture<'_, Result<v1::InitClusterResponse, AdminError>> {
+    Box::pin(form_or_report(fleet, request))
+}
+
+async fn form_or_report(fleet: &Fleet, mut request: v1::InitClusterRequest) -> Result<v1::InitClusterResponse, AdminError> {
     let level = request.feature_level;
     request.join_policy = v1::JoinPolicy::told(request.joining, &request.join_policy);
     let join_closed = match request.join_policy.as_str() {

@@ -16,8 +16,10 @@ use causeway_rpc::wire::tokens::TokenChange;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::change_request::Change;
 use causeway_rpc::wire::v1::raft_command::Command as Kind;
+use futures::future::BoxFuture;
 use tonic::Code;
 
+use super::checked::Objection;
 use super::orders::Order;
 use super::{Fleet, PROPOSE_TIMEOUT, choose_voters, majority_without, within};
 use crate::error::AdminError;
@@ -110,7 +112,16 @@ impl Fleet {
     ///
     /// # Errors
     /// [`AdminError`], saying whom to ask if not this node.
-    pub(crate) async fn change(&self, change: Change, signed: Option<&v1::SignedOrder>) -> Result<(), AdminError> {
+    #[inline(never)]
+    pub(crate) fn change<'a>(
+        &'a self,
+        change: Change,
+        signed: Option<&'a v1::SignedOrder>,
+    ) -> BoxFuture<'a, Result<(), AdminError>> {
+        Box::pin(self.propose_or_forward(change, signed))
+    }
+
+    async fn propose_or_forward(&self, change: Change, signed: Option<&v1::SignedOrder>) -> Result<(), AdminError> {
         // Here too: an old leader would not know what it is asked for.
         let level = match means(change.clone()) {
             Means::Command(command) => self.level_needed(&command),
@@ -205,43 +216,46 @@ impl Fleet {
     }
 
     /// Makes a change if this node leads. An operator's order for it is done with that.
-    pub(super) async fn propose_change(&self, change: Change, order: Option<Order>) -> Result<Proposed, AdminError> {
-        // An eviction remains possible, so that a node which falsely reports a split can be removed.
-        let is_eviction = matches!(change, Change::EvictNode(_) | Change::EvictAtAnyCost(_));
-        if let Some(split) = self.frozen_by_split().filter(|_| !is_eviction || self.consensus.given_up_by().is_some()) {
-            return Err(AdminError::Refused(split));
-        }
-        if !self.consensus.is_leader() {
-            return Ok(Proposed::NotLeader(self.consensus.leader().filter(|leader| *leader != self.own.id())));
-        }
-        let against = || match &change {
-            Change::EvictNode(node) => self.majority_without(NodeId(*node)),
-            Change::FirstSecret(secret) => self.has_secret_like(secret),
-            Change::Lease(lease) => self.must_stay(lease),
-            _ => None,
-        };
-        if let Some(order) = order {
-            // Whoever has to wait may show it again.
-            if let Some(reason) = against() {
-                return Err(AdminError::Refused(reason));
+    #[inline(never)]
+    pub(super) fn propose_change(&self, change: Change, order: Option<Order>) -> BoxFuture<'_, Result<Proposed, AdminError>> {
+        Box::pin(async move {
+            // An eviction remains possible, so that a node which falsely reports a split can be removed.
+            let is_eviction = matches!(change, Change::EvictNode(_) | Change::EvictAtAnyCost(_));
+            if let Some(split) = self.frozen_by_split().filter(|_| !is_eviction || self.consensus.given_up_by().is_some()) {
+                return Err(AdminError::Refused(split));
             }
-            if let Proposed::NotLeader(leader) = self.commit(|| self.is_spent(&order), self.note_of(&order)).await? {
-                return Ok(Proposed::NotLeader(leader));
+            if !self.consensus.is_leader() {
+                return Ok(Proposed::NotLeader(self.consensus.leader().filter(|leader| *leader != self.own.id())));
             }
-        }
-        match means(change.clone()) {
-            Means::Command(command) => self.commit(against, *command).await,
-            Means::Members(voters) => self.set_voters(&voters).await.map(|()| Proposed::Done),
-            Means::Policy(draft) => self.commit_policy(&draft).await,
-            Means::Restore(restoration) => self.commit_restoration(&restoration).await,
-            Means::Tokens(change) => self.commit_tokens(change).await,
-        }
+            let against = || match &change {
+                Change::EvictNode(node) => self.majority_without(NodeId(*node)),
+                Change::FirstSecret(secret) => self.has_secret_like(secret),
+                Change::Lease(lease) => self.must_stay(lease),
+                _ => None,
+            };
+            if let Some(order) = order {
+                // Whoever has to wait may show it again.
+                if let Some(reason) = against() {
+                    return Err(AdminError::Refused(reason));
+                }
+                if let Proposed::NotLeader(leader) = self.commit(&|| self.is_spent(&order), self.note_of(&order)).await? {
+                    return Ok(Proposed::NotLeader(leader));
+                }
+            }
+            match means(change.clone()) {
+                Means::Command(command) => self.commit(&against, *command).await,
+                Means::Members(voters) => self.set_voters(&voters).await.map(|()| Proposed::Done),
+                Means::Policy(draft) => self.commit_policy(&draft).await,
+                Means::Restore(restoration) => self.commit_restoration(&restoration).await,
+                Means::Tokens(change) => self.commit_tokens(change).await,
+            }
+        })
     }
 
     /// Makes a change by a command, unless something speaks against it.
-    pub(super) async fn commit(&self, against: impl Fn() -> Option<String>, command: Kind) -> Result<Proposed, AdminError> {
+    pub(super) async fn commit(&self, against: &Objection<'_>, command: Kind) -> Result<Proposed, AdminError> {
         // Looked at when its turn has come: two evictions at once may cost more than either.
-        match self.propose_unless(&against, command).await {
+        match self.propose_unless(against, command).await {
             Ok(Reply::Refused(reason)) => Err(against().map_or(AdminError::Invalid(reason), AdminError::Refused)),
             Ok(_) => Ok(Proposed::Done),
             Err(NotDone::Forward(leader)) => Ok(Proposed::NotLeader(leader)),
@@ -253,7 +267,7 @@ impl Fleet {
     /// Commits the commands one after the other, until one fails or this node no longer leads.
     pub(super) async fn commit_all(&self, commands: impl IntoIterator<Item = Kind>) -> Result<Proposed, AdminError> {
         for command in commands {
-            if let Proposed::NotLeader(leader) = self.commit(|| None, command).await? {
+            if let Proposed::NotLeader(leader) = self.commit(&|| None, command).await? {
                 return Ok(Proposed::NotLeader(leader));
             }
         }

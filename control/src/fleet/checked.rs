@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::raft_command::Command as Kind;
+use futures::future::BoxFuture;
 
 use super::{Fleet, PROPOSE_TIMEOUT};
 use crate::level::{Feature, LEVEL_KNOWN, level_of, level_told};
@@ -13,6 +14,9 @@ use crate::raft::NotDone;
 use crate::raft::state_machine::Replicated;
 use crate::raft::types::{Command, Reply};
 use crate::records::record;
+
+/// Says why a change must not be made now, if there is a reason.
+pub(super) type Objection<'a> = dyn Fn() -> Option<String> + Sync + 'a;
 
 /// Held while a change of the fleet is checked and proposed, so that the next one is checked against its result.
 #[derive(Debug, Default)]
@@ -63,40 +67,48 @@ impl Fleet {
     /// # Errors
     /// [`NotDone`]; [`NotDone::NotYet`] names the nodes that do not know the command.
     pub(crate) async fn propose(&self, command: Kind) -> Result<Reply, NotDone> {
-        self.propose_unless(|| None, command).await
+        self.propose_unless(&|| None, command).await
     }
 
     /// Admits a node that knows levels up to `told`, or takes its changed record, as [`Self::propose`].
     pub(super) async fn admit(&self, record: v1::NodeRecord, told: u32) -> Result<Reply, NotDone> {
         let refusal = || self.too_old(&record, told).or_else(|| self.cannot_come_in(&record));
-        self.propose_unless(refusal, Kind::PutNode(v1::PutNode { record: Some(record.clone()) })).await
+        self.propose_unless(&refusal, Kind::PutNode(v1::PutNode { record: Some(record.clone()) })).await
     }
 
     /// As [`Self::propose`], unless something speaks against it when its turn has come.
-    pub(super) async fn propose_unless(&self, refusal: impl Fn() -> Option<String>, command: Kind) -> Result<Reply, NotDone> {
-        if !self.consensus.is_leader() {
-            return Err(NotDone::Forward(self.consensus.leader().filter(|leader| *leader != self.own.id())));
-        }
-        let _one_at_a_time = tokio::time::timeout(PROPOSE_TIMEOUT, self.changes.lock()).await.map_err(|_| NotDone::TimedOut)?;
-        self.consensus.apply_all_appended().await?;
-        if let Some(reason) = refusal() {
-            return Ok(Reply::Refused(reason));
-        }
-        let feature_level = self.level_needed(&command);
-        self.check_all_know(feature_level)?;
-        if feature_level > self.level() {
-            tracing::info!(
-                feature_level,
-                "raising the fleet's feature level: releases that do not support it can no longer join"
-            );
-            let raise = Kind::RaiseLevel(v1::RaiseLevel { feature_level });
-            self.consensus.propose(Command::new(raise)).await?;
-        }
-        match self.consensus.machine().read(|state| check(state, &command)) {
-            Ok(()) if matches!(command, Kind::RaiseLevel(_)) => Ok(Reply::Applied { seq: 0 }),
-            Ok(()) => self.consensus.propose(Command::new(command)).await,
-            Err(reason) => Ok(Reply::Refused(reason)),
-        }
+    #[inline(never)]
+    pub(super) fn propose_unless<'a>(
+        &'a self,
+        refusal: &'a Objection<'_>,
+        command: Kind,
+    ) -> BoxFuture<'a, Result<Reply, NotDone>> {
+        Box::pin(async move {
+            if !self.consensus.is_leader() {
+                return Err(NotDone::Forward(self.consensus.leader().filter(|leader| *leader != self.own.id())));
+            }
+            let _one_at_a_time =
+                tokio::time::timeout(PROPOSE_TIMEOUT, self.changes.lock()).await.map_err(|_| NotDone::TimedOut)?;
+            self.consensus.apply_all_appended().await?;
+            if let Some(reason) = refusal() {
+                return Ok(Reply::Refused(reason));
+            }
+            let feature_level = self.level_needed(&command);
+            self.check_all_know(feature_level)?;
+            if feature_level > self.level() {
+                tracing::info!(
+                    feature_level,
+                    "raising the fleet's feature level: releases that do not support it can no longer join"
+                );
+                let raise = Kind::RaiseLevel(v1::RaiseLevel { feature_level });
+                self.consensus.propose(Command::new(raise)).await?;
+            }
+            match self.consensus.machine().read(|state| check(state, &command)) {
+                Ok(()) if matches!(command, Kind::RaiseLevel(_)) => Ok(Reply::Applied { seq: 0 }),
+                Ok(()) => self.consensus.propose(Command::new(command)).await,
+                Err(reason) => Ok(Reply::Refused(reason)),
+            }
+        })
     }
 
     /// The level that the fleet needs before a command may stand in its log.

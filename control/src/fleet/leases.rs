@@ -146,7 +146,7 @@ pub(crate) async fn keep_leases(fleet: Arc<Fleet>, cancel: CancellationToken) {
             for node in left(leases, &fleet.look_at_members(), &aside, is_late) {
                 tracing::info!(%node, "removing a node that has left the fleet");
                 let evict = Kind::EvictNode(v1::EvictNode { node_id: node.0, given_up: false });
-                if let Err(error) = fleet.commit(|| fleet.majority_without(node), evict).await {
+                if let Err(error) = fleet.commit(&|| fleet.majority_without(node), evict).await {
                     tracing::debug!(%error, "failed to remove a node that has left; retrying");
                 }
             }

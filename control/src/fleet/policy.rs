@@ -80,7 +80,7 @@ impl Fleet {
         let _uploading = self.policy_upload.lock().await;
         let conflict = || self.concurrent_edit(draft.base);
         let raise = Kind::RaiseLevel(v1::RaiseLevel { feature_level: Feature::Policy.level() });
-        if let Proposed::NotLeader(leader) = self.commit(conflict, raise).await? {
+        if let Proposed::NotLeader(leader) = self.commit(&conflict, raise).await? {
             return Ok(Proposed::NotLeader(leader));
         }
         let (revision_id, key) = (rand::random(), Zeroizing::new(rand::random()));
@@ -95,6 +95,6 @@ impl Fleet {
             ))
         })?;
         let sealed_key = self.records.seal(KEY_KIND, &key_secret(revision_id).name, &*key).sealed;
-        self.commit(conflict, Kind::CommitPolicy(v1::CommitPolicy { revision_id, parts, sealed_key })).await
+        self.commit(&conflict, Kind::CommitPolicy(v1::CommitPolicy { revision_id, parts, sealed_key })).await
     }
 }

@@ -36,7 +36,7 @@ impl Fleet {
     pub(super) async fn commit_tokens(&self, change: TokenChange) -> Result<Proposed, AdminError> {
         match change.action {
             Some(Action::Create(token)) => self.commit_all(self.records.commands_to_create(&token, self.now_us())?).await,
-            Some(Action::Revoke(id)) => self.commit(|| None, self.records.command_to_revoke(id)).await,
+            Some(Action::Revoke(id)) => self.commit(&|| None, self.records.command_to_revoke(id)).await,
             Some(Action::Redeem(redemption)) => self.redeem(&redemption).await,
             None => Err(AdminError::Invalid("field action: must be set".to_owned())),
         }
@@ -48,7 +48,7 @@ impl Fleet {
             let before = self.records.token_records();
             let command = self.records.command_to_redeem(redemption, self.now_us())?;
             let conflict = || (self.records.token_records() != before).then(|| CONFLICT.to_owned());
-            match self.commit(conflict, command).await {
+            match self.commit(&conflict, command).await {
                 Err(AdminError::Refused(_)) => {}
                 done => return done,
             }
@@ -61,7 +61,7 @@ impl Fleet {
         for old in &self.records.state().secrets {
             let Some(new) = self.records.reseal(old, next_key.as_ref()) else { continue };
             let gone = || (!self.records.state().secrets.contains(old)).then(|| "it was removed or replaced".to_owned());
-            if let Err(error) = self.propose_unless(gone, record::put(new)).await {
+            if let Err(error) = self.propose_unless(&gone, record::put(new)).await {
                 tracing::debug!(%error, "failed to reseal a secret; retrying");
             }
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::peer::History;
+use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;
 use openraft::type_config::TypeConfigExt as _;
@@ -169,28 +170,31 @@ impl Launcher {
     }
 
     /// `rebuilt_at`: for any run but the first, the index from which its state replaces the one that the node has been using.
-    async fn launch(&self, rebuilt_at: Option<u64>) -> Result<Arc<Instance>, OpenError> {
-        let Opened { log, snapshots, history } = self.storage.open(self.own).await?;
-        // A log that was restored from a backup may never reach that index.
-        let rebuilt_at = rebuilt_at.map(|index| log.last().map_or(index, |last| last.index.min(index)));
-        let replica = Replica::new(self.machine.clone(), snapshots.clone(), history.clone(), rebuilt_at);
-        let mut settings = types::settings(self.profile).map_err(|error| OpenError::Raft(error.to_string()))?;
-        // Voters of the old membership must not elect each other in the new history.
-        Arc::make_mut(&mut settings).enable_elect = history.id.is_none_or(|id| id.origin == self.own.0);
-        let network = self.network.in_history(&history, Duration::from_millis(settings.heartbeat_interval));
-        let raft = Raft::new(self.own.0, settings, network, log.clone(), replica).await.map_err(|error| {
-            log.close();
-            OpenError::Raft(error.to_string())
-        })?;
-        Ok(Arc::new(Instance {
-            watched: raft.metrics(),
-            started: Some((raft, snapshots)),
-            log,
-            history,
-            reversion: Reversion::default(),
-            ended: AtomicBool::new(false),
-            replaced_because: Mutex::default(),
-        }))
+    #[inline(never)]
+    fn launch(&self, rebuilt_at: Option<u64>) -> BoxFuture<'_, Result<Arc<Instance>, OpenError>> {
+        Box::pin(async move {
+            let Opened { log, snapshots, history } = self.storage.open(self.own).await?;
+            // A log that was restored from a backup may never reach that index.
+            let rebuilt_at = rebuilt_at.map(|index| log.last().map_or(index, |last| last.index.min(index)));
+            let replica = Replica::new(self.machine.clone(), snapshots.clone(), history.clone(), rebuilt_at);
+            let mut settings = types::settings(self.profile).map_err(|error| OpenError::Raft(error.to_string()))?;
+            // Voters of the old membership must not elect each other in the new history.
+            Arc::make_mut(&mut settings).enable_elect = history.id.is_none_or(|id| id.origin == self.own.0);
+            let network = self.network.in_history(&history, Duration::from_millis(settings.heartbeat_interval));
+            let raft = Raft::new(self.own.0, settings, network, log.clone(), replica).await.map_err(|error| {
+                log.close();
+                OpenError::Raft(error.to_string())
+            })?;
+            Ok(Arc::new(Instance {
+                watched: raft.metrics(),
+                started: Some((raft, snapshots)),
+                log,
+                history,
+                reversion: Reversion::default(),
+                ended: AtomicBool::new(false),
+                replaced_because: Mutex::default(),
+            }))
+        })
     }
 }
 

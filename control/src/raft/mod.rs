@@ -31,6 +31,7 @@ use causeway_proto::time::whole_ms;
 use causeway_rpc::quorum::Tally;
 use causeway_rpc::wire::peer::{self, History};
 use causeway_rpc::wire::v1;
+use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, ForwardToLeader, InitializeError, LinearizableReadError, RaftError};
 use openraft::metrics::WaitError;
@@ -51,6 +52,7 @@ use crate::epoch::EpochCounter;
 use crate::peers::PeerChannels;
 use crate::presence::PresenceView;
 use crate::refusals::CallsRefused;
+use crate::task::spawn;
 use history::Branch;
 use instance::{Instance, Launcher, Supervisor};
 use network::Network;
@@ -140,10 +142,10 @@ impl Consensus {
         let launcher = Launcher { own, storage, profile, network, machine: StateMachine::new(view), epoch: epoch.into() };
         let first = launcher.launch_first(has_seeds).await?;
         let consensus = Self { supervisor: Arc::new(Supervisor::new(launcher, first)) };
-        tracker.spawn(Arc::clone(&consensus.supervisor).run(cancel.clone()));
-        tracker.spawn(consensus.clone().take_snapshots(SNAPSHOT_LOG_BYTES_MIN, SNAPSHOT_CHECK_INTERVAL, cancel.clone()));
-        tracker.spawn(consensus.clone().check_disk(cancel.clone()));
-        tracker.spawn(Arc::clone(&consensus.supervisor).keep_checkpoint_current(cancel.clone()));
+        spawn(tracker, Arc::clone(&consensus.supervisor).run(cancel.clone()));
+        spawn(tracker, consensus.clone().take_snapshots(SNAPSHOT_LOG_BYTES_MIN, SNAPSHOT_CHECK_INTERVAL, cancel.clone()));
+        spawn(tracker, consensus.clone().check_disk(cancel.clone()));
+        spawn(tracker, Arc::clone(&consensus.supervisor).keep_checkpoint_current(cancel.clone()));
         Ok(consensus)
     }
 
@@ -364,14 +366,17 @@ impl Consensus {
     }
 
     /// Lets another voter lead, if this node does. Returns once it is heard to.
-    pub(crate) async fn hand_over_to(&self, heir: NodeId) {
-        let was = self.leader();
-        // Of a task that has ended nobody expects anything.
-        if let Ok(raft) = self.raft()
-            && raft.trigger().transfer_leader(heir.0).await.is_ok()
-        {
-            self.leader_other_than(was).await;
-        }
+    #[inline(never)]
+    pub(crate) fn hand_over_to(&self, heir: NodeId) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let was = self.leader();
+            // Of a task that has ended nobody expects anything.
+            if let Ok(raft) = self.raft()
+                && raft.trigger().transfer_leader(heir.0).await.is_ok()
+            {
+                self.leader_other_than(was).await;
+            }
+        })
     }
 
     /// Notices whatever happens to the group from now on, elections above all, until Raft restarts.
@@ -419,24 +424,30 @@ impl Consensus {
     ///
     /// # Errors
     /// [`NotDone`].
-    pub(crate) async fn propose(&self, command: Command) -> Result<Reply, NotDone> {
-        let written = tokio::time::timeout(PROPOSE_TIMEOUT, self.serving()?.client_write(command)).await;
-        match written.map_err(|_| NotDone::TimedOut)? {
-            Ok(response) => Ok(response.data),
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => Err(not_leader(&forward)),
-            Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => Err(NotDone::TimedOut),
-            Err(error) => Err(NotDone::Stopped(error.to_string())),
-        }
+    #[inline(never)]
+    pub(crate) fn propose(&self, command: Command) -> BoxFuture<'_, Result<Reply, NotDone>> {
+        Box::pin(async move {
+            let written = tokio::time::timeout(PROPOSE_TIMEOUT, self.serving()?.client_write(command)).await;
+            match written.map_err(|_| NotDone::TimedOut)? {
+                Ok(response) => Ok(response.data),
+                Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => Err(not_leader(&forward)),
+                Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => Err(NotDone::TimedOut),
+                Err(error) => Err(NotDone::Stopped(error.to_string())),
+            }
+        })
     }
 
     /// Waits until everything that is in the log is applied here: on the leader, what it proposes next meets the state there is then.
     ///
     /// # Errors
     /// [`NotDone::TimedOut`] without a quorum; [`NotDone::Stopped`].
-    pub(crate) async fn apply_all_appended(&self) -> Result<(), NotDone> {
-        let appended = self.metrics().last_log_index;
-        let applied = self.raft()?.wait(Some(PROPOSE_TIMEOUT)).applied_index_at_least(appended, "a change is checked").await;
-        applied.map(drop).map_err(|error| wait_failed(&error, NotDone::TimedOut))
+    #[inline(never)]
+    pub(crate) fn apply_all_appended(&self) -> BoxFuture<'_, Result<(), NotDone>> {
+        Box::pin(async move {
+            let appended = self.metrics().last_log_index;
+            let applied = self.raft()?.wait(Some(PROPOSE_TIMEOUT)).applied_index_at_least(appended, "a change is checked").await;
+            applied.map(drop).map_err(|error| wait_failed(&error, NotDone::TimedOut))
+        })
     }
 
     /// Admits a learner; only on the leader.
@@ -502,14 +513,17 @@ impl Consensus {
     ///
     /// # Errors
     /// [`NotDone`].
-    pub(crate) async fn ensure_linearizable(&self) -> Result<(), NotDone> {
-        let read = tokio::time::timeout(PROPOSE_TIMEOUT, self.serving()?.ensure_linearizable(ReadPolicy::ReadIndex)).await;
-        match read.map_err(|_| NotDone::TimedOut)? {
-            Ok(_) => Ok(()),
-            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => Err(not_leader(&forward)),
-            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(NotDone::TimedOut),
-            Err(error) => Err(NotDone::Stopped(error.to_string())),
-        }
+    #[inline(never)]
+    pub(crate) fn ensure_linearizable(&self) -> BoxFuture<'_, Result<(), NotDone>> {
+        Box::pin(async move {
+            let read = tokio::time::timeout(PROPOSE_TIMEOUT, self.serving()?.ensure_linearizable(ReadPolicy::ReadIndex)).await;
+            match read.map_err(|_| NotDone::TimedOut)? {
+                Ok(_) => Ok(()),
+                Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => Err(not_leader(&forward)),
+                Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(NotDone::TimedOut),
+                Err(error) => Err(NotDone::Stopped(error.to_string())),
+            }
+        })
     }
 
     /// Takes a snapshot now.

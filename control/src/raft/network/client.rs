@@ -34,6 +34,7 @@ use crate::peers::{ChannelUse, MESSAGE_SIZE_MAX, PeerChannel, PeerChannels, tran
 use crate::raft::codec::{entry_to, log_id_from, log_id_to, stored_membership_to, vote_from, vote_to};
 use crate::raft::snapshot::SnapshotFile;
 use crate::raft::types::{GROUP_ID, TypeConfig, Vote};
+use crate::task::spawn;
 
 /// Between attempts to reach a peer that fails.
 const BACKOFF: Duration = Duration::from_millis(200);
@@ -253,7 +254,9 @@ impl NetStreamAppend<TypeConfig> for Connection {
             let cancel = self.network.cancel.child_token();
             let pump = pump_appends(input, self.network.sender.clone(), requests, sent_tx);
             let token = cancel.clone();
-            self.network.tracker.spawn(async move { token.run_until_cancelled(pump).await });
+            spawn(&self.network.tracker, async move {
+                token.run_until_cancelled(pump).await;
+            });
             // The pump must end with the replies: an orphan would hold openraft's request stream.
             let guard = cancel.drop_guard();
             let call = client.append(self.network.request(ReceiverStream::new(transport)));
