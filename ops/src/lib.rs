@@ -32,7 +32,6 @@ mod operate;
 
 mod install;
 
-#[cfg(target_os = "linux")]
 mod sandbox;
 
 pub mod cli;

@@ -41,6 +41,7 @@ use crate::base::values::{ClientArg, number, parse_socket_address};
 use crate::client::connection::Global;
 use crate::install::upgrade::UpgradeArgs;
 use crate::operate::rollout::RolloutArgs;
+use crate::sandbox::options::DemoArgs;
 use crate::tunnels::expose::ExposeServiceArgs;
 use crate::tunnels::transfer::options::{ReceiveArgs, SendArgs};
 
@@ -52,10 +53,8 @@ pub use fleet::Changes;
 pub(crate) use fleet::{
     ClientFilter, ClusterCommand, DerpmapCommand, NodeCommand, PresenceCommand, RaftCommand, RegionCommand, SpaceArg,
 };
-pub use machine::DemoBy;
 pub(crate) use machine::{
-    BirthArgs, DemoArgs, DevAction, DevArgs, DevNode, DevRunArgs, InstallPolicyArgs, LocalCommand, MeshKeyArgs, StateDir,
-    StatusArgs,
+    BirthArgs, DevAction, DevArgs, DevNode, InstallPolicyArgs, LocalCommand, MeshKeyArgs, StateDir, StatusArgs,
 };
 pub(crate) use monitor::{EventsArgs, InspectCommand};
 pub(crate) use policy::{Consent, PolicyCommand};

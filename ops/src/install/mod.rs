@@ -2,8 +2,14 @@
 
 pub mod derper;
 pub mod guard;
+#[cfg(target_os = "linux")]
+pub(crate) mod host;
+pub(crate) mod layout;
 pub(crate) mod local;
-pub mod machine;
+pub(crate) mod machine;
+#[cfg_attr(not(target_os = "linux"), expect(unreachable_pub, reason = "`machine::here` exports them"))]
+mod paths;
+pub mod ready;
 #[cfg(target_os = "linux")]
 pub(crate) mod setup;
 pub(crate) mod upgrade;

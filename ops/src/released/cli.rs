@@ -17,10 +17,11 @@ pub use types::{
 
 pub use crate::base::values::Role;
 pub use crate::base::values::{AnyKeyArg, KeyArg, parse_duration};
-pub use crate::cli::args::{Changes, DemoBy, Invocation, Shell};
+pub use crate::cli::args::{Changes, Invocation, Shell};
 pub use crate::observe::presence::Space;
 pub use crate::operate::access::JoinPolicy;
 pub use crate::operate::leave::Unreachable;
+pub use crate::sandbox::options::DemoBy;
 pub use crate::tunnels::tx3::options::Service;
 
 impl Cli {

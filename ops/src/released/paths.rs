@@ -2,7 +2,7 @@
 
 pub use super::{command, connect};
 pub use crate::base::{ca, failure, output, text};
-pub use crate::install::{derper, guard, machine};
+pub use crate::install::{derper, guard};
 #[cfg(target_os = "linux")]
 pub use crate::sandbox::demo;
 
@@ -10,8 +10,11 @@ pub use crate::sandbox::demo;
 pub mod fleet {
     pub use crate::base::progress;
     #[cfg(target_os = "linux")]
-    pub use crate::install::local::{background as local, leash, node, prepare, process, supervisor};
-    pub use crate::install::local::{ready, spec};
+    pub use crate::install::host::{leash, process, supervisor};
+    pub use crate::install::local::spec;
+    #[cfg(target_os = "linux")]
+    pub use crate::install::local::{background as local, node, prepare};
+    pub use crate::install::ready;
     pub use crate::operate::{members, mesh_key, release};
     pub use crate::released::health;
     #[cfg(target_os = "linux")]
@@ -20,8 +23,17 @@ pub mod fleet {
     /// Where the files of a fleet on this machine are, and how they are written.
     pub mod layout {
         pub use crate::base::files::{FileLock, make_private_dir, remove_dir, remove_file, write_atomically};
-        pub use crate::install::local::layout::{FleetDir, NodeDir, check_node_name};
+        pub use crate::install::layout::{FleetDir, NodeDir, check_node_name};
     }
+}
+
+/// Machines that are reached by SSH, as `causeway machine` installs them.
+pub mod machine {
+    #[cfg(target_os = "linux")]
+    pub use crate::install::host::service;
+    #[cfg(target_os = "linux")]
+    pub use crate::install::machine::here as host;
+    pub use crate::install::machine::{fleet, spec, ssh, voucher};
 }
 
 /// A client of the operator API, which signs changes to the fleet if it has an operator's certificate.

@@ -15,18 +15,19 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::options::DevRunArgs;
 use super::sweeper;
 use crate::base::failure::Failure;
 use crate::base::files::{FileLock, remove_file, write_atomically};
 use crate::base::progress::Progress;
 use crate::base::quote;
-use crate::cli::args::DevRunArgs;
 use crate::client::connection::{Target, open};
-use crate::install::local::layout::{FleetDir, NodeDir};
-use crate::install::local::process::{Identity, STOP_GRACE};
-use crate::install::local::ready::{self, FleetNode, FleetReady, NodeReady, VERSION};
+use crate::install::host::leash;
+use crate::install::host::process::{Identity, STOP_GRACE};
+use crate::install::layout::{FleetDir, NodeDir};
 use crate::install::local::spec::{NodeSpec, Ports, RegionSpec};
-use crate::install::local::{leash, membership, node, prepare};
+use crate::install::local::{membership, node, prepare};
+use crate::install::ready::{self, FleetNode, FleetReady, NodeReady, VERSION};
 use crate::operate::formation::{self, Asked, Init};
 pub use crate::released::dev::specs;
 

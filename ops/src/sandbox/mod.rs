@@ -1,5 +1,9 @@
 //! Disposable fleets on this machine: `causeway dev` and `causeway demo`.
 
+#[cfg(target_os = "linux")]
 pub mod demo;
+#[cfg(target_os = "linux")]
 pub mod dev;
+pub(crate) mod options;
+#[cfg(target_os = "linux")]
 pub mod sweeper;

@@ -16,7 +16,7 @@ use crate::base::files::{make_private_dir, write_atomically};
 use crate::base::output::note;
 use crate::install::derper::{Fate, Flags, Options, convert, image};
 use crate::install::local::node::causewayd;
-use crate::install::machine::host::{CONFIG, DATA};
+use crate::install::machine::here::{CONFIG, DATA};
 
 type Variables = BTreeMap<String, String>;
 

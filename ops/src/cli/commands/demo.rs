@@ -4,9 +4,9 @@ use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::base::progress::Progress;
 use crate::base::signals::interrupted;
-use crate::cli::args::DemoArgs;
 use crate::sandbox::demo::bring_up::DemoFleet;
 use crate::sandbox::demo::tour;
+use crate::sandbox::options::DemoArgs;
 
 /// Runs `causeway demo`.
 pub(crate) async fn run(args: &DemoArgs, output: &mut Output<'_>) -> Result<(), Failure> {

@@ -8,11 +8,12 @@ use crate::base::output::Output;
 use crate::base::progress::Progress;
 use crate::base::quote;
 use crate::base::signals::interrupted;
-use crate::cli::args::{DevAction, DevArgs, DevNode, DevRunArgs};
+use crate::cli::args::{DevAction, DevArgs, DevNode};
+use crate::install::host::process::Stopped;
 use crate::install::local::node;
-use crate::install::local::process::Stopped;
-use crate::install::local::ready::FleetReady;
+use crate::install::ready::FleetReady;
 use crate::sandbox::dev::{self, DevFleet, node_specs};
+use crate::sandbox::options::DevRunArgs;
 use crate::sandbox::sweeper;
 
 /// Runs `causeway dev ...`.

@@ -21,7 +21,7 @@ use crate::base::signals::interrupted;
 use crate::cli::args::JoinArgs;
 use crate::client::api::Operator;
 use crate::client::token::TokenClient;
-use crate::install::local::eviction;
+use crate::install::host::eviction;
 use crate::install::setup::config::Config;
 use crate::install::setup::{Installation, Snapshot, regions, verify};
 

@@ -18,7 +18,7 @@ use crate::base::output::{Output, note};
 use crate::cli::args::LinkArgs;
 use crate::client::connection::DEFAULT_TIMEOUT;
 use crate::client::token::{LINK_TOKEN_VARIABLE, TokenClient};
-use crate::install::machine::service::{Service, succeed};
+use crate::install::host::service::{Service, succeed};
 use crate::publish::headscale::api::{Api, KEY_VARIABLE};
 use crate::publish::headscale::local::{self, create_api_key};
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use causeway_rpc::wire::monitor::Fleet;
 
 use crate::client::connection::Target;
-use crate::install::local::layout::{FleetDir, NodeDir};
+use crate::install::layout::{FleetDir, NodeDir};
 
 #[derive(Debug)]
 pub(super) struct Candidates {

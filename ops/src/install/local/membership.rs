@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 
-use super::layout::FleetDir;
 use super::spec::NodeSpec;
 use crate::base::failure::Failure;
 use crate::base::files::write_atomically;
 use crate::client::connection::{Target, open};
+use crate::install::layout::FleetDir;
 use crate::operate::formation::{QUESTION_TIMEOUT, fleet_ca_pem};
 use crate::operate::roster::{Roster, Store};
 
@@ -66,7 +66,8 @@ impl crate::operate::members::Members {
         let mut members = Self::default();
         for node in fleet.nodes()? {
             // One that never served has no id yet.
-            let Ok(id) = super::background::describe(&node)?.node.node_id.parse() else { continue };
+            let ready = crate::install::ready::NodeReady::read(&node.ready())?.unwrap_or_default();
+            let Ok(id) = ready.node_id.parse() else { continue };
             members.present.insert(id);
             if voters.iter().any(|voter| voter == node.name()) {
                 members.voters.insert(id);

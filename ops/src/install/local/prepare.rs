@@ -6,11 +6,11 @@ use anyhow::Context;
 use causeway_proto::key::MeshKey;
 use causeway_secret_file::input;
 
-use super::layout::{FleetDir, NodeDir};
-use super::ready::NodeReady;
 use super::spec::{NodeSpec, RegionSpec};
 use crate::base::ca::Authority;
 use crate::base::files::{FileLock, make_private_dir, remove_dir, remove_file, write_atomically};
+use crate::install::layout::{FleetDir, NodeDir};
+use crate::install::ready::NodeReady;
 
 /// How long the CA of a fleet on one machine is valid.
 const CA_DAYS: u32 = 3650;

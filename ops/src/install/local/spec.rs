@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 
-use super::layout::{FleetDir, NodeDir, check_node_name};
+use crate::install::layout::{FleetDir, NodeDir, check_node_name};
 
 /// A region as a node's configuration names it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -304,7 +304,7 @@ impl NodeSpec {
     ///
     /// # Errors
     /// If the node names an address without a port.
-    pub fn pin_ports(&mut self, ready: &super::ready::NodeReady) -> anyhow::Result<()> {
+    pub fn pin_ports(&mut self, ready: &crate::install::ready::NodeReady) -> anyhow::Result<()> {
         // Of some, a URL is told.
         let host_of = |address: &str| {
             address.split_once("://").map_or(address, |(_, rest)| rest).split('/').next().unwrap_or_default().to_owned()
@@ -424,7 +424,7 @@ listen = "127.90.1.11:0"
     #[test]
     fn bound_ports_are_kept() {
         let mut spec = NodeSpec::parse(MINIMAL).expect("valid");
-        let ready = super::super::ready::NodeReady {
+        let ready = crate::install::ready::NodeReady {
             version: 1,
             name: "fra-1".to_owned(),
             node_id: String::new(),

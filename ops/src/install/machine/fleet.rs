@@ -12,12 +12,12 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::paths::ROSTER;
 use super::spec::{Machine, Wanted};
 use super::ssh::{Ssh, Tunnel};
 use crate::base::failure::Failure;
 use crate::client::api::Operator;
 use crate::client::connection::{DEFAULT_TIMEOUT, Target, open};
+use crate::install::paths::ROSTER;
 use crate::operate::formation::{self, Asked};
 use crate::operate::members::Members;
 use crate::operate::mesh_key;

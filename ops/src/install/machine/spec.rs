@@ -7,9 +7,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::paths;
 use crate::base::failure::Failure;
-use crate::install::local::layout::check_node_name;
+use crate::install::layout::check_node_name;
+use crate::install::paths;
 use crate::operate::release::Release;
 
 /// A machine and the way there. Nothing in it is secret.

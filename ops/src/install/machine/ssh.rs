@@ -245,7 +245,7 @@ impl<'a> Ssh<'a> {
 
     /// The node's configuration file.
     pub(crate) async fn config(&self) -> Result<String, Failure> {
-        let text = self.run(&["cat", super::paths::CONFIG], Input::Nothing).await?;
+        let text = self.run(&["cat", crate::install::paths::CONFIG], Input::Nothing).await?;
         Ok(text.with_context(|| format!("{}: cat is not installed", self.name))?)
     }
 

@@ -21,10 +21,10 @@ use crate::base::output::note;
 use crate::base::{quote, text};
 use crate::client::api::Operator;
 use crate::client::connection::{DEFAULT_SOCKET, DEFAULT_TIMEOUT, Target, open};
+use crate::install::host::service::Service;
+use crate::install::host::{eviction, leash};
 use crate::install::local::node::causewayd;
-use crate::install::local::{eviction, leash};
-use crate::install::machine::host::{CONFIG, DATA, PROGRAM};
-use crate::install::machine::service::Service;
+use crate::install::machine::here::{CONFIG, DATA, PROGRAM};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const START_TIMEOUT: Duration = Duration::from_secs(60);

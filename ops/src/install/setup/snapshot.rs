@@ -9,7 +9,7 @@ use causeway_secret_file::input;
 use super::Installation;
 use crate::base::failure::Failure;
 use crate::base::files::{make_private_dir, remove_dir, remove_file, write_atomically};
-use crate::install::machine::service::succeed;
+use crate::install::host::service::succeed;
 
 /// The copy of the data directory, inside it.
 const COPY: &str = "before-setup";

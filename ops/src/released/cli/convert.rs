@@ -15,6 +15,7 @@ mod args {
     pub(super) use crate::operate::enrol::EnrolArgs;
     pub(super) use crate::operate::leave::{DrainArgs, GoArgs, LeaveArgs};
     pub(super) use crate::operate::rollout::{ReleaseArgs, RolloutArgs};
+    pub(super) use crate::sandbox::options::{DemoArgs, DevRunArgs};
     pub(super) use crate::tunnels::transfer::options::{EndArgs, ReceiveArgs, SendArgs};
     pub(super) use crate::tunnels::turbo::{TurboConnectArgs, TurboKeyArgs};
     pub(super) use crate::tunnels::tx3::options::{ConnectArgs, ExposeArgs, IdentityArgs};

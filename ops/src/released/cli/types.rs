@@ -17,11 +17,12 @@ use crate::base::values::{
     AnyKeyArg, KeyArg, Role, any_number, number, parse_duration, parse_ip_address, parse_set, parse_socket_address,
     parse_wait_healthy,
 };
-use crate::cli::args::{Changes, DemoBy, Shell};
+use crate::cli::args::{Changes, Shell};
 use crate::install::guard::Rule;
 use crate::observe::presence::Space;
 use crate::operate::access::JoinPolicy;
 use crate::operate::leave::Unreachable;
+use crate::sandbox::options::DemoBy;
 use crate::tunnels::turbo::{parse_endpoint, parse_service, parse_version};
 use crate::tunnels::tx3::options::{Service, parse_relay_address, parse_service_name};
 

@@ -10,13 +10,14 @@ use super::terraform::{self, Terraform};
 use crate::base::failure::Failure;
 use crate::base::files::{FileLock, remove_dir};
 use crate::base::progress::Progress;
-use crate::cli::args::{DemoArgs, DemoBy, DevRunArgs};
-use crate::install::local::layout::{FleetDir, NodeDir};
-use crate::install::local::process::Identity;
-use crate::install::local::ready::{FleetReady, VERSION};
+use crate::install::host::leash;
+use crate::install::host::process::Identity;
+use crate::install::layout::{FleetDir, NodeDir};
 use crate::install::local::spec::RegionSpec;
-use crate::install::local::{background, leash, node, prepare};
+use crate::install::local::{background, node, prepare};
+use crate::install::ready::{FleetReady, VERSION};
 use crate::sandbox::dev::{self, DevFleet};
+use crate::sandbox::options::{DemoArgs, DemoBy, DevRunArgs};
 use crate::sandbox::sweeper;
 
 /// Code, name, latitude and longitude, as in `terraform/fleets/local`.

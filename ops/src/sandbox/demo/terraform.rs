@@ -8,8 +8,8 @@ use std::process::Stdio;
 use anyhow::{Context, bail};
 
 use crate::base::progress::Progress;
+use crate::install::host::process::{Identity, STOP_GRACE, detached};
 use crate::install::local::node;
-use crate::install::local::process::{Identity, STOP_GRACE, detached};
 
 /// The root that is applied, below the repository's `terraform` folder.
 const ROOT: &str = "fleets/local";

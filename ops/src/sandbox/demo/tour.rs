@@ -14,7 +14,7 @@ use crate::base::values::KeyArg;
 use crate::client::api::Operator;
 use crate::client::connection::{DEFAULT_TIMEOUT, Target, open};
 use crate::client::monitor::FleetClient;
-use crate::install::local::ready::{FleetNode, FleetReady};
+use crate::install::ready::{FleetNode, FleetReady};
 use crate::observe::presence::{Entry, Space};
 use crate::observe::trace::Trace;
 use crate::observe::ui::Console;

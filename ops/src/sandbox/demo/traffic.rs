@@ -13,7 +13,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::base::failure::Failure;
 use crate::client::api::Operator;
-use crate::install::local::ready::FleetReady;
+use crate::install::ready::FleetReady;
 use crate::sandbox::demo::guests::{Guest, Guests, connect_to_each_region};
 
 /// Names and users. Consecutive machines are in different regions.

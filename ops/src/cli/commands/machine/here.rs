@@ -16,8 +16,9 @@ use crate::base::stdio::standard_input;
 use crate::base::text;
 use crate::cli::args::HereCommand;
 use crate::client::connection::{DEFAULT_SOCKET, Settings};
+use crate::install::host::service;
+use crate::install::machine::here;
 use crate::install::machine::spec::{Settled, Wanted};
-use crate::install::machine::{host, service};
 use crate::operate::leave;
 
 /// What a machine is told is no longer.
@@ -33,11 +34,11 @@ pub(super) async fn run(command: HereCommand, settings: &Settings, output: &mut 
             let wanted: Wanted = serde_json::from_str(&text).map_err(|error| {
                 anyhow!("invalid machine specification on standard input (line {}, column {})", error.line(), error.column())
             })?;
-            let settled = Settled { has_next_mesh_key: host::settle(&wanted).await? };
+            let settled = Settled { has_next_mesh_key: here::settle(&wanted).await? };
             Ok(output.raw(&serde_json::to_vec(&settled)?)?)
         }
-        HereCommand::Vouch { name } => Ok(output.raw(&serde_json::to_vec(&host::vouch(&name)?)?)?),
-        HereCommand::Restart => host::restart(SERVE_WAIT).await,
+        HereCommand::Vouch { name } => Ok(output.raw(&serde_json::to_vec(&here::vouch(&name)?)?)?),
+        HereCommand::Restart => here::restart(SERVE_WAIT).await,
         // Nobody shall be drained later for an apply that was interrupted while it waited for its turn.
         HereCommand::Leave { name, how } => {
             let mut input = standard_input()?;
@@ -46,7 +47,7 @@ pub(super) async fn run(command: HereCommand, settings: &Settings, output: &mut 
                 None = input.recv() => Err(anyhow!("cancelled: the SSH session has closed")),
             }
         }
-        HereCommand::Remove => host::remove().await,
+        HereCommand::Remove => here::remove().await,
         HereCommand::Supervise => service::supervise().await,
         HereCommand::Forward { path } => forward_operator(&path, output).await,
     }

@@ -8,12 +8,12 @@ use anyhow::{Context, ensure};
 use causeway_secret_file::atomic_file;
 use tokio::process::Command;
 
-use super::paths::{CONFIG, DATA, PROGRAM};
+use super::eviction;
+use super::process::{Identity, STOP_GRACE, detached, launch};
+use super::supervisor::{self, Post, SUPERVISOR_GRACE};
 use crate::base::files::{make_private_dir, remove_dir, remove_file, write_atomically};
-use crate::install::local::eviction;
-use crate::install::local::process::{Identity, STOP_GRACE, detached, launch};
-use crate::install::local::ready::NodeReady;
-use crate::install::local::supervisor::{self, Post, SUPERVISOR_GRACE};
+use crate::install::paths::{CONFIG, DATA, PROGRAM};
+use crate::install::ready::NodeReady;
 
 const NAME: &str = "causeway";
 const UNIT: &str = include_str!("../../../systemd/causeway.service");

@@ -169,14 +169,14 @@ mod tests {
         let dir = tempfile::tempdir().expect("dir");
         let path = dir.path().join("ready.json");
         std::fs::write(&path, ready).expect("written");
-        let fleet = super::super::layout::FleetDir::new(Path::new("/f")).expect("fleet");
+        let fleet = crate::install::layout::FleetDir::new(Path::new("/f")).expect("fleet");
         let ready = NodeReady::read(&path).expect("read").expect("there");
         FleetNode::new(ready, &fleet.node("a-1").expect("name"), "a", 901)
     }
 
     #[test]
     fn the_fleets_ready_file_has_exactly_the_documented_fields() {
-        let fleet = super::super::layout::FleetDir::new(Path::new("/f")).expect("fleet");
+        let fleet = crate::install::layout::FleetDir::new(Path::new("/f")).expect("fleet");
         let ready = FleetReady {
             version: VERSION,
             derpmap_url: "https://127.0.0.1:1/derpmap".to_owned(),

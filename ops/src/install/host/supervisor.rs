@@ -10,8 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::leash;
-use super::node::POLL_INTERVAL;
-use super::process::{Identity, STOP_GRACE};
+use super::process::{Identity, POLL_INTERVAL, STOP_GRACE};
 
 /// First pause before a crashed node is started again; doubles up to [`RESTART_PAUSE_MAX`].
 const RESTART_PAUSE: Duration = Duration::from_millis(200);

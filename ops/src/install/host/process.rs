@@ -21,6 +21,8 @@ use tokio::io::unix::AsyncFd;
 
 use crate::base::files::write_atomically;
 
+/// How often files that another process writes are looked at.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a process that was asked to end may take before it is killed.
 pub const STOP_GRACE: Duration = Duration::from_secs(10);
 /// How long the kernel may take to end a killed process.

@@ -11,14 +11,14 @@ use causeway_rpc::wire::v1;
 use causeway_secret_file::input;
 use tokio::time::{Instant, sleep};
 
-pub use super::paths::{CONFIG, DATA, MESH_KEY, NONCE, PROGRAM, SEEDS};
-use super::service::Service;
 use super::spec::Wanted;
 use super::voucher::Voucher;
 use crate::base::failure::Failure;
 use crate::base::files::{FileLock, make_private_dir, remove_dir, remove_file, write_atomically};
 use crate::client::api::Operator;
 use crate::client::connection::{DEFAULT_SOCKET, DEFAULT_TIMEOUT, Target, open};
+use crate::install::host::service::Service;
+pub use crate::install::paths::{CONFIG, DATA, MESH_KEY, NONCE, PROGRAM, SEEDS};
 use crate::operate::drain::{self, begin};
 use crate::operate::mesh_key;
 
