@@ -160,7 +160,7 @@ pub fn write_public(file: &Path, text: &str) -> anyhow::Result<()> {
     write_new(file, text, 0o644)
 }
 
-fn write_new(file: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
+pub(crate) fn write_new(file: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     match atomic_file::create(file, text.as_bytes(), Mode::Masked(mode)) {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
             bail!("{} already exists and was not overwritten; remove it first if you no longer need it", file.display())

@@ -52,6 +52,12 @@ mod unix {
         }
     }
 
+    /// Gives a file to the owner of its directory.
+    pub(crate) fn inherit_owner(path: &Path) -> io::Result<()> {
+        let dir = path.parent().unwrap_or(path).metadata()?;
+        std::os::unix::fs::chown(path, Some(dir.uid()), Some(dir.gid()))
+    }
+
     /// What differs after any change of a file, even if its modification time was put back.
     pub(crate) fn change_marker(metadata: &Metadata) -> (u64, i64, i64) {
         (metadata.ino(), metadata.ctime(), metadata.ctime_nsec())
@@ -91,6 +97,10 @@ mod windows {
     }
 
     pub(crate) const fn make_writable(_: &Path, _: &Metadata) {}
+
+    pub(crate) const fn inherit_owner(_: &Path) -> io::Result<()> {
+        Ok(())
+    }
 
     pub(crate) const fn change_marker(_: &Metadata) -> (u64, i64, i64) {
         (0, 0, 0)

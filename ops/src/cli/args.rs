@@ -62,7 +62,7 @@ pub(crate) use quicpipe::{QuicpipeCommand, TokenArgs, XdpCommand};
 pub(crate) use remote::{HereCommand, MachineArg, MachineCommand, MachinesArg};
 pub(crate) use setup::{InitArgs, JoinArgs, LinkArgs, TokenCommand};
 #[cfg(target_os = "linux")]
-pub(crate) use setup::{JOIN_TTL, JOIN_USES, NodeArgs, Proxy};
+pub(crate) use setup::{NodeArgs, Proxy};
 pub(crate) use terraform::TerraformCommand;
 pub(crate) use tunnel::FleetTunnelCommand;
 pub(crate) use turbo::TurboCommand;

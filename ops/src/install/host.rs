@@ -1,8 +1,173 @@
-//! Runs a node whose files are in place.
+//! Runs a node whose files are in place: starts, reloads or stops it, and waits until it serves.
 
+pub(crate) mod detached;
 pub(crate) mod eviction;
+pub(crate) mod foreground;
 pub mod leash;
 pub mod process;
 pub(crate) mod programs;
 pub mod service;
 pub mod supervisor;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use causeway_rpc::reason::Reason;
+use causeway_rpc::wire::v1;
+use tokio::time::{Instant, sleep};
+
+use self::detached::Detached;
+use self::foreground::Foreground;
+use self::process::POLL_INTERVAL;
+use self::service::Service;
+use crate::base::failure::Failure;
+use crate::client::api::Operator;
+use crate::client::connection::{DEFAULT_SOCKET, DEFAULT_TIMEOUT, Target, open};
+use crate::operate::drain;
+
+/// What other operators see while the node restarts.
+const DRAIN_REASON: &str = "its configuration has changed";
+
+/// A node on this machine.
+pub(crate) struct Host {
+    pub(crate) runner: Runner,
+    /// Its operator socket.
+    pub(crate) socket: PathBuf,
+}
+
+/// What keeps the node running.
+pub(crate) enum Runner {
+    /// The machine's service.
+    System(Service),
+    /// A supervisor: `causeway` with these arguments.
+    Supervisor(Detached, Vec<OsString>),
+    /// This process.
+    Foreground(Foreground),
+}
+
+/// Why a node does not serve.
+pub(crate) enum StartError {
+    Exited,
+    TimedOut,
+    /// Another command has started a supervisor for it first.
+    Displaced,
+    Other(anyhow::Error),
+}
+
+impl From<anyhow::Error> for StartError {
+    fn from(error: anyhow::Error) -> Self {
+        Self::Other(error)
+    }
+}
+
+impl Host {
+    pub(crate) fn system(service: Service) -> Self {
+        Self { runner: Runner::System(service), socket: DEFAULT_SOCKET.into() }
+    }
+
+    /// Makes the node serve with its present files. A running node reloads them, and drains and restarts only if it must.
+    pub(crate) async fn activate(&mut self, wait: Duration) -> Result<(), StartError> {
+        if self.runs().await {
+            let deadline = Instant::now() + wait;
+            self.wait_serving(wait).await?;
+            if reload(&self.socket).await?.problems.is_empty() {
+                return Ok(());
+            }
+            self.drain(deadline).await?;
+        }
+        self.restart(wait).await
+    }
+
+    /// Starts or restarts the node, and waits until it serves.
+    pub(crate) async fn restart(&mut self, wait: Duration) -> Result<(), StartError> {
+        match &mut self.runner {
+            Runner::System(service) => service.restart().await?,
+            Runner::Supervisor(node, arguments) => {
+                let own = node.restart_supervisor(&programs::causeway()?, arguments).await?;
+                if node.supervisor().is_some_and(|running| running != own) {
+                    return Err(StartError::Displaced);
+                }
+            }
+            Runner::Foreground(node) => node.restart().await?,
+        }
+        self.wait_serving(wait).await
+    }
+
+    pub(crate) async fn stop(&mut self) -> anyhow::Result<()> {
+        match &mut self.runner {
+            Runner::System(service) => service.stop().await,
+            Runner::Supervisor(node, _) => node.stop().await,
+            Runner::Foreground(node) => node.stop().await,
+        }
+    }
+
+    /// Whether the node runs, or is about to.
+    async fn runs(&self) -> bool {
+        match &self.runner {
+            Runner::System(service) => service.runs().await,
+            Runner::Supervisor(node, _) => node.supervisor().is_some(),
+            Runner::Foreground(node) => node.runs(),
+        }
+    }
+
+    /// A connection to the node, if it serves.
+    pub(crate) async fn operator(&self) -> Option<Operator> {
+        let mut operator = connect(&self.socket).await.ok()?;
+        // The socket opens first. This call succeeds only once the listeners are open too.
+        operator.drain_status("").await.ok()?;
+        Some(operator)
+    }
+
+    async fn wait_serving(&self, wait: Duration) -> Result<(), StartError> {
+        wait_ready(wait, || async {
+            let runs = self.runs().await;
+            let serves = match &self.runner {
+                Runner::Supervisor(node, _) => node.ready()?.is_some(),
+                Runner::System(_) | Runner::Foreground(_) => self.operator().await.is_some(),
+            };
+            if serves || runs { Ok(serves.then_some(())) } else { Err(StartError::Exited) }
+        })
+        .await
+    }
+
+    /// Waits for the node's turn in its fleet, and moves its clients away.
+    async fn drain(&self, deadline: Instant) -> anyhow::Result<()> {
+        let mut operator = connect(&self.socket).await?;
+        let status = operator.get_node_status(v1::GetNodeStatusRequest {}).await.map_err(Failure::from)?.into_inner();
+        if !status.fleet_id.is_empty() {
+            let name = status.node.unwrap_or_default().name;
+            drain::end_abandoned(&mut operator).await;
+            let begun = drain::begin(&mut operator, &name, "", Reason::Maintenance(DRAIN_REASON).into(), deadline).await;
+            drain::follow(&mut operator, &name, begun.map_err(Failure::from)?).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Calls `probe` until it returns a value or fails.
+pub(crate) async fn wait_ready<T, F>(wait: Duration, probe: impl Fn() -> F) -> Result<T, StartError>
+where
+    F: Future<Output = Result<Option<T>, StartError>>,
+{
+    let started = Instant::now();
+    loop {
+        if let Some(ready) = probe().await? {
+            return Ok(ready);
+        }
+        if started.elapsed() >= wait {
+            return Err(StartError::TimedOut);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Makes a node read its files again. It compares values, so a change of formatting never needs a restart.
+pub(crate) async fn reload(socket: &Path) -> anyhow::Result<v1::ReloadOutcome> {
+    let outcome = connect(socket).await?.reload_configuration(v1::ReloadConfigurationRequest::default()).await;
+    Ok(outcome.map_err(Failure::from)?.into_inner())
+}
+
+pub(crate) async fn connect(socket: &Path) -> Result<Operator, Failure> {
+    open(&Target::Socket(socket.to_owned()), DEFAULT_TIMEOUT).await
+}

@@ -1,13 +1,11 @@
 //! Sets up the node on this machine, for `causeway init` and `causeway join`.
 
-pub(crate) mod config;
-mod daemon;
-mod installation;
+mod check;
+pub(crate) mod init;
+pub(crate) mod installation;
+pub(crate) mod join;
+pub(crate) mod options;
 mod ports;
-pub(crate) mod regions;
+mod regions;
 mod snapshot;
 mod verify;
-
-pub(crate) use installation::Installation;
-pub(crate) use snapshot::Snapshot;
-pub(crate) use verify::{Relay, verify};

@@ -16,6 +16,10 @@ use crate::base::output::note;
 use crate::base::web;
 use crate::client::api::Operator;
 
+/// The defaults of a join token.
+pub(crate) const JOIN_TTL: &str = "1h";
+pub(crate) const JOIN_USES: u32 = 5;
+
 const TTL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
 #[derive(Serialize)]

@@ -345,19 +345,13 @@ impl NodeWatch {
                     quote::path(self.dir.path())
                 ));
             }
-            self.await_restart(&process).await;
+            self.await_restart().await;
         }
     }
 
-    async fn await_restart(&self, before: &Identity) {
-        loop {
-            let ready = NodeReady::read(&self.node.ready()).ok().flatten();
-            if let Some(process) = node::running(&self.node)
-                && process != *before
-                && ready.is_some_and(|ready| ready.pid == process.pid)
-            {
-                break;
-            }
+    async fn await_restart(&self) {
+        let node = node::detached(&self.node);
+        while !matches!(node.ready(), Ok(Some(_))) {
             tokio::time::sleep(RESTART_LOOK_INTERVAL).await;
         }
         await_addresses(&self.node).await;

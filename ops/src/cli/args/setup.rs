@@ -9,6 +9,7 @@ use causeway_proto::network::DEFAULT_NETWORK;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use crate::base::values::{number, parse_duration, parse_set};
+use crate::operate::tokens::{JOIN_TTL, JOIN_USES};
 
 /// Start a relay on this server, as a fleet of one.
 ///
@@ -165,10 +166,6 @@ pub(crate) enum TokenCommand {
         id: String,
     },
 }
-
-/// The defaults of a join token.
-pub(crate) const JOIN_TTL: &str = "1h";
-pub(crate) const JOIN_USES: u32 = 5;
 
 fn parse_host(text: &str) -> Result<String, &'static str> {
     let host =

@@ -9,18 +9,17 @@ use super::install_policy;
 use super::provisioning::{Named, tell_mesh_key, text_or_file};
 use crate::base::ca;
 use crate::base::failure::Failure;
-use crate::base::files::{remove_file, write_atomically};
+use crate::base::files::write_atomically;
 use crate::base::output::{Output, Table, yes_no};
 use crate::cli::args::LocalCommand;
 use crate::client::connection::Settings;
 use crate::install::layout::FleetDir;
 use crate::install::local::background::{self, LocalNode, LocalStatus};
 use crate::install::local::spec::NodeSpec;
-use crate::install::local::{membership, node, prepare};
+use crate::install::local::{node, prepare};
 use crate::install::machine::spec::parse;
-use crate::operate::formation::{self, Init};
+use crate::operate::formation;
 use crate::operate::leave::GoArgs;
-use crate::operate::members::{self, Members};
 use crate::operate::{leave, mesh_key, rollout};
 use crate::publish::settings::MapSettings;
 
@@ -91,7 +90,10 @@ pub(crate) async fn run(command: LocalCommand, settings: &Settings, output: &mut
         LocalCommand::Init { state, voters, operator_ca, before_policy, wait } => {
             let operator_ca_der = operator_ca.map(|file| ca::read_certificate(&file)).transpose().map_err(usage)?;
             let fleet = FleetDir::new(&state.state_dir)?;
-            init(&fleet, voters, operator_ca_der.map(|der| der.to_vec()).unwrap_or_default(), before_policy, wait, output).await
+            let operator_ca_der = operator_ca_der.map(|der| der.to_vec()).unwrap_or_default();
+            background::init(&fleet, voters, operator_ca_der, before_policy, wait).await?;
+            let status = background::status(&fleet).await?;
+            Ok(output.one(&status, || text(&status))?)
         }
         LocalCommand::Policy { state, policy } => {
             install_policy::apply(&background::asked(&FleetDir::new(&state.state_dir)?)?, &policy, settings, output).await
@@ -131,33 +133,6 @@ fn usage(error: anyhow::Error) -> Failure {
 
 fn read_config(config: &str) -> Result<NodeSpec, Failure> {
     NodeSpec::parse(&text_or_file("--config", config)?).map_err(usage)
-}
-
-async fn init(
-    fleet: &FleetDir,
-    voters: Vec<String>,
-    operator_ca_der: Vec<u8>,
-    before_policy: bool,
-    wait: Duration,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
-    remove_file(&fleet.teardown())?;
-    let nodes = fleet.nodes()?;
-    let specs: Vec<NodeSpec> = nodes.iter().map(prepare::read_spec).collect::<anyhow::Result<_>>()?;
-    for voter in &voters {
-        if !specs.iter().any(|spec| spec.name == *voter) {
-            return Err(Failure::NotFound(format!("--voters: there is no node {voter:?} in {}", fleet.path().display())));
-        }
-    }
-    let voters = if voters.is_empty() { membership::default_voters(&specs) } else { voters };
-    let first = nodes.iter().find(|node| voters.iter().any(|voter| voter == node.name()));
-    let first = first.ok_or_else(|| Failure::NotFound(format!("{}: no voter found", fleet.path().display())))?;
-    let members = Members::of(fleet, &voters)?;
-    let (asked, request) = (background::asked(fleet)?, Init { voters, nodes: specs.len(), operator_ca_der, wait });
-    members::provision(&asked, &members, fleet, request, before_policy).await?;
-    membership::export_fleet_ca(fleet, first.socket()).await?;
-    let status = background::status(fleet).await?;
-    Ok(output.one(&status, || text(&status))?)
 }
 
 fn table(nodes: &[LocalNode]) -> Table {

@@ -35,6 +35,8 @@ mod refusals;
 mod registered;
 mod rejoin;
 pub(crate) mod routing;
+#[cfg(target_os = "linux")]
+mod setup;
 mod status;
 pub(crate) mod terraform;
 mod token;

@@ -2,18 +2,15 @@
 
 use std::path::Path;
 use std::process::{Output, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use causeway_secret_file::atomic_file;
 use tokio::process::Command;
 
-use super::eviction;
-use super::process::{Identity, STOP_GRACE, detached, launch};
-use super::supervisor::{self, Post, SUPERVISOR_GRACE};
+use super::detached::Detached;
+use super::process::launch;
 use crate::base::files::{make_private_dir, remove_dir, remove_file, write_atomically};
 use crate::install::paths::{CONFIG, DATA, PROGRAM};
-use crate::install::ready::NodeReady;
 
 const NAME: &str = "causeway";
 const UNIT: &str = include_str!("../../../systemd/causeway.service");
@@ -34,8 +31,6 @@ const RUN: &str = "/run/causeway";
 const LOG: &str = "/var/log/causeway.log";
 /// How much of the log an error shows.
 const LOG_LINES: &str = "12";
-/// How often a supervisor that was started is looked for.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Who starts the node, and starts it again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,8 +53,19 @@ pub(crate) async fn succeed(program: &str, arguments: &[&str]) -> anyhow::Result
     Ok(())
 }
 
-fn supervisor() -> Option<Identity> {
-    Identity::read(&Path::new(RUN).join("supervisor.json"))
+/// The node, where there is no systemd.
+fn detached() -> Detached {
+    let run = Path::new(RUN);
+    Detached {
+        name: NAME.to_owned(),
+        config: CONFIG.into(),
+        data_dir: DATA.into(),
+        log: LOG.into(),
+        ready_file: run.join("ready.json"),
+        process_file: run.join("node.json"),
+        supervisor_file: run.join("supervisor.json"),
+        lock: run.join("lock"),
+    }
 }
 
 impl Service {
@@ -76,7 +82,7 @@ impl Service {
                 let state = run("systemctl", &["show", "--property=ActiveState", "--value", NAME]).await;
                 state.is_ok_and(|state| !matches!(state.stdout.trim_ascii(), b"inactive" | b"failed"))
             }
-            Self::Supervisor => supervisor().is_some_and(|supervisor| supervisor.is_alive()),
+            Self::Supervisor => detached().supervisor().is_some(),
         }
     }
 
@@ -99,15 +105,9 @@ impl Service {
             succeed("systemctl", &["enable", "--quiet", NAME]).await?;
             return succeed("systemctl", &["restart", NAME]).await;
         }
-        self.stop().await?;
         make_private_dir(Path::new(RUN))?;
-        let mut command = detached(Path::new("/usr/bin/causeway"), Path::new(LOG))?;
-        command.args(["machine", "here", "supervise"]).current_dir("/");
-        let started = Identity::of(command.spawn().context("failed to start the supervisor")?.id())?;
-        while supervisor().as_ref() != Some(&started) && started.is_alive() {
-            tokio::time::sleep(LOOK_INTERVAL).await;
-        }
-        Ok(())
+        let arguments = ["machine", "here", "supervise"].map(Into::into);
+        detached().restart_supervisor(Path::new("/usr/bin/causeway"), &arguments).await.map(drop)
     }
 
     /// Ends the node in good order; one that does not run is fine.
@@ -115,16 +115,11 @@ impl Service {
     /// # Errors
     /// If it cannot be ended.
     pub async fn stop(self) -> anyhow::Result<()> {
-        if self == Self::Systemd {
-            return if self.runs().await { succeed("systemctl", &["stop", NAME]).await } else { Ok(()) };
+        match self {
+            Self::Systemd if self.runs().await => succeed("systemctl", &["stop", NAME]).await,
+            Self::Systemd => Ok(()),
+            Self::Supervisor => detached().stop().await,
         }
-        if let Some(supervisor) = supervisor() {
-            supervisor.stop(SUPERVISOR_GRACE).await.context("failed to stop the node's supervisor")?;
-        }
-        if let Some(node) = Identity::read(&Path::new(RUN).join("node.json")) {
-            node.stop(STOP_GRACE).await.context("failed to stop the node")?;
-        }
-        Ok(())
     }
 
     /// The end of what the node said.
@@ -156,18 +151,8 @@ impl Service {
 /// Keeps the node running; what [`Service::restart`] leaves behind where there is no systemd.
 ///
 /// # Errors
-/// See [`supervisor::supervise`].
+/// See [`super::supervisor::supervise`].
 pub async fn supervise() -> anyhow::Result<()> {
-    let [lock, identity, process, ready] =
-        ["lock", "supervisor.json", "node.json", "ready.json"].map(|name| Path::new(RUN).join(name));
-    let start = || {
-        eviction::check_may_start(Path::new(DATA))?;
-        remove_file(&ready)?;
-        let mut command = detached(Path::new(PROGRAM), Path::new(LOG))?;
-        command.args(["--config", CONFIG, "--ready-file"]).arg(&ready).arg("--leash").arg(&lock);
-        launch(command, &process)
-    };
-    let has_served =
-        |process: &Identity| NodeReady::read(&ready).is_ok_and(|ready| ready.is_some_and(|ready| ready.pid == process.pid));
-    supervisor::supervise(Post { node: NAME, lock: &lock, identity: &identity, leash: None }, start, has_served).await
+    let node = detached();
+    node.supervise(None, || launch(node.prepare_start(Path::new(PROGRAM), &node.lock)?, &node.process_file)).await
 }

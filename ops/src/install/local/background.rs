@@ -3,12 +3,12 @@
 //! Two locks make every command safe to kill and repeat: a supervisor holds its node's `supervisor.lock`, and that lock is the node's
 //! leash, so a node never outlives its supervisor.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
 use causeway_proto::key::MeshKey;
-use causeway_rpc::wire::v1;
 use causeway_secret_file::{atomic_file, input};
 use futures::future::try_join_all;
 use serde::Serialize;
@@ -18,13 +18,12 @@ use super::spec::NodeSpec;
 use super::{membership, node, prepare};
 use crate::base::failure::Failure;
 use crate::base::files::{make_private_dir, remove_dir, remove_file, write_atomically};
-use crate::client::connection::{DEFAULT_TIMEOUT, Target, open};
-use crate::install::host::process::{Identity, STOP_GRACE, detached};
-use crate::install::host::supervisor::{self, Post, SUPERVISOR_GRACE};
-use crate::install::host::{eviction, leash};
+use crate::install::host::process::STOP_GRACE;
+use crate::install::host::{self, Host, Runner, StartError, leash};
 use crate::install::layout::{FleetDir, NodeDir};
 use crate::install::ready::{FleetNode, NodeReady, VERSION};
-use crate::operate::formation::{self, Asked};
+use crate::operate::formation::{self, Asked, Init};
+use crate::operate::members::{self, Members};
 use crate::operate::mesh_key;
 use crate::operate::release::Release;
 
@@ -137,28 +136,33 @@ pub async fn start(fleet: &FleetDir, mut spec: NodeSpec, leash: Option<&Path>, w
     }
     prepare::fleet(fleet)?;
     let dir = fleet.node(&spec.name)?;
-    stop(&dir).await?;
-    for _ in 0..START_ATTEMPTS_MAX {
-        match attempt_start(fleet, &dir, &mut spec, leash, wait).await {
-            Ok(true) => return describe(&dir),
-            Ok(false) => stop(&dir).await?,
-            Err(error) => {
-                stop(&dir).await?;
-                return Err(error);
-            }
+    let mut arguments = Vec::from(["local", "supervise", "--node", &spec.name, "--state-dir"].map(OsString::from));
+    arguments.push(fleet.path().into());
+    if let Some(leash) = leash {
+        arguments.extend(["--leash".into(), std::path::absolute(leash)?.into()]);
+    }
+    let mut host = Host { runner: Runner::Supervisor(node::detached(&dir), arguments), socket: dir.socket() };
+    host.stop().await?;
+    let mut attempts = 1;
+    while let Err(error) = attempt_start(&mut host, fleet, &dir, &mut spec, wait).await {
+        host.stop().await?;
+        match error {
+            // By an earlier attempt, whose caller was killed.
+            StartError::Displaced if attempts < START_ATTEMPTS_MAX => attempts += 1,
+            StartError::Exited => return Err(node::failed(&dir, "did not start")),
+            error => return Err(node::explain(error, &dir, wait)),
         }
     }
-    anyhow::bail!("node {}: other processes keep starting it at the same time", spec.name)
+    describe(&dir)
 }
 
-/// Returns false if an earlier attempt, whose caller was killed, was still at it and came first.
 async fn attempt_start(
+    host: &mut Host,
     fleet: &FleetDir,
     dir: &NodeDir,
     spec: &mut NodeSpec,
-    leash: Option<&Path>,
     wait: Duration,
-) -> anyhow::Result<bool> {
+) -> Result<(), StartError> {
     if dir.spec().exists() {
         keep_ports(spec, &prepare::read_spec(dir)?);
     }
@@ -166,44 +170,9 @@ async fn attempt_start(
     for stale in [dir.ready(), dir.process(), dir.supervisor(), dir.stopped()] {
         remove_file(&stale)?;
     }
-    let mut command = detached(&node::causeway()?, &dir.log())?;
-    command.args(["local", "supervise", "--node", &spec.name, "--state-dir"]).arg(fleet.path()).current_dir("/");
-    if let Some(leash) = leash {
-        command.arg("--leash").arg(std::path::absolute(leash)?);
-    }
-    let child = command.spawn().context("failed to start the supervisor")?;
-    let own = Identity::of(child.id())?;
-    let served = await_served(dir, &own, wait).await;
-    if supervisor_of(dir).is_some_and(|other| other != own) {
-        return Ok(false);
-    }
-    prepare::pin(fleet, dir, &served?)?;
-    Ok(true)
-}
-
-/// The supervisor of the node, if it runs.
-fn supervisor_of(dir: &NodeDir) -> Option<Identity> {
-    Identity::read(&dir.supervisor()).filter(Identity::is_alive)
-}
-
-async fn await_served(dir: &NodeDir, supervisor: &Identity, wait: Duration) -> anyhow::Result<NodeReady> {
-    let serving = async {
-        loop {
-            if let Some(process) = node::running(dir)
-                && let Some(ready) = NodeReady::read(&dir.ready())?
-                && ready.pid == process.pid
-            {
-                return anyhow::Ok(ready);
-            }
-            tokio::time::sleep(node::POLL_INTERVAL).await;
-        }
-    };
-    tokio::select! {
-        ready = tokio::time::timeout(wait, serving) => {
-            ready.map_err(|_| node::failed(dir, &format!("is not ready after {} s", wait.as_secs())))?
-        }
-        () = supervisor.ended() => Err(node::failed(dir, "did not start")),
-    }
+    host.restart(wait).await?;
+    let ready = NodeReady::read(&dir.ready())?.ok_or(StartError::Exited)?;
+    Ok(prepare::pin(fleet, dir, &ready)?)
 }
 
 /// A node started again keeps the ports it had, where the new specification leaves them open.
@@ -218,6 +187,32 @@ fn keep_ports(spec: &mut NodeSpec, before: &NodeSpec) {
             *new = *old;
         }
     }
+}
+
+/// Forms the fleet, or aligns its members with the nodes in its directory.
+pub(crate) async fn init(
+    fleet: &FleetDir,
+    voters: Vec<String>,
+    operator_ca_der: Vec<u8>,
+    before_policy: bool,
+    wait: Duration,
+) -> Result<(), Failure> {
+    remove_file(&fleet.teardown())?;
+    let nodes = fleet.nodes()?;
+    let specs: Vec<NodeSpec> = nodes.iter().map(prepare::read_spec).collect::<anyhow::Result<_>>()?;
+    for voter in &voters {
+        if !specs.iter().any(|spec| spec.name == *voter) {
+            return Err(Failure::NotFound(format!("--voters: there is no node {voter:?} in {}", fleet.path().display())));
+        }
+    }
+    let voters = if voters.is_empty() { membership::default_voters(&specs) } else { voters };
+    let first = nodes.iter().find(|node| voters.iter().any(|voter| voter == node.name()));
+    let first = first.ok_or_else(|| Failure::NotFound(format!("{}: no voter found", fleet.path().display())))?;
+    let members = Members::of(fleet, &voters)?;
+    let request = Init { voters, nodes: specs.len(), operator_ca_der, wait };
+    members::provision(&asked(fleet)?, &members, fleet, request, before_policy).await?;
+    membership::export_fleet_ca(fleet, first.socket()).await?;
+    Ok(())
 }
 
 /// Changes how a node's region is called and where it lies: in its files and, if it runs, in the process.
@@ -235,9 +230,7 @@ async fn reload(dir: &NodeDir) -> anyhow::Result<()> {
     if node::running(dir).is_none() {
         return Ok(());
     }
-    let mut operator = open(&Target::Socket(dir.socket()), DEFAULT_TIMEOUT).await?;
-    let asked = v1::ReloadConfigurationRequest { node: String::new() };
-    let outcome = operator.reload_configuration(asked).await.map_err(Failure::from)?.into_inner();
+    let outcome = host::reload(&dir.socket()).await?;
     match outcome.problems.first() {
         None => Ok(()),
         Some(problem) => anyhow::bail!("{}: {}: {}", outcome.file, problem.field, problem.message),
@@ -249,17 +242,7 @@ async fn reload(dir: &NodeDir) -> anyhow::Result<()> {
 /// # Errors
 /// If a process cannot be ended.
 pub async fn stop(dir: &NodeDir) -> anyhow::Result<()> {
-    if let Some(supervisor) = Identity::read(&dir.supervisor()) {
-        supervisor
-            .stop(SUPERVISOR_GRACE)
-            .await
-            .with_context(|| format!("failed to stop the supervisor of node {}", dir.name()))?;
-    }
-    // Normally gone by now: a supervisor that was killed leaves its node to the leash.
-    if let Some(process) = Identity::read(&dir.process()) {
-        process.stop(STOP_GRACE).await.with_context(|| format!("failed to stop node {}", dir.name()))?;
-    }
-    Ok(())
+    node::detached(dir).stop().await
 }
 
 /// Ends a node, and with `remove` also removes its directory, and the fleet's own files with the last node.
@@ -304,7 +287,7 @@ pub fn describe(dir: &NodeDir) -> anyhow::Result<LocalNode> {
     let mut node = FleetNode::new(ready, dir, &spec.region.code, spec.region.id);
     // The pid is that of the process that runs now, not of the one that wrote the file.
     node.pid = process.as_ref().map_or(0, |process| process.pid);
-    Ok(LocalNode { running: process.is_some() && served, supervised: supervisor_of(dir).is_some(), node })
+    Ok(LocalNode { running: process.is_some() && served, supervised: node::detached(dir).supervisor().is_some(), node })
 }
 
 /// The nodes there are, as [`health`](super::health) takes them.
@@ -346,17 +329,12 @@ pub async fn status(fleet: &FleetDir) -> anyhow::Result<LocalStatus> {
 /// Keeps a node running; what `local start` leaves behind.
 ///
 /// # Errors
-/// See [`supervisor::supervise`].
+/// See [`host::supervisor::supervise`].
 pub async fn supervise(fleet: &FleetDir, name: &str, leash: Option<&Path>) -> anyhow::Result<()> {
     let dir = fleet.node(name)?;
-    let lock = dir.path().join("supervisor.lock");
-    let (own, common) = (dir.programs().join("causewayd"), node::causewayd()?);
-    let start = || {
-        eviction::check_may_start(&dir.data())?;
-        node::spawn(if own.exists() { &own } else { &common }, &dir, &prepare::read_spec(&dir)?, &lock)
-    };
-    let has_served =
-        |process: &Identity| NodeReady::read(&dir.ready()).is_ok_and(|ready| ready.is_some_and(|ready| ready.pid == process.pid));
-    let post = Post { node: name, lock: &lock, identity: &dir.supervisor(), leash };
-    supervisor::supervise(post, start, has_served).await
+    let detached = node::detached(&dir);
+    let own = dir.programs().join("causewayd");
+    let common = node::causewayd()?;
+    let start = || node::spawn(if own.exists() { &own } else { &common }, &dir, &prepare::read_spec(&dir)?, &detached.lock);
+    detached.supervise(leash, start).await
 }

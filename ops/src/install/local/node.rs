@@ -6,24 +6,37 @@ use std::time::Duration;
 
 use super::spec::NodeSpec;
 use crate::base::files::{remove_file, write_atomically};
+use crate::install::host::detached::Detached;
 pub use crate::install::host::process::POLL_INTERVAL;
-use crate::install::host::process::{Identity, STOP_GRACE, Stopped, detached, launch};
+use crate::install::host::process::{Identity, STOP_GRACE, Stopped, launch};
 pub use crate::install::host::programs::{CAUSEWAYD_VARIABLE, causeway, causewayd, named_causewayd};
+use crate::install::host::{StartError, wait_ready};
 use crate::install::layout::{FleetDir, NodeDir};
 use crate::install::ready::NodeReady;
 
 /// Lines of a node's log shown when it fails.
 const LOG_TAIL_LINES: usize = 12;
 
+pub(crate) fn detached(node: &NodeDir) -> Detached {
+    Detached {
+        name: node.name().to_owned(),
+        config: node.config(),
+        data_dir: node.data(),
+        log: node.log(),
+        ready_file: node.ready(),
+        process_file: node.process(),
+        supervisor_file: node.supervisor(),
+        lock: node.path().join("supervisor.lock"),
+    }
+}
+
 /// Starts a node in the background and records which process it is.
 ///
 /// # Errors
 /// If the program cannot be started, or a file not written.
 pub fn spawn(program: &Path, node: &NodeDir, spec: &NodeSpec, leash: &Path) -> anyhow::Result<Identity> {
-    remove_file(&node.ready())?;
+    let mut command = detached(node).prepare_start(program, leash)?;
     remove_file(&node.stopped())?;
-    let mut command = detached(program, &node.log())?;
-    command.arg("--config").arg(node.config()).arg("--ready-file").arg(node.ready()).arg("--leash").arg(leash);
     command.envs(prober_defaults(node).filter(|(name, _)| std::env::var_os(name).is_none()));
     for set in spec.overrides() {
         command.arg("--set").arg(set);
@@ -46,21 +59,16 @@ fn prober_defaults(node: &NodeDir) -> impl Iterator<Item = (&'static str, OsStri
 /// # Cancel safety
 /// Safe: nothing is consumed.
 pub async fn await_ready(node: &NodeDir, process: &Identity, wait: Duration) -> anyhow::Result<NodeReady> {
-    let serving = async {
-        loop {
-            if let Some(ready) = NodeReady::read(&node.ready())?
-                && ready.pid == process.pid
-            {
-                return anyhow::Ok(ready);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    tokio::select! {
-        ready = tokio::time::timeout(wait, serving) => {
-            ready.map_err(|_| failed(node, &format!("is not ready after {} s", wait.as_secs())))?
-        }
-        () = process.ended() => Err(failed(node, "exited during startup")),
+    let probe = || async { if process.is_alive() { Ok(detached(node).ready_of(process)?) } else { Err(StartError::Exited) } };
+    wait_ready(wait, probe).await.map_err(|error| explain(error, node, wait))
+}
+
+pub(super) fn explain(error: StartError, node: &NodeDir, wait: Duration) -> anyhow::Error {
+    match error {
+        StartError::Exited => failed(node, "exited during startup"),
+        StartError::TimedOut => failed(node, &format!("is not ready after {} s", wait.as_secs())),
+        StartError::Displaced => anyhow::anyhow!("node {}: other processes keep starting it at the same time", node.name()),
+        StartError::Other(error) => error,
     }
 }
 

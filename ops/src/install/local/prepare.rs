@@ -9,7 +9,9 @@ use causeway_secret_file::input;
 use super::spec::{NodeSpec, RegionSpec};
 use crate::base::ca::Authority;
 use crate::base::files::{FileLock, make_private_dir, remove_dir, remove_file, write_atomically};
+use crate::install::config::Config;
 use crate::install::layout::{FleetDir, NodeDir};
+use crate::install::plan::Plan;
 use crate::install::ready::NodeReady;
 
 /// How long the CA of a fleet on one machine is valid.
@@ -75,12 +77,17 @@ pub fn node(fleet: &FleetDir, spec: &NodeSpec) -> anyhow::Result<NodeDir> {
 /// # Errors
 /// Naming the file.
 pub fn save(fleet: &FleetDir, node: &NodeDir, spec: &NodeSpec) -> anyhow::Result<()> {
-    write_atomically(&node.config(), &spec.to_config(fleet, node)?, 0o600)?;
-    save_spec(node, spec)
+    plan(node, spec, Some(spec.to_config(fleet, node)?))?.apply()
 }
 
-fn save_spec(node: &NodeDir, spec: &NodeSpec) -> anyhow::Result<()> {
-    write_atomically(&node.spec(), &format!("{}\n", serde_json::to_string_pretty(spec)?), 0o600)
+/// Without `config`, the present configuration stays.
+fn plan(node: &NodeDir, spec: &NodeSpec, config: Option<String>) -> anyhow::Result<Plan> {
+    let mut plan = Plan::default();
+    if let Some(config) = config {
+        plan.write(node.config(), config, 0o600);
+    }
+    plan.write(node.spec(), format!("{}\n", serde_json::to_string_pretty(spec)?), 0o600);
+    Ok(plan)
 }
 
 /// Changes name and coordinates of a node's region in its files, and nothing else: the process has read the rest.
@@ -92,10 +99,9 @@ pub fn describe_region(node: &NodeDir, region: &RegionSpec) -> anyhow::Result<()
     (spec.region.name, spec.region.latitude, spec.region.longitude) = (region.name.clone(), region.latitude, region.longitude);
     let path = node.config();
     let text = input::read_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
-    let mut config: toml::Table = toml::from_str(&text).with_context(|| path.display().to_string())?;
-    config.insert("region".to_owned(), toml::Value::try_from(&spec.region)?);
-    write_atomically(&path, &toml::to_string(&config)?, 0o600)?;
-    save_spec(node, &spec)
+    let mut config: Config = text.parse().with_context(|| path.display().to_string())?;
+    config.set_region(&spec.region.to_region());
+    plan(node, &spec, Some(config.to_string()))?.apply()
 }
 
 /// Reads a node's specification back.
@@ -118,7 +124,7 @@ pub fn pin(fleet: &FleetDir, node: &NodeDir, ready: &NodeReady) -> anyhow::Resul
     spec.pin_ports(ready)?;
     if spec != before {
         // The configuration stays as the process has read it, or it would refuse to take up any later change of it.
-        save_spec(node, &spec)?;
+        plan(node, &spec, None)?.apply()?;
     }
     publish_seeds(fleet, &FileLock::wait(&fleet.lock())?)
 }
@@ -146,11 +152,9 @@ fn publish_seeds(fleet: &FleetDir, _lock: &FileLock) -> anyhow::Result<()> {
             seeds.push(std::net::SocketAddr::new(spec.bind, spec.ports.mesh).to_string());
         }
     }
-    let text = format!("{}\n", serde_json::to_string(&seeds)?);
-    if input::read_string(fleet.seeds()).is_ok_and(|present| present == text) {
-        return Ok(());
-    }
-    write_atomically(&fleet.seeds(), &text, 0o644)
+    let mut plan = Plan::default();
+    plan.write(fleet.seeds(), format!("{}\n", serde_json::to_string(&seeds)?), 0o644);
+    plan.apply()
 }
 
 /// Removes what [`fleet`] made; what others put into the directory stays, and then so does the directory.

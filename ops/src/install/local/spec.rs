@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
+use causeway_rpc::wire::v1::Region;
 use serde::{Deserialize, Serialize};
+use url::Url;
 
+use crate::install::config::{Config, key};
 use crate::install::layout::{FleetDir, NodeDir, check_node_name};
 
 /// A region as a node's configuration names it.
@@ -25,6 +28,13 @@ pub struct RegionSpec {
     /// Degrees east.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub longitude: Option<f64>,
+}
+
+impl RegionSpec {
+    pub(super) fn to_region(&self) -> Region {
+        let Self { id, code, name, latitude, longitude } = self.clone();
+        Region { id, code, name, latitude, longitude }
+    }
 }
 
 /// Ports of a node; 0 lets the kernel choose once, and later starts keep the choice.
@@ -106,75 +116,6 @@ const fn default_true() -> bool {
 /// DNS suffix of nodes on this machine: a name that never exists outside tests (RFC 6761).
 pub const TEST_DOMAIN: &str = "causeway.test";
 
-#[derive(Serialize)]
-struct Config<'a> {
-    name: &'a str,
-    data_dir: PathBuf,
-    mesh_key_file: PathBuf,
-    region: &'a RegionSpec,
-    advertise: Advertise<'a>,
-    derp: Derp,
-    tls: Tls,
-    stun: Listen,
-    mesh: Listen,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    derp_mesh: Option<DerpMesh<'a>>,
-    discovery: Discovery,
-    raft: Raft<'a>,
-    operator: OperatorApi,
-    metrics: Listen,
-}
-
-#[derive(Serialize)]
-struct Advertise<'a> {
-    host_name: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    ipv4: Option<IpAddr>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    ipv6: Option<IpAddr>,
-}
-
-#[derive(Serialize)]
-struct Derp {
-    listen: SocketAddr,
-    plain_http_listen: SocketAddr,
-}
-
-#[derive(Serialize)]
-struct Tls {
-    cert_file: PathBuf,
-    key_file: PathBuf,
-}
-
-#[derive(Serialize)]
-struct Listen {
-    listen: SocketAddr,
-}
-
-#[derive(Serialize)]
-struct DerpMesh<'a> {
-    key_file: &'a PathBuf,
-    allow: Vec<String>,
-}
-
-#[derive(Serialize)]
-struct Discovery {
-    file: PathBuf,
-}
-
-#[derive(Serialize)]
-struct Raft<'a> {
-    profile: &'a str,
-    voter_eligible: bool,
-}
-
-#[derive(Serialize)]
-struct OperatorApi {
-    socket: PathBuf,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    listen: Option<SocketAddr>,
-}
-
 /// The option that says where a listener is.
 fn field_of(listener: &str) -> String {
     match listener {
@@ -182,6 +123,17 @@ fn field_of(listener: &str) -> String {
         "turbotunnel" => "turbo.listen".to_owned(),
         name => format!("{name}.listen"),
     }
+}
+
+/// The `HOST:PORT` of a listener, which a ready file may give as a URL.
+fn host_and_port(listener: &str) -> String {
+    if let Ok(url) = Url::parse(listener)
+        && let Some(host) = url.host_str()
+        && let Some(port) = url.port_or_known_default()
+    {
+        return format!("{host}:{port}");
+    }
+    listener.to_owned()
 }
 
 impl NodeSpec {
@@ -247,28 +199,32 @@ impl NodeSpec {
     /// # Errors
     /// If it cannot be rendered.
     pub fn to_config(&self, fleet: &FleetDir, node: &NodeDir) -> anyhow::Result<String> {
-        let at = |port| SocketAddr::new(self.bind, port);
-        let config = Config {
-            name: &self.name,
-            data_dir: node.data(),
-            mesh_key_file: fleet.mesh_key(),
-            region: &self.region,
-            advertise: Advertise {
-                host_name: &self.host_name,
-                ipv4: Some(self.bind).filter(IpAddr::is_ipv4),
-                ipv6: Some(self.bind).filter(IpAddr::is_ipv6),
-            },
-            derp: Derp { listen: at(self.ports.derp), plain_http_listen: at(self.ports.plain_http) },
-            tls: Tls { cert_file: node.cert(), key_file: node.key() },
-            stun: Listen { listen: at(self.ports.stun) },
-            mesh: Listen { listen: at(self.ports.mesh) },
-            derp_mesh: self.derp_mesh_key_file.as_ref().map(|key_file| DerpMesh { key_file, allow: self.stock_peers() }),
-            discovery: Discovery { file: fleet.seeds() },
-            raft: Raft { profile: &self.raft_profile, voter_eligible: self.voter_eligible },
-            operator: OperatorApi { socket: node.socket(), listen: self.ports.operator.map(at) },
-            metrics: Listen { listen: at(self.ports.metrics) },
-        };
-        toml::to_string(&config).context("failed to encode the configuration")
+        ensure!(node.path().to_str().is_some(), "failed to encode the configuration: path contains invalid UTF-8 characters");
+        let mut config = Config::default();
+        config.set(key::NAME, &self.name);
+        config.set(key::DATA_DIR, node.data());
+        config.set(key::MESH_KEY_FILE, fleet.mesh_key());
+        config.set_region(&self.region.to_region());
+        config.set(key::ADVERTISE_HOST_NAME, &self.host_name);
+        config.advertise_address(self.bind);
+        config.set(key::DERP_LISTEN, (self.bind, self.ports.derp));
+        config.set(key::DERP_PLAIN_HTTP_LISTEN, (self.bind, self.ports.plain_http));
+        config.set_certificate(&node.cert(), &node.key());
+        config.set(key::STUN_LISTEN, (self.bind, self.ports.stun));
+        config.set(key::MESH_LISTEN, (self.bind, self.ports.mesh));
+        if let Some(file) = &self.derp_mesh_key_file {
+            config.set(key::DERP_MESH_KEY_FILE, file);
+            config.set(key::DERP_MESH_ALLOW, self.stock_peers());
+        }
+        config.set(key::DISCOVERY_FILE, fleet.seeds());
+        config.set(key::RAFT_PROFILE, &self.raft_profile);
+        config.set(key::RAFT_VOTER_ELIGIBLE, self.voter_eligible);
+        config.set(key::OPERATOR_SOCKET, node.socket());
+        if let Some(port) = self.ports.operator {
+            config.set(key::OPERATOR_LISTEN, (self.bind, port));
+        }
+        config.set(key::METRICS_LISTEN, (self.bind, self.ports.metrics));
+        Ok(config.to_string())
     }
 
     /// Overrides of the configuration, the later ones win: ports that are known, `set`, and what `set` left open and the kernel chose at an
@@ -305,12 +261,8 @@ impl NodeSpec {
     /// # Errors
     /// If the node names an address without a port.
     pub fn pin_ports(&mut self, ready: &crate::install::ready::NodeReady) -> anyhow::Result<()> {
-        // Of some, a URL is told.
-        let host_of = |address: &str| {
-            address.split_once("://").map_or(address, |(_, rest)| rest).split('/').next().unwrap_or_default().to_owned()
-        };
         let mut told: BTreeMap<_, _> =
-            ready.listeners.by_name.iter().map(|(name, address)| (name.as_str(), host_of(address))).collect();
+            ready.listeners.by_name.iter().map(|(name, address)| (name.as_str(), host_and_port(address))).collect();
         for (name, port) in self.ports.by_listener() {
             let address = told.remove(name).unwrap_or_default();
             if !address.is_empty() {

@@ -3,6 +3,7 @@
 pub mod fleet;
 #[cfg(target_os = "linux")]
 pub mod here;
+pub(crate) mod remote;
 pub mod spec;
 pub mod ssh;
 pub mod voucher;

@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use anyhow::{Context, bail, ensure};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::base::failure::Failure;
+use crate::install::config::{Config, key};
 use crate::install::layout::check_node_name;
 use crate::install::paths;
 use crate::operate::release::Release;
@@ -161,25 +162,24 @@ impl NodeWanted {
     /// # Errors
     /// If it is no table, or names these places itself.
     pub fn config_toml(&self) -> anyhow::Result<String> {
-        let Value::Object(mut config) = without_null(self.config.clone()) else {
+        let Value::Object(sections) = without_null(self.config.clone()) else {
             bail!("config: expected the sections of a configuration file, such as {{ region = {{ id = 901 }} }}");
         };
-        let Value::Object(discovery) = config.entry("discovery").or_insert_with(|| json!({})) else {
+        if !sections.get("discovery").is_none_or(Value::is_object) {
             bail!("config.discovery: expected a section, such as {{ dns = [\"peers.relay.example\"] }}");
-        };
-        let given = discovery.insert("file".to_owned(), paths::SEEDS.into());
-        ensure!(given.is_none(), "config.discovery.file: is set automatically on every machine; remove it");
-        let secret = match self.enrol_at {
-            Some(_) => ("enrolment", json!({ "nonce_file": paths::NONCE })),
-            None => ("mesh_key_file", paths::MESH_KEY.into()),
-        };
-        for (field, place) in [("data_dir", paths::DATA.into()), secret] {
-            ensure!(
-                config.insert(field.to_owned(), place).is_none(),
-                "config.{field}: is set automatically on every machine; remove it"
-            );
         }
-        toml::to_string(&config).context("config: failed to encode it as TOML")
+        let mut config = Config::from_sections(&sections).context("config: failed to encode it as TOML")?;
+        let secret = if self.enrol_at.is_some() { "enrolment" } else { key::MESH_KEY_FILE.name };
+        for name in [key::DISCOVERY_FILE.name, key::DATA_DIR.name, secret] {
+            ensure!(!config.contains(name), "config.{name}: is set automatically on every machine; remove it");
+        }
+        config.set(key::DISCOVERY_FILE, paths::SEEDS);
+        config.set(key::DATA_DIR, paths::DATA);
+        match self.enrol_at {
+            Some(_) => config.set(key::ENROLMENT_NONCE_FILE, paths::NONCE),
+            None => config.set(key::MESH_KEY_FILE, paths::MESH_KEY),
+        }
+        Ok(config.sorted()?.to_string())
     }
 }
 
@@ -196,6 +196,8 @@ fn without_null(value: Value) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn machine(host_key: &str) -> Machine {

@@ -28,7 +28,12 @@ const NO_PROGRAM: i32 = 127;
 const CONNECT_SECONDS: u32 = 10;
 
 /// Runs its arguments as root. The inner shell keeps the exit code of a missing program, which sudo would turn into 1.
-const AS_ROOT: &str = r#"[ "$(id -u)" = 0 ] || set -- sudo -n sh -c 'exec "$@"' sh "$@"; exec "$@""#;
+/// After that code, a second call shows whether sudo itself has failed, and exits with [`NO_SUDO`].
+const AS_ROOT: &str = concat!(
+    r#"[ "$(id -u)" = 0 ] && exec "$@"; root() { sudo -n sh -c 'exec "$@"' sh "$@"; }; "#,
+    r#"root "$@"; code=$?; [ $code -ne 1 ] || root true 2>/dev/null || code=125; exit $code"#
+);
+const NO_SUDO: i32 = 125;
 const RECONNECT_PAUSE: Duration = Duration::from_secs(2);
 const FIRST_BOOT: &str = include_str!("first-boot.sh");
 
@@ -219,7 +224,7 @@ impl<'a> Ssh<'a> {
             Some(0) => Ok(Some(String::from_utf8_lossy(&ended.stdout).into_owned())),
             Some(NO_PROGRAM) => Ok(None),
             Some(NO_WAY) => Err(Failure::Unreachable(format!("{name}: SSH connection to {host} failed: {said}"))),
-            _ if said.starts_with("sudo:") => Err(Failure::Failed(anyhow!("{name}: {said}: the user needs passwordless sudo"))),
+            Some(NO_SUDO) => Err(Failure::Failed(anyhow!("{name}: {said}: the user needs passwordless sudo"))),
             _ => Err(Failure::Failed(anyhow!("{name}: {}", said.trim_start_matches("causeway: ")))),
         }
     }

@@ -3,30 +3,26 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use rustix::process::{Pid, Signal, geteuid, kill_process};
-use tempfile::TempDir;
-use tokio::process::{Child, Command};
-use tokio::time::{Instant, sleep};
+use rustix::process::geteuid;
 use tokio_util::sync::CancellationToken;
 
-use super::config::Config;
-use super::daemon;
+use super::check::{apply_overrides, check};
 use crate::base::failure::Failure;
-use crate::base::files::{FileLock, make_private_dir, remove_file, write_atomically};
+use crate::base::files::make_private_dir;
 use crate::base::output::note;
 use crate::base::{quote, text};
 use crate::client::api::Operator;
-use crate::client::connection::{DEFAULT_SOCKET, DEFAULT_TIMEOUT, Target, open};
+use crate::client::connection::DEFAULT_SOCKET;
+use crate::install::config::{Config, key};
+use crate::install::host::foreground::Foreground;
 use crate::install::host::service::Service;
-use crate::install::host::{eviction, leash};
-use crate::install::local::node::causewayd;
-use crate::install::machine::here::{CONFIG, DATA, PROGRAM};
+use crate::install::host::{self, Host, Runner, StartError, eviction};
+use crate::install::paths::{CONFIG, DATA, PROGRAM};
+use crate::install::plan::Plan;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Starts the line that records which command wrote a configuration.
 const ORIGIN: &str = "# Written by: ";
@@ -36,10 +32,7 @@ pub(crate) struct Installation {
     pub(crate) data_dir: PathBuf,
     /// The configuration that was there before.
     pub(crate) existing: Option<Config>,
-    socket: PathBuf,
-    has_systemd: bool,
-    /// The node exits when the lock is released, so also if this process is killed.
-    child: Option<(Child, FileLock, TempDir)>,
+    pub(super) host: Host,
     /// Keeps out a second command.
     lock: Option<File>,
 }
@@ -58,27 +51,29 @@ impl Installation {
         if has_systemd && !Path::new(PROGRAM).exists() {
             return Err(Failure::Usage(format!("the service needs {PROGRAM}: install the package, or try it out with --dir")));
         }
-        let lock = (!is_dry_run).then(|| lock(&file.with_file_name(""))).transpose()?;
-        let existing = match text::read(&file) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            read => {
-                Some(Config(read.and_then(|text| text.parse().map_err(io::Error::other)).context(file.display().to_string())?))
-            }
-        };
-        let mut this = Self { file, socket: PathBuf::new(), data_dir, existing, has_systemd, child: None, lock };
+        let lock = if is_dry_run { None } else { Some(lock(&file.with_file_name(""))?) };
+        let existing = read_config(&file).with_context(|| file.display().to_string())?;
+        let runner =
+            if has_systemd { Runner::System(Service::Systemd) } else { Runner::Foreground(Foreground::new(file.clone())) };
+        let mut this = Self { file, data_dir, existing, host: Host { runner, socket: PathBuf::new() }, lock };
         this.locate(&this.existing.clone().unwrap_or_default());
         Ok(this)
     }
 
     fn locate(&mut self, config: &Config) {
-        let path = |key| Some(config.text(key)).filter(|path| !path.is_empty()).map(PathBuf::from);
-        self.data_dir = path("data_dir").unwrap_or_else(|| self.data_dir.clone());
-        self.socket = path("operator.socket").unwrap_or_else(|| self.data_dir.join("operator.sock"));
+        if let Some(data_dir) = config.get(key::DATA_DIR) {
+            self.data_dir = data_dir;
+        }
+        self.host.socket = config.get(key::OPERATOR_SOCKET).unwrap_or_else(|| self.data_dir.join("operator.sock"));
+    }
+
+    const fn has_systemd(&self) -> bool {
+        matches!(self.host.runner, Runner::System(_))
     }
 
     /// The command that wrote the existing configuration.
     pub(crate) fn origin(&self) -> Option<String> {
-        self.existing.as_ref()?.0.to_string().lines().find_map(|line| line.strip_prefix(ORIGIN)).map(str::to_owned)
+        self.existing.as_ref()?.to_string().lines().find_map(|line| line.strip_prefix(ORIGIN)).map(str::to_owned)
     }
 
     /// Whether the node has left its fleet or was evicted, so that it does not start.
@@ -92,11 +87,11 @@ impl Installation {
     }
 
     /// Completes `config` with this installation's paths and `fields`, has the node's program check it, and returns its text.
-    pub(crate) async fn render(&mut self, mut config: Config, fields: &[String], origin: &str) -> Result<String, Failure> {
+    pub(crate) fn render(&mut self, mut config: Config, fields: &[String], origin: &str) -> Result<String, Failure> {
         let [key_file, _] = self.key_files();
-        config.set_path("data_dir", &self.data_dir);
-        config.set_path("mesh_key_file", &key_file);
-        config.set_all(fields).await?;
+        config.set_absolute(key::DATA_DIR, &self.data_dir);
+        config.set_absolute(key::MESH_KEY_FILE, &key_file);
+        apply_overrides(&mut config, fields)?;
         self.locate(&config);
         let remains =
             [key_file, self.data_dir.join("identity")].into_iter().find(|path| self.existing.is_none() && path.exists());
@@ -109,7 +104,7 @@ impl Installation {
             )
             .into());
         }
-        let body = config.0.to_string();
+        let body = config.to_string();
         let body: String = body.split_inclusive('\n').filter(|line| !line.starts_with(ORIGIN)).collect();
         let hint = if self.existing.is_none() {
             "# Every key is explained in /usr/share/doc/causeway/examples/causewayd.toml.\n\n"
@@ -117,90 +112,73 @@ impl Installation {
             ""
         };
         let text = format!("{ORIGIN}{origin}\n{hint}{body}");
-        daemon::check(&text, self.has_left()).await.map_err(|error| Failure::Usage(format!("{error:#}")))?;
+        check(&text, self.has_left())?;
         Ok(text)
     }
 
     /// Advice on how to start over.
     pub(crate) fn removal(&self) -> String {
         let [key_file, _] = self.key_files();
-        let stop = if self.has_systemd { "run `systemctl stop causeway`" } else { "stop the node" };
+        let stop = if self.has_systemd() { "run `systemctl stop causeway`" } else { "stop the node" };
         format!("{stop} and delete {}, {} and {}", self.file.display(), key_file.display(), self.data_dir.display())
     }
 
-    pub(crate) fn write(&self, config: &str, keys: &[String]) -> anyhow::Result<()> {
-        for (index, file) in self.key_files().iter().enumerate() {
-            keys.get(index).map_or_else(|| remove_file(file), |key| write_atomically(file, &format!("{key}\n"), 0o600))?;
+    /// The files of a node that enters a fleet. `keys` are its mesh key and possibly the next one.
+    pub(super) fn plan_new_member(&self, config: &str, keys: &[String]) -> Plan {
+        let mut plan = Plan::default();
+        if self.existing.is_some() {
+            // The node discards its old fleet when it starts (`recovery.md`).
+            plan.write(self.data_dir.join(eviction::REJOIN_FILE), "", 0o644);
+            plan.remove(self.data_dir.join("policy"));
         }
-        write_atomically(&self.file, config, 0o640)
+        for (index, file) in self.key_files().into_iter().enumerate() {
+            match keys.get(index) {
+                Some(key) => plan.write_mesh_key(file, key),
+                None => plan.remove(file),
+            }
+        }
+        plan.write(&self.file, config, 0o640);
+        plan
     }
 
-    /// The node, if it runs and serves.
-    pub(crate) async fn operator(&self) -> Option<Operator> {
-        let mut operator = open(&Target::Socket(self.socket.clone()), DEFAULT_TIMEOUT).await.ok()?;
-        operator.drain_status("").await.ok().map(|_| operator)
+    pub(super) async fn apply(&mut self, plan: &Plan) -> anyhow::Result<Operator> {
+        plan.apply()?;
+        note(&format!("wrote {}; starting the node", self.file.display()));
+        self.start().await
     }
 
     /// Starts the node unless it runs, and waits until it serves.
-    pub(crate) async fn start(&mut self) -> anyhow::Result<Operator> {
-        if let Some(operator) = self.operator().await {
+    pub(super) async fn start(&mut self) -> anyhow::Result<Operator> {
+        if let Some(operator) = self.host.operator().await {
             return Ok(operator);
         }
         eviction::check_may_start(&self.data_dir)?;
-        if !self.has_systemd {
-            self.spawn()?;
-        } else if let Err(error) = Service::Systemd.restart().await {
-            bail!("the node does not start ({error:#}){}", self.log().await);
+        let cause = match self.host.restart(START_TIMEOUT).await {
+            Ok(()) => return Ok(host::connect(&self.host.socket).await?),
+            Err(StartError::Other(error)) if self.has_systemd() => format!(" ({error:#})"),
+            Err(StartError::Other(error)) => return Err(error),
+            Err(_) => String::new(),
+        };
+        if self.has_systemd() {
+            bail!("the node does not start{cause}; its log ends with:\n{}", Service::Systemd.last_words().await);
         }
-        let deadline = Instant::now() + START_TIMEOUT;
-        loop {
-            if let Some(operator) = self.operator().await {
-                return Ok(operator);
-            }
-            let has_exited = self.child.as_mut().is_some_and(|(child, ..)| !matches!(child.try_wait(), Ok(None)));
-            ensure!(!has_exited && Instant::now() < deadline, "the node does not start{}", self.log().await);
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    fn spawn(&mut self) -> anyhow::Result<()> {
-        let (dir, mut command) = (tempfile::tempdir()?, Command::new(causewayd()?));
-        let leash = dir.path().join("leash");
-        let held = leash::hold(&leash)?;
-        command.arg("--config").arg(&self.file).arg("--leash").arg(&leash).stdin(Stdio::null()).process_group(0);
-        if !text::read(&self.file)?.contains("filter") && std::env::var_os("CAUSEWAYD_LOG_FILTER").is_none() {
-            // Its log would bury the next steps.
-            command.env("CAUSEWAYD_LOG_FILTER", "warn");
-        }
-        self.child = Some((command.spawn().context("failed to run causewayd")?, held, dir));
-        Ok(())
-    }
-
-    /// The end of the service's log, to append to an error. A child logs to the terminal.
-    pub(super) async fn log(&self) -> String {
-        if self.has_systemd { format!("; its log ends with:\n{}", Service::Systemd.last_words().await) } else { String::new() }
+        bail!("the node does not start")
     }
 
     pub(super) async fn stop(&mut self) -> anyhow::Result<()> {
-        if let Some((mut child, _held, _dir)) = self.child.take() {
-            if let Some(pid) = child.id().and_then(|pid| Pid::from_raw(pid.try_into().ok()?)) {
-                kill_process(pid, Signal::TERM)?;
-            }
-            child.wait().await?;
-        } else if self.has_systemd {
-            Service::Systemd.stop().await?;
-        }
-        ensure!(self.operator().await.is_none(), "the node runs outside systemd: stop it first");
+        self.host.stop().await?;
+        ensure!(self.host.operator().await.is_none(), "the node runs outside systemd: stop it first");
         Ok(())
     }
 
     /// Keeps a node in the foreground running until `stop`.
     pub(crate) async fn finish(mut self, stop: &CancellationToken) -> Result<(), Failure> {
         self.lock = None;
-        let Some((child, ..)) = &mut self.child else { return Ok(()) };
+        let Runner::Foreground(node) = &mut self.host.runner else { return Ok(()) };
+        let Some(child) = node.child() else { return Ok(()) };
         note("the node runs in the foreground until Ctrl-C; the same command starts it again");
-        if self.socket != Path::new(DEFAULT_SOCKET) {
-            note(&format!("other commands reach it with --socket {}", quote::path(&self.socket)));
+        if self.host.socket != Path::new(DEFAULT_SOCKET) {
+            note(&format!("other commands reach it with --socket {}", quote::path(&self.host.socket)));
         }
         match stop.run_until_cancelled(child.wait()).await {
             Some(ended) => Err(anyhow!("the node has exited ({})", ended.context("causewayd")?).into()),
@@ -209,8 +187,8 @@ impl Installation {
     }
 
     /// Reports a failure of a node that stays installed. In the foreground it is a warning, because exiting would stop the node.
-    pub(crate) fn tolerate<T>(&mut self, result: Option<Result<T, Failure>>) -> Result<Option<T>, Failure> {
-        let runs_here = self.child.as_mut().is_some_and(|(child, ..)| matches!(child.try_wait(), Ok(None)));
+    pub(crate) fn tolerate<T>(&self, result: Option<Result<T, Failure>>) -> Result<Option<T>, Failure> {
+        let runs_here = matches!(&self.host.runner, Runner::Foreground(node) if node.runs());
         match result.unwrap_or_else(|| Err(anyhow!("interrupted").into())) {
             Err(failure) if runs_here => {
                 note(&format!("warning: {failure}"));
@@ -218,6 +196,13 @@ impl Installation {
             }
             result => result.map(Some),
         }
+    }
+}
+
+fn read_config(file: &Path) -> anyhow::Result<Option<Config>> {
+    match text::read(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        text => Ok(Some(text?.parse()?)),
     }
 }
 

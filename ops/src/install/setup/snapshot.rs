@@ -4,12 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
-use causeway_secret_file::input;
 
-use super::Installation;
+use super::installation::Installation;
 use crate::base::failure::Failure;
-use crate::base::files::{make_private_dir, remove_dir, remove_file, write_atomically};
+use crate::base::files::{make_private_dir, remove_dir, remove_file};
 use crate::install::host::service::succeed;
+use crate::install::plan::Plan;
 
 /// The copy of the data directory, inside it.
 const COPY: &str = "before-setup";
@@ -17,8 +17,8 @@ const COPY: &str = "before-setup";
 const ACME: &str = "acme";
 
 pub(crate) struct Snapshot {
-    /// The configuration and the keys, with their contents if they existed.
-    files: Vec<(PathBuf, Option<String>)>,
+    /// Restores the configuration and the keys.
+    files: Plan,
     copy: PathBuf,
 }
 
@@ -32,8 +32,7 @@ impl Snapshot {
     pub(crate) async fn take(installation: &mut Installation) -> anyhow::Result<Self> {
         installation.stop().await?;
         let files = installation.key_files().into_iter().chain([installation.file.clone()]);
-        let files = files.map(|file| (file.clone(), input::read_string(file).ok())).collect();
-        let this = Self { files, copy: installation.data_dir.join(COPY) };
+        let this = Self { files: Plan::restoring(files), copy: installation.data_dir.join(COPY) };
         if let Err(error) = this.copy_from(&installation.data_dir).await {
             this.discard()?;
             resume(installation).await?;
@@ -82,9 +81,7 @@ impl Snapshot {
             fs::rename(&entry, installation.data_dir.join(entry.strip_prefix(&self.copy)?))
                 .context(entry.display().to_string())?;
         }
-        for (file, text) in &self.files {
-            text.as_ref().map_or_else(|| remove_file(file), |text| write_atomically(file, text, 0o600))?;
-        }
+        self.files.apply()?;
         self.discard()?;
         resume(installation).await
     }

@@ -17,6 +17,8 @@ use crate::base::output::{News, note};
 use crate::client::api::Operator;
 use crate::observe::doctor::{self, Doctor, Target, explain, is_unreachable};
 
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The findings of a start clear within this time, so they are not worth a line.
 const QUIET_TIME: Duration = Duration::from_secs(4);
@@ -42,6 +44,21 @@ impl fmt::Display for Relay {
             f.write_str("It is NOT verified: this machine cannot reach that address, as is usual behind a NAT. Check it from ")?;
             f.write_str("another machine with `causeway doctor --ssh THIS-SERVER`.")
         }
+    }
+}
+
+/// Waits until the connected node follows a leader, in a fleet whose ID `is_wanted`.
+pub(super) async fn await_fleet(operator: &mut Operator, is_wanted: impl Fn(&str) -> bool) -> Result<(), Failure> {
+    let deadline = Instant::now() + ADMISSION_TIMEOUT;
+    loop {
+        let status = operator.cluster_status().await?;
+        if !status.fleet_id.is_empty() && is_wanted(&status.fleet_id) && status.leader != 0 {
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            return Err(anyhow!("the node is not in a working fleet: {}", status.problems.join("; ")).into());
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -1,7 +1,7 @@
 //! Where clients come in: listeners, plain HTTP, the certificate.
 
 use std::io::ErrorKind;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use causeway_secret_file::input;
@@ -9,33 +9,36 @@ use rustls::client::verify_server_name;
 use rustls::server::ParsedCertificate;
 use rustls_pki_types::{CertificateDer, ServerName};
 
-use super::{Work, absolute, text_of};
+use super::{ConvertError, Work, text_of};
 use crate::base::text;
+use crate::install::config::key;
 
 /// Directory of certificates, where the flag is not given, below the home directory.
 const CERT_DIR: &str = ".cache/tailscale/derper-certs";
+/// Without an address, Go listens on all of both families.
+const ANY: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 
 impl Work<'_> {
-    pub(super) fn listeners(&mut self) -> Result<(), String> {
+    pub(super) fn listeners(&mut self) -> Result<(), ConvertError> {
         let (host, port) = split_listen(self.flags.text("a"))?;
         let mappings = &self.flags.mappings;
         let published = |port: u16, is_udp: bool| match mappings.published(port, is_udp) {
-            Some((address, port)) => join(&address.map(|address| address.to_string()).unwrap_or_default(), port),
-            None => join(&host, port),
+            Some((address, port)) => SocketAddr::new(address.unwrap_or(ANY), port),
+            None => SocketAddr::new(host, port),
         };
         let at = |port: u16| published(port, false);
         if port == 443 || self.flags.text("certmode") == "manual" {
-            self.set("derp.listen", at(port));
+            self.config.set(key::DERP_LISTEN, at(port));
             self.kept("a", "derp.listen");
             self.plain_http(&at)?;
             self.certificate()?;
         } else {
             // Something in front ends TLS: the TLS door is there, but nobody comes by it.
-            self.set("derp.listen", "127.0.0.1:0");
-            self.set("derp.plain_http_listen", at(port));
-            self.set("derp.plain_http_serves_derp", true);
-            self.set("tls.self_signed", true);
-            self.set("advertise.derp_port", 443);
+            self.config.set(key::DERP_LISTEN, (Ipv4Addr::LOCALHOST, 0));
+            self.config.set(key::DERP_PLAIN_HTTP_LISTEN, at(port));
+            self.config.set(key::DERP_PLAIN_HTTP_SERVES_DERP, true);
+            self.config.set(key::TLS_SELF_SIGNED, true);
+            self.config.set(key::ADVERTISE_DERP_PORT, 443_u16);
             self.kept("a", "derp.plain_http_listen, derp.plain_http_serves_derp: no TLS, like derper on this port");
             self.differs(
                 "-a",
@@ -46,28 +49,28 @@ impl Work<'_> {
             }
         }
         if self.flags.is_on("stun") {
-            self.set("stun.listen", published(self.port("stun-port")?, true));
+            self.config.set(key::STUN_LISTEN, published(self.port("stun-port")?, true));
         } else {
-            self.set("stun.listen", "");
+            self.config.disable(key::STUN_LISTEN);
         }
         self.kept("stun", "stun.listen");
         self.kept("stun-port", "stun.listen");
         Ok(())
     }
 
-    fn plain_http(&mut self, at: &dyn Fn(u16) -> String) -> Result<(), String> {
+    fn plain_http(&mut self, at: &dyn Fn(u16) -> SocketAddr) -> Result<(), String> {
         if self.flags.text("http-port").starts_with('-') {
             self.kept("http-port", "derp.plain_http_listen stays empty");
             return Ok(());
         }
         let port = self.port("http-port")?;
-        self.set("derp.plain_http_listen", at(port));
-        self.set("advertise.can_port80", self.host_port(port) == 80);
+        self.config.set(key::DERP_PLAIN_HTTP_LISTEN, at(port));
+        self.config.set(key::ADVERTISE_CAN_PORT80, self.host_port(port) == 80);
         self.kept("http-port", "derp.plain_http_listen, advertise.can_port80");
         Ok(())
     }
 
-    fn certificate(&mut self) -> Result<(), String> {
+    fn certificate(&mut self) -> Result<(), ConvertError> {
         let (mode, host) = (self.flags.text("certmode").to_owned(), self.flags.text("hostname").to_owned());
         let is_address = host.parse::<IpAddr>().is_ok();
         let ip_certs = self.flags.is_on("acme-ip-certs");
@@ -84,8 +87,8 @@ impl Work<'_> {
             "letsencrypt" if is_address && !ip_certs => {
                 Err("-certmode letsencrypt: -hostname is an IP address, which needs -certmode manual or -acme-ip-certs".into())
             }
-            "letsencrypt" | "gcp" => self.acme(&mode, &host, ip_certs),
-            other => Err(format!("-certmode: invalid value {other:?}: expected letsencrypt, gcp or manual")),
+            "letsencrypt" | "gcp" => Ok(self.acme(&mode, &host, ip_certs)?),
+            other => Err(format!("-certmode: invalid value {other:?}: expected letsencrypt, gcp or manual").into()),
         }
     }
 
@@ -97,7 +100,7 @@ impl Work<'_> {
         }
     }
 
-    fn manual_certificate(&mut self, dir: &Path, host: &str, is_address: bool) -> Result<(), String> {
+    fn manual_certificate(&mut self, dir: &Path, host: &str, is_address: bool) -> Result<(), ConvertError> {
         let base: String = host.chars().filter(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-')).collect();
         let (cert, key) = (dir.join(format!("{base}.crt")), dir.join(format!("{base}.key")));
         // The images that take DERP_HOST generate a certificate if there is none, and do not check its name.
@@ -108,24 +111,23 @@ impl Work<'_> {
                 if !is_lenient {
                     check_name(&cert, host)?;
                 }
-                self.set("tls.cert_file", text_of(&absolute(&cert)));
-                self.set("tls.key_file", text_of(&absolute(&key)));
+                self.config.set_certificate(&cert, &key);
                 self.kept("certmode", "tls.cert_file, tls.key_file");
                 self.kept("certdir", "tls.cert_file, tls.key_file");
             }
             Some((file, error)) if error.kind() != ErrorKind::NotFound => {
-                return Err(format!("-certdir: {}: {error}", file.display()));
+                return Err(ConvertError::of_file("-certdir", &anyhow::Error::new(error).context(text_of(file))));
             }
             Some(_) if is_address || is_lenient => {
-                self.set("tls.self_signed", true);
+                self.config.set(key::TLS_SELF_SIGNED, true);
                 self.kept("certmode", "tls.self_signed: a self-signed certificate for the address, as in derper");
                 self.unused("certdir", "contains no certificate for this address; the node stores its own in data_dir");
                 if self.flags.is_in_container {
-                    self.keep_pin(dir, host).map_err(|error| format!("-certdir: {error:#}"))?;
+                    self.keep_pin(dir, host).map_err(|error| ConvertError::of_file("-certdir", &error))?;
                 }
             }
             Some(_) => {
-                return Err(format!("-certdir: {} and {} must both exist", cert.display(), key.display()));
+                return Err(format!("-certdir: {} and {} must both exist", cert.display(), key.display()).into());
             }
         }
         Ok(())
@@ -144,16 +146,15 @@ impl Work<'_> {
             "gcp" => "https://dv.acme-v02.api.pki.goog/directory",
             _ => "https://acme-v02.api.letsencrypt.org/directory",
         };
-        self.set("tls.acme.directory", directory);
-        self.set("tls.acme.domains", vec![host.to_owned()]);
+        self.config.set(key::TLS_ACME_DIRECTORY, directory);
+        self.config.set(key::TLS_ACME_DOMAINS, vec![host.to_owned()]);
         if let Some(email) = email {
-            self.set("tls.acme.contact", email);
+            self.config.set(key::TLS_ACME_CONTACT, email);
         }
         let has_account = account.is_some();
         if let Some((kid, key)) = account {
-            self.set("tls.acme.eab_kid", kid);
-            let path = self.secret("acme-eab.key", format!("{key}\n"));
-            self.set("tls.acme.eab_key_file", path);
+            self.config.set(key::TLS_ACME_EAB_KID, kid);
+            self.secret(key::TLS_ACME_EAB_KEY_FILE, "acme-eab.key", format!("{key}\n"));
         }
         self.kept("certmode", "tls.acme");
         self.kept("acme-email", "tls.acme");
@@ -166,7 +167,7 @@ impl Work<'_> {
         }
         let is_address = host.parse::<IpAddr>().is_ok();
         if ip_certs && is_address {
-            self.set("tls.acme.profile", "shortlived");
+            self.config.set(key::TLS_ACME_PROFILE, "shortlived");
             self.kept("acme-ip-certs", "tls.acme.domains, tls.acme.profile");
         } else if ip_certs {
             self.differs(
@@ -177,7 +178,7 @@ impl Work<'_> {
         // TLS-ALPN-01 comes by port 443, and is not for addresses.
         let (_, port) = split_listen(self.flags.text("a"))?;
         if is_address || self.host_port(port) != 443 {
-            self.set("tls.acme.challenge", "http-01");
+            self.config.set(key::TLS_ACME_CHALLENGE, "http-01");
             if self.flags.text("http-port") != "80" {
                 self.differs("-certmode", "tls.acme.challenge is http-01: port 80 must reach derp.plain_http_listen");
             }
@@ -207,7 +208,7 @@ fn check_name(file: &Path, host: &str) -> Result<(), String> {
 }
 
 /// `:443`, `IP:443`, `[IP6]:443`; also with the names Go takes for these ports.
-fn split_listen(text: &str) -> Result<(String, u16), String> {
+fn split_listen(text: &str) -> Result<(IpAddr, u16), String> {
     let wrong = || format!("-a: {text:?} is not :PORT, IP:PORT or [IP6]:PORT");
     let (host, port) = text.rsplit_once(':').ok_or_else(wrong)?;
     let port = match port {
@@ -217,20 +218,11 @@ fn split_listen(text: &str) -> Result<(String, u16), String> {
     };
     let host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host) {
         // As Go listens there.
-        "localhost" => "127.0.0.1",
-        host => host,
+        "localhost" => Ipv4Addr::LOCALHOST.into(),
+        "" => ANY,
+        host => host.parse().map_err(|_| {
+            format!("-a: {host:?} is not an IP address: pass the address to listen on, or omit it to listen on all")
+        })?,
     };
-    if !host.is_empty() && host.parse::<IpAddr>().is_err() {
-        return Err(format!("-a: {host:?} is not an IP address: pass the address to listen on, or omit it to listen on all"));
-    }
-    Ok((host.to_owned(), port))
-}
-
-/// Without an address, all of both families, as Go listens.
-fn join(host: &str, port: u16) -> String {
-    match host.parse() {
-        Ok(IpAddr::V4(address)) => format!("{address}:{port}"),
-        Ok(IpAddr::V6(address)) => format!("[{address}]:{port}"),
-        Err(_) => format!("[::]:{port}"),
-    }
+    Ok((host, port))
 }

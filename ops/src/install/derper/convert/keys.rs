@@ -6,13 +6,14 @@ use causeway_proto::key::{MeshKey, NodePrivate};
 use causeway_secret_file::input;
 use serde::Deserialize;
 
-use super::{Work, absolute, read, text_of};
+use super::{ConvertError, Work, read};
+use crate::install::config::key;
 
 /// Name of the file that keeps the server key.
 const SERVER_KEY: &str = "derp-server.key";
 
 impl Work<'_> {
-    pub(super) fn server_key(&mut self) -> Result<(), String> {
+    pub(super) fn server_key(&mut self) -> Result<(), ConvertError> {
         #[derive(Deserialize)]
         struct KeyFile {
             #[serde(rename = "PrivateKey")]
@@ -22,8 +23,7 @@ impl Work<'_> {
         // Clients do not pin the server key, so a container that cannot read root's file starts with a new one.
         if !path.exists() || self.flags.is_in_container && input::open(&path, input::SMALL).is_err() {
             // The node writes it, which a service may do in its data directory alone.
-            let kept = text_of(&absolute(&self.options.data_dir.join(SERVER_KEY)));
-            self.set("derp.server_key_file", kept);
+            self.config.set_absolute(key::DERP_SERVER_KEY_FILE, &self.options.data_dir.join(SERVER_KEY));
             self.differs("-c", &format!("cannot read {}: the node generates a key when it first starts", path.display()));
             return Ok(());
         }
@@ -31,17 +31,16 @@ impl Work<'_> {
         let file: KeyFile = serde_json::from_str(&read(&path, "-c")?)
             .map_err(|_| format!("-c: {}: expected {{\"PrivateKey\":\"privkey:…\"}}", path.display()))?;
         let key: NodePrivate = file.private_key.parse().map_err(|error| format!("-c: {}: {error}", path.display()))?;
-        let kept = self.secret(SERVER_KEY, format!("{}\n", key.expose_text()));
-        self.set("derp.server_key_file", kept);
+        self.secret(key::DERP_SERVER_KEY_FILE, SERVER_KEY, format!("{}\n", key.expose_text()));
         self.kept("c", "derp.server_key_file: the server keeps its key");
         Ok(())
     }
 
-    pub(super) fn mesh(&mut self) -> Result<(), String> {
+    pub(super) fn mesh(&mut self) -> Result<(), ConvertError> {
         let with: Vec<String> =
             self.flags.text("mesh-with").split(',').filter(|host| !host.is_empty()).map(str::to_owned).collect();
         if let Some(host) = with.iter().find(|host| host.matches('/').count() > 1) {
-            return Err(format!("-mesh-with: {host:?} has more than one slash: expected HOST or HOST/DIALHOST"));
+            return Err(format!("-mesh-with: {host:?} has more than one slash: expected HOST or HOST/DIALHOST").into());
         }
         let Some(key) = self.mesh_key()? else {
             if !with.is_empty() {
@@ -49,28 +48,28 @@ impl Work<'_> {
             }
             return Ok(());
         };
-        let path = self.secret("derp-mesh.key", format!("{}\n", key.expose_hex()));
-        self.set("derp_mesh.key_file", path);
-        self.set("derp_mesh.allow", vec!["0.0.0.0/0".to_owned(), "::/0".to_owned()]);
+        self.secret(key::DERP_MESH_KEY_FILE, "derp-mesh.key", format!("{}\n", key.expose_hex()));
+        self.config.set(key::DERP_MESH_ALLOW, vec!["0.0.0.0/0".to_owned(), "::/0".to_owned()]);
         self.kept("mesh-psk-file", "derp_mesh.key_file");
         self.differs(
             "-mesh-psk-file",
             "derp_mesh.allow accepts the key from any network, like derper: restrict it to the networks of your derpers",
         );
         if !with.is_empty() {
-            self.set("derp_mesh.with", with);
+            self.config.set(key::DERP_MESH_WITH, with);
         }
         self.kept("mesh-with", "derp_mesh.with");
         Ok(())
     }
 
-    fn mesh_key(&mut self) -> Result<Option<MeshKey>, String> {
+    fn mesh_key(&mut self) -> Result<Option<MeshKey>, ConvertError> {
         if let Some(url) = self.flags.given("secrets-url").filter(|url| !url.is_empty()) {
             let secret = format!("{}/meshkey", self.flags.text("secrets-path-prefix").trim_end_matches('/'));
             return Err(format!(
                 "-secrets-url: setec is not supported: save the secret {secret:?} from {url} to a file, and pass that as \
                  -mesh-psk-file instead of the -secrets flags"
-            ));
+            )
+            .into());
         }
         for name in ["secrets-path-prefix", "secrets-cache-dir"] {
             self.unused(name, "ignored without -secrets-url, as in derper");
@@ -84,6 +83,6 @@ impl Work<'_> {
         };
         let Some(path) = path.map(|path| self.host_path(&path)) else { return Ok(None) };
         let text = read(&path, "-mesh-psk-file")?;
-        text.trim().parse().map(Some).map_err(|error| format!("-mesh-psk-file: {}: {error}", path.display()))
+        text.trim().parse().map(Some).map_err(|error| format!("-mesh-psk-file: {}: {error}", path.display()).into())
     }
 }

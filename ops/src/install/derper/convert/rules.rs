@@ -6,7 +6,8 @@ use std::path::Path;
 use serde::Deserialize;
 
 use super::super::flags::{VARIABLES, known_flags, parse_duration, parse_float};
-use super::{Fate, Work, list, read, text_of};
+use super::{ConvertError, Fate, Work, list, read};
+use crate::install::config::key;
 
 /// The default socket of tailscaled, for derper and for a node.
 const SOCKET: &str = "/var/run/tailscale/tailscaled.sock";
@@ -23,8 +24,7 @@ impl Work<'_> {
                 self.differs("-disallow-app-names", "a name with `#` is not denied, because that starts a comment in a list");
             }
             let lines = names.split(',').filter(|name| !name.contains('#')).map(|name| format!("app:{name}\n"));
-            let file = self.secret("deny.txt", lines.collect());
-            self.set("admission.deny_file", file);
+            self.secret(key::ADMISSION_DENY_FILE, "deny.txt", lines.collect());
             sources.push("deny_file".to_owned());
         }
         self.kept("disallow-app-names", "admission.deny_file");
@@ -32,7 +32,7 @@ impl Work<'_> {
             sources.push("tailscaled".to_owned());
             let socket = self.host_path(self.flags.given("socket").filter(|socket| !socket.is_empty()).unwrap_or(SOCKET));
             if socket != Path::new(SOCKET) {
-                self.set("admission.tailscaled_socket", text_of(&socket));
+                self.config.set(key::ADMISSION_TAILSCALED_SOCKET, socket);
             }
         }
         self.kept("verify-clients", "admission.sources");
@@ -40,10 +40,10 @@ impl Work<'_> {
         if let Some(url) = self.flags.given("verify-client-url").filter(|url| !url.is_empty()) {
             sources.push("verify_url".to_owned());
             let open = self.flags.is_on("verify-client-url-fail-open");
-            self.set("admission.verify_url", url);
-            self.set("admission.fail_open", open);
+            self.config.set(key::ADMISSION_VERIFY_URL, url);
+            self.config.set(key::ADMISSION_FAIL_OPEN, open);
             if url.starts_with("http://") && !is_this_machine(url) {
-                self.set("admission.verify_url_plain", true);
+                self.config.set(key::ADMISSION_VERIFY_URL_PLAIN, true);
                 self.differs("-verify-client-url", "is queried without TLS (admission.verify_url_plain): use https if you can");
             }
             if open && self.flags.given("verify-client-url-fail-open").is_none() {
@@ -57,13 +57,13 @@ impl Work<'_> {
         self.kept("verify-client-url", "admission.verify_url");
         self.kept("verify-client-url-fail-open", "admission.fail_open");
         if !sources.is_empty() {
-            self.set("admission.sources", sources);
+            self.config.set(key::ADMISSION_SOURCES, sources);
         }
     }
 
-    pub(super) fn limits(&mut self) -> Result<(), String> {
+    pub(super) fn limits(&mut self) -> Result<(), ConvertError> {
         // Like a derper, which knows no limit per key.
-        self.set("limits.key_rate_bits_per_second", 0);
+        self.config.set(key::LIMITS_KEY_RATE_BITS_PER_SECOND, 0_u64);
         self.accept_limit();
         let Some(path) = self.flags.given("rate-config").filter(|path| !path.is_empty()).map(|path| self.host_path(path)) else {
             return Ok(());
@@ -79,8 +79,8 @@ impl Work<'_> {
         let config: RateConfig = serde_json::from_str(&read(&path, "-rate-config")?)
             .map_err(|error| format!("-rate-config: {}: {error}", path.display()))?;
         if config.rate > 0 {
-            self.set("limits.client_rate_bytes_per_second", toml_int(config.rate.max(CLIENT_RATE_MIN)));
-            self.set("limits.client_burst_bytes", toml_int(config.burst.max(CLIENT_BURST_MIN)));
+            self.config.set(key::LIMITS_CLIENT_RATE_BYTES_PER_SECOND, config.rate.max(CLIENT_RATE_MIN));
+            self.config.set(key::LIMITS_CLIENT_BURST_BYTES, config.burst.max(CLIENT_BURST_MIN));
             if config.rate < CLIENT_RATE_MIN {
                 self.differs("-rate-config", "the rate is raised to the minimum of 8192 bytes per second");
             }
@@ -98,8 +98,8 @@ impl Work<'_> {
         };
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         #[expect(clippy::cast_possible_truncation, reason = "clamped to the range of the field")]
-        let per_core = (limit / cores as f64).ceil().clamp(1.0, 1e6) as i64;
-        self.set("limits.accepts_per_second_per_core", per_core);
+        let per_core = (limit / cores as f64).ceil().clamp(1.0, 1e6) as u64;
+        self.config.set(key::LIMITS_ACCEPTS_PER_SECOND_PER_CORE, per_core);
         self.kept(
             "accept-connection-limit",
             &format!("limits.accepts_per_second_per_core, divided among this machine's {cores} cores"),
@@ -120,18 +120,18 @@ impl Work<'_> {
             ));
         }
         if !home.is_empty() {
-            self.set("http.home", home);
+            self.config.set(key::HTTP_HOME, home);
         }
         self.kept("home", "http.home");
         for (name, field) in [
-            ("bootstrap-dns-names", "bootstrap_dns.names"),
-            ("unpublished-bootstrap-dns-names", "bootstrap_dns.unpublished_names"),
+            ("bootstrap-dns-names", key::BOOTSTRAP_DNS_NAMES),
+            ("unpublished-bootstrap-dns-names", key::BOOTSTRAP_DNS_UNPUBLISHED_NAMES),
         ] {
+            self.kept(name, field.name);
             let names = list(self.flags.text(name));
             if !names.is_empty() {
-                self.set(field, names);
+                self.config.set(field, names);
             }
-            self.kept(name, field);
         }
         Ok(())
     }
@@ -158,23 +158,24 @@ impl Work<'_> {
     }
 
     pub(super) fn variables(&mut self) {
+        let mut debug_networks = Vec::new();
         for name in VARIABLES {
             let Some(value) = (self.environment)(name).filter(|value| !value.is_empty()) else { continue };
             match name {
                 "TS_ALLOW_DEBUG_IP" | "TS_DEBUG_TRUSTED_CIDRS" => {
-                    self.append("http.debug_networks", list(&value));
+                    debug_networks.extend(list(&value));
+                    self.config.set(key::HTTP_DEBUG_NETWORKS, debug_networks.clone());
                     self.note(name.to_owned(), Fate::Kept, "http.debug_networks");
                 }
                 "TS_DEBUG_KEY_PATH" => match read(&self.host_path(&value), name) {
                     Ok(text) => {
-                        let path = self.secret("debug.key", text);
-                        self.set("http.debug_key_file", path);
+                        self.secret(key::HTTP_DEBUG_KEY_FILE, "debug.key", text);
                         self.note(name.to_owned(), Fate::Kept, "http.debug_key_file");
                     }
-                    Err(why) => self.differs(name, &format!("{why}: no debug key is set")),
+                    Err(error) => self.differs(name, &format!("{}: no debug key is set", error.message)),
                 },
                 "DERP_DEBUG_LOGS" => {
-                    self.set("log.filter", "info,causeway_node::ingress::derp=trace");
+                    self.config.set(key::LOG_FILTER, "info,causeway_node::ingress::derp=trace");
                     self.note(name.to_owned(), Fate::Kept, "log.filter");
                 }
                 "TS_DEBUG_DERP_PER_CLIENT_SEND_QUEUE_DEPTH" => {
@@ -197,12 +198,9 @@ impl Work<'_> {
     }
 }
 
-fn toml_int(value: u64) -> i64 {
-    i64::try_from(value).unwrap_or(i64::MAX)
-}
-
+/// Parses `url` as the node does, which does not normalise a host such as `127.1`.
 fn is_this_machine(url: &str) -> bool {
-    let authority = url.split_once("://").map_or(url, |(_, rest)| rest).split(['/', '?']).next().unwrap_or_default();
-    let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host).trim_matches(['[', ']']);
+    let Ok(url) = url.parse::<http::Uri>() else { return false };
+    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }

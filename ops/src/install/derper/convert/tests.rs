@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::fs;
 
 use causeway_proto::key::NodePrivate;
+use toml::{Table, Value};
 
 use super::super::flags::{VARIABLES, known_flags};
 use super::*;

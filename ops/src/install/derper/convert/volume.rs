@@ -11,6 +11,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use super::{Work, text_of};
 use crate::base::platform::create_private_dir;
 use crate::base::text;
+use crate::install::config::key;
 
 impl Work<'_> {
     /// CAs limit how often a certificate is issued, so an existing cache stays where it is.
@@ -19,7 +20,7 @@ impl Work<'_> {
         if !is_writable_volume(cert_dir) {
             self.warn_of_loss(cert_dir, "orders another");
         } else if cache.exists() || !self.options.data_dir.join("acme").exists() {
-            self.set("tls.acme.cache_dir", text_of(&cache));
+            self.config.set(key::TLS_ACME_CACHE_DIR, cache);
         }
     }
 

@@ -1,0 +1,62 @@
+//! What `causeway init` and `causeway join` share.
+
+use crate::base::failure::Failure;
+use crate::base::output::{Output, note};
+use crate::base::quote;
+use crate::cli::args::{NodeArgs, Proxy};
+use crate::install::config::{Config, key};
+use crate::install::setup::options::{Certificate, Options};
+
+/// The paths that a reverse proxy must pass. Headscale can keep the others of the same name.
+const PATHS: &str = "^/(derp|derpmap|generate_204|readyz|tx3|turbo)(/|$)";
+
+pub(super) fn options(host: &str, args: &NodeArgs) -> Options {
+    let certificate = match (args.cert_file.clone(), args.key_file.clone()) {
+        (Some(cert_file), Some(key_file)) => Certificate::Files { cert_file, key_file },
+        _ if args.proxy.is_some() => Certificate::Proxy,
+        _ if args.self_signed => Certificate::SelfSigned,
+        _ => Certificate::Automatic,
+    };
+    Options {
+        host: host.to_owned(),
+        port: args.port,
+        region: args.region.clone(),
+        name: args.name.clone(),
+        certificate,
+        set: args.set.clone(),
+    }
+}
+
+pub(super) fn print_dry_run(config: &str, output: &mut Output<'_>) -> Result<(), Failure> {
+    output.one(&serde_json::json!({ "dry_run": true, "config": config }), || quote::toml(config))?;
+    note("this was a dry run, so nothing has changed");
+    Ok(())
+}
+
+/// Prints what to add to the configuration of `proxy`.
+pub(super) fn print_proxy_block(proxy: Option<Proxy>, host: &str, config: &Config) {
+    let upstream = config.get(key::DERP_PLAIN_HTTP_LISTEN).map(|address| address.to_string()).unwrap_or_default();
+    match proxy {
+        None => {}
+        Some(Proxy::Caddy) => note(&format!(
+            "add this to the site block for {host}, and reload Caddy:
+
+    @causeway path_regexp {PATHS}
+    reverse_proxy @causeway {upstream}
+"
+        )),
+        Some(Proxy::Nginx) => note(&format!(
+            "add this to the HTTPS server block for {host}, and reload nginx:
+
+    location ~ {PATHS} {{
+        proxy_pass http://{upstream};
+        proxy_http_version 1.1;
+        proxy_set_header Host $host;
+        proxy_set_header Upgrade $http_upgrade;
+        proxy_set_header Connection $http_connection;
+        proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;
+    }}
+"
+        )),
+    }
+}

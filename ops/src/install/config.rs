@@ -1,0 +1,163 @@
+//! A node's configuration file. Every installer builds, edits and renders it here.
+
+pub(crate) mod key;
+
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+use anyhow::Context;
+use causeway_rpc::wire::v1::Region;
+use serde::Serialize;
+use toml_edit::{DocumentMut, Item, Table, TomlError, Value};
+
+use self::key::{Key, ToToml};
+
+/// A TOML document with typed keys. An edit preserves the other keys, their order and their comments.
+#[derive(Clone, Default)]
+pub(crate) struct Config(DocumentMut);
+
+impl Config {
+    /// The configuration with these sections, which only `causewayd` can check.
+    pub(crate) fn from_sections(sections: &impl Serialize) -> anyhow::Result<Self> {
+        Ok(toml::to_string(sections)?.parse()?)
+    }
+
+    /// The same settings in alphabetical order, without comments.
+    pub(crate) fn sorted(&self) -> anyhow::Result<Self> {
+        let sections: toml::Table = self.to_string().parse().context("failed to encode the configuration")?;
+        Self::from_sections(&sections)
+    }
+
+    pub(crate) fn set<T: ToToml>(&mut self, key: Key<T>, value: impl Into<T>) {
+        *self.entry(key.name) = Item::Value(value.into().to_toml());
+    }
+
+    /// Sets a key, with a comment on its line.
+    pub(crate) fn explain<T: ToToml>(&mut self, key: Key<T>, value: impl Into<T>, comment: &str) {
+        let mut value = value.into().to_toml();
+        // A comment would end an inline table.
+        if self.section(key.name).0.is_table() {
+            value.decor_mut().set_suffix(format!("    # {comment}"));
+        }
+        *self.entry(key.name) = Item::Value(value);
+    }
+
+    /// Sets a path that does not depend on the node's working directory.
+    pub(crate) fn set_absolute(&mut self, key: Key<PathBuf>, path: &Path) {
+        self.set(key, std::path::absolute(path).as_deref().unwrap_or(path));
+    }
+
+    /// Turns a listener off.
+    pub(crate) fn disable(&mut self, key: Key<SocketAddr>) {
+        *self.entry(key.name) = toml_edit::value("");
+    }
+
+    pub(crate) fn remove<T>(&mut self, key: Key<T>) {
+        *self.entry(key.name) = Item::None;
+    }
+
+    /// Takes the value of the key `name` from `other`, if that has one.
+    pub(crate) fn copy_from(&mut self, other: &Self, name: &str) {
+        if let Some(item) = other.item(name)
+            && let Ok(mut value) = item.clone().into_value()
+        {
+            value.decor_mut().clear();
+            *self.entry(name) = Item::Value(value);
+        }
+    }
+
+    /// Replaces the whole section.
+    pub(crate) fn set_region(&mut self, region: &Region) {
+        if let Some(section) = self.0.get_mut("region").and_then(Item::as_table_like_mut) {
+            section.clear();
+        }
+        self.set(key::REGION_ID, region.id);
+        self.set(key::REGION_CODE, &region.code);
+        self.set(key::REGION_NAME, &region.name);
+        if let Some(latitude) = region.latitude {
+            self.set(key::REGION_LATITUDE, latitude);
+        }
+        if let Some(longitude) = region.longitude {
+            self.set(key::REGION_LONGITUDE, longitude);
+        }
+    }
+
+    pub(crate) fn advertise_address(&mut self, address: IpAddr) {
+        let family = if address.is_ipv4() { key::ADVERTISE_IPV4 } else { key::ADVERTISE_IPV6 };
+        self.set(family, address.to_string());
+    }
+
+    pub(crate) fn set_certificate(&mut self, cert_file: &Path, key_file: &Path) {
+        self.set_absolute(key::TLS_CERT_FILE, cert_file);
+        self.set_absolute(key::TLS_KEY_FILE, key_file);
+    }
+
+    /// `None` if the key is not set, is empty, or has an invalid value.
+    pub(crate) fn get<T: FromStr>(&self, key: Key<T>) -> Option<T> {
+        match self.item(key.name)?.as_value()? {
+            Value::String(text) if !text.value().is_empty() => text.value().parse().ok(),
+            Value::Integer(number) => number.value().to_string().parse().ok(),
+            Value::Float(number) => number.value().to_string().parse().ok(),
+            Value::Boolean(flag) => flag.value().to_string().parse().ok(),
+            _ => None,
+        }
+    }
+
+    /// Whether it has a key or a section called `name`.
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        self.item(name).is_some()
+    }
+
+    fn item(&self, name: &str) -> Option<&Item> {
+        name.split('.').try_fold(self.0.as_item(), |section, part| section.get(part))
+    }
+
+    fn entry(&mut self, name: &str) -> &mut Item {
+        let (section, field) = self.section(name);
+        &mut section[field]
+    }
+
+    /// The section of the key `name`, which is created if necessary, and the key's name within it.
+    fn section<'a>(&mut self, name: &'a str) -> (&mut Item, &'a str) {
+        let Some((parent, field)) = name.rsplit_once('.') else { return (self.0.as_item_mut(), name) };
+        let section = self.entry(parent);
+        if !section.is_table_like() {
+            let mut table = Table::new();
+            table.set_implicit(true);
+            *section = Item::Table(table);
+        }
+        (section, field)
+    }
+}
+
+impl FromStr for Config {
+    type Err = TomlError;
+
+    fn from_str(text: &str) -> Result<Self, TomlError> {
+        text.parse().map(Self)
+    }
+}
+
+impl fmt::Display for Config {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_edit_preserves_the_rest_of_the_file() -> anyhow::Result<()> {
+        let mut config: Config = "# mine\nother = 0x10\nstandalone = true\ntls = {self_signed = false}\n".parse()?;
+        config.remove(key::STANDALONE);
+        config.explain(key::TLS_SELF_SIGNED, true, "no room");
+        config.explain(key::REGION_ID, 901_u64, "why");
+        assert_eq!(config.to_string(), "# mine\nother = 0x10\ntls = {self_signed = true }\n\n[region]\nid = 901    # why\n");
+        assert_eq!((config.get(key::REGION_ID), config.get(key::STANDALONE)), (Some(901), None));
+        Ok(())
+    }
+}

@@ -1,0 +1,102 @@
+//! Derives the configuration of a container from its variables, or from derper's flags.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use causeway_secret_file::input;
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
+
+use super::config::{Config, key};
+use super::derper::{Fate, Flags, Imported, Options, convert, image};
+use super::paths::{CONFIG, DATA};
+use super::plan::Plan;
+use crate::base::failure::Failure;
+use crate::base::files::make_private_dir;
+use crate::base::output::note;
+
+pub(crate) type Variables = BTreeMap<String, String>;
+
+/// Returns the configuration file: the mounted one, or one that is generated in the data directory.
+pub(crate) fn configuration(derper_arguments: &[String], variables: &Variables) -> Result<PathBuf, Failure> {
+    let replaces_derper = !derper_arguments.is_empty() || image::is_configured(variables);
+    match (Path::new(CONFIG).exists(), replaces_derper) {
+        (true, true) => return Err(Failure::Usage(format!("{CONFIG} conflicts with derper's flags or variables: use only one"))),
+        (true, false) => return Ok(CONFIG.into()),
+        (false, _) => {}
+    }
+    if !replaces_derper && !variables.contains_key("CAUSEWAYD_ADVERTISE_HOST_NAME") {
+        if image::lacks_only_host(variables) {
+            note("DERP_HOST is not set, so your own map works, but the node's lists 127.0.0.1: set it before you publish that");
+            return configuration(
+                &[],
+                &variables.clone().into_iter().chain([("DERP_HOST".into(), "127.0.0.1".into())]).collect(),
+            );
+        }
+        return Err(Failure::Usage(format!(
+            "the node has no host name: set DERP_DOMAIN for a standalone node, set CAUSEWAYD_ADVERTISE_HOST_NAME and the other \
+             required keys, or mount {CONFIG}"
+        )));
+    }
+    let data_dir = PathBuf::from(variables.get("CAUSEWAYD_DATA_DIR").map_or(DATA, String::as_str));
+    let out = data_dir.join("container");
+    make_private_dir(&out).map_err(|error| unprivileged(&format!("the data directory must be a writable volume: {error:#}")))?;
+    let mut plan = Plan::default();
+    let mut add = |path: PathBuf, text: String| {
+        // Kubernetes adds group access to the files of a volume.
+        causeway_secret_file::restrict(&path);
+        plan.write(path, text, 0o600);
+    };
+    let file = out.join("causewayd.toml");
+    if replaces_derper {
+        let imported = import(derper_arguments, variables, data_dir, &out)?;
+        for secret in imported.secrets {
+            add(out.join(secret.file_name), secret.text);
+        }
+        add(file.clone(), imported.config);
+    } else {
+        let mut config = Config::default();
+        config.set(key::DATA_DIR, data_dir);
+        add(file.clone(), config.to_string());
+    }
+    plan.apply()?;
+    Ok(file)
+}
+
+/// Fails with the remedy if this user may not read `config`, or use its data directory. The image of 0.1.0 ran as root,
+/// and left a volume that only root can open. `causewayd` reports every other problem.
+pub(crate) fn check_access(config: &Path, variables: &Variables) -> Result<(), Failure> {
+    let check = |path: &Path, wanted| match access(path, wanted) {
+        Err(Errno::ACCESS) => Err(unprivileged(&format!("{}: permission denied", path.display()))),
+        _ => Ok(()),
+    };
+    check(config, Access::READ_OK)?;
+    let config: Config = input::read_string(config).unwrap_or_default().parse().unwrap_or_default();
+    let data_dir = variables.get("CAUSEWAYD_DATA_DIR").map(PathBuf::from).or_else(|| config.get(key::DATA_DIR));
+    let Some(data_dir) = data_dir else { return Ok(()) };
+    [data_dir.clone(), data_dir.join("identity")].iter().try_for_each(|dir| check(dir, Access::WRITE_OK | Access::EXEC_OK))
+}
+
+/// Converts derper's flags or variables, and reports what differs.
+fn import(arguments: &[String], variables: &Variables, data_dir: PathBuf, out: &Path) -> Result<Imported, Failure> {
+    let flags = Flags::of_container(arguments, variables.clone());
+    let flags = flags.map_err(|why| Failure::Usage(if arguments.is_empty() { image::with_variable(why) } else { why }))?;
+    // The name follows the host name at first, and must stay if that changes.
+    let name = input::read_string(data_dir.join("identity/name")).ok().map(|name| name.trim().to_owned());
+    let name = name.filter(|name| !name.is_empty());
+    let options = Options { name, region_id: 900, region_code: "derp".to_owned(), data_dir, out: out.to_owned() };
+    let imported = convert::try_convert(&flags, &|name| variables.get(name).cloned(), &options)
+        .map_err(|error| if error.is_denied { unprivileged(&error.message) } else { Failure::Usage(error.message) })?;
+    for difference in imported.notes.iter().filter(|note| note.fate == Fate::Differs && note.subject != "-c") {
+        note(&format!("{}: {}", difference.subject, difference.text));
+    }
+    Ok(imported)
+}
+
+fn unprivileged(why: &str) -> Failure {
+    let (user, group) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    Failure::Usage(format!(
+        "{why}. This container runs as {user}:{group}: give that user access (chown -R {user}:{group}), or run it as the files' \
+         owner (--user)"
+    ))
+}

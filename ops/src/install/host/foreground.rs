@@ -1,0 +1,66 @@
+//! A node that runs as a child of this process, and logs to its terminal.
+
+use std::path::PathBuf;
+use std::process::Stdio;
+
+use anyhow::Context;
+use rustix::process::Signal;
+use tempfile::TempDir;
+use tokio::process::{Child, Command};
+
+use super::leash;
+use super::process::Identity;
+use super::programs::causewayd;
+use crate::base::files::FileLock;
+use crate::base::text;
+
+pub(crate) struct Foreground {
+    config: PathBuf,
+    started: Option<Started>,
+}
+
+struct Started {
+    child: Child,
+    process: Identity,
+    /// The node exits when the lock is released, so also if this process is killed.
+    _leash: (FileLock, TempDir),
+}
+
+impl Foreground {
+    pub(crate) const fn new(config: PathBuf) -> Self {
+        Self { config, started: None }
+    }
+
+    pub(crate) fn runs(&self) -> bool {
+        self.started.as_ref().is_some_and(|started| started.process.is_alive())
+    }
+
+    pub(crate) fn child(&mut self) -> Option<&mut Child> {
+        self.started.as_mut().map(|started| &mut started.child)
+    }
+
+    pub(super) async fn restart(&mut self) -> anyhow::Result<()> {
+        self.stop().await?;
+        let dir = tempfile::tempdir()?;
+        let leash = dir.path().join("leash");
+        let held = leash::hold(&leash)?;
+        let mut command = Command::new(causewayd()?);
+        command.arg("--config").arg(&self.config).arg("--leash").arg(&leash).stdin(Stdio::null()).process_group(0);
+        if !text::read(&self.config)?.contains("filter") && std::env::var_os("CAUSEWAYD_LOG_FILTER").is_none() {
+            // Its log would bury the next steps.
+            command.env("CAUSEWAYD_LOG_FILTER", "warn");
+        }
+        let child = command.spawn().context("failed to run causewayd")?;
+        let process = Identity::of(child.id().context("the node exited before its pid was known")?)?;
+        self.started = Some(Started { child, process, _leash: (held, dir) });
+        Ok(())
+    }
+
+    pub(super) async fn stop(&mut self) -> anyhow::Result<()> {
+        if let Some(mut started) = self.started.take() {
+            let _was_running = started.process.signal(Signal::TERM);
+            started.child.wait().await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,33 @@
+//! Writes a configuration that was converted from derper's flags.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, anyhow};
+
+use super::daemon::Rejected;
+use super::derper::Imported;
+use super::plan::{Plan, Writing};
+use crate::base::failure::Failure;
+
+/// Returns the configuration file. Overwrites nothing, and leaves nothing behind if it fails.
+pub(crate) fn install(imported: &Imported, out: &Path, causewayd: PathBuf) -> Result<PathBuf, Failure> {
+    let config = out.join("causewayd.toml");
+    if config.exists() {
+        return Err(anyhow!("{} already exists and was not overwritten", config.display()).into());
+    }
+    let mut plan = Plan::new(Writing::CreateOnly);
+    for secret in &imported.secrets {
+        plan.write(out.join(secret.file_name), &secret.text, 0o600);
+    }
+    plan.write_checked(&config, &imported.config, 0o644, causewayd);
+    let is_new_dir = !out.exists();
+    if is_new_dir {
+        std::fs::create_dir_all(out).with_context(|| format!("--out {}: failed to create the directory", out.display()))?;
+    }
+    let Err(error) = plan.apply() else { return Ok(config) };
+    if is_new_dir {
+        // It stays if it has other files by now.
+        drop(std::fs::remove_dir(out));
+    }
+    Err(if error.is::<Rejected>() { Failure::Usage(error.to_string()) } else { error.into() })
+}

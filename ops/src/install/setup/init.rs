@@ -1,0 +1,152 @@
+//! Starts a fleet of one on this machine.
+
+use std::time::Duration;
+
+use causeway_proto::key::MeshKey;
+use causeway_proto::network::DEFAULT_NETWORK;
+use serde::Serialize;
+use tokio_util::sync::CancellationToken;
+use url::Url;
+
+use super::check::apply_overrides;
+use super::installation::Installation;
+use super::options::{Options, require_policy, set_host};
+use super::regions;
+use super::snapshot::Snapshot;
+use super::verify::{Relay, await_fleet, verify};
+use crate::base::failure::Failure;
+use crate::base::web;
+use crate::client::api::Operator;
+use crate::install::config::Config;
+use crate::install::config::key::{self, Key};
+use crate::operate::policy::Document;
+use crate::operate::policy::plan::apply_first;
+use crate::operate::tokens::{self, JOIN_TTL, JOIN_USES};
+
+/// 900 is the usual ID of a hand-written region, which may stay in use beside this fleet.
+const REGION_ID: u64 = 901;
+/// The contents of the file `secret`, embedded in a policy.
+const EMBEDDED_SECRET: Key<String> = Key::new("files.secret");
+
+pub(crate) struct Request {
+    pub(crate) node: Options,
+    pub(crate) admission: Admission,
+    /// Time for the relay to pass its checks.
+    pub(crate) wait: Duration,
+}
+
+/// Whom the first policy admits.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Admission {
+    Everybody,
+    Headscale { url: String, allows_http: bool },
+    Tailscale,
+}
+
+#[derive(Serialize)]
+pub(crate) struct Started {
+    #[serde(flatten)]
+    pub(crate) relay: Relay,
+    /// Absent if an earlier run has created them.
+    pub(crate) link_token: Option<String>,
+    pub(crate) join_token: Option<String>,
+}
+
+impl Request {
+    /// Checks the request, and returns the node's configuration.
+    pub(crate) async fn configure(&self) -> Result<Config, Failure> {
+        self.admission.policy()?;
+        let Options { host, name, set, .. } = &self.node;
+        let code = self.node.region_code().unwrap_or_else(|| "home".to_owned());
+        let mut config = self.node.new_config()?;
+        config.set(key::NAME, name.clone().unwrap_or_else(|| format!("{}-1", code.replace('_', "-"))));
+        config.explain(key::STANDALONE, true, "forms the fleet; others can join it");
+        config.set_region(&regions::region(REGION_ID, &code));
+        set_host(&mut config, host);
+        require_policy(&mut config, true);
+        apply_overrides(&mut config, set)?;
+        if config.get(key::ADVERTISE_IPV4).is_none() && tokio::net::lookup_host((host.as_str(), 0)).await.is_err() {
+            return Err(Failure::Usage(format!(
+                "{host} has no address: create its DNS record first, or give the server's IP address"
+            )));
+        }
+        Ok(config)
+    }
+
+    /// Installs a new node, and restores the machine unless it passes its checks.
+    pub(crate) async fn install(
+        &self,
+        config: &str,
+        installation: &mut Installation,
+        stop: &CancellationToken,
+    ) -> Result<Started, Failure> {
+        let plan = installation.plan_new_member(config, &[MeshKey::generate().expose_hex()]);
+        let snapshot = Snapshot::take(installation).await?;
+        let install = async { self.complete(&mut installation.apply(&plan).await?).await };
+        let started = stop.run_until_cancelled(install).await;
+        snapshot.settle(installation, started).await
+    }
+
+    /// Does whatever an earlier run has left undone.
+    pub(crate) async fn resume(&self, installation: &mut Installation) -> Result<Started, Failure> {
+        self.complete(&mut installation.start().await?).await
+    }
+
+    async fn complete(&self, operator: &mut Operator) -> Result<Started, Failure> {
+        await_fleet(operator, |_| true).await?;
+        if operator.policy(false).await?.number > 0 {
+            let relay = verify(operator, false, self.wait).await?;
+            return Ok(Started { relay, link_token: None, join_token: None });
+        }
+        apply_first(operator, self.admission.policy()?).await?;
+        let relay = verify(operator, self.admission != Admission::Everybody, self.wait).await?;
+        let link = tokens::create_link(operator, DEFAULT_NETWORK).await?;
+        let ttl = humantime::parse_duration(JOIN_TTL).map_err(anyhow::Error::new)?;
+        let join = tokens::create_join(operator, ttl, JOIN_USES).await?;
+        Ok(Started { relay, link_token: Some(link.token), join_token: Some(join.token) })
+    }
+}
+
+impl Admission {
+    fn policy(&self) -> Result<Document, Failure> {
+        let mut policy = Config::default();
+        match self {
+            Self::Everybody => policy.set(key::ADMISSION_SOURCES, []),
+            Self::Headscale { url, allows_http } => {
+                policy.set(key::ADMISSION_SOURCES, ["verify_url".to_owned()]);
+                policy.set(key::ADMISSION_VERIFY_URL, verify_url(url, *allows_http)?);
+                if *allows_http {
+                    policy.set(key::ADMISSION_VERIFY_URL_PLAIN, true);
+                }
+            }
+            Self::Tailscale => {
+                policy.set(key::ADMISSION_SOURCES, ["tailscale_api".to_owned()]);
+                policy.set(key::ADMISSION_TAILSCALE_CLIENT_ID, tailscale_variable("TAILSCALE_OAUTH_CLIENT_ID")?);
+                policy.set(key::ADMISSION_TAILSCALE_CLIENT_SECRET_FILE, "secret");
+                if let Ok(url) = tailscale_variable("TAILSCALE_BASE_URL") {
+                    policy.set(key::ADMISSION_TAILSCALE_API_URL, url);
+                }
+                policy.set(EMBEDDED_SECRET, tailscale_variable("TAILSCALE_OAUTH_CLIENT_SECRET")?);
+            }
+        }
+        Document::parse(&policy.to_string()).map_err(Failure::Usage)
+    }
+}
+
+fn tailscale_variable(name: &str) -> Result<String, Failure> {
+    match std::env::var(name) {
+        Ok(value) if !value.trim().is_empty() => Ok(value),
+        _ => Err(Failure::Usage(format!("--tailscale: set {name}, of an OAuth client with only the scope devices:core:read"))),
+    }
+}
+
+fn verify_url(typed: &str, allows_http: bool) -> Result<Url, Failure> {
+    let usage = |problem: &str| Failure::Usage(format!("--headscale: {problem}"));
+    let typed = if typed.contains("://") { typed.to_owned() } else { format!("https://{typed}") };
+    let url = Url::parse(&typed).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    let url = url.ok_or_else(|| usage("expected Headscale's URL, such as https://hs.example.com"))?;
+    if !allows_http && web::secure_url(&typed).is_none() {
+        return Err(usage("over plain HTTP, anyone on the path could admit clients: use https, or add --allow-http"));
+    }
+    Ok(if url.path().ends_with("/verify") { url } else { web::below(&url, ["verify"]) })
+}

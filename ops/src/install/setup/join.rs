@@ -1,0 +1,216 @@
+//! Adds this machine to a fleet with a join token.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, anyhow};
+use causeway_proto::time::whole_us;
+use causeway_rpc::wire::tokens::{Join, Offer, Use, request};
+use futures::future::try_join_all;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::check::apply_overrides;
+use super::installation::Installation;
+use super::options::{Certificate, Options, PublicPorts, require_policy, set_host};
+use super::regions;
+use super::snapshot::Snapshot;
+use super::verify::{self, Relay, await_fleet};
+use crate::base::failure::Failure;
+use crate::base::output::note;
+use crate::client::token::TokenClient;
+use crate::install::config::{Config, key};
+
+/// Followed by the fleet's ID.
+const ORIGIN: &str = "causeway join, for the fleet ";
+const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
+
+pub(crate) struct Request {
+    pub(crate) fleet: TokenClient,
+    pub(crate) node: Options,
+    /// A standalone node may discard its own fleet.
+    pub(crate) accepts_loss: bool,
+    pub(crate) is_dry_run: bool,
+}
+
+/// A node that is about to join. Only [`Self::join`] uses up the token or changes a file.
+pub(crate) struct Candidate<'a> {
+    request: &'a Request,
+    pub(crate) config: Config,
+    wanted: Use,
+}
+
+impl<'a> Candidate<'a> {
+    /// `None` if the node is a member already.
+    pub(crate) async fn new(request: &'a Request, installation: &mut Installation) -> Result<Option<Self>, Failure> {
+        let node = &request.node;
+        let mut wanted = Use::default();
+        let mut config = if let Some(config) = installation.existing.clone() {
+            if is_member(request, installation, &config).await? {
+                return Ok(None);
+            }
+            wanted.node = config.get(key::NAME).unwrap_or_default();
+            wanted.host = config.get(key::ADVERTISE_HOST_NAME).unwrap_or_default();
+            wanted.region_code = node.region.clone().or_else(|| config.get(key::REGION_CODE)).unwrap_or_default();
+            wanted.region_id = config.get(key::REGION_ID).unwrap_or_default();
+            config
+        } else {
+            wanted.node = node.name.clone().unwrap_or_default();
+            wanted.host.clone_from(&node.host);
+            wanted.region_code =
+                node.region_code().ok_or_else(|| Failure::Usage("--region is missing: give a code such as nyc".to_owned()))?;
+            node.new_config()?
+        };
+        apply_overrides(&mut config, &node.set)?;
+        Ok(Some(Self { request, config, wanted }))
+    }
+
+    /// Runs every check, and returns the configuration that the node gets unless another machine takes its place first.
+    pub(crate) async fn check(&mut self, installation: &mut Installation) -> Result<String, Failure> {
+        let is_proxied = self.request.node.certificate == Certificate::Proxy;
+        let offer = check_from_fleet(&self.request.fleet, &self.wanted, &self.config, is_proxied).await?;
+        try_join_all(offer.seeds.iter().map(|seed| check_seed(seed))).await?;
+        self.wanted.host = offer.place.clone().unwrap_or_default().host;
+        if installation.existing.is_none() {
+            set_host(&mut self.config, &self.wanted.host);
+        }
+        let text = self.render(&offer, installation)?;
+        if !offer.has_policy {
+            note("warning: the fleet has no policy, and admits everybody");
+        }
+        Ok(text)
+    }
+
+    /// Installs the checked node, and restores the machine unless the fleet admits it.
+    pub(crate) async fn join(self, installation: &mut Installation, stop: &CancellationToken) -> Result<(), Failure> {
+        let snapshot = Snapshot::take(installation).await?;
+        let join = async {
+            let redeem = ask(&self.request.fleet, Join { wanted: Some(self.wanted.clone()), redeem: true, ..Join::default() });
+            let offer = stop.run_until_cancelled(redeem).await.context("interrupted")??;
+            let text = self.render(&offer, installation)?;
+            let plan = installation.plan_new_member(&text, &offer.mesh_keys);
+            // An interruption from here on could remove a node that the fleet has just admitted.
+            await_fleet(&mut installation.apply(&plan).await?, |id| id == offer.fleet_id).await
+        };
+        let joined = join.await;
+        snapshot.settle(installation, Some(joined)).await
+    }
+
+    fn render(&self, offer: &Offer, installation: &mut Installation) -> Result<String, Failure> {
+        let place = offer.place.clone().unwrap_or_default();
+        let mut config = self.config.clone();
+        config.remove(key::STANDALONE);
+        config.set(key::NAME, &place.node);
+        match &offer.region {
+            Some(region) => config.set_region(region),
+            None if config.get(key::REGION_CODE).as_ref() == Some(&place.region_code) => {
+                config.set(key::REGION_ID, place.region_id)
+            }
+            None => config.set_region(&regions::region(place.region_id, &place.region_code)),
+        }
+        config.explain(key::DISCOVERY_STATIC, offer.seeds.clone(), "needed only until it has joined");
+        require_policy(&mut config, offer.has_policy);
+        installation.render(config, &self.request.node.set, &format!("{ORIGIN}{}", offer.fleet_id))
+    }
+}
+
+/// Starts a member unless it runs, and waits until it works for clients.
+pub(crate) async fn verify(installation: &mut Installation, wait: Duration) -> Result<Relay, Failure> {
+    let verified = verify::verify(&mut installation.start().await?, false, wait).await;
+    let remedy = "The node has joined. Fix this, and run the command again to check it.";
+    Ok(verified.map_err(|failure| anyhow!("{failure}\n{remedy}"))?)
+}
+
+/// Whether the installed node is in the token's fleet. If it is not, fails unless it may leave its own.
+async fn is_member(request: &Request, installation: &mut Installation, config: &Config) -> Result<bool, Failure> {
+    let Request { fleet, node, .. } = request;
+    if installation.has_left() {
+        return check_options(node, installation, config).map(|()| false);
+    }
+    if installation.origin().is_some_and(|origin| origin.strip_prefix(ORIGIN).is_some_and(|id| fleet.ticket.is_of_fleet(id))) {
+        return Ok(true);
+    }
+    let is_standalone = config.get(key::STANDALONE) == Some(true);
+    let may_start = is_standalone && request.accepts_loss && !request.is_dry_run;
+    let operator = if may_start { Some(installation.start().await?) } else { installation.host.operator().await };
+    let status = match operator {
+        Some(mut operator) => operator.cluster_status().await?,
+        None => Default::default(),
+    };
+    if fleet.ticket.is_of_fleet(&status.fleet_id) {
+        return Ok(true);
+    }
+    if !is_standalone || status.nodes.len() > 1 {
+        let (file, removal) = (installation.file.display(), installation.removal());
+        return Err(
+            anyhow!("{file} belongs to a node of another fleet: first run `causeway node leave` there, then {removal}").into()
+        );
+    }
+    check_options(node, installation, config)?;
+    if !request.accepts_loss && !request.is_dry_run {
+        return Err(anyhow!(
+            "this standalone node would restart and take the fleet's policy. It keeps its name, certificate and usage records, and \
+             loses its own policy, tokens and invitations, and its region ID if that is taken. To proceed, add --accept-loss"
+        )
+        .into());
+    }
+    Ok(false)
+}
+
+fn check_options(node: &Options, installation: &Installation, config: &Config) -> Result<(), Failure> {
+    let sets_listener = node.port.is_some() || node.certificate != Certificate::Automatic;
+    let changes_host = !node.host.is_empty() && config.get(key::ADVERTISE_HOST_NAME).as_ref() != Some(&node.host);
+    let changes_name = node.name.is_some() && config.get(key::NAME) != node.name;
+    if sets_listener || changes_host || changes_name {
+        return Err(Failure::Usage(format!(
+            "the installed node keeps its name, address and certificate, so pass only --region or --set. To start over, {}",
+            installation.removal()
+        )));
+    }
+    Ok(())
+}
+
+/// Has the fleet check the token and the clock, and dial this machine.
+async fn check_from_fleet(fleet: &TokenClient, wanted: &Use, config: &Config, is_proxied: bool) -> Result<Offer, Failure> {
+    let PublicPorts { derp, mesh, .. } = PublicPorts::of(config);
+    let mut own = Vec::new();
+    for (port, mapping) in [(mesh, key::ADVERTISE_MESH.name), (derp, key::ADVERTISE_DERP_PORT.name)] {
+        // A port mapping is checked once the node runs.
+        if port != 0 && !config.contains(mapping) {
+            own.push(port);
+        }
+    }
+    let mut listeners = Vec::new();
+    for port in &own {
+        let addresses: [SocketAddr; 2] = [(Ipv6Addr::UNSPECIFIED, *port).into(), (Ipv4Addr::UNSPECIFIED, *port).into()];
+        // A standalone node has the port already.
+        listeners.extend(TcpListener::bind(&addresses[..]).await.map(|listener| (port, listener)));
+    }
+    let ports = own.iter().copied().chain(is_proxied.then_some(derp)).map(u32::from).collect();
+    let offer = ask(fleet, Join { wanted: Some(wanted.clone()), ports, ..Join::default() }).await?;
+    for (port, listener) in listeners {
+        if timeout(DIAL_TIMEOUT, listener.accept()).await.is_err() {
+            let host = offer.place.unwrap_or_default().host;
+            return Err(Failure::Usage(format!(
+                "port {port} of {host} leads to another server: HOST must be this server's name or address"
+            )));
+        }
+    }
+    Ok(offer)
+}
+
+async fn ask(fleet: &TokenClient, join: Join) -> Result<Offer, Failure> {
+    let now_us = || whole_us(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+    let offer = fleet.call(|| request::Kind::Join(Join { clock_us: now_us(), ..join.clone() })).await?.offer;
+    Ok(offer
+        .filter(|offer| fleet.ticket.is_of_fleet(&offer.fleet_id))
+        .context("the answer is from another fleet than the token")?)
+}
+
+async fn check_seed(seed: &str) -> Result<(), Failure> {
+    let dialled =
+        timeout(DIAL_TIMEOUT, TcpStream::connect(seed)).await.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
+    let closed = |error| format!("this machine cannot reach the mesh port {seed} ({error}): open it in that server's firewalls");
+    dialled.map(drop).map_err(|error| Failure::Unreachable(closed(error)))
+}

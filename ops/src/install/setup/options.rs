@@ -1,0 +1,174 @@
+//! What the operator asks of a new node, and the ports and certificate that follow from it.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::PathBuf;
+
+use causeway_proto::derpmap::DERP_PORT_DEFAULT;
+use causeway_secret_file::input;
+
+use super::check::overridden_keys;
+use super::ports::Ports;
+use super::ports::Transport::{Tcp, Udp};
+use super::regions;
+use crate::base::failure::Failure;
+use crate::base::output::note;
+use crate::install::config::{Config, key};
+
+const STUN_PORT: u16 = 3478;
+const MESH_PORT: u16 = 7443;
+/// For a reverse proxy. Headscale has 8080.
+const PLAIN_PORT: u16 = 3340;
+/// Headscale and Prometheus have the node's default, 9090, and may be installed later.
+const METRICS_PORT: u16 = 19090;
+const ANY: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
+const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+pub(crate) struct Options {
+    /// What clients dial. Empty: the address that the fleet sees.
+    pub(crate) host: String,
+    pub(crate) port: Option<u16>,
+    pub(crate) region: Option<String>,
+    pub(crate) name: Option<String>,
+    pub(crate) certificate: Certificate,
+    /// `KEY=VALUE` each. These override everything else.
+    pub(crate) set: Vec<String>,
+}
+
+#[derive(PartialEq, Eq)]
+pub(crate) enum Certificate {
+    /// From Let's Encrypt if possible, otherwise self-signed.
+    Automatic,
+    SelfSigned,
+    Files {
+        cert_file: PathBuf,
+        key_file: PathBuf,
+    },
+    /// A reverse proxy has it.
+    Proxy,
+}
+
+impl Options {
+    pub(super) fn region_code(&self) -> Option<String> {
+        self.region.clone().or_else(|| regions::guess(&self.host))
+    }
+
+    /// A new configuration with the listeners and the certificate.
+    pub(super) fn new_config(&self) -> Result<Config, Failure> {
+        let mut config = Config::default();
+        // These get their values later, but come first in the file.
+        config.set(key::NAME, "");
+        config.set(key::REGION_ID, 0_u64);
+        config.set(key::ADVERTISE_HOST_NAME, "");
+        let mut ports = Ports::of_this_machine();
+        if self.certificate == Certificate::Proxy {
+            self.listen_behind_proxy(&mut config, &mut ports)?;
+        } else {
+            config.set(key::DERP_LISTEN, (ANY, self.claim_derp_port(&mut ports)?));
+        }
+        for (key, what, address, transport, default) in [
+            (key::STUN_LISTEN, "STUN", ANY, Udp, STUN_PORT),
+            (key::MESH_LISTEN, "the mesh", ANY, Tcp, MESH_PORT),
+            (key::METRICS_LISTEN, "the metrics listener", LOOPBACK, Tcp, METRICS_PORT),
+        ] {
+            if overridden_keys(&self.set).any(|given| given == key.name) {
+                continue;
+            }
+            let port = ports.claim_from(transport, default)?;
+            if port != default {
+                note(&format!("port {default} is taken, so {what} uses {port}"));
+            }
+            config.set(key, (address, port));
+        }
+        self.choose_certificate(&mut config, &mut ports)?;
+        Ok(config)
+    }
+
+    fn claim_derp_port(&self, ports: &mut Ports) -> Result<u16, Failure> {
+        if let Some(port) = self.port {
+            if ports.is_reserved(Tcp, port) {
+                note(&format!("warning: Headscale is configured to use port {port} too, and only one program can have it"));
+            }
+            if !ports.insist(Tcp, port) {
+                return Err(Failure::Usage(format!("--port {port} is taken, or needs root")));
+            }
+            return Ok(port);
+        }
+        if ports.claim(Tcp, DERP_PORT_DEFAULT) {
+            return Ok(DERP_PORT_DEFAULT);
+        }
+        let port = ports.claim_from(Tcp, 8443)?;
+        note(&format!("port {DERP_PORT_DEFAULT} is not available, so clients dial {port}"));
+        Ok(port)
+    }
+
+    fn listen_behind_proxy(&self, config: &mut Config, ports: &mut Ports) -> Result<(), Failure> {
+        if self.host.is_empty() {
+            return Err(Failure::Usage("--proxy needs the HOST that its certificate is for".to_owned()));
+        }
+        config.explain(key::ADVERTISE_DERP_PORT, self.port.unwrap_or(DERP_PORT_DEFAULT), "the proxy's port");
+        config.explain(key::DERP_LISTEN, (LOOPBACK, 0), "unused");
+        config.explain(key::DERP_PLAIN_HTTP_LISTEN, (LOOPBACK, ports.claim_from(Tcp, PLAIN_PORT)?), "for the proxy");
+        config.set(key::HTTP_TRUSTED_PROXIES, ["127.0.0.1/32".to_owned()]);
+        Ok(())
+    }
+
+    fn choose_certificate(&self, config: &mut Config, ports: &mut Ports) -> Result<(), Failure> {
+        let is_name = !self.host.is_empty() && self.host.parse::<IpAddr>().is_err();
+        match &self.certificate {
+            Certificate::Files { cert_file, key_file } => {
+                for (flag, file) in [("--cert-file", cert_file), ("--key-file", key_file)] {
+                    input::open(file, input::SMALL)
+                        .map_err(|error| Failure::Usage(format!("{flag} {}: {error}", file.display())))?;
+                }
+                config.set_certificate(cert_file, key_file);
+            }
+            Certificate::Proxy => config.explain(key::TLS_SELF_SIGNED, true, "unused: clients see the proxy's certificate"),
+            Certificate::Automatic if is_name && PublicPorts::of(config).derp == DERP_PORT_DEFAULT => {
+                config.explain(key::TLS_ACME_CHALLENGE, "tls-alpn-01", "Let's Encrypt validates on port 443");
+            }
+            Certificate::Automatic if is_name && ports.claim(Tcp, 80) => {
+                config.set(key::DERP_PLAIN_HTTP_LISTEN, (ANY, 80));
+                config.explain(key::TLS_ACME_CHALLENGE, "http-01", "Let's Encrypt validates on port 80");
+            }
+            Certificate::Automatic | Certificate::SelfSigned => {
+                if is_name && self.certificate == Certificate::Automatic {
+                    note("Let's Encrypt needs port 80 or 443, so the certificate is self-signed; to share port 443, use --proxy");
+                }
+                config.explain(key::TLS_SELF_SIGNED, true, "the DERP map pins it");
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn set_host(config: &mut Config, host: &str) {
+    config.explain(key::ADVERTISE_HOST_NAME, host, "what clients and other nodes dial");
+    if let Ok(address) = host.parse::<IpAddr>() {
+        config.advertise_address(address);
+        let other_family = if address.is_ipv4() { key::ADVERTISE_IPV6 } else { key::ADVERTISE_IPV4 };
+        config.set(other_family, "none");
+    }
+}
+
+pub(super) fn require_policy(config: &mut Config, is_required: bool) {
+    config.explain(key::ADMISSION_REQUIRE_POLICY, is_required, "`causeway policy get` shows who is admitted");
+}
+
+/// The ports that a firewall must open.
+pub(crate) struct PublicPorts {
+    pub(crate) derp: u16,
+    pub(crate) stun: u16,
+    pub(crate) mesh: u16,
+}
+
+impl PublicPorts {
+    pub(crate) fn of(config: &Config) -> Self {
+        let derp = match config.get(key::ADVERTISE_DERP_PORT) {
+            None | Some(0) => config.get(key::DERP_LISTEN).map_or(DERP_PORT_DEFAULT, |address| address.port()),
+            Some(port) => port,
+        };
+        let stun = config.get(key::STUN_LISTEN).map_or(STUN_PORT, |address| address.port());
+        let mesh = config.get(key::MESH_LISTEN).map_or(MESH_PORT, |address| address.port());
+        Self { derp, stun, mesh }
+    }
+}
