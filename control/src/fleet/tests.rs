@@ -15,6 +15,7 @@ mod refusals;
 mod released;
 mod secrets;
 mod splits;
+mod tokens;
 mod voters;
 mod without_raft;
 

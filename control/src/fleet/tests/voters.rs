@@ -342,3 +342,31 @@ async fn a_copied_region_number_keeps_a_node_out_and_the_title_of_a_region_may_c
     .await;
     nodes.into_iter().for_each(|node| drop(node.kill()));
 }
+
+/// The heir needs the leader's own vote, which the leader's lease would otherwise withhold.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn one_of_two_voters_takes_over_in_one_election_and_can_change_the_voters_at_once() {
+    let mut fleet = TestFleet::new();
+    let nodes = fleet.start_all(&[("a1", 1), ("b1", 2)]).await;
+    nodes[0].handles.admin.form_fleet(v1::InitClusterRequest { voters: vec!["a1".to_owned()], ..init(2) }).await.unwrap();
+    all_healthy(&nodes).await;
+    let leader = &nodes[0].handles.status.fleet.consensus;
+    let heir = &nodes[1].handles.status.fleet.consensus;
+    let both = nodes.iter().map(TestNode::id).collect();
+    eventually("two voters", async || leader.change_voters(&both).await.is_ok()).await;
+    let term = leader.group().term;
+
+    let take_over = async {
+        let mut happenings = heir.happenings();
+        while !heir.is_leader() {
+            happenings.next().await;
+        }
+        assert_eq!(heir.group().term, term + 1);
+        heir.change_voters(&[nodes[1].id()].into()).await.unwrap();
+    };
+    let transfer = futures::future::join(leader.hand_over_to(nodes[1].id()), take_over);
+    tokio::time::timeout(Duration::from_secs(30), transfer).await.unwrap();
+    for node in nodes {
+        node.kill();
+    }
+}

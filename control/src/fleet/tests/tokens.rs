@@ -1,0 +1,68 @@
+//! Join and link tokens, from their creation to a backup.
+
+use causeway_proto::tunnel::ticket::{secret_hash, token_id};
+use causeway_rpc::wire::backup::Restoration;
+use causeway_rpc::wire::tokens::token_change::Action;
+use causeway_rpc::wire::tokens::{Redemption, Token, Use};
+use futures::future::join_all;
+
+use super::*;
+
+fn token(secret: &str) -> Token {
+    let hash = secret_hash(secret.as_bytes());
+    Token { id: token_id(&hash), secret_hash: hash.to_vec().into(), uses_max: 2, ..Token::default() }
+}
+
+fn link_token(secret: &str) -> Token {
+    Token { network: "home".to_owned(), ..token(secret) }
+}
+
+fn redemption(secret: &'static str, attempt: u64) -> Redemption {
+    let wanted = Use { attempt, host: format!("host-{attempt}"), region_code: "sin".to_owned(), ..Use::default() };
+    Redemption { secret: secret.into(), wanted: Some(wanted) }
+}
+
+async fn standalone_with(fleet: &TestFleet, name: &str, tokens: &[Token]) -> TestNode {
+    let config = |addr| Config { standalone: true, ..fleet.config(name, 1, addr) };
+    let node = fleet.try_start(config, None).await.unwrap();
+    all_healthy(std::slice::from_ref(&node)).await;
+    for token in tokens {
+        node.handles.admin.change_tokens(&Action::Create(token.clone())).await.unwrap();
+    }
+    node
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn concurrent_redemptions_get_different_names_until_the_token_is_used_up() {
+    let fleet = TestFleet::new();
+    let expired = Token { expires_at_us: 1, ..token("expired") };
+    let node = standalone_with(&fleet, "a1", &[token("join"), link_token("link"), expired]).await;
+    let admin = &node.handles.admin;
+
+    let redemptions = [1, 2, 3].map(|attempt| redemption("join", attempt));
+    let places = join_all(redemptions.iter().map(|redemption| admin.redeem(redemption))).await;
+    let mut names: Vec<String> = places.into_iter().flatten().map(|place| place.node).collect();
+    names.sort();
+    assert_eq!(names, ["sin-1", "sin-2"]);
+
+    for (secret, expected) in [("join", "used up"), ("expired", "has expired"), ("link", "not one of"), ("other", "not one of")] {
+        let why = admin.redeem(&redemption(secret, 4)).await.unwrap_err().to_string();
+        assert!(why.contains(expected), "{secret}: {why}");
+    }
+    node.kill();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_backup_restores_only_the_link_tokens_that_are_not_revoked() {
+    let fleet = TestFleet::new();
+    let source = standalone_with(&fleet, "a1", &[token("join"), link_token("kept"), link_token("revoked")]).await;
+    let items = source.handles.admin.export().items;
+
+    let target = standalone_with(&fleet, "b1", &[link_token("revoked")]).await;
+    let admin = &target.handles.admin;
+    admin.change_tokens(&Action::Revoke(link_token("revoked").id)).await.unwrap();
+    admin.restore(Restoration { items, mesh_key: String::new() }).await.unwrap();
+    assert_eq!(admin.tokens(), [link_token("kept")]);
+    source.kill();
+    target.kill();
+}
