@@ -136,6 +136,19 @@ impl Table {
         Self { header: header.to_vec(), rows: Vec::new() }
     }
 
+    /// A table with one row for each of `items`.
+    pub(crate) fn of<T, const N: usize>(
+        header: [&'static str; N],
+        items: impl IntoIterator<Item = T>,
+        row: impl Fn(T) -> [String; N],
+    ) -> Self {
+        let mut table = Self::new(header);
+        for item in items {
+            table.row(row(item));
+        }
+        table
+    }
+
     /// A table of properties: name left, value right, no titles.
     #[must_use]
     pub fn properties() -> Self {

@@ -159,6 +159,11 @@ impl Operator {
         legacy::from_response(self.client.get_drain(legacy::request(request)).await?).map(Response::into_inner)
     }
 
+    /// The connected node, as it describes itself.
+    pub(crate) async fn node_status(&mut self) -> Result<v1::NodeStatus, Status> {
+        self.client.get_node_status(v1::GetNodeStatusRequest {}).await.map(Response::into_inner)
+    }
+
     /// The fleet as the connected node sees it.
     pub(crate) async fn cluster_status(&mut self) -> Result<v1::ClusterStatus, Status> {
         legacy::from_response(self.client.get_cluster_status(v1::GetClusterStatusRequest {}).await?).map(Response::into_inner)

@@ -31,6 +31,8 @@ use crate::base::{ca, text};
 pub const DEFAULT_SOCKET: &str = "/var/lib/causeway/operator.sock";
 /// How long an answer may take unless told otherwise.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a node may take to answer a question that is then repeated.
+pub(crate) const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a connection may take to come up.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a monitored connection may be silent during a call before it is pinged.
@@ -431,5 +433,21 @@ impl ServerCertVerifier for FleetVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.supported_verify_schemes()
+    }
+}
+
+/// A node to ask.
+#[derive(Debug, Clone)]
+pub struct Asked {
+    /// Its name.
+    pub name: String,
+    /// Its operator socket.
+    pub socket: PathBuf,
+}
+
+impl Asked {
+    /// Connects to it. Each call may take `timeout`.
+    pub(crate) async fn open(&self, timeout: Duration) -> Result<Client, Failure> {
+        open(&Target::Socket(self.socket.clone()), timeout).await
     }
 }

@@ -11,10 +11,11 @@ use tokio::time::Instant;
 use crate::base::ca;
 use crate::base::failure::Failure;
 use crate::client::api::Operator;
+pub use crate::client::connection::Asked;
+pub(crate) use crate::client::connection::QUESTION_TIMEOUT;
 use crate::client::connection::{Target, open};
+use crate::observe::health::Summary;
 
-/// How long one question to a node on this machine may take.
-pub(crate) const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the nodes are asked.
 pub(crate) const ASK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -51,93 +52,16 @@ pub(crate) async fn init(socket: PathBuf, init: Init) -> anyhow::Result<v1::Init
     Ok(response.into_inner())
 }
 
-/// A node to ask.
-#[derive(Debug, Clone)]
-pub struct Asked {
-    /// Its name.
-    pub name: String,
-    /// Its operator socket.
-    pub socket: PathBuf,
-}
-
-/// What the nodes of a fleet say together.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Report {
-    /// What keeps the fleet from being healthy, a sentence each.
-    pub(crate) problems: Vec<String>,
-    /// The fleet as the first node that answered sees it.
-    pub(crate) cluster: Option<v1::ClusterStatus>,
-}
-
-/// Asks every node once: is it ready, does it see a leader and all `nodes`, has it a watch stream and a link to every other?
-pub(crate) async fn ask(nodes: &[Asked]) -> Report {
-    let answers = futures::future::join_all(nodes.iter().map(|node| ask_one(node, nodes.len()))).await;
-    let mut report = Report::default();
-    for (node, answer) in nodes.iter().zip(answers) {
-        match answer {
-            Ok((cluster, problems)) => {
-                report.cluster.get_or_insert(cluster);
-                report.problems.extend(problems.into_iter().map(|problem| format!("{}: {problem}", node.name)));
-            }
-            Err(error) => report.problems.push(format!("{}: {error:#}", node.name)),
-        }
-    }
-    report
-}
-
-async fn ask_one(node: &Asked, expected: usize) -> anyhow::Result<(v1::ClusterStatus, Vec<String>)> {
-    let mut operator = open(&Target::Socket(node.socket.clone()), QUESTION_TIMEOUT).await?;
-    let cluster = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await.map_err(said)?.into_inner();
-    let status = operator.get_node_status(v1::GetNodeStatusRequest {}).await.map_err(said)?.into_inner();
-    Ok((cluster.clone(), problems(&cluster, &status, expected)))
-}
-
-fn said(status: tonic::Status) -> anyhow::Error {
-    anyhow::anyhow!("{}", status.message())
-}
-
-fn problems(cluster: &v1::ClusterStatus, status: &v1::NodeStatus, expected: usize) -> Vec<String> {
-    let mut problems = cluster.problems.clone();
-    problems.extend(status.not_ready_because.iter().cloned());
-    if cluster.leader == 0 {
-        problems.push("no leader is known".to_owned());
-    }
-    if cluster.nodes.len() < expected {
-        problems.push(format!("{} of {expected} nodes have joined", cluster.nodes.len()));
-    }
-    for peer in &status.peers {
-        if !peer.watch_live || !peer.link_up {
-            let missing = if peer.watch_live { "packet link" } else { "watch stream" };
-            problems.push(format!("no {missing} to {} yet", peer.name));
-        }
-    }
-    if status.peers.len() + 1 < expected {
-        problems.push(format!("{} of {} peers are known", status.peers.len(), expected - 1));
-    }
-    if problems.is_empty() && !(cluster.healthy && status.ready) {
-        problems.push("not healthy, but no reason was reported".to_owned());
-    }
-    problems
-}
-
 /// Asks again and again until nothing is wrong.
 ///
 /// # Errors
 /// With everything that is still wrong when `wait` is over.
 pub(crate) async fn wait_healthy(nodes: &[Asked], wait: Duration) -> anyhow::Result<v1::ClusterStatus> {
-    let deadline = Instant::now() + wait;
-    loop {
-        let report = ask(nodes).await;
-        if report.problems.is_empty()
-            && let Some(cluster) = report.cluster
-        {
-            return Ok(cluster);
-        }
-        if Instant::now() >= deadline {
-            bail!("the fleet is not healthy after {} s:\n  {}", wait.as_secs(), report.problems.join("\n  "));
-        }
-        tokio::time::sleep(ASK_INTERVAL).await;
+    let summary = Summary::poll(wait, ASK_INTERVAL, || async { Ok(Summary::of_all(nodes).await) }).await?;
+    if !summary.is_healthy() || nodes.is_empty() {
+        bail!("the fleet is not healthy after {} s:\n  {}", wait.as_secs(), summary.problems.join("\n  "));
     }
+    Ok(summary.cluster)
 }
 
 /// What setting the DERP map's settings changed.
@@ -187,25 +111,4 @@ pub(crate) async fn fleet_ca_pem(operator: &mut Operator) -> anyhow::Result<Stri
         bail!("the node has no fleet CA: it runs standalone, without a mesh key");
     }
     Ok(ca::certificate_pem(&status.fleet_ca_der))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn everything_missing_is_said() {
-        let peer =
-            |name: &str, watch_live, link_up| v1::PeerStatus { name: name.to_owned(), watch_live, link_up, ..Default::default() };
-        let cluster =
-            v1::ClusterStatus { leader: 1, healthy: true, nodes: vec![v1::NodeSummary::default(); 3], ..Default::default() };
-        let status =
-            v1::NodeStatus { ready: true, peers: vec![peer("b", true, true), peer("c", true, true)], ..Default::default() };
-        assert!(problems(&cluster, &status, 3).is_empty());
-        assert!(problems(&v1::ClusterStatus { healthy: false, ..cluster.clone() }, &status, 3)[0].contains("not healthy"));
-        assert!(problems(&v1::ClusterStatus { leader: 0, ..cluster.clone() }, &status, 3)[0].contains("leader"));
-        assert!(problems(&cluster, &status, 4).iter().any(|problem| problem.contains("3 of 4")));
-        let cut = v1::NodeStatus { peers: vec![peer("b", false, true), peer("c", true, false)], ..status };
-        assert_eq!(problems(&cluster, &cut, 3), ["no watch stream to b yet", "no packet link to c yet"]);
-    }
 }

@@ -19,6 +19,7 @@ use crate::base::map_file::{MapFile, not_loaded};
 use crate::base::output::News;
 use crate::client::connection::Settings;
 use crate::client::token::TokenClient;
+use crate::observe::health::causes;
 
 const MAP_PATH: &str = "/derpmap";
 
@@ -156,8 +157,7 @@ impl<'a> Sources<'a> {
 }
 
 fn is_current((fleet, health): (v1::ClusterStatus, Health)) -> bool {
-    fleet.quorum
-        && !health.findings.iter().any(|finding| finding.node == health.view_of && finding.code == Code::RaftFault.entry().name)
+    fleet.quorum && !causes::has(&health.findings, &health.view_of, Code::RaftFault)
 }
 
 fn parse(json: &[u8]) -> anyhow::Result<DerpMap> {

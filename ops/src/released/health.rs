@@ -7,6 +7,7 @@ use causeway_rpc::v1;
 
 use super::operator::Operator;
 pub use crate::install::local::membership::{default_voters, export_fleet_ca};
+use crate::observe::health::Summary;
 use crate::operate::formation;
 pub use crate::operate::formation::{Asked, Init, MapEdited};
 
@@ -29,8 +30,8 @@ pub async fn init(socket: PathBuf, init: Init) -> anyhow::Result<v1::InitCluster
 
 /// Asks every node once whether it is ready, sees a leader and all `nodes`, and has a watch stream and a link to each.
 pub async fn ask(nodes: &[Asked]) -> Report {
-    let formation::Report { problems, cluster } = formation::ask(nodes).await;
-    Report { problems, cluster: cluster.map(Into::into) }
+    let Summary { problems, cluster, view_of, .. } = Summary::of_all(nodes).await;
+    Report { problems, cluster: view_of.map(|_| cluster.into()) }
 }
 
 /// Polls the nodes until none reports a problem.

@@ -65,7 +65,7 @@ pub(crate) struct StateDir {
 }
 
 /// Options of `local status` and `machine status`.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct StatusArgs {
     /// Same as `-o json`.
     #[arg(long)]

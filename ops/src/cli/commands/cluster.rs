@@ -9,16 +9,15 @@ use causeway_proto::id::NodeId;
 use causeway_proto::time::whole_ms;
 use causeway_rpc::wire::{monitor, v1};
 use serde::Serialize;
-use tokio::time::Instant;
 
 use super::node::{NodeView, known_levels, node_table};
 use crate::base::ca;
 use crate::base::failure::Failure;
 use crate::base::output::{Output, Table, count, milliseconds, note, yes_no};
 use crate::cli::args::{Changes, ClusterCommand};
-use crate::client::api::Operator;
 use crate::client::connection::Settings;
 use crate::client::names::{Names, node_id_text};
+use crate::observe::health::{State, Summary};
 use crate::operate::access::{change_access, joining};
 use crate::operate::{backup, formation, members};
 
@@ -83,7 +82,7 @@ struct Status {
     problems: Vec<String>,
     warnings: Vec<String>,
     /// Unlike `healthy`, it tells planned maintenance from a failure.
-    state: String,
+    state: State,
     /// The problems and warnings with their codes. Empty if the node runs an older release.
     findings: Vec<monitor::Finding>,
     leader: String,
@@ -107,17 +106,19 @@ struct Status {
 }
 
 impl Status {
-    async fn ask(operator: &mut Operator) -> Result<Self, Failure> {
-        let (status, health) = operator.cluster_health().await?;
-        let (failure_tolerance, names) = (status.failure_tolerance(), Names(status.nodes));
-        Ok(Self {
+    fn new(summary: Summary) -> Self {
+        let healthy = summary.is_healthy();
+        let status = summary.cluster;
+        let failure_tolerance = status.failure_tolerance();
+        let names = Names(status.nodes);
+        Self {
             fleet_id: status.fleet_id,
-            view_of: health.view_of,
+            view_of: summary.view_of.unwrap_or_default(),
             failure_tolerance,
-            state: health.state,
-            findings: health.findings,
-            healthy: status.healthy,
-            problems: status.problems,
+            state: summary.state,
+            findings: summary.findings,
+            healthy,
+            problems: summary.problems,
             warnings: status.warnings,
             leader: names.of(status.leader),
             leader_id: node_id_text(status.leader),
@@ -133,7 +134,7 @@ impl Status {
             maintenance: status.leases.into_iter().map(|lease| Lease::new(lease, &names)).collect(),
             feature_level: status.feature_level,
             nodes: names.0.into_iter().map(NodeView::new).collect(),
-        })
+        }
     }
 
     /// The problems and warnings, each with its label.
@@ -161,7 +162,7 @@ impl Status {
             .property("view of", &*self.view_of)
             .property(
                 "healthy",
-                if self.state == "maintenance" { "in planned maintenance".to_owned() } else { yes_no(self.healthy) },
+                if self.state == State::Maintenance { "in planned maintenance".to_owned() } else { yes_no(self.healthy) },
             )
             .property("leader", format!("{} (term {})", if self.leader.is_empty() { "none" } else { &*self.leader }, self.term))
             .property("quorum", quorum)
@@ -288,18 +289,11 @@ fn warn_of_one_voter(voters: &[String]) {
 }
 
 async fn status(wait: Option<Duration>, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    let deadline = Instant::now() + wait.unwrap_or_default();
-    let mut operator = settings.open().await?;
-    let status = loop {
-        let status = Status::ask(&mut operator).await?;
-        if status.healthy || Instant::now() >= deadline {
-            break status;
-        }
-        tokio::time::sleep(ASK_INTERVAL).await;
-    };
+    let operator = settings.open().await?;
+    let look = || async { Ok(Summary::of_node(&mut operator.clone()).await?) };
+    let summary = Summary::poll(wait.unwrap_or_default(), ASK_INTERVAL, look).await?;
+    let outcome = if wait.is_some() { summary.require_healthy() } else { Ok(()) };
+    let status = Status::new(summary);
     output.one(&status, || status.text())?;
-    if wait.is_some() && !status.healthy {
-        return Err(Failure::Failed(anyhow::anyhow!("the fleet is not healthy: {}", status.problems.join("; "))));
-    }
-    Ok(())
+    outcome
 }

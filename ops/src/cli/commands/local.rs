@@ -4,23 +4,22 @@ use std::time::Duration;
 
 use causeway_proto::text::with_causes;
 
-use super::fleet_status::{self, FleetStatus};
-use super::install_policy;
 use super::provisioning::{Named, tell_mesh_key, text_or_file};
+use super::{fleet_status, install_policy};
 use crate::base::ca;
 use crate::base::failure::Failure;
 use crate::base::files::write_atomically;
 use crate::base::output::{Output, Table, yes_no};
-use crate::cli::args::LocalCommand;
+use crate::cli::args::{LocalCommand, StatusArgs};
 use crate::client::connection::Settings;
 use crate::install::layout::FleetDir;
-use crate::install::local::background::{self, LocalNode, LocalStatus};
+use crate::install::local::background::{self, LocalNode};
 use crate::install::local::spec::NodeSpec;
 use crate::install::local::{node, prepare};
 use crate::install::machine::spec::parse;
-use crate::operate::formation;
-use crate::operate::leave::GoArgs;
-use crate::operate::{leave, mesh_key, rollout};
+use crate::observe::health::Summary;
+use crate::operate::leave::{self, GoArgs};
+use crate::operate::{formation, mesh_key, rollout};
 use crate::publish::settings::MapSettings;
 
 /// How often `local status --wait` looks.
@@ -92,8 +91,7 @@ pub(crate) async fn run(command: LocalCommand, settings: &Settings, output: &mut
             let fleet = FleetDir::new(&state.state_dir)?;
             let operator_ca_der = operator_ca_der.map(|der| der.to_vec()).unwrap_or_default();
             background::init(&fleet, voters, operator_ca_der, before_policy, wait).await?;
-            let status = background::status(&fleet).await?;
-            Ok(output.one(&status, || text(&status))?)
+            print_status(&fleet, &background::health(&fleet).await?, &StatusArgs::default(), output)
         }
         LocalCommand::Policy { state, policy } => {
             install_policy::apply(&background::asked(&FleetDir::new(&state.state_dir)?)?, &policy, settings, output).await
@@ -107,7 +105,9 @@ pub(crate) async fn run(command: LocalCommand, settings: &Settings, output: &mut
         }
         LocalCommand::Status { state, asked } => {
             let fleet = FleetDir::new(&state.state_dir)?;
-            fleet_status::tell(async || background::status(&fleet).await, STATUS_INTERVAL, &asked, output).await
+            let look = || async { Ok(background::health(&fleet).await?) };
+            let health = Summary::poll(asked.wait.unwrap_or_default(), STATUS_INTERVAL, look).await?;
+            print_status(&fleet, &health, &asked, output)
         }
         LocalCommand::Clean { state } => {
             let removed = background::clean(&FleetDir::new(&state.state_dir)?).await?;
@@ -151,26 +151,8 @@ fn table(nodes: &[LocalNode]) -> Table {
     table
 }
 
-impl FleetStatus for LocalStatus {
-    fn ailing(&self) -> Option<&[String]> {
-        (!self.healthy).then_some(&self.problems)
-    }
-
-    fn told(&self) -> String {
-        text(self)
-    }
-}
-
-fn text(status: &LocalStatus) -> String {
-    let mut properties = Table::properties();
-    properties
-        .property("healthy", yes_no(status.healthy))
-        .property("fleet", &*status.fleet_id)
-        .property("leader", &*status.leader)
-        .property("DERP map", &*status.derpmap_url)
-        .property("CA", status.ca_file.display().to_string());
-    for problem in &status.problems {
-        properties.property("problem", &**problem);
-    }
-    format!("{properties}\n{}", table(&status.nodes))
+fn print_status(fleet: &FleetDir, health: &Summary, asked: &StatusArgs, output: &mut Output<'_>) -> Result<(), Failure> {
+    let status = background::status_of(fleet, health)?;
+    let details = [("DERP map", status.derpmap_url.as_str()), ("CA", &status.ca_file.to_string_lossy())];
+    fleet_status::print(health, &status, &details, &table(&status.nodes), asked, output)
 }

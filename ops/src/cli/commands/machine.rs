@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::fleet_status::{self, FleetStatus};
-use super::install_policy;
 use super::provisioning::{Named, tell_mesh_key, text_or_file};
+use super::{fleet_status, install_policy};
 use crate::base::failure::Failure;
 use crate::base::files::make_private_dir;
-use crate::base::output::{Output, Table, note, yes_no};
-use crate::cli::args::MachineCommand;
+use crate::base::output::{Output, Table, note};
+use crate::cli::args::{MachineCommand, StatusArgs};
 use crate::client::connection::Settings;
-use crate::install::machine::fleet::{Fleet, Status};
+use crate::install::machine::fleet::Fleet;
 use crate::install::machine::remote;
 use crate::install::machine::spec::{Machine, parse};
 use crate::install::machine::ssh::Ssh;
+use crate::observe::health::Summary;
 use crate::operate::formation::{self, Init};
 use crate::operate::{members, rollout};
 use crate::publish::settings::MapSettings;
@@ -59,8 +59,7 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
             let present = fleet.members(&voters).await?;
             let request = Init { voters, nodes: machines.len(), operator_ca_der: Vec::new(), wait };
             members::provision(&fleet.asked, &present, &fleet, request, before_policy).await?;
-            let status = fleet.status().await;
-            Ok(output.one(&status, || told(&status))?)
+            print_status(&fleet, &Summary::of_all(&fleet.asked).await, &StatusArgs::default(), output).await
         }
         MachineCommand::Policy { machines, policy } => {
             let machines: Vec<Machine> = parse("--machines", &machines.machines)?;
@@ -103,7 +102,9 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
                 make_private_dir(folder)?;
             }
             let fleet = Fleet::reach(&machines).await?;
-            fleet_status::tell(async || Ok(fleet.status().await), STATUS_INTERVAL, &asked, output).await
+            let look = || async { Ok(Summary::of_all(&fleet.asked).await) };
+            let health = Summary::poll(asked.wait.unwrap_or_default(), STATUS_INTERVAL, look).await?;
+            print_status(&fleet, &health, &asked, output).await
         }
         #[cfg(target_os = "linux")]
         MachineCommand::Here(command) => Ok(here::run(command, settings, output).await?),
@@ -112,28 +113,8 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
     }
 }
 
-impl FleetStatus for Status {
-    fn ailing(&self) -> Option<&[String]> {
-        (!self.healthy).then_some(&self.problems)
-    }
-
-    fn told(&self) -> String {
-        told(self)
-    }
-}
-
-fn told(status: &Status) -> String {
-    let mut properties = Table::properties();
-    properties
-        .property("healthy", yes_no(status.healthy))
-        .property("fleet", &*status.fleet_id)
-        .property("leader", &*status.leader);
-    for problem in &status.problems {
-        properties.property("problem", &**problem);
-    }
-    let mut nodes = Table::new(["NODE", "VERSION"]);
-    for (name, version) in &status.nodes {
-        nodes.row([name.clone(), version.clone()]);
-    }
-    format!("{properties}\n{nodes}")
+async fn print_status(fleet: &Fleet<'_>, health: &Summary, asked: &StatusArgs, output: &mut Output<'_>) -> Result<(), Failure> {
+    let status = fleet.status_of(health).await;
+    let nodes = Table::of(["NODE", "VERSION"], &status.nodes, |(name, version)| [name.clone(), version.clone()]);
+    fleet_status::print(health, &status, &[], &nodes, asked, output)
 }

@@ -1,9 +1,7 @@
 //! `causeway status`: whether clients can connect, where, and what to do.
 
-use causeway_proto::checks::{Code, Subject};
-use causeway_proto::derpmap::DERP_PORT_DEFAULT;
-use causeway_rpc::wire::monitor::{Finding, GetFleetRequest};
-use causeway_rpc::wire::v1::{NodeSummary, Proof, Verdict};
+use causeway_proto::checks::Subject;
+use causeway_rpc::wire::monitor::GetFleetRequest;
 use serde::Serialize;
 
 use crate::base::failure::Failure;
@@ -11,28 +9,17 @@ use crate::base::output::{Output, Table};
 use crate::client::api::Operator;
 use crate::client::connection::Settings;
 use crate::observe::health::causes::{self, Cause};
+use crate::observe::health::relays::{Relay, relay};
+use crate::observe::health::{State, Summary};
 
 #[derive(Serialize)]
-struct Summary {
+struct View {
     /// Whether the exit code is 0.
     ok: bool,
     /// Some node admits every client.
     open: bool,
     relays: Vec<Relay>,
     findings: Vec<Cause>,
-}
-
-#[derive(Serialize)]
-struct Relay {
-    region: String,
-    node: String,
-    address: String,
-    state: &'static str,
-    accepts_clients: bool,
-    clients: u64,
-    /// A probe or a client has logged in.
-    #[serde(skip)]
-    is_proven: bool,
 }
 
 /// Connects to the node. The error has advice for a machine that runs none.
@@ -48,49 +35,20 @@ pub(super) async fn open(settings: &Settings) -> Result<Operator, Failure> {
 
 pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let mut operator = open(settings).await?;
-    let (status, health) = operator.cluster_health().await?;
+    let health = Summary::of_node(&mut operator).await?;
     let fleet = operator.monitor()?.get_fleet(GetFleetRequest::default()).await.map(|fleet| fleet.into_inner().nodes);
-    let relays: Vec<Relay> = status.nodes.iter().filter_map(|node| relay(node, &health.findings)).collect();
-    let summary = Summary {
-        ok: health.state != "failing" && relays.iter().any(|relay| relay.accepts_clients),
+    let relays: Vec<Relay> = health.cluster.nodes.iter().filter_map(|node| relay(node, &health.findings)).collect();
+    let view = View {
+        ok: health.state != State::Failing && relays.iter().any(|relay| relay.accepts_clients),
         open: fleet.iter().flatten().flat_map(|node| &node.stats).any(|stats| stats.open),
         findings: causes::of(&health.findings),
         relays,
     };
-    output.one(&summary, || summary.text())?;
-    if summary.ok { Ok(()) } else { Err(Failure::Other { code: 1, text: String::new() }) }
+    output.one(&view, || view.text())?;
+    if view.ok { Ok(()) } else { Err(Failure::Other { code: 1, text: String::new() }) }
 }
 
-fn relay(summary: &NodeSummary, findings: &[Finding]) -> Option<Relay> {
-    let node = summary.node.as_ref()?;
-    let entry = node.relay.as_ref().filter(|entry| !entry.stun_only)?;
-    let host = if entry.host_name.contains(':') { format!("[{}]", entry.host_name) } else { entry.host_name.clone() };
-    let has = |code: Code| causes::has(findings, &node.name, code);
-    let is_running = summary.heard || has(Code::LinkDown);
-    Some(Relay {
-        region: node.region.as_ref()?.code.clone(),
-        node: node.name.clone(),
-        address: if entry.derp_port == u32::from(DERP_PORT_DEFAULT) { host } else { format!("{host}:{}", entry.derp_port) },
-        state: match summary.verdict() {
-            Verdict::Maintenance => "maintenance",
-            _ if !is_running => "unreachable",
-            Verdict::Failing => "failing",
-            _ if has(Code::NodeFull) => "full",
-            Verdict::Verified => "verified",
-            Verdict::Unverified | Verdict::Unspecified => "unverified",
-        },
-        accepts_clients: is_running && !summary.unusable && !has(Code::NodeFull) && summary.verdict() != Verdict::Maintenance,
-        clients: summary.claims,
-        is_proven: match summary.verdict() {
-            Verdict::Failing => {
-                summary.claims > 0 || (summary.proofs().any(|proof| proof == Proof::Login) && !has(Code::CertificateUntrusted))
-            }
-            verdict => verdict == Verdict::Verified,
-        },
-    })
-}
-
-impl Summary {
+impl View {
     fn headline(&self) -> String {
         let (working, unverified): (Vec<&Relay>, Vec<&Relay>) =
             self.relays.iter().filter(|relay| relay.accepts_clients).partition(|relay| relay.is_proven);

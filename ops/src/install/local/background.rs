@@ -22,7 +22,8 @@ use crate::install::host::process::STOP_GRACE;
 use crate::install::host::{self, Host, Runner, StartError, leash};
 use crate::install::layout::{FleetDir, NodeDir};
 use crate::install::ready::{FleetNode, NodeReady, VERSION};
-use crate::operate::formation::{self, Asked, Init};
+use crate::observe::health::{State, Summary};
+use crate::operate::formation::{Asked, Init};
 use crate::operate::members::{self, Members};
 use crate::operate::mesh_key;
 use crate::operate::release::Release;
@@ -290,7 +291,7 @@ pub fn describe(dir: &NodeDir) -> anyhow::Result<LocalNode> {
     Ok(LocalNode { running: process.is_some() && served, supervised: node::detached(dir).supervisor().is_some(), node })
 }
 
-/// The nodes there are, as [`health`](super::health) takes them.
+/// The nodes there are, as [`crate::fleet::health`] takes them.
 ///
 /// # Errors
 /// If the directory cannot be read.
@@ -303,20 +304,27 @@ pub fn asked(fleet: &FleetDir) -> anyhow::Result<Vec<Asked>> {
 /// # Errors
 /// If its files cannot be read.
 pub async fn status(fleet: &FleetDir) -> anyhow::Result<LocalStatus> {
-    let nodes: Vec<LocalNode> = fleet.nodes()?.iter().map(describe).collect::<anyhow::Result<_>>()?;
-    let mut report = formation::ask(&asked(fleet)?).await;
+    status_of(fleet, &health(fleet).await?)
+}
+
+pub(crate) async fn health(fleet: &FleetDir) -> anyhow::Result<Summary> {
+    let nodes = asked(fleet)?;
     if nodes.is_empty() {
-        report.problems.push(format!("{}: no node in this directory", fleet.path().display()));
+        let problems = vec![format!("{}: no node in this directory", fleet.path().display())];
+        return Ok(Summary { state: State::Failing, problems, ..Summary::default() });
     }
-    let cluster = report.cluster.unwrap_or_default();
-    let leader = cluster.nodes.iter().filter_map(|summary| summary.node.as_ref()).find(|record| record.node_id == cluster.leader);
+    Ok(Summary::of_all(&nodes).await)
+}
+
+pub(crate) fn status_of(fleet: &FleetDir, health: &Summary) -> anyhow::Result<LocalStatus> {
+    let nodes: Vec<LocalNode> = fleet.nodes()?.iter().map(describe).collect::<anyhow::Result<_>>()?;
     let serving = nodes.iter().find(|node| node.running).or(nodes.first());
     Ok(LocalStatus {
         version: VERSION,
-        healthy: report.problems.is_empty(),
-        problems: report.problems,
-        fleet_id: cluster.fleet_id.clone(),
-        leader: leader.map(|record| record.name.clone()).unwrap_or_default(),
+        healthy: health.is_healthy(),
+        problems: health.problems.clone(),
+        fleet_id: health.cluster.fleet_id.clone(),
+        leader: health.leader().to_owned(),
         derpmap_url: serving.map(|node| format!("https://{}/derpmap", node.node.listeners.derp)).unwrap_or_default(),
         ca_file: fleet.ca(),
         fleet_ca_file: fleet.fleet_ca(),

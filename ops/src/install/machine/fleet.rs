@@ -18,7 +18,8 @@ use crate::base::failure::Failure;
 use crate::client::api::Operator;
 use crate::client::connection::{DEFAULT_TIMEOUT, Target, open};
 use crate::install::paths::ROSTER;
-use crate::operate::formation::{self, Asked};
+use crate::observe::health::Summary;
+use crate::operate::formation::Asked;
 use crate::operate::members::Members;
 use crate::operate::mesh_key;
 use crate::operate::roster::{Roster, Store};
@@ -87,10 +88,10 @@ impl<'a> Fleet<'a> {
 
     /// How the fleet is now.
     pub async fn status(&self) -> Status {
-        let report = formation::ask(&self.asked).await;
-        let cluster = report.cluster.unwrap_or_default();
-        let records = cluster.nodes.into_iter().filter_map(|summary| summary.node);
-        let leader = records.clone().find(|record| record.node_id == cluster.leader);
+        self.status_of(&Summary::of_all(&self.asked).await).await
+    }
+
+    pub(crate) async fn status_of(&self, health: &Summary) -> Status {
         let mut derp_map = Value::Null;
         if let Some(node) = self.asked.first()
             && let Ok(mut operator) = open(&Target::Socket(node.socket.clone()), DEFAULT_TIMEOUT).await
@@ -99,11 +100,11 @@ impl<'a> Fleet<'a> {
             derp_map = serde_json::from_str(&map.into_inner().json).unwrap_or_default();
         }
         Status {
-            healthy: report.problems.is_empty(),
-            problems: report.problems,
-            fleet_id: cluster.fleet_id,
-            leader: leader.map(|record| record.name).unwrap_or_default(),
-            nodes: records.map(|record| (record.name, record.version)).collect(),
+            healthy: health.is_healthy(),
+            problems: health.problems.clone(),
+            fleet_id: health.cluster.fleet_id.clone(),
+            leader: health.leader().to_owned(),
+            nodes: health.members().map(|record| (record.name.clone(), record.version.clone())).collect(),
             headscale_yaml: for_headscale(&derp_map),
             derp_map,
         }

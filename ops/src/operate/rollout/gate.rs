@@ -8,6 +8,7 @@ use causeway_rpc::wire::v1::{self, Proof, Verdict};
 use semver::Version;
 
 use super::order::{Next, runs};
+use crate::observe::health::causes;
 
 /// On what terms a node is replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -157,13 +158,7 @@ impl Before {
         let words = |proofs: &BTreeSet<Proof>| proofs.iter().map(|proof| proof.word()).collect::<Vec<_>>().join(", ");
         let unverified =
             |why: &str| format!("there is no proof that clients can use {name}, because {why}; check it with `causeway doctor`");
-        let has = |code: Code| {
-            status
-                .health
-                .iter()
-                .flat_map(|health| &health.findings)
-                .any(|found| found.node == *name && found.code == code.entry().name)
-        };
+        let has = |code| status.health.as_ref().is_some_and(|health| causes::has(&health.findings, name, code));
         let proof = if summary.verdict() == Verdict::Unspecified {
             unverified("the connected node runs a release before 0.3.0")
         } else if has(Code::EgressBudgetSpent) && has(Code::NodeFull) {
