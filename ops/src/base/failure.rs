@@ -6,6 +6,8 @@ use std::process::ExitCode;
 
 use causeway_proto::text::with_causes;
 
+use super::reported::Reported;
+
 /// Why a command did not do what was asked.
 #[derive(Debug)]
 pub enum Failure {
@@ -71,6 +73,10 @@ impl From<anyhow::Error> for Failure {
 
 impl Error for Failure {}
 
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Unauthorised(String);
+
 /// The innermost cause: outer layers say only "transport error".
 #[must_use]
 pub fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
@@ -93,7 +99,7 @@ impl Failure {
 
     /// Whether a change was refused for a missing or invalid signature, so that retrying cannot help.
     pub(crate) fn is_unauthorised(&self) -> bool {
-        causeway_rpc::order::is_unauthorised(&self.to_string())
+        matches!(self, Self::Failed(error) if error.is::<Unauthorised>())
     }
 
     /// The connection to a node ended before the answer: the node ended, or refuses our certificate, which it does after the
@@ -124,6 +130,9 @@ impl From<tonic::Status> for Failure {
             tonic::Code::DeadlineExceeded | tonic::Code::Cancelled => Self::Unreachable(
                 "the node did not respond in time: increase --timeout, or check whether the node is overloaded".to_owned(),
             ),
+            tonic::Code::FailedPrecondition if Reported::by_node(&status) == Reported::Unauthorised => {
+                Self::Failed(Unauthorised(message).into())
+            }
             tonic::Code::FailedPrecondition => Self::Failed(anyhow::anyhow!("{message}")),
             code => Self::Failed(anyhow::anyhow!("the request failed: {message} ({code:?})")),
         }
@@ -133,6 +142,14 @@ impl From<tonic::Status> for Failure {
 impl From<std::io::Error> for Failure {
     fn from(error: std::io::Error) -> Self {
         Self::Failed(anyhow::Error::new(error).context("failed to write the output"))
+    }
+}
+
+/// What is wrong with the peer's certificate, if that is why a TLS handshake failed.
+pub(crate) fn certificate_error(error: &std::io::Error) -> Option<&rustls::CertificateError> {
+    match error.get_ref()?.downcast_ref()? {
+        rustls::Error::InvalidCertificate(cause) => Some(cause),
+        _ => None,
     }
 }
 
@@ -166,5 +183,15 @@ mod tests {
         let wrapped: anyhow::Error = Failure::NotFound("no such node".to_owned()).into();
         assert_eq!(Failure::from(wrapped).code(), 3);
         assert_eq!(Failure::from(anyhow::anyhow!("boom")).code(), 1);
+    }
+
+    #[test]
+    fn only_a_refusal_by_a_node_counts_as_unauthorised() {
+        let text = "not authorised: no signature";
+        let refused = Failure::from(tonic::Status::failed_precondition(text));
+        assert!(refused.is_unauthorised());
+        assert_eq!(refused.to_string(), text);
+        assert!(!Failure::from(tonic::Status::failed_precondition("no quorum")).is_unauthorised());
+        assert!(!Failure::from(anyhow::anyhow!(text)).is_unauthorised());
     }
 }

@@ -9,6 +9,7 @@ pub(crate) mod platform;
 pub mod progress;
 pub(crate) mod prompt;
 pub(crate) mod quote;
+pub(crate) mod reported;
 pub(crate) mod signals;
 pub(crate) mod stdio;
 pub mod text;

@@ -22,7 +22,7 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::Endpoint;
 
 use super::api::{ANSWER_LEN_MAX, Operator as Client, identity};
-use crate::base::failure::{Failure, innermost};
+use crate::base::failure::{Failure, certificate_error, innermost};
 use crate::base::output::Format;
 use crate::base::values::parse_duration;
 use crate::base::{ca, text};
@@ -353,8 +353,8 @@ fn credentials_from_environment() -> Option<(PathBuf, PathBuf)> {
 
 /// Whether the node's certificate does not chain to the given CA.
 fn is_untrusted(error: &(dyn std::error::Error + 'static)) -> bool {
-    let tls = error.downcast_ref::<std::io::Error>().and_then(|error| error.get_ref()?.downcast_ref::<rustls::Error>());
-    matches!(tls, Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)))
+    let cause = error.downcast_ref().and_then(certificate_error);
+    matches!(cause, Some(CertificateError::UnknownIssuer | CertificateError::BadSignature))
 }
 
 fn is_denied(error: &(dyn std::error::Error + 'static)) -> bool {

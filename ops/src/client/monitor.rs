@@ -20,7 +20,7 @@ use self::candidates::Candidates;
 pub(crate) use self::drops::drop_cause;
 use super::api::{Operator, receive};
 use super::connection::{Settings, Target, open_monitored};
-use crate::base::failure::{Failure, innermost};
+use crate::base::failure::Failure;
 
 /// How many connections one call may use.
 const ATTEMPTS_MAX: usize = 3;
@@ -221,10 +221,14 @@ fn answer<T>(answer: Result<Response<T>, Status>) -> Result<T, Failure> {
         Code::Unimplemented => {
             anyhow::anyhow!("this node runs a release without monitoring: upgrade it, or connect to another node").into()
         }
-        // An unanswered ping, whose error type is private to hyper.
-        Code::Unavailable if status.source().is_some_and(|source| innermost(source).to_string().contains("timed out")) => {
+        Code::Unavailable if is_ping_unanswered(&status) => {
             Failure::Unreachable("the node does not respond: it may be suspended or overloaded".to_owned())
         }
         _ => status.into(),
     })
+}
+
+fn is_ping_unanswered(status: &Status) -> bool {
+    let mut causes = std::iter::successors(status.source(), |&cause| cause.source());
+    causes.any(|cause| cause.downcast_ref().is_some_and(hyper::Error::is_timeout))
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use causeway_proto::id::NodeId;
-use causeway_rpc::order::is_unauthorised;
 use causeway_rpc::reason::Reason;
 use causeway_rpc::wire::v1;
 use causeway_rpc::wire::v1::maintenance_options::Action;
@@ -13,6 +12,7 @@ use tonic::Code;
 use crate::base::failure::Failure;
 use crate::base::output::{News, count, note, one_line};
 use crate::base::quote;
+use crate::base::reported::Reported;
 use crate::client::api::Operator;
 
 /// Between questions how far the node is.
@@ -45,7 +45,8 @@ pub(crate) async fn begin(
             }
             Err(refused) => refused,
         };
-        if refused.code() != Code::FailedPrecondition || is_unauthorised(refused.message()) || Instant::now() >= deadline {
+        let is_final = refused.code() != Code::FailedPrecondition || Reported::by_node(&refused) == Reported::Unauthorised;
+        if is_final || Instant::now() >= deadline {
             return Err(refused);
         }
         if news.tell(format!("{name} is waiting: {}", refused.message())) {

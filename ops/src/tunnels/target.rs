@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::base::failure::Failure;
+use crate::base::failure::{Failure, certificate_error};
 use crate::client::connection::Settings;
 
 /// A registration that does not answer for this long is left over from a lost connection.
@@ -67,7 +67,7 @@ pub(crate) fn failed(error: &ConnectError) -> Failure {
         ConnectError::Refused { code: RefusalCode::CREDENTIAL_REQUIRED, .. } => {
             Failure::Usage(format!("{text}: ask the relay's operator for one, and run `causeway login`"))
         }
-        ConnectError::Transport(causeway_client::ConnectError::Tls { .. }) if text.contains("certificate") => {
+        ConnectError::Transport(causeway_client::ConnectError::Tls { source, .. }) if certificate_error(source).is_some() => {
             Failure::Unreachable(format!("{text}: set CAUSEWAY_TLS_CA, or use the address from `causeway tx3 relay-address`"))
         }
         _ => Failure::Unreachable(text),

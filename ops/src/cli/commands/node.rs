@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use crate::base::failure::Failure;
 use crate::base::output::{Output, Table, count, milliseconds, note, yes_no};
+use crate::base::reported::Reported;
 use crate::base::{prompt, quote};
 use crate::cli::args::{NodeCommand, RegionCommand};
 use crate::client::api::Operator;
@@ -231,7 +232,7 @@ fn last_seen(ms: u64) -> String {
 
 /// Explains the TLS alert with which a peer refuses an evicted node.
 fn link_error(error: &str) -> String {
-    if error.ends_with("received fatal alert: CertificateRevoked") {
+    if Reported::by_mesh_link(error) == Reported::Evicted {
         "the peer has evicted this node, which can rejoin only as a new node".to_owned()
     } else {
         error.to_owned()

@@ -28,6 +28,7 @@ use super::options::EndArgs;
 use super::tcp::{NAME, certificate};
 use super::wire::Version;
 use crate::base::failure::Failure;
+use crate::base::reported::Reported;
 use crate::base::text;
 use crate::client::connection::Settings;
 
@@ -190,7 +191,9 @@ fn not_registered(error: RegisterError) -> Failure {
         )),
         RegisterError::Refused { .. } => Failure::Failed(anyhow::anyhow!(text)),
         RegisterError::Config(_) => Failure::Usage(text),
-        _ if text.contains("certificate") => distrusted(&text),
+        RegisterError::Unreachable { why, .. } if Reported::by_quicpipe(&why) == Reported::UntrustedCertificate => {
+            distrusted(&text)
+        }
         _ => Failure::Unreachable(format!(
             "{text}: check that quicpipe is enabled on the relay and that UDP is not blocked; `causeway send --relay` \
              selects the relay"
