@@ -175,7 +175,7 @@ impl Operator {
         if let Some(health) = status.health.take() {
             return Ok((status, health));
         }
-        let node = self.client.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().node;
+        let node = self.node_status().await?.node;
         let health = self.monitor()?.get_health(GetHealthRequest {}).await.map(Response::into_inner);
         // The fleet may have changed between the two answers.
         let health = health.ok().filter(|health| (health.state == "healthy") == status.healthy);
@@ -329,7 +329,7 @@ impl Operator {
 
     /// The fleet and the time that a signature is bound to.
     async fn order_context(&mut self) -> Result<(String, u64), Status> {
-        let fleet_id = self.client.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().fleet_id;
+        let fleet_id = self.node_status().await?.fleet_id;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Ok((fleet_id, whole_us(now)))
     }

@@ -115,20 +115,19 @@ fn identities(mut clients: Vec<Client>) -> HashMap<Bytes, Identity> {
 
 /// The identities of those `keys` that are connected. They are only a convenience, so a failure just leaves them out.
 pub(crate) async fn identify(operator: &Operator, keys: Vec<Bytes>) -> HashMap<Bytes, Identity> {
-    if keys.is_empty() {
-        return HashMap::new();
-    }
-    let report = find(operator, FindClientsRequest { keys, connected_only: true, ..FindClientsRequest::default() }).await;
-    identities(report.unwrap_or_default().clients)
+    identify_keys(operator, FindClientsRequest { keys, connected_only: true, ..FindClientsRequest::default() }).await
 }
 
 /// As [`identify`], also for keys that are not connected, and without waiting for other nodes.
 pub(crate) async fn identify_quickly(operator: &Operator, keys: Vec<Bytes>) -> HashMap<Bytes, Identity> {
-    if keys.is_empty() {
+    identify_keys(operator, FindClientsRequest { keys, this_node_only: true, ..FindClientsRequest::default() }).await
+}
+
+async fn identify_keys(operator: &Operator, request: FindClientsRequest) -> HashMap<Bytes, Identity> {
+    if request.keys.is_empty() {
         return HashMap::new();
     }
-    let report = find(operator, FindClientsRequest { keys, this_node_only: true, ..FindClientsRequest::default() }).await;
-    identities(report.unwrap_or_default().clients)
+    identities(find(operator, request).await.unwrap_or_default().clients)
 }
 
 /// The connected clients of a user or a network. Prints which nodes could not be asked.

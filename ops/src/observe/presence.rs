@@ -11,7 +11,7 @@ use crate::base::failure::Failure;
 use crate::base::output::{Table, timestamp, yes_no};
 use crate::base::values::{AnyKeyArg, KeyArg};
 use crate::client::api::Operator;
-use crate::client::names::{key_text, kind_text};
+use crate::client::names::{key_text, kind_text, node_id_text};
 
 /// A key space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -76,7 +76,7 @@ impl Entry {
             let rank = claim.rank.unwrap_or_default();
             Claim {
                 node: claim.node_name,
-                node_id: crate::client::names::node_id_text(rank.node_id),
+                node_id: node_id_text(rank.node_id),
                 region: claim.region_code,
                 home: claim.home,
                 kind: kind_text(claim.kind),
@@ -94,19 +94,19 @@ impl Entry {
     /// As a table for people.
     #[must_use]
     pub fn text(&self) -> String {
-        let mut table = Table::new(["NODE", "REGION", "PREFERRED", "VALID", "HOME", "KIND", "CLAIMED (UTC)", "WHY"]);
-        for claim in &self.claims {
-            table.row([
-                claim.node.clone(),
-                claim.region.clone(),
-                yes_no(claim.preferred),
-                yes_no(claim.valid),
-                yes_no(claim.home),
-                claim.kind.to_owned(),
-                timestamp(claim.clock_us),
-                claim.why.clone(),
-            ]);
-        }
+        let table =
+            Table::of(["NODE", "REGION", "PREFERRED", "VALID", "HOME", "KIND", "CLAIMED (UTC)", "WHY"], &self.claims, |claim| {
+                [
+                    claim.node.clone(),
+                    claim.region.clone(),
+                    yes_no(claim.preferred),
+                    yes_no(claim.valid),
+                    yes_no(claim.home),
+                    claim.kind.to_owned(),
+                    timestamp(claim.clock_us),
+                    claim.why.clone(),
+                ]
+            });
         format!("{}\n{table}", self.key)
     }
 }

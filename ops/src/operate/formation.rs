@@ -95,7 +95,7 @@ pub(crate) async fn set_derp_map(nodes: &[Asked], settings: v1::DerpMapSettings,
 }
 
 async fn set_derp_map_at(node: &Asked, settings: v1::DerpMapSettings) -> Result<MapEdited, Failure> {
-    let mut operator = open(&Target::Socket(node.socket.clone()), QUESTION_TIMEOUT).await?;
+    let mut operator = node.open(QUESTION_TIMEOUT).await?;
     let request = v1::SetDerpMapSettingsRequest { settings: Some(settings), ..Default::default() };
     let made = operator.set_derp_map_settings(request).await?.into_inner();
     Ok(MapEdited { regions: [made.edited_regions, made.added_regions, made.retired_regions].concat() })
@@ -106,7 +106,7 @@ async fn set_derp_map_at(node: &Asked, settings: v1::DerpMapSettings) -> Result<
 /// # Errors
 /// If the node has none: it is standalone.
 pub(crate) async fn fleet_ca_pem(operator: &mut Operator) -> anyhow::Result<String> {
-    let status = operator.get_node_status(v1::GetNodeStatusRequest {}).await.map_err(Failure::from)?.into_inner();
+    let status = operator.node_status().await.map_err(Failure::from)?;
     if status.fleet_ca_der.is_empty() {
         bail!("the node has no fleet CA: it runs standalone, without a mesh key");
     }

@@ -191,7 +191,7 @@ async fn try_to_leave(
     answered: &mut Instant,
 ) -> Result<Left, Failure> {
     let mut operator = settings.open().await?;
-    let asked = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner();
+    let asked = operator.node_status().await?;
     *answered = Instant::now();
     if asked.fleet_id.is_empty() {
         return Ok(Left::Already);

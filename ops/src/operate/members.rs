@@ -14,7 +14,7 @@ use super::roster::{Roster, Store};
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::client::api::Operator;
-use crate::client::connection::{DEFAULT_TIMEOUT, Target, open};
+use crate::client::connection::DEFAULT_TIMEOUT;
 pub use crate::released::operator::change_voters;
 
 /// A node that was removed may be heard for so long after its end; one that is heard longer runs elsewhere, and stays.
@@ -37,7 +37,7 @@ pub async fn is_formed(nodes: &[Asked]) -> bool {
 /// The fleet as each node that answers sees it.
 async fn statuses(nodes: &[Asked]) -> Vec<(&Asked, v1::ClusterStatus)> {
     let ask = async |node: &Asked| {
-        let mut operator = open(&Target::Socket(node.socket.clone()), QUESTION_TIMEOUT).await.ok()?;
+        let mut operator = node.open(QUESTION_TIMEOUT).await.ok()?;
         Some(operator.get_cluster_status(v1::GetClusterStatusRequest {}).await.ok()?.into_inner())
     };
     let answers = futures::future::join_all(nodes.iter().map(ask)).await;
@@ -63,8 +63,8 @@ pub(crate) fn kept_out(nodes: &str) -> anyhow::Error {
 /// If a node does not answer, or none votes.
 pub async fn voter(nodes: &[Asked]) -> Result<&Asked, Failure> {
     for node in nodes {
-        let mut operator = open(&Target::Socket(node.socket.clone()), DEFAULT_TIMEOUT).await?;
-        let own = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().node.unwrap_or_default().node_id;
+        let mut operator = node.open(DEFAULT_TIMEOUT).await?;
+        let own = operator.node_status().await?.node.unwrap_or_default().node_id;
         if operator.cluster_status().await?.voters.contains(&own) {
             return Ok(node);
         }
@@ -117,7 +117,7 @@ async fn reconcile(nodes: &[Asked], members: &Members, roster: Option<&Roster>, 
         if is_closed(fleet) && inside.len() > 1 && !outside.is_empty() {
             return Err(kept_out(&outside.iter().map(|(node, _)| &*node.name).collect::<Vec<_>>().join(", ")));
         }
-        drain::end_abandoned(&mut open(&Target::Socket(member.socket.clone()), DEFAULT_TIMEOUT).await?).await;
+        drain::end_abandoned(&mut member.open(DEFAULT_TIMEOUT).await?).await;
         members.settle_with(nodes, roster, request.wait).await?;
     }
     formation::init(first.socket.clone(), request).await.map(drop)
@@ -166,7 +166,7 @@ impl Members {
     }
 
     async fn settle_at(&self, node: &Asked, roster: Option<&Roster>, may_fall_silent: bool) -> Result<(), Failure> {
-        let mut operator = open(&Target::Socket(node.socket.clone()), QUESTION_TIMEOUT * 4).await?;
+        let mut operator = node.open(QUESTION_TIMEOUT * 4).await?;
         let cluster = operator.cluster_status().await?;
         let roster = match roster {
             Some(roster) => roster,

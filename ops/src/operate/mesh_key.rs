@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::formation::Asked;
 use crate::base::failure::Failure;
 use crate::base::{quote, text};
-use crate::client::connection::{DEFAULT_TIMEOUT, Target, open};
+use crate::client::connection::DEFAULT_TIMEOUT;
 
 /// Between looks how far a change is.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
@@ -37,7 +37,7 @@ pub async fn wait_next_in_use(mut behind: Vec<&Asked>, deadline: Instant) -> any
     loop {
         let mut why = Vec::new();
         for node in std::mem::take(&mut behind) {
-            let mut operator = open(&Target::Socket(node.socket.clone()), DEFAULT_TIMEOUT).await?;
+            let mut operator = node.open(DEFAULT_TIMEOUT).await?;
             let cluster = operator.cluster_status().await.map_err(Failure::from)?;
             if !cluster.fleet_id.is_empty()
                 && !cluster.mesh_key_rotation.as_ref().is_some_and(|rotation| rotation.next_key_in_use)

@@ -132,11 +132,9 @@ pub(crate) async fn run_with(
         let status = operator.cluster_status().await?;
         rollout.check_names(&status)?;
         return Ok(output.list(&rollout.order(&status), |nodes| {
-            let mut table = Table::new(["NODE", "REGION", "RAFT", "VERSION"]);
-            for node in nodes {
-                table.row([&node.name, &node.region, &node.raft_role, &node.version].map(Clone::clone));
-            }
-            table
+            Table::of(["NODE", "REGION", "RAFT", "VERSION"], nodes, |node| {
+                [&node.name, &node.region, &node.raft_role, &node.version].map(Clone::clone)
+            })
         })?);
     }
     let mut lock = Lock::new(operator.clone(), &rollout.to);

@@ -125,7 +125,7 @@ impl<'a> Sources<'a> {
 
     async fn ask_connected(&self) -> Result<Vec<u8>, Failure> {
         let mut operator = self.settings.open().await?;
-        let status = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner();
+        let status = operator.node_status().await?;
         if !status.ready && !is_current(operator.cluster_health().await?) {
             return Err(Failure::Unreachable(format!(
                 "the connected node is not ready: {}",

@@ -17,17 +17,24 @@ pub async fn run(cli: cli::Cli, out: &mut dyn Write) -> Result<(), Failure> {
     invoke(cli::Invocation(cli.into_live()), out).await
 }
 
+/// Defines the function `$name`, which converts a released command and the settings, and passes them to `$live`.
+macro_rules! adapter {
+    ($name:ident, $command:ty, $live:path) => {
+        /// Runs `command`.
+        ///
+        /// # Errors
+        /// See [`Failure`].
+        pub async fn $name(command: $command, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+            $live(command.into_live(), &settings.live(), output).await
+        }
+    };
+}
+
 /// `causeway cluster`.
 pub mod cluster {
     use super::*;
 
-    /// Runs `causeway cluster`.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub async fn run(command: cli::ClusterCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::cluster::run(command.into_live(), &settings.live(), output).await
-    }
+    adapter!(run, cli::ClusterCommand, commands::cluster::run);
 }
 
 /// `causeway completion` and `version`.
@@ -69,13 +76,7 @@ pub mod demo {
 pub mod derpmap {
     use super::*;
 
-    /// Runs `causeway derpmap`.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub async fn run(command: cli::DerpmapCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::derpmap::run(command.into_live(), &settings.live(), output).await
-    }
+    adapter!(run, cli::DerpmapCommand, commands::derpmap::run);
 }
 
 /// `causeway dev`.
@@ -157,26 +158,14 @@ pub mod local {
 pub mod machine {
     use super::*;
 
-    /// Runs `causeway machine`.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub async fn run(command: cli::MachineCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::machine::run(command.into_live(), &settings.live(), output).await
-    }
+    adapter!(run, cli::MachineCommand, commands::machine::run);
 }
 
 /// `causeway node` and `region`.
 pub mod node {
     use super::*;
 
-    /// Runs `causeway node`.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub async fn run(command: cli::NodeCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::node::run(command.into_live(), &settings.live(), output).await
-    }
+    adapter!(run, cli::NodeCommand, commands::node::run);
 
     /// Runs `causeway node leave`.
     ///
@@ -192,13 +181,7 @@ pub mod node {
         commands::node::leave(node, how.into_live(), &machine.into_live(), &settings.live(), output).await
     }
 
-    /// Runs `causeway region`.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub async fn run_region(command: cli::RegionCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::node::run_region(command.into_live(), &settings.live(), output).await
-    }
+    adapter!(run_region, cli::RegionCommand, commands::node::run_region);
 }
 
 /// `causeway presence`.
@@ -206,52 +189,28 @@ pub mod presence {
     use super::*;
     pub use crate::observe::presence::{Claim, Entry};
 
-    /// Runs `causeway presence`.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub async fn run(command: cli::PresenceCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::presence::run(command.into_live(), &settings.live(), output).await
-    }
+    adapter!(run, cli::PresenceCommand, commands::presence::run);
 }
 
 /// `causeway quicpipe`.
 pub mod quicpipe {
     use super::*;
 
-    /// Runs `causeway quicpipe`.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub async fn run(command: cli::QuicpipeCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::quicpipe::run(command.into_live(), &settings.live(), output).await
-    }
+    adapter!(run, cli::QuicpipeCommand, commands::quicpipe::run);
 }
 
 /// `causeway raft`.
 pub mod raft {
     use super::*;
 
-    /// Runs `causeway raft`.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub async fn run(command: cli::RaftCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::raft::run(command.into_live(), &settings.live(), output).await
-    }
+    adapter!(run, cli::RaftCommand, commands::raft::run);
 }
 
 /// `causeway rollout`.
 pub mod rollout {
     use super::*;
 
-    /// Runs `causeway rollout`.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub async fn run(args: cli::RolloutArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-        crate::operate::rollout::run(args.into_live(), &settings.live(), output).await
-    }
+    adapter!(run, cli::RolloutArgs, crate::operate::rollout::run);
 }
 
 /// `causeway trace` and `ping`.
@@ -293,45 +252,21 @@ pub mod terraform {
 pub mod transfer {
     use super::*;
 
-    /// Runs `causeway send`.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub async fn send(args: cli::SendArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-        crate::tunnels::transfer::send(args.into_live(), &settings.live(), output).await
-    }
+    adapter!(send, cli::SendArgs, crate::tunnels::transfer::send);
 
-    /// Runs `causeway receive`.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub async fn receive(args: cli::ReceiveArgs, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-        crate::tunnels::transfer::receive(args.into_live(), &settings.live(), output).await
-    }
+    adapter!(receive, cli::ReceiveArgs, crate::tunnels::transfer::receive);
 }
 
 /// `causeway turbo`.
 pub mod turbo {
     use super::*;
 
-    /// Runs `causeway turbo`.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub async fn run(command: cli::TurboCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::turbo::run(command.into_live(), &settings.live(), output).await
-    }
+    adapter!(run, cli::TurboCommand, commands::turbo::run);
 }
 
 /// `causeway tx3`.
 pub mod tx3 {
     use super::*;
 
-    /// Runs `causeway tx3`.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub async fn run(command: cli::Tx3Command, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::tx3::run(command.into_live(), &settings.live(), output).await
-    }
+    adapter!(run, cli::Tx3Command, commands::tx3::run);
 }

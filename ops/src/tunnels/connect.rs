@@ -17,8 +17,9 @@ use super::byte_stream::{self, Remote};
 use super::invitation::resumable;
 use super::pasted;
 use super::relays::remembered;
-use super::target::{failed, note};
+use super::target::failed;
 use crate::base::failure::Failure;
+use crate::base::output::note;
 use crate::client::connection::Settings;
 
 pub(crate) async fn run(

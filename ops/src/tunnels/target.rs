@@ -12,7 +12,7 @@ use anyhow::Context;
 use causeway_client::session::{PROBE_ALPN, retry};
 use causeway_client::tx3::{Address, Caller, ConnectError, Event, Framing, Inbound, LostReason, Options, Peer, Stream};
 use causeway_client::{Proxy, Trust};
-use causeway_proto::text::{printable, with_causes};
+use causeway_proto::text::with_causes;
 use causeway_proto::tx3::RefusalCode;
 use sha2::{Digest, Sha256};
 use tokio::net::TcpStream;
@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::base::failure::{Failure, certificate_error};
+use crate::base::output::note;
 use crate::client::connection::Settings;
 
 /// A registration that does not answer for this long is left over from a lost connection.
@@ -72,11 +73,6 @@ pub(crate) fn failed(error: &ConnectError) -> Failure {
         }
         _ => Failure::Unreachable(text),
     }
-}
-
-/// Prints a message that relays or peers may have a part in.
-pub(crate) fn note(text: &str) {
-    crate::base::output::note(&printable(text));
 }
 
 /// Connects to the service that is being exposed.

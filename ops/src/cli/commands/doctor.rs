@@ -47,10 +47,9 @@ impl<'a> Diagnosis<'a> {
     }
 
     fn text(&self) -> String {
-        let mut table = Table::new(["NODE", "CHECK", "RESULT", "DETAIL"]);
-        for check in self.checks {
-            table.row([check.node.clone(), check.step.name().to_owned(), check.status.name().to_owned(), check.detail.clone()]);
-        }
+        let table = Table::of(["NODE", "CHECK", "RESULT", "DETAIL"], self.checks, |check| {
+            [check.node.clone(), check.step.name().to_owned(), check.status.name().to_owned(), check.detail.clone()]
+        });
         let Some(Finding { check, cause, remedy }) = &self.finding else {
             let is_unproven = self.checks.iter().any(|check| check.step == Step::Relay && check.status == Status::Skipped);
             return format!("{table}\n{}", if is_unproven { RELAY_UNCHECKED } else { "All checks passed." });

@@ -41,11 +41,7 @@ async fn list(client: &FleetClient, request: ListEventsRequest, output: &mut Out
     let events = client.events(ListEventsRequest { limit: if limit == 0 { 0 } else { limit + 1 }, ..request }).await?.events;
     let is_truncated = limit > 0 && events.len() > limit as usize;
     output.list(&events[usize::from(is_truncated)..], |events| {
-        let mut table = Table::new(["TIME (UTC)", "SEVERITY", "NODE", "EVENT", "MESSAGE"]);
-        for event in events {
-            table.row(cells(event));
-        }
-        table
+        Table::of(["TIME (UTC)", "SEVERITY", "NODE", "EVENT", "MESSAGE"], events, cells)
     })?;
     if is_truncated {
         note(&format!("older events are left out by --limit {}: `--limit 0` lists all", count(limit.into())));

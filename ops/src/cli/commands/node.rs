@@ -120,24 +120,25 @@ pub(super) fn known_levels(nodes: &[NodeView]) -> String {
 }
 
 pub(super) fn node_table(nodes: &[NodeView]) -> Table {
-    let mut table =
-        Table::new(["NODE", "ID", "REGION", "RAFT", "REACHABLE", "FENCED", "EPOCH", "CLAIMS", "MESH", "VERSION", "VERDICT"]);
-    for node in nodes {
-        table.row([
-            node.name.clone(),
-            node.node_id.clone(),
-            format!("{} ({})", node.region, node.region_id),
-            node.raft_role.clone(),
-            yes_no(node.heard),
-            yes_no(node.fenced),
-            node.epoch.to_string(),
-            count(node.claims),
-            node.mesh_addr.clone(),
-            node.version.clone(),
-            node.verdict.clone(),
-        ]);
-    }
-    table
+    Table::of(
+        ["NODE", "ID", "REGION", "RAFT", "REACHABLE", "FENCED", "EPOCH", "CLAIMS", "MESH", "VERSION", "VERDICT"],
+        nodes,
+        |node| {
+            [
+                node.name.clone(),
+                node.node_id.clone(),
+                format!("{} ({})", node.region, node.region_id),
+                node.raft_role.clone(),
+                yes_no(node.heard),
+                yes_no(node.fenced),
+                node.epoch.to_string(),
+                count(node.claims),
+                node.mesh_addr.clone(),
+                node.version.clone(),
+                node.verdict.clone(),
+            ]
+        },
+    )
 }
 
 /// The node asked, as it describes itself.
@@ -206,21 +207,17 @@ impl OwnView {
         for why in &self.not_ready_because {
             properties.property("not ready", &**why);
         }
-        let mut listeners = Table::new(["LISTENER", "ADDRESS"]);
-        for (name, address) in &self.listeners {
-            listeners.row([name.clone(), address.clone()]);
-        }
-        let mut peers = Table::new(["PEER", "WATCH", "LINK", "LAST SEEN", "SEQUENCE", "LAST ERROR"]);
-        for peer in &self.peers {
-            peers.row([
+        let listeners = Table::of(["LISTENER", "ADDRESS"], &self.listeners, |(name, address)| [name.clone(), address.clone()]);
+        let peers = Table::of(["PEER", "WATCH", "LINK", "LAST SEEN", "SEQUENCE", "LAST ERROR"], &self.peers, |peer| {
+            [
                 peer.name.clone(),
                 if peer.watch_live { "live" } else { "silent" }.to_owned(),
                 if peer.link_up { "up" } else { "down" }.to_owned(),
                 last_seen(peer.last_heard_ms),
                 peer.known_seq.to_string(),
                 link_error(&peer.last_error),
-            ]);
-        }
+            ]
+        });
         format!("{}{properties}\n{listeners}\n{peers}", self.node.text())
     }
 }
@@ -393,7 +390,7 @@ pub(crate) async fn run(command: NodeCommand, settings: &Settings, output: &mut 
             Ok(output.one(&evicted, || format!("{} ({}) is evicted\n", evicted.name, evicted.node_id))?)
         }
         NodeCommand::Get { node: None } => {
-            let status = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner();
+            let status = operator.node_status().await?;
             let own_id = status.node.as_ref().map(|record| record.node_id);
             let is_own = |summary: &v1::NodeSummary| summary.node.as_ref().map(|record| record.node_id) == own_id;
             let view = OwnView::new(status, names.0.into_iter().find(is_own));
@@ -404,11 +401,7 @@ pub(crate) async fn run(command: NodeCommand, settings: &Settings, output: &mut 
 
 /// The node with this name or ID, or the connected node for `.`.
 async fn record_of(node: &str, names: &Names, operator: &mut Operator) -> Result<v1::NodeRecord, Failure> {
-    let record = if node == "." {
-        operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner().node
-    } else {
-        names.find(node)?.node.clone()
-    };
+    let record = if node == "." { operator.node_status().await?.node } else { names.find(node)?.node.clone() };
     Ok(record.unwrap_or_default())
 }
 
@@ -468,18 +461,16 @@ pub(crate) async fn run_region(command: RegionCommand, settings: &Settings, outp
     };
     let regions: Vec<RegionView> = regions.into_iter().map(view).collect();
     Ok(output.list(&regions, |regions| {
-        let mut table = Table::new(["REGION", "ID", "NAME", "NODES", "REACHABLE", "CLAIMS"]);
-        for region in regions {
-            table.row([
+        Table::of(["REGION", "ID", "NAME", "NODES", "REACHABLE", "CLAIMS"], regions, |region| {
+            [
                 region.code.clone(),
                 region.id.to_string(),
                 region.name.clone(),
                 region.nodes.to_string(),
                 region.nodes_heard.to_string(),
                 count(region.claims),
-            ]);
-        }
-        table
+            ]
+        })
     })?)
 }
 

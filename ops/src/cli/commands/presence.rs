@@ -9,14 +9,14 @@ use futures::StreamExt;
 use serde::Serialize;
 
 use crate::base::failure::Failure;
-use crate::base::output::{Format, Output, Table, count, timestamp};
+use crate::base::output::{Format, Output, Table, count, note, timestamp};
 use crate::base::signals::interrupted;
 use crate::base::values::KeyArg;
 use crate::cli::args::{ClientFilter, PresenceCommand, SpaceArg};
 use crate::client::api::Operator;
 use crate::client::connection::Settings;
 use crate::client::machines::{self, History, Identity, LastSeen, Unanswered};
-use crate::client::names::{Names, kind_text};
+use crate::client::names::{Names, kind_text, node_id_text};
 use crate::observe::presence::{Entry, Space, bytes_of, check_space, number, text_of};
 
 /// The most entries or changes whose names are looked up at once.
@@ -114,7 +114,7 @@ pub(crate) async fn run(command: PresenceCommand, settings: &Settings, output: &
             check_space(space, counts.space)?;
             let by_node = counts.by_node.into_iter().map(|node| NodeCount {
                 node: node.name,
-                node_id: crate::client::names::node_id_text(node.node_id),
+                node_id: node_id_text(node.node_id),
                 claims: node.claims,
             });
             let counts = Counts {
@@ -130,10 +130,7 @@ pub(crate) async fn run(command: PresenceCommand, settings: &Settings, output: &
 }
 
 fn counts_text(counts: &Counts) -> String {
-    let mut table = Table::new(["NODE", "CLAIMS"]);
-    for node in &counts.by_node {
-        table.row([node.node.clone(), count(node.claims)]);
-    }
+    let table = Table::of(["NODE", "CLAIMS"], &counts.by_node, |node| [node.node.clone(), count(node.claims)]);
     let (keys, claims, home) = (count(counts.keys), count(counts.claims), count(counts.home_claims));
     format!("{keys} keys, {claims} claims, {home} of them home\n\n{table}")
 }
@@ -210,15 +207,11 @@ async fn list(
     }
     if output.format() != Format::Jsonl {
         output.list(&entries, |entries| {
-            let mut table = Table::new(["KEY", "PREFERRED", "OTHER NODES", "NAME", "USER", "NETWORK"]);
-            for entry in entries {
-                table.row(entry.summary());
-            }
-            table
+            Table::of(["KEY", "PREFERRED", "OTHER NODES", "NAME", "USER", "NETWORK"], entries, NamedEntry::summary)
         })?;
     }
     if more {
-        crate::base::output::note(&format!("only the first {} keys are shown: `--limit 0` lists all", count(asked.limit.into())));
+        note(&format!("only the first {} keys are shown: `--limit 0` lists all", count(asked.limit.into())));
     }
     Ok(())
 }
@@ -275,7 +268,7 @@ async fn watch(
                 change: v1::PresenceChangeKind::told(change.what, &change.change),
                 key: if change.key.is_empty() { String::new() } else { text_of(space, &change.key) },
                 node: names.of(rank.node_id),
-                node_id: crate::client::names::node_id_text(rank.node_id),
+                node_id: node_id_text(rank.node_id),
                 home: change.home,
                 kind: kind_text(change.kind),
                 clock_us: rank.clock_us,

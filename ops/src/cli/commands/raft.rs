@@ -83,9 +83,8 @@ impl Status {
         if !self.stopped_because.is_empty() {
             properties.property("stopped", &*self.stopped_because);
         }
-        let mut table = Table::new(["MEMBER", "ROLE", "ADDRESS", "MATCHED", "HEARTBEAT"]);
-        for member in &self.members {
-            table.row([
+        let table = Table::of(["MEMBER", "ROLE", "ADDRESS", "MATCHED", "HEARTBEAT"], &self.members, |member| {
+            [
                 if member.name.is_empty() { member.node_id.clone() } else { member.name.clone() },
                 if member.voter { "voter" } else { "learner" }.to_owned(),
                 member.addr.clone(),
@@ -94,8 +93,8 @@ impl Status {
                     Some(0) if member.node_id != self.leader_id => "never".to_owned(),
                     ms => ms.map(milliseconds).unwrap_or_default(),
                 },
-            ]);
-        }
+            ]
+        });
         format!("{properties}\n{table}")
     }
 }

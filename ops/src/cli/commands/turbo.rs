@@ -28,11 +28,9 @@ struct Known {
 }
 
 fn table(sessions: &[Known]) -> Table {
-    let mut table = Table::new(["SESSION", "NODE", "REGION", "SINCE (UTC)"]);
-    for Known { session, place } in sessions {
-        table.row([session.clone(), place.node.clone(), place.region.clone(), timestamp(place.registered_us)]);
-    }
-    table
+    Table::of(["SESSION", "NODE", "REGION", "SINCE (UTC)"], sessions, |Known { session, place }| {
+        [session.clone(), place.node.clone(), place.region.clone(), timestamp(place.registered_us)]
+    })
 }
 
 /// Does it.

@@ -12,7 +12,6 @@ use causeway_client::{CancellationToken, ClientEvent, Event, TaskTracker};
 use causeway_proto::transfer::code::RELAY_PORT_DEFAULT;
 use causeway_proto::transfer::{Code, Relay};
 use causeway_proto::tunnel::ticket::Ticket;
-use causeway_rpc::wire::v1::GetNodeStatusRequest;
 use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::io::AsyncReadExt;
@@ -207,7 +206,7 @@ pub(super) async fn accept_tcp(
 }
 
 async fn relay_of_node(settings: &Settings) -> Result<Relay, Failure> {
-    let status = settings.open().await?.get_node_status(GetNodeStatusRequest {}).await?.into_inner();
+    let status = settings.open().await?.node_status().await?;
     let listener = status.listeners.unwrap_or_default().by_name.remove(LISTENER).unwrap_or_default();
     let relay = listener.parse::<Relay>();
     let relay = relay.map_err(|_| Failure::NotFound("the node has no quicpipe relay: quicpipe.listen is not set".to_owned()))?;

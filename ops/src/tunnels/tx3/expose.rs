@@ -10,10 +10,10 @@ use causeway_proto::tunnel::CHECKED_PREFIX;
 use serde::Serialize;
 
 use crate::base::failure::Failure;
-use crate::base::output::Output;
+use crate::base::output::{Output, note};
 use crate::base::signals::interrupted;
 use crate::client::connection::Settings;
-use crate::tunnels::target::{Target, connect_service, note};
+use crate::tunnels::target::{Target, connect_service};
 use crate::tunnels::tx3::options::{ExposeArgs, Service, parse_relay_address};
 use crate::tunnels::tx3::peer::{checked_name, identity_file, peer};
 use crate::tunnels::tx3::relay::{PLACES_MAX, relay_of_node};

@@ -7,8 +7,9 @@ use causeway_proto::tunnel::CHECKED_PREFIX;
 
 use super::options::IdentityArgs;
 use crate::base::failure::Failure;
+use crate::base::output::note;
 use crate::client::connection::Settings;
-use crate::tunnels::target::{configured_trust, failed, note, options};
+use crate::tunnels::target::{configured_trust, failed, options};
 
 /// The local peer. A CA file or a proxy that cannot be used is an error only if `verifies_relay`, for a relay address without a digest.
 ///

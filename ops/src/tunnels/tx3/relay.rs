@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use causeway_client::tx3::Address;
-use causeway_rpc::wire::v1::{GetNodeStatusRequest, ListNodesRequest, NodeRecord, NodeSummary};
+use causeway_rpc::wire::v1::{ListNodesRequest, NodeRecord, NodeSummary};
 
 use crate::base::failure::Failure;
 use crate::client::connection::Settings;
@@ -17,7 +17,7 @@ const LISTENER: &str = "tx3";
 /// The relay of the node that the settings name, and at other nodes: one of them is enough.
 pub(crate) async fn relay_of_node(settings: &Settings, places_max: usize) -> Result<Address, Failure> {
     let mut operator = settings.open().await?;
-    let status = operator.get_node_status(GetNodeStatusRequest {}).await?.into_inner();
+    let status = operator.node_status().await?;
     let address = status.listeners.unwrap_or_default().by_name.remove(LISTENER).unwrap_or_default();
     if address.is_empty() {
         return Err(Failure::NotFound("the node has no tx3 relay: tx3.listen is not set".to_owned()));

@@ -48,13 +48,7 @@ pub(crate) async fn run(command: Tx3Command, settings: &Settings, output: &mut O
                 relay_key::remove(operator, key).await?;
             }
             let digests = relay_key::list(operator, add).await?;
-            Ok(output.list(&digests, |digests| {
-                let mut table = Table::new(["CERTIFICATE"]);
-                for digest in digests {
-                    table.row([digest.clone()]);
-                }
-                table
-            })?)
+            Ok(output.list(&digests, |digests| Table::of(["CERTIFICATE"], digests, |digest| [digest.clone()]))?)
         }
         Tx3Command::RelayAddress { here } => {
             let places_max = if here { 1 } else { PLACES_MAX };

@@ -19,11 +19,9 @@ struct Target {
 }
 
 fn table(targets: &[Target]) -> Table {
-    let mut table = Table::new(["TARGET", "NODE", "REGION", "REGISTERED (UTC)"]);
-    for Target { digest, place } in targets {
-        table.row([digest.clone(), place.node.clone(), place.region.clone(), timestamp(place.registered_us)]);
-    }
-    table
+    Table::of(["TARGET", "NODE", "REGION", "REGISTERED (UTC)"], targets, |Target { digest, place }| {
+        [digest.clone(), place.node.clone(), place.region.clone(), timestamp(place.registered_us)]
+    })
 }
 
 /// Prints all targets of the fleet.
