@@ -3,6 +3,7 @@
 pub mod ca;
 pub mod failure;
 pub(crate) mod files;
+pub(crate) mod layout;
 pub(crate) mod map_file;
 pub mod output;
 pub(crate) mod platform;

@@ -39,6 +39,7 @@ use clap::{CommandFactory, Parser, Subcommand, ValueEnum};
 
 use crate::base::values::{ClientArg, number, parse_socket_address};
 use crate::client::connection::Global;
+use crate::install::link::LinkArgs;
 use crate::install::upgrade::UpgradeArgs;
 use crate::operate::rollout::RolloutArgs;
 use crate::sandbox::options::DemoArgs;
@@ -60,7 +61,7 @@ pub(crate) use monitor::{EventsArgs, InspectCommand};
 pub(crate) use policy::{Consent, PolicyCommand};
 pub(crate) use quicpipe::{QuicpipeCommand, TokenArgs, XdpCommand};
 pub(crate) use remote::{HereCommand, MachineArg, MachineCommand, MachinesArg};
-pub(crate) use setup::{InitArgs, JoinArgs, LinkArgs, TokenCommand};
+pub(crate) use setup::{InitArgs, JoinArgs, TokenCommand};
 #[cfg(target_os = "linux")]
 pub(crate) use setup::{NodeArgs, Proxy};
 pub(crate) use terraform::TerraformCommand;

@@ -9,7 +9,7 @@ pub mod guard;
 #[cfg(target_os = "linux")]
 pub(crate) mod host;
 pub(crate) mod import;
-pub(crate) mod layout;
+pub(crate) mod link;
 pub(crate) mod local;
 pub(crate) mod machine;
 #[cfg_attr(not(target_os = "linux"), expect(unreachable_pub, reason = "`machine::here` exports them"))]

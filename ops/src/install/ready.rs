@@ -136,7 +136,7 @@ pub struct FleetNode {
 impl FleetNode {
     /// Joins what a node says with where its files are.
     #[must_use]
-    pub fn new(ready: NodeReady, dir: &super::layout::NodeDir, region: &str, region_id: u64) -> Self {
+    pub fn new(ready: NodeReady, dir: &crate::base::layout::NodeDir, region: &str, region_id: u64) -> Self {
         let listener = |name: &str| ready.listeners.by_name.get(name).cloned().unwrap_or_default();
         let tx3 = ready.listeners.by_name.get(TX3).filter(|_| ready.is_complete()).cloned().unwrap_or_default();
         Self {
@@ -169,14 +169,14 @@ mod tests {
         let dir = tempfile::tempdir().expect("dir");
         let path = dir.path().join("ready.json");
         std::fs::write(&path, ready).expect("written");
-        let fleet = crate::install::layout::FleetDir::new(Path::new("/f")).expect("fleet");
+        let fleet = crate::base::layout::FleetDir::new(Path::new("/f")).expect("fleet");
         let ready = NodeReady::read(&path).expect("read").expect("there");
         FleetNode::new(ready, &fleet.node("a-1").expect("name"), "a", 901)
     }
 
     #[test]
     fn the_fleets_ready_file_has_exactly_the_documented_fields() {
-        let fleet = crate::install::layout::FleetDir::new(Path::new("/f")).expect("fleet");
+        let fleet = crate::base::layout::FleetDir::new(Path::new("/f")).expect("fleet");
         let ready = FleetReady {
             version: VERSION,
             derpmap_url: "https://127.0.0.1:1/derpmap".to_owned(),

@@ -11,9 +11,7 @@ use tokio::time::Instant;
 use crate::base::ca;
 use crate::base::failure::Failure;
 use crate::client::api::Operator;
-pub use crate::client::connection::Asked;
-pub(crate) use crate::client::connection::QUESTION_TIMEOUT;
-use crate::client::connection::{Target, open};
+use crate::client::connection::{Asked, QUESTION_TIMEOUT, Target, open};
 use crate::observe::health::Summary;
 
 /// How often the nodes are asked.

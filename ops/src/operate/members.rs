@@ -9,12 +9,12 @@ use causeway_rpc::wire::v1;
 use tokio::time::Instant;
 
 use super::drain;
-use super::formation::{self, ASK_INTERVAL, Asked, Init, QUESTION_TIMEOUT};
+use super::formation::{self, ASK_INTERVAL, Init};
 use super::roster::{Roster, Store};
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::client::api::Operator;
-use crate::client::connection::DEFAULT_TIMEOUT;
+use crate::client::connection::{Asked, DEFAULT_TIMEOUT, QUESTION_TIMEOUT};
 pub use crate::released::operator::change_voters;
 
 /// A node that was removed may be heard for so long after its end; one that is heard longer runs elsewhere, and stays.

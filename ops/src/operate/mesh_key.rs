@@ -7,10 +7,9 @@ use anyhow::{Context, bail, ensure};
 use causeway_proto::key::MeshKey;
 use tokio::time::{Instant, sleep};
 
-use super::formation::Asked;
 use crate::base::failure::Failure;
 use crate::base::{quote, text};
-use crate::client::connection::DEFAULT_TIMEOUT;
+use crate::client::connection::{Asked, DEFAULT_TIMEOUT};
 
 /// Between looks how far a change is.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);

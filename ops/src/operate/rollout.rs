@@ -22,7 +22,6 @@ use self::gate::{Before, Turn};
 use self::lock::Lock;
 pub(crate) use self::order::runs;
 use self::order::{Next, Rollout};
-use super::formation::Asked;
 use super::release::Release;
 use super::{drain, members};
 use crate::VERSION;
@@ -30,7 +29,7 @@ use crate::base::failure::Failure;
 use crate::base::output::{News, Output, Table, note};
 use crate::base::values::parse_duration;
 use crate::client::api::Operator;
-use crate::client::connection::{Settings, Target};
+use crate::client::connection::{Asked, Settings, Target};
 use crate::client::names::Names;
 
 /// Stands for a node's name in the command.

@@ -6,10 +6,11 @@ use std::time::Duration;
 use causeway_rpc::v1;
 
 use super::operator::Operator;
+pub use crate::client::connection::Asked;
 pub use crate::install::local::membership::{default_voters, export_fleet_ca};
 use crate::observe::health::Summary;
 use crate::operate::formation;
-pub use crate::operate::formation::{Asked, Init, MapEdited};
+pub use crate::operate::formation::{Init, MapEdited};
 
 /// What the nodes of a fleet report together.
 #[derive(Debug, Clone, Default)]

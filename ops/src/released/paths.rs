@@ -23,7 +23,7 @@ pub mod fleet {
     /// Where the files of a fleet on this machine are, and how they are written.
     pub mod layout {
         pub use crate::base::files::{FileLock, make_private_dir, remove_dir, remove_file, write_atomically};
-        pub use crate::install::layout::{FleetDir, NodeDir, check_node_name};
+        pub use crate::base::layout::{FleetDir, NodeDir, check_node_name};
     }
 }
 

@@ -19,16 +19,16 @@ use super::options::DevRunArgs;
 use super::sweeper;
 use crate::base::failure::Failure;
 use crate::base::files::{FileLock, remove_file, write_atomically};
+use crate::base::layout::{FleetDir, NodeDir};
 use crate::base::progress::Progress;
 use crate::base::quote;
-use crate::client::connection::{Target, open};
+use crate::client::connection::{Asked, Target, open};
 use crate::install::host::leash;
 use crate::install::host::process::{Identity, STOP_GRACE};
-use crate::install::layout::{FleetDir, NodeDir};
 use crate::install::local::spec::{NodeSpec, Ports, RegionSpec};
 use crate::install::local::{membership, node, prepare};
 use crate::install::ready::{self, FleetNode, FleetReady, NodeReady, VERSION};
-use crate::operate::formation::{self, Asked, Init};
+use crate::operate::formation::{self, Init};
 pub use crate::released::dev::specs;
 
 /// Number of the first region in the DERP map; 900 to 999 are for private relays.

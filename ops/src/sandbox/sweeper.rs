@@ -7,9 +7,9 @@ use std::process::Stdio;
 use anyhow::Context;
 
 use crate::base::files::{make_private_dir, remove_dir};
+use crate::base::layout::FleetDir;
 use crate::install::host::leash;
 use crate::install::host::process::Identity;
-use crate::install::layout::FleetDir;
 use crate::install::local::{background, node, prepare};
 
 /// Starts the process that takes the fleet in `dir` down once `leash` is free, and then removes the directory `remove`.

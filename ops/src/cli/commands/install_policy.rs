@@ -13,8 +13,7 @@ use crate::base::failure::Failure;
 use crate::base::output::{News, Output, note};
 use crate::base::signals::interrupted;
 use crate::cli::args::{Consent, InstallPolicyArgs, PolicyCommand};
-use crate::client::connection::{Settings, Target};
-use crate::operate::formation::Asked;
+use crate::client::connection::{Asked, Settings, Target};
 use crate::operate::{members, policy};
 
 /// The feature level that introduced policies.

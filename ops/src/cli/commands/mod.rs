@@ -21,8 +21,6 @@ mod install_policy;
 mod join;
 pub(crate) mod keys;
 #[cfg(target_os = "linux")]
-mod link;
-#[cfg(target_os = "linux")]
 pub(crate) mod local;
 pub(crate) mod machine;
 pub(crate) mod node;
@@ -82,7 +80,7 @@ async fn run(command: Command, settings: Settings, output: &mut Output<'_>) -> R
         #[cfg(target_os = "linux")]
         Command::Join(args) => join::run(&args, output).await,
         #[cfg(target_os = "linux")]
-        Command::Link(args) => link::run(&args, output).await,
+        Command::Link(args) => crate::install::link::service::run(&args, output).await,
         #[cfg(not(target_os = "linux"))]
         Command::Init(_) | Command::Join(_) | Command::Link(_) => Err(needs_linux()),
         Command::Status => status::run(&settings, output).await,

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use causeway_rpc::wire::monitor::Fleet;
 
+use crate::base::layout::{FleetDir, NodeDir};
 use crate::client::connection::Target;
-use crate::install::layout::{FleetDir, NodeDir};
 
 #[derive(Debug)]
 pub(super) struct Candidates {

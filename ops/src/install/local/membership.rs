@@ -7,9 +7,9 @@ use anyhow::Context;
 use super::spec::NodeSpec;
 use crate::base::failure::Failure;
 use crate::base::files::write_atomically;
-use crate::client::connection::{Target, open};
-use crate::install::layout::FleetDir;
-use crate::operate::formation::{QUESTION_TIMEOUT, fleet_ca_pem};
+use crate::base::layout::FleetDir;
+use crate::client::connection::{QUESTION_TIMEOUT, Target, open};
+use crate::operate::formation::fleet_ca_pem;
 use crate::operate::roster::{Roster, Store};
 
 /// Most voters a fleet may have.

@@ -9,8 +9,8 @@ use causeway_secret_file::input;
 use super::spec::{NodeSpec, RegionSpec};
 use crate::base::ca::Authority;
 use crate::base::files::{FileLock, make_private_dir, remove_dir, remove_file, write_atomically};
+use crate::base::layout::{FleetDir, NodeDir};
 use crate::install::config::Config;
-use crate::install::layout::{FleetDir, NodeDir};
 use crate::install::plan::Plan;
 use crate::install::ready::NodeReady;
 

@@ -9,8 +9,8 @@ use causeway_rpc::wire::v1::Region;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
+use crate::base::layout::{FleetDir, NodeDir, check_node_name};
 use crate::install::config::{Config, key};
-use crate::install::layout::{FleetDir, NodeDir, check_node_name};
 
 /// A region as a node's configuration names it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::base::failure::Failure;
+use crate::base::layout::check_node_name;
 use crate::install::config::{Config, key};
-use crate::install::layout::check_node_name;
 use crate::install::paths;
 use crate::operate::release::Release;
 

@@ -12,13 +12,13 @@ use crate::base::output::{Output, Table, microseconds};
 use crate::base::quote;
 use crate::base::values::KeyArg;
 use crate::client::api::Operator;
-use crate::client::connection::{DEFAULT_TIMEOUT, Target, open};
+use crate::client::connection::{Asked, DEFAULT_TIMEOUT, Target, open};
 use crate::client::monitor::FleetClient;
 use crate::install::ready::{FleetNode, FleetReady};
 use crate::observe::presence::{Entry, Space};
 use crate::observe::trace::Trace;
 use crate::observe::ui::Console;
-use crate::operate::formation::{Asked, wait_healthy};
+use crate::operate::formation::wait_healthy;
 use crate::sandbox::demo::bring_up::DemoFleet;
 use crate::sandbox::demo::guests::{Guest, Guests, arrive};
 

@@ -1,4 +1,4 @@
-//! `causeway link`: sets up `causeway derpmap sync --watch` as a service.
+//! Sets up `causeway derpmap sync --watch` as a service.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,10 +15,10 @@ use causeway_secret_file::input;
 use crate::base::failure::Failure;
 use crate::base::files::{make_private_dir, write_atomically};
 use crate::base::output::{Output, note};
-use crate::cli::args::LinkArgs;
 use crate::client::connection::DEFAULT_TIMEOUT;
 use crate::client::token::{LINK_TOKEN_VARIABLE, TokenClient};
 use crate::install::host::service::{Service, succeed};
+use crate::install::link::LinkArgs;
 use crate::publish::headscale::api::{Api, KEY_VARIABLE};
 use crate::publish::headscale::local::{self, create_api_key};
 
@@ -30,7 +30,7 @@ const ACCOUNT: &str = "u causeway-link - \"Causeway map publisher\"";
 
 type Variables = BTreeMap<String, String>;
 
-pub(super) async fn run(args: &LinkArgs, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) async fn run(args: &LinkArgs, output: &mut Output<'_>) -> Result<(), Failure> {
     let fleet = TokenClient::new(Kind::Link, &args.token)?;
     let (settings_dir, map_dir) = match args.dir.as_ref().map(std::path::absolute).transpose().context("--dir")? {
         Some(dir) => (dir.clone(), dir),

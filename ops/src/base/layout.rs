@@ -71,7 +71,7 @@ impl FleetDir {
     }
 
     /// The IDs of the nodes that were created here.
-    pub(super) fn roster(&self) -> PathBuf {
+    pub(crate) fn roster(&self) -> PathBuf {
         self.0.join("roster.json")
     }
 
