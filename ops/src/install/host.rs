@@ -134,7 +134,7 @@ impl Host {
     /// Waits for the node's turn in its fleet, and moves its clients away.
     async fn drain(&self, deadline: Instant) -> anyhow::Result<()> {
         let mut operator = connect(&self.socket).await?;
-        let status = operator.get_node_status(v1::GetNodeStatusRequest {}).await.map_err(Failure::from)?.into_inner();
+        let status = operator.node_status().await.map_err(Failure::from)?;
         if !status.fleet_id.is_empty() {
             let name = status.node.unwrap_or_default().name;
             drain::end_abandoned(&mut operator).await;

@@ -16,17 +16,17 @@ use crate::client::connection::Settings;
 use crate::client::machines::Unanswered;
 use crate::client::token::TokenClient;
 
-pub(crate) struct NamePusher<'a> {
-    pub(crate) headscale: Api,
-    pub(crate) network: &'a str,
-    pub(crate) settings: &'a Settings,
+pub(super) struct NamePusher<'a> {
+    pub(super) headscale: Api,
+    pub(super) network: &'a str,
+    pub(super) settings: &'a Settings,
     /// If set, it replaces the connected node, and decides the network.
-    pub(crate) token: Option<&'a TokenClient>,
+    pub(super) token: Option<&'a TokenClient>,
 }
 
 impl NamePusher<'_> {
     /// Returns what was done, once every node has the names.
-    pub(crate) async fn push(&self) -> Result<String, Failure> {
+    pub(super) async fn push(&self) -> Result<String, Failure> {
         let machines = self.headscale.machines().await?;
         let count = u32::try_from(machines.len()).unwrap_or(u32::MAX);
         let list = NameList { network: self.network.to_owned(), machines, count };
@@ -45,7 +45,7 @@ impl NamePusher<'_> {
     }
 
     /// Pushes the whole list each time, which also supplies new nodes. Never ends, because that would stop the map too.
-    pub(crate) async fn keep_pushing(&self, interval: Duration) -> Infallible {
+    pub(super) async fn keep_pushing(&self, interval: Duration) -> Infallible {
         let mut news = News::default();
         loop {
             let outcome = self.push().await;

@@ -5,7 +5,7 @@ use causeway_client::Trust;
 use crate::base::output::note;
 use crate::client::connection::Settings;
 
-pub(crate) enum Roots {
+pub(super) enum Roots {
     System,
     /// From `--tls-ca`.
     Given(Trust),
@@ -14,7 +14,7 @@ pub(crate) enum Roots {
 }
 
 impl Roots {
-    pub(crate) fn of(settings: &Settings) -> Self {
+    pub(super) fn of(settings: &Settings) -> Self {
         match settings.tls_ca.as_ref().map(Trust::ca_file) {
             None => Self::System,
             Some(Ok(ca)) => Self::Configured(ca),
@@ -25,7 +25,7 @@ impl Roots {
         }
     }
 
-    pub(crate) const fn ca(&self) -> Option<&Trust> {
+    pub(super) const fn ca(&self) -> Option<&Trust> {
         match self {
             Self::System => None,
             Self::Given(ca) | Self::Configured(ca) => Some(ca),

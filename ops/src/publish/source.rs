@@ -37,7 +37,7 @@ enum Source {
 }
 
 /// The sources that the operator named, and the nodes of the last map.
-pub(crate) struct Sources<'a> {
+pub(super) struct Sources<'a> {
     settings: &'a Settings,
     /// If set, it is the only source.
     token: Option<&'a TokenClient>,
@@ -49,7 +49,7 @@ pub(crate) struct Sources<'a> {
 }
 
 impl<'a> Sources<'a> {
-    pub(crate) async fn new(
+    pub(super) async fn new(
         from: &[String],
         token: Option<&'a TokenClient>,
         roots: &'a Roots,
@@ -84,7 +84,7 @@ impl<'a> Sources<'a> {
     ///
     /// # Errors
     /// [`Failure::Unreachable`] if no node is ready and has a usable map.
-    pub(crate) async fn fetch(&mut self, published: &DerpMap) -> Result<DerpMap, Failure> {
+    pub(super) async fn fetch(&mut self, published: &DerpMap) -> Result<DerpMap, Failure> {
         if let Some(token) = self.token {
             token.learn(published);
             return Ok(parse(&token.call(|| Kind::GetMap(GetMap {})).await?.map).context("the fleet")?);

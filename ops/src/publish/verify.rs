@@ -12,11 +12,11 @@ use crate::observe::doctor::{self, explain, is_unreachable};
 const CHECKS_AT_ONCE: usize = 16;
 
 #[derive(Default)]
-pub(crate) struct Verified {
+pub(super) struct Verified {
     /// An entry that is held back is as it was published, or absent.
-    pub(crate) map: DerpMap,
-    pub(crate) held_back: Vec<String>,
-    pub(crate) warnings: Vec<String>,
+    pub(super) map: DerpMap,
+    pub(super) held_back: Vec<String>,
+    pub(super) warnings: Vec<String>,
 }
 
 enum Outcome {
@@ -46,7 +46,7 @@ fn nodes(map: &DerpMap) -> impl Iterator<Item = &Node> {
     map.regions.values().flat_map(|region| &region.nodes)
 }
 
-pub(crate) async fn verify(roots: &Roots, map: DerpMap, published: &DerpMap) -> Verified {
+pub(super) async fn verify(roots: &Roots, map: DerpMap, published: &DerpMap) -> Verified {
     let (known, mut changed): (Vec<Endpoint>, Vec<Endpoint>) = (nodes(published).filter_map(server).collect(), Vec::new());
     for endpoint in nodes(&map).filter_map(server) {
         if !known.contains(&endpoint) && !changed.contains(&endpoint) {

@@ -18,35 +18,35 @@ use crate::base::failure::Failure;
 use crate::base::platform;
 
 /// The guest whose address `expose` prints. It exists without a file.
-pub(crate) const DEFAULT: &str = "default";
+pub(super) const DEFAULT: &str = "default";
 const SUFFIX: &str = ".json";
 const FILE_LEN_MAX: u64 = 4096;
 
-pub(crate) type Secret = [u8; SECRET_LEN];
+pub(super) type Secret = [u8; SECRET_LEN];
 
 /// A field that a later release adds may restrict the guest, so it must not be ignored.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Guest {
+pub(super) struct Guest {
     /// `None`: the default guest was removed.
     secret: Option<Secret>,
-    pub(crate) expires_at_us: Option<u64>,
+    pub(super) expires_at_us: Option<u64>,
 }
 
 impl Guest {
-    pub(crate) fn valid_secret(&self) -> Option<Secret> {
+    pub(super) fn valid_secret(&self) -> Option<Secret> {
         self.secret.filter(|_| self.expires_at_us.is_none_or(|at| at > unix_us(SystemTime::now())))
     }
 }
 
-pub(crate) struct Guests {
+pub(super) struct Guests {
     dir: PathBuf,
     default: Secret,
 }
 
 impl Guests {
     /// The guests of the `identity` in `file`. A new key in the same file starts without any.
-    pub(crate) fn of(identity: &Identity, file: &Path) -> Self {
+    pub(super) fn of(identity: &Identity, file: &Path) -> Self {
         let tag = data_encoding::HEXLOWER.encode(&identity.digest().as_bytes()[..4]);
         // Released addresses depend on this derivation.
         let hash = Sha256::new_with_prefix("causeway address secret").chain_update(identity.expose_pem().as_bytes()).finalize();
@@ -54,7 +54,7 @@ impl Guests {
     }
 
     /// Includes expired guests. A damaged file admits nobody, and does not affect the others.
-    pub(crate) fn list(&self) -> anyhow::Result<BTreeMap<String, Guest>> {
+    pub(super) fn list(&self) -> anyhow::Result<BTreeMap<String, Guest>> {
         let mut guests = BTreeMap::from([(DEFAULT.to_owned(), Guest { secret: Some(self.default), expires_at_us: None })]);
         let files = match fs::read_dir(&self.dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(guests),
@@ -74,14 +74,14 @@ impl Guests {
     }
 
     /// A valid guest keeps its secret, and without a `lifetime` its expiry too.
-    pub(crate) fn add(&self, name: &str, lifetime: Option<Duration>) -> anyhow::Result<Secret> {
+    pub(super) fn add(&self, name: &str, lifetime: Option<Duration>) -> anyhow::Result<Secret> {
         let before = self.list()?.remove(name).filter(|guest| guest.valid_secret().is_some()).unwrap_or_default();
         let secret = before.secret.unwrap_or_else(rand::random);
         let expiry = lifetime.map(|lifetime| unix_us(SystemTime::now()).saturating_add(whole_us(lifetime)));
         self.write(name, Guest { secret: Some(secret), expires_at_us: expiry.or(before.expires_at_us) }).map(|()| secret)
     }
 
-    pub(crate) fn remove(&self, name: &str) -> Result<(), Failure> {
+    pub(super) fn remove(&self, name: &str) -> Result<(), Failure> {
         if !self.list()?.contains_key(name) {
             return Err(Failure::NotFound(format!("this service has no guest {name}: --guests lists them")));
         }

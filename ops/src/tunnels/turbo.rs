@@ -118,7 +118,7 @@ impl Way {
             tunnel = tunnel.stock_dialect(version, false);
         } else {
             tunnel = tunnel.key(key_in(&key_file(&args.key, settings)?)?).in_websocket();
-            if let Some(trust) = crate::tunnels::target::configured_trust(args.tls_ca.as_deref(), settings)? {
+            if let Some(trust) = super::target::configured_trust(args.tls_ca.as_deref(), settings)? {
                 tunnel = tunnel.trust(trust);
             }
             if let Some(proxy) = Proxy::from_environment().map_err(|error| Failure::Usage(error.to_string()))? {

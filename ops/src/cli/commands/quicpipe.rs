@@ -72,9 +72,7 @@ async fn list(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failur
     let mut peers: Vec<_> = peers.filter_map(|(key, place)| Some(Peer { registration: name(&key)?, place })).collect();
     peers.sort_by(|a, b| a.registration.cmp(&b.registration));
     Ok(output.list(&peers, |peers| {
-        Table::of(["PEER", "NODE", "REGION", "REGISTERED (UTC)"], peers, |Peer { registration, place }| {
-            [registration.clone(), place.node.clone(), place.region.clone(), timestamp(place.registered_us)]
-        })
+        Table::of(["PEER", "NODE", "REGION", "REGISTERED (UTC)"], peers, |peer| peer.place.row(&peer.registration))
     })?)
 }
 

@@ -5,6 +5,7 @@ use causeway_rpc::wire::v1;
 use serde::Serialize;
 
 use crate::base::failure::Failure;
+use crate::base::output::timestamp;
 use crate::client::connection::Settings;
 
 /// Where somebody is registered.
@@ -17,6 +18,11 @@ pub(super) struct Place {
 }
 
 impl Place {
+    /// The table row of whatever is registered here as `name`.
+    pub(super) fn row(&self, name: &str) -> [String; 4] {
+        [name.to_owned(), self.node.clone(), self.region.clone(), timestamp(self.registered_us)]
+    }
+
     /// `None`: its node is not heard any more, or is of an older release, which speaks of DERP clients whatever it is asked for.
     fn new(entry: &v1::PresenceEntry, space: v1::KeySpace) -> Option<Self> {
         let registered_us = |claim: &v1::PresenceClaim| claim.rank.map_or(0, |rank| rank.clock_us);

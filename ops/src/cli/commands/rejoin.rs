@@ -24,7 +24,7 @@ struct Rejoined {
 pub(super) async fn run(accept_loss: bool, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let deadline = Instant::now() + settings.limit.unwrap_or(WAIT);
     let mut operator = settings.open().await?;
-    let before = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner();
+    let before = operator.node_status().await?;
     operator.rejoin_node(v1::RejoinNodeRequest { accept_loss }).await?;
     drop(operator);
     loop {
@@ -41,7 +41,7 @@ pub(super) async fn run(accept_loss: bool, settings: &Settings, output: &mut Out
 /// Succeeds once the node has restarted since `old_epoch` and is a member.
 async fn rejoined(settings: &Settings, old_epoch: u64) -> Result<Rejoined, Failure> {
     let mut operator = settings.open().await?;
-    let status = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner();
+    let status = operator.node_status().await?;
     let cluster = operator.get_cluster_status(v1::GetClusterStatusRequest {}).await?.into_inner();
     let id = status.node.unwrap_or_default().node_id;
     let own = cluster.nodes.iter().find(|summary| summary.node.as_ref().is_some_and(|node| node.node_id == id));

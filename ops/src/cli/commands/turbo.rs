@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::registered::{Place, all};
 use crate::base::failure::Failure;
-use crate::base::output::{Output, Table, timestamp};
+use crate::base::output::{Output, Table};
 use crate::cli::args::TurboCommand;
 use crate::client::connection::Settings;
 use crate::tunnels::turbo::{connect, key_file, key_in};
@@ -28,9 +28,7 @@ struct Known {
 }
 
 fn table(sessions: &[Known]) -> Table {
-    Table::of(["SESSION", "NODE", "REGION", "SINCE (UTC)"], sessions, |Known { session, place }| {
-        [session.clone(), place.node.clone(), place.region.clone(), timestamp(place.registered_us)]
-    })
+    Table::of(["SESSION", "NODE", "REGION", "SINCE (UTC)"], sessions, |known| known.place.row(&known.session))
 }
 
 /// Does it.

@@ -16,7 +16,7 @@ use super::spec::{Machine, Wanted};
 use super::ssh::{Ssh, Tunnel};
 use crate::base::failure::Failure;
 use crate::client::api::Operator;
-use crate::client::connection::{Asked, DEFAULT_TIMEOUT, Target, open};
+use crate::client::connection::{Asked, DEFAULT_TIMEOUT};
 use crate::install::paths::ROSTER;
 use crate::observe::health::Summary;
 use crate::operate::members::Members;
@@ -65,7 +65,7 @@ impl<'a> Fleet<'a> {
     }
 
     async fn operators(&self) -> Result<Vec<Operator>, Failure> {
-        try_join_all(self.asked.iter().map(async |node| open(&Target::Socket(node.socket.clone()), DEFAULT_TIMEOUT).await)).await
+        try_join_all(self.asked.iter().map(|node| node.open(DEFAULT_TIMEOUT))).await
     }
 
     /// The nodes of these machines, of which those named vote.
@@ -75,7 +75,7 @@ impl<'a> Fleet<'a> {
     pub async fn members(&self, voters: &[String]) -> Result<Members, Failure> {
         let mut members = Members::default();
         for (node, mut operator) in self.asked.iter().zip(self.operators().await?) {
-            let status = operator.get_node_status(v1::GetNodeStatusRequest {}).await?.into_inner();
+            let status = operator.node_status().await?;
             let id = NodeId(status.node.unwrap_or_default().node_id);
             members.present.insert(id);
             if voters.contains(&node.name) {
@@ -93,7 +93,7 @@ impl<'a> Fleet<'a> {
     pub(crate) async fn status_of(&self, health: &Summary) -> Status {
         let mut derp_map = Value::Null;
         if let Some(node) = self.asked.first()
-            && let Ok(mut operator) = open(&Target::Socket(node.socket.clone()), DEFAULT_TIMEOUT).await
+            && let Ok(mut operator) = node.open(DEFAULT_TIMEOUT).await
             && let Ok(map) = operator.get_derp_map(v1::GetDerpMapRequest::default()).await
         {
             derp_map = serde_json::from_str(&map.into_inner().json).unwrap_or_default();

@@ -49,11 +49,11 @@ const BURST_INTERVAL: Duration = Duration::from_millis(250);
 const PAYLOAD: [u8; 1280] = [0; 1280];
 
 /// The machines, which disconnect when this is dropped.
-pub(crate) struct Traffic(Vec<Guests>);
+pub(super) struct Traffic(Vec<Guests>);
 
 impl Traffic {
     /// Connects the machines, and pushes their names through `operator`.
-    pub(crate) async fn connect(ready: &FleetReady, operator: &Operator) -> Result<Self, Failure> {
+    pub(super) async fn connect(ready: &FleetReady, operator: &Operator) -> Result<Self, Failure> {
         let trust = Trust::ca_file(&ready.ca_file).map_err(anyhow::Error::new)?;
         let mut map = load_map(&ready.derpmap_url, Some(&trust)).await.map_err(anyhow::Error::new)?;
         let mut traffic = Self(Vec::new());
@@ -79,7 +79,7 @@ impl Traffic {
         self.0.iter().flat_map(|guests| &guests.all)
     }
 
-    pub(crate) async fn run(&self) -> Infallible {
+    pub(super) async fn run(&self) -> Infallible {
         let (machines, began): (Vec<&Guest>, _) = (self.machines().collect(), Instant::now());
         let mut bursts = interval(BURST_INTERVAL);
         bursts.set_missed_tick_behavior(MissedTickBehavior::Skip);

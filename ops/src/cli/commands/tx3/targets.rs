@@ -5,7 +5,7 @@ use causeway_rpc::wire::v1;
 use serde::Serialize;
 
 use crate::base::failure::Failure;
-use crate::base::output::{Output, Table, timestamp};
+use crate::base::output::{Output, Table};
 use crate::cli::commands::registered::{Place, all, one};
 use crate::client::connection::Settings;
 use crate::client::names::node_id_text;
@@ -19,9 +19,7 @@ struct Target {
 }
 
 fn table(targets: &[Target]) -> Table {
-    Table::of(["TARGET", "NODE", "REGION", "REGISTERED (UTC)"], targets, |Target { digest, place }| {
-        [digest.clone(), place.node.clone(), place.region.clone(), timestamp(place.registered_us)]
-    })
+    Table::of(["TARGET", "NODE", "REGION", "REGISTERED (UTC)"], targets, |target| target.place.row(&target.digest))
 }
 
 /// Prints all targets of the fleet.
