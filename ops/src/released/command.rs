@@ -1,4 +1,4 @@
-//! Runs the commands of [`cli`].
+//! Runs the commands of [`crate::cli`].
 
 use std::io::Write;
 
