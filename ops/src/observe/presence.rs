@@ -94,19 +94,19 @@ impl Entry {
     /// As a table for people.
     #[must_use]
     pub fn text(&self) -> String {
-        let table =
-            Table::of(["NODE", "REGION", "PREFERRED", "VALID", "HOME", "KIND", "CLAIMED (UTC)", "WHY"], &self.claims, |claim| {
-                [
-                    claim.node.clone(),
-                    claim.region.clone(),
-                    yes_no(claim.preferred),
-                    yes_no(claim.valid),
-                    yes_no(claim.home),
-                    claim.kind.to_owned(),
-                    timestamp(claim.clock_us),
-                    claim.why.clone(),
-                ]
-            });
+        let header = ["NODE", "REGION", "PREFERRED", "VALID", "HOME", "KIND", "CLAIMED (UTC)", "WHY"];
+        let table = Table::of(header, &self.claims, |claim| {
+            [
+                claim.node.clone(),
+                claim.region.clone(),
+                yes_no(claim.preferred),
+                yes_no(claim.valid),
+                yes_no(claim.home),
+                claim.kind.to_owned(),
+                timestamp(claim.clock_us),
+                claim.why.clone(),
+            ]
+        });
         format!("{}\n{table}", self.key)
     }
 }

@@ -58,13 +58,10 @@ pub(crate) fn print(status: TunnelStatus, output: &mut Output<'_>) -> Result<(),
     let (terms, active) = (invitations.iter().map(terms_of).collect(), tunnels.into_iter().map(active).collect());
     let view = View { enabled, invitations, terms, active, unanswered };
     Ok(output.one(&view, || {
-        let active = Table::of(
-            ["ACTIVE TUNNEL", "NODE", "SINCE (UTC)", "DIGEST"],
-            &view.active,
-            |Active { invitation, node, digest, registered_us }| {
-                [invitation.clone(), node.clone(), timestamp(*registered_us), digest.clone()]
-            },
-        );
+        let header = ["ACTIVE TUNNEL", "NODE", "SINCE (UTC)", "DIGEST"];
+        let active = Table::of(header, &view.active, |Active { invitation, node, digest, registered_us }| {
+            [invitation.clone(), node.clone(), timestamp(*registered_us), digest.clone()]
+        });
         format!("enabled  {}\n\n{}\n{active}", yes_no(enabled), credentials("INVITATION", &view.terms))
     })?)
 }

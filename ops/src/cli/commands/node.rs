@@ -120,25 +120,22 @@ pub(super) fn known_levels(nodes: &[NodeView]) -> String {
 }
 
 pub(super) fn node_table(nodes: &[NodeView]) -> Table {
-    Table::of(
-        ["NODE", "ID", "REGION", "RAFT", "REACHABLE", "FENCED", "EPOCH", "CLAIMS", "MESH", "VERSION", "VERDICT"],
-        nodes,
-        |node| {
-            [
-                node.name.clone(),
-                node.node_id.clone(),
-                format!("{} ({})", node.region, node.region_id),
-                node.raft_role.clone(),
-                yes_no(node.heard),
-                yes_no(node.fenced),
-                node.epoch.to_string(),
-                count(node.claims),
-                node.mesh_addr.clone(),
-                node.version.clone(),
-                node.verdict.clone(),
-            ]
-        },
-    )
+    let header = ["NODE", "ID", "REGION", "RAFT", "REACHABLE", "FENCED", "EPOCH", "CLAIMS", "MESH", "VERSION", "VERDICT"];
+    Table::of(header, nodes, |node| {
+        [
+            node.name.clone(),
+            node.node_id.clone(),
+            format!("{} ({})", node.region, node.region_id),
+            node.raft_role.clone(),
+            yes_no(node.heard),
+            yes_no(node.fenced),
+            node.epoch.to_string(),
+            count(node.claims),
+            node.mesh_addr.clone(),
+            node.version.clone(),
+            node.verdict.clone(),
+        ]
+    })
 }
 
 /// The node asked, as it describes itself.

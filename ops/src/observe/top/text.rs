@@ -85,19 +85,19 @@ fn verdict(node: &Node) -> &str {
 
 /// A header, then the busiest clients.
 pub(super) fn clients(snapshot: &Snapshot) -> Vec<Row<'_>> {
-    let table =
-        Table::of(["CLIENT", "NODE", "SENT", "RECEIVED", "RTT", "QUEUE", "DROPS", "USER"], &snapshot.busiest.clients, |client| {
-            [
-                label(client),
-                one_line(&client.node),
-                byte_rate(client.sent_bytes_per_second),
-                byte_rate(client.received_bytes_per_second),
-                if client.rtt_us == 0 { String::new() } else { microseconds(client.rtt_us.into()) },
-                microseconds(client.queue_delay_us.into()),
-                count(client.drops_to.values().chain(client.drops_from.values()).copied().fold(0, u64::saturating_add)),
-                one_line(&client.user),
-            ]
-        });
+    let header = ["CLIENT", "NODE", "SENT", "RECEIVED", "RTT", "QUEUE", "DROPS", "USER"];
+    let table = Table::of(header, &snapshot.busiest.clients, |client| {
+        [
+            label(client),
+            one_line(&client.node),
+            byte_rate(client.sent_bytes_per_second),
+            byte_rate(client.received_bytes_per_second),
+            if client.rtt_us == 0 { String::new() } else { microseconds(client.rtt_us.into()) },
+            microseconds(client.queue_delay_us.into()),
+            count(client.drops_to.values().chain(client.drops_from.values()).copied().fold(0, u64::saturating_add)),
+            one_line(&client.user),
+        ]
+    });
     let mut rows = rows(&table, std::iter::repeat(""));
     let silent: Vec<&str> = snapshot.busiest.unanswered.iter().map(|unanswered| unanswered.node.as_str()).collect();
     if !silent.is_empty() {
