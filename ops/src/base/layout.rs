@@ -75,6 +75,11 @@ impl FleetDir {
         self.0.join("roster.json")
     }
 
+    /// The names of the nodes that were removed since the last `init`.
+    pub(crate) fn removed(&self) -> PathBuf {
+        self.0.join("removed.txt")
+    }
+
     /// Locked while one of the fleet's own files changes.
     #[must_use]
     pub fn lock(&self) -> PathBuf {
@@ -105,6 +110,7 @@ impl FleetDir {
             self.fleet_ca(),
             self.seeds(),
             self.roster(),
+            self.removed(),
             self.leash(),
             self.dev_state(),
             self.lock(),

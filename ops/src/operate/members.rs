@@ -29,6 +29,26 @@ pub struct Members {
     pub voters: BTreeSet<NodeId>,
 }
 
+/// Which absent members may be evicted.
+#[derive(Clone, Copy)]
+enum Evictable<'a> {
+    /// The caller knows of every node.
+    All,
+    Listed(&'a Roster),
+    /// The names of those that were removed from a fleet without a roster.
+    Removed(&'a [String]),
+}
+
+impl Evictable<'_> {
+    fn includes(self, node: NodeId, cluster: &v1::ClusterStatus) -> bool {
+        match self {
+            Self::All => true,
+            Self::Listed(roster) => roster.0.contains(&node),
+            Self::Removed(names) => Roster::of_removed(cluster, names).0.contains(&node),
+        }
+    }
+}
+
 /// Whether any of the nodes is in a fleet.
 pub async fn is_formed(nodes: &[Asked]) -> bool {
     statuses(nodes).await.iter().any(|(_, status)| !status.fleet_id.is_empty())
@@ -80,7 +100,7 @@ pub async fn voter(nodes: &[Asked]) -> Result<&Asked, Failure> {
 /// What is in the way when the time is over.
 pub async fn form(nodes: &[Asked], members: &Members, request: Init) -> anyhow::Result<()> {
     let deadline = Instant::now() + request.wait;
-    reconcile(nodes, members, None, request).await?;
+    reconcile(nodes, members, Evictable::All, request).await?;
     formation::wait_healthy(nodes, deadline.saturating_duration_since(Instant::now())).await.map(drop)
 }
 
@@ -96,19 +116,20 @@ pub(crate) async fn provision(
     if let Some(mut roster) = store.load().await? {
         roster.0.extend(&members.present);
         store.save(&roster).await?;
-        reconcile(nodes, members, Some(&roster), request).await?;
+        reconcile(nodes, members, Evictable::Listed(&roster), request).await?;
     } else {
-        reconcile(nodes, members, None, request).await?;
+        reconcile(nodes, members, Evictable::Removed(&store.removals().names()), request).await?;
         // Only now, so that a rerun after a failure still evicts what an earlier release has created.
         store.save(&Roster(members.present.clone())).await?;
     }
+    store.removals().clear()?;
     if !before_policy {
         formation::wait_healthy(nodes, deadline.saturating_duration_since(Instant::now())).await?;
     }
     Ok(())
 }
 
-async fn reconcile(nodes: &[Asked], members: &Members, roster: Option<&Roster>, request: Init) -> anyhow::Result<()> {
+async fn reconcile(nodes: &[Asked], members: &Members, evictable: Evictable<'_>, request: Init) -> anyhow::Result<()> {
     let first = nodes.iter().find(|node| request.voters.contains(&node.name)).context("none of the nodes is among the voters")?;
     let (inside, outside): (Vec<_>, Vec<_>) =
         statuses(nodes).await.into_iter().partition(|(_, status)| !status.fleet_id.is_empty());
@@ -118,7 +139,7 @@ async fn reconcile(nodes: &[Asked], members: &Members, roster: Option<&Roster>, 
             return Err(kept_out(&outside.iter().map(|(node, _)| &*node.name).collect::<Vec<_>>().join(", ")));
         }
         drain::end_abandoned(&mut member.open(DEFAULT_TIMEOUT).await?).await;
-        members.settle_with(nodes, roster, request.wait).await?;
+        members.settle_with(nodes, evictable, request.wait).await?;
     }
     formation::init(first.socket.clone(), request).await.map(drop)
 }
@@ -144,15 +165,15 @@ impl Members {
     /// # Errors
     /// Everything that was in the way when `wait` was over.
     pub async fn settle(&self, nodes: &[Asked], wait: Duration) -> anyhow::Result<()> {
-        self.settle_with(nodes, None, wait).await
+        self.settle_with(nodes, Evictable::All, wait).await
     }
 
-    async fn settle_with(&self, nodes: &[Asked], roster: Option<&Roster>, wait: Duration) -> anyhow::Result<()> {
+    async fn settle_with(&self, nodes: &[Asked], evictable: Evictable<'_>, wait: Duration) -> anyhow::Result<()> {
         let began = Instant::now();
         loop {
             let mut problems = Vec::new();
             for node in nodes {
-                match self.settle_at(node, roster, began.elapsed() < SILENCE_WAIT).await {
+                match self.settle_at(node, evictable, began.elapsed() < SILENCE_WAIT).await {
                     Ok(()) => return Ok(()),
                     Err(refused) if refused.is_unauthorised() => return Err(refused.into()),
                     Err(problem) => problems.push(format!("{}: {problem}", node.name)),
@@ -165,16 +186,13 @@ impl Members {
         }
     }
 
-    async fn settle_at(&self, node: &Asked, roster: Option<&Roster>, may_fall_silent: bool) -> Result<(), Failure> {
+    async fn settle_at(&self, node: &Asked, evictable: Evictable<'_>, may_fall_silent: bool) -> Result<(), Failure> {
         let mut operator = node.open(QUESTION_TIMEOUT * 4).await?;
         let cluster = operator.cluster_status().await?;
-        let roster = match roster {
-            Some(roster) => roster,
-            None => &self.infer_roster(&operator, &cluster).await?,
-        };
         let members = cluster.nodes.iter().filter_map(|summary| Some((summary.node.as_ref()?, summary.heard)));
         let absent = members.filter(|(record, _)| !self.present.contains(&NodeId(record.node_id)));
-        let (removed, foreign): (Vec<_>, Vec<_>) = absent.partition(|(record, _)| roster.0.contains(&NodeId(record.node_id)));
+        let (removed, foreign): (Vec<_>, Vec<_>) =
+            absent.partition(|(record, _)| evictable.includes(NodeId(record.node_id), &cluster));
         for (record, is_reachable) in removed {
             let (id, name) = (NodeId(record.node_id), &record.name);
             if !is_reachable {
@@ -201,14 +219,5 @@ impl Members {
             }
         }
         Ok(())
-    }
-
-    async fn infer_roster(&self, operator: &Operator, cluster: &v1::ClusterStatus) -> Result<Roster, Failure> {
-        let tokens = match operator.tokens().await {
-            // Releases before 0.3.0 have no tokens.
-            Err(status) if status.code() == tonic::Code::FailedPrecondition => Vec::new(),
-            listed => listed?.tokens,
-        };
-        Ok(Roster::infer(cluster, &self.present, &tokens))
     }
 }

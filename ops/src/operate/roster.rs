@@ -1,11 +1,12 @@
 //! The nodes that `causeway local` or `causeway machine` has created. These commands evict no others.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use causeway_proto::id::NodeId;
-use causeway_rpc::wire::tokens::Token;
 use causeway_rpc::wire::v1;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +23,37 @@ pub(crate) trait Store {
     /// `None` for a new fleet, and for one of release 0.3.0 or earlier.
     async fn load(&self) -> Result<Option<Roster>, Failure>;
     async fn save(&self, roster: &Roster) -> Result<(), Failure>;
+    fn removals(&self) -> Removals;
+}
+
+/// A file with the names of the nodes that were removed since the last `init`, one per line. A fleet without a roster has no other
+/// record that a dead machine was its own.
+pub(crate) struct Removals(pub(crate) PathBuf);
+
+impl Removals {
+    /// In the working data of the Terraform root that runs this command.
+    pub(crate) fn of_terraform() -> Self {
+        let dir = std::env::var_os("TF_DATA_DIR").unwrap_or_else(|| ".terraform".into());
+        Self(PathBuf::from(dir).join("causeway-removed"))
+    }
+
+    /// If this fails, as it does outside Terraform, `init` asks the operator to evict the node.
+    pub(crate) fn add(&self, name: &str) {
+        // One write, because Terraform removes machines in parallel.
+        let line = format!("{name}\n");
+        let file = OpenOptions::new().create(true).append(true).open(&self.0);
+        if let Err(error) = file.and_then(|mut file| file.write_all(line.as_bytes())) {
+            tracing::debug!(%error, file = %self.0.display(), "failed to record a removal");
+        }
+    }
+
+    pub(super) fn names(&self) -> Vec<String> {
+        crate::base::text::read(&self.0).unwrap_or_default().lines().map(str::to_owned).collect()
+    }
+
+    pub(super) fn clear(&self) -> anyhow::Result<()> {
+        crate::base::files::remove_file(&self.0)
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -42,31 +74,18 @@ impl Roster {
         serde_json::json!(Stored { version: VERSION, nodes: self.0.iter().map(NodeId::to_string).collect() }).to_string()
     }
 
-    /// For a fleet without a roster: the members that are advertised like a `present` node, are not expected back from
-    /// maintenance, and have used none of the `tokens`.
-    pub(crate) fn infer(cluster: &v1::ClusterStatus, present: &BTreeSet<NodeId>, tokens: &[Token]) -> Self {
-        let members = || cluster.nodes.iter().filter_map(|summary| summary.node.as_ref());
-        let patterns: BTreeSet<_> = members().filter(|record| present.contains(&NodeId(record.node_id))).map(pattern).collect();
-        let joined: BTreeSet<_> = tokens.iter().flat_map(|token| &token.uses).map(|used| &used.node).collect();
-        let is_expected =
-            |id| cluster.leases.iter().any(|lease| lease.node_id == id && lease.kind() == v1::LeaseKind::Maintenance);
-        let created = members().filter(|record| {
-            patterns.contains(&pattern(record)) && !joined.contains(&record.name) && !is_expected(record.node_id)
-        });
-        Self(created.map(|record| NodeId(record.node_id)).collect())
+    /// For a fleet without a roster: the members that were `removed`, or have announced that they leave for good.
+    pub(super) fn of_removed(cluster: &v1::ClusterStatus, removed: &[String]) -> Self {
+        let is_leaving = |id| cluster.leases.iter().any(|lease| lease.node_id == id && lease.reason().is_permanent());
+        let members = cluster.nodes.iter().filter_map(|summary| summary.node.as_ref());
+        let gone = members.filter(|record| removed.contains(&record.name) || is_leaving(record.node_id));
+        Self(gone.map(|record| NodeId(record.node_id)).collect())
     }
-}
-
-/// What Terraform's machines have in common: the domain in their host name `NAME.DOMAIN`, and whether they serve port 80.
-/// `None` for a node without a DNS name.
-fn pattern(record: &v1::NodeRecord) -> Option<(&str, bool)> {
-    let relay = record.relay.as_ref().filter(|relay| relay.host_name.parse::<IpAddr>().is_err())?;
-    Some((relay.host_name.strip_prefix(&record.name).unwrap_or(&relay.host_name), relay.can_port80))
 }
 
 #[cfg(test)]
 mod tests {
-    use causeway_rpc::wire::tokens::Use;
+    use causeway_rpc::reason::Reason;
 
     use super::*;
 
@@ -78,27 +97,21 @@ mod tests {
     }
 
     #[test]
-    fn without_a_roster_a_token_a_lease_or_another_host_name_protects_a_node() {
-        let members = [
-            (1, "a", "a.example"),
-            (2, "b", "b.example"),
-            (3, "c", "c.example"),
-            (4, "d", "relay.example"),
-            (5, "e", "192.0.2.1"),
-            (6, "f", "f.example"),
-        ];
-        let members = members.map(|(node_id, name, host)| v1::NodeRecord {
-            node_id,
-            name: name.to_owned(),
-            relay: Some(v1::RelayEndpoint { host_name: host.to_owned(), ..Default::default() }),
-            ..Default::default()
-        });
-        let token = Token { uses: vec![Use { node: "c".to_owned(), ..Use::default() }], ..Token::default() };
+    fn without_a_roster_only_a_removal_or_a_final_lease_counts() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let removals = Removals(dir.path().join("removed"));
+        removals.add("a");
+        removals.add("b");
+        let members = [(1, "a"), (2, "b"), (3, "joined"), (4, "rebooting"), (5, "leaving")];
+        let members = members.map(|(node_id, name)| v1::NodeRecord { node_id, name: name.to_owned(), ..Default::default() });
+        let leases = [(4, Reason::Maintenance("reboot")), (5, Reason::Leave)];
         let cluster = v1::ClusterStatus {
             nodes: members.map(|record| v1::NodeSummary { node: Some(record), ..Default::default() }).into(),
-            leases: vec![v1::Lease { node_id: 6, kind: v1::LeaseKind::Maintenance.into(), ..Default::default() }],
+            leases: leases.map(|(node_id, reason)| v1::Lease { node_id, ..reason.into() }).into(),
             ..Default::default()
         };
-        assert_eq!(Roster::infer(&cluster, &[NodeId(1)].into(), &[token]).0, [1, 2].map(NodeId).into());
+        assert_eq!(Roster::of_removed(&cluster, &removals.names()).0, [1, 2, 5].map(NodeId).into());
+        removals.clear().expect("removed");
+        assert!(removals.names().is_empty());
     }
 }

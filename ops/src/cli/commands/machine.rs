@@ -21,6 +21,7 @@ use crate::install::machine::spec::{Machine, parse};
 use crate::install::machine::ssh::Ssh;
 use crate::observe::health::Summary;
 use crate::operate::formation::{self, Init};
+use crate::operate::roster::Removals;
 use crate::operate::{members, rollout};
 use crate::publish::settings::MapSettings;
 
@@ -48,6 +49,7 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
         MachineCommand::Remove { machine, how } => {
             let machine: Machine = parse("--machine", &machine.machine)?;
             remote::remove(&machine, how).await?;
+            Removals::of_terraform().add(&machine.name);
             Ok(output.one(&Named { node: &machine.name }, || format!("{} is removed", machine.name))?)
         }
         MachineCommand::Init { machines, voters, before_policy, wait } => {

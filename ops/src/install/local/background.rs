@@ -28,6 +28,7 @@ use crate::operate::formation::Init;
 use crate::operate::members::{self, Members};
 use crate::operate::mesh_key;
 use crate::operate::release::Release;
+use crate::operate::roster::Store;
 
 /// How often a start makes way for an earlier one that is still at it.
 const START_ATTEMPTS_MAX: u32 = 3;
@@ -80,6 +81,11 @@ pub async fn bear(dir: &NodeDir, rebirth: Option<i64>, release: Option<&Release>
     if let Some(rebirth) = rebirth.filter(|rebirth| *rebirth != before.unwrap_or(0)) {
         make_private_dir(dir.path())?;
         stop(dir).await?;
+        if dir.data().exists()
+            && let Some(fleet) = dir.path().parent()
+        {
+            FleetDir::new(fleet)?.removals().add(dir.name());
+        }
         remove_dir(&dir.data())?;
         remove_dir(&dir.programs())?;
         remove_file(&dir.cert())?;

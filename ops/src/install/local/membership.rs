@@ -10,7 +10,7 @@ use crate::base::files::write_atomically;
 use crate::base::layout::FleetDir;
 use crate::client::connection::{QUESTION_TIMEOUT, Target, open};
 use crate::operate::formation::fleet_ca_pem;
-use crate::operate::roster::{Roster, Store};
+use crate::operate::roster::{Removals, Roster, Store};
 
 /// Most voters a fleet may have.
 const VOTERS_MAX: usize = 5;
@@ -49,6 +49,10 @@ impl Store for FleetDir {
         }
         let read = || Roster::parse(&crate::base::text::read(&file)?);
         Ok(Some(read().with_context(|| file.display().to_string())?))
+    }
+
+    fn removals(&self) -> Removals {
+        Removals(self.removed())
     }
 
     async fn save(&self, roster: &Roster) -> Result<(), Failure> {

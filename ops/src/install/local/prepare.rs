@@ -13,6 +13,7 @@ use crate::base::layout::{FleetDir, NodeDir};
 use crate::install::config::Config;
 use crate::install::plan::Plan;
 use crate::install::ready::NodeReady;
+use crate::operate::roster::Store;
 
 /// How long the CA of a fleet on one machine is valid.
 const CA_DAYS: u32 = 3650;
@@ -139,6 +140,7 @@ pub fn remove_node(fleet: &FleetDir, node: &NodeDir) -> anyhow::Result<()> {
         Err(_) if !fleet.path().exists() => return Ok(()),
         other => other?,
     };
+    fleet.removals().add(node.name());
     remove_dir(node.path())?;
     if fleet.nodes()?.is_empty() { remove_fleet(fleet) } else { publish_seeds(fleet, &lock) }
 }

@@ -21,7 +21,7 @@ use crate::install::paths::ROSTER;
 use crate::observe::health::Summary;
 use crate::operate::members::Members;
 use crate::operate::mesh_key;
-use crate::operate::roster::{Roster, Store};
+use crate::operate::roster::{Removals, Roster, Store};
 use crate::publish::headscale::for_headscale;
 
 /// The machines, and open ways to their nodes.
@@ -148,5 +148,9 @@ impl Store for Fleet<'_> {
     async fn save(&self, roster: &Roster) -> Result<(), Failure> {
         let text = roster.to_json();
         try_join_all(self.machines.iter().map(async |machine| Ssh::to(machine).await?.write(ROSTER, &text).await)).await.map(drop)
+    }
+
+    fn removals(&self) -> Removals {
+        Removals::of_terraform()
     }
 }

@@ -262,15 +262,18 @@ async fn dead_machines_are_evicted_only_if_terraform_has_created_them() -> anyho
         joined.kill().await?;
         server.kill()?;
 
+        let key_file = json!(fleet.site.key_file());
+        let describe = |name: &str, host: Value| json!({ "name": name, "ssh": { "host": host["host"], "host_key": host["host_key"], "key_file": key_file } });
         // Release 0.3.0 has no roster.
         for (dead, before) in [("fra-3", "rm"), ("fra-2", "test -s")] {
-            fleet.machines.remove(dead).context(dead)?.kill()?;
+            let mut machine = fleet.machines.remove(dead).context(dead)?;
+            let gone = describe(dead, machine.for_terraform());
+            machine.kill()?;
+            fleet.root.shell(&format!("causeway machine remove --after 1s --machine '{gone}'"))?;
             let mut machines = Vec::new();
             for (name, machine) in &fleet.machines {
                 machine.run(&format!("{before} /etc/causeway/roster.json"))?;
-                let host = machine.for_terraform();
-                let ssh = json!({ "host": host["host"], "host_key": host["host_key"], "key_file": fleet.site.key_file() });
-                machines.push(json!({ "name": name, "ssh": ssh }));
+                machines.push(describe(name, machine.for_terraform()));
             }
             // An apply would first wait 30 s for each dead machine.
             fleet
