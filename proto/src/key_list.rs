@@ -83,7 +83,7 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
 
 /// The entries of a list.
 pub fn entries(text: &str, purpose: Purpose) -> impl Iterator<Item = Entry<'_>> {
-    reader::read(text, purpose).map(|(_, entry)| entry)
+    reader::read(text, purpose)
 }
 
 /// The rows of an allow list.
@@ -103,7 +103,7 @@ pub fn is_vacant(text: &str) -> bool {
 pub fn portable(text: &str, purpose: Purpose) -> String {
     let (mut result, mut copied, is_vacant) = (String::with_capacity(text.len()), 0, is_vacant(text));
     let line_breaks = |text: &str| text.matches(['\r', '\n']).collect::<String>();
-    for (span, entry) in reader::read(text, purpose) {
+    for (span, entry) in reader::read_unusual(text, purpose) {
         let written = &text[span.clone()];
         let replacement = match entry {
             Entry::Header { portable: Some(header) } => header + &line_breaks(written),

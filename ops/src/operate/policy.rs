@@ -146,8 +146,7 @@ impl Document {
         let mut sentences = BTreeSet::new();
         for (embedded, own) in self.names(draft) {
             let Some((text, purpose)) = self.file(&own).zip(Purpose::of_embedded(&embedded)) else { continue };
-            let mut remarks = Remarks::default();
-            key_list::entries(text, purpose).for_each(|entry| remarks.add(&entry));
+            let remarks = Remarks::on(text, purpose);
             sentences.extend(remarks.sentences().iter().map(|sentence| format!("{own}: {sentence}")));
         }
         sentences

@@ -63,7 +63,8 @@ pub(super) struct Blocks(Vec<Range<usize>>);
 impl Blocks {
     /// A block without an end counts only at the start of a line, where it cannot be part of a name.
     pub(super) fn of(text: &str) -> Self {
-        let used = BLOCKS.into_iter().filter(|(open, _)| text.contains(open));
+        // The search for one character is much faster.
+        let used = BLOCKS.into_iter().filter(|(open, _)| text.contains(&open[..1]) && text.contains(open));
         let used: Vec<_> = used.map(|(open, close)| (open, close, text.rfind(close))).collect();
         let mut blocks: Vec<Range<usize>> = Vec::new();
         if used.is_empty() {

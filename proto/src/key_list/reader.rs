@@ -110,10 +110,20 @@ struct Reader {
     is_spaced: bool,
 }
 
-/// The entries of a list, each with the bytes that it spans.
-pub(super) fn read(text: &str, purpose: Purpose) -> impl Iterator<Item = (Range<usize>, Entry<'_>)> {
+pub(super) fn read(text: &str, purpose: Purpose) -> impl Iterator<Item = Entry<'_>> {
     let mut reader = Reader::new(text, purpose);
-    records(text).map(move |record| (record.span.clone(), reader.entry(record)))
+    records(text).map(move |record| reader.entry(record))
+}
+
+/// All entries but the ordinary rows, which are costly to parse. Each comes with the bytes that it spans.
+pub(super) fn read_unusual(text: &str, purpose: Purpose) -> impl Iterator<Item = (Range<usize>, Entry<'_>)> {
+    let mut reader = Reader::new(text, purpose);
+    records(text).filter_map(move |record| {
+        if reader.is_ordinary_row(&record) {
+            return None;
+        }
+        Some((record.span.clone(), reader.entry(record)))
+    })
 }
 
 impl Reader {
@@ -152,6 +162,12 @@ impl Reader {
             usual_column,
             is_spaced: table_record.into_iter().chain(&sample).any(|record| record.text.contains("; ")),
         }
+    }
+
+    fn is_ordinary_row(&mut self, Record { line, span, text, .. }: &Record<'_>) -> bool {
+        *line > self.head_end.max(self.header_line)
+            && !starts_with_hash(text)
+            && self.commented(span.start, text) == Commented::No
     }
 
     fn entry<'a>(&mut self, Record { line, span, text, is_last }: Record<'a>) -> Entry<'a> {

@@ -1,6 +1,6 @@
 //! Reports the lines of a valid list that may not do what their author meant.
 
-use super::Entry;
+use super::{Entry, Purpose, reader};
 
 const LINES_SHOWN_MAX: usize = 5;
 
@@ -38,6 +38,16 @@ pub struct Remarks {
 }
 
 impl Remarks {
+    /// The remarks on a whole list.
+    #[must_use]
+    pub fn on(text: &str, purpose: Purpose) -> Self {
+        let mut remarks = Self::default();
+        for (_, entry) in reader::read_unusual(text, purpose) {
+            remarks.add(&entry);
+        }
+        remarks
+    }
+
     pub fn add(&mut self, entry: &Entry<'_>) {
         match entry {
             Entry::Comment { line, has_key: true } => self.commented.add(*line),
