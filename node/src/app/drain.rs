@@ -83,15 +83,15 @@ impl Drainer {
             return Ok(None);
         }
         let clients = self.takeover.clients.key_count();
-        if !drain.even_if_crowded {
-            self.takeover.check_room(self.takeover.destinations()).await?;
-        }
+        let warnings =
+            if drain.even_if_crowded { Vec::new() } else { self.takeover.check_room(self.takeover.destinations()).await? };
         if !drain.without_lease {
             let reason = if drain.why.is_empty() { Reason::Maintenance("drained") } else { drain.reason() };
             self.admin.signed(drain.signed.clone()).take_lease_for(reason).await?;
         }
         self.note_successor(&drain);
         let over = if drain.over_ms == 0 { time_to_move(clients) } else { Duration::from_millis(drain.over_ms) };
+        self.desk.set_warnings(warnings);
         tracing::info!(clients, ?over, "draining the node");
         self.orders.stage.send_replace((DrainStage::Draining, drain.why));
         let (doors, admin, handover) = (Arc::clone(&self.doors), self.admin.clone(), self.handover.clone());

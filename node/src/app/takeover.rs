@@ -95,8 +95,8 @@ impl Takeover {
         self.status.node_summaries().into_iter().filter(is_proven).filter_map(|other| Some(NodeId(other.node?.node_id))).collect()
     }
 
-    /// Checks that those of `others` that work have room for the clients, and admit them.
-    pub(super) async fn check_room(&self, others: Vec<NodeId>) -> Result<(), AdminError> {
+    /// Checks that those of `others` that work have room for the clients, and admit them. Returns warnings.
+    pub(super) async fn check_room(&self, others: Vec<NodeId>) -> Result<Vec<String>, AdminError> {
         let moving = Moving::of(&self.clients);
         let failing_listeners = self.status.failing_listeners();
         let is_broken = failing_listeners.contains(&self.status.own());
@@ -129,7 +129,30 @@ impl Takeover {
                  that some are refused (--even-if-crowded)"
             )));
         }
-        moving.counts.iter().try_for_each(|(network, clients)| self.check_network(*network, *clients, &working))
+        moving.counts.iter().try_for_each(|(network, clients)| self.check_network(*network, *clients, &working))?;
+        Ok(self.stranded_networks(&working))
+    }
+
+    /// A warning for each network whose new clients only this node admits. It has none now, so it does not block maintenance.
+    fn stranded_networks(&self, offers: &[&Offer]) -> Vec<String> {
+        let serving: Vec<&Offer> = offers.iter().copied().filter(|offer| offer.room > 0).collect();
+        let Some(first) = serving.first() else { return Vec::new() };
+        let closed = self.admission.closed_networks();
+        let mut warnings = Vec::new();
+        for id in &first.refused {
+            if !closed.contains(id)
+                && serving.iter().all(|offer| offer.refused.contains(id))
+                && let Some(network) = self.clients.networks().get(*id)
+            {
+                warnings.push(format!(
+                    "while this node is out of service, new clients of network {} are refused, because its admission fails at {} \
+                     (see `causeway status`)",
+                    network.name(),
+                    names(&serving)
+                ));
+            }
+        }
+        warnings
     }
 
     fn check_network(&self, network: NetworkId, clients: u64, offers: &[&Offer]) -> Result<(), AdminError> {

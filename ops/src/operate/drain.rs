@@ -36,6 +36,9 @@ pub(crate) async fn begin(
     loop {
         let refused = match operator.drain_node(request.clone()).await {
             Ok(answer) if may_continue(answer.get_ref().reason(), drain.reason()) => {
+                for warning in &answer.get_ref().warnings {
+                    note(&format!("warning: {name}: {}", one_line(warning)));
+                }
                 return Ok(answer.into_inner());
             }
             Ok(answer) => owned_by_another(name, answer.get_ref()),

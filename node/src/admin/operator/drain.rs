@@ -72,6 +72,8 @@ struct Owner {
     ownership: Mutex<Ownership>,
     /// By the last drain that has finished.
     cut_streams: AtomicUsize,
+    /// Of the last drain that has started.
+    warnings: Mutex<Vec<String>>,
     admission: OnceLock<Arc<Policy>>,
 }
 
@@ -88,6 +90,7 @@ impl DrainDesk {
             clients,
             ownership: Mutex::new(Ownership::new()),
             cut_streams: AtomicUsize::new(0),
+            warnings: Mutex::default(),
             admission: OnceLock::new(),
         });
         DrainOrders { asked: asks, stage }
@@ -97,6 +100,13 @@ impl DrainDesk {
     pub(crate) fn set_cut_streams(&self, count: usize) {
         if let Some(owner) = self.0.get() {
             owner.cut_streams.store(count, Ordering::Relaxed);
+        }
+    }
+
+    /// Records what clients lose by the drain that is starting.
+    pub(crate) fn set_warnings(&self, warnings: Vec<String>) {
+        if let Some(owner) = self.0.get() {
+            *owner.warnings.lock() = warnings;
         }
     }
 
@@ -138,6 +148,7 @@ impl DrainDesk {
             admission_failed,
             admitted,
             by_network: true,
+            warnings: if stage == v1::DrainStage::Serving { Vec::new() } else { owner.warnings.lock().clone() },
             closed_networks: owner
                 .admission
                 .get()

@@ -103,5 +103,8 @@ async fn the_only_node_with_a_working_source_stays_while_it_has_clients_of_that_
     let drain = cluster.causeway("a-1", &["node", "drain", "b-1"]).await?;
     ensure!(!drain.status.success() && String::from_utf8_lossy(&drain.stderr).contains("of network acme"), "{drain:?}");
     client.close().await;
-    cluster.causeway_json("a-1", &["node", "drain", "b-1", "--wait", "30s"]).await.map(drop)
+    let drain = cluster.causeway("a-1", &["node", "drain", "b-1", "--wait", "30s"]).await?;
+    let has_warned = String::from_utf8_lossy(&drain.stderr).contains("new clients of network acme are refused");
+    ensure!(drain.status.success() && has_warned, "{drain:?}");
+    Ok(())
 }
