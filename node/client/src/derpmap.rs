@@ -7,6 +7,7 @@ use causeway_proto::derpmap::DerpMap;
 use causeway_proto::limits::DERP_MAP_LEN_MAX;
 use causeway_secret_file::input;
 use tokio::time::timeout;
+use url::{Position, Url};
 
 use crate::dial::Route;
 use crate::endpoint::Endpoint;
@@ -84,18 +85,10 @@ pub(crate) async fn get_by(route: &Route, endpoint: &Endpoint, path: &str, url: 
 /// The server and the path of an `http` or `https` URL.
 #[must_use]
 pub fn parse_url(url: &str) -> Option<(Endpoint, String)> {
-    let (scheme, rest) = url.split_once("://")?;
-    let (plain, default_port) = match scheme {
-        "http" => (true, 80),
-        "https" => (false, 443),
-        _ => return None,
-    };
-    let (authority, path) = rest.find(['/', '?']).map_or((rest, ""), |at| rest.split_at(at));
-    let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| !port.contains(']'));
-    let endpoint =
-        if has_port { Endpoint::new(authority) } else { Endpoint::new(&format!("{authority}:{default_port}")) }.ok()?;
-    let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
-    Some((if plain { endpoint.plain() } else { endpoint }, path))
+    let url = Url::parse(url).ok()?;
+    let endpoint = Endpoint::of_url(&url)?;
+    let path = url[Position::BeforePath..Position::AfterQuery].to_owned();
+    Some((if url.scheme() == "http" { endpoint.plain() } else { endpoint }, path))
 }
 
 #[cfg(test)]

@@ -30,6 +30,14 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
+    /// The server of an `http` or `https` URL without credentials.
+    pub(crate) fn of_url(url: &url::Url) -> Option<Self> {
+        if !matches!(url.scheme(), "http" | "https") || !url.username().is_empty() || url.password().is_some() {
+            return None;
+        }
+        Self::new(&format!("{}:{}", url.host_str()?, url.port_or_known_default()?)).ok()
+    }
+
     /// Parses `HOST:PORT` into a TLS endpoint whose certificate must be valid for `HOST`.
     ///
     /// `HOST` is a DNS name, an IPv4 address, or an IPv6 address in brackets.

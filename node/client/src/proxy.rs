@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::{fmt, io};
 
 use data_encoding::BASE64;
+use ipnet::IpNet;
 use tokio::net::TcpStream;
 use tokio_util::either::Either as Stream;
 
@@ -88,22 +89,17 @@ impl Proxy {
 
     fn parse(url: &str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
-        let (over_tls, default_port) = match scheme.to_ascii_lowercase().as_str() {
-            "http" => (false, 80),
-            "https" => (true, 443),
-            _ => return None,
-        };
-        let authority = rest.strip_suffix('/').unwrap_or(rest);
-        let (user_info, address) = match authority.rsplit_once('@') {
+        // Split off first, because people do not escape `/` or `#` in a password.
+        let (user_info, address) = match rest.rsplit_once('@') {
             Some((user_info, address)) => (Some(user_info), address),
-            None => (None, authority),
+            None => (None, rest),
         };
-        if address.contains(['/', '?', '#']) {
+        let url = url::Url::parse(&format!("{scheme}://{address}")).ok()?;
+        if &url[url::Position::BeforePath..] != "/" {
             return None;
         }
-        let has_port = address.rsplit_once(':').is_some_and(|(_, port)| !port.contains(']'));
-        let address = if has_port { address.to_owned() } else { format!("{address}:{default_port}") };
-        let endpoint = Endpoint::new(&address).ok()?;
+        let endpoint = Endpoint::of_url(&url)?;
+        let over_tls = url.scheme() == "https";
         let authorization = match user_info {
             Some(user_info) => Some(basic(user_info)?),
             None => None,
@@ -198,8 +194,7 @@ enum Bypass {
     All,
     Loopback,
     Network {
-        ip: IpAddr,
-        bits: u32,
+        network: IpNet,
         port: Option<u16>,
     },
     /// Hosts below this domain (`.example.com`), and the domain itself unless only those below are meant.
@@ -217,11 +212,11 @@ impl Bypass {
             return Some(Self::All);
         }
         if let Some((ip, bits)) = entry.split_once('/') {
-            let (ip, bits) = (ip.parse::<IpAddr>().ok()?, bits.parse().ok()?);
-            return (bits <= width(ip)).then_some(Self::Network { ip, bits, port: None });
+            let network = IpNet::new(ip.parse().ok()?, bits.parse().ok()?).ok()?;
+            return Some(Self::Network { network, port: None });
         }
         if let Ok(ip) = entry.parse::<IpAddr>() {
-            return Some(Self::Network { ip, bits: width(ip), port: None });
+            return Some(Self::Network { network: ip.into(), port: None });
         }
         let (host, port) = match entry.rsplit_once(':') {
             Some((host, port)) => (host, Some(port.parse().ok()?)),
@@ -229,7 +224,7 @@ impl Bypass {
         };
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         if let Ok(ip) = bare.parse::<IpAddr>() {
-            return Some(Self::Network { ip, bits: width(ip), port });
+            return Some(Self::Network { network: ip.into(), port });
         }
         let name = bare.strip_prefix('*').unwrap_or(bare);
         let (only_below, suffix) = if name.starts_with('.') { (true, name.to_owned()) } else { (false, format!(".{name}")) };
@@ -241,8 +236,8 @@ impl Bypass {
         match self {
             Self::All => true,
             Self::Loopback => host == "localhost" || ip.is_some_and(|ip| ip.is_loopback()),
-            Self::Network { ip: network, bits, port } => {
-                port.is_none_or(|port| port == server_port) && ip.is_some_and(|ip| same_network(*network, ip, *bits))
+            Self::Network { network, port } => {
+                port.is_none_or(|port| port == server_port) && ip.is_some_and(|ip| network.contains(&ip))
             }
             Self::Domain { suffix, only_below, port } => {
                 port.is_none_or(|port| port == server_port)
@@ -250,19 +245,6 @@ impl Bypass {
             }
         }
     }
-}
-
-const fn width(ip: IpAddr) -> u32 {
-    if ip.is_ipv4() { 32 } else { 128 }
-}
-
-fn same_network(a: IpAddr, b: IpAddr, bits: u32) -> bool {
-    let differ = match (a, b) {
-        (IpAddr::V4(a), IpAddr::V4(b)) => u128::from(a.to_bits() ^ b.to_bits()) << 96,
-        (IpAddr::V6(a), IpAddr::V6(b)) => a.to_bits() ^ b.to_bits(),
-        _ => return false,
-    };
-    differ.leading_zeros() >= bits
 }
 
 #[cfg(test)]
@@ -285,6 +267,7 @@ mod tests {
                 Some(("proxy.test", 1, false, Some("Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ=="))),
             ),
             ("http://user@proxy.test", Some(("proxy.test", 80, false, Some("Basic dXNlcjo=")))),
+            ("HTTP://a:#/?@proxy.test", Some(("proxy.test", 80, false, Some("Basic YTojLz8=")))),
             ("socks5://proxy.test", None),
             ("http://proxy.test/path", None),
             ("http://a%zz:b@proxy.test", None),

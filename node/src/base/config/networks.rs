@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
+
 /// A network in CIDR notation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cidr {
@@ -15,19 +17,7 @@ impl Cidr {
     /// Whether `address` is inside; an IPv4-mapped address counts as IPv4.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
-        use IpAddr::{V4, V6};
-        let host_bits = |width: u32| width - u32::from(self.prefix_len);
-        match (self.address, address.to_canonical()) {
-            (V4(net), V4(ip)) => {
-                let mask = u32::MAX.checked_shl(host_bits(32)).unwrap_or(0);
-                (u32::from(net) ^ u32::from(ip)) & mask == 0
-            }
-            (V6(net), V6(ip)) => {
-                let mask = u128::MAX.checked_shl(host_bits(128)).unwrap_or(0);
-                (u128::from(net) ^ u128::from(ip)) & mask == 0
-            }
-            (V4(_), V6(_)) | (V6(_), V4(_)) => false,
-        }
+        IpNet::new(self.address, self.prefix_len).is_ok_and(|network| network.contains(&address.to_canonical()))
     }
 }
 
@@ -37,11 +27,15 @@ impl std::str::FromStr for Cidr {
     /// Parses `ADDRESS/BITS`; an address alone is a network of one.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const WANTED: &str = "invalid network: expected ADDRESS/BITS, such as 10.0.0.0/8 or fd00::/8";
-        let (address, bits) = text.split_once('/').map_or((text, None), |(address, bits)| (address, Some(bits)));
-        let address: IpAddr = address.parse().map_err(|_| WANTED)?;
-        let width = if address.is_ipv4() { 32 } else { 128 };
-        let prefix_len = bits.map_or(Ok(width), str::parse).map_err(|_| WANTED)?;
-        if prefix_len > width { Err(WANTED) } else { Ok(Self { address, prefix_len }) }
+        // `IpNet`'s own parser accepts 010.0.0.0, which other programs read as octal.
+        let network = match text.split_once('/') {
+            Some((address, bits)) => {
+                let address = address.parse().map_err(|_| WANTED)?;
+                IpNet::new(address, bits.parse().map_err(|_| WANTED)?).map_err(|_| WANTED)?
+            }
+            None => IpNet::from(text.parse::<IpAddr>().map_err(|_| WANTED)?),
+        };
+        Ok(Self { address: network.addr(), prefix_len: network.prefix_len() })
     }
 }
 

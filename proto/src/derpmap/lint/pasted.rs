@@ -1,6 +1,10 @@
 //! Maps as people keep them in files: in a Tailscale policy file, which is JSON with comments and trailing commas (HuJSON), or as a piece of
 //! one that a guide told them to paste.
 
+use std::ops::Range;
+
+use jsonc_parser::tokens::Token;
+use jsonc_parser::{Scanner, ScannerOptions};
 use serde::de::IgnoredAny;
 
 use super::{Finding, Findings, Level, Reading, is_yaml, read_json, read_yaml};
@@ -117,97 +121,62 @@ impl<'a> Piece<'a> {
     }
 }
 
-/// Names and values of an object, as written. The text is valid JSON.
-fn members(json: &str) -> Vec<(&str, &str)> {
-    let Some(inner) = json.trim().strip_prefix('{').and_then(|json| json.strip_suffix('}')) else { return Vec::new() };
-    let mut members = Vec::new();
-    let (mut start, mut colon, mut depth) = (0, None, 0_usize);
-    let mut add = |start: usize, colon: Option<usize>, end: usize| {
-        if let Some(colon) = colon {
-            members.push((inner[start..colon].trim().trim_matches('"'), inner[colon + 1..end].trim()));
-        }
-    };
-    for (at, byte) in outside_strings(inner) {
-        match byte {
-            b'{' | b'[' => depth += 1,
-            b'}' | b']' => depth = depth.saturating_sub(1),
-            b':' if depth == 0 => colon = Some(at),
-            b',' if depth == 0 => {
-                add(start, colon, at);
-                (start, colon) = (at + 1, None);
-            }
-            _ => {}
-        }
-    }
-    add(start, colon, inner.len());
-    members
+/// The tokens before the first syntax error, each with the bytes that it spans.
+fn tokens(text: &str) -> impl Iterator<Item = (Token<'_>, Range<usize>)> {
+    let mut scanner = Scanner::new(text, &ScannerOptions::default());
+    std::iter::from_fn(move || {
+        let token = scanner.scan().ok()??;
+        Some((token, scanner.token_start()..scanner.token_end()))
+    })
 }
 
-/// The bytes that are in no string, with their places.
-fn outside_strings(json: &str) -> impl Iterator<Item = (usize, u8)> {
-    let (mut in_string, mut escaped) = (false, false);
-    json.bytes().enumerate().filter(move |(_, byte)| {
-        let was_inside = in_string;
-        match byte {
-            _ if escaped => escaped = false,
-            b'\\' if in_string => escaped = true,
-            b'"' => in_string = !in_string,
+/// Names and values of an object, as written. The text is valid JSON. A syntax tree would take many times its size.
+fn members(json: &str) -> Vec<(&str, &str)> {
+    let mut members = Vec::new();
+    let mut depth = 0_usize;
+    let mut previous = 0..0;
+    // The current member's name, and where its value starts.
+    let mut member = None;
+    for (token, span) in tokens(json) {
+        if depth == 1
+            && matches!(token, Token::Comma | Token::CloseBrace)
+            && let Some((name, start)) = member.take()
+        {
+            members.push((name, json[start..span.start].trim()));
+        }
+        match token {
+            Token::OpenBrace | Token::OpenBracket => depth += 1,
+            Token::CloseBrace | Token::CloseBracket => depth = depth.saturating_sub(1),
+            Token::Colon if depth == 1 => member = Some((json[previous].trim_matches('"'), span.end)),
             _ => {}
         }
-        !was_inside && !in_string
-    })
+        previous = span;
+    }
+    members
 }
 
 /// Spaces in place of comments and of commas before a closing bracket: lines and columns stay as they are.
 fn without_comments(text: &str) -> String {
     let mut plain = text.as_bytes().to_vec();
-    let blank = |plain: &mut [u8]| plain.iter_mut().filter(|byte| **byte != b'\n').for_each(|byte| *byte = b' ');
-    let (mut at, mut comma, last_close) = (0, None, text.rfind("*/"));
-    while at < plain.len() {
-        let rest = &plain[at..];
-        let comment = match rest {
-            [b'/', b'/', ..] => Some(rest.iter().position(|byte| *byte == b'\n').unwrap_or(rest.len())),
-            [b'/', b'*', inner @ ..] if Some(at) < last_close => inner.windows(2).position(|end| end == b"*/").map(|end| end + 4),
-            _ => None,
-        };
-        if let Some(length) = comment {
-            blank(&mut plain[at..at + length]);
-            at += length;
-            continue;
-        }
-        match rest[0] {
-            b'"' => {
-                at += string_length(rest);
-                comma = None;
-                continue;
+    let mut comma = None;
+    for (token, span) in tokens(text) {
+        match token {
+            Token::CommentLine(_) | Token::CommentBlock(_) => {
+                for byte in plain[span].iter_mut().filter(|byte| **byte != b'\n') {
+                    *byte = b' ';
+                }
             }
-            b',' => comma = Some(at),
-            b'}' | b']' => {
+            Token::Comma => comma = Some(span.start),
+            Token::CloseBrace | Token::CloseBracket => {
                 if let Some(comma) = comma.take() {
                     plain[comma] = b' ';
                 }
             }
-            byte if byte.is_ascii_whitespace() => {}
             _ => comma = None,
         }
-        at += 1;
     }
     // Only whole characters were replaced.
     String::from_utf8(plain).unwrap_or_else(|_| text.to_owned())
-}
-
-/// Of a string that begins here, quotes included; all that follows if it does not end.
-fn string_length(text: &[u8]) -> usize {
-    let mut escaped = false;
-    for (at, byte) in text.iter().enumerate().skip(1) {
-        match byte {
-            _ if escaped => escaped = false,
-            b'\\' => escaped = true,
-            b'"' => return at + 1,
-            _ => {}
-        }
-    }
-    text.len()
 }
 
 #[cfg(test)]
@@ -275,7 +244,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_panics(text in "[\\[\\]{}\",:/*\\\\a9 \n]{0,60}") {
+        fn no_text_panics(text in "[\\[\\]{}\",:/*\\\\a9 \n'u.ä\u{2028}-]{0,60}") {
             drop(lint_file(text.as_bytes()));
         }
     }
