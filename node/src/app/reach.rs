@@ -11,7 +11,7 @@ use super::settings::Config;
 use crate::base::config::Problem;
 use crate::ingress::stun;
 use crate::server::listener::advertise::Advertise;
-pub(super) use pin::MapPin;
+pub(super) use pin::{MapPin, tell_map_entry};
 
 /// What clients are told, and what is wrong with it.
 pub(super) struct Reach {

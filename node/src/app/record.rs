@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use causeway_control::{Config as ControlConfig, Deps, NodeSet, Tracing, derp_map_entry};
+use causeway_control::{Config as ControlConfig, Deps, Tracing};
 use causeway_proto::key::NodePublic;
 use causeway_rpc::wire::v1;
 
@@ -87,13 +87,6 @@ fn has_ipv4_route() -> bool {
 pub(super) fn certificate_names(advertise: &Advertise) -> Vec<String> {
     let addresses = [&advertise.ipv4, &advertise.ipv6].into_iter().filter(|address| !matches!(address.as_str(), "" | "none"));
     std::iter::once(&advertise.host_name).chain(addresses).cloned().collect()
-}
-
-/// Tells what to put into a DERP map that is written by hand, so that clients take the self-signed certificate.
-pub(super) fn tell_map_entry(pin: &str, nodes: &NodeSet) {
-    let own = nodes.get(nodes.own()).and_then(|own| derp_map_entry(&own.record));
-    let entry = own.and_then(|entry| serde_json::to_string(&entry).ok()).unwrap_or_default();
-    tracing::info!(pin, %entry, "the certificate is self-signed; clients need its pin in their DERP map, as served at /derpmap");
 }
 
 /// The control plane's part of the configuration.

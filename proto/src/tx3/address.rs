@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::Ipv6Addr;
 use std::str::FromStr;
 
-use super::control::Dialect;
+use super::dialect::Dialect;
 use super::digest::{CertDigest, ParseDigestError};
 use crate::derpmap::is_host_name;
 use crate::limits::{TX3_ADDRESS_LEN_MAX, TX3_PLACES_MAX};

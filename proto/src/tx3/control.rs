@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::address::Place;
+pub use super::dialect::Dialect;
 use super::digest::{DIGEST_LEN, Token};
 use super::relay_list;
 use crate::codec::{ADDRESS_LEN, Reader, UnexpectedEnd, address_bytes};
@@ -30,17 +31,6 @@ const PONG: u8 = 3;
 const GO_AWAY: u8 = 4;
 const REFUSAL: u8 = 5;
 const RELAYS: u8 = 6;
-
-/// The protocol variant of a control stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Dialect {
-    /// The dialect of the published upstream crate, in which a notice is a token.
-    A,
-    /// The dialect of the upstream repository, in which a notice also has the initiator's address.
-    B,
-    /// Causeway's dialect, with typed records in both directions.
-    C,
-}
 
 /// Notifies a target of a waiting initiator.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 
 pub mod address;
 pub mod control;
+mod dialect;
 pub mod digest;
 pub mod mesh;
 pub mod opening;

@@ -15,7 +15,6 @@ use tokio::time::sleep;
 use super::ends_tls_elsewhere;
 use crate::app::host::DerpListener;
 use crate::app::listeners::Bound;
-use crate::app::record::tell_map_entry;
 use crate::app::settings::Config;
 use crate::server::certificates::ServerCertificate;
 use crate::server::certificates::config::Tls;
@@ -28,6 +27,13 @@ const MARKER_CONTENT: &[u8] = b"version = 1\n";
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Behind a proxy each check is a connection, so the interval doubles up to this.
 const PROXY_INTERVAL_MAX: Duration = Duration::from_secs(15);
+
+/// Tells what to put into a DERP map that is written by hand, so that clients take the self-signed certificate.
+pub(in crate::app) fn tell_map_entry(pin: &str, nodes: &NodeSet) {
+    let own = nodes.get(nodes.own()).and_then(|own| derp_map_entry(&own.record));
+    let entry = own.and_then(|entry| serde_json::to_string(&entry).ok()).unwrap_or_default();
+    tracing::info!(pin, %entry, "the certificate is self-signed; clients need its pin in their DERP map, as served at /derpmap");
+}
 
 #[derive(Clone)]
 pub(in crate::app) struct MapPin {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::cache::Failure;
+use super::source::Failure;
 
 const PROBE_PAUSE: Duration = Duration::from_secs(2);
 

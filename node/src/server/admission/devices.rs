@@ -25,8 +25,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use zeroize::Zeroizing;
 
 use super::approvals::SourceAnswers;
-use super::cache::{Failure, Lifetimes, Source};
+use super::cache::Lifetimes;
 use super::retry_after::RetryAfter;
+use super::source::{Failure, Source};
 use super::{Applicant, Decision, Denial};
 use crate::base::config::Files;
 use crate::base::http_client::{HttpClient, Transport, read_body};

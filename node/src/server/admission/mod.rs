@@ -17,6 +17,7 @@ pub mod policy;
 mod preview;
 mod retry_after;
 mod rules;
+mod source;
 pub mod tailscaled;
 #[cfg(test)]
 pub(crate) mod testing;

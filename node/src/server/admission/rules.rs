@@ -14,11 +14,12 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::approvals::{Approvals, SourceAnswers};
-use super::cache::{Cached, Failure, Lifetimes};
+use super::cache::{Cached, Lifetimes};
 use super::config::{AdmissionSource, Definition};
 use super::devices::Devices;
 use super::list::{KeyList, ListKind};
 use super::metrics::AdmissionMetrics;
+use super::source::Failure;
 use super::tailscaled::Tailscaled;
 use super::verify_url::VerifyUrl;
 use super::{Applicant, Decision, Denial, digest};

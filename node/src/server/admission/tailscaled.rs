@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::cache::{Failure, Source};
+use super::source::{Failure, Source};
 use super::{Applicant, Decision, Denial};
 use crate::base::http_client::{AskError, HttpClient, Transport, drain, read_body};
 use crate::base::lifecycle::tasks::Tasks;

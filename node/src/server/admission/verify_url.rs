@@ -13,8 +13,8 @@ use http_body_util::Full;
 use rustls::ClientConfig;
 use tokio::runtime::Handle;
 
-use super::cache::{Failure, Source};
 use super::retry_after::RetryAfter;
+use super::source::{Failure, Source};
 use super::{Applicant, Decision, Denial, STRANGER};
 use crate::base::http_client::{AskError, HttpClient, Transport, drain, read_body};
 use crate::base::lifecycle::tasks::Tasks;

@@ -8,8 +8,9 @@ use causeway_rpc::wire::peer::{Admission, Admits};
 use futures::future::{join, join_all};
 
 use super::{NetworkRules, Rule};
-use crate::server::admission::cache::{Cached, Failure, Source};
+use crate::server::admission::cache::Cached;
 use crate::server::admission::list::ListKind;
+use crate::server::admission::source::{Failure, Source};
 use crate::server::admission::verify_url::VerifyUrl;
 use crate::server::admission::withdrawal::Withdrawal;
 use crate::server::admission::{Applicant, Decision, Denial, STRANGER};

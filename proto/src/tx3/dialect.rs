@@ -1,0 +1,12 @@
+//! The variants of tx3. An address implies one, and a control stream speaks it.
+
+/// The protocol variant of a control stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Dialect {
+    /// The dialect of the published upstream crate, in which a notice is a token.
+    A,
+    /// The dialect of the upstream repository, in which a notice also has the initiator's address.
+    B,
+    /// Causeway's dialect, with typed records in both directions.
+    C,
+}
