@@ -344,11 +344,14 @@ impl Decoder {
 fn unmask(bytes: &mut [u8], mask: [u8; 4], at: usize) {
     // Turned so that it begins with the next byte due; whole words are quick.
     let mask = [mask[at % 4], mask[(at + 1) % 4], mask[(at + 2) % 4], mask[(at + 3) % 4]];
-    let mut words = bytes.chunks_exact_mut(4);
-    for word in &mut words {
-        word.iter_mut().zip(mask).for_each(|(byte, mask)| *byte ^= mask);
+    let wide_mask = u128::from(u32::from_ne_bytes(mask)) * 0x0000_0001_0000_0001_0000_0001_0000_0001;
+    let (words, rest) = bytes.as_chunks_mut();
+    for word in words {
+        *word = (u128::from_ne_bytes(*word) ^ wide_mask).to_ne_bytes();
     }
-    words.into_remainder().iter_mut().zip(mask).for_each(|(byte, mask)| *byte ^= mask);
+    for (byte, mask) in rest.iter_mut().zip(mask.iter().cycle()) {
+        *byte ^= mask;
+    }
 }
 
 /// The header of a binary message of one frame from the server.
