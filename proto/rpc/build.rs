@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "a build reads its own files")]
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -60,6 +61,9 @@ fn generate_live(schema: FileDescriptorSet, out: &Path) -> Result<()> {
     let reflected = schema.file.iter().filter(|file| file.package() != "causeway.peer").cloned().collect();
     fs::write(out.join("descriptors.bin"), FileDescriptorSet { file: reflected }.encode_to_vec())?;
 
+    let with_services = schema.file.iter().filter(|file| !file.service.is_empty());
+    let packages: BTreeSet<String> = with_services.map(|file| file.package().to_owned()).collect();
+
     let mut generator = tonic_prost_build::configure().bytes(".").btree_map(".");
     for name in GROWING {
         generator = generator.enum_attribute(format!("causeway.v1.{name}"), "#[non_exhaustive]");
@@ -71,6 +75,12 @@ fn generate_live(schema: FileDescriptorSet, out: &Path) -> Result<()> {
         // The console and `--output json` show these messages as they are.
         .message_attribute(".causeway.monitor", "#[derive(::serde::Serialize, ::serde::Deserialize)] #[serde(default)]")
         .compile_fds(schema)?;
+    for package in packages {
+        let generated = out.join(format!("{package}.rs"));
+        // See `src/calls.rs`.
+        patch(&generated, "self.inner.unary(", "crate::calls::unary(&mut self.inner, ")?;
+        patch(&generated, "tonic::server::Grpc::new(", "crate::calls::Server::new(")?;
+    }
     expose_connections(&out.join("causeway.v1.rs"))
 }
 
@@ -95,5 +105,9 @@ fn generate_released(schema: FileDescriptorSet, out: &Path) -> Result<()> {
 /// Makes the connection of each generated client visible in the crate, so that released and live clients can be converted.
 fn expose_connections(generated: &Path) -> Result<()> {
     const FIELD: &str = "inner: tonic::client::Grpc<T>,";
-    Ok(fs::write(generated, fs::read_to_string(generated)?.replace(FIELD, &format!("pub(crate) {FIELD}")))?)
+    patch(generated, FIELD, &format!("pub(crate) {FIELD}"))
+}
+
+fn patch(generated: &Path, from: &str, to: &str) -> Result<()> {
+    Ok(fs::write(generated, fs::read_to_string(generated)?.replace(from, to))?)
 }

@@ -4,6 +4,7 @@
 
 #[doc(hidden)]
 pub mod audit;
+mod calls;
 pub mod convert;
 #[doc(hidden)]
 pub mod legacy;
