@@ -9,12 +9,13 @@ use causeway_proto::key::NodePublic;
 use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
 use causeway_rpc::wire::monitor::{Client, ClientPage, ListClientsRequest, Unanswered};
 use parking_lot::Mutex;
-use tokio::task::{JoinError, spawn_blocking};
+use tokio::task::JoinError;
 use tokio::time::sleep_until;
 use tonic::Status;
 
 use super::{Monitor, micros};
 use crate::admin::fanout::LOOKUP;
+use crate::base::lifecycle::tasks::spawn_blocking;
 use crate::dataplane::clients::{ClientConnection, Registry};
 use crate::dataplane::networks::Machine;
 

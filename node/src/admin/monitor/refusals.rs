@@ -6,13 +6,13 @@ use std::sync::Arc;
 use causeway_proto::time::whole_us;
 use causeway_rpc::wire::monitor::monitor_client::MonitorClient;
 use causeway_rpc::wire::monitor::{ListClientsRequest, Refusal, RefusalPage, Unanswered};
-use tokio::task::spawn_blocking;
 use tonic::Status;
 
 use super::Monitor;
 use super::clients::{Search, page_end};
 use crate::admin::fanout::LOOKUP;
 use crate::base::lifecycle::clock::{now, wall_clock_us};
+use crate::base::lifecycle::tasks::spawn_blocking;
 use crate::dataplane::clients::refusals::RefusedKey;
 use crate::dataplane::networks::Machine;
 

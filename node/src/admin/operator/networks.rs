@@ -25,6 +25,7 @@ use super::server::{Caller, Role};
 use crate::admin::fanout::{BULK, LOOKUP, OtherNodes, Pace, answer_within};
 use crate::admin::usage::Usage;
 use crate::base::lifecycle::clock::wall_clock;
+use crate::base::lifecycle::tasks::spawn_blocking;
 use crate::dataplane::clients::Registry;
 use crate::dataplane::networks::Network;
 use crate::dataplane::networks::pushed::{MACHINES_MAX, PushedNames};
@@ -89,7 +90,7 @@ impl NetworksService {
     /// Runs `work` where it may block.
     async fn here<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static) -> Result<T, Status> {
         let service = self.clone();
-        tokio::task::spawn_blocking(move || work(&service)).await.map_err(|error| Status::internal(error.to_string()))?
+        spawn_blocking(move || work(&service)).await.map_err(|error| Status::internal(error.to_string()))?
     }
 
     /// This node's report, joined with those of the others if it answers for the fleet.

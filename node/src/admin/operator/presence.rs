@@ -8,12 +8,14 @@ use causeway_proto::id::NodeId;
 use causeway_proto::presence::{ClaimKey, ClaimKind, KeySpace, Rank};
 use causeway_rpc::wire::v1::{self, PresenceChangeKind};
 use futures::Stream;
+use tokio::runtime::Handle;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::OperatorParts;
+use crate::base::lifecycle::tasks::spawn_boxed;
 
 /// Entries that wait for a slow operator; the rest waits in the map.
 const STREAM_QUEUE: usize = 64;
@@ -119,7 +121,7 @@ pub(super) fn list(
             }
         }
     };
-    parts.tracker.spawn(until_cancelled(Arc::clone(parts), produce));
+    spawn_boxed(&parts.tracker, &Handle::current(), Box::pin(until_cancelled(Arc::clone(parts), produce)));
     ReceiverStream::new(entries)
 }
 
@@ -141,7 +143,7 @@ pub(super) fn watch(
     let (out, changes) = mpsc::channel(STREAM_QUEUE);
     let watcher = Watcher { parts: Arc::clone(&parts), space, key, clock_us, out };
     let work = watcher.run(changes_only);
-    parts.tracker.spawn(until_cancelled(Arc::clone(&parts), work));
+    spawn_boxed(&parts.tracker, &Handle::current(), Box::pin(until_cancelled(Arc::clone(&parts), work)));
     ReceiverStream::new(changes)
 }
 

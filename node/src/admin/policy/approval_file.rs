@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::TICK;
 use crate::base::lifecycle::clock::wall_clock_us;
+use crate::base::lifecycle::tasks::spawn_blocking;
 use crate::server::admission::approvals::{Approvals, Unsaved};
 
 const VERSION: u32 = 1;
@@ -71,7 +72,7 @@ impl ApprovalFile {
             };
             if is_last || saved_at.elapsed() >= pause {
                 let file = self.clone();
-                let saved = tokio::task::spawn_blocking(move || file.save(unsaved)).await.ok().flatten();
+                let saved = spawn_blocking(move || file.save(unsaved)).await.ok().flatten();
                 (unsaved, len) = saved.map_or((Unsaved::Renewals, len), |len| (Unsaved::Nothing, len));
                 saved_at = Instant::now();
             }

@@ -18,7 +18,6 @@ use causeway_rpc::wire::policy::{Content, Effect, Revision};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::fanout::OtherNodes;
@@ -26,7 +25,7 @@ use super::usage::Usage;
 use crate::base::config::{Check, Files};
 use crate::base::lifecycle::clock::wall_clock;
 use crate::base::lifecycle::file_stamp::FileStamp;
-use crate::base::lifecycle::tasks::Tasks;
+use crate::base::lifecycle::tasks::{Tasks, spawn_blocking};
 use crate::dataplane::clients::Registry;
 use crate::dataplane::limits::config::Limits;
 use crate::server::admission::Policy;

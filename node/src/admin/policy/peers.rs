@@ -17,12 +17,12 @@ use causeway_rpc::wire::policy::{
 };
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::{Enforcer, TICK};
 use crate::admin::fanout::{BULK, answer_within};
+use crate::base::lifecycle::tasks::spawn_blocking;
 
 /// A difference is reported once it has lasted this long, which is more than a change takes to spread.
 const SETTLE_TIME: Duration = Duration::from_secs(8);

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::steps::Outcome;
+use crate::base::lifecycle::tasks::spawn_blocking;
 
 pub(super) const FILE: &str = "probes.json";
 
@@ -107,7 +108,7 @@ impl Baseline {
 pub(super) async fn keep_stored(file: PathBuf, mut changes: watch::Receiver<Baseline>) {
     while changes.changed().await.is_ok() {
         let (baseline, file) = (changes.borrow_and_update().clone(), file.clone());
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || baseline.store(&file)).await {
+        if let Ok(Err(error)) = spawn_blocking(move || baseline.store(&file)).await {
             tracing::info!(%error, "failed to store the probe results; a restart will forget the latest");
         }
     }

@@ -11,7 +11,6 @@ use causeway_rpc::wire::networks::{Holdings, Ledger, LedgerChunk, ListLedgersReq
 use futures::FutureExt;
 use sha2::{Digest, Sha256};
 use tokio::sync::{Mutex, mpsc};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -21,6 +20,7 @@ use super::ledgers::Catalogue;
 use super::store::Store;
 use crate::admin::fanout::{BULK, LOOKUP, OtherNodes};
 use crate::base::lifecycle::clock::{wall_clock, wall_clock_us};
+use crate::base::lifecycle::tasks::spawn_blocking;
 
 /// How many other nodes get each ledger.
 const COPIES: usize = 2;

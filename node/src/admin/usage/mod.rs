@@ -31,6 +31,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::base::lifecycle::clock::{wall_clock, wall_clock_us};
+use crate::base::lifecycle::tasks::spawn_blocking;
 use crate::dataplane::clients::Registry;
 use crate::dataplane::limits::config::Limits;
 use crate::dataplane::networks::{Networks, Roster};
@@ -198,7 +199,7 @@ impl Usage {
     async fn in_background(self: &Arc<Self>, work: impl FnOnce(&Self) + Send + 'static) {
         let usage = Arc::clone(self);
         // A panic is reported where it happens.
-        drop(tokio::task::spawn_blocking(move || work(&usage)).await);
+        drop(spawn_blocking(move || work(&usage)).await);
     }
 
     /// Brings the budget up to date.

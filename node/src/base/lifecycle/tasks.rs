@@ -1,9 +1,11 @@
 //! The root of all tasks: every task starts here, knows when to end, and is joined at shutdown.
 
+use std::any::Any;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::runtime::Handle;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -32,7 +34,7 @@ impl Tasks {
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {
-        self.tracker.spawn_on(task, runtime)
+        spawn_boxed(&self.tracker, runtime, Box::pin(task))
     }
 
     /// Tells every task to end and waits for them.
@@ -46,6 +48,24 @@ impl Tasks {
             .await
             .map_err(|_| StillRunning { running: self.tracker.len(), deadline })
     }
+}
+
+/// tokio compiles about 200 functions for each type of task, so all tasks share one type.
+pub(crate) fn spawn_boxed<T: Send + 'static>(
+    tracker: &TaskTracker,
+    runtime: &Handle,
+    task: BoxFuture<'static, T>,
+) -> JoinHandle<T> {
+    tracker.spawn_on(task, runtime)
+}
+
+/// As [`tokio::task::spawn_blocking`], but with one type of task for all callers.
+pub(crate) fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> impl Future<Output = Result<T, JoinError>> {
+    let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
+    let task = tokio::task::spawn_blocking(work);
+    async { Ok(*task.await?.downcast().expect("the type that `work` returns")) }
 }
 
 /// Runs what hyper starts for its connections as tasks of the node.

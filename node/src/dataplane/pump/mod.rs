@@ -34,7 +34,7 @@ impl PacketSpawner {
         &self.runtime
     }
 
-    /// Starts a task.
+    /// Starts a task. It is not boxed, which saves each connection two allocations.
     pub fn spawn<F>(&self, task: F) -> tokio::task::JoinHandle<F::Output>
     where
         F: Future + Send + 'static,

@@ -32,7 +32,7 @@ use super::{Applicant, Decision, Denial};
 use crate::base::config::Files;
 use crate::base::http_client::{HttpClient, Transport, read_body};
 use crate::base::lifecycle::clock::wall_clock;
-use crate::base::lifecycle::tasks::Tasks;
+use crate::base::lifecycle::tasks::{Tasks, spawn_blocking};
 use crate::dataplane::networks::{Machine, Roster, SharedRoster};
 
 /// The least pause between two fetches, however many unknown keys log in.
@@ -290,7 +290,7 @@ impl Devices {
             return Err(FetchError { status: Some(status), ..failed(&refusal(status, &body)) });
         }
         // It may be long. The parser's error is left out, because it can quote a token.
-        let parsed = tokio::task::spawn_blocking(move || serde_json::from_slice(&body).ok()).await;
+        let parsed = spawn_blocking(move || serde_json::from_slice(&body).ok()).await;
         parsed.ok().flatten().ok_or_else(|| failed(&"the response is not the JSON of Tailscale's API"))
     }
 }

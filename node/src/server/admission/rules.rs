@@ -24,7 +24,7 @@ use super::tailscaled::Tailscaled;
 use super::verify_url::VerifyUrl;
 use super::{Applicant, Decision, Denial, digest};
 use crate::base::config::Problem;
-use crate::base::lifecycle::tasks::Tasks;
+use crate::base::lifecycle::tasks::{Tasks, spawn_blocking};
 use crate::dataplane::networks::{NetworkSettings, SharedRoster};
 
 /// The most keys in [`NetworkRules::undecided`]. The periodic recheck covers any others.
@@ -329,7 +329,7 @@ impl Rule {
             Self::List(_, list) => {
                 let list = Arc::clone(list);
                 // It may be long. A task that is cut short at the end of the process has found nothing.
-                return tokio::task::spawn_blocking(move || list.fault()).await.ok()?.map(|fault| fault.to_string());
+                return spawn_blocking(move || list.fault()).await.ok()?.map(|fault| fault.to_string());
             }
             Self::VerifyUrl(source) => (source.label(), source.ask(applicant).await),
             Self::Tailscaled(source) => (source.label(), source.ask(applicant.anywhere()).await),

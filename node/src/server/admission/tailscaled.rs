@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::source::{Failure, Source};
 use super::{Applicant, Decision, Denial};
 use crate::base::http_client::{AskError, HttpClient, Transport, drain, read_body};
-use crate::base::lifecycle::tasks::Tasks;
+use crate::base::lifecycle::tasks::{Tasks, spawn_blocking};
 use crate::dataplane::networks::{Machine, Roster, SharedRoster};
 
 /// A question to a process of this machine.
@@ -68,7 +68,7 @@ impl Tailscaled {
         let response = self.client.ask(get("status")).await.ok()?;
         let body = read_body(response.into_body(), PEERS_LEN_MAX, |_| false).await.ok()?;
         // It may be long.
-        tokio::task::spawn_blocking(move || serde_json::from_slice::<DaemonStatus>(&body).ok()?.into_roster()).await.ok()?
+        spawn_blocking(move || serde_json::from_slice::<DaemonStatus>(&body).ok()?.into_roster()).await.ok()?
     }
 
     /// The daemon answers 404 for every key while it has no map of its network: just started, stopped, logged out. So its 404 is a no only

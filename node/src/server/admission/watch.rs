@@ -13,6 +13,7 @@ use super::list::KeyList;
 use super::policy::{Policy, Rules};
 use super::rules::{NetworkRules, Occasion};
 use super::{Admission, Applicant, Decision, Denial};
+use crate::base::lifecycle::tasks::spawn_blocking;
 use crate::dataplane::clients::{ClientConnection, CloseReason, Registry};
 
 /// How often the list files are looked at. One that has changed is read when the next look finds it at rest: whoever writes it in place, and not
@@ -52,7 +53,7 @@ pub async fn lists(policy: Arc<Policy>, cancel: CancellationToken) {
 async fn read_again(policy: &Policy, list: &Arc<KeyList>) -> Option<()> {
     let reading = Arc::clone(list);
     // It may be long.
-    let (has_changed, read) = tokio::task::spawn_blocking(move || reading.reload()).await.ok()?;
+    let (has_changed, read) = spawn_blocking(move || reading.reload()).await.ok()?;
     policy.metrics().reloaded(read.is_ok());
     // A failure is logged and reported as a warning of the node's health.
     if read.is_ok() {

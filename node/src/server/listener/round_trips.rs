@@ -14,6 +14,7 @@ use tokio::time::{MissedTickBehavior, interval_at};
 use tokio_util::sync::CancellationToken;
 
 use super::sock_diag;
+use crate::base::lifecycle::tasks::spawn_blocking;
 use crate::dataplane::clients::Registry;
 use crate::dataplane::pump::tcp_info::TcpInfo;
 
@@ -71,7 +72,7 @@ pub async fn keep_reading(
         }
         let listeners = listeners.clone();
         // The kernel writes down every connection there is.
-        let Ok(read) = tokio::task::spawn_blocking(move || read_all(&listeners)).await else { return };
+        let Ok(read) = spawn_blocking(move || read_all(&listeners)).await else { return };
         if let Err(error) = &read
             && std::mem::take(&mut says_why)
         {

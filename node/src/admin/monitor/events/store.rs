@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::EventLog;
+use crate::base::lifecycle::tasks::spawn_blocking;
 
 pub(super) const FILE_NAME: &str = "events";
 const FORMAT: u32 = 1;
@@ -40,9 +41,7 @@ impl EventLog {
             let is_last = cancel.is_cancelled();
             let stored = StoredEvents { format: FORMAT, events: changes.borrow_and_update().all.clone() };
             let file = self.file.clone();
-            let saved =
-                tokio::task::spawn_blocking(move || atomic_file::replace(&file, &stored.encode_to_vec(), Mode::Masked(0o600)))
-                    .await;
+            let saved = spawn_blocking(move || atomic_file::replace(&file, &stored.encode_to_vec(), Mode::Masked(0o600))).await;
             let error = saved.unwrap_or_else(|error| Err(error.into())).err();
             if let Some(error) = error.as_ref().filter(|_| !is_failing) {
                 tracing::warn!(file = %self.file.display(), %error, "failed to save the event log; retrying");

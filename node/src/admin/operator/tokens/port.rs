@@ -28,6 +28,7 @@ use crate::admin::operator::server::{Caller, Role};
 use crate::admin::operator::{NetworksService, OperatorParts, audit};
 use crate::base::lifecycle::clock::wall_clock_us;
 use crate::base::lifecycle::descriptors::Descriptor;
+use crate::base::lifecycle::tasks::spawn_boxed;
 use crate::ingress::derp::frontend::Frontend;
 use crate::server::protocol::websocket::{Upgrade, WebSocketService};
 
@@ -60,7 +61,7 @@ impl WebSocketService for TokenPort {
                 tracing::debug!(%client, %error, "a request with a token failed");
             }
         };
-        self.parts.tracker.spawn_on(self.parts.cancel.clone().run_until_cancelled_owned(exchange), &self.runtime);
+        spawn_boxed(&self.parts.tracker, &self.runtime, Box::pin(self.parts.cancel.clone().run_until_cancelled_owned(exchange)));
     }
 }
 
@@ -70,7 +71,7 @@ impl TokenPort {
         let port = Arc::new(Self { parts, mesh_keys, runtime, tls: server_config()?, requests: Semaphore::new(REQUESTS_MAX) });
         let owner = Arc::clone(&port);
         port.parts.handle::<Arc<Frontend>>()?.mount(TOKEN_PATH, Arc::<Self>::downgrade(&port));
-        port.parts.tracker.spawn_on(async move { owner.parts.cancel.cancelled().await }, &port.runtime);
+        spawn_boxed(&port.parts.tracker, &port.runtime, Box::pin(async move { owner.parts.cancel.cancelled().await }));
         Ok(())
     }
 
