@@ -23,6 +23,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          # The version names the last commit that changed the sources.
+          fetch-depth: 0
       - name: Check that the tag names this version
         run: |
           grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
@@ -45,6 +47,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          # The version names the last commit that changed the sources.
+          fetch-depth: 0
       - run: ops/package/cli aarch64-apple-darwin macos-arm64 target/artifacts
       - run: ops/package/cli x86_64-apple-darwin macos-amd64 target/artifacts
       - run: target/aarch64-apple-darwin/dist/causeway version

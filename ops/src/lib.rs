@@ -43,5 +43,5 @@ mod released;
 
 pub use released::paths::*;
 
-/// The release, and the commit it was built from if that is known, such as `0.1.0+96b31bc`; `-dirty` behind it: with changes.
+/// The release and, if known, the last commit that changed its sources: `0.1.0+96b31bc`, with `-dirty` after an edit. Debug builds have `+dev`.
 pub const VERSION: &str = env!("CAUSEWAY_VERSION");

@@ -1,27 +1,15 @@
 //! Build script of `causeway-node` and `causeway-ops`: makes `CAUSEWAY_VERSION`, such as `0.1.0+96b31bc-dirty`, for their `VERSION`.
 //!
-//! Each run recompiles the package. Debug builds have the fixed suffix `+dev`, so an edit of one program never rebuilds the
-//! other. In a release build it runs when a source changes or HEAD moves.
+//! A release build names the last commit that changes a file of `inputs`. Debug builds have the fixed suffix `+dev`, so an edit of
+//! one program never rebuilds the other. Each run of this script recompiles the package, so it watches as little as possible.
 
 #![allow(clippy::disallowed_methods, reason = "a build reads its own files")]
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{env, fs, io};
+use std::{env, fs};
 
-/// The folders that the two programs are compiled from.
-const SOURCES: [&str; 10] = [
-    "control/src",
-    "node/client/src",
-    "node/src",
-    "ops/src",
-    "ops/web/src",
-    "ops/web/vendor",
-    "proto/rpc/schema",
-    "proto/rpc/src",
-    "proto/secret-file/src",
-    "proto/src",
-];
+const INPUTS: &str = include_str!("inputs");
 
 /// `git archive` writes the commit into this file, and so do the source archives of GitHub and GitLab.
 const ARCHIVED_COMMIT: &str = "proto/version/archived-commit";
@@ -34,18 +22,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         return Ok(());
     }
     let root = Path::new(&env::var("CARGO_MANIFEST_DIR")?).parent().ok_or("the package lies in the repository")?.to_owned();
-    for folder in SOURCES {
-        watch_sources(&root.join(folder))?;
-    }
-    watch(&root.join("Cargo.lock"));
+    // Rewriting history changes the commit but no file. `ops/package/compile` signals that through this variable.
+    println!("cargo::rerun-if-env-changed=CAUSEWAY_INPUTS_COMMIT");
 
     // Only a repository of our own: an unpacked archive may lie in somebody else's.
     let commit = match git_dir(&root) {
-        Some(git_dir) => {
-            watch(&git_dir.join("HEAD"));
-            watch(&git_dir.join("logs/HEAD"));
-            described(&root).or_else(|| recorded(&git_dir))
-        }
+        Some(git_dir) => last_change(&root, &git_dir).or_else(|| recorded(&git_dir)),
         None => archived(&root),
     };
     let version = commit.map_or(release.clone(), |commit| format!("{release}+{commit}"));
@@ -60,20 +42,9 @@ fn watch(file: &Path) {
     }
 }
 
-/// Watches all sources but unit tests in files of their own: changing those compiles no program.
-fn watch_sources(folder: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
-        let path = entry?.path();
-        if path.file_stem().is_some_and(|name| name == "tests") {
-            continue;
-        }
-        if path.is_dir() {
-            watch_sources(&path)?;
-        } else {
-            watch(&path);
-        }
-    }
-    Ok(())
+fn watch_head(git_dir: &Path) {
+    watch(&git_dir.join("HEAD"));
+    watch(&git_dir.join("logs/HEAD"));
 }
 
 /// Where git keeps HEAD of this checkout: `.git`, or what that file names in a worktree.
@@ -85,27 +56,46 @@ fn git_dir(root: &Path) -> Option<PathBuf> {
     Some(root.join(fs::read_to_string(git).ok()?.strip_prefix("gitdir:")?.trim()))
 }
 
-/// What git says: the short hash, and whether a file of the repository was changed since.
-fn described(root: &Path) -> Option<String> {
+/// The last commit that changes an input, with `-dirty` if one differs from it. A shallow clone may only know a later commit.
+fn last_change(root: &Path, git_dir: &Path) -> Option<String> {
+    let commit = short(&git_on_inputs(root, &["rev-list", "--max-count=1", "HEAD"])?)?;
+    for file in git_on_inputs(root, &["ls-files", "-z"])?.split_terminator('\0') {
+        // Deleted files too, because restoring one makes the tree clean.
+        println!("cargo::rerun-if-changed={}", root.join(file).display());
+    }
+    if git_on_inputs(root, &["status", "--porcelain", "--untracked-files=no"])?.is_empty() {
+        return Some(commit);
+    }
+    // Committing the changes touches no input.
+    watch_head(git_dir);
+    Some(format!("{commit}-dirty"))
+}
+
+/// The output of a git command that is limited to the inputs; `None` if it fails.
+fn git_on_inputs(root: &Path, arguments: &[&str]) -> Option<String> {
+    let inputs = INPUTS.lines().filter(|line| !line.starts_with('#'));
     let mut git = Command::new("git");
-    git.args(["describe", "--always", "--exclude=*", "--dirty"]).current_dir(root).env("GIT_OPTIONAL_LOCKS", "0");
+    git.args(arguments).arg("--").args(inputs).current_dir(root).env("GIT_OPTIONAL_LOCKS", "0");
     // Set by git where a hook builds, for a repository that may be another.
     for variable in ["GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE"] {
         git.env_remove(variable);
     }
     let output = git.output().ok().filter(|output| output.status.success())?;
-    Some(String::from_utf8(output.stdout).ok()?.trim().to_owned()).filter(|commit| !commit.is_empty())
+    String::from_utf8(output.stdout).ok()
 }
 
 /// Without git, or where it refuses (a checkout of another user): the commit that HEAD last moved to.
 fn recorded(git_dir: &Path) -> Option<String> {
+    watch_head(git_dir);
     let moves = fs::read_to_string(git_dir.join("logs/HEAD")).unwrap_or_default();
     let moved_to = moves.lines().last().and_then(|line| line.split(' ').nth(1)).map(str::to_owned);
     short(&moved_to.or_else(|| fs::read_to_string(git_dir.join("HEAD")).ok())?)
 }
 
 fn archived(root: &Path) -> Option<String> {
-    short(&fs::read_to_string(root.join(ARCHIVED_COMMIT)).ok()?)
+    let file = root.join(ARCHIVED_COMMIT);
+    watch(&file);
+    short(&fs::read_to_string(file).ok()?)
 }
 
 /// The first seven digits of a commit; `None` if it is none.
