@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn the_troubleshooting_page_has_every_entry() {
-        let page = include_str!("../../docs/operations/troubleshooting.md");
+        let page = causeway_test_support::document("docs/operations/troubleshooting.md");
         let row = |Entry { name, severity, cause, remedy }| {
             let note = if severity == Severity::Failure { String::new() } else { format!(" ({})", severity.name()) };
             format!("| `{name}`{note} | {cause} | {remedy} |\n")

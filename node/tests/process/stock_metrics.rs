@@ -14,8 +14,6 @@ use tokio::time::timeout;
 use crate::harness::{DEADLINE, Home, Node, get};
 use crate::relay::{client, packet};
 
-const PAGE: &str = include_str!("../../../docs/operations/metrics.md");
-
 /// Samples of `/debug/varz`, each with its labels in its name.
 async fn varz(node: &Node) -> BTreeMap<String, f64> {
     let answer = get(node.metrics_address(), "/debug/varz").await;
@@ -144,7 +142,8 @@ async fn exported() -> String {
 #[tokio::test]
 async fn every_metric_the_page_maps_to_is_exported() {
     let exported = exported().await;
-    let table = PAGE.split("## derper metric names").nth(1).unwrap().split("\n## ").next().unwrap();
+    let page = causeway_test_support::document("docs/operations/metrics.md");
+    let table = page.split("## derper metric names").nth(1).unwrap().split("\n## ").next().unwrap();
     let names = table.split('`').skip(1).step_by(2).filter(|word| word.starts_with("causeway_") && !word.ends_with('…'));
     let mut count = 0;
     for name in names.map(|word| word.split('{').next().unwrap()) {
@@ -159,7 +158,8 @@ async fn every_exported_metric_is_on_the_page_or_on_that_of_its_door() {
     let exported = exported().await;
     let protocols = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/protocols");
     let pages = fs::read_dir(protocols).unwrap().map(|page| fs::read_to_string(page.unwrap().path()).unwrap());
-    let table = PAGE.split("## Causeway metrics").nth(1).unwrap().split("\n## ").next().unwrap();
+    let page = causeway_test_support::document("docs/operations/metrics.md");
+    let table = page.split("## Causeway metrics").nth(1).unwrap().split("\n## ").next().unwrap();
     let page: String = pages.chain([table.to_owned()]).collect();
     let types = exported.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     let names = types.map(|(name, _)| name.to_owned());

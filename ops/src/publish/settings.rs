@@ -221,12 +221,10 @@ impl RegionSettings {
 mod tests {
     use super::*;
 
-    /// The documented example.
-    const EXAMPLE: &str = include_str!("../../../docs/operations/derp-map.toml");
-
     #[test]
     fn the_documented_example_names_every_field_and_survives_the_way_to_the_node_and_back() {
-        let settings = MapSettings::parse(EXAMPLE).expect("the example is valid");
+        let example = causeway_test_support::document("docs/operations/derp-map.toml");
+        let settings = MapSettings::parse(&example).expect("the example is valid");
         assert_eq!(MapSettings::from_message(settings.to_message()), settings);
         let printed = toml::to_string(&settings).expect("TOML");
         assert_eq!(MapSettings::parse(&printed), Ok(settings.clone()));
@@ -238,7 +236,7 @@ mod tests {
         let mut names = Vec::new();
         field_names(&fields, &mut names);
         for name in names.iter().filter(|name| name.parse::<u64>().is_err()) {
-            assert!(EXAMPLE.contains(name.as_str()), "docs/operations/derp-map.toml does not mention `{name}`");
+            assert!(example.contains(name.as_str()), "docs/operations/derp-map.toml does not mention `{name}`");
         }
         assert!(names.len() > 20, "{names:?}");
     }

@@ -1,4 +1,4 @@
-//! Helpers for the tests of every package: skips, peer programs, and addresses that parallel tests do not share.
+//! Helpers for the tests of every package: skips, peer programs, documents, and addresses that parallel tests do not share.
 
 use std::fmt::Display;
 use std::io::Write;
@@ -37,6 +37,16 @@ fn build_fixture(name: &str) -> PathBuf {
     let output = Command::new(script).arg(name).output().expect("failed to run the fixtures script");
     assert!(output.status.success(), "failed to build {name}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).trim_end().into()
+}
+
+/// Reads a document by its path in the repository. With `include_str!`, each edit of it would recompile the tests.
+///
+/// # Panics
+/// The file cannot be read.
+#[must_use]
+pub fn document(path: &str) -> String {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path);
+    std::fs::read_to_string(file).unwrap_or_else(|error| panic!("failed to read {path}: {error}"))
 }
 
 /// A loopback address that no other test process uses, so that a stopped server finds its port still free.

@@ -27,8 +27,6 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-const PAGE: &str = include_str!("../../../docs/operations/metrics.md");
-
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// A client that stays connected by itself.
@@ -207,10 +205,11 @@ async fn interop_every_flag_of_a_stock_derper_is_known_with_its_default() -> any
 }
 
 /// Names that the page says are not served, with the reason; one that ends in `_` is of a family.
-fn not_applicable() -> Vec<&'static str> {
-    let table = PAGE.split("## derper metric names").nth(1).and_then(|rest| rest.split("\n## ").next()).expect("the table");
+fn not_applicable() -> Vec<String> {
+    let page = causeway_test_support::document("docs/operations/metrics.md");
+    let table = page.split("## derper metric names").nth(1).and_then(|rest| rest.split("\n## ").next()).expect("the table");
     let rows = table.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
-    rows.filter(|(_, said)| said.starts_with("not applicable: ")).map(|(name, _)| name).collect()
+    rows.filter(|(_, said)| said.starts_with("not applicable: ")).map(|(name, _)| name.to_owned()).collect()
 }
 
 /// The Prometheus names of a JSON page.

@@ -17,8 +17,6 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-const PAGE: &str = include_str!("../../../docs/operations/behind-a-proxy.md");
-
 /// A proxy, a packet, a health check may take so long on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -27,7 +25,8 @@ const START_ATTEMPTS: usize = 3;
 
 /// The block of the page that begins with `# NAME`.
 fn block(name: &str) -> anyhow::Result<String> {
-    let (_, rest) = PAGE.split_once(&format!("\n# {name}\n")).with_context(|| format!("the page has no {name}"))?;
+    let page = causeway_test_support::document("docs/operations/behind-a-proxy.md");
+    let (_, rest) = page.split_once(&format!("\n# {name}\n")).with_context(|| format!("the page has no {name}"))?;
     Ok(rest.split_once("```").context("the block ends")?.0.to_owned())
 }
 

@@ -90,7 +90,6 @@ mod tests {
 
     use super::*;
 
-    const PAGE: &str = include_str!("../../../../docs/operations/configuration.md");
     const PROTOCOLS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/protocols");
 
     #[test]
@@ -113,13 +112,14 @@ mod tests {
 
     #[test]
     fn the_page_names_every_field_that_is_taken_up() {
+        let page = causeway_test_support::document("docs/operations/configuration.md");
         let (mut named, mut sections) = (0, FileConfig::DECLARATION.sections.to_vec());
         while let Some((section, declaration)) = sections.pop() {
             // A door has a page of its own.
             let door = std::fs::read_to_string(format!("{PROTOCOLS}/{section}.md")).unwrap_or_default();
             for field in declaration.fields.iter().filter(|field| field.live) {
                 let (all, one) = (format!("`[{section}]` (all keys)"), format!("`{section}.{}`", field.name));
-                assert!(PAGE.contains(&all) || PAGE.contains(&one) || door.contains(&one), "{one} is not on the page");
+                assert!(page.contains(&all) || page.contains(&one) || door.contains(&one), "{one} is not on the page");
                 named += 1;
             }
             sections.extend(declaration.sections);

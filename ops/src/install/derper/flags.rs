@@ -229,16 +229,16 @@ mod tests {
     }
 
     /// The rows of a table of the page for people: what is mapped, and to what.
-    fn rows(heading: &str) -> Vec<(&'static str, &'static str)> {
-        const PAGE: &str = include_str!("../../../../docs/operations/from-derper.md");
-        let table = PAGE.split(heading).nth(1).and_then(|rest| rest.split("\n## ").next()).expect("the page has the table");
+    fn rows<'a>(page: &'a str, heading: &str) -> Vec<(&'a str, &'a str)> {
+        let table = page.split(heading).nth(1).and_then(|rest| rest.split("\n## ").next()).expect("the page has the table");
         table.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | ")).collect()
     }
 
     #[test]
     fn the_page_has_a_row_for_every_flag_and_variable_and_names_only_fields_that_exist() {
         const EXAMPLE: &str = include_str!("../../../../node/config.example.toml");
-        let (flags, variables) = (rows("\n## Flags\n"), rows("\n## Environment variables\n"));
+        let page = causeway_test_support::document("docs/operations/from-derper.md");
+        let (flags, variables) = (rows(&page, "\n## Flags\n"), rows(&page, "\n## Environment variables\n"));
         let names: Vec<&str> = flags.iter().filter_map(|(name, _)| name.strip_prefix('-')).collect();
         let known: std::collections::BTreeSet<&str> = known_flags().map(|flag| flag.name).collect();
         assert_eq!(names, Vec::from_iter(known), "the flags, in order");

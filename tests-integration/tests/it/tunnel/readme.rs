@@ -9,8 +9,6 @@ use rustix::process::Signal;
 
 use super::*;
 
-const README: &str = include_str!("../../../../README.md");
-
 /// Long enough to be interrupted, and short enough for debug builds on a busy machine to transfer it within the deadline.
 const PHOTO_LEN: u64 = 40_000_000;
 const CHUNK_LEN: usize = 1_000_000;
@@ -61,7 +59,8 @@ impl<'a> Terminal<'a> {
 
     /// Types the README's line that begins with `start`, with `values` for its placeholders.
     fn types(&self, start: &str, values: &[(&str, &str)]) -> anyhow::Result<Child> {
-        let line = README.lines().find(|line| line.starts_with(start)).with_context(|| format!("the README has no `{start}`"))?;
+        let readme = causeway_test_support::document("README.md");
+        let line = readme.lines().find(|line| line.starts_with(start)).with_context(|| format!("the README has no `{start}`"))?;
         let line = values.iter().fold(line.to_owned(), |line, (placeholder, value)| line.replacen(placeholder, value, 1));
         Ok(self.user.prepare(self.host.command("sh")).args(["-c", &format!("exec {line}")]).spawn()?)
     }

@@ -2,8 +2,6 @@
 
 use super::*;
 
-const PAGE: &str = include_str!("../../../../../docs/operations/metrics.md");
-
 /// Every name that a stock derper exports; of the families of the Go runtime, the prefix.
 const STOCK: &str = "derp_accepts derp_current_connections derp_current_home_connections derp_current_notideal_connections \
     derp_clients_total derp_clients_local derp_clients_remote derp_current_dup_client_keys derp_current_dup_client_conns \
@@ -21,7 +19,8 @@ const STOCK: &str = "derp_accepts derp_current_connections derp_current_home_con
 
 /// Rows of the page's stock table: the name, and what is said of it.
 fn rows() -> Vec<(String, String)> {
-    let table = PAGE.split("## derper metric names").nth(1).unwrap().split("\n## ").next().unwrap();
+    let page = causeway_test_support::document("docs/operations/metrics.md");
+    let table = page.split("## derper metric names").nth(1).unwrap().split("\n## ").next().unwrap();
     let rows = table.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
     rows.map(|(name, said)| (name.to_owned(), said.trim_end_matches(" |").to_owned())).collect()
 }
