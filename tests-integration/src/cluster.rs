@@ -12,7 +12,7 @@ use causeway_ops::fleet::ready::{self, FleetNode, FleetReady, NodeReady};
 use causeway_proto::key::NodePublic;
 use causeway_rpc::wire::v1::operator_client::OperatorClient;
 use causeway_rpc::wire::v1::{
-    CountPresenceRequest, GetClusterStatusRequest, GetNodeStatusRequest, GetPresenceRequest, PresenceEntry,
+    CountPresenceRequest, GetClusterStatusRequest, GetNodeStatusRequest, GetPresenceRequest, NodeSummary, PresenceEntry,
 };
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -352,6 +352,21 @@ impl Cluster {
             Ok(status.nodes.iter().filter_map(|summary| Some(&summary.node.as_ref()?.name)).eq(members).then_some(()))
         })
         .await
+    }
+
+    /// Waits until `observer` lists a member called `name` that meets `condition`.
+    ///
+    /// # Errors
+    /// The deadline passed.
+    pub async fn wait_member(&self, observer: &str, name: &str, condition: impl Fn(&NodeSummary) -> bool) -> anyhow::Result<()> {
+        let mut listed = Vec::new();
+        let waited = wait_for(&format!("a change of {name}"), DEADLINE, async || {
+            listed = self.operator(observer).await?.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner().nodes;
+            listed.retain(|member| member.node.as_ref().is_some_and(|node| node.name == name));
+            Ok(listed.iter().any(&condition).then_some(()))
+        })
+        .await;
+        waited.with_context(|| format!("{observer} lists {listed:?}"))
     }
 
     /// Waits until every node knows the same claims: then whoever has logged in is reached from everywhere.

@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use causeway_rpc::wire::v1;
 use causeway_tests_integration::cluster::{Cluster, wait_for};
 use causeway_tests_integration::logs::Expected;
-use causeway_tests_integration::programs::Programs;
+use causeway_tests_integration::programs::{Programs, output_of};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
@@ -134,18 +134,12 @@ pub(crate) async fn roll_out(old: Programs, new: &Path) -> anyhow::Result<()> {
 /// A program that does the same and calls itself another build.
 pub(crate) fn other_build(of: &Path, at: &Path) -> anyhow::Result<()> {
     let said = String::from_utf8(Command::new(of).arg("--version").output()?.stdout)?;
-    let version = said.trim().strip_prefix("causewayd ").context("a version")?.as_bytes();
+    let version = said.trim().strip_prefix("causewayd ").context("a version")?;
     // Most of it is for debuggers, and takes long to search.
-    ensure!(Command::new("strip").arg("-o").args([at, of]).status()?.success(), "strip {}", of.display());
-    let mut program = std::fs::read(at)?;
-    let ends: Vec<usize> = program
-        .windows(version.len())
-        .enumerate()
-        .filter(|(_, bytes)| *bytes == version)
-        .map(|(at, _)| at + version.len() - 1)
-        .collect();
-    ends.into_iter().for_each(|end| program[end] = b'x');
-    std::fs::write(at, program)?;
+    output_of(Command::new("strip").arg("-o").args([at, of]))?;
+    // Unoptimised Rust takes seconds for this.
+    let replace = format!("s/{}/{}x/g", version.replace('.', "\\."), &version[..version.len() - 1]);
+    output_of(Command::new("sed").env("LC_ALL", "C").args(["-i", &replace]).arg(at))?;
     Ok(std::fs::set_permissions(at, std::fs::Permissions::from_mode(0o755))?)
 }
 

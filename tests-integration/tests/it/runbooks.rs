@@ -5,7 +5,7 @@ use std::process::{Output, Stdio};
 use anyhow::{Context as _, ensure};
 use causeway_rpc::wire::v1::{DrainStage, GetClusterStatusRequest, GetDrainRequest};
 use causeway_tests_integration::client::TestClient;
-use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
+use causeway_tests_integration::cluster::Cluster;
 use causeway_tests_integration::logs::Expected;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
@@ -33,11 +33,10 @@ async fn stage(cluster: &Cluster, node: &str) -> anyhow::Result<DrainStage> {
 
 /// Waits until the leader has fenced `a-2`.
 async fn wait_fenced(cluster: &Cluster) -> anyhow::Result<()> {
-    wait_for("a-2 to be fenced", DEADLINE, async || {
-        let node = cluster.causeway_json("a-1", &["node", "get", "a-2"]).await?;
-        Ok((node["fenced"] == true && node["heard"] == false).then_some(()))
-    })
-    .await
+    cluster.wait_member("a-1", "a-2", |member| member.fenced && !member.heard).await?;
+    let node = cluster.causeway_json("a-1", &["node", "get", "a-2"]).await?;
+    ensure!(node["fenced"] == true && node["heard"] == false, "{node}");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

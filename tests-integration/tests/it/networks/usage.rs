@@ -94,10 +94,7 @@ async fn usage_and_budget_outlast_their_node_and_a_loss_is_reported() -> anyhow:
     })
     .await?;
     cluster.kill("c-1").await?;
-    wait_for("its absence", DEADLINE, async || {
-        Ok((cluster.causeway_json("a-1", &["node", "get", "c-1"]).await?["fenced"] == true).then_some(()))
-    })
-    .await?;
+    cluster.wait_member("a-1", "c-1", |member| member.fenced).await?;
     let (code, errors) = replace().await?;
     ensure!(code == Some(4) && errors.contains("no other node has") && errors.contains("are missing: c-1"), "{errors}");
     let (code, printed, errors) = outcome(&cluster.causeway("a-1", &["usage", "--csv", "--accept-loss"]).await?);
