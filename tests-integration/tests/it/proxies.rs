@@ -137,6 +137,9 @@ fn adapted(program: Program, mode: &str, cluster: &Cluster, dir: &Path, address:
     let (certificate, key) = (pem("cert.pem"), pem("key.pem"));
     let both = dir.join("both.pem");
     write_private(&both, &[std::fs::read_to_string(&certificate)?, std::fs::read_to_string(&key)?].concat())?;
+    // Only root may create the default ones.
+    let temp_paths =
+        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {}/{kind};\n", dir.display()));
     let mut changed = block(&program.file(mode))?;
     for (of_the_page, here) in [
         ("10.0.0.11:8443", node.listeners.derp.clone()),
@@ -146,7 +149,7 @@ fn adapted(program: Program, mode: &str, cluster: &Cluster, dir: &Path, address:
         ("/etc/ssl/relay.pem", certificate.display().to_string()),
         ("/etc/ssl/relay.key", key.display().to_string()),
         ("/etc/ssl/relay-with-key.pem", both.display().to_string()),
-        ("http {", format!("http {{\n    access_log off;\n    client_body_temp_path {};", dir.display())),
+        ("http {", format!("http {{\n    access_log off;\n{}", temp_paths.concat())),
         // The default of 60 s has to be enough.
         ("proxy_read_timeout 10m;", String::new()),
         // Without the right to open that many files they refuse to start.
