@@ -29,8 +29,12 @@ demo: ## Brings up three regions of two nodes, sends packets across them, kills 
 	exec $(TARGET_DIR)/debug/causeway demo
 
 .PHONY: test
-test: ## Runs the test suite, with fleets of real processes (ONLY=failover:: selects tests; IN=control or IN=it builds only those)
-	@CAUSEWAY_IN='$(IN)' $(SCRIPTS)/test $(if $(ONLY),'test(/$(ONLY)/)')
+test: ## Tests every feature, with fleets of real processes (ONLY=failover:: selects tests; IN=control or IN=it builds only those; both include slow ones)
+	@CAUSEWAY_IN='$(IN)' CAUSEWAY_SUITE=$(if $(ONLY)$(IN),both,main) $(SCRIPTS)/test $(if $(ONLY),'test(/$(ONLY)/)')
+
+.PHONY: slow-test
+slow-test: ## Runs the rest: scenarios that wait on real timers or need heavy fixtures, the simulation, doc tests (ONLY and IN as above)
+	@CAUSEWAY_IN='$(IN)' CAUSEWAY_SUITE=slow CAUSEWAY_RESULTS=$(TARGET_DIR)/slow $(SCRIPTS)/test $(if $(ONLY),'test(/$(ONLY)/)')
 
 .PHONY: gate
 gate: fmt-check clippy ## Checks a small change: formatting, clippy, and the tests of what has changed (SINCE=commit)
@@ -40,7 +44,7 @@ FLEET_TESTS := package(causeway-tests-integration) & kind(test) - test(/^boundar
 
 .PHONY: quick
 quick: ## Runs the tests that need no fleet and no peer program
-	@CAUSEWAY_FIXTURES=none $(SCRIPTS)/test 'not ($(FLEET_TESTS) | test(/^(stock_derper|acme)::/))'
+	@CAUSEWAY_SUITE=main CAUSEWAY_FIXTURES=none $(SCRIPTS)/test 'not ($(FLEET_TESTS) | test(/^(stock_derper|acme)::|yaml_parser_of_headscale/))'
 
 .PHONY: fixtures
 fixtures: ## Builds the peer programs that tests run: derper, Pebble, Go clients, upstream tx3, Terraform providers
@@ -67,10 +71,10 @@ deny:
 
 .PHONY: script-check
 script-check:
-	@$(CC) -fsyntax-only -Wall -Wextra -Werror tests-integration/bench/scale/slow_clock.c
+	@$(CC) -fsyntax-only -Wall -Wextra -Werror tests-integration/{bench/scale/slow_clock,runner/cpu_time}.c
 	if command -v actionlint >/dev/null; then actionlint; else echo "skipped: actionlint is not installed"; fi
 	if ! command -v shellcheck >/dev/null; then echo "skipped: shellcheck is not installed"; exit 0; fi
-	shellcheck --external-sources .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/interop/clouds-go/build ops/package/{cli,compile,dist,image,push,rootfs,tests/{docker*,emulated,image,journey*,machines}} ops/helm/tests/* ops/systemd/tune ops/web/{install,tests/run}
+	shellcheck --external-sources .ci/{packages,run,skips} $(SCRIPTS)/* tests-integration/runner/rustc tests-integration/interop/clouds-go/build ops/package/{cli,compile,dist,image,push,rootfs,tests/{docker*,emulated,image,journey*,machines}} ops/helm/tests/* ops/systemd/tune ops/web/{install,tests/run}
 	shellcheck --shell=sh ops/src/install/machine/first-boot.sh
 	if command -v helm >/dev/null; then helm lint --quiet --strict ops/helm/causeway --set image.repository=causeway,domain=example.com,meshKey.secretName=key; else echo "skipped: helm is not installed"; fi
 
@@ -108,7 +112,7 @@ sim: ## Replays one run of the control plane's simulation (SEED=n), or tries a r
 	@$(SCRIPTS)/sim $(or $(SEED),$(SEEDS))
 
 .PHONY: sim-test
-sim-test: ## Replays the simulation's schedules for rare faults; `make test` has the common ones
+sim-test: ## Replays the simulation's schedules for rare faults; `make slow-test` has the common ones
 	@$(SCRIPTS)/test 'test(rare_schedules_)' --run-ignored only
 
 .PHONY: chaos

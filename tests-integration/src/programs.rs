@@ -62,7 +62,7 @@ fn build() -> anyhow::Result<PathBuf> {
     cargo_build(&["--bins", "--example", "echo"])
 }
 
-/// An example of the workspace, built unless `cargo test` has built all.
+/// An example of the workspace, built unless `scripts/test` has done so. That script names the ones that tests run.
 ///
 /// # Errors
 /// The build failed.

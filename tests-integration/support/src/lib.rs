@@ -15,7 +15,7 @@ pub fn skip(reason: impl Display) {
 
 /// The path of a peer program that `tests-integration/scripts/fixtures` builds. Skips the test and returns `None` if it is unavailable.
 ///
-/// `make test` builds all of them first and sets `CAUSEWAY_FIXTURES`. Without that variable, this call builds the program.
+/// `make test` builds those of its tests first and sets `CAUSEWAY_FIXTURES`. Without that variable, this call builds the program.
 ///
 /// # Panics
 /// The script fails or does not know `name`.
@@ -27,7 +27,7 @@ pub fn fixture(name: &str) -> Option<PathBuf> {
         return None;
     }
     let program = dir.join(name);
-    assert!(program.exists(), "{} does not exist: run `make fixtures`", program.display());
+    assert!(program.exists(), "{} does not exist: run `make fixtures`, and see tests-integration/groups/slow", program.display());
     Some(program)
 }
 

@@ -11,7 +11,7 @@ use causeway_tests_integration::cluster::{Cluster, DEADLINE};
 use causeway_tests_integration::logs::Expected;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 
 /// With the two named ones, more than a page.
 const IDLE_CLIENTS: usize = 26;
@@ -73,8 +73,27 @@ async fn keep_sending(from: &TestClient, to: &mut TestClient) {
     }
 }
 
+/// Starts `causeway ui` for node `a-1`, and returns it with its URL.
+async fn start_console(cluster: &Cluster) -> anyhow::Result<(Child, String)> {
+    let mut command = Command::new(cluster.programs().causeway());
+    command.args(["ui", "--socket", &cluster.node("a-1").listeners.operator_socket]);
+    let mut ui = command.stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
+    let url = BufReader::new(ui.stdout.take().context("no output")?).lines().next_line().await?.context("no URL")?;
+    Ok((ui, url))
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn the_console_is_guarded_and_shows_the_fleet_in_chromium() -> anyhow::Result<()> {
+async fn the_console_serves_only_valid_requests_with_its_token() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, 1, &[]).await?;
+    let (mut ui, url) = start_console(&cluster).await?;
+    check_guards(&url).await?;
+    ui.kill().await?;
+    cluster.finish(&["a-1"], &Expected::default()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_console_shows_the_fleet_in_chromium() -> anyhow::Result<()> {
+    let Some(browser_tests) = fixture("console") else { return Ok(()) };
     let ([laptop, hostile], list) = ([(); 2].map(|()| NodePrivate::generate()), tempfile::NamedTempFile::new()?);
     let [laptop_key, hostile_key] = [&laptop, &hostile].map(|key| key.public().to_text());
     std::fs::write(&list, format!("{laptop_key} laptop, ann\n{hostile_key} <script>, <b>bob</b>\n"))?;
@@ -94,18 +113,13 @@ async fn the_console_is_guarded_and_shows_the_fleet_in_chromium() -> anyhow::Res
     laptop.send(NodePrivate::generate().public(), b"to be dropped").await?;
 
     let (causeway, socket) = (cluster.programs().causeway(), &cluster.node("a-1").listeners.operator_socket);
-    let mut ui = Command::new(&causeway).args(["ui", "--socket", socket]).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-    let url = BufReader::new(ui.stdout.take().context("no output")?).lines().next_line().await?.context("no URL")?;
-    check_guards(&url).await?;
-
-    if let Some(browser_tests) = fixture("console") {
-        let mut tests = Command::new(browser_tests);
-        tests.env("CONSOLE_URL", &url).env("LAPTOP_KEY", laptop_key).env("CAUSEWAY", causeway).env("SOCKET", socket);
-        tests.env("FLEET_DIR", cluster.node_dir("a-1").parent().context("no fleet directory")?).kill_on_drop(true);
-        tokio::select! {
-            status = tests.status() => ensure!(status?.success(), "the browser tests failed"),
-            () = keep_sending(&laptop, &mut hostile) => {}
-        }
+    let (mut ui, url) = start_console(&cluster).await?;
+    let mut tests = Command::new(browser_tests);
+    tests.env("CONSOLE_URL", &url).env("LAPTOP_KEY", laptop_key).env("CAUSEWAY", causeway).env("SOCKET", socket);
+    tests.env("FLEET_DIR", cluster.node_dir("a-1").parent().context("no fleet directory")?).kill_on_drop(true);
+    tokio::select! {
+        status = tests.status() => ensure!(status?.success(), "the browser tests failed"),
+        () = keep_sending(&laptop, &mut hostile) => {}
     }
     ui.kill().await?;
     cluster.finish(&[], &Expected::default()).await

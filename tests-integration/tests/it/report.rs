@@ -18,6 +18,16 @@ pub struct Documented;
 #[test] #[ignore = "too long"] fn ignored() {}
 "#;
 
+const FILES: [(&str, &str); 7] = [
+    ("examples/embed.rs", "fn main() {}"),
+    ("examples/released-echo.rs", "fn main() {}"),
+    ("tests/light.rs", "#[test] fn aborts() { std::process::abort(); }"),
+    ("tests/heavy.rs", "#[test] fn waits() {}"),
+    ("tests-integration/groups/slow", "# A comment.\n\nbinary(heavy)\ntest(=crashes)\n"),
+    ("tests-integration/groups/timed", "test(=skips)\n"),
+    ("tests-integration/groups/idle", "test(skips)\n"),
+];
+
 /// Returns whether it succeeded, and its standard output.
 fn run(command: &mut Command) -> (bool, String) {
     let output = command.output().unwrap();
@@ -35,10 +45,17 @@ fn sample(dir: &Path) -> anyhow::Result<()> {
     std::fs::write(dir.join("Cargo.toml"), manifest)?;
     std::fs::write(dir.join("lib.rs"), SAMPLE)?;
     let scripts = "tests-integration/scripts";
-    copy_files(&repository().join(scripts), &dir.join(scripts), |_| true)?;
+    for folder in [scripts, "tests-integration/runner"] {
+        copy_files(&repository().join(folder), &dir.join(folder), |_| true)?;
+    }
+    for (name, text) in FILES {
+        let file = dir.join(name);
+        std::fs::create_dir_all(file.parent().unwrap())?;
+        std::fs::write(file, text)?;
+    }
     // The project's settings, up to those that name its packages.
     let config = std::fs::read_to_string(repository().join("tests-integration/nextest.toml"))?;
-    std::fs::write(dir.join("tests-integration/nextest.toml"), config.split_once("default-filter").unwrap().0)?;
+    std::fs::write(dir.join("tests-integration/nextest.toml"), config.split_once("[[profile").unwrap().0)?;
     let (_, nextest) = run(Command::new(repository().join(scripts).join("tool")).arg("cargo-nextest"));
     std::fs::create_dir_all(dir.join("target/tools/bin"))?;
     Ok(std::os::unix::fs::symlink(nextest.trim_end(), dir.join("target/tools/bin/cargo-nextest"))?)
@@ -48,18 +65,25 @@ fn sample(dir: &Path) -> anyhow::Result<()> {
 fn skips_crashes_and_build_errors_never_count_as_passed() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     sample(dir.path())?;
-    let test = |filter: &str, succeeds: bool, totals: &str| {
+    let in_suite = |suite: &str, filter: &str, succeeds: bool, totals: &str| {
         let mut command = Command::new(dir.path().join("tests-integration/scripts/test"));
+        command.env("CAUSEWAY_SUITE", suite);
         let (success, output) = run(command.arg(filter).env("CAUSEWAY_FIXTURES", "none").env_remove("CARGO_TARGET_DIR"));
         assert_eq!((success, output.lines().last()), (succeeds, Some(totals)));
         output
     };
+    let test = |filter, succeeds, totals| in_suite("both", filter, succeeds, totals);
     let ci_accepts = |output: &str| {
         std::fs::write(dir.path().join("log"), output).unwrap();
         run(Command::new(repository().join(".ci/skips")).arg(dir.path().join("log"))).0
     };
 
-    let all = test("", false, "2 passed, 2 failed, 2 skipped");
+    in_suite("main", "", false, "1 passed, 2 failed, 1 skipped");
+    let results = dir.path().join("target/test-results");
+    assert!(!std::fs::read_to_string(results.join("binaries.json"))?.contains("heavy"));
+    assert!(std::fs::read_to_string(results.join("parallel.xml"))?.contains("\ncpu seconds: "));
+    in_suite("slow", "", false, "2 passed, 1 failed, 1 skipped");
+    let all = test("", false, "3 passed, 3 failed, 2 skipped");
     for line in ["skipped: sample skips: needs <go> & root", "skipped: ignored: too long", "failed: sample skips_then_fails"] {
         assert!(all.lines().any(|reported| reported == line), "{line}");
     }

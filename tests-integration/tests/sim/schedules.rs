@@ -40,7 +40,7 @@ pub(crate) fn named(name: &str) -> Option<Plan> {
     common::named(name).or_else(|| rare::named(name))
 }
 
-/// Part of `make test`.
+/// Part of `make slow-test`.
 mod common {
     use super::*;
 

@@ -31,7 +31,7 @@ type schedule struct {
 	reaches *fault
 	// The round fails unless some service is down for sufferingTime.
 	suffers bool
-	// `make test` runs it.
+	// `make slow-test` runs it.
 	inSample bool
 	random   bool
 }
