@@ -182,10 +182,10 @@ api-check: ## Checks the Rust API of the six libraries against the last release 
 STAGES := api install fleet opentofu $(RELEASED:%=upgrade-%) sim cargo-install black-box arm64 windows dist soak
 
 .PHONY: release-check
-release-check: ## Builds the artifacts and runs each; a rerun continues with what has not passed (STAGES="arm64 soak"; needs root)
+release-check: ## Builds the artifacts and runs each; a rerun repeats the stages that failed or whose inputs changed (STAGES="arm64 soak"; needs root)
 	@RELEASE_DIR=$(abspath $(TARGET_DIR))/release-check/$$(git rev-parse HEAD)
 	export RELEASE_DIR
-	$(SCRIPTS)/stages "$$RELEASE_DIR" $(SCRIPTS)/release-stage amd64 $(filter-out amd64,$(STAGES))
+	$(SCRIPTS)/stages $(TARGET_DIR)/release-check $(SCRIPTS)/release-stage amd64 $(filter-out amd64,$(STAGES))
 
 PACKAGE_TARGET ?= $(shell uname -m)-unknown-linux-musl
 PROFILE := dist

@@ -1,10 +1,13 @@
 //! The test report and CI's check for skips, fed by real runs of nextest, and the report of a release check.
 
+use std::collections::HashSet;
 use std::path::Path;
 use std::process::Command;
 
 use causeway_tests_integration::files::copy_files;
-use causeway_tests_integration::programs::repository;
+use causeway_tests_integration::programs::{output_of, repository};
+
+use crate::version;
 
 const SAMPLE: &str = r#"
 /// ```
@@ -96,8 +99,10 @@ fn skips_crashes_and_build_errors_never_count_as_passed() -> anyhow::Result<()> 
 }
 
 #[test]
-fn a_release_check_repeats_only_the_stages_that_failed_or_skipped() -> anyhow::Result<()> {
+fn a_release_check_repeats_only_the_stages_that_failed_skipped_or_have_new_inputs() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
+    std::fs::write(dir.path().join("run"), ". ./$1")?;
+    std::fs::write(dir.path().join("inputs"), "")?;
     let check = |stages: [&str; 3]| {
         for (name, script) in ["a", "b", "c"].into_iter().zip(stages) {
             std::fs::write(dir.path().join(name), format!("printf {name} >>ran; {script}")).unwrap();
@@ -110,5 +115,42 @@ fn a_release_check_repeats_only_the_stages_that_failed_or_skipped() -> anyhow::R
     let (success, output) = check(["false", "", ""]);
     assert!(success && output.contains(" built\n") && output.ends_with("3 passed, 0 failed\n"));
     assert_eq!(std::fs::read_to_string(dir.path().join("ran"))?, "aabcbc");
+
+    std::fs::write(dir.path().join("inputs"), "[ $1 != b ] || echo changed")?;
+    assert!(!check(["", "false", ""]).0);
+    assert_eq!(std::fs::read_to_string(dir.path().join("ran"))?, "aabcbcb");
+    Ok(())
+}
+
+#[test]
+fn a_page_is_an_input_of_only_the_stages_that_read_it() -> anyhow::Result<()> {
+    const STAGES: [&str; 5] = ["amd64", "install", "fleet", "soak", "api"];
+    let Some(dir) = version::sample()? else { return Ok(()) };
+    let root = dir.path();
+    for folder in ["tests-integration/scripts", "ops/helm/tests", "docs/operations"] {
+        copy_files(&repository().join(folder), &root.join(folder), |_| true)?;
+    }
+    let mut known = HashSet::new();
+    let mut repeated_after = |edited: &str, program: &str| {
+        std::fs::write(root.join(edited), "New.")?;
+        let release = root.join("target").join(version::commit(root)?);
+        std::fs::create_dir_all(release.join("usr/bin"))?;
+        std::fs::write(release.join("usr/bin/causeway"), "")?;
+        std::fs::write(release.join("usr/bin/causewayd"), program)?;
+        let mut repeated = Vec::new();
+        for stage in STAGES {
+            let mut script = Command::new(root.join("tests-integration/scripts/release-stage"));
+            let inputs = output_of(script.args(["inputs", stage]).env("RELEASE_DIR", &release))?;
+            if known.insert((stage, inputs)) {
+                repeated.push(stage);
+            }
+        }
+        anyhow::Ok(repeated)
+    };
+    assert_eq!(repeated_after("README.md", "old")?, STAGES);
+    assert_eq!(repeated_after("docs/scale.md", "old")?, ["amd64"]);
+    assert_eq!(repeated_after("docs/operations/kubernetes.md", "old")?, ["amd64", "install"]);
+    assert_eq!(repeated_after("README.md", "new")?, ["amd64", "install", "fleet", "soak"]);
+    assert_eq!(repeated_after("Makefile", "new")?, STAGES);
     Ok(())
 }

@@ -21,7 +21,7 @@ const SAMPLE: [(&str, &str); 7] = [
 ];
 
 /// Returns `None` and skips the test without git.
-fn sample() -> anyhow::Result<Option<tempfile::TempDir>> {
+pub(crate) fn sample() -> anyhow::Result<Option<tempfile::TempDir>> {
     if Command::new("git").arg("--version").output().is_err() {
         skip("git is not installed");
         return Ok(None);
@@ -42,7 +42,7 @@ fn sample() -> anyhow::Result<Option<tempfile::TempDir>> {
     Ok(Some(dir))
 }
 
-pub(crate) fn git(root: &Path, arguments: &[&str]) -> anyhow::Result<String> {
+fn git(root: &Path, arguments: &[&str]) -> anyhow::Result<String> {
     let identity = ["-c", "user.name=test", "-c", "user.email=test@invalid", "-c", "commit.gpgsign=false"];
     output_of(Command::new("git").args(identity).args(arguments).current_dir(root))
 }
