@@ -53,7 +53,8 @@ fn timeline(seed: impl std::fmt::Display) -> String {
     let output = command.args(["--exact", "replay", "--nocapture"]).env("SEED", seed.to_string()).output().unwrap();
     let (timeline, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{timeline}{errors}\nreplay with `make sim SEED={seed}`");
-    timeline.lines().filter(|line| !line.starts_with("test result")).collect::<Vec<_>>().join("\n")
+    // The lines of the test runner depend on real time.
+    timeline.lines().filter(|line| !line.starts_with("test ")).collect::<Vec<_>>().join("\n")
 }
 
 #[test]
