@@ -10,7 +10,7 @@ use rustix::io::Errno;
 use super::config::{Config, key};
 use super::derper::{Fate, Flags, Imported, Options, convert, image};
 use super::paths::{CONFIG, DATA};
-use super::plan::Plan;
+use super::plan::{Plan, Writing};
 use crate::base::failure::Failure;
 use crate::base::files::make_private_dir;
 use crate::base::output::note;
@@ -41,7 +41,7 @@ pub(crate) fn configuration(derper_arguments: &[String], variables: &Variables) 
     let data_dir = PathBuf::from(variables.get("CAUSEWAYD_DATA_DIR").map_or(DATA, String::as_str));
     let out = data_dir.join("container");
     make_private_dir(&out).map_err(|error| unprivileged(&format!("the data directory must be a writable volume: {error:#}")))?;
-    let mut plan = Plan::default();
+    let mut plan = Plan::new(Writing::Update);
     let mut add = |path: PathBuf, text: String| {
         // Kubernetes adds group access to the files of a volume.
         causeway_secret_file::restrict(&path);

@@ -40,7 +40,7 @@ pub(crate) struct Host {
 pub(crate) enum Runner {
     /// The machine's service.
     System(Service),
-    /// A supervisor: `causeway` with these arguments.
+    /// A supervisor: `causeway` with these arguments. An earlier one must be stopped first.
     Supervisor(Detached, Vec<OsString>),
     /// This process.
     Foreground(Foreground),
@@ -84,10 +84,14 @@ impl Host {
         match &mut self.runner {
             Runner::System(service) => service.restart().await?,
             Runner::Supervisor(node, arguments) => {
-                let own = node.restart_supervisor(&programs::causeway()?, arguments).await?;
+                let own = node.spawn_supervisor(&programs::causeway()?, arguments)?;
+                let node = &*node;
+                let served =
+                    wait_ready(wait, || async { if own.is_alive() { Ok(node.ready()?) } else { Err(StartError::Exited) } }).await;
                 if node.supervisor().is_some_and(|running| running != own) {
                     return Err(StartError::Displaced);
                 }
+                return served.map(drop);
             }
             Runner::Foreground(node) => node.restart().await?,
         }
@@ -122,10 +126,7 @@ impl Host {
     async fn wait_serving(&self, wait: Duration) -> Result<(), StartError> {
         wait_ready(wait, || async {
             let runs = self.runs().await;
-            let serves = match &self.runner {
-                Runner::Supervisor(node, _) => node.ready()?.is_some(),
-                Runner::System(_) | Runner::Foreground(_) => self.operator().await.is_some(),
-            };
+            let serves = self.operator().await.is_some();
             if serves || runs { Ok(serves.then_some(())) } else { Err(StartError::Exited) }
         })
         .await

@@ -1,4 +1,4 @@
-//! The files that a node should have. Applying a plan writes only those that differ, so it is safe to rerun, also on a read-only disk.
+//! The files that a node should have. Applying a plan is safe to interrupt and rerun.
 
 use std::path::{Path, PathBuf};
 
@@ -13,10 +13,13 @@ use crate::base::platform::inherit_owner;
 /// How a plan writes its files.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Writing {
+    /// Writes every file, which also corrects its mode and owner.
     #[default]
     Replace,
-    /// Also gives each file to the owner of its directory, because the node may run as that user.
-    ReplaceAsOwner,
+    /// Leaves a file alone if it has the right text, so a rerun works on a full or read-only disk.
+    Update,
+    /// As `Update`, and gives each file to the owner of its directory, because the node may run as that user.
+    UpdateAsOwner,
     /// Overwrites nothing, and removes the new files after a failure.
     CreateOnly,
 }
@@ -54,7 +57,7 @@ impl Plan {
     /// The plan that restores the present contents of `paths`, for their owner only.
     pub(crate) fn restoring(paths: impl IntoIterator<Item = PathBuf>) -> Self {
         let files = paths.into_iter().map(|path| File { text: input::read_string(&path).ok(), path, mode: 0o600, checker: None });
-        Self { writing: Writing::Replace, files: files.collect() }
+        Self { writing: Writing::Update, files: files.collect() }
     }
 
     pub(crate) fn write(&mut self, path: impl Into<PathBuf>, text: impl Into<String>, mode: u32) {
@@ -77,7 +80,7 @@ impl Plan {
     /// Fails with [`daemon::Rejected`] if a configuration does not pass its check.
     pub(crate) fn apply(&self) -> anyhow::Result<()> {
         let mut undo = Self::default();
-        for file in self.files.iter().filter(|file| file.differs()) {
+        for file in self.files.iter().filter(|file| self.writing == Writing::Replace || file.differs()) {
             if let Err(error) = self.change(file) {
                 drop(undo.apply());
                 return Err(error);
@@ -106,8 +109,8 @@ impl Plan {
 
     fn put(&self, path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
         match self.writing {
-            Writing::Replace => write_atomically(path, text, mode),
-            Writing::ReplaceAsOwner => {
+            Writing::Replace | Writing::Update => write_atomically(path, text, mode),
+            Writing::UpdateAsOwner => {
                 write_atomically(path, text, mode)?;
                 inherit_owner(path).with_context(|| path.display().to_string())
             }
@@ -118,7 +121,7 @@ impl Plan {
 
 #[cfg(all(test, unix))]
 mod tests {
-    use std::os::unix::fs::MetadataExt;
+    use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
     use super::*;
 
@@ -131,7 +134,7 @@ mod tests {
         std::fs::write(changed, "old")?;
         let inode = same.metadata()?.ino();
         let restore = Plan::restoring(paths.clone());
-        for (writing, expected) in [(Writing::CreateOnly, "old"), (Writing::Replace, "wanted")] {
+        for (writing, expected) in [(Writing::CreateOnly, "old"), (Writing::Update, "wanted")] {
             let mut plan = Plan::new(writing);
             for path in [same, new, changed] {
                 plan.write(path, "wanted", 0o600);
@@ -143,6 +146,17 @@ mod tests {
         restore.apply()?;
         assert_eq!(input::read_string(changed)?, "old");
         assert!(!new.exists());
+        Ok(())
+    }
+
+    #[test]
+    fn replacing_a_file_with_the_same_text_corrects_its_mode() -> anyhow::Result<()> {
+        let file = tempfile::NamedTempFile::new()?;
+        file.as_file().set_permissions(PermissionsExt::from_mode(0o644))?;
+        let mut plan = Plan::default();
+        plan.write(file.path(), "", 0o600);
+        plan.apply()?;
+        assert_eq!(file.path().metadata()?.mode() & 0o777, 0o600);
         Ok(())
     }
 }

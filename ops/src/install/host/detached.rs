@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::Context;
 
 use super::eviction;
-use super::process::{Identity, POLL_INTERVAL, STOP_GRACE, detached};
+use super::process::{Identity, STOP_GRACE, detached};
 use super::supervisor::{self, Post, SUPERVISOR_GRACE};
 use crate::base::files::remove_file;
 use crate::install::ready::NodeReady;
@@ -53,15 +53,10 @@ impl Detached {
         Identity::read(&self.supervisor_file).filter(Identity::is_alive)
     }
 
-    /// Runs a command that calls [`Self::supervise`], and waits until it has the lock or has exited.
-    pub(super) async fn restart_supervisor(&self, causeway: &Path, arguments: &[OsString]) -> anyhow::Result<Identity> {
-        self.stop().await?;
+    /// Runs a command that calls [`Self::supervise`].
+    pub(super) fn spawn_supervisor(&self, causeway: &Path, arguments: &[OsString]) -> anyhow::Result<Identity> {
         let child = detached(causeway, &self.log)?.args(arguments).current_dir("/").spawn();
-        let started = Identity::of(child.context("failed to start the supervisor")?.id())?;
-        while self.supervisor().as_ref() != Some(&started) && started.is_alive() {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        Ok(started)
+        Identity::of(child.context("failed to start the supervisor")?.id())
     }
 
     /// Calls `start` whenever the node has exited, unless it was evicted.

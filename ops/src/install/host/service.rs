@@ -8,7 +8,7 @@ use causeway_secret_file::atomic_file;
 use tokio::process::Command;
 
 use super::detached::Detached;
-use super::process::launch;
+use super::process::{POLL_INTERVAL, launch};
 use crate::base::files::{make_private_dir, remove_dir, remove_file, write_atomically};
 use crate::install::paths::{CONFIG, DATA, PROGRAM};
 
@@ -105,9 +105,15 @@ impl Service {
             succeed("systemctl", &["enable", "--quiet", NAME]).await?;
             return succeed("systemctl", &["restart", NAME]).await;
         }
+        let node = detached();
+        node.stop().await?;
         make_private_dir(Path::new(RUN))?;
         let arguments = ["machine", "here", "supervise"].map(Into::into);
-        detached().restart_supervisor(Path::new("/usr/bin/causeway"), &arguments).await.map(drop)
+        let started = node.spawn_supervisor(Path::new("/usr/bin/causeway"), &arguments)?;
+        while node.supervisor().as_ref() != Some(&started) && started.is_alive() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Ends the node in good order; one that does not run is fine.

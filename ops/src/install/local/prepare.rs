@@ -11,7 +11,7 @@ use crate::base::ca::Authority;
 use crate::base::files::{FileLock, make_private_dir, remove_dir, remove_file, write_atomically};
 use crate::base::layout::{FleetDir, NodeDir};
 use crate::install::config::Config;
-use crate::install::plan::Plan;
+use crate::install::plan::{Plan, Writing};
 use crate::install::ready::NodeReady;
 use crate::operate::roster::Store;
 
@@ -154,7 +154,7 @@ fn publish_seeds(fleet: &FleetDir, _lock: &FileLock) -> anyhow::Result<()> {
             seeds.push(std::net::SocketAddr::new(spec.bind, spec.ports.mesh).to_string());
         }
     }
-    let mut plan = Plan::default();
+    let mut plan = Plan::new(Writing::Update);
     plan.write(fleet.seeds(), format!("{}\n", serde_json::to_string(&seeds)?), 0o644);
     plan.apply()
 }

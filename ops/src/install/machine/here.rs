@@ -49,7 +49,7 @@ pub async fn settle(wanted: &Wanted) -> anyhow::Result<bool> {
     let service = Service::here();
     let key_file = if is_enrolled() { ENROLLED_MESH_KEY } else { MESH_KEY };
     let next_key_file = format!("{key_file}.next");
-    let mut plan = Plan::new(Writing::ReplaceAsOwner);
+    let mut plan = Plan::new(Writing::UpdateAsOwner);
     let born = input::read_string(BIRTH).unwrap_or_default();
     if let Some(birth) = &wanted.birth
         && *birth != born
