@@ -1,4 +1,4 @@
-//! Runs a node whose files are in place: starts, reloads or stops it, and waits until it serves.
+//! Installs a node's files, starts, reloads or stops it, and waits until it serves.
 
 pub(crate) mod detached;
 pub(crate) mod eviction;
@@ -21,6 +21,7 @@ use self::detached::Detached;
 use self::foreground::Foreground;
 use self::process::POLL_INTERVAL;
 use self::service::Service;
+use super::plan::Plan;
 use crate::base::failure::Failure;
 use crate::client::api::Operator;
 use crate::client::connection::{DEFAULT_SOCKET, DEFAULT_TIMEOUT, Target, open};
@@ -52,6 +53,8 @@ pub(crate) enum StartError {
     TimedOut,
     /// Another command has started a supervisor for it first.
     Displaced,
+    /// The machine's service has failed to start.
+    Service(anyhow::Error),
     Other(anyhow::Error),
 }
 
@@ -66,9 +69,13 @@ impl Host {
         Self { runner: Runner::System(service), socket: DEFAULT_SOCKET.into() }
     }
 
-    /// Makes the node serve with its present files. A running node reloads them, and drains and restarts only if it must.
-    pub(crate) async fn activate(&mut self, wait: Duration) -> Result<(), StartError> {
-        if self.runs().await {
+    /// Applies `plan`, calls `on_written`, and waits until the node serves with the new files.
+    ///
+    /// A running service reloads them, and drains and restarts only if it must.
+    pub(crate) async fn install(&mut self, plan: &Plan, wait: Duration, on_written: impl FnOnce()) -> Result<(), StartError> {
+        plan.apply()?;
+        on_written();
+        if matches!(self.runner, Runner::System(_)) && self.runs().await {
             let deadline = Instant::now() + wait;
             self.wait_serving(wait).await?;
             if reload(&self.socket).await?.problems.is_empty() {
@@ -82,7 +89,7 @@ impl Host {
     /// Starts or restarts the node, and waits until it serves.
     pub(crate) async fn restart(&mut self, wait: Duration) -> Result<(), StartError> {
         match &mut self.runner {
-            Runner::System(service) => service.restart().await?,
+            Runner::System(service) => service.restart().await.map_err(StartError::Service)?,
             Runner::Supervisor(node, arguments) => {
                 let own = node.spawn_supervisor(&programs::causeway()?, arguments)?;
                 let node = &*node;

@@ -174,11 +174,11 @@ async fn attempt_start(
     if dir.spec().exists() {
         keep_ports(spec, &prepare::read_spec(dir)?);
     }
-    prepare::node(fleet, spec)?;
+    let mut plan = prepare::plan_node(fleet, dir, spec)?;
     for stale in [dir.ready(), dir.process(), dir.supervisor(), dir.stopped()] {
-        remove_file(&stale)?;
+        plan.remove(stale);
     }
-    host.restart(wait).await?;
+    host.install(&plan, wait, || {}).await?;
     let ready = NodeReady::read(&dir.ready())?.ok_or(StartError::Exited)?;
     Ok(prepare::pin(fleet, dir, &ready)?)
 }

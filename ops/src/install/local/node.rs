@@ -68,7 +68,7 @@ pub(super) fn explain(error: StartError, node: &NodeDir, wait: Duration) -> anyh
         StartError::Exited => failed(node, "exited during startup"),
         StartError::TimedOut => failed(node, &format!("is not ready after {} s", wait.as_secs())),
         StartError::Displaced => anyhow::anyhow!("node {}: other processes keep starting it at the same time", node.name()),
-        StartError::Other(error) => error,
+        StartError::Service(error) | StartError::Other(error) => error,
     }
 }
 

@@ -56,8 +56,15 @@ pub fn fleet_with_key(dir: &FleetDir, key: &MeshKey) -> anyhow::Result<()> {
 /// Naming the file.
 pub fn node(fleet: &FleetDir, spec: &NodeSpec) -> anyhow::Result<NodeDir> {
     let node = fleet.node(&spec.name)?;
+    plan_node(fleet, &node, spec)?.apply()?;
+    Ok(node)
+}
+
+/// Creates a node's directory, and returns the files that belong in it.
+pub(super) fn plan_node(fleet: &FleetDir, node: &NodeDir, spec: &NodeSpec) -> anyhow::Result<Plan> {
     node.check_socket_len()?;
     make_private_dir(node.path())?;
+    let mut plan = Plan::default();
     if !node.cert().exists() {
         let authority = Authority::load(&fleet.ca(), &fleet.ca_key())?;
         let names = [spec.host_name.as_str(), "localhost"];
@@ -66,11 +73,12 @@ pub fn node(fleet: &FleetDir, spec: &NodeSpec) -> anyhow::Result<NodeDir> {
         let certificate = authority
             .issue_server(&names, &addresses, CERTIFICATE_DAYS)
             .with_context(|| format!("host_name {:?}: failed to issue a certificate for this name", spec.host_name))?;
-        write_atomically(&node.key(), &certificate.key_pem, 0o600)?;
-        write_atomically(&node.cert(), &certificate.certificate_pem, 0o644)?;
+        plan.write(node.key(), certificate.key_pem, 0o600);
+        plan.write(node.cert(), certificate.certificate_pem, 0o644);
     }
-    save(fleet, &node, spec)?;
-    Ok(node)
+    plan.write(node.config(), spec.to_config(fleet, node)?, 0o600);
+    plan.write(node.spec(), spec_json(spec)?, 0o600);
+    Ok(plan)
 }
 
 /// Writes a node's specification and the configuration made of it.
@@ -78,17 +86,12 @@ pub fn node(fleet: &FleetDir, spec: &NodeSpec) -> anyhow::Result<NodeDir> {
 /// # Errors
 /// Naming the file.
 pub fn save(fleet: &FleetDir, node: &NodeDir, spec: &NodeSpec) -> anyhow::Result<()> {
-    plan(node, spec, Some(spec.to_config(fleet, node)?))?.apply()
+    write_atomically(&node.config(), &spec.to_config(fleet, node)?, 0o600)?;
+    write_atomically(&node.spec(), &spec_json(spec)?, 0o600)
 }
 
-/// Without `config`, the present configuration stays.
-fn plan(node: &NodeDir, spec: &NodeSpec, config: Option<String>) -> anyhow::Result<Plan> {
-    let mut plan = Plan::default();
-    if let Some(config) = config {
-        plan.write(node.config(), config, 0o600);
-    }
-    plan.write(node.spec(), format!("{}\n", serde_json::to_string_pretty(spec)?), 0o600);
-    Ok(plan)
+fn spec_json(spec: &NodeSpec) -> anyhow::Result<String> {
+    Ok(format!("{}\n", serde_json::to_string_pretty(spec)?))
 }
 
 /// Changes name and coordinates of a node's region in its files, and nothing else: the process has read the rest.
@@ -102,7 +105,8 @@ pub fn describe_region(node: &NodeDir, region: &RegionSpec) -> anyhow::Result<()
     let text = input::read_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
     let mut config: Config = text.parse().with_context(|| path.display().to_string())?;
     config.set_region(&spec.region.to_region());
-    plan(node, &spec, Some(config.to_string()))?.apply()
+    write_atomically(&path, &config.to_string(), 0o600)?;
+    write_atomically(&node.spec(), &spec_json(&spec)?, 0o600)
 }
 
 /// Reads a node's specification back.
@@ -125,7 +129,7 @@ pub fn pin(fleet: &FleetDir, node: &NodeDir, ready: &NodeReady) -> anyhow::Resul
     spec.pin_ports(ready)?;
     if spec != before {
         // The configuration stays as the process has read it, or it would refuse to take up any later change of it.
-        plan(node, &spec, None)?.apply()?;
+        write_atomically(&node.spec(), &spec_json(&spec)?, 0o600)?;
     }
     publish_seeds(fleet, &FileLock::wait(&fleet.lock())?)
 }

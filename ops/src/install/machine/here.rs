@@ -80,13 +80,13 @@ pub async fn settle(wanted: &Wanted) -> anyhow::Result<bool> {
         plan.write(SEEDS, serde_json::to_string(&wanted.seeds)?, 0o600);
         plan.write_checked(CONFIG, config, 0o600, PROGRAM.into());
     }
-    plan.apply()?;
     if Path::new(NONCE).exists() && !is_enrolled() {
+        plan.apply()?;
         // It does not serve until it has the mesh key.
         service.restart().await?;
     } else {
         let wait = Duration::from_millis(wanted.wait_ms);
-        explain(Host::system(service).activate(wait).await, service, wait).await?;
+        explain(Host::system(service).install(&plan, wait, || {}).await, service, wait).await?;
     }
     Ok(Path::new(&next_key_file).exists())
 }
@@ -104,7 +104,7 @@ pub async fn restart(wait: Duration) -> anyhow::Result<()> {
 async fn explain(started: Result<(), StartError>, service: Service, wait: Duration) -> anyhow::Result<()> {
     let why = match started {
         Ok(()) => return Ok(()),
-        Err(StartError::Other(error)) => return Err(error),
+        Err(StartError::Service(error) | StartError::Other(error)) => return Err(error),
         Err(StartError::Exited | StartError::Displaced) => "has exited".to_owned(),
         Err(StartError::TimedOut) => format!("is not ready after {} s", wait.as_secs()),
     };

@@ -82,7 +82,7 @@ impl Request {
     ) -> Result<Started, Failure> {
         let plan = installation.plan_new_member(config, &[MeshKey::generate().expose_hex()]);
         let snapshot = Snapshot::take(installation).await?;
-        let install = async { self.complete(&mut installation.apply(&plan).await?).await };
+        let install = async { self.complete(&mut installation.install(&plan).await?).await };
         let started = stop.run_until_cancelled(install).await;
         snapshot.settle(installation, started).await
     }

@@ -141,10 +141,11 @@ impl Installation {
         plan
     }
 
-    pub(super) async fn apply(&mut self, plan: &Plan) -> anyhow::Result<Operator> {
-        plan.apply()?;
-        note(&format!("wrote {}; starting the node", self.file.display()));
-        self.start().await
+    /// The node must be stopped.
+    pub(super) async fn install(&mut self, plan: &Plan) -> anyhow::Result<Operator> {
+        let announce = || note(&format!("wrote {}; starting the node", self.file.display()));
+        let started = self.host.install(plan, START_TIMEOUT, announce).await;
+        self.connect(started).await
     }
 
     /// Starts the node unless it runs, and waits until it serves.
@@ -153,9 +154,14 @@ impl Installation {
             return Ok(operator);
         }
         eviction::check_may_start(&self.data_dir)?;
-        let cause = match self.host.restart(START_TIMEOUT).await {
+        let started = self.host.restart(START_TIMEOUT).await;
+        self.connect(started).await
+    }
+
+    async fn connect(&self, started: Result<(), StartError>) -> anyhow::Result<Operator> {
+        let cause = match started {
             Ok(()) => return Ok(host::connect(&self.host.socket).await?),
-            Err(StartError::Other(error)) if self.has_systemd() => format!(" ({error:#})"),
+            Err(StartError::Service(error)) => format!(" ({error:#})"),
             Err(StartError::Other(error)) => return Err(error),
             Err(_) => String::new(),
         };

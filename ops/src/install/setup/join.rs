@@ -91,7 +91,7 @@ impl<'a> Candidate<'a> {
             let text = self.render(&offer, installation)?;
             let plan = installation.plan_new_member(&text, &offer.mesh_keys);
             // An interruption from here on could remove a node that the fleet has just admitted.
-            await_fleet(&mut installation.apply(&plan).await?, |id| id == offer.fleet_id).await
+            await_fleet(&mut installation.install(&plan).await?, |id| id == offer.fleet_id).await
         };
         let joined = join.await;
         snapshot.settle(installation, Some(joined)).await
