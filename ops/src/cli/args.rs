@@ -54,9 +54,7 @@ pub use fleet::Changes;
 pub(crate) use fleet::{
     ClientFilter, ClusterCommand, DerpmapCommand, NodeCommand, PresenceCommand, RaftCommand, RegionCommand, SpaceArg,
 };
-pub(crate) use machine::{
-    BirthArgs, DevAction, DevArgs, DevNode, InstallPolicyArgs, LocalCommand, MeshKeyArgs, StateDir, StatusArgs,
-};
+pub(crate) use machine::{BirthArgs, DevAction, DevArgs, DevNode, LocalCommand, MeshKeyArgs, StateDir, StatusArgs};
 pub(crate) use monitor::{EventsArgs, InspectCommand};
 pub(crate) use policy::{Consent, PolicyCommand};
 pub(crate) use quicpipe::{QuicpipeCommand, TokenArgs, XdpCommand};

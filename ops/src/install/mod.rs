@@ -15,6 +15,7 @@ pub(crate) mod machine;
 #[cfg_attr(not(target_os = "linux"), expect(unreachable_pub, reason = "`machine::here` exports them"))]
 mod paths;
 mod plan;
+pub(crate) mod policy;
 pub mod ready;
 #[cfg(target_os = "linux")]
 pub(crate) mod setup;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::base::values::{any_number, parse_duration, parse_wait_healthy};
+use crate::install::policy::InstallPolicyArgs;
 use crate::operate::leave::GoArgs;
 use crate::operate::rollout::ReleaseArgs;
 use crate::sandbox::options::DevRunArgs;
@@ -86,20 +87,6 @@ pub(crate) struct MeshKeyArgs {
     pub(crate) file: PathBuf,
     /// Time to wait for all nodes to load the key.
     #[arg(long, value_name = "TIME", default_value = "120s", value_parser = parse_duration)]
-    pub(crate) wait: Duration,
-}
-
-/// Options of `local policy` and `machine policy`.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct InstallPolicyArgs {
-    /// Local file with the policy, which must have an `admission` section.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) file: PathBuf,
-    /// Do nothing if a node runs a release without policies.
-    #[arg(long)]
-    pub(crate) if_supported: bool,
-    /// Time to wait for the fleet to accept the policy.
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
     pub(crate) wait: Duration,
 }
 

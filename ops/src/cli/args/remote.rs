@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::machine::{InstallPolicyArgs, MeshKeyArgs, StatusArgs};
+use super::machine::{MeshKeyArgs, StatusArgs};
 use crate::base::values::parse_duration;
+use crate::install::policy::InstallPolicyArgs;
 use crate::operate::leave::GoArgs;
 use crate::operate::rollout::ReleaseArgs;
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use causeway_proto::text::with_causes;
 
-use super::provisioning::{Named, tell_mesh_key, text_or_file};
-use super::{fleet_status, install_policy};
+use super::fleet_status;
+use super::provisioning::{Named, apply_policy, tell_mesh_key, text_or_file};
 use crate::base::ca;
 use crate::base::failure::Failure;
 use crate::base::files::write_atomically;
@@ -94,7 +94,7 @@ pub(crate) async fn run(command: LocalCommand, settings: &Settings, output: &mut
             print_status(&fleet, &background::health(&fleet).await?, &StatusArgs::default(), output)
         }
         LocalCommand::Policy { state, policy } => {
-            install_policy::apply(&background::asked(&FleetDir::new(&state.state_dir)?)?, &policy, settings, output).await
+            apply_policy(&background::asked(&FleetDir::new(&state.state_dir)?)?, &policy, settings, output).await
         }
         LocalCommand::Derpmap { state, settings, wait } => {
             let text = text_or_file("--settings", &settings)?;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::provisioning::{Named, tell_mesh_key, text_or_file};
-use super::{fleet_status, install_policy};
+use super::fleet_status;
+use super::provisioning::{Named, apply_policy, tell_mesh_key, text_or_file};
 use crate::base::failure::Failure;
 use crate::base::files::make_private_dir;
 use crate::base::output::{Output, Table, note};
@@ -69,7 +69,7 @@ pub(crate) async fn run(command: MachineCommand, settings: &Settings, output: &m
             let reached = join_all(machines.chunks(1).map(Fleet::reach)).await;
             reached.iter().filter_map(|fleet| fleet.as_ref().err()).for_each(|failure| note(&failure.to_string()));
             let nodes: Vec<_> = reached.iter().flatten().flat_map(|fleet| fleet.asked.clone()).collect();
-            install_policy::apply(&nodes, &policy, settings, output).await
+            apply_policy(&nodes, &policy, settings, output).await
         }
         MachineCommand::Derpmap { machines, settings, wait } => {
             let text = text_or_file("--settings", &settings)?;

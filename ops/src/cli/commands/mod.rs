@@ -16,7 +16,6 @@ mod fleet_status;
 pub(crate) mod import;
 #[cfg(target_os = "linux")]
 mod init;
-mod install_policy;
 #[cfg(target_os = "linux")]
 mod join;
 pub(crate) mod keys;
@@ -94,7 +93,9 @@ async fn run(command: Command, settings: Settings, output: &mut Output<'_>) -> R
         Command::Local(command) => local::run(command, &settings, output).await,
         #[cfg(target_os = "linux")]
         Command::Container(args) => match &args.follow_policy {
-            Some(file) => install_policy::follow(file, &settings, output).await,
+            Some(file) => {
+                crate::install::policy::follow(file, &settings, async || policy::submit(file, &settings, output).await).await
+            }
             None => container::run(&args.arguments),
         },
         #[cfg(not(target_os = "linux"))]

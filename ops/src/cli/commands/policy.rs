@@ -87,6 +87,11 @@ pub(crate) async fn run(command: PolicyCommand, settings: &Settings, output: &mu
     )?)
 }
 
+/// Runs `causeway policy apply --yes`.
+pub(super) async fn submit(file: &Path, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
+    run(PolicyCommand::Apply { file: file.to_owned(), consent: Consent { yes: true } }, settings, output).await
+}
+
 fn no_policy() -> Failure {
     Failure::NotFound("the fleet has no policy: `causeway policy adopt` or `causeway policy apply FILE` creates one".to_owned())
 }

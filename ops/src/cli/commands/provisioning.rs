@@ -7,6 +7,8 @@ use serde::Serialize;
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::base::text;
+use crate::client::connection::{Asked, Settings};
+use crate::install::policy::{self, InstallPolicyArgs};
 
 /// The result of a command about one node.
 #[derive(Serialize)]
@@ -27,4 +29,13 @@ pub(super) fn text_or_file(flag: &str, value: &str) -> Result<String, Failure> {
         Some(file) => text::read_at_most(Path::new(file), text::WITH_POLICY_LEN_MAX)
             .map_err(|error| Failure::NotFound(format!("{flag} @{file}: {error}"))),
     }
+}
+
+pub(super) async fn apply_policy(
+    nodes: &[Asked],
+    args: &InstallPolicyArgs,
+    settings: &Settings,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    policy::apply(nodes, args, settings, async |voter| super::policy::submit(&args.file, voter, output).await).await
 }

@@ -1,18 +1,19 @@
 //! Applies the fleet policy without an operator: for Terraform, and beside each node of the Helm chart.
 
 use std::convert::Infallible;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::slice;
 use std::time::Duration;
 
 use anyhow::anyhow;
 use causeway_rpc::wire::v1;
+use clap::Args;
 use tokio::time::{Instant, sleep};
 
 use crate::base::failure::Failure;
-use crate::base::output::{News, Output, note};
+use crate::base::output::{News, note};
 use crate::base::signals::interrupted;
-use crate::cli::args::{Consent, InstallPolicyArgs, PolicyCommand};
+use crate::base::values::parse_duration;
 use crate::client::connection::{Asked, Settings, Target};
 use crate::operate::{members, policy};
 
@@ -22,12 +23,26 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest pause before a refused policy is submitted again. Each attempt makes every node check its clients.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// Applies the policy through a voter among `nodes`, and retries while that can help.
-pub(super) async fn apply(
+/// Options of `local policy` and `machine policy`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct InstallPolicyArgs {
+    /// Local file with the policy, which must have an `admission` section.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) file: PathBuf,
+    /// Do nothing if a node runs a release without policies.
+    #[arg(long)]
+    pub(crate) if_supported: bool,
+    /// Time to wait for the fleet to accept the policy.
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
+    pub(crate) wait: Duration,
+}
+
+/// Has `submit` apply the policy through a voter among `nodes`, and retries while that can help.
+pub(crate) async fn apply(
     nodes: &[Asked],
     args: &InstallPolicyArgs,
     settings: &Settings,
-    output: &mut Output<'_>,
+    mut submit: impl AsyncFnMut(&Settings) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     read(&args.file)?;
     let (deadline, mut news) = (Instant::now() + args.wait, News::default());
@@ -35,7 +50,7 @@ pub(super) async fn apply(
         let attempt = async {
             let settings = Settings { target: Ok(reachable_voter(nodes).await?), ..settings.clone() };
             match check_releases(&settings.open().await?.cluster_status().await?) {
-                Ok(()) => submit(&args.file, &settings, output).await?,
+                Ok(()) => submit(&settings).await?,
                 Err(outdated) if args.if_supported => note(&outdated.to_string()),
                 Err(outdated) => return Err(outdated),
             }
@@ -50,15 +65,19 @@ pub(super) async fn apply(
     }
 }
 
-/// Applies each version of the policy once, so that a pod whose copy lags does not keep reverting the others.
+/// Calls `submit` once for each version of the policy, so that a pod whose copy lags does not keep reverting the others.
 ///
 /// Ends only at a signal, because a container that exits takes its pod out of service.
-pub(super) async fn follow(file: &Path, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    interrupted()?.run_until_cancelled(keep_applying(file, settings, output)).await;
+pub(crate) async fn follow(
+    file: &Path,
+    settings: &Settings,
+    submit: impl AsyncFnMut() -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    interrupted()?.run_until_cancelled(keep_applying(file, settings, submit)).await;
     Ok(())
 }
 
-async fn keep_applying(file: &Path, settings: &Settings, output: &mut Output<'_>) -> Infallible {
+async fn keep_applying(file: &Path, settings: &Settings, mut submit: impl AsyncFnMut() -> Result<(), Failure>) -> Infallible {
     let (mut seen, mut due, mut backoff, mut news) = (String::new(), None, POLL_INTERVAL, News::default());
     loop {
         let round = async {
@@ -77,7 +96,7 @@ async fn keep_applying(file: &Path, settings: &Settings, output: &mut Output<'_>
             (due, backoff) = (Some(Instant::now() + backoff), BACKOFF_MAX.min(backoff * 2));
             // Each attempt prints its diff, which would bury an earlier refusal.
             news = News::default();
-            submit(file, settings, output).await?;
+            submit().await?;
             due = None;
             Ok(())
         };
@@ -111,10 +130,6 @@ fn is_open_by_omission(admission: &toml::Value) -> bool {
     admission.get("default_network").is_none()
         && list("networks").next().is_some()
         && list("sources").all(|source| source.as_str() == Some("deny_file"))
-}
-
-async fn submit(file: &Path, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    super::policy::run(PolicyCommand::Apply { file: file.to_owned(), consent: Consent { yes: true } }, settings, output).await
 }
 
 async fn reachable_voter(nodes: &[Asked]) -> Result<Target, Failure> {
