@@ -1,7 +1,6 @@
 //! How a command ends when it does not succeed: one sentence for the operator and the exit code it stands for.
 
 use std::error::Error;
-use std::fmt;
 use std::process::ExitCode;
 
 use causeway_proto::text::with_causes;
@@ -9,19 +8,25 @@ use causeway_proto::text::with_causes;
 use super::reported::Reported;
 
 /// Why a command did not do what was asked.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// It was tried and failed (exit code 1).
+    #[error("{}", with_causes(.0.as_ref()))]
     Failed(anyhow::Error),
     /// What was typed or configured makes no sense (exit code 2).
+    #[error("{0}")]
     Usage(String),
     /// The node, key or file asked for does not exist (exit code 3).
+    #[error("{0}")]
     NotFound(String),
     /// What was waited for has not come in time (exit code 3).
+    #[error("{0}")]
     Late(String),
     /// No node answered (exit code 4).
+    #[error("{0}")]
     Unreachable(String),
     /// An end that the command's own page describes.
+    #[error("{text}")]
     Other {
         /// The exit code.
         code: u8,
@@ -44,17 +49,6 @@ impl Failure {
     }
 }
 
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Failed(error) => f.write_str(&with_causes(error.as_ref())),
-            Self::Usage(text) | Self::NotFound(text) | Self::Late(text) | Self::Unreachable(text) | Self::Other { text, .. } => {
-                f.write_str(text)
-            }
-        }
-    }
-}
-
 impl From<&Failure> for ExitCode {
     fn from(failure: &Failure) -> Self {
         Self::from(failure.code())
@@ -70,8 +64,6 @@ impl From<anyhow::Error> for Failure {
         }
     }
 }
-
-impl Error for Failure {}
 
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -95,6 +87,19 @@ impl Failure {
     /// A command that only prints succeeds when its reader has had enough. The result of this method never counts as that.
     pub(crate) fn even_if_output_is_closed(self) -> Self {
         if matches!(self, Self::Failed(_)) { Self::Failed(anyhow::anyhow!(self.to_string())) } else { self }
+    }
+
+    /// A usage error with the text of `error` and its causes.
+    pub(crate) fn usage(error: anyhow::Error) -> Self {
+        Self::Usage(with_causes(error.as_ref()))
+    }
+
+    /// Puts the name of an input before a usage error. Other failures are not about the input.
+    pub(crate) fn in_input(self, name: impl std::fmt::Display) -> Self {
+        match self {
+            Self::Usage(why) => Self::Usage(format!("{name}: {why}")),
+            other => other,
+        }
     }
 
     /// Whether a change was refused for a missing or invalid signature, so that retrying cannot help.

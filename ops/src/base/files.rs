@@ -24,17 +24,18 @@ pub fn write_atomically(path: &Path, text: &str, mode: u32) -> anyhow::Result<()
     atomic_file::replace(path, text.as_bytes(), Mode::Masked(mode)).with_context(|| format!("failed to write {}", path.display()))
 }
 
+/// Replaces a file that only its owner may read, and creates its directory if necessary. The error does not name it.
+pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
+    platform::create_private_dir(atomic_file::parent(path))?;
+    atomic_file::replace(path, content, Mode::Masked(0o600))
+}
+
 /// Removes a file; a missing one is fine.
 ///
 /// # Errors
 /// Naming the file.
 pub fn remove_file(path: &Path) -> anyhow::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("failed to remove {}", path.display()))
-        }
-        _ => Ok(()),
-    }
+    check_removed(path, fs::remove_file(path))
 }
 
 /// Removes a directory with all in it; a missing one is fine.
@@ -42,7 +43,11 @@ pub fn remove_file(path: &Path) -> anyhow::Result<()> {
 /// # Errors
 /// Naming the directory.
 pub fn remove_dir(path: &Path) -> anyhow::Result<()> {
-    match fs::remove_dir_all(path) {
+    check_removed(path, fs::remove_dir_all(path))
+}
+
+fn check_removed(path: &Path, removed: io::Result<()>) -> anyhow::Result<()> {
+    match removed {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(error).with_context(|| format!("failed to remove {}", path.display()))
         }

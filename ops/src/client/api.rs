@@ -3,11 +3,11 @@
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use anyhow::Context;
 use causeway_proto::id::NodeId;
-use causeway_proto::time::whole_us;
+use causeway_proto::time::unix_us;
 use causeway_rpc::legacy;
 use causeway_rpc::order::signed_bytes;
 use causeway_rpc::policy::MESSAGE_LEN_MAX;
@@ -229,10 +229,6 @@ impl Operator {
         self.channel.clone().ok_or_else(|| Status::internal("this client reaches only the Operator service"))
     }
 
-    fn tunnels_client(&self) -> Result<TunnelsClient<Channel>, Status> {
-        self.channel().map(TunnelsClient::new)
-    }
-
     pub(crate) fn networks(&self) -> Result<NetworksClient<Channel>, Status> {
         self.channel().map(NetworksClient::new)
     }
@@ -288,7 +284,7 @@ impl Operator {
 
     /// The fleet's tunnel settings. `with_active` also asks every node for its tunnels.
     pub(crate) async fn tunnels(&mut self, with_active: bool) -> Result<TunnelStatus, Status> {
-        supported("tunnels", self.tunnels_client()?.get_tunnels(GetTunnelsRequest { with_active }).await)
+        supported("tunnels", TunnelsClient::new(self.channel()?).get_tunnels(GetTunnelsRequest { with_active }).await)
     }
 
     /// Changes the fleet's tunnel settings, with a signature if there is a certificate.
@@ -299,7 +295,7 @@ impl Operator {
             let order = TunnelOrder { fleet_id, signed_at_us, change: request.change.clone() };
             request.signed = signed(&identity, order.encode_to_vec())?.encode_to_vec().into();
         }
-        supported("tunnels", self.tunnels_client()?.change_tunnels(request).await)
+        supported("tunnels", TunnelsClient::new(self.channel()?).change_tunnels(request).await)
     }
 
     /// The same client, which signs with these certificate and key files if the fleet requires signatures.
@@ -330,8 +326,7 @@ impl Operator {
     /// The fleet and the time that a signature is bound to.
     async fn order_context(&mut self) -> Result<(String, u64), Status> {
         let fleet_id = self.node_status().await?.fleet_id;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Ok((fleet_id, whole_us(now)))
+        Ok((fleet_id, unix_us(SystemTime::now())))
     }
 }
 

@@ -1,18 +1,17 @@
 //! Reaching a node's operator API: where (flags, environment, configuration file) and how (Unix socket or mutual TLS).
 
 use std::ffi::OsString;
+use std::io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, PermissionDenied};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use causeway_proto::text::with_causes;
 use causeway_rpc::wire::v1::operator_client::OperatorClient;
 use clap::Args;
 use hyper_util::rt::TokioIo;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::CryptoProvider;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
@@ -183,10 +182,7 @@ impl Settings {
         let target = self.target.as_ref().map_err(|why| Failure::Usage(why.clone()))?;
         let operator = open(target, self.timeout).await?;
         match (target, &self.signing) {
-            (Target::Socket(_), Some((cert, key))) => {
-                let identity = identity(cert, key).map_err(|error| Failure::Usage(with_causes(error.as_ref())))?;
-                Ok(operator.signing(identity))
-            }
+            (Target::Socket(_), Some((cert, key))) => Ok(operator.signing(identity(cert, key).map_err(Failure::usage)?)),
             _ => Ok(operator),
         }
     }
@@ -298,9 +294,8 @@ async fn connect_with(target: &Target, endpoint: Endpoint, connections_max: usiz
         }
         Target::Endpoint { address, cert, key, ca } => {
             let place = format!("the operator port {address}");
-            let unusable = |error: anyhow::Error| Failure::Usage(with_causes(error.as_ref()));
-            let identity = identity(cert, key).map_err(unusable)?;
-            let tls = TlsConnector::from(Arc::new(client_config(identity.clone(), ca).map_err(unusable)?));
+            let identity = identity(cert, key).map_err(Failure::usage)?;
+            let tls = TlsConnector::from(Arc::new(client_config(identity.clone(), ca).map_err(Failure::usage)?));
             signs = Some(Arc::new(identity));
             let address = address.clone();
             let connector = tower::service_fn(move |_: http::Uri| {
@@ -326,11 +321,13 @@ async fn connect_with(target: &Target, endpoint: Endpoint, connections_max: usiz
              key rotation export it again with `causeway cluster ca` on a node; otherwise the node belongs to another fleet",
             innermost(&error)
         ))),
-        Err(error) if matches!(target, Target::Socket(_)) && is_denied(innermost(&error)) => Err(Failure::Unreachable(format!(
-            "permission denied for {place}: run this as root or as the node's user, or use --endpoint with an operator \
+        Err(error) if matches!(target, Target::Socket(_)) && is_io(&error, &[PermissionDenied]) => {
+            Err(Failure::Unreachable(format!(
+                "permission denied for {place}: run this as root or as the node's user, or use --endpoint with an operator \
              certificate"
-        ))),
-        Err(error) if is_broken(innermost(&error)) => Err(Failure::broken_connection(&error)),
+            )))
+        }
+        Err(error) if is_io(&error, &[BrokenPipe, ConnectionAborted, ConnectionReset]) => Err(Failure::broken_connection(&error)),
         Err(error) => Err(Failure::Unreachable(format!("failed to connect to {place}: {}", innermost(&error)))),
     }
 }
@@ -357,16 +354,8 @@ fn is_untrusted(error: &(dyn std::error::Error + 'static)) -> bool {
     matches!(cause, Some(CertificateError::UnknownIssuer | CertificateError::BadSignature))
 }
 
-fn is_denied(error: &(dyn std::error::Error + 'static)) -> bool {
-    error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
-}
-
-/// Whether something answered at first and then ended the connection.
-fn is_broken(error: &(dyn std::error::Error + 'static)) -> bool {
-    use std::io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset};
-    error
-        .downcast_ref::<std::io::Error>()
-        .is_some_and(|error| matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset))
+fn is_io(error: &(dyn std::error::Error + 'static), kinds: &[std::io::ErrorKind]) -> bool {
+    innermost(error).downcast_ref::<std::io::Error>().is_some_and(|error| kinds.contains(&error.kind()))
 }
 
 fn client_config(identity: CertifiedKey, ca: &Path) -> anyhow::Result<ClientConfig> {
@@ -375,7 +364,7 @@ fn client_config(identity: CertifiedKey, ca: &Path) -> anyhow::Result<ClientConf
     roots
         .add(ca::read_certificate(ca).context("--ca")?)
         .with_context(|| format!("--ca {}: not a CA certificate", ca.display()))?;
-    let verifier = FleetVerifier::new(roots, Arc::clone(&provider))?;
+    let verifier = FleetVerifier(WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build()?);
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
@@ -388,12 +377,6 @@ fn client_config(identity: CertifiedKey, ca: &Path) -> anyhow::Result<ClientConf
 /// Accepts any node of the fleet: the certificate must chain to the fleet's CA and be valid now; which node it is does not matter.
 #[derive(Debug)]
 struct FleetVerifier(Arc<WebPkiServerVerifier>);
-
-impl FleetVerifier {
-    fn new(roots: RootCertStore, provider: Arc<CryptoProvider>) -> anyhow::Result<Self> {
-        Ok(Self(WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build()?))
-    }
-}
 
 impl ServerCertVerifier for FleetVerifier {
     fn verify_server_cert(

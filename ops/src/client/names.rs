@@ -47,13 +47,19 @@ impl Names {
         records.clone().find(|record| record.node_id == id).map_or_else(|| node_id_text(id), |record| record.name.clone())
     }
 
+    /// The ID of the one node with this name or ID.
+    pub(crate) fn id_of(&self, name_or_id: &str) -> Result<u64, Failure> {
+        match naming::find(self.0.iter().filter_map(Named::of_summary), name_or_id) {
+            Ok(id) => Ok(id.0),
+            Err(NotOneNode::None(why)) => Err(Failure::NotFound(why)),
+            Err(NotOneNode::Several(why)) => Err(Failure::Usage(why)),
+        }
+    }
+
     /// The one node with this name or id.
     pub(crate) fn find(&self, name_or_id: &str) -> Result<&v1::NodeSummary, Failure> {
-        let id = naming::find(self.0.iter().filter_map(Named::of_summary), name_or_id).map_err(|error| match error {
-            NotOneNode::None(why) => Failure::NotFound(why),
-            NotOneNode::Several(why) => Failure::Usage(why),
-        })?;
-        let is_it = |summary: &&v1::NodeSummary| summary.node.as_ref().is_some_and(|record| record.node_id == id.0);
+        let id = self.id_of(name_or_id)?;
+        let is_it = |summary: &&v1::NodeSummary| summary.node.as_ref().is_some_and(|record| record.node_id == id);
         self.0.iter().find(is_it).ok_or_else(|| Failure::NotFound(format!("there is no node {name_or_id:?}")))
     }
 }

@@ -3,10 +3,10 @@
 mod sealed;
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
-use causeway_proto::time::whole_us;
+use causeway_proto::time::unix_us;
 use causeway_rpc::wire::v1;
 use causeway_secret_file::atomic_file::{self, Mode};
 use causeway_secret_file::input;
@@ -114,8 +114,7 @@ pub(crate) async fn save(file: &Path, settings_only: bool, settings: &Settings, 
         derp_map: MapSettings::from_message(map),
     };
     let text = toml::to_string(&backup).context("failed to encode the settings as TOML")?;
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let now = timestamp(whole_us(now));
+    let now = timestamp(unix_us(SystemTime::now()));
     let warning = if confirmed { String::new() } else { format!("# Warning: {UNCONFIRMED}.\n") };
     let header = format!(
         "# Written by `causeway cluster backup` at {now} UTC, for `causeway cluster restore`. Secrets are sealed.\n# Not included: {NEVER_INCLUDED}."

@@ -125,7 +125,7 @@ pub(crate) async fn run_with(
 ) -> Result<(), Failure> {
     let mut operator = settings.open().await?;
     let names = Names::fetch(&mut operator).await?;
-    let only = args.only.iter().map(|node| names.find(node).map(|found| found.node.as_ref().map_or(0, |node| node.node_id)));
+    let only = args.only.iter().map(|node| names.id_of(node));
     let rollout = Rollout { to: args.to.clone().unwrap_or_else(|| VERSION.to_owned()), only: only.collect::<Result<_, _>>()? };
     if args.dry_run {
         let status = operator.cluster_status().await?;

@@ -14,6 +14,7 @@ use causeway_rpc::wire::tokens::request::Kind;
 use causeway_rpc::wire::v1;
 
 use super::roots::Roots;
+use super::verify::{nodes, server};
 use crate::base::failure::Failure;
 use crate::base::map_file::{MapFile, not_loaded};
 use crate::base::output::News;
@@ -170,10 +171,6 @@ fn parse(json: &[u8]) -> anyhow::Result<DerpMap> {
 
 /// The nodes of `map` whose certificates can be verified, by a pin or by the trusted roots.
 fn nodes_of(map: &DerpMap) -> impl Iterator<Item = Source> {
-    let endpoints = map.regions.values().flat_map(|region| &region.nodes).filter_map(Endpoint::of_node);
-    endpoints.filter(|endpoint| !endpoint.insecure_for_tests).map(|endpoint| {
-        // A cross-listed node has several names.
-        let name = format!("{}:{}", endpoint.host_name, endpoint.port);
-        Source::Http { endpoint: Endpoint { name, ..endpoint }, path: MAP_PATH.to_owned() }
-    })
+    let endpoints = nodes(map).filter_map(server).filter(|endpoint| !endpoint.insecure_for_tests);
+    endpoints.map(|endpoint| Source::Http { endpoint, path: MAP_PATH.to_owned() })
 }

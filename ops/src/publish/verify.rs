@@ -38,11 +38,11 @@ impl Outcome {
 }
 
 /// All that a client's connection depends on. A cross-listed node has several names.
-fn server(node: &Node) -> Option<Endpoint> {
+pub(super) fn server(node: &Node) -> Option<Endpoint> {
     Endpoint::of_node(node).map(|endpoint| Endpoint { name: format!("{}:{}", endpoint.host_name, endpoint.port), ..endpoint })
 }
 
-fn nodes(map: &DerpMap) -> impl Iterator<Item = &Node> {
+pub(super) fn nodes(map: &DerpMap) -> impl Iterator<Item = &Node> {
     map.regions.values().flat_map(|region| &region.nodes)
 }
 

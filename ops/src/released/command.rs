@@ -17,9 +17,18 @@ pub async fn run(cli: cli::Cli, out: &mut dyn Write) -> Result<(), Failure> {
     invoke(cli::Invocation(cli.into_live()), out).await
 }
 
-/// Defines the function `$name`, which converts a released command and the settings, and passes them to `$live`.
+/// Defines the function `$name`, which converts a released command and any settings, and passes them to `$live`.
 macro_rules! adapter {
-    ($name:ident, $command:ty, $live:path) => {
+    (fn $name:ident($command:ty) => $live:path) => {
+        /// Runs `command`.
+        ///
+        /// # Errors
+        /// See [`Failure`].
+        pub fn $name(command: $command, output: &mut Output<'_>) -> Result<(), Failure> {
+            $live(command.into_live(), output)
+        }
+    };
+    (async fn $name:ident($command:ty, &Settings) => $live:path) => {
         /// Runs `command`.
         ///
         /// # Errors
@@ -34,28 +43,12 @@ macro_rules! adapter {
 pub mod cluster {
     use super::*;
 
-    adapter!(run, cli::ClusterCommand, commands::cluster::run);
+    adapter!(async fn run(cli::ClusterCommand, &Settings) => commands::cluster::run);
 }
 
 /// `causeway completion` and `version`.
 pub mod completion {
-    use super::*;
-
-    /// Prints the version of this program.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub fn version(output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::completion::version(output)
-    }
-
-    /// Prints a completion script.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub fn print(shell: cli::Shell, output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::completion::print(shell, output)
-    }
+    pub use crate::cli::commands::completion::{print, version};
 }
 
 /// `causeway demo`.
@@ -76,7 +69,7 @@ pub mod demo {
 pub mod derpmap {
     use super::*;
 
-    adapter!(run, cli::DerpmapCommand, commands::derpmap::run);
+    adapter!(async fn run(cli::DerpmapCommand, &Settings) => commands::derpmap::run);
 }
 
 /// `causeway dev`.
@@ -110,34 +103,16 @@ pub mod enrol {
 pub mod import {
     use super::*;
 
-    /// Runs `causeway import`.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub fn run(command: cli::ImportCommand, output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::import::run(command.into_live(), output)
-    }
+    adapter!(fn run(cli::ImportCommand) => commands::import::run);
 }
 
 /// `causeway mesh-key` and `operator-ca`.
 pub mod keys {
     use super::*;
 
-    /// Runs `causeway mesh-key`.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub fn mesh_key(command: cli::MeshKeyCommand, output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::keys::mesh_key(command.into_live(), output)
-    }
+    adapter!(fn mesh_key(cli::MeshKeyCommand) => commands::keys::mesh_key);
 
-    /// Runs `causeway operator-ca`.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub fn operator_ca(command: cli::OperatorCaCommand, output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::keys::operator_ca(command.into_live(), output)
-    }
+    adapter!(fn operator_ca(cli::OperatorCaCommand) => commands::keys::operator_ca);
 }
 
 /// `causeway local`.
@@ -158,14 +133,14 @@ pub mod local {
 pub mod machine {
     use super::*;
 
-    adapter!(run, cli::MachineCommand, commands::machine::run);
+    adapter!(async fn run(cli::MachineCommand, &Settings) => commands::machine::run);
 }
 
 /// `causeway node` and `region`.
 pub mod node {
     use super::*;
 
-    adapter!(run, cli::NodeCommand, commands::node::run);
+    adapter!(async fn run(cli::NodeCommand, &Settings) => commands::node::run);
 
     /// Runs `causeway node leave`.
     ///
@@ -181,7 +156,7 @@ pub mod node {
         commands::node::leave(node, how.into_live(), &machine.into_live(), &settings.live(), output).await
     }
 
-    adapter!(run_region, cli::RegionCommand, commands::node::run_region);
+    adapter!(async fn run_region(cli::RegionCommand, &Settings) => commands::node::run_region);
 }
 
 /// `causeway presence`.
@@ -189,28 +164,28 @@ pub mod presence {
     use super::*;
     pub use crate::observe::presence::{Claim, Entry};
 
-    adapter!(run, cli::PresenceCommand, commands::presence::run);
+    adapter!(async fn run(cli::PresenceCommand, &Settings) => commands::presence::run);
 }
 
 /// `causeway quicpipe`.
 pub mod quicpipe {
     use super::*;
 
-    adapter!(run, cli::QuicpipeCommand, commands::quicpipe::run);
+    adapter!(async fn run(cli::QuicpipeCommand, &Settings) => commands::quicpipe::run);
 }
 
 /// `causeway raft`.
 pub mod raft {
     use super::*;
 
-    adapter!(run, cli::RaftCommand, commands::raft::run);
+    adapter!(async fn run(cli::RaftCommand, &Settings) => commands::raft::run);
 }
 
 /// `causeway rollout`.
 pub mod rollout {
     use super::*;
 
-    adapter!(run, cli::RolloutArgs, crate::operate::rollout::run);
+    adapter!(async fn run(cli::RolloutArgs, &Settings) => crate::operate::rollout::run);
 }
 
 /// `causeway trace` and `ping`.
@@ -239,34 +214,28 @@ pub mod routing {
 pub mod terraform {
     use super::*;
 
-    /// Runs `causeway terraform`.
-    ///
-    /// # Errors
-    /// See [`Failure`].
-    pub fn run(command: cli::TerraformCommand, output: &mut Output<'_>) -> Result<(), Failure> {
-        commands::terraform::run(command.into_live(), output)
-    }
+    adapter!(fn run(cli::TerraformCommand) => commands::terraform::run);
 }
 
 /// `causeway send` and `receive`.
 pub mod transfer {
     use super::*;
 
-    adapter!(send, cli::SendArgs, crate::tunnels::transfer::send);
+    adapter!(async fn send(cli::SendArgs, &Settings) => crate::tunnels::transfer::send);
 
-    adapter!(receive, cli::ReceiveArgs, crate::tunnels::transfer::receive);
+    adapter!(async fn receive(cli::ReceiveArgs, &Settings) => crate::tunnels::transfer::receive);
 }
 
 /// `causeway turbo`.
 pub mod turbo {
     use super::*;
 
-    adapter!(run, cli::TurboCommand, commands::turbo::run);
+    adapter!(async fn run(cli::TurboCommand, &Settings) => commands::turbo::run);
 }
 
 /// `causeway tx3`.
 pub mod tx3 {
     use super::*;
 
-    adapter!(run, cli::Tx3Command, commands::tx3::run);
+    adapter!(async fn run(cli::Tx3Command, &Settings) => commands::tx3::run);
 }

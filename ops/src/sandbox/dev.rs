@@ -65,7 +65,7 @@ pub struct DevFleet {
     nodes: Vec<(NodeDir, NodeSpec)>,
     derp_mesh_key_file: Option<PathBuf>,
     ready_file: Option<PathBuf>,
-    sweeper: Option<Identity>,
+    sweeper: Identity,
     watches: TaskTracker,
     stop_watching: CancellationToken,
     progress: Progress,
@@ -175,7 +175,7 @@ impl DevFleet {
         let (dir, made_dir) = choose_dir(args.dir.as_deref())?;
         prepare::fleet(&dir)?;
         let leash = leash::hold(&dir.leash())?;
-        let sweeper = Some(sweeper::start(&dir.leash(), &dir, made_dir.then(|| dir.path()))?);
+        let sweeper = sweeper::start(&dir.leash(), &dir, made_dir.then(|| dir.path()))?;
         let state = DevState { version: VERSION, causewayd };
         write_atomically(&dir.dev_state(), &serde_json::to_string(&state)?, 0o600)?;
         let mut nodes = Vec::new();
@@ -220,7 +220,7 @@ impl DevFleet {
         let mut asked = self.start(founders).await?;
         let init = Init { voters, nodes: founders.len(), operator_ca_der: Vec::new(), wait: INIT_WAIT };
         let voters = init.voters.join(", ");
-        let first = self.first()?.0.socket();
+        let first = self.nodes.first().context("a fleet needs at least one node")?.0.socket();
         let formed = formation::init(first.clone(), init).await?;
         self.progress.say(&format!("fleet {} is formed, voters {voters}", formed.fleet_id));
         for group in later.chunks(JOINING_MAX) {
@@ -233,7 +233,8 @@ impl DevFleet {
         for (node, _) in &self.nodes {
             await_addresses(node).await;
         }
-        let ready = self.publish()?;
+        let ready = self.ready()?;
+        publish(&ready, self.ready_file.as_deref())?;
         self.progress.say("healthy: every node sees a leader and is connected to every other node");
         self.watch_nodes();
         Ok(ready)
@@ -256,25 +257,12 @@ impl DevFleet {
         futures::future::try_join_all(starts).await
     }
 
-    fn first(&self) -> anyhow::Result<&(NodeDir, NodeSpec)> {
-        self.nodes.first().context("a fleet needs at least one node")
-    }
-
     /// Where everything is now.
     ///
     /// # Errors
     /// If a node has no ready file.
     pub fn ready(&self) -> anyhow::Result<FleetReady> {
         describe(&self.dir, &self.nodes, self.derp_mesh_key_file.clone().unwrap_or_default())
-    }
-
-    /// Writes the ready file, if one was asked for.
-    fn publish(&self) -> anyhow::Result<FleetReady> {
-        let ready = self.ready()?;
-        if let Some(file) = &self.ready_file {
-            write_atomically(file, &format!("{}\n", serde_json::to_string(&ready)?), 0o644)?;
-        }
-        Ok(ready)
     }
 
     /// Reports nodes that end, and keeps the ready file true when they come back.
@@ -297,7 +285,7 @@ impl DevFleet {
     ///
     /// # Errors
     /// If a node cannot be ended or a file not removed.
-    pub async fn down(mut self) -> anyhow::Result<()> {
+    pub async fn down(self) -> anyhow::Result<()> {
         self.stop_watching.cancel();
         self.watches.close();
         self.watches.wait().await;
@@ -307,9 +295,7 @@ impl DevFleet {
         }
         swept?;
         self.progress.say("all nodes are stopped");
-        if let Some(sweeper) = self.sweeper.take() {
-            sweeper.kill().await?;
-        }
+        self.sweeper.kill().await?;
         sweeper::remove(&self.dir, self.made_dir.then(|| self.dir.path()))
     }
 }
@@ -333,18 +319,13 @@ impl NodeWatch {
             };
             process.ended().await;
             let name = self.node.name();
-            if self.node.stopped().exists() {
-                self.progress.say(&format!(
-                    "{name} was stopped; `causeway dev start {name} --dir {}` starts it",
-                    quote::path(self.dir.path())
-                ));
+            let what = if self.node.stopped().exists() {
+                format!("{name} was stopped")
             } else {
-                let why = node::failed(&self.node, "exited unexpectedly");
-                self.progress.say(&format!(
-                    "{why}\n{name} stays down; `causeway dev start {name} --dir {}` starts it",
-                    quote::path(self.dir.path())
-                ));
-            }
+                format!("{}\n{name} stays down", node::failed(&self.node, "exited unexpectedly"))
+            };
+            let dir = quote::path(self.dir.path());
+            self.progress.say(&format!("{what}; `causeway dev start {name} --dir {dir}` starts it"));
             self.await_restart().await;
         }
     }
@@ -356,10 +337,8 @@ impl NodeWatch {
         }
         await_addresses(&self.node).await;
         self.progress.say(&format!("{} is running again", self.node.name()));
-        if let Some(file) = &self.ready_file
-            && let Ok(ready) = describe(&self.dir, &self.all, self.derp_mesh_key_file.clone())
-            && let Ok(text) = serde_json::to_string(&ready)
-            && let Err(error) = write_atomically(file, &format!("{text}\n"), 0o644)
+        if let Ok(ready) = describe(&self.dir, &self.all, self.derp_mesh_key_file.clone())
+            && let Err(error) = publish(&ready, self.ready_file.as_deref())
         {
             self.progress.say(&format!("{error:#}"));
         }
@@ -397,6 +376,12 @@ fn describe(dir: &FleetDir, nodes: &[(NodeDir, NodeSpec)], derp_mesh_key_file: P
         operator_socket: first.listeners.operator_socket.clone().into(),
         nodes: ready,
     })
+}
+
+/// Writes the ready file, if one was asked for.
+fn publish(ready: &FleetReady, file: Option<&Path>) -> anyhow::Result<()> {
+    let Some(file) = file else { return Ok(()) };
+    write_atomically(file, &format!("{}\n", serde_json::to_string(ready)?), 0o644)
 }
 
 fn choose_dir(asked: Option<&Path>) -> anyhow::Result<(FleetDir, bool)> {

@@ -10,12 +10,12 @@ use anyhow::Context;
 use causeway_client::tx3::Identity;
 use causeway_proto::time::{unix_us, whole_us};
 use causeway_proto::tunnel::ticket::SECRET_LEN;
-use causeway_secret_file::atomic_file::{self, Mode};
+use causeway_secret_file::atomic_file;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::base::failure::Failure;
-use crate::base::platform;
+use crate::base::files::write_private;
 
 /// The guest whose address `expose` prints. It exists without a file.
 pub(super) const DEFAULT: &str = "default";
@@ -93,10 +93,8 @@ impl Guests {
     }
 
     fn write(&self, name: &str, guest: Guest) -> anyhow::Result<()> {
-        let (file, json) = (self.file(name), serde_json::to_vec(&guest)?);
-        let written =
-            platform::create_private_dir(&self.dir).and_then(|()| atomic_file::replace(&file, &json, Mode::Masked(0o600)));
-        written.with_context(|| file.display().to_string())
+        let file = self.file(name);
+        write_private(&file, &serde_json::to_vec(&guest)?).with_context(|| file.display().to_string())
     }
 
     fn file(&self, name: &str) -> PathBuf {

@@ -9,7 +9,6 @@ use anyhow::Context;
 use causeway_client::session::{Limits, retry};
 use causeway_client::tx3::{Framing, Identity, Options, Peer, Place, Relays};
 use causeway_proto::tunnel::ticket::{Kind, Ticket};
-use causeway_secret_file::atomic_file::{self, Mode};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
@@ -17,8 +16,9 @@ use super::pasted;
 use super::relays::remembered;
 use super::target::{failed, options};
 use crate::base::failure::Failure;
+use crate::base::files::write_private;
 use crate::base::output::Output;
-use crate::base::{platform, text};
+use crate::base::text;
 use crate::client::connection::Settings;
 
 const FILE: &str = "invitation";
@@ -45,9 +45,7 @@ pub(crate) async fn login(
 
     let file = dir.join(FILE);
     let content = Zeroizing::new(invitation.expose_text() + "\n");
-    let saved =
-        platform::create_private_dir(dir).and_then(|()| atomic_file::replace(&file, content.as_bytes(), Mode::Masked(0o600)));
-    saved.with_context(|| file.display().to_string())?;
+    write_private(&file, content.as_bytes()).with_context(|| file.display().to_string())?;
     let relays = invitation.address().places().iter().map(ToString::to_string).collect();
     Ok(output.one(&LoggedIn { relays, file }, || {
         format!("logged in to {}: you can now run `causeway expose` and `causeway send`", invitation.relay_list())

@@ -6,11 +6,10 @@ use causeway_client::tx3::{Learned, Place, Relays};
 use causeway_proto::limits::TX3_RECORD_LEN_MAX;
 use causeway_proto::tunnel::ticket::Ticket;
 use causeway_proto::tx3::relay_list;
-use causeway_secret_file::atomic_file::{self, Mode};
 use causeway_secret_file::input;
 use sha2::{Digest, Sha256};
 
-use crate::base::platform;
+use crate::base::files::write_private;
 use crate::client::connection::Settings;
 
 /// The relays of `ticket`, or those that the user has `typed` instead, with what earlier commands have learned for it.
@@ -25,8 +24,7 @@ pub(crate) fn remembered(ticket: &Ticket, typed: Vec<Place>, settings: &Settings
     let store = move |Learned { working, fleet }: &Learned| {
         let Some((file, working)) = file.as_ref().zip(working.clone()) else { return };
         let list = relay_list::encode(&[&[working], &fleet[..]].concat());
-        let created = platform::create_private_dir(atomic_file::parent(file));
-        drop(created.and_then(|()| atomic_file::replace(file, list.as_bytes(), Mode::Masked(0o600))));
+        drop(write_private(file, list.as_bytes()));
     };
     Arc::new(Relays::new(if typed.is_empty() { ticket.address().places().to_vec() } else { typed }, learned, store))
 }

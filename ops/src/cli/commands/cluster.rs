@@ -217,7 +217,7 @@ pub(crate) async fn run(command: ClusterCommand, settings: &Settings, output: &m
         ClusterCommand::Voters { voters } => {
             let mut operator = settings.open().await?;
             let names = Names::fetch(&mut operator).await?;
-            let ids = voters.iter().map(|voter| names.find(voter).map(node_id_of)).collect::<Result<BTreeSet<_>, _>>()?;
+            let ids = voters.iter().map(|voter| names.id_of(voter).map(NodeId)).collect::<Result<BTreeSet<_>, _>>()?;
             members::set_voters(&mut operator, &ids).await?;
             let changed = Voters { voters: ids.iter().map(|id| names.of(id.0)).collect() };
             output.one(&changed, || format!("the voters are now {}", changed.voters.join(", ")))?;
@@ -272,10 +272,6 @@ fn operators_ca(file: Option<PathBuf>) -> Result<bytes::Bytes, Failure> {
     let Some(file) = file else { return Ok(bytes::Bytes::new()) };
     let der = ca::read_certificate(&file).map_err(|error| Failure::Usage(format!("--operator-ca {error:#}")))?;
     Ok(bytes::Bytes::copy_from_slice(&der))
-}
-
-fn node_id_of(summary: &v1::NodeSummary) -> NodeId {
-    NodeId(summary.node.as_ref().map_or(0, |record| record.node_id))
 }
 
 /// It looks healthy until the day that it matters, so it is said when it is decided.

@@ -115,11 +115,7 @@ async fn apply(file: &Path, dry_run: bool, settings: &Settings, output: &mut Out
     let wanted = MapSettings::parse(&text).map_err(|why| Failure::Usage(format!("{name}: {why}")))?;
     let request = v1::SetDerpMapSettingsRequest { settings: Some(wanted.to_message()), dry_run, signed: None };
     let made = settings.open().await?.set_derp_map_settings(request).await;
-    let made = made.map_err(|status| match Failure::from(status) {
-        Failure::Usage(why) => Failure::Usage(format!("{name}: {why}")),
-        other => other,
-    })?;
-    let made = made.into_inner();
+    let made = made.map_err(|status| Failure::from(status).in_input(name))?.into_inner();
     let applied = Applied {
         dry_run,
         findings: lint(made.json.as_bytes()),

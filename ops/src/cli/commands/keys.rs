@@ -6,7 +6,7 @@ use anyhow::Context;
 use causeway_proto::key::MeshKey;
 use serde::Serialize;
 
-use crate::base::ca::{Authority, Issued, write_public, write_secret};
+use crate::base::ca::{Authority, write_public, write_secret};
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::cli::args::{MeshKeyCommand, OperatorCaCommand};
@@ -57,15 +57,11 @@ pub(crate) fn operator_ca(command: OperatorCaCommand, output: &mut Output<'_>) -
             (issued, out.join(format!("{name}.pem")), out.join(format!("{name}-key.pem")))
         }
     };
-    save(&issued, &certificate_file, &key_file)?;
+    write_secret(&key_file, &issued.key_pem)?;
+    write_public(&certificate_file, &issued.certificate_pem)?;
     Ok(output.one(&Written { certificate_file: Some(&certificate_file), key_file: &key_file }, || {
         format!("certificate {}\nprivate key {}", certificate_file.display(), key_file.display())
     })?)
-}
-
-fn save(issued: &Issued, certificate_file: &Path, key_file: &Path) -> anyhow::Result<()> {
-    write_secret(key_file, &issued.key_pem)?;
-    write_public(certificate_file, &issued.certificate_pem)
 }
 
 fn check_operator_name(name: &str) -> Result<(), Failure> {

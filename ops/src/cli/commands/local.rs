@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use causeway_proto::text::with_causes;
-
 use super::fleet_status;
 use super::provisioning::{Named, apply_policy, tell_mesh_key, text_or_file};
 use crate::base::ca;
@@ -33,7 +31,7 @@ pub(crate) async fn run(command: LocalCommand, settings: &Settings, output: &mut
             let fleet = FleetDir::new(&state.state_dir)?;
             let release = birth.release.map(|release| parse("--release", &release)).transpose()?;
             if let Some(file) = &birth.mesh_key_file {
-                prepare::fleet_with_key(&fleet, &mesh_key::read(file).map_err(usage)?)?;
+                prepare::fleet_with_key(&fleet, &mesh_key::read(file).map_err(Failure::usage)?)?;
             }
             background::bear(&fleet.node(&spec.name)?, birth.rebirth, release.as_ref()).await?;
             let node = background::start(&fleet, spec, leash.as_deref(), wait).await?;
@@ -77,7 +75,7 @@ pub(crate) async fn run(command: LocalCommand, settings: &Settings, output: &mut
         LocalCommand::MeshKey { state, key } => {
             let fleet = FleetDir::new(&state.state_dir)?;
             tell_mesh_key(
-                background::change_mesh_key(&fleet, &mesh_key::read(&key.file).map_err(usage)?, key.wait).await?,
+                background::change_mesh_key(&fleet, &mesh_key::read(&key.file).map_err(Failure::usage)?, key.wait).await?,
                 output,
             )
         }
@@ -87,7 +85,7 @@ pub(crate) async fn run(command: LocalCommand, settings: &Settings, output: &mut
             Ok(output.list(&nodes, table)?)
         }
         LocalCommand::Init { state, voters, operator_ca, before_policy, wait } => {
-            let operator_ca_der = operator_ca.map(|file| ca::read_certificate(&file)).transpose().map_err(usage)?;
+            let operator_ca_der = operator_ca.map(|file| ca::read_certificate(&file)).transpose().map_err(Failure::usage)?;
             let fleet = FleetDir::new(&state.state_dir)?;
             let operator_ca_der = operator_ca_der.map(|der| der.to_vec()).unwrap_or_default();
             background::init(&fleet, voters, operator_ca_der, before_policy, wait).await?;
@@ -127,12 +125,8 @@ async fn leave(fleet: &FleetDir, name: &str, how: &GoArgs, settings: &Settings) 
     Ok(background::stop(&dir).await?)
 }
 
-fn usage(error: anyhow::Error) -> Failure {
-    Failure::Usage(with_causes(error.as_ref()))
-}
-
 fn read_config(config: &str) -> Result<NodeSpec, Failure> {
-    NodeSpec::parse(&text_or_file("--config", config)?).map_err(usage)
+    NodeSpec::parse(&text_or_file("--config", config)?).map_err(Failure::usage)
 }
 
 fn table(nodes: &[LocalNode]) -> Table {

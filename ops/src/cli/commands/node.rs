@@ -483,21 +483,14 @@ struct DrainView {
     cut_streams: u64,
 }
 
-impl DrainView {
-    fn new(name: &str, status: &v1::DrainStatus) -> Self {
-        let stage = status.stage().as_str_name().trim_start_matches("DRAIN_STAGE_").to_ascii_lowercase();
-        Self {
-            name: name.to_owned(),
-            node_id: node_id_text(status.node_id),
-            stage,
-            clients: status.clients,
-            cut_streams: status.cut_streams,
-        }
-    }
-}
-
 fn print_drain(name: &str, status: &v1::DrainStatus, output: &mut Output<'_>) -> Result<(), Failure> {
-    let view = DrainView::new(name, status);
+    let view = DrainView {
+        name: name.to_owned(),
+        node_id: node_id_text(status.node_id),
+        stage: status.stage().as_str_name().trim_start_matches("DRAIN_STAGE_").to_ascii_lowercase(),
+        clients: status.clients,
+        cut_streams: status.cut_streams,
+    };
     Ok(output.one(&view, || match status.stage() {
         v1::DrainStage::Drained => {
             format!("{name} is drained: stop it, or return it to service with `causeway node undrain {}`", quote::operand(name))

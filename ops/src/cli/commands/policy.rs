@@ -53,10 +53,7 @@ pub(crate) async fn run(command: PolicyCommand, settings: &Settings, output: &mu
             (Some(Document::of_content(rules.get_ref()).map_err(Failure::Usage)?), Some(consent))
         }
     };
-    let (draft, preview) = plan(&operator, current, document).await.map_err(|failure| match failure {
-        Failure::Usage(why) => Failure::Usage(format!("{origin}: {why}")),
-        other => other,
-    })?;
+    let (draft, preview) = plan(&operator, current, document).await.map_err(|failure| failure.in_input(origin))?;
     let Some(consent) = consent.filter(|_| preview.changed) else {
         let text = if preview.changed { preview.text() } else { format!("revision {} is unchanged", draft.base) };
         return Ok(output.one(&Outcome { revision: draft.base, preview, in_force: Vec::new(), pending: Vec::new() }, || text)?);

@@ -219,7 +219,7 @@ async fn list(
 /// The id of the node with this name or id; 0 if none is named.
 async fn find_node(operator: &mut Operator, node: Option<String>) -> Result<u64, Failure> {
     let Some(node) = node else { return Ok(0) };
-    Ok(Names::fetch(operator).await?.find(&node)?.node.as_ref().map_or(0, |record| record.node_id))
+    Names::fetch(operator).await?.id_of(&node)
 }
 
 /// The id of the region with this code or id; 0 if none is named.

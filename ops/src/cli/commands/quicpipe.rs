@@ -149,8 +149,6 @@ fn token(args: &TokenArgs, settings: &Settings, output: &mut Output<'_>) -> Resu
     (claims.tenant_pps, claims.tenant_bps) = (args.tenant_packets_per_second, args.tenant_bytes_per_second);
     claims.open_ingress = args.open_ingress;
     let token = Token { token: key.sign(&claims), public_key: key.public() };
-    if args.public_key {
-        return Ok(output.one(&token, || token.public_key.clone())?);
-    }
-    Ok(output.one(&token, || token.token.clone())?)
+    let shown = if args.public_key { &token.public_key } else { &token.token };
+    Ok(output.one(&token, || shown.clone())?)
 }

@@ -106,10 +106,6 @@ pub(super) async fn run(args: &UsageArgs, settings: &Settings, output: &mut Outp
     check_complete(&unanswered)
 }
 
-pub(super) async fn run_budget(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
-    check_complete(&budgets(settings, output).await?)
-}
-
 fn check_complete(unanswered: &[Unanswered]) -> Result<(), Failure> {
     let (lost, silent): (Vec<_>, Vec<_>) = unanswered.iter().cloned().partition(|node| node.lost);
     let causes = [("these nodes did not answer", silent), ("records of these nodes are missing", lost)];
@@ -186,7 +182,7 @@ fn spreadsheet_text(text: &str) -> String {
     causeway_proto::text::printable(text).split(';').map(defuse).collect::<Vec<_>>().join(";")
 }
 
-async fn budgets(settings: &Settings, output: &mut Output<'_>) -> Result<Vec<Unanswered>, Failure> {
+pub(super) async fn run_budget(settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
     let Report { mut budgets, unanswered, .. } =
         receive(settings.open().await?.networks()?.get_budgets(GetBudgetsRequest {}).await).await?;
     budgets.sort_by(|a, b| a.node.cmp(&b.node));
@@ -197,7 +193,7 @@ async fn budgets(settings: &Settings, output: &mut Output<'_>) -> Result<Vec<Una
     } else {
         output.list(&view.nodes, budget_table)?;
     }
-    Ok(unanswered)
+    check_complete(&unanswered)
 }
 
 impl BudgetView {

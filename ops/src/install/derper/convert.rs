@@ -238,13 +238,8 @@ impl Work<'_> {
         self.config.set_absolute(key, &self.options.out.join(file_name));
     }
 
-    /// A flag that a field stands for now; said only of those given.
+    /// Reports a flag that has an equivalent or needs none, if it was given.
     fn kept(&mut self, flag: &str, text: &str) {
-        self.unused(flag, text);
-    }
-
-    /// A flag that needs nothing; said only of those given.
-    fn unused(&mut self, flag: &str, text: &str) {
         if self.flags.given(flag).is_some() {
             self.note(format!("-{flag}"), Fate::Kept, text);
         }

@@ -21,14 +21,12 @@ use tokio::io::unix::AsyncFd;
 
 use crate::base::files::write_atomically;
 
-/// How often files that another process writes are looked at.
+/// How often another process, or a file that it writes, is checked.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a process that was asked to end may take before it is killed.
 pub const STOP_GRACE: Duration = Duration::from_secs(10);
 /// How long the kernel may take to end a killed process.
 const KILL_GRACE: Duration = Duration::from_secs(5);
-/// How often a process without a pid descriptor is checked for its exit.
-const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Which process something is; stays wrong for ever once that process has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,7 +138,7 @@ impl Identity {
             Some(descriptor) => drop(descriptor.readable().await),
             None => {
                 while self.is_alive() {
-                    tokio::time::sleep(EXIT_POLL_INTERVAL).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
         }

@@ -1,10 +1,10 @@
 //! Adds this machine to a fleet with a join token.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, anyhow};
-use causeway_proto::time::whole_us;
+use causeway_proto::time::unix_us;
 use causeway_rpc::wire::tokens::{Join, Offer, Use, request};
 use futures::future::try_join_all;
 use tokio::net::{TcpListener, TcpStream};
@@ -201,8 +201,7 @@ async fn check_from_fleet(fleet: &TokenClient, wanted: &Use, config: &Config, is
 }
 
 async fn ask(fleet: &TokenClient, join: Join) -> Result<Offer, Failure> {
-    let now_us = || whole_us(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
-    let offer = fleet.call(|| request::Kind::Join(Join { clock_us: now_us(), ..join.clone() })).await?.offer;
+    let offer = fleet.call(|| request::Kind::Join(Join { clock_us: unix_us(SystemTime::now()), ..join.clone() })).await?.offer;
     Ok(offer
         .filter(|offer| fleet.ticket.is_of_fleet(&offer.fleet_id))
         .context("the answer is from another fleet than the token")?)

@@ -90,7 +90,7 @@ impl Tour<'_, '_> {
                 until_known(&mut operator, guest, node).await?;
             }
         }
-        let took = microseconds(whole_us(began.elapsed()));
+        let took = micros(began.elapsed());
         self.say(&format!("   Every node can locate every client: querying all {} took {took}.\n", self.ready.nodes.len()))?;
         Ok(guests)
     }

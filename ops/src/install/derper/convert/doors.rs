@@ -45,7 +45,7 @@ impl Work<'_> {
                 "advertise.derp_port = 443 assumes that a proxy terminates TLS on port 443: otherwise set the actual port",
             );
             for name in ["http-port", "certmode", "certdir", "acme-email", "acme-eab-kid", "acme-eab-key"] {
-                self.unused(name, "ignored without TLS, as in derper");
+                self.kept(name, "ignored without TLS, as in derper");
             }
         }
         if self.flags.is_on("stun") {
@@ -79,7 +79,7 @@ impl Work<'_> {
             _ if ip_certs && mode != "letsencrypt" => Err("-acme-ip-certs: needs -certmode letsencrypt".into()),
             "manual" => {
                 for name in ["acme-email", "acme-eab-kid", "acme-eab-key"] {
-                    self.unused(name, "ignored with -certmode manual, as in derper");
+                    self.kept(name, "ignored with -certmode manual, as in derper");
                 }
                 self.manual_certificate(&dir, &host, is_address)
             }
@@ -121,7 +121,7 @@ impl Work<'_> {
             Some(_) if is_address || is_lenient => {
                 self.config.set(key::TLS_SELF_SIGNED, true);
                 self.kept("certmode", "tls.self_signed: a self-signed certificate for the address, as in derper");
-                self.unused("certdir", "contains no certificate for this address; the node stores its own in data_dir");
+                self.kept("certdir", "contains no certificate for this address; the node stores its own in data_dir");
                 if self.flags.is_in_container {
                     self.keep_pin(dir, host).map_err(|error| ConvertError::of_file("-certdir", &error))?;
                 }
@@ -159,9 +159,9 @@ impl Work<'_> {
         self.kept("certmode", "tls.acme");
         self.kept("acme-email", "tls.acme");
         for name in ["acme-eab-kid", "acme-eab-key"] {
-            self.unused(name, if has_account { "tls.acme" } else { "ignored with -certmode letsencrypt, as in derper" });
+            self.kept(name, if has_account { "tls.acme" } else { "ignored with -certmode letsencrypt, as in derper" });
         }
-        self.unused("certdir", "the cache format differs: the node requests a new certificate when it first starts");
+        self.kept("certdir", "the cache format differs: the node requests a new certificate when it first starts");
         if self.flags.is_in_container {
             self.keep_acme_cache(&self.cert_dir()?);
         }

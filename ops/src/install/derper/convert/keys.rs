@@ -72,7 +72,7 @@ impl Work<'_> {
             .into());
         }
         for name in ["secrets-path-prefix", "secrets-cache-dir"] {
-            self.unused(name, "ignored without -secrets-url, as in derper");
+            self.kept(name, "ignored without -secrets-url, as in derper");
         }
         let home = (self.environment)("HOME").unwrap_or_default();
         let usual = ["/home/derp/keys/derp-mesh.key".to_owned(), format!("{home}/keys/derp-mesh.key")];

@@ -92,8 +92,8 @@ impl Work<'_> {
     fn accept_limit(&mut self) {
         let limit = parse_float(self.flags.text("accept-connection-limit")).filter(|limit| limit.is_finite());
         let Some(limit) = limit else {
-            self.unused("accept-connection-limit", "unlimited in derper: the node's default limits apply ([limits])");
-            self.unused("accept-connection-burst", "ignored without -accept-connection-limit, as in derper");
+            self.kept("accept-connection-limit", "unlimited in derper: the node's default limits apply ([limits])");
+            self.kept("accept-connection-burst", "ignored without -accept-connection-limit, as in derper");
             return;
         };
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
@@ -141,7 +141,7 @@ impl Work<'_> {
         if self.flags.is_on("tcp-save-syn") {
             self.differs("-tcp-save-syn", "only adds a metric of the clients' MSS, which a node does not have");
         } else {
-            self.unused("tcp-save-syn", "off, as in a node");
+            self.kept("tcp-save-syn", "off, as in a node");
         }
         for (name, ours) in [
             ("tcp-keepalive-time", "TCP keepalives are not used: a DERP keepalive at least every 65 s detects dead clients"),
@@ -150,7 +150,7 @@ impl Work<'_> {
         ] {
             let default = known_flags().find(|flag| flag.name == name).map_or("", |flag| flag.default);
             if parse_duration(self.flags.text(name)) == parse_duration(default) {
-                self.unused(name, "derper's default, which is also the node's");
+                self.kept(name, "derper's default, which is also the node's");
             } else {
                 self.differs(&format!("-{name}"), ours);
             }

@@ -3,13 +3,12 @@
 use std::path::Path;
 
 use anyhow::Context;
-use causeway_secret_file::atomic_file::{self, Mode};
 use causeway_secret_file::input;
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::{Work, text_of};
-use crate::base::platform::create_private_dir;
+use crate::base::files::write_private;
 use crate::base::text;
 use crate::install::config::key;
 
@@ -79,7 +78,5 @@ fn read(file: &Path) -> anyhow::Result<String> {
 }
 
 fn write(file: &Path, pem: &str) -> anyhow::Result<()> {
-    let created = file.parent().map_or(Ok(()), create_private_dir);
-    let written = created.and_then(|()| atomic_file::replace(file, pem.as_bytes(), Mode::Masked(0o600)));
-    written.with_context(|| format!("failed to write {}", file.display()))
+    write_private(file, pem.as_bytes()).with_context(|| format!("failed to write {}", file.display()))
 }
