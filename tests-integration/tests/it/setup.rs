@@ -87,6 +87,32 @@ fn word(text: &str, prefix: &str) -> anyhow::Result<String> {
     found.map(str::to_owned).with_context(|| format!("no {prefix} in: {text}"))
 }
 
+/// The other tests of these commands need root, for their namespaces.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_ordinary_user_sets_up_and_links_two_regions_on_loopback() -> anyhow::Result<()> {
+    let shell = || anyhow::Ok(Shell { host: None, dir: tempfile::tempdir()? });
+    let [fra, nyc, hs] = [shell()?, shell()?, shell()?];
+    let options = |ip: Ipv4Addr| {
+        let listeners = [("derp", 18443), ("stun", 13478), ("mesh", 17443), ("metrics", 19191)];
+        let listeners = listeners.map(|(name, port)| format!("--set {name}.listen={ip}:{port}"));
+        format!("{ip} --dir node {}", listeners.join(" "))
+    };
+    let first_ip = causeway_test_support::own_loopback();
+    // In the upper half of the loopback network, which no process ID reaches.
+    let second_ip = first_ip | Ipv4Addr::new(0, 128, 0, 0);
+    let (first, printed) = fra.start(&format!("causeway init {} --open --region fra", options(first_ip)), "foreground").await?;
+    let join = format!("causeway join {} {} --region nyc", word(&printed, "cwj1:")?, options(second_ip));
+    let (second, _) = nyc.start(&join, VERIFIED).await?;
+    fra.until("causeway status", 0, "nyc-1").await?;
+
+    let link = format!("causeway link {} --no-names --dir .", word(&printed, "cwl1:")?);
+    let (linked, _) = hs.start(&link, "up to date").await?;
+    hs.until("cat *.yaml", 0, &second_ip.to_string()).await?;
+    hs.stop(linked).await?;
+    nyc.stop(second).await?;
+    fra.stop(first).await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn one_server_grows_to_three_regions_and_a_refused_join_leaves_nothing() -> anyhow::Result<()> {
     if !netns::is_available() {
