@@ -475,7 +475,7 @@ impl Startup<'_> {
         tasks.spawn_on(runtime, step_aside.keep_looking(certificate.standing(), tasks.cancel.clone()));
         if let Some(pin) = &core.identity.pin {
             if let Some(published) = pin.published() {
-                super::reach::tell_map_entry(&published, &core.control.nodes.borrow());
+                reach::tell_map_entry(&published, &core.control.nodes.borrow());
             }
             let maintain = pin.clone().maintain(core.control.admin.clone(), core.control.nodes.clone());
             tasks.spawn_on(runtime, tasks.cancel.clone().run_until_cancelled_owned(maintain).map(drop));
