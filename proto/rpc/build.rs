@@ -80,6 +80,9 @@ fn generate_live(schema: FileDescriptorSet, out: &Path) -> Result<()> {
         // See `src/calls.rs`.
         patch(&generated, "self.inner.unary(", "crate::calls::unary(&mut self.inner, ")?;
         patch(&generated, "tonic::server::Grpc::new(", "crate::calls::Server::new(")?;
+        // The lifetime bounds of `async_trait` keep rustc from caching that a type is `Send`, so it checks the whole node again
+        // in every method.
+        patch(&generated, "#[async_trait]", "#[trait_variant::make(Send)]")?;
     }
     expose_connections(&out.join("causeway.v1.rs"))
 }

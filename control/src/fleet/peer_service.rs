@@ -29,7 +29,6 @@ fn caller<T>(request: &Request<T>) -> Result<NodeId, Status> {
     peer.map(|peer| peer.node_id).ok_or_else(|| Status::unauthenticated("the connection has no peer identity"))
 }
 
-#[tonic::async_trait]
 impl Peer for PeerService {
     async fn exchange(&self, request: Request<Reports>) -> Result<Response<Reports>, Status> {
         let caller = caller(&request)?;

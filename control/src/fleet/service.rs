@@ -146,7 +146,6 @@ fn introduce(directory: &Directory, record: v1::NodeRecord) -> Result<NodeId, St
     directory.introduce(record, true, now()).map_err(|reason| Status::invalid_argument(format!("field record: {reason}")))
 }
 
-#[tonic::async_trait]
 impl FleetApi for FleetService {
     async fn describe(&self, request: Request<v1::DescribeRequest>) -> Result<Response<v1::DescribeResponse>, Status> {
         let peer = self.identity_of(&request)?;

@@ -142,7 +142,6 @@ fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("Raft is not running on this node: {error}"))
 }
 
-#[tonic::async_trait]
 impl RaftApi for RaftService {
     type AppendStream = Pin<Box<dyn Stream<Item = Result<v1::RaftAppendReply, Status>> + Send>>;
 

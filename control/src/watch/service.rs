@@ -131,7 +131,6 @@ impl Drop for OpenStream {
     }
 }
 
-#[tonic::async_trait]
 impl Watch for WatchService {
     type FollowStream = Pin<Box<dyn Stream<Item = Result<v1::WatchMessage, Status>> + Send>>;
 

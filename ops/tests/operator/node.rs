@@ -86,7 +86,6 @@ fn entry(space: i32) -> v1::PresenceEntry {
 
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-#[tonic::async_trait]
 impl Operator for Node {
     async fn get_node_status(&self, _: Request<v1::GetNodeStatusRequest>) -> Result<Response<v1::NodeStatus>, Status> {
         Ok(Response::new(v1::NodeStatus {

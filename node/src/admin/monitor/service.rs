@@ -58,7 +58,6 @@ impl MonitorService {
     }
 }
 
-#[tonic::async_trait]
 impl monitor_server::Monitor for MonitorService {
     async fn get_health(&self, _: Request<GetHealthRequest>) -> Result<Response<Health>, Status> {
         Ok(Response::new(Snapshot::take(&self.monitor.status).health()))
@@ -91,7 +90,6 @@ impl monitor_server::Monitor for MonitorService {
     }
 }
 
-#[tonic::async_trait]
 impl EventSync for MonitorService {
     async fn exchange(&self, request: Request<EventPage>) -> Result<Response<EventPage>, Status> {
         self.require_member(&request)?;

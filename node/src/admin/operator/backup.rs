@@ -167,7 +167,6 @@ impl Serving {
     }
 }
 
-#[tonic::async_trait]
 impl Backup for Serving {
     async fn export(&self, request: Request<ExportRequest>) -> Result<Response<Exported>, Status> {
         if self.is_mesh {

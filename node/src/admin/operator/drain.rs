@@ -342,7 +342,6 @@ impl MaintenanceService {
     }
 }
 
-#[tonic::async_trait]
 impl Maintenance for MaintenanceService {
     async fn drain(&self, request: Request<v1::DrainCall>) -> Result<Response<v1::DrainStatus>, Status> {
         let (caller, allowed) = passed_on(&self.status, &request, &request.get_ref().who)?;

@@ -196,7 +196,6 @@ fn peer_status(record: &v1::NodeRecord, owner: Option<&OwnerStatus>, link: Optio
     }
 }
 
-#[tonic::async_trait]
 impl Operator for OperatorService {
     type ListPresenceStream = BoxStream<'static, Result<v1::PresenceEntry, Status>>;
     type WatchPresenceStream = BoxStream<'static, Result<v1::PresenceChange, Status>>;

@@ -213,7 +213,6 @@ fn checked_names(mut list: NameList) -> Result<NameList, Status> {
     Ok(list)
 }
 
-#[tonic::async_trait]
 impl networks_server::Networks for NetworksService {
     type FindClientsStream = Reports;
     type GetUsageStream = Reports;

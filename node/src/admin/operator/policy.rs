@@ -69,7 +69,6 @@ fn take_total(effects: &mut [Effect]) -> Effect {
     Effect { clients, refused, moved, undecided, ..Effect::default() }
 }
 
-#[tonic::async_trait]
 impl Policy for PolicyService {
     async fn get_policy(&self, request: Request<GetPolicyRequest>) -> Result<Response<Revision>, Status> {
         let store = &self.enforcer.store;

@@ -142,7 +142,6 @@ impl ConfigurationService {
     }
 }
 
-#[tonic::async_trait]
 impl Configuration for ConfigurationService {
     async fn reload(&self, request: Request<v1::ReloadRequest>) -> Result<Response<v1::ReloadOutcome>, Status> {
         let (caller, allowed) = passed_on(&self.status, &request, &request.get_ref().who)?;

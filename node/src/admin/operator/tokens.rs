@@ -50,7 +50,6 @@ impl TokensService {
     }
 }
 
-#[tonic::async_trait]
 impl Tokens for TokensService {
     async fn list_tokens(&self, _: Request<ListTokensRequest>) -> Result<Response<TokenList>, Status> {
         Ok(self.list())

@@ -76,14 +76,12 @@ impl TunnelsService {
     }
 }
 
-#[tonic::async_trait]
 impl NodeTunnels for TunnelsService {
     async fn list_active(&self, _: Request<ListActiveRequest>) -> Result<Response<ActiveTunnels>, Status> {
         Ok(Response::new(ActiveTunnels { tunnels: self.active_here(), unanswered: Vec::new() }))
     }
 }
 
-#[tonic::async_trait]
 impl Tunnels for TunnelsService {
     async fn get_tunnels(&self, request: Request<GetTunnelsRequest>) -> Result<Response<TunnelStatus>, Status> {
         let active = if request.get_ref().with_active { Some(self.active().await) } else { None };

@@ -116,7 +116,6 @@ impl Tx3Service {
     }
 }
 
-#[tonic::async_trait]
 impl Tx3 for Tx3Service {
     async fn kick(&self, request: Request<v1::KickRequest>) -> Result<Response<v1::KickReply>, Status> {
         let (caller, allowed) = passed_on(&self.status, &request, &request.get_ref().who)?;

@@ -130,7 +130,6 @@ impl PolicySyncService {
     }
 }
 
-#[tonic::async_trait]
 impl PolicySync for PolicySyncService {
     async fn preview(&self, request: Request<Content>) -> Result<Response<Effect>, Status> {
         self.0.others.member_behind(&request)?;

@@ -179,7 +179,6 @@ fn nodes_to_come(question: &v1::ExplainRequest) -> u32 {
     u32::try_from(left).unwrap_or(u32::MAX).saturating_add(u32::from(question.at != 0))
 }
 
-#[tonic::async_trait]
 impl Routing for RoutingService {
     type ExplainStream = Steps;
 
