@@ -92,22 +92,20 @@ fn word(text: &str, prefix: &str) -> anyhow::Result<String> {
 async fn an_ordinary_user_sets_up_and_links_two_regions_on_loopback() -> anyhow::Result<()> {
     let shell = || anyhow::Ok(Shell { host: None, dir: tempfile::tempdir()? });
     let [fra, nyc, hs] = [shell()?, shell()?, shell()?];
-    let options = |ip: Ipv4Addr| {
-        let listeners = [("derp", 18443), ("stun", 13478), ("mesh", 17443), ("metrics", 19191)];
-        let listeners = listeners.map(|(name, port)| format!("--set {name}.listen={ip}:{port}"));
-        format!("{ip} --dir node {}", listeners.join(" "))
+    let ip = causeway_test_support::own_loopback();
+    let options = |first_port: u16| {
+        let listeners = ["derp", "stun", "mesh", "metrics"].into_iter().zip(first_port..);
+        let sets: String = listeners.map(|(name, port)| format!(" --set {name}.listen={ip}:{port}")).collect();
+        format!("{ip} --dir node{sets}")
     };
-    let first_ip = causeway_test_support::own_loopback();
-    // In the upper half of the loopback network, which no process ID reaches.
-    let second_ip = first_ip | Ipv4Addr::new(0, 128, 0, 0);
-    let (first, printed) = fra.start(&format!("causeway init {} --open --region fra", options(first_ip)), "foreground").await?;
-    let join = format!("causeway join {} {} --region nyc", word(&printed, "cwj1:")?, options(second_ip));
+    let (first, printed) = fra.start(&format!("causeway init {} --open --region fra", options(17450)), "foreground").await?;
+    let join = format!("causeway join {} {} --region nyc", word(&printed, "cwj1:")?, options(17460));
     let (second, _) = nyc.start(&join, VERIFIED).await?;
     fra.until("causeway status", 0, "nyc-1").await?;
 
     let link = format!("causeway link {} --no-names --dir .", word(&printed, "cwl1:")?);
     let (linked, _) = hs.start(&link, "up to date").await?;
-    hs.until("cat *.yaml", 0, &second_ip.to_string()).await?;
+    hs.until("cat *.yaml", 0, "17460").await?;
     hs.stop(linked).await?;
     nyc.stop(second).await?;
     fra.stop(first).await
