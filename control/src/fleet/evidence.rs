@@ -72,6 +72,10 @@ impl Fleet {
             }
             let is_neighbour =
                 |other: &NodeEntry| other.id() != node && other.region_id() == entry.region_id() && is_open(&other);
+            let may_dial_it = |other: &NodeEntry| {
+                let is_running_peer = other.id() != node && other.admitted && self.reach(other.id()) > Reach::Down;
+                is_running_peer && link_failures.iter().all(|(peer, _)| *peer != other.id())
+            };
             Evidence {
                 node,
                 name: name.clone(),
@@ -89,6 +93,7 @@ impl Fleet {
                     finding: finding(fault),
                     has_other_address: other_address.is_some(),
                     shares_region: nodes.iter().any(is_neighbour),
+                    is_total: node == self.own.id() && !nodes.iter().any(may_dial_it),
                 }),
                 faults,
                 refusals: report.faults.clone(),

@@ -148,7 +148,7 @@ fn a_broken_source_fails_the_node_only_if_no_network_is_left() {
 }
 
 fn broken_link() -> BrokenLink {
-    BrokenLink { finding: failure(Code::LinkDown), has_other_address: false, shares_region: false }
+    BrokenLink { finding: failure(Code::LinkDown), has_other_address: false, shares_region: false, is_total: false }
 }
 
 #[test]
@@ -158,6 +158,8 @@ fn a_broken_link_fails_the_node_only_if_clients_lose_it_too() {
         assert_eq!(cut(reach, broken_link(), passes(1)), (Verified, Service::Usable, 1));
     }
     let in_region = BrokenLink { shares_region: true, ..broken_link() };
+    let own_view = BrokenLink { is_total: true, ..in_region.clone() };
+    assert_eq!(cut(Reach::Direct, own_view, passes(1)), (Failing, Service::Withdrawn, 1));
     assert_eq!(cut(Reach::Undialable, in_region, passes(1)), (Failing, Service::Withdrawn, 1));
     let moved = BrokenLink { has_other_address: true, ..broken_link() };
     assert_eq!(cut(Reach::Direct, moved, fails(1, Proof::Port, Passed::Here)), (Failing, Service::Doubtful, 1));

@@ -119,6 +119,7 @@ impl World {
             !self.running().iter().all(|(other, _)| is_linked(*other))
         };
         match finding.code {
+            Code::NodeUnreachable if observer == machine => is_cut_off(),
             Code::NodeUnreachable => !self.can_connect(observer, machine),
             Code::LinkDown => is_cut_off(),
             Code::RaftFault => {
