@@ -40,7 +40,7 @@ impl fmt::Display for Outage {
                 "Check its disk and free space. It rejoins by itself once its disk accepts writes; for any other cause, restart it"
             }
             Remedy::DiscardLog => "Delete `raft` in its data directory; it then rebuilds its log by itself",
-            Remedy::EndSplit => "The `fleet_split` finding has the remedy",
+            Remedy::EndSplit => "The fleet has split, and that finding has the remedy",
             Remedy::Rejoin => &format!(
                 "Run `causeway node rejoin --accept-loss` on it. If no other node leads, first recover on one whose log is \
                  intact, as `causeway status` there describes. {IF_NO_LOG_IS_LEFT}"

@@ -146,7 +146,7 @@ fn finding(evidence: &Evidence, severity: Severity, failures: &Failures<'_>, is_
         (true, false) => "cannot be verified from",
         (true, true) => "has one check that has never passed from",
     };
-    let message = format!(
+    let mut message = format!(
         "node `{}` {} {}: {} ({}); {}{}",
         evidence.name,
         outcome,
@@ -156,5 +156,11 @@ fn finding(evidence: &Evidence, severity: Severity, failures: &Failures<'_>, is_
         if never_passed { "if clients have the same problem, " } else { "" },
         code.entry().remedy
     );
+    if let [(only, _)] = failures[..]
+        && only.by != evidence.node
+        && matches!(code, Code::PortUnreachable | Code::PortRefused)
+    {
+        message += &format!(". No other node sees this, so also check the outgoing firewall of `{}`", only.by_name);
+    }
     Some(Finding { severity, ..code.of_node(evidence.node, message) })
 }

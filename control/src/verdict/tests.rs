@@ -147,6 +147,20 @@ fn a_broken_source_fails_the_node_only_if_no_network_is_left() {
     }
 }
 
+#[test]
+fn a_port_that_only_one_prober_misses_may_be_that_probers_fault() {
+    let names_prober = |probes: &[Observation]| {
+        let evidence = Evidence { probes: probes.to_vec(), ..probed([passes(1)]) };
+        judge(&evidence).findings[0].message.contains("outgoing firewall")
+    };
+    let mut probes = [fails(1, Proof::Port, Passed::Here), fails(2, Proof::Port, Passed::Here)];
+    for probe in &mut probes {
+        probe.failed[0].code = "port_unreachable".to_owned();
+    }
+    assert!(names_prober(&probes[..1]));
+    assert!(!names_prober(&probes));
+}
+
 fn broken_link() -> BrokenLink {
     BrokenLink { finding: failure(Code::LinkDown), has_other_address: false, shares_region: false, is_total: false }
 }

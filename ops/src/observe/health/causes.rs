@@ -48,6 +48,7 @@ fn is_consequence(finding: &Finding, all: &[Finding]) -> bool {
         Some(Code::CertificateUntrusted) => is_warning && has(all, &finding.node, Code::CertificateDoubtful),
         // Only a lag behind a broken link is a warning.
         Some(Code::RaftFault) => is_warning,
+        Some(Code::NodeNotSynced) => has(all, "", Code::FleetSplit),
         Some(Code::LeaderUnreachable) => all.iter().any(|other| other.code == Code::LinkDown.entry().name),
         _ => false,
     }
@@ -110,6 +111,12 @@ mod tests {
             cause: entry.cause.to_owned(),
             remedy: entry.remedy.to_owned(),
         }
+    }
+
+    #[test]
+    fn a_split_explains_a_node_that_is_not_in_the_fleet() {
+        let causes = of(&[finding(Code::FleetSplit, "", "split"), finding(Code::NodeNotSynced, "a", "not in the fleet yet")]);
+        assert!(matches!(&causes[..], [cause] if cause.message == "split"));
     }
 
     #[test]
