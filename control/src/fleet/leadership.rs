@@ -25,7 +25,7 @@ pub(crate) async fn keep_leader_connected(fleet: Arc<Fleet>, cancel: Cancellatio
             let better = if fleet.consensus.is_leader() { fleet.better_connected_voters() } else { Vec::new() };
             better_since.keep(&better.iter().copied().collect(), now());
             if let Some(heir) = better.into_iter().find(|voter| better_since.lasts(*voter, ADVANTAGE_MIN, now())) {
-                tracing::info!(%heir, "transferring leadership to a voter with better connections or a working disk");
+                tracing::info!(%heir, "transferring leadership to a voter that is better able to lead");
                 drop(tokio::time::timeout(HANDOVER_TIMEOUT, fleet.consensus.hand_over_to(heir)).await);
                 better_since = Since::default();
             }
@@ -44,8 +44,10 @@ impl Fleet {
             self.liveness(voter).is_available()
                 && group.tally(|peer| peer == voter || (dials(peer) && self.liveness(peer).can_vote())).is_majority()
         };
+        // openraft lets a leader without a vote keep leading. If it was the only voter, its drain found no heir yet.
+        let is_leaving = !group.voters.contains(&self.own.id()) && self.leases().contains_key(&self.own.id());
         // A leader whose disk has stalled keeps its term, because heartbeats need no sync.
-        let own_score = if self.consensus.is_disk_stalled() { 0 } else { score(self.own.id()) };
+        let own_score = if is_leaving || self.consensus.is_disk_stalled() { 0 } else { score(self.own.id()) };
         let mut better: Vec<NodeId> =
             group.voters.iter().copied().filter(|voter| score(*voter) > own_score && could_win(*voter)).collect();
         better.sort_by_key(|voter| std::cmp::Reverse(score(*voter)));
