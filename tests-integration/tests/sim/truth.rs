@@ -76,9 +76,10 @@ impl World {
                 && self.are_peers(observer, *other)
                 && self.is_member_for(*other, machine)
         };
-        let link = (0..self.size())
-            .find(is_cut_off)
-            .map(|other| absence(format!("no packet gets from n{other} to n{machine}"), &[Code::LinkDown]));
+        // A node that nobody can dial calls itself unreachable, as its peers do.
+        let codes: &[Code] = if observer == machine { &[Code::LinkDown, Code::NodeUnreachable] } else { &[Code::LinkDown] };
+        let link =
+            (0..self.size()).find(is_cut_off).map(|other| absence(format!("no packet gets from n{other} to n{machine}"), codes));
         let storage =
             self.has_failed_storage(machine).then(|| (format!("n{machine} cannot store the log"), vec![Code::RaftFault]));
         let is_skewed = self.has_wrong_clock(machine) && self.peers_of(machine) > 0;
