@@ -413,7 +413,9 @@ impl Consensus {
     /// [`NotDone::Stopped`].
     pub(crate) async fn initialize(&self, voters: &BTreeSet<NodeId>) -> Result<bool, NotDone> {
         let members: BTreeSet<u64> = voters.iter().map(|voter| voter.0).collect();
-        match self.raft()?.initialize(members).await {
+        // openraft answers once the entry is durable, which it never is on a stalled disk.
+        let initialized = tokio::time::timeout(PROPOSE_TIMEOUT, self.raft()?.initialize(members)).await;
+        match initialized.map_err(|_| NotDone::TimedOut)? {
             Ok(()) => Ok(true),
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(false),
             Err(error) => Err(NotDone::Stopped(error.to_string())),
