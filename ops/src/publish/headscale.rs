@@ -1,7 +1,9 @@
 //! A DERP map as a file for Headscale's `derp.paths`: YAML, the names of fields in lower case, region ids without quotes.
 
 pub(crate) mod api;
+pub(crate) mod debug_page;
 pub(crate) mod local;
+pub(crate) mod manager_status;
 
 use serde_json::Value;
 

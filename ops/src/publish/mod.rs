@@ -2,6 +2,7 @@
 
 pub(crate) mod headscale;
 mod names;
+pub(crate) mod other_regions;
 mod roots;
 pub(crate) mod settings;
 mod source;

@@ -88,7 +88,7 @@ impl<'a> Sources<'a> {
     pub(super) async fn fetch(&mut self, published: &DerpMap) -> Result<DerpMap, Failure> {
         if let Some(token) = self.token {
             token.learn(published);
-            return Ok(parse(&token.call(|| Kind::GetMap(GetMap {})).await?.map).context("the fleet")?);
+            return Ok(parse(&token.call(|| Kind::GetMap(GetMap::default())).await?.map).context("the fleet")?);
         }
         let mut failures = Vec::new();
         for source in self.known.clone() {

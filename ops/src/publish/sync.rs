@@ -32,6 +32,12 @@ use crate::base::values::parse_duration;
 use crate::client::connection::Settings;
 use crate::client::token::{LINK_TOKEN_VARIABLE, TokenClient};
 
+// A link stores these options as variables, which an older release ignores.
+pub(crate) const FAILOVER_VARIABLE: &str = "CAUSEWAY_LINK_FAILOVER";
+pub(crate) const CONFIG_VARIABLE: &str = "CAUSEWAY_HEADSCALE_CONFIG";
+pub(crate) const METRICS_VARIABLE: &str = "CAUSEWAY_HEADSCALE_METRICS";
+pub(crate) const MANAGER_VARIABLE: &str = "CAUSEWAY_LINK_MANAGER_STATUS";
+
 /// How often a policy that somebody edits at the same time is read again.
 const POLICY_ATTEMPTS: usize = 3;
 
@@ -87,6 +93,18 @@ pub(crate) struct SyncArgs {
     /// Marks this fleet's regions in the policy file; give each fleet of a tailnet its own.
     #[arg(long, value_name = "NAME", default_value = "relay", value_parser = parse_fleet_name, conflicts_with = "headscale")]
     pub(crate) fleet: String,
+    /// List the other regions' nodes in each region, where the control server keeps their order; needs a link token.
+    #[arg(long, env = FAILOVER_VARIABLE)]
+    pub(crate) failover: bool,
+    /// Headscale's configuration, for its other maps and its debug page [default: /etc/headscale/config.yaml].
+    #[arg(long, value_name = "FILE", env = CONFIG_VARIABLE)]
+    pub(crate) headscale_config: Option<PathBuf>,
+    /// Headscale's metrics listener, whose debug page shows the served map [default: its `metrics_listen_addr`].
+    #[arg(long, value_name = "URL", env = METRICS_VARIABLE)]
+    pub(crate) headscale_metrics: Option<reqwest::Url>,
+    /// The status file of the manager that `link --manage` has installed.
+    #[arg(long, value_name = "FILE", env = MANAGER_VARIABLE, hide = true)]
+    pub(crate) manager_status: Option<PathBuf>,
 }
 
 fn parse_fleet_name(name: &str) -> Result<String, &'static str> {

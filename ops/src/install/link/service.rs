@@ -118,7 +118,7 @@ async fn network_of(fleet: &TokenClient, settings_dir: &Path) -> Result<String, 
     let has_token = |file: &Path| read_variables(file).get(LINK_TOKEN_VARIABLE) == Some(&fleet.ticket.expose_text());
     let known =
         files.find_map(|file| Some(file.file_name()?.to_str()?.strip_suffix(".env").filter(|_| has_token(&file))?.to_owned()));
-    let network = match (fleet.call(|| request::Kind::GetMap(GetMap {})).await, known) {
+    let network = match (fleet.call(|| request::Kind::GetMap(GetMap::default())).await, known) {
         (Err(Failure::Unreachable(_)), Some(network)) => network,
         (answer, _) => answer?.network,
     };

@@ -10,6 +10,8 @@ use jsonc_parser::cst::{CstInputValue, CstObject, CstObjectProp, CstRootNode};
 use serde::Serialize;
 use serde_json::ser::PrettyFormatter;
 
+use crate::publish::other_regions::is_same_server;
+
 /// Tailscale reserves the other ids for its own regions.
 const CUSTOM_IDS: RangeInclusive<u64> = 900..=999;
 
@@ -87,14 +89,6 @@ pub(crate) fn lost_values(policy: &str, map: &DerpMap) -> Vec<String> {
 
 fn region_properties(root: &CstRootNode) -> Option<Vec<CstObjectProp>> {
     Some(object_in(&object_in(&root.object_value()?, "derpMap").ok()?, "Regions").ok()?.properties())
-}
-
-fn is_same_server(ours: &Node, theirs: &Node) -> bool {
-    let mut addresses =
-        [&theirs.host_name, &theirs.ipv4, &theirs.ipv6].into_iter().filter(|address| !matches!(address.as_str(), "" | "none"));
-    ours.host_name.eq_ignore_ascii_case(&theirs.host_name)
-        || ours.derp_port() == theirs.derp_port()
-            && addresses.any(|address| [&ours.host_name, &ours.ipv4, &ours.ipv6].contains(&address))
 }
 
 fn region_in(property: &CstObjectProp) -> Option<Region> {

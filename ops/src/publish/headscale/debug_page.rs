@@ -1,0 +1,93 @@
+//! Reads the map that Headscale serves, from `/debug/derp` on its `metrics_listen_addr`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use causeway_proto::derpmap::{DerpMap, Node, Region};
+use causeway_proto::id::RegionId;
+use causeway_proto::limits::DERP_MAP_LEN_MAX;
+use reqwest::header::ACCEPT;
+use reqwest::{Client, Url};
+use serde::Deserialize;
+
+use crate::base::failure::Failure;
+use crate::base::web;
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) struct DebugPage {
+    url: Url,
+    client: Client,
+}
+
+#[derive(Deserialize)]
+struct Page {
+    total_regions: usize,
+    #[serde(default)]
+    regions: BTreeMap<u64, PageRegion>,
+}
+
+#[derive(Deserialize)]
+struct PageRegion {
+    region_name: String,
+    nodes: Vec<PageNode>,
+}
+
+#[derive(Deserialize)]
+struct PageNode {
+    name: String,
+    hostname: String,
+    derp_port: i32,
+    #[serde(default)]
+    stun_port: i32,
+}
+
+impl DebugPage {
+    /// `base` is the URL of Headscale's metrics listener.
+    pub(crate) fn new(base: &Url) -> Result<Self, Failure> {
+        Ok(Self { url: web::below(base, ["debug", "derp"]), client: web::client(base, None, TIMEOUT)? })
+    }
+
+    /// The served map, in the served order. Its entries have only the fields that [`visible`] keeps.
+    pub(crate) async fn served(&self) -> Result<DerpMap, Failure> {
+        let request = self.client.get(self.url.clone()).header(ACCEPT, "application/json");
+        let (status, _, body) = web::send("Headscale's debug page", request, DERP_MAP_LEN_MAX).await?;
+        if !status.is_success() {
+            return Err(anyhow::anyhow!("{}: HTTP status {status}", self.url).into());
+        }
+        Ok(parse(&body).with_context(|| format!("{} has an unknown format", self.url))?)
+    }
+}
+
+/// What the page shows of an entry. Addresses and pins are hidden.
+pub(crate) fn visible(node: &Node) -> Node {
+    Node {
+        name: node.name.clone(),
+        region_id: node.region_id,
+        host_name: node.host_name.clone(),
+        derp_port: node.derp_port,
+        stun_port: node.stun_port,
+        ..Node::default()
+    }
+}
+
+fn parse(json: &[u8]) -> anyhow::Result<DerpMap> {
+    let page: Page = serde_json::from_slice(json)?;
+    ensure!(page.total_regions == page.regions.len(), "it does not list all regions");
+    let mut map = DerpMap::default();
+    for (id, PageRegion { region_name, nodes }) in page.regions {
+        let region_id = RegionId(id);
+        let entry = |PageNode { name, hostname, derp_port, stun_port }| Node {
+            name,
+            region_id,
+            host_name: hostname,
+            derp_port,
+            stun_port,
+            ..Node::default()
+        };
+        let nodes = nodes.into_iter().map(entry).collect();
+        map.regions.insert(region_id, Region { region_id, region_name, nodes, ..Region::default() });
+    }
+    Ok(map)
+}

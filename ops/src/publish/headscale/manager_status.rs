@@ -1,0 +1,38 @@
+//! What Headscale's manager, which runs as root, tells the unprivileged link.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::ensure;
+use causeway_proto::derpmap::DerpMap;
+use causeway_proto::limits::DERP_MAP_LEN_MAX;
+use serde::{Deserialize, Serialize};
+
+use crate::base::text;
+use crate::publish::other_regions::OtherRegion;
+
+pub(crate) const VERSION: u32 = 1;
+
+/// A running manager rewrites the file more often than this.
+pub(crate) const AGE_MAX: Duration = Duration::from_secs(90);
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ManagerStatus {
+    pub(crate) version: u32,
+    /// The link's map that Headscale serves, in the link's order. `None` if that is unknown.
+    pub(crate) served: Option<DerpMap>,
+    /// Why the order of a region's entries cannot be controlled, with the remedy. The link then publishes no failover map.
+    pub(crate) order_problem: Option<String>,
+    /// Why Headscale does not get the link's latest map, with the remedy.
+    pub(crate) problem: Option<String>,
+    pub(crate) other_regions: Vec<OtherRegion>,
+}
+
+impl ManagerStatus {
+    /// Returns the status and its age.
+    pub(crate) fn read(file: &Path) -> anyhow::Result<(Self, Duration)> {
+        let status: Self = serde_json::from_str(&text::read_at_most(file, 2 * DERP_MAP_LEN_MAX)?)?;
+        ensure!(status.version == VERSION, "version {} is unknown", status.version);
+        Ok((status, file.metadata()?.modified()?.elapsed().unwrap_or_default()))
+    }
+}

@@ -1,0 +1,43 @@
+//! The regions that a control server has from other maps. One with the same ID as the fleet's would be replaced.
+
+use causeway_proto::derpmap::{DerpMap, Node, Region};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct OtherRegion {
+    /// The file, URL or setting that defines it.
+    pub(crate) source: String,
+    pub(crate) region: Region,
+}
+
+impl OtherRegion {
+    pub(crate) fn all_of(source: &str, map: DerpMap) -> impl Iterator<Item = Self> {
+        let named = |(region_id, region)| Self { source: source.to_owned(), region: Region { region_id, ..region } };
+        map.regions.into_iter().map(named)
+    }
+
+    /// Whether `map` uses this ID for other relays. A hand-written region that lists only servers of `map` is no conflict.
+    pub(crate) fn conflicts_with(&self, map: &DerpMap) -> bool {
+        let Some(ours) = map.regions.get(&self.region.region_id) else { return false };
+        let is_ours =
+            |theirs: &Node| ours.nodes.iter().any(|node| is_same_server(node, theirs) && node.derp_port() == theirs.derp_port());
+        self.region.nodes.is_empty() || !self.region.nodes.iter().all(is_ours)
+    }
+
+    /// Describes a conflict, with the remedy.
+    pub(crate) fn conflict(&self) -> String {
+        format!(
+            "region ID {} is already in use in {}: remove it there, or set a free `id` under `[region]` in causewayd.toml on \
+             that region's servers, and restart them",
+            self.region.region_id, self.source
+        )
+    }
+}
+
+pub(super) fn is_same_server(ours: &Node, theirs: &Node) -> bool {
+    let mut addresses =
+        [&theirs.host_name, &theirs.ipv4, &theirs.ipv6].into_iter().filter(|address| !matches!(address.as_str(), "" | "none"));
+    ours.host_name.eq_ignore_ascii_case(&theirs.host_name)
+        || ours.derp_port() == theirs.derp_port()
+            && addresses.any(|address| [&ours.host_name, &ours.ipv4, &ours.ipv6].contains(&address))
+}
