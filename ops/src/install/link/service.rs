@@ -68,7 +68,7 @@ pub(crate) async fn run(args: &LinkArgs, output: &mut Output<'_>) -> Result<(), 
     if first.as_ref().is_err_and(|failure| failure.code() == 2 || !(is_rerun || map_file.exists())) {
         return first;
     }
-    let headscale = local::Config::read();
+    let headscale = local::Config::read(None);
     if !args.tailscale && !args.no_names {
         match names_option(args.names.clone().or_else(|| headscale.url()), &mut variables).await {
             Ok(option) => options.push(option),

@@ -2,65 +2,193 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, ensure};
-use serde::Deserialize;
+use anyhow::{Context, anyhow, bail, ensure};
+use causeway_proto::derpmap::lint::{Level, Reading, read_yaml};
+use causeway_proto::derpmap::{DerpMap, Region};
+use causeway_proto::id::RegionId;
+use causeway_proto::limits::DERP_MAP_LEN_MAX;
+use causeway_secret_file::{atomic_file, input};
+use reqwest::Url;
+use serde_json::Value;
 
-use crate::base::{quote, text};
+use crate::base::{quote, text, web};
+use crate::publish::other_regions::OtherRegion;
 
-const CONFIG: &str = "/etc/headscale/config.yaml";
+pub(crate) const CONFIG_DIR: &str = "/etc/headscale";
+/// That of Headscale's systemd unit.
+const WORKING_DIR: &str = "/var/lib/headscale";
 
-/// The part of its configuration that concerns us.
-#[derive(Default, Deserialize)]
-#[serde(default)]
+/// Its configuration file.
 pub(crate) struct Config {
-    server_url: String,
-    listen_addr: String,
-    derp: Derp,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Derp {
-    paths: Option<Vec<PathBuf>>,
-    auto_update_enabled: bool,
-    update_frequency: String,
+    pub(crate) file: PathBuf,
+    settings: Value,
 }
 
 impl Config {
-    /// Empty if Headscale runs elsewhere, such as in a container.
-    pub(crate) fn read() -> Self {
-        text::read(Path::new(CONFIG)).ok().and_then(|text| serde_saphyr::from_str(&text).ok()).unwrap_or_default()
+    /// Reads `file`, or the one that Headscale would find. Empty if that fails, as when Headscale runs elsewhere.
+    pub(crate) fn read(file: Option<&Path>) -> Self {
+        let file = file.map_or_else(find_config, Path::to_owned);
+        Self::load(&file).unwrap_or(Self { file, settings: Value::Null })
+    }
+
+    pub(crate) fn load(file: &Path) -> anyhow::Result<Self> {
+        Self::parse(file, &text::read(file).with_context(|| format!("failed to read {}", file.display()))?)
+    }
+
+    pub(crate) fn parse(file: &Path, text: &str) -> anyhow::Result<Self> {
+        // The parser's message quotes the file, which holds secrets.
+        let settings = serde_saphyr::from_str(text).map_err(|_| anyhow!("{} is not valid YAML", file.display()))?;
+        let config = Self { file: file.to_owned(), settings };
+        ensure!(config.settings.is_object(), "{} is not Headscale's configuration", file.display());
+        Ok(config)
+    }
+
+    /// The value at a key such as `derp.paths`. Headscale ignores the case of keys.
+    fn get(&self, key: &str) -> Option<&Value> {
+        key.split('.').try_fold(&self.settings, |value, part| {
+            value.as_object()?.iter().find(|(name, _)| name.eq_ignore_ascii_case(part)).map(|(_, value)| value)
+        })
+    }
+
+    /// `None` if it is empty.
+    pub(crate) fn text(&self, key: &str) -> Option<&str> {
+        self.get(key)?.as_str().filter(|text| !text.is_empty())
+    }
+
+    pub(crate) fn flag(&self, key: &str) -> Option<bool> {
+        self.get(key)?.as_bool().or_else(|| self.text(key)?.parse().ok())
+    }
+
+    pub(crate) fn list(&self, key: &str) -> Vec<String> {
+        match self.get(key) {
+            Some(Value::Array(items)) => items.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+            Some(Value::String(words)) => words.split_whitespace().map(str::to_owned).collect(),
+            _ => Vec::new(),
+        }
     }
 
     /// Where its API is. Without TLS that is loopback, so that the key does not cross the network.
     pub(crate) fn url(&self) -> Option<String> {
-        if self.server_url.starts_with("https://") {
-            return Some(self.server_url.clone());
+        if let Some(url) = self.text("server_url").filter(|url| url.starts_with("https://")) {
+            return Some(url.to_owned());
         }
-        Some(format!("http://127.0.0.1:{}", self.listen_addr.rsplit_once(':')?.1))
+        let address = self.address()?;
+        let (host, port) = address.rsplit_once(':')?;
+        Some(format!("http://{}:{port}", if web::is_loopback(host) { host } else { "127.0.0.1" }))
+    }
+
+    /// Where this machine reaches its main listener.
+    pub(crate) fn address(&self) -> Option<String> {
+        if self.settings.is_null() {
+            return None;
+        }
+        dialable(self.text("listen_addr").unwrap_or("127.0.0.1:8080"))
+    }
+
+    /// The listener that has the debug pages.
+    pub(crate) fn metrics_url(&self) -> Option<Url> {
+        format!("http://{}", dialable(self.text("metrics_listen_addr")?)?).parse().ok()
+    }
+
+    /// Where this machine has a file that the configuration names. A container mounts its directory as /etc/headscale.
+    pub(crate) fn locate(&self, path: &Path) -> PathBuf {
+        let beside = atomic_file::parent(&self.file).join(path.strip_prefix(CONFIG_DIR).unwrap_or(path));
+        if beside.exists() { beside } else { Path::new(WORKING_DIR).join(path) }
+    }
+
+    fn map_files(&self) -> impl Iterator<Item = PathBuf> {
+        self.list("derp.paths").into_iter().map(|path| self.locate(Path::new(&path)))
+    }
+
+    pub(crate) fn other_map_files(&self, own_map: &Path) -> Vec<PathBuf> {
+        self.map_files().filter(|file| !is_same_file(file, own_map)).collect()
+    }
+
+    /// Whether `derp.paths` lists `map_file`. `None` without a configuration.
+    pub(crate) fn reads(&self, map_file: &Path) -> Option<bool> {
+        self.settings.is_object().then(|| self.map_files().any(|file| is_same_file(&file, map_file)))
+    }
+
+    /// The regions of the other files and of the embedded relay, and whether no other region can have an ID from 900.
+    pub(crate) fn other_regions(&self, own_map: &Path) -> (Vec<OtherRegion>, bool) {
+        let mut is_complete = self.settings.is_object() && self.list("derp.urls").iter().all(|url| is_public_map(url));
+        let mut regions = Vec::new();
+        for file in self.other_map_files(own_map) {
+            match read_map(&file) {
+                Ok(map) => regions.extend(OtherRegion::all_of(&file.to_string_lossy(), map)),
+                Err(_) => is_complete = false,
+            }
+        }
+        regions.extend(self.embedded_region());
+        (regions, is_complete)
+    }
+
+    fn embedded_region(&self) -> Option<OtherRegion> {
+        if !self.flag("derp.server.enabled")? || self.flag("derp.server.automatically_add_embedded_derp_region") == Some(false) {
+            return None;
+        }
+        let id = self.get("derp.server.region_id")?;
+        let region_id = RegionId(id.as_u64().or_else(|| id.as_str()?.parse().ok())?);
+        let source = format!("`derp.server.region_id` of {}", self.file.display());
+        Some(OtherRegion { source, region: Region { region_id, ..Region::default() } })
     }
 
     /// What the operator must do so that Headscale serves the map in `file`.
     pub(crate) fn next_step(&self, file: &Path) -> String {
-        let Derp { paths, auto_update_enabled, update_frequency } = &self.derp;
-        let mut paths = paths.clone().unwrap_or_default();
-        let step = if paths.iter().any(|path| path == file) {
+        let step = if self.reads(file) == Some(true) {
             format!("Headscale is configured to read {}.", file.display())
         } else {
-            paths.push(file.to_owned());
-            format!(
-                "Next, set this under `derp:` in {CONFIG}, and restart Headscale:\n\n  paths: {}\n",
-                quote::yaml(&serde_json::json!(paths))
-            )
+            let mut paths = self.list("derp.paths");
+            paths.push(file.display().to_string());
+            let paths = quote::yaml(&paths.into());
+            format!("Next, set this under `derp:` in {}, and restart Headscale:\n\n  paths: {paths}\n", self.file.display())
         };
-        if *auto_update_enabled && !update_frequency.is_empty() {
-            return format!(
-                "{step}\nHeadscale sees a new region at a restart, or within {update_frequency} (`derp.update_frequency`)."
-            );
+        // Its default differs between Headscale's releases.
+        if self.flag("derp.auto_update_enabled") == Some(true) {
+            let interval = self.text("derp.update_frequency").unwrap_or("3h");
+            return format!("{step}\nHeadscale sees a new region at a restart, or within {interval} (`derp.update_frequency`).");
         }
         format!(
             "{step}\nHeadscale sees a new region at a restart, or with `derp.auto_update_enabled` within `derp.update_frequency`."
         )
+    }
+}
+
+fn find_config() -> PathBuf {
+    if let Some(file) = std::env::var_os("HEADSCALE_CONFIG").filter(|file| !file.is_empty()) {
+        return file.into();
+    }
+    let dirs = [Some(CONFIG_DIR.into()), std::env::home_dir().map(|home| home.join(".headscale"))];
+    let in_dir = |dir: PathBuf| ["config.json", "config.yaml", "config.yml"].map(|name| dir.join(name));
+    let installed = dirs.into_iter().flatten().flat_map(in_dir).find(|file| file.exists());
+    // Other programs use these names too.
+    let is_headscales = |file: &PathBuf| Config::load(file).is_ok_and(|config| config.get("noise").is_some());
+    let found = installed.or_else(|| in_dir(std::env::current_dir().ok()?).into_iter().find(is_headscales));
+    found.unwrap_or_else(|| Path::new(CONFIG_DIR).join("config.yaml"))
+}
+
+fn dialable(listen_address: &str) -> Option<String> {
+    let (host, port) = listen_address.rsplit_once(':')?;
+    Some(format!("{}:{port}", if matches!(host, "" | "0.0.0.0" | "[::]") { "127.0.0.1" } else { host }))
+}
+
+pub(crate) fn is_same_file(one: &Path, other: &Path) -> bool {
+    one == other || matches!((one.canonicalize(), other.canonicalize()), (Ok(one), Ok(other)) if one == other)
+}
+
+/// Whether `url` is the map of Tailscale's public relays.
+pub(crate) fn is_public_map(url: &str) -> bool {
+    Url::parse(url).is_ok_and(|url| matches!(url.host_str(), Some("controlplane.tailscale.com" | "login.tailscale.com")))
+}
+
+/// Headscale also accepts a file that is empty, or that only removes regions.
+fn read_map(file: &Path) -> anyhow::Result<DerpMap> {
+    let bytes = input::read(file, DERP_MAP_LEN_MAX)?;
+    let Reading { map, findings } = read_yaml(&bytes);
+    let is_empty = || matches!(serde_saphyr::from_slice(&bytes), Ok(Value::Null));
+    match (map, findings.iter().find(|finding| finding.level == Level::Error)) {
+        (None, Some(error)) if !is_empty() => bail!("{error}"),
+        (map, _) => Ok(map.unwrap_or_default()),
     }
 }
 
