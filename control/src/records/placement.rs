@@ -16,12 +16,12 @@ pub(super) fn place_of(record: &v1::NodeRecord) -> Use {
 }
 
 /// Completes `wanted` with a free name, and with its region's ID or a free one.
-pub(super) fn assign(mut wanted: Use, taken: &[Use]) -> Result<Use, AdminError> {
+pub(super) fn assign(mut wanted: Use, taken: &[Use], avoided: &[u64]) -> Result<Use, AdminError> {
     if let Some(same) = taken.iter().find(|other| other.region_code.eq_ignore_ascii_case(&wanted.region_code)) {
         wanted.region_id = same.region_id;
         wanted.region_code.clone_from(&same.region_code);
     } else {
-        wanted.region_id = free_region_id(wanted.region_id, taken)?;
+        wanted.region_id = free_region_id(wanted.region_id, taken, avoided)?;
     }
     if wanted.node.is_empty() {
         wanted.node = free_name(&wanted.region_code, taken);
@@ -34,18 +34,14 @@ pub(super) fn assign(mut wanted: Use, taken: &[Use]) -> Result<Use, AdminError> 
     Ok(wanted)
 }
 
-/// `preferred` is 0 if the node has no preference.
-fn free_region_id(preferred: u64, taken: &[Use]) -> Result<u64, AdminError> {
+/// `preferred` is 0 if the node has no preference. Other maps of a control server use the `avoided` IDs.
+fn free_region_id(preferred: u64, taken: &[Use], avoided: &[u64]) -> Result<u64, AdminError> {
     let is_free = |id: u64| taken.iter().all(|other| other.region_id != id);
     if preferred != 0 && is_free(preferred) {
         return Ok(preferred);
     }
-    for id in REGION_IDS {
-        if is_free(id) {
-            return Ok(id);
-        }
-    }
-    Err(AdminError::Refused("the fleet has no free region ID: join one of its regions".to_owned()))
+    let best = REGION_IDS.filter(|id| is_free(*id)).min_by_key(|id| avoided.contains(id));
+    best.ok_or_else(|| AdminError::Refused("the fleet has no free region ID: join one of its regions".to_owned()))
 }
 
 fn free_name(region_code: &str, taken: &[Use]) -> String {
@@ -81,8 +77,15 @@ mod tests {
             (place("old", "home", 900), place("old", "home", 902)),
             (place("old", "home", 950), place("old", "home", 950)),
         ] {
-            assert_eq!(assign(wanted, &taken), Ok(expected));
+            assert_eq!(assign(wanted, &taken, &[]), Ok(expected));
         }
-        assert!(assign(place("nyc-1", "sin", 0), &taken).is_err());
+        assert!(assign(place("nyc-1", "sin", 0), &taken, &[]).is_err());
+    }
+
+    #[test]
+    fn the_ids_of_other_maps_come_last() {
+        assert_eq!(free_region_id(0, &[], &[901, 902, 904]), Ok(903));
+        assert_eq!(free_region_id(0, &[], &REGION_IDS.collect::<Vec<_>>()), Ok(901));
+        assert_eq!(free_region_id(950, &[], &[950]), Ok(950));
     }
 }

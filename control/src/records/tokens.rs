@@ -85,7 +85,7 @@ impl RecordStore {
                 taken.push(other);
             }
         }
-        Ok((token, assign(wanted, &taken)?))
+        Ok((token, assign(wanted, &taken, &redemption.avoided_region_ids)?))
     }
 
     fn usable_join_token(&self, redemption: &Redemption, now_us: u64) -> Result<Token, AdminError> {

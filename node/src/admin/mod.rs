@@ -1,10 +1,12 @@
-//! What operators use: the operator API, fleet monitoring, the fleet's policy, the prober and usage records.
+//! What operators use: the operator API, fleet monitoring, the fleet's policy, the links' reports, the prober and usage records.
 
 pub(crate) mod fanout;
+pub(crate) mod links;
 pub(crate) mod monitor;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
 pub mod operator;
 pub(crate) mod policy;
 pub(crate) mod prober;
+mod replication;
 pub(crate) mod sampler;
 pub(crate) mod usage;

@@ -31,6 +31,7 @@ use super::spent::SpentNode;
 use super::takeover::Takeover;
 use super::{bootstrap, disk};
 use crate::admin::fanout::OtherNodes;
+use crate::admin::links::Links;
 use crate::admin::monitor::{EventLog, Monitor, MonitorService};
 use crate::admin::operator::server::{OperatorPort, OperatorServer, OperatorSocket, SocketError};
 use crate::admin::operator::{
@@ -117,6 +118,7 @@ impl Startup<'_> {
     pub(super) async fn run(self, listeners: Listeners, reload: ReloadHandle) -> anyhow::Result<Node> {
         let core = self.core(&listeners.bound).await?;
         let mut context = self.context(&core, self.site(&core, &listeners.bound))?;
+        let links = Links::start(&self.config.node.data_dir, &core.control, Arc::clone(&core.policy.admission), &context);
         let step_aside =
             StepAside::new(core.health.clone(), &core.control, Arc::clone(&context.gate), context.published.subscribe());
         let listing = Listing::new(addresses(self.config, &listeners), context.published.subscribe());
@@ -127,13 +129,21 @@ impl Startup<'_> {
         context.handles.register(probes.clone());
         sampler::start(Arc::clone(&packets.mesh), Arc::clone(&core.policy), probes.clone(), &context);
         let events = EventLog::open(&self.config.node.data_dir, &self.config.node.name);
-        let monitor = Monitor::start(&core.control, Arc::clone(&packets.mesh), &context, listing.clone(), probes.clone(), events);
+        let monitor = Monitor::start(
+            &core.control,
+            Arc::clone(&packets.mesh),
+            &context,
+            listing.clone(),
+            probes.clone(),
+            events,
+            links.clone(),
+        );
         let reload = reload.under(core.policy.subscribe());
         let operator_parts = OperatorParts::new(&core.control, packets, &context, listing.clone(), reload, standalone);
         let key_files = Arc::new(self.key_files());
         let backup = BackupService { files: Arc::clone(&key_files), others: OtherNodes::new(&core.control) };
         context.handles.register(backup.clone());
-        let routes = mesh_routes(&core, &operator_parts, monitor, backup);
+        let routes = mesh_routes(&core, &operator_parts, monitor, backup).add_service(links.server());
         let drain = operator_parts.drain.clone();
         let operator = self.operator_server(operator_parts.clone(), &core.control).await?;
 

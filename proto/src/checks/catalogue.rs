@@ -232,4 +232,13 @@ catalogue! {
     ApprovalsWithdrawn, "approvals_withdrawn", Warning,
         "an admission source has withdrawn most of its approvals; a failure if it admits none of its clients any more",
         "unless you removed those machines, check the control server's database, and that the source points to the right server";
+    MapLinkDead, "map_link_dead", Warning,
+        "a network's `causeway link` has stopped fetching the map, so its clients learn of no change",
+        "check the service `causeway-link@NETWORK`; if it cannot reach the fleet, link again with a token from `causeway token link`";
+    MapBehind, "map_behind", Warning,
+        "a network's control server serves an older map than the fleet's",
+        "restart Headscale, or let `causeway link --manage` do that; otherwise see the log of `causeway-link@NETWORK`";
+    MapLinkProblem, "map_link_problem", Warning,
+        "a network's `causeway link` cannot publish a part of the map",
+        "take the step that `causeway status` names";
 }

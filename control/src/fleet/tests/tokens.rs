@@ -19,7 +19,7 @@ fn link_token(secret: &str) -> Token {
 
 fn redemption(secret: &'static str, attempt: u64) -> Redemption {
     let wanted = Use { attempt, host: format!("host-{attempt}"), region_code: "sin".to_owned(), ..Use::default() };
-    Redemption { secret: secret.into(), wanted: Some(wanted) }
+    Redemption { secret: secret.into(), wanted: Some(wanted), ..Redemption::default() }
 }
 
 async fn standalone_with(fleet: &TestFleet, name: &str, tokens: &[Token]) -> TestNode {

@@ -5,9 +5,14 @@ use causeway_proto::checks::{Code, Finding, Severity};
 use causeway_proto::id::NodeId;
 use causeway_rpc::wire::{monitor, v1};
 
+use crate::admin::links::Links;
+
 /// The fleet's status, with the findings behind it.
-pub(crate) fn cluster_status(status: &Status) -> v1::ClusterStatus {
-    let snapshot = Snapshot::take(status);
+pub(crate) fn cluster_status(status: &Status, links: Option<&Links>) -> v1::ClusterStatus {
+    let snapshot = match links {
+        Some(links) => Snapshot::with_links(status, links),
+        None => Snapshot::take(status),
+    };
     v1::ClusterStatus { health: Some(snapshot.health()), ..snapshot.cluster }
 }
 
@@ -17,13 +22,25 @@ pub(super) struct Snapshot {
     pub(super) cluster: v1::ClusterStatus,
     /// The worst first.
     pub(super) findings: Vec<Finding>,
+    pub(super) map_links: Vec<monitor::MapLink>,
 }
 
 impl Snapshot {
     pub(super) fn take(status: &Status) -> Self {
         let (cluster, mut findings) = status.cluster_with_findings();
         findings.sort_by_key(|finding| finding.severity);
-        Self { own: status.own(), cluster, findings }
+        Self { own: status.own(), cluster, findings, map_links: Vec::new() }
+    }
+
+    /// The links add only warnings, and change no verdict.
+    pub(super) fn with_links(status: &Status, links: &Links) -> Self {
+        let mut snapshot = Self::take(status);
+        for link in links.all() {
+            snapshot.findings.extend(link.findings());
+            snapshot.map_links.push(link.summary(&links.entries_in_service(&snapshot.cluster)));
+        }
+        snapshot.findings.sort_by_key(|finding| finding.severity);
+        snapshot
     }
 
     /// Each node's record with the rest of its summary, by name.
@@ -77,6 +94,7 @@ impl Snapshot {
             voters: count(self.cluster.voters.len()),
             voters_may_fail: count(self.cluster.failure_tolerance()),
             feature_level: self.cluster.feature_level,
+            map_links: self.map_links.clone(),
         }
     }
 }

@@ -10,13 +10,18 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::health::Snapshot;
+use crate::admin::links::Links;
 
 #[derive(Debug)]
-pub(super) struct HealthMetrics(pub(super) Status);
+pub(super) struct HealthMetrics {
+    pub(super) status: Status,
+    pub(super) links: Links,
+}
 
 impl Collector for HealthMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (snapshot, one) = (Snapshot::take(&self.0), ConstGauge::new(1i64));
+        let snapshot = Snapshot::with_links(&self.status, &self.links);
+        let one = ConstGauge::new(1i64);
 
         let help = "Always 1; links this scrape target to the node's name in findings";
         let mut family = encoder.encode_descriptor("causeway_health_node", help, None, MetricType::Gauge)?;
@@ -28,6 +33,13 @@ impl Collector for HealthMetrics {
         let series: BTreeSet<_> = findings.map(|found| (found.code, found.severity, snapshot.name_of(found.node))).collect();
         for (code, severity, node) in series {
             let labels = [("code", code.entry().name), ("severity", severity.name()), ("node_name", node)];
+            one.encode(family.encode_family(&labels)?)?;
+        }
+
+        let help = "1 for each `causeway link`, with its state and that of the map that its control server serves";
+        let mut family = encoder.encode_descriptor("causeway_map_link", help, None, MetricType::Gauge)?;
+        for link in &snapshot.map_links {
+            let labels = [("network", &*link.network), ("token", &link.token), ("state", &link.state), ("served", &link.served)];
             one.encode(family.encode_family(&labels)?)?;
         }
         Ok(())

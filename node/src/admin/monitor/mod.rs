@@ -18,6 +18,7 @@ use futures::future::join3;
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::fanout::OtherNodes;
+use crate::admin::links::Links;
 use crate::admin::prober::Probes;
 use crate::dataplane::clients::Registry;
 use crate::dataplane::forward::Accounting;
@@ -45,6 +46,7 @@ pub(crate) struct Monitor {
     certificate: Arc<ServerCertificate>,
     listeners: Listing,
     probes: Probes,
+    links: Links,
     traffic: traffic::History,
     baselines: clients::Baselines,
     events: Arc<EventLog>,
@@ -65,6 +67,7 @@ impl Monitor {
         listeners: Listing,
         probes: Probes,
         events: EventLog,
+        links: Links,
     ) -> MonitorService {
         let monitor = Arc::new(Self {
             name: node.site.node_name.clone(),
@@ -79,11 +82,13 @@ impl Monitor {
             certificate: Arc::clone(&node.certificate),
             listeners,
             probes,
+            links: links.clone(),
             traffic: traffic::History::default(),
             baselines: clients::Baselines::default(),
             events: Arc::new(events),
         });
-        node.exporter.add(|registry| registry.register_collector(Box::new(metrics::HealthMetrics(control.status.clone()))));
+        let metrics = metrics::HealthMetrics { status: control.status.clone(), links };
+        node.exporter.add(|registry| registry.register_collector(Box::new(metrics)));
         node.tasks.spawn_on(&node.control, Arc::clone(&monitor).run(node.tasks.cancel.clone()));
         let service = MonitorService::new(monitor, node.tasks.cancel.clone());
         node.handles.register(service.clone());

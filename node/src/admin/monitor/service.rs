@@ -60,7 +60,7 @@ impl MonitorService {
 
 impl monitor_server::Monitor for MonitorService {
     async fn get_health(&self, _: Request<GetHealthRequest>) -> Result<Response<Health>, Status> {
-        Ok(Response::new(Snapshot::take(&self.monitor.status).health()))
+        Ok(Response::new(Snapshot::with_links(&self.monitor.status, &self.monitor.links).health()))
     }
 
     async fn get_fleet(&self, request: Request<GetFleetRequest>) -> Result<Response<Fleet>, Status> {

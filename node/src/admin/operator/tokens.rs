@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status};
 
 use super::{MESSAGE_LEN_MAX, NetworksService, OperatorParts, asked_by, audit};
+use crate::admin::links::Links;
 use crate::admin::policy::Enforcer;
 use crate::base::lifecycle::clock::wall_clock_us;
 pub(crate) use port::TokenPort;
@@ -46,7 +47,8 @@ impl TokensService {
 
     fn list(&self) -> Response<TokenList> {
         let tokens = self.0.admin.tokens().into_iter().map(|token| Token { secret_hash: Default::default(), ..token });
-        Response::new(TokenList { tokens: tokens.collect(), now_us: wall_clock_us() })
+        let fetched_at_us = self.0.handles.get::<Links>().map(|links| links.fetched_at_us()).unwrap_or_default();
+        Response::new(TokenList { tokens: tokens.collect(), now_us: wall_clock_us(), fetched_at_us })
     }
 }
 

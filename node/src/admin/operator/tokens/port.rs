@@ -23,6 +23,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
+use crate::admin::links::Links;
 use crate::admin::monitor::MonitorService;
 use crate::admin::operator::server::{Caller, Role};
 use crate::admin::operator::{NetworksService, OperatorParts, audit};
@@ -97,11 +98,16 @@ impl TokenPort {
     async fn answer(&self, request: Request, secret: &[u8], client: SocketAddr) -> Result<Answer, Status> {
         let token = self.parts.admin.token(&token_id(&secret_hash(secret)));
         let token = token.ok_or_else(|| Status::not_found("the token is revoked"))?;
+        let address = client.ip().to_canonical();
+        if let Some(Kind::GetMap(get_map)) = &request.kind
+            && !token.network.is_empty()
+        {
+            self.parts.handle::<Links>()?.record_request(&token.id, address, get_map.report.as_ref());
+        }
         // Without a quorum, its map may be outdated, and the token revoked.
         if !self.parts.site.health.has_quorum() {
             return Err(Status::unavailable("it has no quorum"));
         }
-        let address = client.ip().to_canonical();
         let caller = Caller { role: Role::Operator, local: false, who: format!("token {} from {address}", token.id).into() };
         match (request.kind, token.network.as_str()) {
             (Some(Kind::Join(join)), "") => {
@@ -133,7 +139,10 @@ impl TokenPort {
         if !is_host_name(&wanted.host) || wanted.node.len().max(wanted.region_code.len()) > NAME_LEN_MAX {
             return Err(Status::invalid_argument("field wanted: invalid host, name or region code"));
         }
-        let (admin, redemption) = (&self.parts.admin, Redemption { secret: secret.to_vec().into(), wanted: Some(wanted) });
+        let admin = &self.parts.admin;
+        let links = self.parts.handle::<Links>()?;
+        let redemption =
+            Redemption { secret: secret.to_vec().into(), wanted: Some(wanted), avoided_region_ids: links.other_region_ids() };
         let (mut place, mut mesh_keys) = (admin.plan_redemption(&redemption)?, Vec::new());
         let has_policy = self.parts.has_policy_for_new_nodes()?;
         check_clock(join.clock_us)?;
@@ -153,6 +162,7 @@ impl TokenPort {
             place: Some(place),
             has_policy,
             mesh_keys,
+            next_steps: links.next_steps(),
         })
     }
 }

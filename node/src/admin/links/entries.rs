@@ -1,0 +1,37 @@
+//! Compares the entries that clients hold with the fleet's.
+
+use causeway_control::{balancer_entry, derp_map_entry};
+use causeway_proto::derpmap::{DerpMap, Node, NodeAddress};
+use causeway_rpc::wire::v1;
+
+/// Whether a client that holds the entry `held` reaches the relay whose entry is now `current`. Names and regions do not matter.
+pub(crate) fn leads_to(held: &Node, current: &Node) -> bool {
+    !held.stun_only
+        && !current.stun_only
+        && held.host_name.eq_ignore_ascii_case(&current.host_name)
+        && held.derp_port() == current.derp_port()
+        && held.cert_name == current.cert_name
+        && is_absent_or_right(&held.ipv4(), &current.ipv4())
+        && is_absent_or_right(&held.ipv6(), &current.ipv6())
+}
+
+fn is_absent_or_right<A: PartialEq>(held: &NodeAddress<A>, current: &NodeAddress<A>) -> bool {
+    !matches!(held, NodeAddress::Fixed(_)) || held == current
+}
+
+pub(super) fn relays(map: &DerpMap) -> impl Iterator<Item = &Node> {
+    map.regions.values().flat_map(|region| &region.nodes).filter(|node| !node.stun_only)
+}
+
+/// Whether both maps lead to the same relays. A link may repeat and reorder the fleet's entries.
+pub(super) fn have_same_relays(written: &DerpMap, fleet: &DerpMap) -> bool {
+    relays(fleet).all(|current| relays(written).any(|held| leads_to(held, current)))
+        && relays(written).all(|held| relays(fleet).any(|current| leads_to(held, current)))
+}
+
+/// The entries of the nodes that accept clients, listed or not, and those of the balancers.
+pub(super) fn in_service(cluster: &v1::ClusterStatus, fleet: &DerpMap) -> Vec<Node> {
+    let serving = cluster.nodes.iter().filter(|node| node.heard && !node.unusable && node.verdict() != v1::Verdict::Maintenance);
+    let balancers = fleet.regions.keys().filter_map(|region| balancer_entry(fleet, *region));
+    serving.filter_map(|node| derp_map_entry(node.node.as_ref()?)).chain(balancers.cloned()).collect()
+}

@@ -1,0 +1,168 @@
+//! Which map each network's clients hold, as its `causeway link` reports it (`enrolment.md`). Every node keeps the latest report
+//! of each link token, outside Raft.
+
+mod entries;
+mod file;
+mod link;
+mod records;
+mod report;
+mod sync;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use causeway_control::{Admin, Handles, Status};
+use causeway_proto::derpmap::{DerpMap, Node};
+use causeway_proto::network::NetworkId;
+use causeway_rpc::wire::peer::link_sync_server::LinkSyncServer;
+use causeway_rpc::wire::tokens::MapReport;
+use causeway_rpc::wire::v1;
+use futures::future::join;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::admin::fanout::OtherNodes;
+use crate::base::lifecycle::clock::wall_clock_us;
+use crate::base::lifecycle::health::Health;
+use crate::dataplane::networks::Networks;
+use crate::server::admission::Policy;
+use crate::server::protocol::context::NodeContext;
+pub(crate) use entries::leads_to;
+pub(crate) use link::Link;
+use records::{Reception, Records};
+use report::Report;
+use sync::Replica;
+
+const TICK: Duration = Duration::from_secs(1);
+/// A longer step means that the process was suspended.
+const STEP_MAX: Duration = Duration::from_secs(5);
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Links {
+    records: watch::Sender<Records>,
+    replica: Arc<Replica>,
+    admin: Admin,
+    networks: Arc<Networks>,
+    admission: Arc<Policy>,
+    fleet_map: watch::Receiver<Option<Arc<DerpMap>>>,
+}
+
+impl std::fmt::Debug for Links {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Links").finish_non_exhaustive()
+    }
+}
+
+impl Links {
+    /// Loads the stored reports, starts sharing them, and registers the handle with `node`.
+    pub(crate) fn start(data_dir: &Path, control: &Handles, admission: Arc<Policy>, node: &NodeContext) -> Self {
+        let path = data_dir.join(file::NAME);
+        let records = watch::Sender::new(file::load(&path));
+        let links = Self {
+            replica: Arc::new(Replica::new(records.clone(), OtherNodes::new(control))),
+            records,
+            admin: control.admin.clone(),
+            networks: Arc::clone(&node.networks),
+            admission,
+            fleet_map: control.derp_map.clone(),
+        };
+        let work = join(Arc::clone(&links.replica).run(), links.clone().keep_time(control.status.clone(), node.health.clone()));
+        let saving = file::keep_saved(path, links.records.subscribe(), node.tasks.cancel.clone());
+        let both = join(node.tasks.cancel.clone().run_until_cancelled_owned(work), saving);
+        node.tasks.spawn_on(&node.control, async move {
+            both.await;
+        });
+        node.handles.register(links.clone());
+        links
+    }
+
+    /// The service for the mesh port.
+    pub(crate) fn server(&self) -> LinkSyncServer<Replica> {
+        Arc::clone(&self.replica).server()
+    }
+
+    /// Records that the holder of a link token has asked this node for the map.
+    pub(crate) fn record_request(&self, token: &str, address: IpAddr, report: Option<&MapReport>) {
+        let report = report.map(Report::sanitised);
+        self.records.send_modify(|records| records.record_request(token, address, report, wall_clock_us()));
+    }
+
+    /// Empty if the network is not linked.
+    pub(crate) fn of_network(&self, network: NetworkId) -> Vec<Link> {
+        self.all().into_iter().filter(|link| link.network.id == network).collect()
+    }
+
+    /// The links of all networks that admit clients, by network.
+    pub(crate) fn all(&self) -> Vec<Link> {
+        let fleet_map = self.fleet_map();
+        let admitting = self.admission.network_names();
+        let records = self.records.borrow().by_token.clone();
+        let mut links = Vec::new();
+        for (token, record) in records {
+            let Some(network) = self.admin.token(&token).and_then(|token| self.networks.by_key(&token.network)) else { continue };
+            let network = link::Network { id: network.id, key: network.key.clone(), name: network.name() };
+            if admitting.contains(&network.name) {
+                links.extend(Link::new(token, network, record, &fleet_map));
+            }
+        }
+        links.sort_by(|a, b| a.network.name.cmp(&b.network.name));
+        links.iter().filter(|link| !links.iter().any(|other| other.replaces(link))).cloned().collect()
+    }
+
+    /// When each link token last asked for the map.
+    pub(crate) fn fetched_at_us(&self) -> BTreeMap<String, u64> {
+        self.records.borrow().by_token.iter().map(|(token, record)| (token.clone(), record.contact.at_us)).collect()
+    }
+
+    /// The IDs that the control servers' other maps use.
+    pub(crate) fn other_region_ids(&self) -> Vec<u64> {
+        let ids: BTreeSet<u64> = self.all().iter().flat_map(Link::other_region_ids).copied().collect();
+        ids.into_iter().collect()
+    }
+
+    /// What makes the clients of each linked network get a changed map.
+    pub(crate) fn next_steps(&self) -> Vec<String> {
+        self.all().iter().map(|link| format!("network `{}`: {}", link.network.name, link.next_step())).collect()
+    }
+
+    /// The entries by which clients can connect now.
+    pub(crate) fn entries_in_service(&self, cluster: &v1::ClusterStatus) -> Vec<Node> {
+        entries::in_service(cluster, &self.fleet_map())
+    }
+
+    fn fleet_map(&self) -> Arc<DerpMap> {
+        self.fleet_map.borrow().clone().unwrap_or_default()
+    }
+
+    /// Ages the records, and drops those of revoked tokens.
+    async fn keep_time(self, status: Status, health: Health) {
+        loop {
+            let before = Instant::now();
+            status.tick(TICK).await;
+            let tokens: Vec<String> = self.records.borrow().by_token.keys().cloned().collect();
+            if tokens.is_empty() {
+                continue;
+            }
+            let has_quorum = health.has_quorum();
+            let reception = if self.replica.has_older_peer() {
+                Reception::Partial
+            } else if has_quorum && health.lets_clients_in() {
+                Reception::Full
+            } else {
+                Reception::Down
+            };
+            // A node that lags behind the log may not know a token yet.
+            let is_current = has_quorum && status.not_ready_because().is_empty();
+            let revoked: Vec<String> = tokens.into_iter().filter(|id| is_current && self.admin.token(id).is_none()).collect();
+            let fleet_map = self.fleet_map();
+            self.records.send_modify(|records| {
+                records.by_token.retain(|token, _| !revoked.contains(token));
+                records.advance(before.elapsed().min(STEP_MAX), reception, &fleet_map);
+            });
+        }
+    }
+}

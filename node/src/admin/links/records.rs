@@ -1,0 +1,186 @@
+//! The latest request and report of each link token, and how two copies merge. No I/O.
+//!
+//! A revision is the wall clock, but always above the previous one, so clocks need not agree. Silence is counted in the time that
+//! nodes run, so an outage of the fleet does not count against a link.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use causeway_proto::derpmap::DerpMap;
+use causeway_proto::network::clean_name;
+use causeway_rpc::wire::peer::{LinkContact, LinkRecord, LinkRecords};
+use causeway_rpc::wire::tokens::{Delivery, MapReport};
+
+use super::entries::have_same_relays;
+use super::report::Report;
+
+pub(super) const FORMAT: u32 = 1;
+/// Twice the number of tokens that a fleet can have.
+const RECORDS_MAX: usize = 512;
+/// The interval of a link that reports none.
+const DEFAULT_INTERVAL_MS: u32 = 30_000;
+const MISSED_POLLS_MAX: u64 = 3;
+/// For a link's timeouts at nodes that are down, or a restart of its service.
+const MARGIN_MS: u64 = 20_000;
+
+/// Whether this node would learn of a link's request.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Reception {
+    Full,
+    /// A node of an older release answers links, and shares nothing.
+    Partial,
+    /// This node is cut off, or refuses connections.
+    Down,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Record {
+    pub(super) contact: LinkContact,
+    pub(super) report_revision: u64,
+    pub(super) report: Arc<Report>,
+    /// How long this node has seen the link or its control server lag.
+    pub(super) behind_for: Duration,
+}
+
+impl Record {
+    /// Whether the link is a service, so that silence is a fault.
+    pub(super) const fn polls(&self) -> bool {
+        self.contact.interval_ms > 0
+    }
+
+    pub(super) fn has_report(&self) -> bool {
+        self.report.message != MapReport::default()
+    }
+
+    pub(super) fn interval_ms(&self) -> u64 {
+        u64::from(if self.polls() { self.contact.interval_ms } else { DEFAULT_INTERVAL_MS })
+    }
+
+    fn silence_max_ms(&self) -> u64 {
+        MISSED_POLLS_MAX * self.interval_ms() + MARGIN_MS
+    }
+
+    pub(super) fn is_silent(&self) -> bool {
+        self.contact.silent_ms > self.silence_max_ms()
+    }
+
+    pub(super) fn is_dead(&self) -> bool {
+        self.polls() && self.contact.missed_ms > self.silence_max_ms()
+    }
+
+    pub(super) fn has_written_other_than(&self, fleet_map: &DerpMap) -> bool {
+        !fleet_map.regions.is_empty() && self.report.written.as_ref().is_some_and(|written| !have_same_relays(written, fleet_map))
+    }
+
+    fn set_report(&mut self, report: Report) {
+        if report.message != self.report.message {
+            self.report_revision = self.contact.revision;
+            self.report = Arc::new(report);
+        }
+    }
+
+    /// Only steady polling distinguishes a link of release 0.3.0 from a dry run, or from a newer link's other requests.
+    fn count_request_without_report(&mut self) {
+        if self.is_silent() {
+            self.contact.unreported_ms = 0;
+            return;
+        }
+        self.contact.unreported_ms = self.contact.unreported_ms.saturating_add(self.contact.silent_ms.min(self.interval_ms()));
+        if self.contact.unreported_ms > self.silence_max_ms() {
+            self.contact.interval_ms = self.contact.interval_ms.max(DEFAULT_INTERVAL_MS);
+            self.set_report(Report::default());
+        }
+    }
+
+    fn merge(&mut self, other: &LinkRecord) {
+        let Some(contact) = &other.contact else { return };
+        if contact.revision > self.contact.revision {
+            self.contact = LinkContact { address: clean_name(&contact.address), ..*contact };
+        } else if contact.revision == self.contact.revision {
+            self.contact.silent_ms = self.contact.silent_ms.max(contact.silent_ms);
+            self.contact.missed_ms = self.contact.missed_ms.max(contact.missed_ms);
+        }
+        if let Some(report) = &other.report
+            && other.report_revision > self.report_revision
+        {
+            self.report_revision = other.report_revision;
+            self.report = Arc::new(Report::sanitised(report));
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Records {
+    pub(super) by_token: BTreeMap<String, Record>,
+    /// How many requests this process has recorded.
+    pub(super) requests: u64,
+}
+
+impl Records {
+    pub(super) fn record_request(&mut self, token: &str, address: IpAddr, report: Option<Report>, now_us: u64) {
+        self.requests += 1;
+        let record = self.by_token.entry(token.to_owned()).or_default();
+        // The random step keeps two nodes with slow clocks from choosing the same revision.
+        record.contact.revision = now_us.max(record.contact.revision.saturating_add(rand::random_range(1..1 << 16)));
+        if let Some(report) = report {
+            // A single run beside the service does not end the service.
+            if report.message.interval_ms > 0 {
+                record.contact.interval_ms = report.message.interval_ms;
+            }
+            record.contact.unreported_ms = 0;
+            record.set_report(report);
+        } else {
+            record.count_request_without_report();
+        }
+        record.contact =
+            LinkContact { at_us: now_us, address: address.to_string(), silent_ms: 0, missed_ms: 0, ..record.contact };
+    }
+
+    pub(super) fn advance(&mut self, step: Duration, reception: Reception, fleet_map: &DerpMap) {
+        let step_ms = u64::try_from(step.as_millis()).unwrap_or(u64::MAX);
+        for record in self.by_token.values_mut() {
+            let contact = &mut record.contact;
+            contact.silent_ms = contact.silent_ms.saturating_add(step_ms);
+            match reception {
+                Reception::Full => contact.missed_ms = contact.missed_ms.saturating_add(step_ms),
+                Reception::Partial => contact.missed_ms = 0,
+                Reception::Down => {}
+            }
+            let is_behind = record.report.message.delivery() == Delivery::Behind || record.has_written_other_than(fleet_map);
+            record.behind_for = if is_behind { record.behind_for + step } else { Duration::ZERO };
+        }
+    }
+
+    pub(super) fn merge(&mut self, other: &LinkRecords) {
+        for theirs in &other.records {
+            if self.by_token.len() < RECORDS_MAX || self.by_token.contains_key(&theirs.token) {
+                self.by_token.entry(theirs.token.clone()).or_default().merge(theirs);
+            }
+        }
+    }
+
+    /// All records, without their reports.
+    pub(super) fn outline(&self) -> LinkRecords {
+        let outline = |(token, record): (&String, &Record)| LinkRecord {
+            token: token.clone(),
+            contact: Some(record.contact.clone()),
+            report_revision: record.report_revision,
+            report: None,
+        };
+        LinkRecords { format: FORMAT, records: self.by_token.iter().map(outline).collect() }
+    }
+
+    /// All records, with the reports that `other` lacks.
+    pub(super) fn update_for(&self, other: &LinkRecords) -> LinkRecords {
+        let mut update = self.outline();
+        for (sent, record) in update.records.iter_mut().zip(self.by_token.values()) {
+            let known = other.records.iter().find(|theirs| theirs.token == sent.token).map_or(0, |theirs| theirs.report_revision);
+            if record.report_revision > known {
+                sent.report = Some(record.report.message.clone());
+            }
+        }
+        update
+    }
+}

@@ -1,0 +1,62 @@
+//! Bounds and parses what a link reports.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use causeway_proto::derpmap::DerpMap;
+use causeway_proto::text::one_line;
+use causeway_rpc::wire::tokens::{Delivery, MapReport};
+
+/// Holds a failover map of a hundred regions.
+pub(super) const MAP_LEN_MAX: usize = 1 << 20;
+pub(super) const PROBLEMS_MAX: usize = 8;
+pub(super) const PROBLEM_LEN_MAX: usize = 1_024;
+const REGION_IDS_MAX: usize = 256;
+
+#[derive(Debug, Default)]
+pub(super) struct Report {
+    pub(super) message: MapReport,
+    /// `None` if unknown, as is `served`.
+    pub(super) written: Option<Arc<DerpMap>>,
+    pub(super) served: Option<Arc<DerpMap>>,
+}
+
+impl Report {
+    /// A map that is too long or invalid counts as unknown.
+    pub(super) fn sanitised(sent: &MapReport) -> Self {
+        let written = parse(&sent.written);
+        let served = match sent.delivery() {
+            Delivery::Unknown => None,
+            Delivery::Behind if sent.served.is_empty() => Some(Arc::default()),
+            Delivery::Current if sent.served.is_empty() => written.clone(),
+            Delivery::Behind | Delivery::Current => parse(&sent.served),
+        };
+        // The copies release the buffer of the request.
+        let message = MapReport {
+            server: sent.server().into(),
+            interval_ms: sent.interval_ms,
+            written: if written.is_some() { Bytes::copy_from_slice(&sent.written) } else { Bytes::new() },
+            delivery: if served.is_some() { sent.delivery } else { Delivery::Unknown.into() },
+            served: if served.is_some() { Bytes::copy_from_slice(&sent.served) } else { Bytes::new() },
+            failover: sent.failover,
+            problems: sent.problems.iter().take(PROBLEMS_MAX).map(|problem| cut(&one_line(cut(problem))).to_owned()).collect(),
+            other_region_ids: sent.other_region_ids.iter().take(REGION_IDS_MAX).copied().collect(),
+        };
+        Self { message, written, served }
+    }
+}
+
+fn parse(json: &[u8]) -> Option<Arc<DerpMap>> {
+    if json.len() > MAP_LEN_MAX {
+        return None;
+    }
+    let mut map = DerpMap::from_json(json).ok()?;
+    // A control server may serve none of a region's entries.
+    map.regions.retain(|_, region| !region.nodes.is_empty());
+    map.validate().ok()?;
+    Some(Arc::new(map))
+}
+
+fn cut(text: &str) -> &str {
+    &text[..text.floor_char_boundary(PROBLEM_LEN_MAX)]
+}
