@@ -1,5 +1,7 @@
 //! The DERP map in Tailscale's JSON format (`derp.md` section 11), and its validation.
 
+#[doc(hidden)]
+pub mod cross_listing;
 pub mod lint;
 
 use std::collections::{BTreeMap, BTreeSet};

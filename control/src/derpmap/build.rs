@@ -1,7 +1,8 @@
 //! Makes the DERP map. Pure: equal state gives equal maps, in the order of region ids and node names.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use causeway_proto::derpmap::cross_listing::{balancer_name, substitutes};
 use causeway_proto::derpmap::{DerpMap, HomeParams, Node, Region};
 use causeway_proto::id::RegionId;
 use causeway_rpc::wire::v1;
@@ -10,9 +11,6 @@ use crate::level::Feature;
 use crate::raft::fleet_state::FleetState;
 use crate::raft::map_state::{MapState, Nodes, is_relay, region_id};
 
-/// Nodes of other regions that a region lists at most. A client gives up after 10 s, which is six nodes that do not answer at all.
-const SUBSTITUTES_MAX: usize = 32;
-
 /// The map of the fleet; `None` if it has no node to list.
 pub(crate) fn build(fleet: &FleetState) -> Option<DerpMap> {
     let state = &fleet.derp_map;
@@ -20,7 +18,7 @@ pub(crate) fn build(fleet: &FleetState) -> Option<DerpMap> {
     if places.is_empty() {
         return None;
     }
-    let mut names: BTreeSet<String> = places.values().flat_map(|place| &place.nodes).map(|node| node.name.clone()).collect();
+    let own = places.iter().map(|(id, place)| (*id, place.nodes.clone())).collect();
     let mut map = DerpMap {
         omit_default_regions: !state.settings.as_ref().is_some_and(|settings| settings.merge_default_regions),
         home_params: home_params(state),
@@ -30,7 +28,7 @@ pub(crate) fn build(fleet: &FleetState) -> Option<DerpMap> {
         let mut region = new_region(*id, &place.region, state);
         region.nodes.clone_from(&place.nodes);
         if mode_of(state, *id) == v1::DerpMapMode::CrossListed {
-            region.nodes.extend(substitutes(*id, &places, per_region(fleet, places.len()), &mut names));
+            region.nodes.extend(substitutes(*id, &own, per_region(fleet, places.len())));
         }
         map.regions.insert(*id, region);
     }
@@ -38,7 +36,7 @@ pub(crate) fn build(fleet: &FleetState) -> Option<DerpMap> {
     for (id, region) in state.retired.iter().filter(|(id, _)| !places.contains_key(id)) {
         let mut region = new_region(*id, region, state);
         region.no_measure_no_home = true;
-        region.nodes = substitutes(*id, &places, 1, &mut names);
+        region.nodes = substitutes(*id, &own, 1);
         map.regions.insert(*id, region);
     }
     Some(map)
@@ -66,10 +64,6 @@ pub(crate) fn published_entry(state: &MapState, record: &v1::NodeRecord) -> Opti
         Some(balancer) => is_relay(record).then(|| new_node(balancer_name(region), region, balancer)),
         None => entry(record),
     }
-}
-
-fn balancer_name(region: RegionId) -> String {
-    format!("balanced@{region}")
 }
 
 /// A region and what it lists of its own.
@@ -123,16 +117,6 @@ fn per_region(fleet: &FleetState, regions: usize) -> usize {
         0 => 1,
         set => set as usize,
     }
-}
-
-/// Nodes of other regions under this one's id: first the first node of each region, then the second ones, regions in the order of their
-/// ids from this one's on, so that not all regions lean on the same one. Without STUN, so that nobody takes their latency for this region's.
-fn substitutes(id: RegionId, places: &BTreeMap<RegionId, Place>, per_region: usize, names: &mut BTreeSet<String>) -> Vec<Node> {
-    let others = || places.range(id..).chain(places.range(..id)).filter(move |(other, _)| **other != id);
-    let rounds = (0..per_region)
-        .flat_map(|round| others().filter_map(move |(_, place)| place.nodes.iter().filter(|node| !node.stun_only).nth(round)));
-    let renamed = rounds.map(|node| Node { name: format!("{}@{id}", node.name), region_id: id, stun_port: -1, ..node.clone() });
-    renamed.filter(|node| names.insert(node.name.clone())).take(SUBSTITUTES_MAX).collect()
 }
 
 fn new_region(id: RegionId, region: &v1::Region, state: &MapState) -> Region {

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use causeway_client::{Endpoint, token};
+use causeway_proto::derpmap::cross_listing::is_substitute;
 use causeway_proto::derpmap::{DerpMap, NodeAddress};
 use causeway_proto::tunnel::ticket::{Kind, TICKET_LEN_MAX, Ticket};
-use causeway_rpc::wire::tokens::{Answer, Request, request};
+use causeway_rpc::wire::tokens::{Answer, GetMap, MapReport, Request, request};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use prost::Message;
@@ -46,7 +47,7 @@ impl TokenClient {
     }
 
     pub(crate) fn learn(&self, map: &DerpMap) {
-        let own_nodes = map.regions.values().flat_map(|region| &region.nodes).filter(|node| !node.name.contains('@'));
+        let own_nodes = map.regions.values().flat_map(|region| &region.nodes).filter(|node| !is_substitute(node));
         self.learned.send_replace(own_nodes.filter_map(Endpoint::of_node).collect());
     }
 
@@ -61,6 +62,10 @@ impl TokenClient {
             }
         }
         relays
+    }
+
+    pub(crate) async fn get_map(&self, report: Option<MapReport>) -> Result<Answer, Failure> {
+        self.call(|| request::Kind::GetMap(GetMap { report: report.clone() })).await
     }
 
     /// Sends a request to one relay after another, until one gives the fleet's answer. `request` is called for each.

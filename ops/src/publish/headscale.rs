@@ -4,6 +4,8 @@ pub(crate) mod api;
 pub(crate) mod debug_page;
 pub(crate) mod local;
 pub(crate) mod manager_status;
+pub(super) mod unmanaged;
+pub(super) mod versions;
 
 use serde_json::Value;
 

@@ -1,11 +1,20 @@
 //! Publishes the DERP map to Headscale and Tailscale.
 
+mod control_server;
+mod destination;
+mod failover;
+mod feed;
 pub(crate) mod headscale;
 mod names;
 pub(crate) mod other_regions;
+mod publisher;
 mod roots;
 pub(crate) mod settings;
+mod silence;
 mod source;
 pub(crate) mod sync;
 pub(crate) mod tailscale;
+#[cfg(test)]
+mod testing;
 mod verify;
+mod watch;

@@ -7,10 +7,10 @@ use anyhow::{Context, bail, ensure};
 use causeway_client::{Endpoint, MapError, http_get, load_map_json, parse_http_url, probe};
 use causeway_proto::checks::Code;
 use causeway_proto::derpmap::DerpMap;
+use causeway_proto::id::RegionId;
 use causeway_proto::text::printable;
 use causeway_rpc::wire::monitor::Health;
-use causeway_rpc::wire::tokens::GetMap;
-use causeway_rpc::wire::tokens::request::Kind;
+use causeway_rpc::wire::tokens::MapReport;
 use causeway_rpc::wire::v1;
 
 use super::roots::Roots;
@@ -70,14 +70,21 @@ impl<'a> Sources<'a> {
         if named.is_empty() {
             return Err(Failure::Usage("--from: the map lists no node with a certificate that can be verified".to_owned()));
         }
-        Ok(Self {
-            settings,
-            token: token.filter(|_| from.is_empty()),
-            roots,
-            known: named.clone(),
-            named,
-            fallback: News::default(),
-        })
+        Ok(Self { settings, token, roots, known: named.clone(), named, fallback: News::default() })
+    }
+
+    /// Returns the map, and the regions whose mode the operator has chosen. Only a link learns those, and delivers `report`.
+    pub(super) async fn fetch(
+        &mut self,
+        published: &DerpMap,
+        report: Option<MapReport>,
+    ) -> Result<(DerpMap, Vec<RegionId>), Failure> {
+        let Some(token) = self.token else { return Ok((self.fetch_from_any(published).await?, Vec::new())) };
+        token.learn(published);
+        let answer = token.get_map(report).await?;
+        let map = parse(&answer.map).context("the fleet")?;
+        token.learn(&map);
+        Ok((map, answer.regions_with_mode.into_iter().map(RegionId).collect()))
     }
 
     /// Asks the known sources, and then the nodes of the `published` map. Those do not become known, because the operator may have
@@ -85,11 +92,7 @@ impl<'a> Sources<'a> {
     ///
     /// # Errors
     /// [`Failure::Unreachable`] if no node is ready and has a usable map.
-    pub(super) async fn fetch(&mut self, published: &DerpMap) -> Result<DerpMap, Failure> {
-        if let Some(token) = self.token {
-            token.learn(published);
-            return Ok(parse(&token.call(|| Kind::GetMap(GetMap::default())).await?.map).context("the fleet")?);
-        }
+    async fn fetch_from_any(&mut self, published: &DerpMap) -> Result<DerpMap, Failure> {
         let mut failures = Vec::new();
         for source in self.known.clone() {
             match self.fetch_from(&source).await {

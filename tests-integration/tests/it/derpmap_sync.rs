@@ -1,5 +1,7 @@
 //! `causeway derpmap sync`, to a file and to a fake of Tailscale's API.
 
+mod failover;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Output, Stdio};

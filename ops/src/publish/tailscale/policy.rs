@@ -4,7 +4,9 @@
 
 use std::ops::RangeInclusive;
 
-use causeway_proto::derpmap::{DerpMap, Node, Region};
+use causeway_proto::derpmap::cross_listing::is_substitute;
+use causeway_proto::derpmap::{DerpMap, Region};
+use causeway_proto::id::RegionId;
 use jsonc_parser::ParseOptions;
 use jsonc_parser::cst::{CstInputValue, CstObject, CstObjectProp, CstRootNode};
 use serde::Serialize;
@@ -28,10 +30,10 @@ pub(crate) fn with_regions(policy: &str, fleet: &str, map: &DerpMap) -> Result<S
     }
     let root = CstRootNode::parse(policy, &ParseOptions::default()).map_err(|error| format!("invalid HuJSON: {error}"))?;
     let regions = object_in(&object_in(&root.object_value().ok_or("expected an object")?, "derpMap")?, "Regions")?;
-    let marker = format!("{MARKER}{fleet}`");
+    let marker = marker(fleet);
     for property in regions.properties() {
         let is_current = map.regions.keys().any(|id| property.decoded_name() == Some(id.0.to_string()));
-        if !is_current && marker_of(&property).is_some_and(|found| found.starts_with(&marker)) {
+        if !is_current && is_marked(&property, fleet) {
             property.remove();
         }
     }
@@ -57,9 +59,26 @@ pub(crate) fn with_regions(policy: &str, fleet: &str, map: &DerpMap) -> Result<S
 pub(crate) fn regions_of(policy: &str, fleet: &str) -> Option<DerpMap> {
     let root = CstRootNode::parse(policy, &ParseOptions::default()).ok()?;
     let mut regions = region_properties(&root)?;
-    regions.retain(|region| marker_of(region).is_some_and(|found| found.starts_with(&format!("{MARKER}{fleet}`"))));
+    regions.retain(|region| is_marked(region, fleet));
     let regions = regions.iter().filter_map(region_in).map(|region| (region.region_id, region));
     Some(DerpMap { regions: regions.collect(), ..DerpMap::default() })
+}
+
+/// The IDs of the regions of `policy` that are not marked as those of `fleet`.
+pub(crate) fn other_ids(policy: &str, fleet: &str) -> Vec<RegionId> {
+    let Ok(root) = CstRootNode::parse(policy, &ParseOptions::default()) else { return Vec::new() };
+    region_properties(&root).iter().flatten().filter(|region| !is_marked(region, fleet)).filter_map(id_of).collect()
+}
+
+/// The regions of `map` whose IDs `policy` uses for other relays, each with an error.
+pub(crate) fn conflicts(policy: &str, fleet: &str, map: &DerpMap) -> Vec<(RegionId, String)> {
+    let Ok(root) = CstRootNode::parse(policy, &ParseOptions::default()) else { return Vec::new() };
+    let conflict = |property| {
+        let id = id_of(property)?;
+        Some((id, is_up_to_date(property, map.regions.get(&id)?, &marker(fleet)).err()?))
+    };
+    let regions = region_properties(&root).unwrap_or_default();
+    regions.iter().filter_map(conflict).collect()
 }
 
 /// A warning for each hand-written value that adopting a region of `policy` replaces.
@@ -107,6 +126,18 @@ fn object_in(parent: &CstObject, name: &str) -> Result<CstObject, String> {
     }
 }
 
+fn id_of(region: &CstObjectProp) -> Option<RegionId> {
+    region.decoded_name()?.parse().ok().map(RegionId)
+}
+
+fn marker(fleet: &str) -> String {
+    format!("{MARKER}{fleet}`")
+}
+
+fn is_marked(region: &CstObjectProp, fleet: &str) -> bool {
+    marker_of(region).is_some_and(|found| found.starts_with(&marker(fleet)))
+}
+
 fn marker_of(region: &CstObjectProp) -> Option<String> {
     let mut comments = region.object_value()?.children().into_iter().filter_map(|child| Some(child.as_comment()?.to_string()));
     comments.find(|comment| comment.starts_with(MARKER))
@@ -119,7 +150,7 @@ fn is_up_to_date(property: &CstObjectProp, region: &Region, marker: &str) -> Res
     let shares_a_host = present
         .iter()
         .flat_map(|present| &present.nodes)
-        .any(|present| region.nodes.iter().any(|node| is_same_server(node, present)));
+        .any(|present| region.nodes.iter().any(|node| !is_substitute(node) && is_same_server(node, present)));
     match marker_of(property) {
         Some(found) if found.starts_with(marker) => Ok(present.as_ref() == Some(region)),
         Some(found) => Err(format!("region {id} belongs to another fleet ({found}): pass that --fleet, or change region.id")),

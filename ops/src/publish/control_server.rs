@@ -1,0 +1,98 @@
+//! What a link knows about the control server that it supplies.
+
+use std::path::Path;
+use std::time::Instant;
+
+use causeway_proto::derpmap::DerpMap;
+use causeway_rpc::wire::tokens::{self, Delivery};
+
+use super::headscale::manager_status::{AGE_MAX, ManagerStatus};
+use super::headscale::unmanaged::Unmanaged;
+use super::other_regions::OtherRegion;
+
+const MANAGER_STOPPED: &str = "the service that restarts Headscale is not running, so new maps do not reach clients: run `causeway link --manage` on Headscale's machine";
+
+pub(super) enum ControlServer<'a> {
+    Tailscale,
+    Managed { status_file: &'a Path, status: Option<ManagerStatus>, is_stopped: bool, started: Instant },
+    Unmanaged(Box<Unmanaged<'a>>),
+}
+
+/// Whether clients get a region's entries in the written order.
+pub(super) enum Order<'a> {
+    Kept,
+    /// With the reason and the remedy.
+    Shuffled(&'a str),
+    /// The manager has not started yet.
+    Unknown,
+}
+
+impl<'a> ControlServer<'a> {
+    pub(super) fn managed(status_file: &'a Path) -> Self {
+        Self::Managed { status_file, status: None, is_stopped: false, started: Instant::now() }
+    }
+
+    pub(super) async fn observe(&mut self, written: &DerpMap) {
+        match self {
+            Self::Tailscale => {}
+            Self::Managed { status_file, status, is_stopped, started } => match ManagerStatus::read(status_file) {
+                Ok((read, age)) => {
+                    *status = Some(read);
+                    // After a reboot, the link may start first.
+                    *is_stopped = age.min(started.elapsed()) > AGE_MAX;
+                }
+                Err(_) => *is_stopped = started.elapsed() > AGE_MAX,
+            },
+            Self::Unmanaged(headscale) => headscale.observe(written).await,
+        }
+    }
+
+    pub(super) const fn kind(&self) -> tokens::ControlServer {
+        match self {
+            Self::Tailscale => tokens::ControlServer::Tailscale,
+            Self::Managed { .. } => tokens::ControlServer::ManagedHeadscale,
+            Self::Unmanaged(_) => tokens::ControlServer::Headscale,
+        }
+    }
+
+    pub(super) fn order(&self) -> Order<'_> {
+        match self {
+            Self::Tailscale => Order::Kept,
+            Self::Managed { status: Some(status), .. } => status.order_problem.as_deref().map_or(Order::Kept, Order::Shuffled),
+            Self::Managed { status: None, .. } => Order::Unknown,
+            Self::Unmanaged(_) => {
+                Order::Shuffled("Headscale shuffles each region, unless it is linked with `causeway link --manage`")
+            }
+        }
+    }
+
+    /// A tailnet policy is checked when it is written.
+    pub(super) fn other_regions(&self) -> &[OtherRegion] {
+        match self {
+            Self::Tailscale | Self::Managed { status: None, .. } => &[],
+            Self::Managed { status: Some(status), .. } => &status.other_regions,
+            Self::Unmanaged(headscale) => &headscale.other_regions,
+        }
+    }
+
+    /// Whether it serves `written`, and the entries that it is known to serve.
+    pub(super) fn delivery(&self, written: &DerpMap) -> (Delivery, Option<DerpMap>) {
+        match self {
+            Self::Tailscale => (Delivery::Current, Some(written.clone())),
+            Self::Managed { status: Some(ManagerStatus { served: Some(served), .. }), .. } => {
+                let delivery = if served.regions == written.regions { Delivery::Current } else { Delivery::Behind };
+                (delivery, Some(served.clone()))
+            }
+            Self::Managed { .. } => (Delivery::Unknown, None),
+            Self::Unmanaged(headscale) => headscale.delivery(written),
+        }
+    }
+
+    pub(super) fn problem(&self) -> Option<&str> {
+        match self {
+            Self::Managed { is_stopped: true, .. } => Some(MANAGER_STOPPED),
+            Self::Managed { status: Some(status), .. } => status.problem.as_deref(),
+            _ => None,
+        }
+    }
+}

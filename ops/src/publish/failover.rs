@@ -1,0 +1,112 @@
+//! The failover map: each region lists its own nodes first, and then those of the other regions.
+//!
+//! A client tries a region's entries in order, so it moves on at once if its node refuses it. It keeps a connection to a silent
+//! node for two minutes, unless the region changes.
+
+use std::collections::BTreeMap;
+
+use causeway_client::Endpoint;
+use causeway_proto::derpmap::cross_listing::{is_substitute, substitutes};
+use causeway_proto::derpmap::{DerpMap, Node, Region};
+use causeway_proto::id::RegionId;
+
+use super::feed::Fetched;
+use super::verify::server;
+
+/// A retired region has only substitutes, and does not count.
+pub(super) fn is_cross_listed(region: &Region) -> bool {
+    region.nodes.iter().any(is_substitute) && !region.nodes.iter().all(is_substitute)
+}
+
+pub(super) fn add_substitutes(fetched: &Fetched) -> DerpMap {
+    let mut own: BTreeMap<RegionId, Vec<Node>> = BTreeMap::new();
+    for (id, region) in &fetched.map.regions {
+        for node in region.nodes.iter().filter(|node| !is_substitute(node)) {
+            own.entry(*id).or_default().push(node.clone());
+        }
+    }
+    // A substitute may be drained, so a region needs two.
+    let per_region = if own.len() == 2 { 2 } else { 1 };
+    let mut map = fetched.map.clone();
+    for (id, region) in &mut map.regions {
+        if !fetched.fixed_regions.contains(id) && !region.nodes.iter().any(is_substitute) {
+            region.nodes.extend(substitutes(*id, &own, per_region));
+        }
+    }
+    map
+}
+
+pub(super) fn remove_substitutes(fetched: &Fetched) -> DerpMap {
+    let mut map = fetched.map.clone();
+    for (id, region) in &mut map.regions {
+        if !fetched.fixed_regions.contains(id) && is_cross_listed(region) {
+            region.nodes.retain(|node| !is_substitute(node));
+        }
+    }
+    map
+}
+
+/// This applies to every region, because clients may be connected to a substitute.
+pub(super) fn move_last(map: &mut DerpMap, silent: &[Endpoint]) {
+    for region in map.regions.values_mut() {
+        region.nodes.sort_by_key(|node| server(node).is_some_and(|server| silent.contains(&server)));
+    }
+}
+
+/// Stands in for the fleet's map if the link starts while the fleet has no quorum. It has exactly the entries of `written`.
+pub(super) fn recover(mut written: DerpMap) -> Fetched {
+    let mut fixed_regions = Vec::new();
+    for (id, region) in &mut written.regions {
+        if !is_cross_listed(region) {
+            fixed_regions.push(*id);
+        }
+        let others: Vec<Node> = region.nodes.extract_if(.., |node| is_substitute(node)).collect();
+        region.nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        region.nodes.extend(others);
+    }
+    Fetched { map: written, fixed_regions, ..Fetched::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::publish::testing::{entries, map};
+
+    fn fetched(text: &str) -> Fetched {
+        Fetched { map: map(text), ..Fetched::default() }
+    }
+
+    #[test]
+    fn each_region_lists_the_others_after_its_own_nodes() {
+        for (fleet, expected) in [
+            ("a", "a"),
+            ("a | b | c", "a b@901 c@901 | b c@902 a@902 | c a@903 b@903"),
+            ("a | b c d", "a b@901 c@901 | b c d a@902"),
+            ("a | a@902 | balanced@903", "a balanced@903@901 | a@902 | balanced@903 a@903"),
+        ] {
+            let failover = add_substitutes(&fetched(fleet));
+            assert_eq!((entries(&failover).as_str(), failover.validate()), (expected, Ok(())));
+            assert_eq!(entries(&remove_substitutes(&recover(failover))), fleet);
+        }
+    }
+
+    #[test]
+    fn a_region_keeps_the_mode_that_the_operator_has_set() {
+        let fetched = Fetched { fixed_regions: vec![RegionId(901), RegionId(902)], ..fetched("a | b a@902 | c") };
+        assert_eq!(entries(&add_substitutes(&fetched)), "a | b a@902 | c a@903 b@903");
+        assert_eq!(remove_substitutes(&fetched), fetched.map);
+    }
+
+    #[test]
+    fn a_silent_node_moves_last_and_a_restarted_link_can_move_it_back() {
+        let mut failover = add_substitutes(&fetched("a | b | c"));
+        let silent = Vec::from_iter(server(&failover.regions[&RegionId(901)].nodes[0]));
+        move_last(&mut failover, &silent);
+        assert_eq!(entries(&failover), "b@901 c@901 a | b c@902 a@902 | c b@903 a@903");
+
+        let mut recovered = add_substitutes(&recover(failover.clone()));
+        assert_eq!(entries(&recovered), "a b@901 c@901 | b c@902 a@902 | c b@903 a@903");
+        move_last(&mut recovered, &silent);
+        assert_eq!(recovered, failover);
+    }
+}

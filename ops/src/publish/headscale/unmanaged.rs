@@ -1,0 +1,85 @@
+//! Observes a Headscale that has no manager, through its configuration and its debug page.
+
+use std::path::Path;
+
+use causeway_proto::derpmap::DerpMap;
+use causeway_rpc::wire::tokens::Delivery;
+use reqwest::Url;
+
+use super::debug_page::DebugPage;
+use super::local::Config;
+use super::versions::{Versions, add_digests};
+use crate::publish::other_regions::OtherRegion;
+
+/// Tailscale's own regions have lower IDs.
+const FIRST_CUSTOM_ID: u64 = 900;
+
+/// The source of a region that only the debug page shows.
+const SERVED_MAP: &str = "the map that Headscale serves";
+
+pub(crate) struct Unmanaged<'a> {
+    map_file: &'a Path,
+    config_file: Option<&'a Path>,
+    metrics_url: Option<&'a Url>,
+    is_link: bool,
+    debug_page: Option<(Url, DebugPage)>,
+    /// `None` while the debug page cannot be read.
+    shown: Option<DerpMap>,
+    versions: Versions,
+    pub(crate) other_regions: Vec<OtherRegion>,
+}
+
+impl<'a> Unmanaged<'a> {
+    pub(crate) fn new(map_file: &'a Path, config_file: Option<&'a Path>, metrics_url: Option<&'a Url>, is_link: bool) -> Self {
+        let versions = Versions::default();
+        Self { map_file, config_file, metrics_url, is_link, debug_page: None, shown: None, versions, other_regions: Vec::new() }
+    }
+
+    /// `file` is the map in the link's file.
+    pub(crate) async fn observe(&mut self, file: &DerpMap) {
+        let config = Config::read(self.config_file);
+        let is_named = self.config_file.is_some() || self.metrics_url.is_some();
+        // Without a link, the file may be meant for another machine.
+        if !self.is_link && !is_named && config.reads(self.map_file) != Some(true) {
+            return;
+        }
+        let (other_regions, are_all_known) = config.other_regions(self.map_file);
+        self.shown = self.read_page(&config).await;
+        let Some(shown) = &self.shown else {
+            // While Headscale restarts, its regions are still in use.
+            self.other_regions.retain(|other| other.source == SERVED_MAP);
+            self.other_regions.extend(other_regions);
+            return;
+        };
+        self.other_regions = other_regions;
+        self.versions.update(file, shown);
+        for other in OtherRegion::all_of(SERVED_MAP, shown.clone()) {
+            let id = other.region.region_id;
+            let is_listed = self.other_regions.iter().any(|listed| listed.region.region_id == id);
+            if !is_listed && !self.versions.has_region(id) && (!are_all_known || id.0 < FIRST_CUSTOM_ID) {
+                self.other_regions.push(other);
+            }
+        }
+    }
+
+    async fn read_page(&mut self, config: &Config) -> Option<DerpMap> {
+        let url = self.metrics_url.cloned().or_else(|| config.metrics_url())?;
+        if self.debug_page.as_ref().is_none_or(|(known, _)| *known != url) {
+            let page = DebugPage::new(&url).ok()?;
+            self.debug_page = Some((url, page));
+        }
+        let (_, page) = self.debug_page.as_ref()?;
+        page.served().await.ok()
+    }
+
+    /// Gives the entries of `map` the names that they get in the file.
+    pub(crate) fn name_entries(&self, map: &mut DerpMap, file: &DerpMap) {
+        if self.is_link && self.debug_page.is_some() {
+            add_digests(map, file, self.shown.as_ref());
+        }
+    }
+
+    pub(crate) fn delivery(&self, file: &DerpMap) -> (Delivery, Option<DerpMap>) {
+        self.shown.as_ref().map_or((Delivery::Unknown, None), |shown| self.versions.delivery(file, shown))
+    }
+}

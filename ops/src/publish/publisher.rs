@@ -1,0 +1,148 @@
+//! Decides which map a control server gets, writes it, and describes the result for the fleet.
+
+use std::time::Duration;
+
+use causeway_client::Endpoint;
+use causeway_proto::derpmap::DerpMap;
+use causeway_rpc::wire::tokens::MapReport;
+
+use super::control_server::{ControlServer, Order};
+use super::destination::{Destination, Published, Written};
+use super::failover::{add_substitutes, is_cross_listed, move_last, remove_substitutes};
+use super::feed::Fetched;
+use super::headscale::versions::without_digests;
+use crate::base::failure::Failure;
+
+/// How often a tailnet policy is read while the map does not change. Its API has rate limits.
+const POLICY_RECHECK: Duration = Duration::from_secs(600);
+
+pub(super) struct Publisher<'a> {
+    destination: Destination<'a>,
+    server: ControlServer<'a>,
+    wants_failover: bool,
+    written: Written,
+}
+
+pub(super) struct Plan {
+    pub(super) map: DerpMap,
+    /// Why entries or regions of the fleet's map are left out.
+    pub(super) held_back: Vec<String>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Plan {
+    pub(super) fn problems(&self) -> Vec<String> {
+        self.held_back.iter().chain(&self.warnings).cloned().collect()
+    }
+}
+
+impl<'a> Publisher<'a> {
+    pub(super) fn new(destination: Destination<'a>, server: ControlServer<'a>, wants_failover: bool) -> Self {
+        Self { destination, server, wants_failover, written: Written::default() }
+    }
+
+    /// Reads what an earlier process has published.
+    pub(super) async fn load(&mut self) -> Result<(), Failure> {
+        self.written.map = self.destination.read().await?;
+        self.observe().await;
+        Ok(())
+    }
+
+    pub(super) async fn observe(&mut self) {
+        self.server.observe(&self.written.map).await;
+    }
+
+    pub(super) fn written(&self) -> DerpMap {
+        without_digests(&self.written.map)
+    }
+
+    /// Whether silent nodes should be detected, because a new order can reach clients within seconds.
+    pub(super) const fn reorders(&self) -> bool {
+        match self.server {
+            ControlServer::Tailscale => self.wants_failover,
+            ControlServer::Managed { .. } => true,
+            ControlServer::Unmanaged(_) => false,
+        }
+    }
+
+    /// After this time an unchanged map is written again, which restores regions that were edited by hand.
+    pub(super) fn recheck_period(&self, interval: Duration) -> Duration {
+        match self.destination {
+            Destination::Headscale(_) => interval,
+            Destination::Tailscale(_) => interval.max(POLICY_RECHECK),
+        }
+    }
+
+    /// Why failover is wanted but impossible.
+    pub(super) fn failover_obstacle(&self) -> Option<&str> {
+        match self.server.order() {
+            Order::Shuffled(why) if self.wants_failover => Some(why),
+            _ => None,
+        }
+    }
+
+    fn is_order_kept(&self) -> bool {
+        match self.server.order() {
+            Order::Kept => true,
+            Order::Shuffled(_) => false,
+            Order::Unknown => self.written.map.regions.values().any(is_cross_listed),
+        }
+    }
+
+    pub(super) fn plan(&self, fetched: &Fetched, silent: &[Endpoint]) -> Plan {
+        let map = match (self.wants_failover, self.is_order_kept()) {
+            (false, _) => fetched.map.clone(),
+            (true, true) => add_substitutes(fetched),
+            (true, false) => remove_substitutes(fetched),
+        };
+        let mut plan = Plan { map, held_back: fetched.held_back.clone(), warnings: Vec::new() };
+        if self.is_order_kept() {
+            move_last(&mut plan.map, silent);
+        }
+        for other in self.server.other_regions().iter().filter(|other| other.conflicts_with(&fetched.map)) {
+            let id = other.region.region_id;
+            // Clients may depend on a region that is published already. A manager would refuse the whole map.
+            if matches!(self.server, ControlServer::Unmanaged(_)) && self.written.map.regions.contains_key(&id) {
+                plan.warnings.push(format!("clients get only one of two regions, because {}", other.conflict()));
+            } else if let Some(region) = plan.map.regions.remove(&id) {
+                plan.held_back.push(format!("the region {} is held back, because {}", region.region_code, other.conflict()));
+            }
+        }
+        if let ControlServer::Unmanaged(headscale) = &self.server {
+            headscale.name_entries(&mut plan.map, &self.written.map);
+        }
+        plan
+    }
+
+    pub(super) async fn publish(&mut self, plan: &Plan, dry_run: bool) -> Result<Published, Failure> {
+        if plan.map.regions.is_empty() {
+            return Err(anyhow::anyhow!("nothing was published: {}", plan.held_back.join("; ")).into());
+        }
+        let (written, published) = self.destination.write(&plan.map, dry_run).await?;
+        self.written = written;
+        Ok(published)
+    }
+
+    pub(super) fn report(&self, interval: Duration, mut problems: Vec<String>) -> MapReport {
+        problems.extend(self.written.conflicts.iter().cloned());
+        problems.extend(self.server.problem().map(str::to_owned));
+        let other_ids = self.server.other_regions().iter().map(|other| &other.region.region_id).chain(&self.written.other_ids);
+        let mut report = MapReport {
+            server: self.server.kind().into(),
+            interval_ms: interval.as_millis().try_into().unwrap_or(u32::MAX),
+            failover: self.wants_failover && self.is_order_kept(),
+            problems,
+            other_region_ids: other_ids.map(|id| id.0).collect(),
+            ..MapReport::default()
+        };
+        if !self.written.map.regions.is_empty() {
+            let (delivery, served) = self.server.delivery(&self.written.map);
+            report.written = self.written().to_json().into();
+            report.set_delivery(delivery);
+            if let Some(served) = served {
+                report.served = served.to_json().into();
+            }
+        }
+        report
+    }
+}

@@ -1,0 +1,77 @@
+//! Probes one node: with STUN, which costs about 100 bytes, and with HTTPS if that gets no answer.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use causeway_client::probe::{self, Status};
+use causeway_client::{Endpoint, MapError};
+use causeway_proto::checks::Code;
+use causeway_proto::derpmap::Node;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::time::{Instant, timeout};
+
+use crate::observe::doctor;
+use crate::publish::verify::server;
+
+const STUN_TIMEOUT: Duration = Duration::from_millis(700);
+pub(super) const HTTPS_TIMEOUT: Duration = Duration::from_secs(3);
+/// Between HTTPS probes of a node that answers only those. A handshake costs several kilobytes.
+const HTTPS_PERIOD: Duration = Duration::from_secs(4);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reply {
+    Answered,
+    /// The probe failed at once, so clients move on by themselves.
+    Refused,
+    None,
+}
+
+pub(super) struct Target {
+    pub(super) entry: Node,
+    pub(super) server: Endpoint,
+    /// Empty if the name must be resolved again.
+    addresses: Vec<IpAddr>,
+    https_answered_at: Option<Instant>,
+}
+
+impl Target {
+    /// `None` unless the entry is a relay.
+    pub(super) fn new(entry: &Node) -> Option<Self> {
+        Some(Self { entry: entry.clone(), server: server(entry)?, addresses: Vec::new(), https_answered_at: None })
+    }
+
+    pub(super) async fn probe(&mut self) -> Reply {
+        if self.https_answered_at.is_some_and(|at| at.elapsed() < HTTPS_PERIOD)
+            || timeout(STUN_TIMEOUT, self.answers_stun()).await == Ok(true)
+        {
+            return Reply::Answered;
+        }
+        self.addresses.clear();
+        let reply = timeout(HTTPS_TIMEOUT, self.probe_https()).await.unwrap_or(Reply::None);
+        if reply == Reply::Answered {
+            self.https_answered_at = Some(Instant::now());
+        }
+        reply
+    }
+
+    async fn answers_stun(&mut self) -> bool {
+        if self.addresses.is_empty() {
+            (_, self.addresses) = probe::resolve(&self.entry).await;
+        }
+        let checks: FuturesUnordered<_> =
+            self.addresses.chunks(1).map(|address| probe::check_stun(address, self.entry.stun_port())).collect();
+        checks.any(async |families| families.iter().any(|check| matches!(check.status, Status::Ok | Status::Warning))).await
+    }
+
+    async fn probe_https(&self) -> Reply {
+        let Ok(client) = doctor::client(None) else { return Reply::Refused };
+        let (client, server) = probe::without_verification(&client, &self.server);
+        match probe::get(&client, &server, "/derp/probe", &server.name).await {
+            Ok((..500, _)) => Reply::Answered,
+            // A router may report a dead host, but that does not close the connections of clients.
+            Err(MapError::Connect { source, .. }) if probe::classify(&source, &server) == Code::PortUnreachable => Reply::None,
+            _ => Reply::Refused,
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! `causeway derpmap sync --watch`. Fetching, probing and publishing run side by side, so that a failover never waits for the
+//! fleet.
+//!
+//! Every failure is retried, except a usage error before the first success.
+
+use std::time::Duration;
+
+use causeway_client::Endpoint;
+use causeway_proto::derpmap::DerpMap;
+use causeway_proto::text::printable;
+use causeway_rpc::wire::tokens::MapReport;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::feed::{Feed, Fetched};
+use super::publisher::{Plan, Publisher};
+use super::{failover, silence};
+use crate::base::failure::Failure;
+use crate::base::output::{News, Output, note};
+use crate::client::token::TokenClient;
+
+/// Between two looks at the control server.
+const OBSERVE_PERIOD: Duration = Duration::from_secs(2);
+/// The least time from a poll to one that a changed report causes.
+const REPORT_PAUSE: Duration = Duration::from_millis(250);
+
+/// What the three tasks share.
+struct Link {
+    interval: Duration,
+    /// `None` before the first map.
+    fetched: watch::Sender<Option<Fetched>>,
+    /// `None` until every node has been probed. Otherwise a restarted link would move a silent node back to the front.
+    silent: watch::Sender<Option<Vec<Endpoint>>>,
+    report: watch::Sender<MapReport>,
+}
+
+/// The latest attempt to publish.
+#[derive(Default)]
+struct Attempt {
+    map: DerpMap,
+    repeat_at: Option<Instant>,
+    failure: Option<String>,
+    has_ever_succeeded: bool,
+}
+
+pub(super) async fn run(
+    feed: Feed<'_>,
+    mut publisher: Publisher<'_>,
+    token: Option<&TokenClient>,
+    interval: Duration,
+    output: &mut Output<'_>,
+) -> Failure {
+    let mut failures = News::default();
+    while let Err(failure) = publisher.load().await {
+        if let Some(token) = token {
+            // The fleet should name this cause, and not take the link for dead.
+            drop(token.get_map(Some(publisher.report(interval, vec![retrying(&failure)]))).await);
+        }
+        if matches!(failure, Failure::Usage(_)) {
+            return failure;
+        }
+        failures.tell(retrying(&failure));
+        sleep(interval).await;
+    }
+    let reorders = publisher.reorders();
+    let link = Link {
+        interval,
+        fetched: watch::Sender::new(None),
+        silent: watch::Sender::new(if reorders { None } else { Some(Vec::new()) }),
+        report: watch::Sender::new(publisher.report(interval, Vec::new())),
+    };
+    let written = publisher.written();
+    tokio::select! {
+        failure = link.keep_fetching(feed, written, token.is_some(), reorders) => failure,
+        failure = link.keep_publishing(publisher, output) => failure,
+        never = silence::keep_probing(&link.fetched, token, &link.silent), if reorders => match never {},
+    }
+}
+
+impl Link {
+    async fn keep_fetching(&self, mut feed: Feed<'_>, mut known: DerpMap, has_token: bool, reorders: bool) -> Failure {
+        let mut reports = self.report.subscribe();
+        let mut failures = News::default();
+        loop {
+            let report = reports.borrow_and_update().clone();
+            let is_first = self.fetched.borrow().is_none();
+            match feed.next(&known, Some(report)).await {
+                Ok(fetched) => {
+                    known.clone_from(&fetched.map);
+                    self.fetched.send_replace(Some(fetched));
+                    failures = News::default();
+                }
+                Err(usage @ Failure::Usage(_)) if is_first => return usage,
+                Err(failure) => {
+                    failures.tell(retrying(&failure));
+                    if is_first && reorders && !known.regions.is_empty() {
+                        self.fetched.send_replace(Some(failover::recover(known.clone())));
+                    }
+                }
+            }
+            tokio::select! {
+                () = sleep(self.interval) => {}
+                _ = async { tokio::join!(sleep(REPORT_PAUSE), reports.changed()) }, if has_token => {}
+            }
+        }
+    }
+
+    async fn keep_publishing(&self, mut publisher: Publisher<'_>, output: &mut Output<'_>) -> Failure {
+        let mut maps = self.fetched.subscribe();
+        let mut silences = self.silent.subscribe();
+        let mut attempt = Attempt::default();
+        let mut told = Vec::new();
+        loop {
+            publisher.observe().await;
+            let fetched = maps.borrow_and_update().clone();
+            let silent = silences.borrow_and_update().clone();
+            let mut problems = Vec::new();
+            let mut remarks = Vec::from_iter(publisher.failover_obstacle().map(|why| format!("the map has no failover: {why}")));
+            if let (Some(fetched), Some(silent)) = (fetched, silent) {
+                let plan = publisher.plan(&fetched, &silent);
+                if let Err(failure) = self.publish_if_due(&mut publisher, &plan, &mut attempt, output).await {
+                    return failure;
+                }
+                problems = attempt.failure.clone().map_or_else(|| plan.problems(), |failure| vec![failure]);
+                remarks.extend(fetched.warnings);
+            }
+            let report = publisher.report(self.interval, problems);
+            remarks.extend(report.problems.iter().cloned());
+            for remark in remarks.iter().filter(|remark| !told.contains(*remark)) {
+                note(remark);
+            }
+            told = remarks;
+            if *self.report.borrow() != report {
+                self.report.send_replace(report);
+            }
+            tokio::select! { () = sleep(OBSERVE_PERIOD) => {}, _ = maps.changed() => {}, _ = silences.changed() => {} }
+        }
+    }
+
+    /// Fails only if the command should end.
+    async fn publish_if_due(
+        &self,
+        publisher: &mut Publisher<'_>,
+        plan: &Plan,
+        last: &mut Attempt,
+        output: &mut Output<'_>,
+    ) -> Result<(), Failure> {
+        if last.map == plan.map && last.repeat_at.is_some_and(|at| Instant::now() < at) {
+            return Ok(());
+        }
+        last.map.clone_from(&plan.map);
+        match publisher.publish(plan, false).await {
+            Ok(published) => {
+                if published.changed || !last.has_ever_succeeded {
+                    output.event(&published, || published.to_string())?;
+                }
+                last.has_ever_succeeded = true;
+                last.failure = None;
+                last.repeat_at = Some(Instant::now() + publisher.recheck_period(self.interval));
+            }
+            Err(usage @ Failure::Usage(_)) if !last.has_ever_succeeded => return Err(usage),
+            Err(failure) => {
+                last.failure = Some(retrying(&failure));
+                last.repeat_at = Some(Instant::now() + self.interval);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn retrying(failure: &Failure) -> String {
+    format!("{}; retrying", printable(&failure.to_string()))
+}

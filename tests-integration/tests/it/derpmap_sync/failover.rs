@@ -1,0 +1,131 @@
+//! The failover map of a link to Tailscale, and regions whose IDs other maps use.
+
+use std::fs;
+use std::process::Stdio;
+use std::sync::Arc;
+
+use anyhow::{Context as _, ensure};
+use causeway_proto::derpmap::Region;
+use causeway_proto::derpmap::lint::read_file;
+use causeway_tests_integration::cluster::{Cluster, DEADLINE, wait_for};
+use parking_lot::Mutex;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::net::TcpListener;
+use tokio::process::{Child, Command};
+
+use super::{Tailnet, outcome, serve_one};
+
+struct Site {
+    cluster: Cluster,
+    token: String,
+    api: String,
+    tailnet: Arc<Mutex<Tailnet>>,
+}
+
+impl Site {
+    async fn new(regions: u32, policy: &str) -> anyhow::Result<Self> {
+        let cluster = Cluster::start(regions, 1, &[]).await?;
+        let (_, printed) = outcome(&cluster.causeway("a-1", &["token", "link"]).await?);
+        let token = printed.split([' ', '\n', '"']).find(|word| word.starts_with("cwl1:")).context(printed.clone())?.to_owned();
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let tailnet = Arc::new(Mutex::new(Tailnet { policy: policy.to_owned(), ..Tailnet::default() }));
+        let site = Self { cluster, token, api: format!("http://{}", listener.local_addr()?), tailnet: Arc::clone(&tailnet) };
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                drop(serve_one(stream, &tailnet).await);
+            }
+        });
+        Ok(site)
+    }
+
+    fn sync(&self) -> Command {
+        let mut command = Command::new(self.cluster.programs().causeway());
+        command.args(["derpmap", "sync"]).env_clear().env("CAUSEWAY_LINK_TOKEN", &self.token).kill_on_drop(true);
+        command
+    }
+
+    fn link(&self) -> anyhow::Result<Child> {
+        let mut command = self.sync();
+        command.args(["--tailscale", "--failover", "--watch", "--interval=1s"]).stdout(Stdio::null());
+        Ok(command.env("TAILSCALE_BASE_URL", &self.api).env("TAILSCALE_API_KEY", "token").spawn()?)
+    }
+
+    fn entries(&self) -> String {
+        let map = read_file(self.tailnet.lock().policy.as_bytes()).map.unwrap_or_default();
+        let names = |region: &Region| region.nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(" ");
+        map.regions.values().map(names).collect::<Vec<_>>().join(" | ")
+    }
+
+    async fn until(&self, expected: &str) -> anyhow::Result<()> {
+        wait_for(expected, 2 * DEADLINE, async || Ok((self.entries() == expected).then_some(())))
+            .await
+            .with_context(|| self.entries())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_link_cross_lists_all_regions_but_those_of_other_maps_and_those_with_a_mode() -> anyhow::Result<()> {
+    let old = r#"{"RegionID": 903, "RegionCode": "old", "Nodes": [{"Name": "old", "RegionID": 903, "HostName": "old.test"}]}"#;
+    let site = Site::new(3, &format!(r#"{{"derpMap": {{"Regions": {{"903": {old}}}}}}}"#)).await?;
+    let _link = site.link()?;
+    site.until("a-1 b-1@901 c-1@901 | b-1 c-1@902 a-1@902 | old").await?;
+    ensure!(!site.cluster.causeway_json("a-1", &["derpmap"]).await?.to_string().contains('@'), "/derpmap stays plain");
+    let is_reported =
+        async || Ok(outcome(&site.cluster.causeway("b-1", &["status"]).await?).1.contains("tailnet policy").then_some(()));
+    wait_for("the finding", DEADLINE, is_reported).await?;
+
+    let settings = site.cluster.dir().join("map.toml").display().to_string();
+    fs::write(&settings, "[regions.902]\nmode = 'plain'\n")?;
+    site.cluster.causeway_json("a-1", &["derpmap", "apply", &settings]).await?;
+    site.until("a-1 b-1@901 c-1@901 | b-1 | old").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_node_moves_last_without_a_quorum() -> anyhow::Result<()> {
+    let site = Site::new(3, "{}").await?;
+    let signal = |node: &str, signal| {
+        let pid = Pid::from_raw(site.cluster.node(node).pid.try_into()?).context("a pid")?;
+        anyhow::Ok(kill_process(pid, signal)?)
+    };
+    let link = site.link()?;
+    site.until("a-1 b-1@901 c-1@901 | b-1 c-1@902 a-1@902 | c-1 a-1@903 b-1@903").await?;
+    let faults = async {
+        signal("a-1", Signal::STOP)?;
+        site.until("b-1@901 c-1@901 a-1 | b-1 c-1@902 a-1@902 | c-1 b-1@903 a-1@903").await?;
+
+        // The next process never hears from the fleet.
+        drop(link);
+        signal("b-1", Signal::STOP)?;
+        let is_lost = async || {
+            Ok((site.sync().args(["--dry-run", "--headscale=none.yaml"]).output().await?.status.code() == Some(4)).then_some(()))
+        };
+        wait_for("the loss of the quorum", 2 * DEADLINE, is_lost).await?;
+        let _link = site.link()?;
+        site.until("c-1@901 a-1 b-1@901 | c-1@902 b-1 a-1@902 | c-1 b-1@903 a-1@903").await
+    };
+    let moved = faults.await;
+    signal("a-1", Signal::CONT)?;
+    signal("b-1", Signal::CONT)?;
+    moved?;
+    ensure!(site.tailnet.lock().writes == 3, "no silent node came first in between");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_region_of_headscales_other_file_is_not_replaced() -> anyhow::Result<()> {
+    let site = Site::new(2, "").await?;
+    let [config, other, map] =
+        ["config.yaml", "other.yaml", "map.yaml"].map(|name| site.cluster.dir().join(name).display().to_string());
+    fs::write(&config, format!("metrics_listen_addr: ''\nderp:\n  paths: [{other}, {map}]\n"))?;
+    let publish_beside = async |id: u32| {
+        let node = format!("{{name: old, regionid: {id}, hostname: old.test}}");
+        fs::write(&other, format!("regions:\n  {id}: {{regionid: {id}, regioncode: old, nodes: [{node}]}}\n"))?;
+        let (code, printed) = outcome(&site.sync().args(["--headscale", &map, "--headscale-config", &config]).output().await?);
+        ensure!(printed.contains(&format!("region ID {id} is already in use in {other}")), "{printed}");
+        let written = fs::read_to_string(&map)?;
+        anyhow::Ok((code, written.contains("901:"), written.contains("902:")))
+    };
+    assert_eq!(publish_beside(902).await?, (Some(1), true, false));
+    assert_eq!(publish_beside(901).await?, (Some(0), true, true), "clients may depend on a published region");
+    Ok(())
+}
