@@ -10,10 +10,12 @@ use causeway_client::token::Session;
 use causeway_control::{CLOCK_OFFSET_MAX_US, MeshKeys};
 use causeway_proto::derpmap::is_host_name;
 use causeway_proto::enrolment::TOKEN_PATH;
+use causeway_proto::id::NodeId;
 use causeway_proto::tunnel::ticket::{secret_hash, token_id};
 use causeway_rpc::wire::networks::NameList;
 use causeway_rpc::wire::tokens::request::Kind;
 use causeway_rpc::wire::tokens::{Answer, Join, Offer, Redemption, Request, Use};
+use causeway_rpc::wire::v1::DerpMapMode;
 use futures::future::try_join_all;
 use prost::Message;
 use rustls::ServerConfig;
@@ -118,11 +120,7 @@ impl TokenPort {
                 Ok(Answer { offer: Some(self.offer(&join, wanted, secret, &caller).await?), ..Answer::default() })
             }
             (_, "") | (Some(Kind::Join(_)) | None, _) => Err(Status::permission_denied("this token does not allow the request")),
-            (Some(Kind::GetMap(_)), network) => {
-                let map =
-                    self.parts.site.derp_map.current().ok().flatten().ok_or_else(|| Status::unavailable("it has no map yet"))?;
-                Ok(Answer { map: map.body, network: network.to_owned(), ..Answer::default() })
-            }
+            (Some(Kind::GetMap(_)), network) => self.map_for(network),
             (Some(Kind::Names(list)), key) => {
                 let network = self.parts.registry.networks().all().into_iter().find(|network| network.key == key);
                 let network =
@@ -132,6 +130,25 @@ impl TokenPort {
                 Ok(Answer { network, unanswered, ..Answer::default() })
             }
         }
+    }
+
+    fn map_for(&self, network: &str) -> Result<Answer, Status> {
+        let map = self.parts.site.derp_map.current().ok().flatten().ok_or_else(|| Status::unavailable("it has no map yet"))?;
+        let mut answer = Answer { map: map.body, network: network.to_owned(), ..Answer::default() };
+        let settings = self.parts.admin.map_settings();
+        answer.regions_with_mode.extend(settings.regions.iter().filter(|region| region.mode.is_some()).map(|region| region.id));
+        let failing = self.parts.status.failing_listeners();
+        for summary in self.parts.status.node_summaries() {
+            let Some(node) = summary.node else { continue };
+            // `plain` is also the mode of settings that name none.
+            if settings.mode() != DerpMapMode::Plain {
+                answer.regions_with_mode.extend(node.region.map(|region| region.id));
+            }
+            if summary.heard && !failing.contains(&NodeId(node.node_id)) {
+                answer.heard.push(node.name);
+            }
+        }
+        Ok(answer)
     }
 
     /// Checks all that could stop the machine from joining, before a use is recorded.
