@@ -288,7 +288,7 @@ pub(crate) enum DerpmapCommand {
         #[arg(long, value_name = "FILE")]
         tls_ca: Option<PathBuf>,
     },
-    Sync(SyncArgs),
+    Sync(Box<SyncArgs>),
 }
 
 /// Subcommands of `causeway raft`.
