@@ -9,17 +9,27 @@ use crate::cli::args;
 use crate::install::machine::spec::NodeWanted;
 use crate::install::{derper, guard, local};
 use crate::operate::policy;
-use crate::publish::tailscale;
+use crate::publish::{headscale, tailscale};
 
 pub const TARGETS: &[(&str, Target)] = &[
     ("arguments", |data| drop(args::Cli::try_parse_from(String::from_utf8_lossy(data).lines()))),
     ("derper_command", |data| drop(derper::Flags::parse(&[String::from_utf8_lossy(data).into_owned()]))),
+    ("headscale_config", |data| headscale_config(&String::from_utf8_lossy(data))),
     ("installer_node", |data| installer_node(&String::from_utf8_lossy(data))),
     ("policy_file", |data| policy_file(&String::from_utf8_lossy(data))),
     ("tailnet_policy", |data| tailnet_policy(&String::from_utf8_lossy(data))),
     ("terraform_plan", |data| drop(guard::Plan::read(&String::from_utf8_lossy(data)).map(|plan| plan.reasons()))),
     ("units", causeway_proto::testing::fuzz::units),
 ];
+
+fn headscale_config(text: &str) {
+    let file = std::path::Path::new("config.yaml");
+    if let Ok(edited) = headscale::config_text::with_setting(file, text, "urls", &vec!["a"].into()) {
+        let config = headscale::local::Config::parse(file, &edited).expect("valid");
+        assert_eq!(config.list("derp.urls"), ["a"]);
+        drop((config.url(), config.metrics_url()));
+    }
+}
 
 fn installer_node(json: &str) {
     drop(local::spec::NodeSpec::parse(json).map(|spec| spec.overrides()));

@@ -1,23 +1,65 @@
 //! `causeway link`: keeps a control plane supplied with the fleet's DERP map.
 
 #[cfg(target_os = "linux")]
+mod account;
+#[cfg(target_os = "linux")]
+mod choices;
+#[cfg(target_os = "linux")]
+mod files;
+#[cfg(target_os = "linux")]
+mod managed;
+#[cfg(target_os = "linux")]
+mod publisher;
+#[cfg(target_os = "linux")]
 pub(crate) mod service;
+#[cfg(target_os = "linux")]
+mod summary;
+#[cfg(target_os = "linux")]
+mod units;
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{ArgGroup, Args, ValueEnum};
 
 /// Keep Headscale or Tailscale supplied with the fleet's map.
 ///
 /// Run it on the Headscale server. It publishes the map, and installs a service that runs `causeway derpmap sync --watch`.
-/// Without systemd it runs in the foreground. Safe to rerun.
+/// Without systemd it runs in the foreground. Safe to rerun: earlier choices stay.
+///
+/// With --manage, it also edits the `derp` settings of Headscale, restarts it whenever the map changes, and verifies what it
+/// serves. Failover between regions needs that.
 ///
 /// The service also pushes the names of Headscale's machines to the fleet, with the key in HEADSCALE_API_KEY or a new one from
 /// `headscale apikeys create`. That key stays on this machine.
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("management").conflicts_with("tailscale"))]
 pub(crate) struct LinkArgs {
-    /// A token from `causeway token link`, or `-` to read it from standard input.
-    pub(crate) token: String,
+    /// A token from `causeway token link`, or `-` to read it from standard input [default: that of this machine's link].
+    pub(crate) token: Option<String>,
+    /// Edit Headscale's `derp` settings, and restart it whenever the map changes.
+    #[arg(long, group = "management")]
+    pub(crate) manage: bool,
+    /// Undo --manage; later edits to Headscale's configuration stay.
+    #[arg(long, group = "management", conflicts_with_all = ["names", "replace", "restart_command", "headscale_config"])]
+    pub(crate) unmanage: bool,
+    /// Whether Headscale keeps Tailscale's public relays; failover needs `drop` [default: ask on a terminal, or else keep].
+    #[arg(long, value_name = "CHOICE", requires = "management")]
+    pub(crate) public_relays: Option<PublicRelays>,
+    /// A shell command that restarts Headscale and returns [default, or if empty: systemctl restart headscale].
+    #[arg(long, value_name = "CMD", requires = "management")]
+    pub(crate) restart_command: Option<String>,
+    /// Headscale's configuration [default: /etc/headscale/config.yaml].
+    #[arg(long, value_name = "FILE", conflicts_with = "tailscale")]
+    pub(crate) headscale_config: Option<PathBuf>,
+    /// Headscale's metrics listener, whose debug page shows the served map [default: its `metrics_listen_addr`].
+    #[arg(long, value_name = "URL", conflicts_with = "tailscale", value_parser = parse_http_url)]
+    pub(crate) headscale_metrics: Option<String>,
+    /// List the other regions' nodes in each region; the default for a new link, unless the fleet has map settings.
+    #[arg(long)]
+    pub(crate) failover: bool,
+    /// Publish the fleet's map as it is.
+    #[arg(long, conflicts_with = "failover")]
+    pub(crate) no_failover: bool,
     /// Update the tailnet policy file instead; needs the variables of `derpmap sync --tailscale`.
     #[arg(long)]
     pub(crate) tailscale: bool,
@@ -33,7 +75,23 @@ pub(crate) struct LinkArgs {
     /// Keep all files in this directory, and run in the foreground; needs no root.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// Print the change of the map without changing anything.
+    /// Print the changes to the map and to Headscale's settings, without making them.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// Run Headscale's manager with these settings, as its service does.
+    #[arg(long, value_name = "FILE", hide = true, conflicts_with_all = ["token", "management", "dry_run"])]
+    pub(crate) run_manager: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum PublicRelays {
+    Keep,
+    Drop,
+}
+
+fn parse_http_url(text: &str) -> Result<String, &'static str> {
+    match reqwest::Url::parse(text) {
+        Ok(url) if matches!(url.scheme(), "http" | "https") => Ok(url.into()),
+        _ => Err("expected a URL such as http://127.0.0.1:9090"),
+    }
 }

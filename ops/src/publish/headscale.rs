@@ -1,8 +1,11 @@
 //! A DERP map as a file for Headscale's `derp.paths`: YAML, the names of fields in lower case, region ids without quotes.
 
 pub(crate) mod api;
+pub(crate) mod config_text;
 pub(crate) mod debug_page;
 pub(crate) mod local;
+#[cfg(target_os = "linux")]
+pub(crate) mod manager;
 pub(crate) mod manager_status;
 pub(super) mod unmanaged;
 pub(super) mod versions;

@@ -25,7 +25,7 @@ causeway join $TOKEN --region nyc
 # With a DNS name, behind a reverse proxy
 causeway join $TOKEN sin.example.com --proxy caddy"
         }
-        "link" => "causeway link $TOKEN",
+        "link" => "causeway link $TOKEN --manage --public-relays drop",
         "token join" => "causeway token join --uses 1 --ttl 10m",
         "upgrade" => "causeway upgrade --ssh root@fra causeway_0.4.0_amd64.deb",
         "cluster init" => {

@@ -182,7 +182,7 @@ pub(crate) fn is_public_map(url: &str) -> bool {
 }
 
 /// Headscale also accepts a file that is empty, or that only removes regions.
-fn read_map(file: &Path) -> anyhow::Result<DerpMap> {
+pub(super) fn read_map(file: &Path) -> anyhow::Result<DerpMap> {
     let bytes = input::read(file, DERP_MAP_LEN_MAX)?;
     let Reading { map, findings } = read_yaml(&bytes);
     let is_empty = || matches!(serde_saphyr::from_slice(&bytes), Ok(Value::Null));
@@ -193,8 +193,11 @@ fn read_map(file: &Path) -> anyhow::Result<DerpMap> {
 }
 
 /// Creates an API key with Headscale's own CLI.
-pub(crate) async fn create_api_key() -> anyhow::Result<String> {
+pub(crate) async fn create_api_key(config: Option<&str>) -> anyhow::Result<String> {
     let mut command = tokio::process::Command::new("headscale");
+    if let Some(config) = config {
+        command.env("HEADSCALE_CONFIG", config);
+    }
     let created =
         command.args(["apikeys", "create", "--expiration", "3650d"]).output().await.context("failed to run headscale")?;
     ensure!(created.status.success(), "headscale apikeys create: {}", String::from_utf8_lossy(&created.stderr).trim());

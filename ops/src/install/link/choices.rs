@@ -1,0 +1,189 @@
+//! Combines the flags of `link` with what an earlier run has stored.
+
+use std::path::Path;
+
+use anyhow::{Context, anyhow};
+use causeway_proto::derpmap::DerpMap;
+use causeway_proto::tunnel::ticket::{Kind, Ticket};
+use causeway_rpc::wire::tokens::{GetMap, request};
+
+use super::LinkArgs;
+use super::files::{Dirs, Files};
+use super::publisher::Publisher;
+use super::units::Units;
+use crate::base::failure::Failure;
+use crate::base::output::note;
+use crate::client::connection::DEFAULT_TIMEOUT;
+use crate::client::token::{LINK_TOKEN_VARIABLE, TokenClient};
+use crate::publish::headscale::api::{Api, KEY_VARIABLE};
+use crate::publish::headscale::local::{Config, create_api_key};
+use crate::publish::headscale::manager::link_file;
+use crate::publish::headscale::manager::settings::Settings;
+use crate::publish::sync::{CONFIG_VARIABLE, FAILOVER_VARIABLE, METRICS_VARIABLE};
+
+/// Only `link` reads it.
+const NO_NAMES_VARIABLE: &str = "CAUSEWAY_LINK_NO_NAMES";
+
+pub(super) struct Link {
+    pub(super) dirs: Dirs,
+    pub(super) files: Files,
+    pub(super) publisher: Publisher,
+    /// `None` in the foreground.
+    pub(super) units: Option<Units>,
+    /// The manager's stored settings.
+    pub(super) managed: Option<Settings>,
+    is_rerun: bool,
+}
+
+impl Link {
+    /// Changes nothing.
+    pub(super) async fn choose(args: &LinkArgs) -> Result<Self, Failure> {
+        let typed = args.token.as_deref().map(|token| TokenClient::new(Kind::Link, token)).transpose()?;
+        if args.dir.is_none() && !args.dry_run && !rustix::process::geteuid().is_root() {
+            return Err(Failure::Usage("installing the service needs root: use sudo, or try it out with --dir".to_owned()));
+        }
+        let dirs = Dirs::new(args.dir.as_deref())?;
+        let fleet = typed.map_or_else(|| stored_token(&dirs, args), Ok)?;
+        let (files, map) = find_link(&fleet, &dirs, args).await?;
+        let mut publisher = Publisher::read(&files);
+        let managed = files.manager_settings.exists().then(|| Settings::read(&files.manager_settings)).transpose()?;
+
+        let is_tailscale = args.tailscale || args.token.is_none() && publisher.is_tailscale;
+        let other = other_link(&publisher, &fleet.ticket, is_tailscale);
+        if let Some(other) = other.as_ref().filter(|_| !args.replace) {
+            return Err(anyhow!("{} already links {other}. To end that link, add --replace", files.variables.display()).into());
+        }
+        if is_tailscale && managed.is_some() {
+            return Err(anyhow!("this link manages Headscale: run `causeway link --unmanage` first").into());
+        }
+        if is_tailscale && (args.manage || args.names.is_some()) {
+            return Err(Failure::Usage(
+                "--manage and --names are for Headscale, but this link publishes to Tailscale".to_owned(),
+            ));
+        }
+        publisher.set_tailscale(is_tailscale);
+
+        let is_new = other.is_some() || publisher.get(LINK_TOKEN_VARIABLE).is_none() || args.manage && managed.is_none();
+        // A map has `home_params` once the operator has applied map settings.
+        let has_no_settings = map.is_some_and(|map| map.home_params.is_none());
+        if args.failover || args.no_failover {
+            publisher.set(FAILOVER_VARIABLE, args.failover);
+        } else if is_new && has_no_settings && publisher.get(FAILOVER_VARIABLE).is_none() {
+            publisher.set(FAILOVER_VARIABLE, true);
+        }
+        let is_rerun = has_token(&publisher, &fleet.ticket);
+        publisher.set(LINK_TOKEN_VARIABLE, fleet.ticket.expose_text());
+        set_variables(&mut publisher, args)?;
+        let units = if args.dir.is_none() { Units::of(&files.network) } else { None };
+        Ok(Self { dirs, files, publisher, units, managed, is_rerun })
+    }
+
+    pub(super) fn headscale(&self) -> Config {
+        Config::read(self.publisher.get(CONFIG_VARIABLE).map(Path::new))
+    }
+
+    /// Publishes once. Returns a failure that the service will retry, such as an entry that is held back, as `Some`.
+    pub(super) async fn publish(&self) -> Result<Option<Failure>, Failure> {
+        match self.publisher.run_once().await {
+            Err(failure) if failure.code() == 2 || !(self.is_rerun || self.files.map.exists()) => Err(failure),
+            outcome => Ok(outcome.err()),
+        }
+    }
+
+    /// Decides where the machines' names come from. Fails only for `--names`.
+    pub(super) async fn choose_names(&mut self, args: &LinkArgs) -> Result<(), Failure> {
+        if let Some(url) = &args.names {
+            return self.use_names(url).await;
+        }
+        if args.token.is_none() || self.publisher.is_tailscale || self.publisher.get(NO_NAMES_VARIABLE).is_some() {
+            return Ok(());
+        }
+        let mut failure = anyhow!("Headscale's configuration is not on this machine").into();
+        for url in [self.publisher.names.clone(), self.headscale().url()].into_iter().flatten() {
+            match self.use_names(&url).await {
+                Ok(()) => return Ok(()),
+                Err(why) => failure = why,
+            }
+        }
+        note(&format!("warning: clients will have no names: {failure}. Rerun with --names URL and {KEY_VARIABLE}"));
+        Ok(())
+    }
+
+    /// Stores the URL once Headscale has accepted the key.
+    async fn use_names(&mut self, url: &str) -> Result<(), Failure> {
+        if self.publisher.get(KEY_VARIABLE).is_none() {
+            let key = create_api_key(self.publisher.get(CONFIG_VARIABLE)).await?;
+            self.publisher.set(KEY_VARIABLE, key);
+            note("created a Headscale API key for reading the machines' names; it stays on this machine");
+        }
+        Api::new(url, self.publisher.get(KEY_VARIABLE).unwrap_or_default(), None, DEFAULT_TIMEOUT)?.machines().await?;
+        self.publisher.names = Some(url.trim().to_owned());
+        self.publisher.unset(NO_NAMES_VARIABLE);
+        Ok(())
+    }
+}
+
+fn set_variables(publisher: &mut Publisher, args: &LinkArgs) -> anyhow::Result<()> {
+    let credentials = if publisher.is_tailscale { "TAILSCALE_" } else { KEY_VARIABLE };
+    let is_passed_on = |name: &str| name.starts_with(credentials) || ["HTTPS_PROXY", "NO_PROXY", "SSL_CERT_FILE"].contains(&name);
+    let environment = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    for (name, value) in environment.filter(|(name, value)| is_passed_on(name) && !value.is_empty()) {
+        publisher.set(&name, value);
+    }
+    if let Some(file) = &args.headscale_config {
+        Config::load(file).context("--headscale-config")?;
+        publisher.set(CONFIG_VARIABLE, std::path::absolute(file)?.display());
+    }
+    if let Some(url) = &args.headscale_metrics {
+        publisher.set(METRICS_VARIABLE, url);
+    }
+    if args.no_names {
+        publisher.names = None;
+        publisher.set(NO_NAMES_VARIABLE, true);
+    }
+    Ok(())
+}
+
+/// The token of this machine's only link.
+fn stored_token(dirs: &Dirs, args: &LinkArgs) -> Result<TokenClient, Failure> {
+    let mut links = dirs.links();
+    links.retain(|files| !args.unmanage || files.manager_settings.exists());
+    let problem = match &links[..] {
+        [only] => return TokenClient::new(Kind::Link, Publisher::read(only).get(LINK_TOKEN_VARIABLE).unwrap_or_default()),
+        [] if args.unmanage => "no link on this machine manages Headscale".to_owned(),
+        [] => "this machine has no link yet: pass a TOKEN from `causeway token link`".to_owned(),
+        [one, ..] => {
+            format!("this machine has several links: pass the TOKEN of one, such as that in {}", one.variables.display())
+        }
+    };
+    Err(Failure::Usage(problem))
+}
+
+/// The files of the token's network, and the fleet's map. A rerun finds the files even if the token's relays are gone.
+async fn find_link(fleet: &TokenClient, dirs: &Dirs, args: &LinkArgs) -> Result<(Files, Option<DerpMap>), Failure> {
+    let known = dirs.links().into_iter().find(|files| has_token(&Publisher::read(files), &fleet.ticket));
+    if let Some(published) = known.as_ref().and_then(|files| link_file::read(&files.map).ok()) {
+        fleet.learn(&published);
+    }
+    let answer = match (fleet.call(|| request::Kind::GetMap(GetMap::default())).await, known) {
+        (Err(failure), Some(files)) if args.unmanage || matches!(failure, Failure::Unreachable(_)) => return Ok((files, None)),
+        (answer, _) => answer?,
+    };
+    if answer.network.is_empty() || !answer.network.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') {
+        return Err(anyhow!("the fleet has sent an invalid network name").into());
+    }
+    Ok((dirs.link(&answer.network), DerpMap::from_json(&answer.map).ok()))
+}
+
+fn has_token(publisher: &Publisher, ticket: &Ticket) -> bool {
+    publisher.get(LINK_TOKEN_VARIABLE) == Some(&ticket.expose_text())
+}
+
+/// What `stored` links, if it is another fleet or another kind of control server.
+fn other_link(stored: &Publisher, ticket: &Ticket, is_tailscale: bool) -> Option<String> {
+    let old = Ticket::parse(Kind::Link, stored.get(LINK_TOKEN_VARIABLE)?).ok()?;
+    let relay = old.address().places().first()?;
+    let server = if stored.is_tailscale { "Tailscale" } else { "Headscale" };
+    (old.address().digest != ticket.address().digest || stored.is_tailscale != is_tailscale)
+        .then(|| format!("the fleet at {relay} to {server}"))
+}

@@ -1,0 +1,185 @@
+//! `link --manage` and `link --unmanage`: a link together with Headscale's manager.
+
+use std::path::Path;
+
+use anyhow::{Context, anyhow};
+use tokio_util::sync::CancellationToken;
+
+use super::account::Account;
+use super::choices::Link;
+use super::publisher::{exec, outcome};
+use super::{LinkArgs, PublicRelays, summary, units};
+use crate::base::failure::Failure;
+use crate::base::output::{Output, note};
+use crate::base::prompt;
+use crate::base::signals::interrupted;
+use crate::publish::headscale::local::{is_public_map, is_same_file};
+use crate::publish::headscale::manager::Manager;
+use crate::publish::headscale::manager::settings::{self, Settings};
+use crate::publish::headscale::manager::switch::{Edit, remove_files};
+use crate::publish::sync::{CONFIG_VARIABLE, MANAGER_VARIABLE, METRICS_VARIABLE};
+
+const DROP_QUESTION: &str = "Remove Tailscale's public relays from Headscale's map? Clients then use only your relays. \
+    Failover between your regions needs this.";
+
+pub(super) async fn run_manager(settings_file: &Path) -> Result<(), Failure> {
+    Manager::open(Settings::read(settings_file)?)?.run(&interrupted()?).await;
+    Ok(())
+}
+
+/// Also handles a rerun without `--manage`, which edits nothing.
+pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<'_>) -> Result<(), Failure> {
+    let mut settings = choose_settings(&link, args).await?;
+    let edit = if args.manage { Some(Edit::managing(&mut settings).await?) } else { None };
+    if let Some(edit) = &edit {
+        edit.show();
+    }
+    link.publisher.set(CONFIG_VARIABLE, settings.config.display());
+    if args.dry_run {
+        return Err(exec(link.publisher.command()?.arg("--dry-run")));
+    }
+
+    link.publisher.set(MANAGER_VARIABLE, settings.status_file.display());
+    link.dirs.create(true)?;
+    use_account(&mut link, args).await?;
+    // --names can fail, so it comes before the edit. Otherwise no key is created until the edit has succeeded.
+    if args.names.is_some() {
+        link.choose_names(args).await?;
+    }
+    // From here on, a signal must not leave the change half done.
+    let stop = interrupted()?;
+    let mut retried = None;
+    let change = async {
+        let mut manager = Manager::open(settings.clone())?;
+        let publish = async { link.publish().await.map(|failure| retried = failure) };
+        match &edit {
+            Some(edit) => manager.take_over(edit, &link.files.manager_settings, publish).await?,
+            None => publish.await?,
+        }
+        link.publisher.write(&link.files.variables)?;
+        manager.step().await;
+        Ok(manager)
+    };
+    let manager = units::stop_for(link.units.as_ref(), change).await?;
+    if link.managed.is_none() && settings.backup().exists() {
+        note(&format!("the previous configuration is in {}", settings.backup().display()));
+    }
+    if args.names.is_none() {
+        link.choose_names(args).await?;
+        link.publisher.write(&link.files.variables)?;
+    }
+
+    let keeper = summary::keeper(&link, retried.is_some());
+    let status = manager.status().clone();
+    let Some(units) = &link.units else {
+        summary::print(&link, &keeper, Some(&status), output)?;
+        return run_in_foreground(&link, manager, &stop).await;
+    };
+    // The service needs its lock.
+    drop(manager);
+    units::start(&units.manager).await?;
+    units::start(&units.link).await?;
+    summary::print(&link, &keeper, Some(&status), output)?;
+    if status.problem.is_some() {
+        return Err(anyhow!("the link is installed, but new maps do not reach Headscale until that warning is resolved").into());
+    }
+    retried.map_or(Ok(()), Err)
+}
+
+async fn choose_settings(link: &Link, args: &LinkArgs) -> Result<Settings, Failure> {
+    let headscale = link.headscale();
+    let config = std::path::absolute(&headscale.file).context("--headscale-config")?;
+    let mut settings = link.managed.clone().unwrap_or_else(|| Settings {
+        version: settings::VERSION,
+        config: config.clone(),
+        link_file: link.files.map.clone(),
+        status_file: link.files.manager_status.clone(),
+        state_file: link.files.manager_state.clone(),
+        ..Settings::default()
+    });
+    if !is_same_file(&settings.config, &config) {
+        return Err(anyhow!("this link manages {}: run `causeway link --unmanage` first", settings.config.display()).into());
+    }
+    for other in link.dirs.links().iter().filter(|other| other.network != link.files.network) {
+        if Settings::read(&other.manager_settings).is_ok_and(|other| is_same_file(&other.copy(), &settings.copy())) {
+            return Err(anyhow!("the link of the network {} already manages this Headscale: omit --manage", other.network).into());
+        }
+    }
+    if args.headscale_metrics.is_some() && !args.manage {
+        return Err(Failure::Usage("this link manages Headscale, so --headscale-metrics needs --manage".to_owned()));
+    }
+    settings.metrics_url = link.publisher.get(METRICS_VARIABLE).map(str::to_owned);
+    if let Some(command) = &args.restart_command {
+        settings.restart_command = (!command.trim().is_empty()).then(|| command.clone());
+    }
+    if args.dir.is_some() && settings.restart_command.is_none() {
+        return Err(Failure::Usage("with --dir, --manage needs --restart-command".to_owned()));
+    }
+    let has_public_relays = headscale.list("derp.urls").iter().any(|url| is_public_map(url));
+    if let Some(choice) = args.public_relays {
+        settings.drops_public_relays = choice == PublicRelays::Drop;
+    } else if link.managed.is_none() && has_public_relays && prompt::is_interactive() {
+        settings.drops_public_relays = prompt::confirm(DROP_QUESTION).await?;
+    }
+    Ok(settings)
+}
+
+async fn use_account(link: &mut Link, args: &LinkArgs) -> anyhow::Result<()> {
+    if args.dir.is_none() {
+        let account = Account::find_or_create().await?;
+        let dir = &link.dirs.maps;
+        std::os::unix::fs::chown(dir, Some(account.uid), Some(account.gid)).with_context(|| dir.display().to_string())?;
+        link.publisher.account = Some(account);
+    } else if rustix::process::geteuid().is_root() {
+        note("warning: with --dir, the process that talks to the fleet runs as root too");
+    }
+    Ok(())
+}
+
+async fn run_in_foreground(link: &Link, manager: Manager, stop: &CancellationToken) -> Result<(), Failure> {
+    let mut command = tokio::process::Command::from(link.publisher.watch()?);
+    let publish = async {
+        let ended = stop.run_until_cancelled(command.kill_on_drop(true).status()).await;
+        stop.cancel();
+        ended.map_or(Ok(()), |ended| outcome(ended.context("failed to run causeway")?))
+    };
+    tokio::join!(publish, manager.run(stop)).0
+}
+
+pub(super) async fn unmanage(mut link: Link, args: &LinkArgs, output: &mut Output<'_>) -> Result<(), Failure> {
+    let settings = link.managed.take().ok_or_else(|| Failure::Usage("this link does not manage Headscale".to_owned()))?;
+    // Headscale may have been removed.
+    let restores_public_relays = args.public_relays != Some(PublicRelays::Drop);
+    let edit = settings.config.exists().then(|| Edit::unmanaging(&settings, restores_public_relays)).transpose()?;
+    if let Some(edit) = &edit {
+        edit.show();
+    }
+    if args.dry_run {
+        return Ok(());
+    }
+
+    link.publisher.unset(MANAGER_VARIABLE);
+    use_account(&mut link, args).await?;
+    // From here on, a signal must not leave the change half done.
+    interrupted()?;
+    let change = async {
+        if let Some(edit) = &edit {
+            Manager::open(settings.clone())?.release(edit, link.publisher.run_once()).await?;
+        }
+        link.publisher.write(&link.files.variables)?;
+        Ok(remove_files(&settings, &link.files.manager_settings)?)
+    };
+    units::stop_for(link.units.as_ref(), change).await?;
+    if link.headscale().reads(&link.files.map) == Some(false) {
+        note("warning: clients no longer get the fleet's regions, and use Headscale's other relays");
+    }
+    let keeper = match &link.units {
+        Some(units) => {
+            units::disable(&units.manager).await?;
+            units::start(&units.link).await?;
+            summary::keeper(&link, false)
+        }
+        None => "Run `causeway link` to keep the map current.".to_owned(),
+    };
+    Ok(summary::print(&link, &format!("Headscale is no longer managed. {keeper}"), None, output)?)
+}

@@ -1,0 +1,126 @@
+//! The link's `causeway derpmap sync`: its stored variables, and how it is run.
+
+use std::collections::BTreeMap;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus, Stdio};
+
+use anyhow::{Context, anyhow};
+use causeway_secret_file::input;
+
+use super::account::Account;
+use super::files::Files;
+use crate::base::failure::Failure;
+use crate::base::files::write_atomically;
+
+const OPTIONS_VARIABLE: &str = "OPTIONS";
+
+pub(super) struct Publisher {
+    pub(super) is_tailscale: bool,
+    /// Headscale's URL.
+    pub(super) names: Option<String>,
+    /// Whom it runs as, if not this user.
+    pub(super) account: Option<Account>,
+    map_file: PathBuf,
+    /// What the operator has added to the stored options.
+    other_options: Vec<String>,
+    variables: BTreeMap<String, String>,
+}
+
+impl Publisher {
+    /// Empty for a new link.
+    pub(super) fn read(files: &Files) -> Self {
+        let words = shlex::split(&input::read_string(&files.variables).unwrap_or_default()).unwrap_or_default();
+        let pairs = words.iter().filter_map(|word| word.split_once('='));
+        let mut variables: BTreeMap<_, _> = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let options = variables.remove(OPTIONS_VARIABLE).unwrap_or_default();
+        let mut publisher = Self {
+            is_tailscale: options.starts_with("--tailscale"),
+            names: None,
+            account: None,
+            map_file: files.map.clone(),
+            other_options: Vec::new(),
+            variables,
+        };
+        for option in options.strip_prefix(&publisher.destination()).unwrap_or_default().split_whitespace() {
+            match option.strip_prefix("--names=") {
+                Some(url) => publisher.names = Some(url.to_owned()),
+                None => publisher.other_options.push(option.to_owned()),
+            }
+        }
+        publisher
+    }
+
+    /// Writes an `EnvironmentFile` for systemd, which reads double quotes as a shell does.
+    pub(super) fn write(&self, file: &Path) -> anyhow::Result<()> {
+        let mut variables = self.variables.clone();
+        variables.insert(OPTIONS_VARIABLE.to_owned(), [vec![self.destination()], self.watch_options()].concat().join(" "));
+        let escaped = |value: &str| {
+            ["\\", "\"", "$", "`"].iter().fold(value.to_owned(), |value, special| value.replace(special, &format!("\\{special}")))
+        };
+        let text: String = variables.iter().map(|(name, value)| format!("{name}=\"{}\"\n", escaped(value.trim()))).collect();
+        write_atomically(file, &text, 0o600)
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.variables.get(name).map(String::as_str)
+    }
+
+    pub(super) fn set(&mut self, name: &str, value: impl ToString) {
+        self.variables.insert(name.to_owned(), value.to_string());
+    }
+
+    pub(super) fn unset(&mut self, name: &str) {
+        self.variables.remove(name);
+    }
+
+    /// Drops the options of the other kind of control server.
+    pub(super) fn set_tailscale(&mut self, is_tailscale: bool) {
+        if self.is_tailscale != is_tailscale {
+            self.is_tailscale = is_tailscale;
+            self.names = None;
+            self.other_options.clear();
+        }
+    }
+
+    /// The command prints its own errors.
+    pub(super) async fn run_once(&self) -> Result<(), Failure> {
+        let ended = tokio::process::Command::from(self.command()?).stdout(std::io::stderr()).status().await;
+        outcome(ended.context("failed to run causeway")?)
+    }
+
+    pub(super) fn watch(&self) -> anyhow::Result<Command> {
+        let mut command = self.command()?;
+        command.args(self.watch_options()).arg("--watch").stdout(std::io::stderr());
+        Ok(command)
+    }
+
+    pub(super) fn command(&self) -> anyhow::Result<Command> {
+        let program = std::env::current_exe().context("failed to find this executable")?;
+        // The account may have no access to the program's directory.
+        let mut command = Command::new(if self.account.is_some() { Path::new("/proc/self/exe") } else { &program });
+        if let Some(Account { uid, gid }) = self.account {
+            command.arg0(program).uid(uid).gid(gid).env_clear().current_dir("/");
+        }
+        command.args(["derpmap", "sync", &self.destination()]).envs(&self.variables).stdin(Stdio::null());
+        Ok(command)
+    }
+
+    fn destination(&self) -> String {
+        if self.is_tailscale { "--tailscale".to_owned() } else { format!("--headscale={}", self.map_file.display()) }
+    }
+
+    fn watch_options(&self) -> Vec<String> {
+        self.names.iter().map(|url| format!("--names={url}")).chain(self.other_options.clone()).collect()
+    }
+}
+
+pub(super) fn outcome(ended: ExitStatus) -> Result<(), Failure> {
+    let code = ended.code().and_then(|code| code.try_into().ok()).unwrap_or(1);
+    if code == 0 { Ok(()) } else { Err(Failure::Other { code, text: String::new() }) }
+}
+
+/// Returns only on failure.
+pub(super) fn exec(command: &mut Command) -> Failure {
+    anyhow!("failed to run causeway: {}", command.exec()).into()
+}

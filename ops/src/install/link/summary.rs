@@ -1,0 +1,68 @@
+//! What `link` prints at its end.
+
+use std::io;
+
+use super::choices::Link;
+use crate::base::output::Output;
+use crate::publish::headscale::local::is_public_map;
+use crate::publish::headscale::manager_status::ManagerStatus;
+use crate::publish::sync::FAILOVER_VARIABLE;
+
+const TAILSCALE: &str = "`tailscale netcheck` now lists the fleet's regions.\n\
+    Tailscale does not support custom relays for features across tailnets, such as shared machines.";
+const PUBLIC_RELAYS: &str = "Clients may prefer Tailscale's public relays, as long as `derp.urls` lists them.";
+const UNMANAGED: &str =
+    "Failover between regions needs `causeway link --manage`, which also edits and restarts Headscale for you.";
+const NOT_CHOSEN: &str = "The map follows the fleet's map settings. `causeway link --failover` adds failover between regions.";
+
+/// `keeper` is the first sentence.
+pub(super) fn print(link: &Link, keeper: &str, manager: Option<&ManagerStatus>, output: &mut Output<'_>) -> io::Result<()> {
+    let is_tailscale = link.publisher.is_tailscale;
+    let choice = link.publisher.get(FAILOVER_VARIABLE);
+    let headscale = link.headscale();
+    let mut lines = vec![keeper.to_owned()];
+    let obstacle = if is_tailscale {
+        lines.push(TAILSCALE.to_owned());
+        None
+    } else if let Some(status) = manager {
+        lines.push(served(status));
+        lines.extend(status.problem.as_ref().map(|problem| format!("Warning: {problem}.")));
+        status.order_problem.as_ref().map(|problem| format!("There is no failover between regions, because {problem}."))
+    } else {
+        lines.push(headscale.next_step(&link.files.map));
+        Some(UNMANAGED.to_owned())
+    };
+    if !is_tailscale && headscale.list("derp.urls").iter().any(|url| is_public_map(url)) {
+        lines.push(PUBLIC_RELAYS.to_owned());
+    }
+    let has_failover = choice == Some("true") && obstacle.is_none();
+    if has_failover {
+        lines.push("Failover is on: each region also lists the nodes of other regions, after its own.".to_owned());
+    } else if choice != Some("false") {
+        lines.push(obstacle.unwrap_or_else(|| NOT_CHOSEN.to_owned()));
+    }
+    let linked = serde_json::json!({
+        "network": link.files.network,
+        "service": link.units.as_ref().map(|units| &units.link),
+        "map_file": (!is_tailscale).then_some(&link.files.map),
+        "managed": manager.is_some(),
+        "failover": has_failover,
+    });
+    output.event(&linked, || lines.join("\n"))
+}
+
+/// Says what keeps the map current.
+pub(super) fn keeper(link: &Link, has_failed: bool) -> String {
+    let task = if has_failed { "keeps retrying what has failed" } else { "keeps the map current" };
+    match &link.units {
+        Some(units) => format!("The service {} {task}.", units.link),
+        None => format!("This command runs until Ctrl-C, and {task}."),
+    }
+}
+
+fn served(status: &ManagerStatus) -> String {
+    let restarts = "Headscale is restarted when the map changes; `causeway link --unmanage` undoes that.";
+    let Some(map) = &status.served else { return format!("{restarts}\nWhich map it serves is unknown.") };
+    let regions: Vec<_> = map.regions.iter().map(|(id, region)| format!("{id} ({})", region.region_code)).collect();
+    format!("{restarts}\nHeadscale serves these regions of the fleet: {}.", regions.join(", "))
+}

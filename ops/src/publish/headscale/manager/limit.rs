@@ -1,0 +1,130 @@
+//! Limits the restarts of Headscale, whatever the fleet does.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use causeway_proto::derpmap::{DerpMap, Node};
+
+/// Between ordinary changes.
+const SPACING: Duration = Duration::from_secs(15);
+const CHANGE_BURST: u32 = 8;
+const URGENT_BURST: u32 = 4;
+/// In this time, each of the two regains one restart.
+const REFILL: Duration = Duration::from_secs(120);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reason {
+    Change,
+    /// A failover, or the fallback to a map without failover entries.
+    Urgent,
+    /// Cancels a newly learned shuffle.
+    Correction,
+}
+
+impl Reason {
+    pub(super) fn of_change(old: &DerpMap, new: &DerpMap) -> Self {
+        let old = entries(old);
+        let new = entries(new);
+        let is_fallback = old.iter().filter(|node| !node.name.contains('@')).eq(&new);
+        if old == new || is_fallback { Self::Urgent } else { Self::Change }
+    }
+}
+
+fn entries(map: &DerpMap) -> Vec<&Node> {
+    let mut entries: Vec<_> = map.regions.values().flat_map(|region| &region.nodes).collect();
+    entries.sort_by_key(|node| &node.name);
+    entries
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::Correction { "to correct the served order" } else { "for a new map" })
+    }
+}
+
+struct Bucket {
+    burst: u32,
+    refill: Duration,
+    full_at: Instant,
+}
+
+impl Bucket {
+    fn has_token(&self, now: Instant) -> bool {
+        self.full_at <= now + self.refill * (self.burst - 1)
+    }
+
+    fn take(&mut self, now: Instant) {
+        self.full_at = self.full_at.max(now) + self.refill;
+    }
+}
+
+/// Each reason has its own budget, so that a flapping entry does not delay a failover.
+pub(super) struct Limit {
+    changes: Bucket,
+    urgent: Bucket,
+    corrections: Bucket,
+    next_change: Instant,
+}
+
+impl Limit {
+    pub(super) fn new(now: Instant) -> Self {
+        let bucket = |burst, refill| Bucket { burst, refill, full_at: now };
+        Self {
+            changes: bucket(CHANGE_BURST, REFILL),
+            urgent: bucket(URGENT_BURST, REFILL),
+            corrections: bucket(CHANGE_BURST + URGENT_BURST, REFILL / 2),
+            next_change: now,
+        }
+    }
+
+    /// `false` means a wait of seconds, and an error a longer one.
+    pub(super) fn allows(&self, reason: Reason, now: Instant) -> anyhow::Result<bool> {
+        match reason {
+            Reason::Urgent if self.urgent.has_token(now) => Ok(true),
+            Reason::Correction if self.corrections.has_token(now) => Ok(true),
+            _ => {
+                ensure!(
+                    self.changes.has_token(now),
+                    "the map changes too often, so Headscale's next restart waits for up to {} s: look for a flapping node in \
+                     `causeway events`",
+                    REFILL.as_secs()
+                );
+                Ok(now >= self.next_change)
+            }
+        }
+    }
+
+    pub(super) fn record(&mut self, reason: Reason, now: Instant) {
+        match reason {
+            Reason::Urgent if self.urgent.has_token(now) => self.urgent.take(now),
+            Reason::Correction if self.corrections.has_token(now) => self.corrections.take(now),
+            _ => {
+                self.changes.take(now);
+                self.next_change = now + SPACING;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flapping_fleet_is_bounded_and_does_not_use_up_the_other_budgets() {
+        for (reason, expected, other) in [(Reason::Change, 37, Reason::Urgent), (Reason::Urgent, 70, Reason::Correction)] {
+            let start = Instant::now();
+            let mut limit = Limit::new(start);
+            let mut restarts = 0;
+            for now in (0..3600).map(|second| start + Duration::from_secs(second)) {
+                if limit.allows(reason, now).unwrap_or(false) {
+                    limit.record(reason, now);
+                    restarts += 1;
+                }
+                assert!(limit.allows(other, now).expect("a token"));
+            }
+            assert_eq!(restarts, expected);
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Decides whether the order in which Headscale serves a region's entries is under control.
+
+use std::time::{Duration, Instant};
+
+use causeway_proto::derpmap::DerpMap;
+use causeway_proto::text::abridged;
+use serde::{Deserialize, Serialize};
+
+use super::server::Run;
+use super::shuffle::Shuffle;
+use crate::publish::headscale::local::{Config, is_public_map};
+
+/// One suffices, unless another map changes at the same time.
+const CORRECTIONS_MAX: u32 = 2;
+/// How long the debug page must fail, or work again, before that counts.
+const PAGE_LOST_AFTER: Duration = Duration::from_secs(10);
+const PAGE_BACK_AFTER: Duration = Duration::from_secs(60);
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Order {
+    shuffle: Shuffle,
+    /// The last run that has served the right order.
+    verified: Option<Run>,
+    /// Restarts since then that should have corrected it.
+    corrections: u32,
+    is_unpredictable: bool,
+    page_error: Option<String>,
+    /// Since when the page has contradicted `page_error`.
+    #[serde(skip)]
+    page_changed: Option<Instant>,
+    /// The page counts as soon as it works.
+    #[serde(skip)]
+    is_page_forgiven: bool,
+}
+
+impl Order {
+    pub(super) fn arrange(&self, wanted: &DerpMap) -> DerpMap {
+        self.shuffle.cancel(wanted)
+    }
+
+    pub(super) fn learn(&mut self, shuffle: Shuffle, run: Run, is_right: bool) {
+        self.shuffle = shuffle;
+        if is_right {
+            self.verified = Some(run);
+            self.corrections = 0;
+        } else if self.verified == Some(run) || self.corrections >= CORRECTIONS_MAX {
+            self.is_unpredictable = true;
+        }
+    }
+
+    pub(super) const fn count_correction(&mut self) {
+        self.corrections += 1;
+    }
+
+    /// Allows another attempt, after the operator has acted.
+    pub(super) const fn forgive(&mut self) {
+        self.verified = None;
+        self.corrections = 0;
+        self.is_unpredictable = false;
+        self.is_page_forgiven = true;
+    }
+
+    pub(super) fn note_page(&mut self, error: Option<&anyhow::Error>, now: Instant) {
+        let delay = match (error, &self.page_error) {
+            (Some(_), None) => PAGE_LOST_AFTER,
+            (None, Some(_)) if self.is_page_forgiven => Duration::ZERO,
+            (None, Some(_)) => PAGE_BACK_AFTER,
+            _ => {
+                self.page_changed = None;
+                return;
+            }
+        };
+        if now >= *self.page_changed.get_or_insert(now) + delay {
+            self.set_page(error);
+        }
+    }
+
+    pub(super) fn set_page(&mut self, error: Option<&anyhow::Error>) {
+        self.page_error = error.map(|error| abridged(&format!("{error:#}")));
+        self.page_changed = None;
+        self.is_page_forgiven = false;
+    }
+
+    pub(super) const fn lacks_page(&self) -> bool {
+        self.page_error.is_some()
+    }
+
+    pub(super) fn problem(&self, config: &Config) -> Option<String> {
+        let file = config.file.display();
+        if config.flag("derp.auto_update_enabled") == Some(true) {
+            let remedy = if config.list("derp.urls").iter().any(|url| is_public_map(url)) {
+                "to give up Tailscale's public relays, run `causeway link --manage --public-relays drop`".to_owned()
+            } else {
+                format!("set `derp.auto_update_enabled: false` in {file}, and restart it")
+            };
+            return Some(format!("Headscale reorders each region's entries whenever it refreshes its maps: {remedy}"));
+        }
+        if config.text("dns.base_domain").is_none() {
+            return Some(format!(
+                "Headscale orders each region's entries at random: set `dns.base_domain` in {file}, and restart it"
+            ));
+        }
+        if let Some(error) = &self.page_error {
+            return Some(format!(
+                "the served order cannot be verified ({error}): set `metrics_listen_addr` in {file}, or run `causeway link \
+                 --manage --headscale-metrics URL`; a container also needs TS_ALLOW_DEBUG_IP"
+            ));
+        }
+        self.is_unpredictable.then(|| {
+            "this Headscale orders each region's entries unpredictably: check its HEADSCALE_* variables or upgrade Causeway, and \
+             run `causeway link --manage`"
+                .to_owned()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use super::*;
+
+    #[test]
+    fn a_flapping_page_changes_the_verdict_once() {
+        let mut order = Order::default();
+        let start = Instant::now();
+        let error = anyhow::anyhow!("refused");
+        for (second, fails, is_lost) in [
+            (0, true, false),
+            (8, false, false),
+            (12, true, false),
+            (22, true, true),
+            (30, false, true),
+            (80, true, true),
+            (100, false, true),
+            (160, false, false),
+        ] {
+            order.note_page(fails.then_some(&error), start + Duration::from_secs(second));
+            assert_eq!(order.lacks_page(), is_lost, "at {second} s");
+        }
+    }
+
+    #[test]
+    fn an_order_that_changes_without_a_restart_is_given_up() {
+        let mut order = Order::default();
+        let run = Run { started: SystemTime::UNIX_EPOCH };
+        for is_right in [true, false, true] {
+            order.learn(Shuffle::default(), run, is_right);
+        }
+        assert!(order.is_unpredictable);
+    }
+}

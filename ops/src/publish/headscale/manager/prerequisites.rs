@@ -1,0 +1,71 @@
+//! Checks what Headscale needs in order to start, although it keeps running without.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use causeway_proto::derpmap::DerpMap;
+use causeway_proto::limits::DERP_MAP_LEN_MAX;
+use reqwest::Url;
+use reqwest::header::LOCATION;
+
+use super::settings::Settings;
+use crate::base::web;
+use crate::publish::headscale::local::{Config, is_public_map, read_map};
+use crate::publish::other_regions::OtherRegion;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// As in Go.
+const REQUESTS_MAX: usize = 10;
+
+/// Returns the regions of `derp.urls`.
+pub(super) async fn check(config: &Config, settings: &Settings) -> anyhow::Result<Vec<OtherRegion>> {
+    for file in config.other_map_files(&settings.copy()) {
+        read_map(&file).with_context(|| format!("fix {}, or remove it from `derp.paths`", file.display()))?;
+    }
+    for key in ["tls_cert_path", "tls_key_path", "dns.extra_records_path"] {
+        if let Some(file) = config.text(key) {
+            ensure!(settings.is_in_container || config.locate(Path::new(file)).exists(), "restore {file}, or change `{key}`");
+        }
+    }
+    if let Some(issuer) = config.text("oidc.issuer")
+        && config.flag("oidc.only_start_if_oidc_is_available") != Some(false)
+    {
+        let url = web::below(&issuer.parse().context("`oidc.issuer`")?, [".well-known", "openid-configuration"]);
+        fetch(url).await.context("wait for `oidc.issuer`, or set `oidc.only_start_if_oidc_is_available: false`")?;
+    }
+    remote_regions(config).await
+}
+
+pub(super) async fn remote_regions(config: &Config) -> anyhow::Result<Vec<OtherRegion>> {
+    let mut regions = Vec::new();
+    for url in config.list("derp.urls") {
+        let url: Url = url.parse().context("`derp.urls`")?;
+        // The fleet sees this, and the other parts may hold a secret.
+        let source = format!("{}{}", url.origin().ascii_serialization(), url.path());
+        let map = fetch(url).await.and_then(|body| Ok(DerpMap::from_json(&body)?));
+        let mut map = map.with_context(|| format!("wait for {source}, or remove it from `derp.urls`"))?;
+        if is_public_map(&source) {
+            // These are never the fleet's own, even if it lists the same servers.
+            for region in map.regions.values_mut() {
+                region.nodes.clear();
+            }
+        }
+        regions.extend(OtherRegion::all_of(&source, map));
+    }
+    Ok(regions)
+}
+
+async fn fetch(mut url: Url) -> anyhow::Result<Vec<u8>> {
+    for _ in 0..REQUESTS_MAX {
+        let request = web::client(&url, None, TIMEOUT)?.get(url.clone());
+        // The error would quote the whole URL.
+        let (status, headers, body) = web::send("", request, DERP_MAP_LEN_MAX).await.map_err(|_| anyhow!("it is unreachable"))?;
+        match headers.get(LOCATION) {
+            Some(location) if status.is_redirection() => url = url.join(location.to_str()?)?,
+            _ if status.is_success() => return Ok(body),
+            _ => bail!("it answers with HTTP status {status}"),
+        }
+    }
+    bail!("it redirects too often")
+}

@@ -1,0 +1,62 @@
+//! What `link --manage` stores for the manager.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use causeway_secret_file::input;
+use serde::{Deserialize, Serialize};
+
+use super::config_edit::Undo;
+use crate::publish::headscale::local::CONFIG_DIR;
+
+pub(crate) const VERSION: u32 = 1;
+const COPY_NAME: &str = "causeway-derp.yaml";
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Settings {
+    pub(crate) version: u32,
+    /// Headscale's.
+    pub(crate) config: PathBuf,
+    pub(crate) metrics_url: Option<String>,
+    /// For `sh -c`. Without it, systemd restarts Headscale.
+    pub(crate) restart_command: Option<String>,
+    /// Headscale sees the directory of `config` as /etc/headscale, and no other file of this machine.
+    pub(crate) is_in_container: bool,
+    pub(crate) drops_public_relays: bool,
+    pub(crate) link_file: PathBuf,
+    pub(crate) status_file: PathBuf,
+    pub(crate) state_file: PathBuf,
+    pub(crate) undo: Undo,
+}
+
+impl Settings {
+    pub(crate) fn read(file: &Path) -> anyhow::Result<Self> {
+        let read = || {
+            let opened = input::open(file, input::SMALL)?;
+            let metadata = opened.metadata()?;
+            ensure!(
+                metadata.uid() == rustix::process::geteuid().as_raw() && metadata.mode() & 0o022 == 0,
+                "it holds a command, so it must belong to this user, and nobody else may write it"
+            );
+            let settings: Self = serde_json::from_slice(&input::read_stream(opened, input::SMALL)?)?;
+            ensure!(settings.version == VERSION, "version {} is unknown: install a newer release", settings.version);
+            Ok(settings)
+        };
+        read().with_context(|| file.display().to_string())
+    }
+
+    /// The map that Headscale reads.
+    pub(crate) fn copy(&self) -> PathBuf {
+        self.config.with_file_name(COPY_NAME)
+    }
+
+    /// How `derp.paths` names the copy.
+    pub(super) fn listed_copy(&self) -> PathBuf {
+        if self.is_in_container { Path::new(CONFIG_DIR).join(COPY_NAME) } else { self.copy() }
+    }
+
+    pub(crate) fn backup(&self) -> PathBuf {
+        self.config.with_added_extension("before-causeway")
+    }
+}

@@ -1,0 +1,211 @@
+//! Puts Headscale under the manager's control, and releases it. After a failure, everything is as before.
+
+use std::path::Path;
+use std::time::SystemTime;
+
+use anyhow::{Context, anyhow, ensure};
+use causeway_secret_file::{atomic_file, input};
+use similar::TextDiff;
+
+use super::config_edit::Derp;
+use super::limit::Reason;
+use super::server::{self, Run, Server};
+use super::settings::Settings;
+use super::snapshot::{self, Snapshot};
+use super::{Manager, link_file, write_map};
+use crate::base::failure::Failure;
+use crate::base::files::{remove_file, write_atomically};
+use crate::base::output::note;
+use crate::publish::headscale::local::Config;
+use crate::publish::headscale::manager_status::ManagerStatus;
+
+/// A change of Headscale's configuration.
+pub(crate) struct Edit {
+    old_text: String,
+    new_text: String,
+    old: Config,
+    new: Config,
+}
+
+impl Edit {
+    /// Also records in `settings` how to undo it.
+    pub(crate) async fn managing(settings: &mut Settings) -> anyhow::Result<Self> {
+        let (old_text, old) = read(&settings.config)?;
+        settings.is_in_container = Server::new(settings).is_in_container(&old).await;
+        let (derp, undo) = Derp::managed(&old, settings);
+        settings.undo = undo;
+        let new_text = derp.write(&old.file, &old_text)?;
+        Ok(Self { new: Config::parse(&old.file, &new_text)?, old_text, new_text, old })
+    }
+
+    pub(crate) fn unmanaging(settings: &Settings, restores_public_relays: bool) -> anyhow::Result<Self> {
+        let (old_text, old) = read(&settings.config)?;
+        let mut derp = Derp::unmanaged(&old, settings);
+        derp.urls.retain(|url| restores_public_relays || !settings.undo.urls.contains(url));
+        if derp.urls.is_empty() && derp.paths.is_empty() && old.flag("derp.server.enabled") != Some(true) {
+            // Headscale does not start without a relay.
+            derp.paths.push(settings.link_file.display().to_string());
+        }
+        // The backup has the original layout, but lacks later edits.
+        let backup = input::read_string(settings.backup()).unwrap_or_default();
+        let is_backup_current = Derp::of(&old).write(&old.file, &backup).is_ok_and(|text| text == old_text);
+        let new_text = derp.write(&old.file, if is_backup_current { &backup } else { &old_text })?;
+        Ok(Self { new: Config::parse(&old.file, &new_text)?, old_text, new_text, old })
+    }
+
+    fn is_empty(&self) -> bool {
+        self.old_text == self.new_text
+    }
+
+    /// Prints only the changed lines, because others may hold secrets.
+    pub(crate) fn show(&self) {
+        if !self.is_empty() {
+            let file = self.old.file.to_string_lossy();
+            let diff = TextDiff::from_lines(&self.old_text, &self.new_text);
+            note(&format!(
+                "the edit to Headscale's `derp` settings:\n{}",
+                diff.unified_diff().context_radius(0).header(&file, &file)
+            ));
+        }
+    }
+
+    fn apply(&self, snapshots: &mut Vec<Snapshot>) -> anyhow::Result<()> {
+        let file = atomic_file::replaceable(&self.old.file).with_context(|| self.old.file.display().to_string())?;
+        ensure!(read(&file)?.0 == self.old_text, "{} was edited meanwhile: try again", file.display());
+        if !self.is_empty() {
+            let before = Snapshot::take(&file)?;
+            snapshot::write(&file, self.new_text.as_bytes(), &file.metadata()?, SystemTime::now())?;
+            snapshots.push(before);
+        }
+        Ok(())
+    }
+}
+
+fn read(file: &Path) -> anyhow::Result<(String, Config)> {
+    let text = input::read_string(file);
+    let text =
+        text.with_context(|| format!("failed to read Headscale's configuration {} (--headscale-config)", file.display()))?;
+    let config = Config::parse(file, &text)?;
+    Ok((text, config))
+}
+
+impl Manager {
+    pub(crate) const fn status(&self) -> &ManagerStatus {
+        &self.status
+    }
+
+    /// Makes the edit, and delivers the map that `publish` writes to the link's file.
+    pub(crate) async fn take_over(
+        &mut self,
+        edit: &Edit,
+        settings_file: &Path,
+        publish: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        let run = self.server.run(&edit.old).await.with_context(|| server::absence(&edit.old))?;
+        self.server.check_restartable().await?;
+        self.observe(&edit.old, run).await;
+        self.check_edits(&edit.old, run).await?;
+        self.state.order.forgive();
+        self.state.order.set_page(self.server.served(&edit.old).await.err().as_ref());
+        self.check_prerequisites(&edit.new).await?;
+        self.status.problem = None;
+
+        let Settings { link_file, status_file, state_file, .. } = &self.settings;
+        let files = [settings_file, link_file, status_file, state_file, &self.settings.copy(), &self.settings.backup()];
+        let mut snapshots = files.into_iter().map(Snapshot::take).collect::<anyhow::Result<_>>()?;
+        let attempt = async {
+            self.write_status()?;
+            publish.await?;
+            Ok(self.install(edit, run, settings_file, &mut snapshots).await?)
+        };
+        if let Err(failure) = attempt.await {
+            return Err(self.roll_back(edit, run, &snapshots, failure).await);
+        }
+        Ok(())
+    }
+
+    async fn install(
+        &mut self,
+        edit: &Edit,
+        run: Run,
+        settings_file: &Path,
+        snapshots: &mut Vec<Snapshot>,
+    ) -> anyhow::Result<()> {
+        let (wanted, _) = self.wanted()?;
+        let stored = Settings::read(settings_file).ok();
+        if stored.is_none() && !edit.is_empty() {
+            snapshot::write(&self.settings.backup(), edit.old_text.as_bytes(), &edit.old.file.metadata()?, SystemTime::now())?;
+        }
+        write_atomically(settings_file, &serde_json::to_string_pretty(&self.settings)?, 0o600)?;
+        // A new command is tried now, and not at the first failover.
+        if edit.is_empty() && stored.is_some_and(|stored| stored.restart_command == self.settings.restart_command) {
+            return Ok(());
+        }
+        self.check_edits(&edit.old, run).await?;
+        // The copy exists before the configuration names it.
+        self.write_copy(&wanted)?;
+        edit.apply(snapshots)?;
+        self.deliver(&edit.new, &wanted, Reason::Change).await?;
+        let run = self.server.run(&edit.new).await.context("Headscale exited after its restart")?;
+        self.observe(&edit.new, run).await;
+        self.check_served()
+    }
+
+    /// Undoes the edit, after `publish` has written a map without failover entries to the link's file.
+    pub(crate) async fn release(
+        mut self,
+        edit: &Edit,
+        publish: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        let run = self.server.run(&edit.old).await;
+        if let Some(run) = run.filter(|_| !edit.is_empty()) {
+            self.check_edits(&edit.old, run).await?;
+            let checked = self.check_prerequisites(&edit.new).await;
+            checked.context("nothing was changed (with `--public-relays drop`, Tailscale's URL is not restored)")?;
+        }
+        let mut snapshots = vec![Snapshot::take(&self.settings.link_file)?];
+        if publish.await.is_err() {
+            self.remove_failover_entries()?;
+        }
+        edit.apply(&mut snapshots)?;
+        let Some(run) = run.filter(|_| !edit.is_empty()) else {
+            note("Headscale was not restarted, because it is stopped or has these settings already");
+            return Ok(());
+        };
+        self.state.is_restarting = true;
+        match self.restart(&edit.new).await {
+            Ok(()) => Ok(()),
+            Err(error) => Err(self.roll_back(edit, run, &snapshots, error.into()).await),
+        }
+    }
+
+    /// For when the fleet does not answer. Headscale would shuffle these entries to the front.
+    fn remove_failover_entries(&self) -> anyhow::Result<()> {
+        let mut map = link_file::read(&self.settings.link_file).unwrap_or_else(|_| self.state.delivered.clone());
+        for region in map.regions.values_mut() {
+            if region.nodes.iter().any(|node| !node.name.contains('@')) {
+                region.nodes.retain(|node| !node.name.contains('@'));
+            }
+        }
+        write_map(&self.settings.link_file, &map)
+    }
+
+    async fn roll_back(&mut self, edit: &Edit, run: Run, snapshots: &[Snapshot], failure: Failure) -> Failure {
+        let was_restarted = self.state.is_restarting || self.state.run != Some(run);
+        let mut outcome = snapshots.iter().rev().try_for_each(Snapshot::restore);
+        if was_restarted && self.server.run(&edit.old).await != Some(run) {
+            outcome = outcome.and(self.restart(&edit.old).await);
+        }
+        if let Err(error) = outcome {
+            return anyhow!("{failure}. Restoring Headscale failed too, so check it now: {error:#}").into();
+        }
+        note("Headscale has its previous configuration");
+        failure
+    }
+}
+
+/// Removes the manager's files, once Headscale no longer reads the copy.
+pub(crate) fn remove_files(settings: &Settings, settings_file: &Path) -> anyhow::Result<()> {
+    let files = [&settings.copy(), &settings.backup(), &settings.status_file, &settings.state_file, settings_file];
+    files.into_iter().try_for_each(remove_file)
+}
