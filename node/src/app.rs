@@ -9,11 +9,13 @@ mod doors;
 mod drain;
 mod dual_stack;
 mod enrol;
+mod failback;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzz;
 mod growth;
 pub(crate) mod host;
+mod last_resort;
 mod limits;
 mod listeners;
 #[cfg_attr(not(test), deprecated(since = "0.2.0", note = "internal: use `causeway_node::embed`"))]
@@ -29,7 +31,9 @@ pub(crate) mod sections;
 pub(crate) mod settings;
 mod spent;
 mod startup;
+mod substitutes;
 mod takeover;
+mod trial;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -218,9 +218,9 @@ impl Fleet {
     pub(crate) fn is_ordered(&self, drain: &v1::Drain) -> bool {
         let state = Arc::clone(&self.consensus.machine().subscribe().borrow().fleet);
         let Some(signed) = drain.signed.as_ref().filter(|_| !drain.without_lease) else { return false };
-        // An older node that forwards the drain drops its kind.
+        // An older node that forwards the drain drops its kind and `on_trial`.
         let comparable = |drain: &v1::Drain| {
-            let mut drain = v1::Drain { signed: None, ..drain.clone() };
+            let mut drain = v1::Drain { signed: None, on_trial: false, ..drain.clone() };
             drain.normalise_reason();
             drain
         };

@@ -86,6 +86,17 @@ impl StepAside {
     }
 }
 
+/// Makes a node that missed a key rotation withdraw. As its clients' last resort it only reports that, and relays between them.
+pub(super) fn add_mesh_key(health: &Health, status: &Status) {
+    let condition = |as_last_resort: bool| {
+        let status = status.clone();
+        let last_resort = health.last_resort();
+        move || if last_resort.is_set() == as_last_resort { Vec::from_iter(status.wrong_mesh_key()) } else { Vec::new() }
+    };
+    health.add(Cause::MeshKey, condition(false));
+    health.add_check(Code::MeshKeyWrong, condition(true));
+}
+
 /// Makes what is wrong with the certificate count by what it means for clients.
 pub(super) fn add_certificate(health: &Health, certificate: &Arc<ServerCertificate>) {
     let told_by_clients = Arc::clone(certificate);

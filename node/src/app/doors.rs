@@ -130,9 +130,19 @@ impl OpenDoors {
     /// Empties the node: new clients are refused, so that whoever comes back at once comes back elsewhere, and each door lets its own go
     /// according to `plan`. Who stays all the same is cut with the node's tasks. Returns how many tunnel streams were cut.
     pub(super) async fn drain(&self, plan: DrainPlan) -> usize {
+        self.close();
+        join_all(self.doors.iter().map(|door| door.let_go(plan))).await.into_iter().sum()
+    }
+
+    /// Returns when new clients are refused. Connected ones stay.
+    pub(super) async fn refuse_new(&self) {
+        self.close();
+        self.gate.settled().await;
+    }
+
+    fn close(&self) {
         self.accepting.set_for_clients(false);
         self.gate.set_for_clients(false);
-        join_all(self.doors.iter().map(|door| door.let_go(plan))).await.into_iter().sum()
     }
 
     /// Takes clients again, however far the node was emptied.

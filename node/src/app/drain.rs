@@ -12,7 +12,9 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse};
 
 use super::doors::OpenDoors;
+use super::substitutes::Answer;
 use super::takeover::Takeover;
+use super::trial;
 use crate::admin::operator::{DrainDesk, DrainOrders};
 use crate::admin::usage::Handover;
 use crate::server::protocol::contract::DrainPlan;
@@ -31,6 +33,17 @@ pub(super) struct Drainer {
     pub(super) desk: DrainDesk,
     pub(super) takeover: Takeover,
     pub(super) handover: Handover,
+    /// The drain that follows the running trial.
+    pub(super) pending: Option<DrainPlan>,
+}
+
+/// The running trial or drain.
+type Work = Fuse<BoxFuture<'static, Outcome>>;
+
+enum Outcome {
+    TrialPassed,
+    TrialFailed(String),
+    Drained { cut_streams: usize },
 }
 
 /// The time in which other nodes can accept this many clients.
@@ -41,21 +54,14 @@ pub(super) const fn time_to_move(clients: usize) -> Duration {
 impl Drainer {
     /// Never ends.
     pub(super) async fn run(mut self) {
-        let mut leaving: Fuse<BoxFuture<'static, usize>> = Fuse::terminated();
+        let mut work: Work = Fuse::terminated();
         loop {
             tokio::select! {
                 Some((wish, answer)) = self.orders.asked.recv() => {
                     let done = match wish {
-                        Wish::Drain(drain) => match self.drain(drain).await {
-                            Ok(Some(begun)) => {
-                                leaving = begun.fuse();
-                                Ok(())
-                            }
-                            Ok(None) => Ok(()),
-                            Err(refused) => Err(refused),
-                        },
+                        Wish::Drain(drain) => self.drain(drain, &mut work).await,
                         Wish::Undrain(v1::Undrain {}) => {
-                            leaving = Fuse::terminated();
+                            work = Fuse::terminated();
                             self.undrain().await;
                             Ok(())
                         }
@@ -63,28 +69,45 @@ impl Drainer {
                     // Who does not wait any more asks again.
                     drop(answer.send(done));
                 }
-                cut_streams = &mut leaving => {
-                    tracing::info!(cut_streams, "the node is drained");
-                    self.desk.set_cut_streams(cut_streams);
-                    self.orders.stage.send_modify(|(stage, _)| *stage = DrainStage::Drained);
+                outcome = &mut work => match outcome {
+                    Outcome::TrialPassed => self.commit(&mut work),
+                    Outcome::TrialFailed(why) => {
+                        tracing::warn!(why, "the node does not leave, because its clients need it");
+                        self.desk.set_undone(Some(why));
+                        self.undrain().await;
+                    }
+                    Outcome::Drained { cut_streams } => {
+                        tracing::info!(cut_streams, "the node is drained");
+                        self.desk.set_cut_streams(cut_streams);
+                        self.orders.stage.send_modify(|(stage, _)| *stage = DrainStage::Drained);
+                    }
                 }
             }
         }
     }
 
-    /// What lets all clients go, if that has not begun before.
-    async fn drain(&self, drain: v1::Drain) -> Result<Option<BoxFuture<'static, usize>>, AdminError> {
+    /// Starts the drain or its trial, if that has not begun before.
+    async fn drain(&mut self, drain: v1::Drain, work: &mut Work) -> Result<(), AdminError> {
         if self.orders.stage.borrow().0 != DrainStage::Serving {
             // The fleet must know that it shall not wait for this node any more.
             if drain.reason().is_permanent() && !drain.without_lease {
                 self.admin.signed(drain.signed.clone()).take_lease_for(drain.reason()).await?;
             }
             self.note_successor(&drain);
-            return Ok(None);
+            // An explicit drain is never undone. One with another reason is another operator's, who waits for this one to end.
+            let continues = drain.reason().is_permanent() || drain.why == self.orders.stage.borrow().1;
+            if continues && !drain.on_trial {
+                self.commit(work);
+            }
+            return Ok(());
         }
         let clients = self.takeover.clients.key_count();
-        let warnings =
-            if drain.even_if_crowded { Vec::new() } else { self.takeover.check_room(self.takeover.destinations()).await? };
+        let room = async {
+            if drain.even_if_crowded { Ok(Vec::new()) } else { self.takeover.check_room(self.takeover.destinations()).await }
+        };
+        let (room, risks) = tokio::join!(room, self.takeover.risks());
+        let mut warnings = room?;
+        warnings.extend(risks.iter().map(Answer::problem));
         if !drain.without_lease {
             let reason = if drain.why.is_empty() { Reason::Maintenance("drained") } else { drain.reason() };
             self.admin.signed(drain.signed.clone()).take_lease_for(reason).await?;
@@ -94,14 +117,38 @@ impl Drainer {
         self.desk.set_warnings(warnings);
         tracing::info!(clients, ?over, "draining the node");
         self.orders.stage.send_replace((DrainStage::Draining, drain.why));
+        self.desk.set_undone(None);
+        self.pending = Some(DrainPlan { over, grace: STREAM_GRACE });
+        if drain.on_trial && !risks.is_empty() {
+            *work = self.trial(risks);
+        } else {
+            self.commit(work);
+        }
+        Ok(())
+    }
+
+    fn trial(&self, risks: Vec<Answer>) -> Work {
+        let takeover = self.takeover.clone();
+        let doors = Arc::clone(&self.doors);
+        let trying = async move {
+            match trial::run(&takeover, &doors, risks).await {
+                Ok(()) => Outcome::TrialPassed,
+                Err(why) => Outcome::TrialFailed(why),
+            }
+        };
+        trying.boxed().fuse()
+    }
+
+    /// Starts to move all clients, unless that has begun.
+    fn commit(&mut self, work: &mut Work) {
+        let Some(plan) = self.pending.take() else { return };
         let (doors, admin, handover) = (Arc::clone(&self.doors), self.admin.clone(), self.handover.clone());
-        let plan = DrainPlan { over, grace: STREAM_GRACE };
         let leaving = async move {
             let ((), cut_streams) = tokio::join!(admin.hand_over_leadership(), doors.drain(plan));
             handover.after_drain().await;
-            cut_streams
+            Outcome::Drained { cut_streams }
         };
-        Ok(Some(leaving.boxed()))
+        *work = leaving.boxed().fuse();
     }
 
     fn note_successor(&self, drain: &v1::Drain) {
@@ -110,7 +157,8 @@ impl Drainer {
         }
     }
 
-    async fn undrain(&self) {
+    async fn undrain(&mut self) {
+        self.pending = None;
         if self.orders.stage.send_replace((DrainStage::Serving, String::new())).0 != DrainStage::Serving {
             tracing::info!("the node accepts clients again");
             self.handover.reopen();

@@ -50,11 +50,17 @@ impl SpentNode {
             tokio::time::sleep(REPORT_DELAY).await;
         }
         let (status, mut retry_at) = (&self.takeover.status, Instant::now());
+        let mut logged = String::new();
         loop {
             let others = self.with_budget();
             if !others.is_empty() && Instant::now() >= retry_at {
-                if self.takeover.check_room(others).await.is_ok() {
-                    self.withdraw().await;
+                match self.obstacle(&others).await {
+                    None => self.withdraw(others).await,
+                    Some(why) if why != logged => {
+                        tracing::info!(why, "the budget is spent, but clients stay on this node, under the throttle");
+                        logged = why;
+                    }
+                    Some(_) => {}
                 }
                 retry_at = Instant::now() + RETRY_PAUSE;
             }
@@ -63,8 +69,33 @@ impl SpentNode {
         }
     }
 
+    /// Why clients cannot be left to `others`.
+    async fn obstacle(&self, others: &[NodeId]) -> Option<String> {
+        if let Some(dependent) = self.takeover.first_dependent(others).await {
+            return Some(dependent.problem());
+        }
+        match self.takeover.check_room(others.to_vec()).await {
+            Ok(warnings) => warnings.into_iter().next(),
+            Err(refused) => Some(refused.to_string()),
+        }
+    }
+
+    /// Returns when `others` have no budget left, or a network depends on this node.
+    async fn until_needed(&self, mut others: Vec<NodeId>) {
+        loop {
+            let recheck_at = Instant::now() + RETRY_PAUSE;
+            while Instant::now() < recheck_at && self.with_budget() == others {
+                self.takeover.status.tick(CHECK_PERIOD).await;
+            }
+            others = self.with_budget();
+            if others.is_empty() || self.takeover.first_dependent(&others).await.is_some() {
+                return;
+            }
+        }
+    }
+
     /// Refuses and disconnects clients. Returns when no other node can serve them any more.
-    async fn withdraw(&self) {
+    async fn withdraw(&self, others: Vec<NodeId>) {
         self.health.set_standby(Some(REASON));
         self.gate.set_for_clients(false);
         let moving = async {
@@ -73,12 +104,7 @@ impl SpentNode {
             self.usage.budget.defer_throttle(false);
             std::future::pending().await
         };
-        let needed = async {
-            while !self.with_budget().is_empty() {
-                self.takeover.status.tick(CHECK_PERIOD).await;
-            }
-        };
-        tokio::select! { () = moving => {}, () = needed => {} }
+        tokio::select! { () = moving => {}, () = self.until_needed(others) => {} }
         tracing::info!("no other node of the region can take clients; accepting them again, under the throttle");
         self.health.set_standby(None);
     }

@@ -29,14 +29,14 @@ use super::reload::metrics::ConfigMetrics;
 use super::settings::{Config, FileConfig};
 use super::spent::SpentNode;
 use super::takeover::Takeover;
-use super::{bootstrap, disk};
+use super::{bootstrap, disk, failback, last_resort};
 use crate::admin::fanout::OtherNodes;
 use crate::admin::links::Links;
 use crate::admin::monitor::{EventLog, Monitor, MonitorService};
 use crate::admin::operator::server::{OperatorPort, OperatorServer, OperatorSocket, SocketError};
 use crate::admin::operator::{
-    BackupService, ConfigurationService, KeyFiles, MaintenanceService, NetworksService, OperatorParts, OperatorService,
-    ReloadHandle, TokenPort, TunnelsService, Tx3Service,
+    BackupService, ConfigurationService, KeyFiles, ListDependents, MaintenanceService, NetworksService, OperatorParts,
+    OperatorService, ReloadHandle, TokenPort, TunnelsService, Tx3Service,
 };
 use crate::admin::policy::{Enforcer, PolicySyncService};
 use crate::admin::usage::{Handover, Owner, Usage, Wire};
@@ -154,18 +154,24 @@ impl Startup<'_> {
             admin: core.control.admin.clone(),
             clients: Arc::clone(&context.clients),
             fleet: context.fleet(),
+            links,
             peers: core.control.peers.clone(),
             status: core.control.status.clone(),
             probes,
         };
+        let guards =
+            futures::future::join(failback::run(takeover.clone()), last_resort::run(takeover.clone(), core.health.clone()));
+        self.tasks.spawn_on(self.runtimes.control(), self.tasks.cancel.clone().run_until_cancelled_owned(guards).map(drop));
         let drainer = Drainer {
             doors: Arc::clone(&doors),
             admin: core.control.admin.clone(),
             orders: drain.open(context.handles.get(), Arc::clone(&context.clients)),
             desk: drain,
             handover: self.share_usage(&core, &context, takeover.clone()),
-            takeover,
+            takeover: takeover.clone(),
+            pending: None,
         };
+        drainer.desk.set_dependents(ListDependents(Box::new(move || takeover.clone().dependents().boxed())));
         drainer.desk.set_admission(Arc::clone(&core.policy.admission));
         let runtime = self.runtimes.control();
         let metrics = MetricsPort::new(context.site, runtime.clone(), self.tasks.clone());
@@ -504,8 +510,7 @@ fn health(control: &Handles, certificate: &Arc<ServerCertificate>, reach: Reach,
     let (health, own) = (Health::default(), control.identity.node_id);
     let status = control.status.clone();
     health.add(Cause::Fleet, move || status.not_ready_because());
-    let status = control.status.clone();
-    health.add(Cause::MeshKey, move || status.wrong_mesh_key().into_iter().collect());
+    aside::add_mesh_key(&health, &control.status);
     let status = control.status.clone();
     health.set_quorum_check(move || {
         let (fleet, findings) = status.cluster_with_findings();

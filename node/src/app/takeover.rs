@@ -9,9 +9,10 @@ use causeway_proto::network::NetworkId;
 use causeway_rpc::wire::v1;
 use futures::future::join_all;
 
+use crate::admin::links::Links;
 use crate::admin::operator::{CLIENTS_CHECKED, ask_other};
 use crate::admin::prober::Probes;
-use crate::dataplane::clients::Registry;
+use crate::dataplane::clients::{ClientConnection, Registry};
 use crate::server::admission::Policy;
 use crate::server::protocol::claims::Fleet;
 
@@ -24,6 +25,7 @@ pub(super) struct Takeover {
     pub(super) admission: Arc<Policy>,
     pub(super) clients: Arc<Registry>,
     pub(super) fleet: Fleet,
+    pub(super) links: Links,
     pub(super) peers: PeerChannels,
     pub(super) status: Status,
     pub(super) probes: Probes,
@@ -49,9 +51,7 @@ struct Offer {
 }
 
 impl Moving {
-    fn of(clients: &Registry) -> Self {
-        let mut connections = clients.connections();
-        connections.retain(|connection| !connection.facts().is_derper && !connection.facts().is_prober);
+    fn of(mut connections: Vec<Arc<ClientConnection>>) -> Self {
         connections.sort_unstable_by_key(|connection| connection.facts().key);
         connections.dedup_by_key(|connection| connection.facts().key);
         let mut moving = Self::default();
@@ -87,7 +87,17 @@ impl Takeover {
         if !far.is_empty() {
             return far;
         }
-        // A node behind a broken mesh link cannot be asked, so it counts only with every proof.
+        self.behind_broken_links()
+    }
+
+    /// The nodes to which clients could move, in any region.
+    pub(super) fn all_others(&self) -> Vec<NodeId> {
+        let [near, far] = self.fleet.others();
+        [near, far, self.behind_broken_links()].concat()
+    }
+
+    /// A node behind a broken mesh link cannot be asked, so it counts only with every proof.
+    fn behind_broken_links(&self) -> Vec<NodeId> {
         let is_proven = |other: &v1::NodeSummary| {
             let has = |wanted: v1::Proof| other.proofs().any(|proof| proof == wanted);
             !other.heard && other.verdict() == v1::Verdict::Verified && has(v1::Proof::Login) && has(v1::Proof::Admission)
@@ -97,7 +107,7 @@ impl Takeover {
 
     /// Checks that those of `others` that work have room for the clients, and admit them. Returns warnings.
     pub(super) async fn check_room(&self, others: Vec<NodeId>) -> Result<Vec<String>, AdminError> {
-        let moving = Moving::of(&self.clients);
+        let moving = Moving::of(self.clients.real_connections());
         let failing_listeners = self.status.failing_listeners();
         let is_broken = failing_listeners.contains(&self.status.own());
         let summaries = self.status.node_summaries();
@@ -131,6 +141,17 @@ impl Takeover {
         }
         moving.counts.iter().try_for_each(|(network, clients)| self.check_network(*network, *clients, &working))?;
         Ok(self.stranded_networks(&working))
+    }
+
+    /// Keeps those of `connections` that `node` would accept now. They never fill it, because it would then withdraw.
+    pub(super) async fn keep_accepted(&self, node: NodeId, connections: &mut Vec<Arc<ClientConnection>>) {
+        if connections.is_empty() {
+            return;
+        }
+        let moving = Moving::of(connections.clone());
+        let offer = self.offer(node, &moving, &self.status.node_summaries(), &self.status.failing_listeners()).await;
+        connections.retain(|connection| !offer.is_listener_failing && !offer.refused.contains(&connection.network));
+        connections.truncate(usize::try_from(offer.room / 2).unwrap_or(usize::MAX));
     }
 
     /// A warning for each network whose new clients only this node admits. It has none now, so it does not block maintenance.

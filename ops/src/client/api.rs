@@ -155,6 +155,12 @@ impl Operator {
         self.get_drain(v1::GetDrainRequest { node: node.to_owned(), options: None }).await
     }
 
+    /// As [`Self::drain_status`], with the clients and links that depend on the node.
+    pub(crate) async fn dependents(&mut self, node: NodeId) -> Result<v1::DrainStatus, Status> {
+        let options = Some(v1::MaintenanceOptions { action: Some(Action::ListDependents(true)) });
+        self.get_drain(v1::GetDrainRequest { node: node.to_string(), options }).await
+    }
+
     async fn get_drain(&mut self, request: v1::GetDrainRequest) -> Result<v1::DrainStatus, Status> {
         legacy::from_response(self.client.get_drain(legacy::request(request)).await?).map(Response::into_inner)
     }

@@ -23,6 +23,8 @@ pub(crate) const TURN_INTERVAL: Duration = Duration::from_secs(2);
 /// would take one after the other away.
 const SUCCESSOR_OVERDUE: Duration = v1::Lease::SUCCESSOR_MAX.saturating_sub(Duration::from_secs(60));
 
+pub(super) const FORCE_HINT: &str = "to cut them off instead, run `causeway node leave` with --force";
+
 /// Starts to drain the node with that name and id. Until `deadline`, waits for the lease and for another operator's drain of the node to end.
 pub(crate) async fn begin(
     operator: &mut Operator,
@@ -103,10 +105,18 @@ pub(crate) async fn end_abandoned(operator: &mut Operator) {
     }
 }
 
+/// The failure of a drain on trial.
+pub(super) fn undone(name: &str, why: &str) -> Failure {
+    anyhow::anyhow!("{name} serves again, because {}; {FORCE_HINT}", one_line(why)).into()
+}
+
 /// Returns the final status when all clients have left.
 pub(crate) async fn follow(operator: &mut Operator, name: &str, begun: v1::DrainStatus) -> Result<v1::DrainStatus, Failure> {
     let (mut status, mut news) = (begun, News::default());
     while status.stage() != v1::DrainStage::Drained {
+        if !status.undone.is_empty() {
+            return Err(undone(name, &status.undone));
+        }
         if status.stage() == v1::DrainStage::Serving {
             return Err(Failure::Failed(anyhow::anyhow!("{name} accepts clients again: it was undrained or restarted")));
         }

@@ -14,6 +14,7 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
+use super::dependents::{self, LINK_WAIT, Patience};
 use super::drain::{ASK_INTERVAL, TURN_INTERVAL, begin, end_abandoned, follow};
 use super::members;
 use crate::base::failure::Failure;
@@ -44,9 +45,12 @@ pub(crate) struct DrainArgs {
     /// Drain without the maintenance lease; several nodes of a region, or several voters, may then be out of service.
     #[arg(long)]
     pub(crate) without_lease: bool,
-    /// Drain even if the other nodes lack the capacity for all clients.
-    #[arg(long)]
+    /// Continue even if clients know no other node, or the other nodes lack the capacity for all of them.
+    #[arg(long, visible_alias = "force")]
     pub(crate) even_if_crowded: bool,
+    /// The node serves again if its clients reach no other.
+    #[arg(skip)]
+    pub(crate) on_trial: bool,
 }
 
 /// Options of `causeway node leave` for provisioning tools.
@@ -102,6 +106,7 @@ pub(crate) async fn drain(
         over_ms: how.over.map_or(0, whole_ms),
         without_lease: how.without_lease,
         even_if_crowded: how.even_if_crowded,
+        on_trial: how.on_trial,
         ..reason.into()
     };
     let begun = begin(operator, &record.name, &node_id_text(record.node_id), drain, Instant::now() + how.wait).await?;
@@ -215,14 +220,22 @@ async fn try_to_leave(
     };
     // The clients of the last node have nowhere to go, however long one waits.
     let even_if_crowded = how.even_if_crowded || (reason.is_permanent() && names.0.len() == 1);
-    let how = DrainArgs { even_if_crowded, ..how.clone() };
+    // A successor takes over the node's entry in the map.
+    let on_trial = !even_if_crowded && !machine.successor;
+    let how = DrainArgs { even_if_crowded, on_trial, ..how.clone() };
+    let patience = Patience {
+        // The drain needs the rest of --timeout.
+        for_links: settings.limit.map_or(LINK_WAIT, |limit| LINK_WAIT.min(limit / 2)),
+        for_nodes: how.wait,
+        is_unattended: machine.unreachable.is_some(),
+    };
     let fleet = operator.cluster_status().await?;
     if machine.successor && members::is_closed(&fleet) {
         return Err(members::kept_out(&format!("the successor of {}", record.name)).into());
     }
     if summary.heard && (machine.successor || machine.ends) {
         end_abandoned(&mut operator).await;
-        let drained = drain(&mut operator, &record, reason, &how).await;
+        let drained = drain_to_leave(&mut operator, &record, reason, &how, patience).await;
         *answered = Instant::now();
         drained?;
         warn_if_alone(&record, &names);
@@ -249,7 +262,7 @@ async fn try_to_leave(
         started_drain = before.stage() == v1::DrainStage::Serving;
         // Draining a node and then letting it leave is one piece of work, whatever reason the drain was given.
         let reason = if started_drain { reason } else { before.reason() };
-        let drained = drain(&mut operator, &record, reason, &how).await;
+        let drained = drain_to_leave(&mut operator, &record, reason, &how, patience).await;
         *answered = Instant::now();
         drained?;
     }
@@ -263,6 +276,19 @@ async fn try_to_leave(
         }
     }
     Ok(evicted.map(|_| Left::Now)?)
+}
+
+async fn drain_to_leave(
+    operator: &mut Operator,
+    record: &v1::NodeRecord,
+    reason: Reason<'_>,
+    how: &DrainArgs,
+    patience: Patience,
+) -> Result<v1::DrainStatus, Failure> {
+    if how.on_trial {
+        dependents::wait_until_free(operator, record, patience).await?;
+    }
+    drain(operator, record, reason, how).await
 }
 
 /// Whether the fleet says that no node ever had this name or id. Older releases do not say.

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod backup;
+pub(crate) mod dependents;
 pub(crate) mod drain;
 pub(crate) mod enrol;
 pub(crate) mod formation;

@@ -27,6 +27,7 @@ mod evict;
 mod example_policy;
 mod failover;
 mod first_program;
+mod held_map;
 mod inputs;
 mod interop;
 mod kubernetes;

@@ -17,7 +17,7 @@ use causeway_rpc::wire::v1::drain_call::Wish;
 use causeway_rpc::wire::v1::maintenance_client::MaintenanceClient;
 use causeway_rpc::wire::v1::maintenance_options::Action;
 use causeway_rpc::wire::v1::maintenance_server::{Maintenance, MaintenanceServer};
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::{Request, Response, Status};
@@ -44,6 +44,18 @@ const ADMISSION_DEADLINE: Duration = Duration::from_secs(6);
 
 /// The most clients of a draining node whose admission is checked at another node.
 pub(crate) const CLIENTS_CHECKED: usize = 1024;
+
+/// How long a drain that was undone is reported. Provisioning commands retry a broken connection for half as long.
+const UNDONE_REPORTED_FOR: Duration = Duration::from_secs(60);
+
+/// Finds the clients and links that may know no other node.
+pub(crate) struct ListDependents(pub(crate) Box<dyn Fn() -> BoxFuture<'static, v1::Dependents> + Send + Sync>);
+
+impl std::fmt::Debug for ListDependents {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ListDependents")
+    }
+}
 
 type Answer = Result<v1::DrainStatus, Status>;
 
@@ -74,7 +86,10 @@ struct Owner {
     cut_streams: AtomicUsize,
     /// Of the last drain that has started.
     warnings: Mutex<Vec<String>>,
+    /// Why and when the last drain was undone, if it was.
+    undone: Mutex<Option<(String, Instant)>>,
     admission: OnceLock<Arc<Policy>>,
+    dependents: OnceLock<ListDependents>,
 }
 
 impl DrainDesk {
@@ -91,7 +106,9 @@ impl DrainDesk {
             ownership: Mutex::new(Ownership::new()),
             cut_streams: AtomicUsize::new(0),
             warnings: Mutex::default(),
+            undone: Mutex::default(),
             admission: OnceLock::new(),
+            dependents: OnceLock::new(),
         });
         DrainOrders { asked: asks, stage }
     }
@@ -107,6 +124,19 @@ impl DrainDesk {
     pub(crate) fn set_warnings(&self, warnings: Vec<String>) {
         if let Some(owner) = self.0.get() {
             *owner.warnings.lock() = warnings;
+        }
+    }
+
+    /// Records why a drain on trial is undone.
+    pub(crate) fn set_undone(&self, why: Option<String>) {
+        if let Some(owner) = self.0.get() {
+            *owner.undone.lock() = why.map(|why| (why, Instant::now()));
+        }
+    }
+
+    pub(crate) fn set_dependents(&self, list: ListDependents) {
+        if let Some(owner) = self.0.get() {
+            owner.dependents.get_or_init(|| list);
         }
     }
 
@@ -127,6 +157,14 @@ impl DrainDesk {
         let (admission_failed, admitted) = match owner.admission.get().filter(|_| call.check_admission) {
             Some(policy) => check_admission(policy, &call.clients).await,
             None => (false, Vec::new()),
+        };
+        let dependents = match action_of(&call) {
+            Some(Action::ListDependents(true)) => owner.dependents().await,
+            _ => None,
+        };
+        let networks_in_use = match action_of(&call) {
+            Some(Action::ListNetworksInUse(true)) => owner.clients.networks_in_use().iter().map(|id| id.0).collect(),
+            _ => Vec::new(),
         };
         if let Some(wish) = owner.prepare(call) {
             let (done, answer) = oneshot::channel();
@@ -156,12 +194,34 @@ impl DrainDesk {
                 .flat_map(|policy| policy.closed_networks())
                 .map(|id| id.0)
                 .collect(),
+            undone: owner.undone(),
+            dependents,
+            networks_in_use,
             ..reason
         })
     }
 }
 
+fn action_of(call: &v1::DrainCall) -> Option<&Action> {
+    call.options.as_ref()?.action.as_ref()
+}
+
 impl Owner {
+    async fn dependents(&self) -> Option<v1::Dependents> {
+        if self.stage.borrow().0 != v1::DrainStage::Serving {
+            return None;
+        }
+        let ListDependents(list) = self.dependents.get()?;
+        Some(list().await)
+    }
+
+    fn undone(&self) -> String {
+        match &*self.undone.lock() {
+            Some((why, at)) if at.elapsed() < UNDONE_REPORTED_FOR => why.clone(),
+            _ => String::new(),
+        }
+    }
+
     /// Updates the ownership, and returns what is left for the drainer to do.
     fn prepare(&self, mut call: v1::DrainCall) -> Option<Wish> {
         let (stage, why) = self.stage.borrow().clone();
@@ -217,6 +277,8 @@ async fn forward(peers: &PeerChannels, node: NodeId, name: &str, call: v1::Drain
     let deadline = match call.wish {
         Some(_) => CHANGE_DEADLINE,
         None if call.check_admission => QUERY_DEADLINE + ADMISSION_DEADLINE,
+        // That node queries the others in turn.
+        None if matches!(action_of(&call), Some(Action::ListDependents(_))) => 2 * QUERY_DEADLINE,
         None => QUERY_DEADLINE,
     };
     let mut other = MaintenanceClient::new(channel);
@@ -242,7 +304,9 @@ pub(super) async fn ask(
         drain.normalise_reason();
     }
     let answer = match options.clone().and_then(|options| options.action) {
-        Some(action) if wish.is_none() => ask_all(parts, caller, action).await,
+        Some(action) if wish.is_none() && !matches!(action, Action::ListDependents(_) | Action::ListNetworksInUse(_)) => {
+            ask_all(parts, caller, action).await
+        }
         _ => {
             ask_one(parts, node, v1::DrainCall { who: caller.who.to_string(), wish: wish.clone(), options, ..Default::default() })
                 .await
@@ -347,7 +411,7 @@ impl Maintenance for MaintenanceService {
         let (caller, allowed) = passed_on(&self.status, &request, &request.get_ref().who)?;
         let call =
             v1::DrainCall { who: request.get_ref().who.chars().take(WHO_LEN_MAX).collect(), ..legacy::from_request(request)? };
-        let is_signed = || match (&call.wish, call.options.as_ref().and_then(|options| options.action.as_ref())) {
+        let is_signed = || match (&call.wish, action_of(&call)) {
             (Some(Wish::Drain(drain)), _) => self.status.is_drain_ordered(drain),
             (Some(Wish::Undrain(_)), Some(Action::UndrainOrder(signed))) => {
                 let drain_id = self.desk.owner().map(|owner| owner.ownership.lock().drain_id());

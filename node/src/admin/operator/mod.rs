@@ -50,7 +50,7 @@ use crate::server::protocol::context::NodeContext;
 use crate::server::protocol::handles::ProtocolHandles;
 
 pub(crate) use backup::{BackupService, KeyFiles};
-pub(crate) use drain::CLIENTS_CHECKED;
+pub(crate) use drain::{CLIENTS_CHECKED, ListDependents};
 pub use drain::{DrainDesk, DrainOrders, MaintenanceService, ask_other};
 pub(crate) use networks::NetworksService;
 pub use reload::{ConfigurationService, ReloadHandle, Reloaded};

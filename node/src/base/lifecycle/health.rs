@@ -60,12 +60,27 @@ pub type Condition = Box<dyn Fn() -> Vec<String> + Send + Sync>;
 /// Returns the findings of one health check; none if it passes.
 type Check = Box<dyn Fn() -> Vec<Finding> + Send + Sync>;
 
+/// Set if clients may know no other node. This one then withdraws only if it cannot serve them at all.
+#[derive(Clone, Default)]
+pub(crate) struct LastResort(Arc<AtomicBool>);
+
+impl LastResort {
+    pub(crate) fn set(&self, is_set: bool) {
+        self.0.store(is_set, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_set(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
 /// The node's conditions. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Health {
     conditions: Arc<RwLock<Vec<(Cause, Condition)>>>,
     warnings: Arc<RwLock<Vec<Check>>>,
     standby: Arc<RwLock<Option<&'static str>>>,
+    last_resort: LastResort,
     is_certificate_fault_shared: Arc<AtomicBool>,
     quorum: Arc<OnceLock<Box<dyn Fn() -> bool + Send + Sync>>>,
 }
@@ -85,6 +100,15 @@ impl Health {
     /// Makes the node refuse clients as a full one does, although it would serve them if it were needed. `None` ends that.
     pub(crate) fn set_standby(&self, reason: Option<&'static str>) {
         *self.standby.write() = reason;
+    }
+
+    pub(crate) fn last_resort(&self) -> LastResort {
+        self.last_resort.clone()
+    }
+
+    /// Whether the node refuses clients because of a connection limit.
+    pub(crate) fn is_full(&self) -> bool {
+        self.conditions.read().iter().any(|(cause, condition)| *cause == Cause::Full && !condition().is_empty())
     }
 
     /// Whether the node is on standby, and nothing else is amiss.

@@ -55,11 +55,13 @@ impl ClientFacts {
     }
 }
 
-/// The software that a client reports at login.
+/// What a client's software reports at login.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Software {
     pub(crate) app_name: Box<str>,
     pub(crate) protocol_version: i64,
+    /// The entry of the DERP map that it would rather use.
+    pub(crate) ideal_node: Option<Box<str>>,
 }
 
 /// A packet queued for a client.
@@ -111,7 +113,7 @@ pub struct ClientConnection {
     pub(super) id: u64,
     pub(super) facts: ClientFacts,
     pub(crate) software: Software,
-    pub(super) connected_at: Instant,
+    pub(crate) connected_at: Instant,
     /// `connected_at` in microseconds since the Unix epoch.
     pub(crate) connected_us: u64,
     pub(super) outbox: Outbox<Frame, Delivery>,

@@ -9,6 +9,7 @@ mod departures;
 mod notices;
 mod overlap;
 mod shutdown;
+mod users;
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;

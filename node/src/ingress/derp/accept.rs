@@ -102,6 +102,9 @@ impl AcceptError {
 /// Room offered to a read during login.
 const LOGIN_READ_ROOM: usize = 2 * 1024;
 
+/// A longer `Ideal-Node` names no node of the fleet, and is not stored.
+const IDEAL_NODE_LEN_MAX: usize = 128;
+
 impl DerpServer {
     /// Logs the client in within its deadline and hands the connection to the packet runtime. Returns when that is done; failures
     /// are counted and close the connection.
@@ -192,7 +195,8 @@ impl DerpServer {
             socket: stream.io.socket().and_then(round_trips::cookie_of),
             round_trip: stream.io.socket().map(distance::tune).unwrap_or_default(),
         };
-        let software = Software { app_name: app_name.as_str().into(), protocol_version: login.info.version };
+        let ideal_node = stream.ideal_node.take_if(|name| name.len() <= IDEAL_NODE_LEN_MAX).map(String::into_boxed_str);
+        let software = Software { app_name: app_name.as_str().into(), protocol_version: login.info.version, ideal_node };
         // Registered before the answer, so that whoever has the answer can be reached.
         let registration =
             self.parts.registry.register_with(facts, software, membership, self.parts.cancel.child_token(), now())?;

@@ -13,7 +13,7 @@ use super::frontend::{Frontend, FrontendParts};
 use super::{DerpParts, DerpServer, KEEP_ALIVE, KEEP_ALIVE_PROXIED};
 use crate::base::config::Cidr;
 use crate::base::lifecycle::descriptors::Descriptor;
-use crate::base::lifecycle::health::Cause;
+use crate::base::lifecycle::health::{Cause, LastResort};
 use crate::dataplane::clients::{ClientLimits, Registry};
 use crate::dataplane::limits::connections::{ConnectionGate, ConnectionLimits};
 use crate::server::http;
@@ -112,7 +112,7 @@ impl Door for DerpDoor {
         let server = DerpServer::with(parts, node.handles.get(), is_proxied);
         node.exporter.add(|registry| server.metrics().register(registry));
         let gate = ConnectionGate::new(settings.connections);
-        node.health.add(Cause::Full, full(Arc::clone(&gate)));
+        node.health.add(Cause::Full, full(Arc::clone(&gate), node.health.last_resort()));
         let front = Frontend::new(FrontendParts {
             tls: node.tls.clone(),
             certificate: Arc::clone(&node.certificate),
@@ -167,10 +167,12 @@ impl OpenDoor<DerpSettings> for OpenDerpDoor {
 }
 
 /// Reports that a limit is reached, until 5 % of it is free again: the listener must not reopen for each client that leaves.
-fn full(connections: Arc<ConnectionGate>) -> impl Fn() -> Vec<String> + Send + Sync {
+/// A last resort uses every free slot.
+fn full(connections: Arc<ConnectionGate>, last_resort: LastResort) -> impl Fn() -> Vec<String> + Send + Sync {
     let was_full = AtomicBool::new(false);
     move || {
-        let margin = |limit: usize| if was_full.load(Ordering::Relaxed) { (limit / 20).clamp(1, limit) } else { 1 };
+        let keeps_margin = was_full.load(Ordering::Relaxed) && !last_resort.is_set();
+        let margin = |limit: usize| if keeps_margin { (limit / 20).clamp(1, limit) } else { 1 };
         let reached = |(used, limit): (usize, usize)| (used > limit - margin(limit)).then_some(limit);
         let by_connections = reached(connections.occupancy()).map(|limit| format!("limits.connections is {limit}"));
         let by_files = || reached(Descriptor::occupancy()).map(|limit| format!("clients may use {limit} open files (ulimit -n)"));

@@ -273,7 +273,11 @@ mod tests {
         let pages = DebugPages::idle(Exporter::new(registry()));
         let connect = |n: u8| {
             let facts = ClientFacts::ordinary(NodePublic::from_bytes([n; 32]), SocketAddr::from(([192, 0, 2, 6 - n], 1)));
-            let software = Software { app_name: if n.is_multiple_of(2) { "even" } else { "" }.into(), protocol_version: 2 };
+            let software = Software {
+                app_name: if n.is_multiple_of(2) { "even" } else { "" }.into(),
+                protocol_version: 2,
+                ideal_node: None,
+            };
             let client = pages
                 .parts
                 .registry

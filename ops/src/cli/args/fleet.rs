@@ -170,7 +170,7 @@ pub(crate) enum NodeCommand {
         /// Name or ID of the node.
         node: String,
         /// Evict a running node without asking for confirmation; its clients are disconnected.
-        #[arg(long)]
+        #[arg(long, visible_alias = "force")]
         even_if_alive: bool,
         /// Evict even if the remaining voters have no quorum; the fleet can then no longer be changed.
         #[arg(long)]

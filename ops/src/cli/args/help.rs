@@ -88,7 +88,7 @@ pub(super) fn exit_codes(path: &str) -> &'static [(u8, &'static str)] {
         ],
         "node leave" => &[
             (0, "The node has left, now or earlier; with --ends, it is drained"),
-            (1, "The fleet refused the drain or the removal"),
+            (1, "The fleet refused the drain or the removal, or clients know no other node"),
             (2, "Invalid usage"),
             (3, "The name was never in the fleet, or the node did not leave in time"),
             (4, "The connected node is unreachable, or is not a voter"),

@@ -93,7 +93,8 @@ fn arguments(arguments: &[&Arg]) -> String {
                 text += &format!("<br>`{}`: {}", value.get_name(), value.get_help().unwrap_or_default());
             }
         }
-        [format!("`{short}{arg}`"), prose(&text)]
+        let aliases: String = arg.get_visible_aliases().into_iter().flatten().map(|alias| format!(", `--{alias}`")).collect();
+        [format!("`{short}{arg}`{aliases}"), prose(&text)]
     };
     table(["Argument", "Description"], arguments.iter().map(row))
 }

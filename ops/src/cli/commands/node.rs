@@ -15,6 +15,7 @@ use crate::cli::args::{NodeCommand, RegionCommand};
 use crate::client::api::Operator;
 use crate::client::connection::Settings;
 use crate::client::names::{Names, node_id_text};
+use crate::operate::dependents;
 use crate::operate::leave::{self, DrainArgs, LeaveArgs};
 
 /// A node as lists show it.
@@ -375,6 +376,14 @@ pub(crate) async fn run(command: NodeCommand, settings: &Settings, output: &mut 
             let is_last = !even_if_alive && has_no_substitute(summary, &names.0);
             if is_last && summary.heard {
                 note(&format!("clients cannot use any of the nodes that would take over from {name}"));
+            }
+            if !even_if_alive
+                && summary.heard
+                && let Some(record) = &summary.node
+                && dependents::warn_before_eviction(&mut operator, record).await
+                && !must_ask
+            {
+                return Err(anyhow::anyhow!("{name} was not evicted, because its clients need it; --force cuts them off").into());
             }
             if must_ask && summary.heard {
                 confirm_eviction(&name).await?;

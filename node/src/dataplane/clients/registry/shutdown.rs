@@ -26,18 +26,21 @@ impl Registry {
         self.end_all(true, Duration::ZERO).await;
     }
 
+    /// Closes one connection as a drain does. `reason` is stored with the client's usage.
+    pub(crate) fn send_away(&self, connection: &Arc<ClientConnection>, reason: &'static str) {
+        let frame = Frame::Restarting { reconnect_in_ms: rand::random_range(0..RECONNECT_SPREAD_MS), try_for_ms: TRY_FOR_MS };
+        // A connection that refuses the frame is closing anyway.
+        let _refused = connection.send(frame);
+        connection.meter.close(reason);
+        self.departs(connection);
+        connection.outbox.finish();
+    }
+
     async fn end_all(&self, derpers: bool, over: Duration) {
         let mut connections = self.all(derpers);
         // Clients that are here because their preferred node is down go last, since it may be back by then.
         connections.sort_by_key(|connection| connection.facts.is_not_ideal);
-        let tell = |connection: &Arc<ClientConnection>| {
-            let frame = Frame::Restarting { reconnect_in_ms: rand::random_range(0..RECONNECT_SPREAD_MS), try_for_ms: TRY_FOR_MS };
-            // A connection that refuses the frame is closing anyway.
-            let _refused = connection.send(frame);
-            connection.meter.close("node_drained");
-            self.departs(connection);
-            connection.outbox.finish();
-        };
+        let tell = |connection: &Arc<ClientConnection>| self.send_away(connection, "node_drained");
         let (start, apart) = (Instant::now(), over.div_f64(connections.len().max(1) as f64));
         for (connection, nth) in connections.iter().zip(0..) {
             if !over.is_zero() {

@@ -1,0 +1,79 @@
+//! Keeps a node in the fleet while clients or links know no other.
+
+use std::time::Duration;
+
+use anyhow::anyhow;
+use causeway_proto::id::NodeId;
+use causeway_rpc::wire::v1;
+use tokio::time::{Instant, sleep};
+
+use super::drain::{FORCE_HINT, TURN_INTERVAL, undone};
+use crate::base::failure::Failure;
+use crate::base::output::{News, note, one_line};
+use crate::client::api::Operator;
+
+/// A link polls every 30 s, and its manager restarts Headscale about once a minute.
+pub(super) const LINK_WAIT: Duration = Duration::from_secs(100);
+
+/// How long `leave` waits.
+pub(super) struct Patience {
+    pub(super) for_links: Duration,
+    /// For other nodes to return to service.
+    pub(super) for_nodes: Duration,
+    /// The command is rerun automatically when its connection breaks, and must not repeat a trial that has failed.
+    pub(super) is_unattended: bool,
+}
+
+/// Returns when the node may be drained, at least on trial. Disturbs no client.
+pub(super) async fn wait_until_free(operator: &mut Operator, node: &v1::NodeRecord, patience: Patience) -> Result<(), Failure> {
+    let name = &node.name;
+    let started = Instant::now();
+    let mut news = News::default();
+    loop {
+        let status = operator.dependents(NodeId(node.node_id)).await?;
+        // A drained node has none, and one before 0.4.0 does not say.
+        let v1::Dependents { clients, links } = status.dependents.unwrap_or_default();
+        if patience.is_unattended && !status.undone.is_empty() {
+            note(&format!("{name} has just tried to move its clients; wait a minute before you run the command again"));
+            return Err(undone(name, &status.undone));
+        }
+        let waits_for_links = started.elapsed() < patience.for_links;
+        let worst = clients.iter().filter(|clients| clients.is_certain).min_by_key(|clients| clients.is_being_delivered);
+        if let Some(worst) = worst {
+            let problem = one_line(&worst.problem);
+            if worst.is_being_delivered && waits_for_links {
+                news.tell(format!("{name} is waiting until its clients have the new DERP map"));
+            } else if started.elapsed() < patience.for_nodes && is_another_away(operator, node).await? {
+                news.tell(format!("{name} is waiting: {problem}"));
+            } else {
+                return Err(anyhow!("{name} keeps serving, because {problem}; {FORCE_HINT}").into());
+            }
+        } else if let Some(network) = links.first() {
+            let problem = format!("the link of network {} knows no other node", one_line(network));
+            if !waits_for_links {
+                note(&format!("warning: {problem}: give it a new token from `causeway token link`"));
+                return Ok(());
+            }
+            news.tell(format!("{name} is waiting: {problem} yet"));
+        } else {
+            return Ok(());
+        }
+        sleep(TURN_INTERVAL).await;
+    }
+}
+
+/// Warns of the clients that the eviction of a running node may cut off. Returns whether it certainly would.
+pub(crate) async fn warn_before_eviction(operator: &mut Operator, node: &v1::NodeRecord) -> bool {
+    // A node that does not answer must remain evictable.
+    let status = operator.dependents(NodeId(node.node_id)).await.unwrap_or_default();
+    let clients = status.dependents.unwrap_or_default().clients;
+    for clients in &clients {
+        note(&format!("warning: {}: {}", node.name, one_line(&clients.problem)));
+    }
+    clients.iter().any(|clients| clients.is_certain)
+}
+
+async fn is_another_away(operator: &mut Operator, node: &v1::NodeRecord) -> Result<bool, Failure> {
+    let is_other = |summary: &&v1::NodeSummary| summary.node.as_ref().is_some_and(|other| other.node_id != node.node_id);
+    Ok(operator.cluster_status().await?.nodes.iter().filter(is_other).any(|other| other.unusable || !other.heard))
+}
