@@ -119,6 +119,24 @@ tests:
       - <<: *firing
         exp_samples: [{ labels: '{alertname="CausewayStunFailing"}', value: 1 }]
 
+  - name: a link is dead, behind or has a problem, and neither an unknown map nor a short delay counts
+    interval: 1m
+    input_series:
+      - *scraped
+      - { series: 'causeway_map_link{instance="a", network="dead", state="dead", served="behind"}', values: 1x12 }
+      - { series: 'causeway_map_link{instance="b", network="dead", state="dead", served="behind"}', values: 1x12 }
+      - { series: 'causeway_map_link{instance="a", network="behind", state="alive", served="behind"}', values: 1x12 }
+      - { series: 'causeway_map_link{instance="a", network="good", state="alive", served="behind"}', values: _x8 1x4 }
+      - { series: 'causeway_map_link{instance="a", network="good", state="unknown", served="unknown"}', values: 1x12 }
+      - { series: 'causeway_health_finding{instance="a", code="map_link_problem", severity="warning"}', values: 1x12 }
+    promql_expr_test:
+      - expr: count by (alertname, network) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="CausewayMapLinkDead", network="dead"}', value: 1 }
+          - { labels: '{alertname="CausewayMapBehind", network="behind"}', value: 1 }
+          - { labels: '{alertname="CausewayMapLinkProblem"}', value: 1 }
+
   - name: a certificate expires soon, and 0 means that there is none
     interval: 1m
     input_series:

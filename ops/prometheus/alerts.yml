@@ -68,6 +68,27 @@ groups:
         annotations:
           summary: "The health check {{ $labels.code }} fails for {{ or $labels.node_name \"the fleet\" }}"
           description: Run causeway cluster status, which has the details and the remedy.
+      - alert: CausewayMapLinkDead
+        expr: max by (network) (causeway_map_link{state="dead"})
+        for: 5m
+        labels: { severity: warning, code: map_link_dead }
+        annotations:
+          summary: "The link of the network {{ $labels.network }} has stopped fetching the map"
+          description: Check its causeway-link service. If it cannot reach the fleet, link again with a token from causeway token link.
+      - alert: CausewayMapBehind
+        expr: max by (network) (causeway_map_link{served="behind", state!="dead"})
+        for: 10m
+        labels: { severity: warning, code: map_behind }
+        annotations:
+          summary: "The clients of the network {{ $labels.network }} have an outdated map"
+          description: Run causeway status, which names the step. A Headscale without causeway link --manage needs a restart.
+      - alert: CausewayMapLinkProblem
+        expr: max(causeway_health_finding{code="map_link_problem"})
+        for: 10m
+        labels: { severity: warning, code: map_link_problem }
+        annotations:
+          summary: A link cannot publish a part of the map
+          description: Run causeway status, which names the network and the remedy.
       - alert: CausewayCertificateExpiring
         # Let's Encrypt's six-day certificates are renewed with two days left. Raise this for longer lifetimes.
         expr: (causeway_ingress_certificate_expiry_timestamp_seconds > 0) - time() < 36 * 3600
@@ -101,7 +122,7 @@ groups:
         labels: { severity: critical, code: egress_budget_spent }
         annotations:
           summary: "{{ $labels.instance }} has spent its monthly egress budget, and throttles its clients"
-          description: Raise limits.egress_bytes_per_month and reload, or wait for the billing day.
+          description: Raise limits.egress_bytes_per_month where it is set, with causeway policy apply or a reload, or wait for the billing day.
       - alert: CausewayNetworkFull
         expr: rate(causeway_network_connections_refused_total[5m]) > 0
         for: 10m

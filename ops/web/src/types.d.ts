@@ -18,6 +18,12 @@ export interface Health {
   voters: number;
   voters_may_fail: number;
   feature_level: number;
+  map_links: MapLink[];
+}
+
+export interface MapLink extends Record<"network" | "token" | "address" | "server" | "state" | "served", string> {
+  failover: boolean;
+  no_working_entry: boolean;
 }
 
 export type Finding = Record<"code" | "severity" | "node" | "message" | "cause" | "remedy", string>;

@@ -172,12 +172,16 @@ step("a single self-signed node shows its DERP map and that it is open, and no v
   await page.route("**/api/fleet?*", async (route) => {
     const json = await (await route.fetch()).json();
     json.nodes.length = 1;
+    json.health.map_links = [
+      { network: "acme", server: "headscale", address: "192.0.2.1", state: "dead", served: "behind", no_working_entry: true },
+    ];
     json.nodes[0].region.latitude = null;
     json.nodes[0].stats.certificate.expires_us = Date.UTC(9999, 0) * 1000;
     await route.fulfill({ json });
   });
   await open("", /Healthy/);
   await see(page.locator("main"), /^(?!.*Voters).* Uptime .* Anyone can relay through a-1\./);
+  await see(card("Map delivery").locator("tbody"), /acme Headscale 192\.0\.2\.1 Dead Behind No working relay No/);
   await see(card("DERP map").locator("tbody"), /^a-1\.causeway\.test 127\.\S+ \S+ 901 \d+ \d+ /);
   await open("node?name=a-1", /a-1/);
   await see(card("Details"), /Certificate Does not expire Maintenance/);

@@ -18,7 +18,7 @@ const FILES: &[(&str, &[u8])] = embed! {
         "hooks.js" "logo.svg" "main.js" "route.js" "styles/base.css" "styles/components.css" "styles/map.css"
         "styles/matrix.css" "styles/views.css" "theme.js" "token.js" "views/client.js" "views/clients.js" "views/events.js"
         "views/locked.js" "views/node.js" "views/nodes.js" "views/overview.js" "views/path.js" "views/usage.js"
-        "views/refusals.js" "components/derp-map.js";
+        "views/refusals.js" "components/derp-map.js" "components/map-links.js";
     "": "vendor/LICENSES.txt" "vendor/countries-110m.json" "vendor/d3-array.js" "vendor/d3-geo.js" "vendor/htm-preact.js"
         "vendor/htm.js" "vendor/inter.woff2" "vendor/preact-hooks.js" "vendor/preact.js" "vendor/topojson-client.js"
         "vendor/uplot.css" "vendor/uplot.js";

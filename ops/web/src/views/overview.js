@@ -5,6 +5,7 @@ import { DerpMap } from "../components/derp-map.js";
 import { Findings } from "../components/findings.js";
 import { Icon } from "../components/icon.js";
 import { WorldMap } from "../components/map.js";
+import { MapLinks } from "../components/map-links.js";
 import { Table } from "../components/table.js";
 import { hasCoordinates, regionName, regionsOf, toneOf, total, verdictOf, worstFirst } from "../fleet.js";
 import { compact, count, duration, plural, rate } from "../format.js";
@@ -97,6 +98,7 @@ export function Overview({ fleet }) {
         <${Card} title="Regions"><${Table} label="Regions" columns=${REGION_COLUMNS} rows=${regions.toSorted((a, b) => worstFirst(a.tone, b.tone))} /><//>
       </div>
     </div>
+    ${health.map_links.length > 0 && html`<${MapLinks} links=${health.map_links} />`}
     <div class="charts">${CHARTS.map((chart) => html`<${Chart} ...${chart} samples=${history} note=${partial} />`)}</div>
   `;
 }
