@@ -6,7 +6,7 @@ pub(crate) mod relays;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use causeway_rpc::wire::monitor::Finding;
+use causeway_rpc::wire::monitor::{Finding, MapLink};
 use causeway_rpc::wire::v1;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -34,6 +34,7 @@ pub(crate) struct Summary {
     pub(crate) view_of: Option<String>,
     /// Problems and warnings with their codes, worst first. Empty if the node runs an older release.
     pub(crate) findings: Vec<Finding>,
+    pub(crate) map_links: Vec<MapLink>,
     pub(crate) cluster: v1::ClusterStatus,
 }
 
@@ -46,7 +47,14 @@ impl Summary {
             "maintenance" => State::Maintenance,
             _ => State::Failing,
         };
-        Ok(Self { state, problems: cluster.problems.clone(), view_of: Some(health.view_of), findings: health.findings, cluster })
+        Ok(Self {
+            state,
+            problems: cluster.problems.clone(),
+            view_of: Some(health.view_of),
+            findings: health.findings,
+            map_links: health.map_links,
+            cluster,
+        })
     }
 
     /// The fleet as all `nodes` see it. Each must also be ready, and be linked to all others; maintenance counts as a failure.

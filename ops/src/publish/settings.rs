@@ -116,6 +116,15 @@ impl MapSettings {
         settings.checked()
     }
 
+    /// Whether a file says `mode = "plain"`, which the fleet cannot tell from the default.
+    pub(crate) fn names_plain_mode(text: &str) -> bool {
+        #[derive(Deserialize)]
+        struct Named {
+            mode: Mode,
+        }
+        matches!(crate::base::text::parse_toml(text), Ok(Named { mode: Mode::Plain }))
+    }
+
     fn checked(self) -> Result<Self, String> {
         for (field, value) in [("cross_listed_per_region", self.cross_listed_per_region), ("grace_seconds", self.grace_seconds)] {
             if value == Some(0) {

@@ -1,5 +1,6 @@
 //! `init`, `join`, `link`, `status`, `--ssh` and `upgrade`, with shipped defaults. `ops/package/tests/journey` adds systemd and Headscale.
 
+mod link_reports;
 mod moved;
 mod neighbours;
 mod stored;
@@ -33,6 +34,10 @@ impl Shell {
     fn on(network: &mut Network) -> anyhow::Result<(Self, Ipv4Addr)> {
         let (host, address) = network.neighbour()?;
         Ok((Self { host: Some(host), dir: tempfile::tempdir()? }, address))
+    }
+
+    fn on_loopback() -> anyhow::Result<Self> {
+        Ok(Self { host: None, dir: tempfile::tempdir()? })
     }
 
     fn command(&self, line: &str) -> anyhow::Result<Command> {
@@ -87,19 +92,21 @@ fn word(text: &str, prefix: &str) -> anyhow::Result<String> {
     found.map(str::to_owned).with_context(|| format!("no {prefix} in: {text}"))
 }
 
+/// The arguments of `init` or `join` for a node on four consecutive ports.
+fn loopback_options(first_port: u16) -> String {
+    let ip = causeway_test_support::own_loopback();
+    let listeners = ["derp", "stun", "mesh", "metrics"].into_iter().zip(first_port..);
+    let sets: String = listeners.map(|(name, port)| format!(" --set {name}.listen={ip}:{port}")).collect();
+    format!("{ip} --dir node{sets}")
+}
+
 /// The other tests of these commands need root, for their namespaces.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_ordinary_user_sets_up_and_links_two_regions_on_loopback() -> anyhow::Result<()> {
-    let shell = || anyhow::Ok(Shell { host: None, dir: tempfile::tempdir()? });
-    let [fra, nyc, hs] = [shell()?, shell()?, shell()?];
-    let ip = causeway_test_support::own_loopback();
-    let options = |first_port: u16| {
-        let listeners = ["derp", "stun", "mesh", "metrics"].into_iter().zip(first_port..);
-        let sets: String = listeners.map(|(name, port)| format!(" --set {name}.listen={ip}:{port}")).collect();
-        format!("{ip} --dir node{sets}")
-    };
-    let (first, printed) = fra.start(&format!("causeway init {} --open --region fra", options(17450)), "foreground").await?;
-    let join = format!("causeway join {} {} --region nyc", word(&printed, "cwj1:")?, options(17460));
+    let [fra, nyc, hs] = [Shell::on_loopback()?, Shell::on_loopback()?, Shell::on_loopback()?];
+    let (first, printed) =
+        fra.start(&format!("causeway init {} --open --region fra", loopback_options(17450)), "foreground").await?;
+    let join = format!("causeway join {} {} --region nyc", word(&printed, "cwj1:")?, loopback_options(17460));
     let (second, _) = nyc.start(&join, VERIFIED).await?;
     fra.until("causeway status", 0, "nyc-1").await?;
 

@@ -1,7 +1,9 @@
 //! Compares the entries that clients hold with the fleet's.
 
 use causeway_control::{balancer_entry, derp_map_entry};
+use causeway_proto::checks::{Code, Finding};
 use causeway_proto::derpmap::{DerpMap, Node, NodeAddress};
+use causeway_proto::id::NodeId;
 use causeway_rpc::wire::v1;
 
 /// Whether a client that holds the entry `held` reaches the relay whose entry is now `current`. Names and regions do not matter.
@@ -30,8 +32,14 @@ pub(super) fn have_same_relays(written: &DerpMap, fleet: &DerpMap) -> bool {
 }
 
 /// The entries of the nodes that accept clients, listed or not, and those of the balancers.
-pub(super) fn in_service(cluster: &v1::ClusterStatus, fleet: &DerpMap) -> Vec<Node> {
-    let serving = cluster.nodes.iter().filter(|node| node.heard && !node.unusable && node.verdict() != v1::Verdict::Maintenance);
+pub(super) fn in_service(cluster: &v1::ClusterStatus, findings: &[Finding], fleet: &DerpMap) -> Vec<Node> {
+    // A node behind a broken mesh link is not heard, but runs.
+    let is_running = |node: &v1::NodeSummary| {
+        let id = node.node.as_ref().map(|record| NodeId(record.node_id));
+        node.heard || findings.iter().any(|finding| finding.code == Code::LinkDown && finding.node == id)
+    };
+    let serving =
+        cluster.nodes.iter().filter(|node| is_running(node) && !node.unusable && node.verdict() != v1::Verdict::Maintenance);
     let balancers = fleet.regions.keys().filter_map(|region| balancer_entry(fleet, *region));
     serving.filter_map(|node| derp_map_entry(node.node.as_ref()?)).chain(balancers.cloned()).collect()
 }

@@ -125,6 +125,24 @@ impl Link {
         }
     }
 
+    /// What to do when the link's clients belong to another network. A token never gains rights in one by itself.
+    pub(crate) fn steps_to_move(&self) -> String {
+        let key = &self.network.key;
+        let (before, after) = match self.server {
+            ControlServer::Headscale => ("", format!(", replace {key}.yaml with the new file in Headscale's `derp.paths`")),
+            ControlServer::ManagedHeadscale => ("`causeway link --unmanage` and ", " and --manage".to_owned()),
+            ControlServer::Tailscale => ("", " and --tailscale".to_owned()),
+        };
+        format!(
+            "Machine names and map reports reach no other network until the link is moved: on {}, run {before}`systemctl disable \
+             --now {}`, then `causeway link` with a token from `causeway token link --network NAME`{after}, and finally run \
+             `causeway token revoke {}` on the fleet",
+            self.record.contact.address,
+            self.service(),
+            self.token
+        )
+    }
+
     fn service(&self) -> String {
         format!("causeway-link@{}", self.network.key)
     }
@@ -147,7 +165,7 @@ impl Link {
 
     /// Why a running link is behind, unless one of its problems explains that.
     fn lag(&self) -> Option<String> {
-        let see_log = format!("see `journalctl -u 'causeway-link*@{}'` on {}", self.network.key, self.record.contact.address);
+        let see_log = format!("see `journalctl -u 'causeway-*@{}'` on {}", self.network.key, self.record.contact.address);
         match self.progress {
             Progress::NotServed if self.server == ControlServer::Headscale => Some(
                 "Headscale does not serve the current map: restart it (`systemctl restart headscale`) with the link's file in \

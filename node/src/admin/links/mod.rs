@@ -7,6 +7,8 @@ mod link;
 mod records;
 mod report;
 mod sync;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use causeway_control::{Admin, Handles, Status};
+use causeway_proto::checks::Finding;
 use causeway_proto::derpmap::{DerpMap, Node};
 use causeway_proto::network::NetworkId;
 use causeway_rpc::wire::peer::link_sync_server::LinkSyncServer;
@@ -98,16 +101,27 @@ impl Links {
 
     /// The links of all networks that admit clients, by network.
     pub(crate) fn all(&self) -> Vec<Link> {
-        let fleet_map = self.fleet_map();
         let admitting = self.admission.network_names();
+        self.known().into_iter().filter(|link| admitting.contains(&link.network.name)).collect()
+    }
+
+    /// The running links of the default network, after named networks have replaced it.
+    pub(crate) fn orphaned(&self) -> Vec<Link> {
+        let admitting = self.admission.network_names();
+        if admitting.is_empty() {
+            return Vec::new();
+        }
+        self.known().into_iter().filter(|link| link.is_alive && !admitting.contains(&link.network.name)).collect()
+    }
+
+    fn known(&self) -> Vec<Link> {
+        let fleet_map = self.fleet_map();
         let records = self.records.borrow().by_token.clone();
         let mut links = Vec::new();
         for (token, record) in records {
             let Some(network) = self.admin.token(&token).and_then(|token| self.networks.by_key(&token.network)) else { continue };
             let network = link::Network { id: network.id, key: network.key.clone(), name: network.name() };
-            if admitting.contains(&network.name) {
-                links.extend(Link::new(token, network, record, &fleet_map));
-            }
+            links.extend(Link::new(token, network, record, &fleet_map));
         }
         links.sort_by(|a, b| a.network.name.cmp(&b.network.name));
         links.iter().filter(|link| !links.iter().any(|other| other.replaces(link))).cloned().collect()
@@ -130,8 +144,8 @@ impl Links {
     }
 
     /// The entries by which clients can connect now.
-    pub(crate) fn entries_in_service(&self, cluster: &v1::ClusterStatus) -> Vec<Node> {
-        entries::in_service(cluster, &self.fleet_map())
+    pub(crate) fn entries_in_service(&self, cluster: &v1::ClusterStatus, findings: &[Finding]) -> Vec<Node> {
+        entries::in_service(cluster, findings, &self.fleet_map())
     }
 
     fn fleet_map(&self) -> Arc<DerpMap> {

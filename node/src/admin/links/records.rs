@@ -96,11 +96,16 @@ impl Record {
 
     fn merge(&mut self, other: &LinkRecord) {
         let Some(contact) = &other.contact else { return };
+        let known_interval_ms = self.contact.interval_ms.max(contact.interval_ms);
         if contact.revision > self.contact.revision {
             self.contact = LinkContact { address: clean_name(&contact.address), ..*contact };
         } else if contact.revision == self.contact.revision {
             self.contact.silent_ms = self.contact.silent_ms.max(contact.silent_ms);
             self.contact.missed_ms = self.contact.missed_ms.max(contact.missed_ms);
+        }
+        // The latest request may have reached a node that did not know the link yet.
+        if !self.polls() {
+            self.contact.interval_ms = known_interval_ms;
         }
         if let Some(report) = &other.report
             && other.report_revision > self.report_revision

@@ -7,7 +7,7 @@ use causeway_proto::derpmap::DerpMap;
 use causeway_proto::text::one_line;
 use causeway_rpc::wire::tokens::{Delivery, MapReport};
 
-/// Holds a failover map of a hundred regions.
+/// Holds about 4,000 entries.
 pub(super) const MAP_LEN_MAX: usize = 1 << 20;
 pub(super) const PROBLEMS_MAX: usize = 8;
 pub(super) const PROBLEM_LEN_MAX: usize = 1_024;
@@ -27,16 +27,16 @@ impl Report {
         let written = parse(&sent.written);
         let served = match sent.delivery() {
             Delivery::Unknown => None,
-            Delivery::Behind if sent.served.is_empty() => Some(Arc::default()),
-            Delivery::Current if sent.served.is_empty() => written.clone(),
             Delivery::Behind | Delivery::Current => parse(&sent.served),
         };
+        // A link may know that the control server is behind, but not what it serves.
+        let delivery = if served.is_none() && sent.delivery() == Delivery::Current { Delivery::Unknown } else { sent.delivery() };
         // The copies release the buffer of the request.
         let message = MapReport {
             server: sent.server().into(),
             interval_ms: sent.interval_ms,
             written: if written.is_some() { Bytes::copy_from_slice(&sent.written) } else { Bytes::new() },
-            delivery: if served.is_some() { sent.delivery } else { Delivery::Unknown.into() },
+            delivery: delivery.into(),
             served: if served.is_some() { Bytes::copy_from_slice(&sent.served) } else { Bytes::new() },
             failover: sent.failover,
             problems: sent.problems.iter().take(PROBLEMS_MAX).map(|problem| cut(&one_line(cut(problem))).to_owned()).collect(),
@@ -50,9 +50,7 @@ fn parse(json: &[u8]) -> Option<Arc<DerpMap>> {
     if json.len() > MAP_LEN_MAX {
         return None;
     }
-    let mut map = DerpMap::from_json(json).ok()?;
-    // A control server may serve none of a region's entries.
-    map.regions.retain(|_, region| !region.nodes.is_empty());
+    let map = DerpMap::from_json(json).ok()?;
     map.validate().ok()?;
     Some(Arc::new(map))
 }

@@ -37,7 +37,11 @@ impl Snapshot {
         let mut snapshot = Self::take(status);
         for link in links.all() {
             snapshot.findings.extend(link.findings());
-            snapshot.map_links.push(link.summary(&links.entries_in_service(&snapshot.cluster)));
+            snapshot.map_links.push(link.summary(&links.entries_in_service(&snapshot.cluster, &snapshot.findings)));
+        }
+        for link in links.orphaned() {
+            let message = format!("network `{}` admits no client, but has a link. {}", link.network.name, link.steps_to_move());
+            snapshot.findings.push(Code::MapLinkProblem.of_fleet(message));
         }
         snapshot.findings.sort_by_key(|finding| finding.severity);
         snapshot

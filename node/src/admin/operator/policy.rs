@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use causeway_control::NodeEntry;
+use causeway_proto::network::NetworkId;
 use causeway_rpc::policy::MESSAGE_LEN_MAX;
 use causeway_rpc::wire::policy::policy_server::{Policy, PolicyServer};
 use causeway_rpc::wire::policy::{
@@ -16,6 +17,7 @@ use tonic::{Request, Response, Status};
 
 use super::{OperatorParts, asked_by, audit};
 use crate::admin::fanout::{BULK, LOOKUP, Pace, answer_within};
+use crate::admin::links::{Link, Links};
 use crate::admin::policy::document::{Document, unportable_lists};
 use crate::admin::policy::{Enforcer, sync_client};
 
@@ -32,6 +34,25 @@ pub(super) struct PolicyService {
 impl PolicyService {
     pub(super) fn server(self) -> PolicyServer<Self> {
         PolicyServer::new(self).max_decoding_message_size(MESSAGE_LEN_MAX)
+    }
+
+    /// Warns of each link whose network `content` would remove, close, or leave without its sources.
+    async fn orphaned_links(&self, content: Content) -> Result<Vec<String>, Status> {
+        let mut links = self.parts.handles.get::<Links>().map(|links| links.all()).unwrap_or_default();
+        if links.is_empty() {
+            return Ok(Vec::new());
+        }
+        let new = self.enforcer.interpret(content).await.map_err(Status::invalid_argument)?.rules.admission;
+        let opens = new.is_open() && !self.enforcer.enforced().rules.admission.is_open();
+        let named = &new.networks.named;
+        links.retain(|link| match link.network.id {
+            NetworkId::DEFAULT => !named.is_empty() && (new.networks.is_default_closed || opens),
+            id => named.iter().all(|network| NetworkId::of(&network.settings.key) != id),
+        });
+        let warning = |link: &Link| {
+            format!("network `{}` would lose its clients, but has a link. {}", link.network.name, link.steps_to_move())
+        };
+        Ok(links.iter().map(warning).collect())
     }
 
     async fn commit(&self, ApplyPolicyRequest { draft, signed }: ApplyPolicyRequest) -> Result<(), Status> {
@@ -124,6 +145,7 @@ impl Policy for PolicyService {
         if !own.invalid.is_empty() {
             return Err(Status::invalid_argument(own.invalid));
         }
+        warnings.extend(self.orphaned_links(content).await?);
         let (answered, missing) = sort_out(answers);
         let mut effects: Vec<Effect> = answered.into_iter().map(|(_, effect)| effect).chain([own]).collect();
         Ok(Response::new(Plan {

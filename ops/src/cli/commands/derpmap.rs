@@ -14,7 +14,7 @@ use settings::MapSettings;
 
 use crate::base::failure::Failure;
 use crate::base::map_file::{MapFile, not_loaded};
-use crate::base::output::{Output, Table};
+use crate::base::output::{Output, Table, note};
 use crate::base::{quote, text};
 use crate::cli::args::DerpmapCommand;
 use crate::client::connection::Settings;
@@ -114,8 +114,19 @@ async fn apply(file: &Path, dry_run: bool, settings: &Settings, output: &mut Out
     };
     let wanted = MapSettings::parse(&text).map_err(|why| Failure::Usage(format!("{name}: {why}")))?;
     let request = v1::SetDerpMapSettingsRequest { settings: Some(wanted.to_message()), dry_run, signed: None };
-    let made = settings.open().await?.set_derp_map_settings(request).await;
+    let mut operator = settings.open().await?;
+    let made = operator.set_derp_map_settings(request).await;
     let made = made.map_err(|status| Failure::from(status).in_input(name))?.into_inner();
+    if MapSettings::names_plain_mode(&text)
+        && let Ok((_, health)) = operator.cluster_health().await
+    {
+        for link in health.map_links.iter().filter(|link| link.failover) {
+            note(&format!(
+                "the link of network `{}` keeps publishing a failover map until you run `causeway link --no-failover` on {}",
+                link.network, link.address
+            ));
+        }
+    }
     let applied = Applied {
         dry_run,
         findings: lint(made.json.as_bytes()),

@@ -5,7 +5,7 @@ use causeway_proto::tunnel::ticket::Kind;
 
 use super::setup::{options, print_dry_run, print_proxy_block};
 use crate::base::failure::Failure;
-use crate::base::output::{Output, note};
+use crate::base::output::{Output, note, one_line};
 use crate::base::signals::interrupted;
 use crate::cli::args::JoinArgs;
 use crate::client::token::TokenClient;
@@ -21,6 +21,7 @@ pub(super) async fn run(args: &JoinArgs, output: &mut Output<'_>) -> Result<(), 
     };
     let mut installation = Installation::open(args.node.dir.as_deref(), args.node.dry_run)?;
     let stop = interrupted()?;
+    let mut next_steps = Vec::new();
     match stop.run_until_cancelled(Candidate::new(&request, &mut installation)).await.context("interrupted")?? {
         Some(mut candidate) => {
             print_proxy_block(args.node.proxy, &request.node.host, &candidate.config);
@@ -28,6 +29,7 @@ pub(super) async fn run(args: &JoinArgs, output: &mut Output<'_>) -> Result<(), 
             if args.node.dry_run {
                 return print_dry_run(&text, output);
             }
+            next_steps.clone_from(&candidate.next_steps);
             candidate.join(&mut installation, &stop).await?;
         }
         None if args.node.dry_run => return print_dry_run(&installation.existing.unwrap_or_default().to_string(), output),
@@ -35,8 +37,17 @@ pub(super) async fn run(args: &JoinArgs, output: &mut Output<'_>) -> Result<(), 
     }
     let relay = stop.run_until_cancelled(join::verify(&mut installation, args.node.wait)).await;
     if let Some(relay) = installation.tolerate(relay)? {
-        let next = "`causeway link` publishes it within a minute, and `causeway status` shows the whole fleet.";
+        let next = describe_next_steps(&next_steps);
         output.event(&relay, || format!("{relay}\n\n{next}"))?;
     }
     installation.finish(&stop).await
+}
+
+fn describe_next_steps(steps: &[String]) -> String {
+    let steps: String = if steps.is_empty() {
+        "  `causeway link` publishes it; without --manage, restart Headscale afterwards\n".to_owned()
+    } else {
+        steps.iter().map(|step| format!("  {}\n", one_line(step))).collect()
+    };
+    format!("Clients use this relay once they have the new map:\n{steps}`causeway status` shows the whole fleet and its links.")
 }

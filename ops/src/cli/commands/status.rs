@@ -1,11 +1,11 @@
 //! `causeway status`: whether clients can connect, where, and what to do.
 
 use causeway_proto::checks::Subject;
-use causeway_rpc::wire::monitor::GetFleetRequest;
+use causeway_rpc::wire::monitor::{GetFleetRequest, MapLink};
 use serde::Serialize;
 
 use crate::base::failure::Failure;
-use crate::base::output::{Output, Table};
+use crate::base::output::{Output, Table, one_line};
 use crate::client::api::Operator;
 use crate::client::connection::Settings;
 use crate::observe::health::causes::{self, Cause};
@@ -19,6 +19,7 @@ struct View {
     /// Some node admits every client.
     open: bool,
     relays: Vec<Relay>,
+    links: Vec<MapLink>,
     findings: Vec<Cause>,
 }
 
@@ -43,6 +44,7 @@ pub(super) async fn run(settings: &Settings, output: &mut Output<'_>) -> Result<
         open: fleet.iter().flatten().flat_map(|node| &node.stats).any(|stats| stats.open),
         findings: causes::of(&health.findings),
         relays,
+        links: health.map_links,
     };
     output.one(&view, || view.text())?;
     if view.ok { Ok(()) } else { Err(Failure::Other { code: 1, text: String::new() }) }
@@ -52,8 +54,16 @@ impl View {
     fn headline(&self) -> String {
         let (working, unverified): (Vec<&Relay>, Vec<&Relay>) =
             self.relays.iter().filter(|relay| relay.accepts_clients).partition(|relay| relay.is_proven);
+        let mut cut_off: Vec<String> =
+            self.links.iter().filter(|link| link.no_working_entry).map(|link| one_line(&link.network)).collect();
+        cut_off.dedup();
         let mut headline = match (working.len(), unverified.len(), self.relays.len()) {
             (0, 0, _) => return "New clients cannot connect.".to_owned(),
+            (working, unverified, all) if !cut_off.is_empty() => format!(
+                "{} of {all} relays are in service, but the clients of network `{}` have none of them in their map.",
+                working + unverified,
+                cut_off.join("`, `")
+            ),
             (0, ..) => "No check has shown yet that clients can connect.".to_owned(),
             (working, 0, all) => format!("Clients can connect to {working} of {all} relays."),
             (working, unverified, all) => {
@@ -86,6 +96,21 @@ impl View {
                     .map(str::to_owned),
             );
         }
-        format!("{}\n\n{table}{}", self.headline(), self.findings.iter().map(Cause::text).collect::<String>())
+        let links = if self.links.is_empty() { String::new() } else { format!("\n{}", self.link_table()) };
+        format!("{}\n\n{table}{links}{}", self.headline(), self.findings.iter().map(Cause::text).collect::<String>())
+    }
+
+    fn link_table(&self) -> Table {
+        let mut table = Table::new(["NETWORK", "CONTROL SERVER", "ADDRESS", "LINK", "SERVED MAP", "FAILOVER"]);
+        for link in &self.links {
+            let failover = match (link.server.as_str(), link.failover) {
+                ("unknown", _) => "unknown",
+                (_, true) => "yes",
+                (_, false) => "no",
+            };
+            let server = link.server.replace('_', " ");
+            table.row([&link.network, &server, &link.address, &link.state, &link.served, failover].map(str::to_owned));
+        }
+        table
     }
 }

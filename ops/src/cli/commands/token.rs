@@ -1,5 +1,7 @@
 //! `causeway token`.
 
+use std::collections::BTreeMap;
+
 use causeway_proto::tunnel::ticket::{Kind, Ticket, secret_hash, token_id};
 use causeway_rpc::wire::tokens::Token;
 use causeway_rpc::wire::tokens::token_change::Action;
@@ -19,6 +21,7 @@ struct Listed {
     expires: Option<String>,
     uses_left: Option<usize>,
     used_by: Vec<String>,
+    last_used: Option<String>,
 }
 
 pub(super) async fn run(command: TokenCommand, settings: &Settings, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -32,7 +35,9 @@ pub(super) async fn run(command: TokenCommand, settings: &Settings, output: &mut
             "on the Headscale server, run `causeway link TOKEN`; for Tailscale, add --tailscale",
         ),
         TokenCommand::Ls => {
-            return Ok(output.list(&operator.tokens().await?.tokens.into_iter().map(listed).collect::<Vec<_>>(), table)?);
+            let list = operator.tokens().await?;
+            let tokens: Vec<Listed> = list.tokens.into_iter().map(|token| listed(token, &list.fetched_at_us)).collect();
+            return Ok(output.list(&tokens, table)?);
         }
         TokenCommand::Revoke { id } => {
             let ticket = [Kind::Join, Kind::Link].into_iter().find_map(|kind| Ticket::parse(kind, &id).ok());
@@ -46,8 +51,9 @@ pub(super) async fn run(command: TokenCommand, settings: &Settings, output: &mut
     Ok(())
 }
 
-fn listed(Token { id, network, expires_at_us, uses_max, uses, .. }: Token) -> Listed {
+fn listed(Token { id, network, expires_at_us, uses_max, uses, .. }: Token, fetched_at_us: &BTreeMap<String, u64>) -> Listed {
     let is_join = network.is_empty();
+    let last_used_us = if is_join { uses.last().map(|used| used.at_us) } else { fetched_at_us.get(&id).copied() };
     Listed {
         id,
         kind: if is_join { "join" } else { "link" },
@@ -55,16 +61,25 @@ fn listed(Token { id, network, expires_at_us, uses_max, uses, .. }: Token) -> Li
         expires: (expires_at_us > 0).then(|| timestamp(expires_at_us)),
         uses_left: is_join.then(|| (uses_max as usize).saturating_sub(uses.len())),
         used_by: uses.into_iter().map(|used| format!("{} ({})", used.node, used.host)).collect(),
+        last_used: last_used_us.map(timestamp),
     }
 }
 
 fn table(tokens: &[Listed]) -> Table {
-    let mut table = Table::new(["ID", "KIND", "NETWORK", "EXPIRES", "USES LEFT", "USED BY"]);
+    let mut table = Table::new(["ID", "KIND", "NETWORK", "EXPIRES", "USES LEFT", "USED BY", "LAST USED"]);
     for token in tokens {
         let [network, expires, left] =
             [token.network.clone(), token.expires.clone(), token.uses_left.map(|left| left.to_string())]
                 .map(Option::unwrap_or_default);
-        table.row([token.id.clone(), token.kind.to_owned(), network, expires, left, token.used_by.join(", ")]);
+        table.row([
+            token.id.clone(),
+            token.kind.to_owned(),
+            network,
+            expires,
+            left,
+            token.used_by.join(", "),
+            token.last_used.clone().unwrap_or_default(),
+        ]);
     }
     table
 }

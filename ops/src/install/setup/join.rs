@@ -39,6 +39,8 @@ pub(crate) struct Candidate<'a> {
     request: &'a Request,
     pub(crate) config: Config,
     wanted: Use,
+    /// What makes each linked network learn of the node. Known after [`Self::check`].
+    pub(crate) next_steps: Vec<String>,
 }
 
 impl<'a> Candidate<'a> {
@@ -63,7 +65,7 @@ impl<'a> Candidate<'a> {
             node.new_config()?
         };
         apply_overrides(&mut config, &node.set)?;
-        Ok(Some(Self { request, config, wanted }))
+        Ok(Some(Self { request, config, wanted, next_steps: Vec::new() }))
     }
 
     /// Runs every check, and returns the configuration that the node gets unless another machine takes its place first.
@@ -79,6 +81,7 @@ impl<'a> Candidate<'a> {
         if !offer.has_policy {
             note("warning: the fleet has no policy, and admits everybody");
         }
+        self.next_steps = offer.next_steps;
         Ok(text)
     }
 

@@ -26,7 +26,14 @@ impl Cause {
         // These codes have several causes, and the message has the remedy for the one at hand.
         let is_specific = matches!(
             Code::named(&self.code),
-            Some(Code::RaftFault | Code::NodeUnreachable | Code::LinkDown | Code::AdmissionUnavailable)
+            Some(
+                Code::RaftFault
+                    | Code::NodeUnreachable
+                    | Code::LinkDown
+                    | Code::AdmissionUnavailable
+                    | Code::MapBehind
+                    | Code::MapLinkProblem
+            )
         );
         let line = format!("\n{}: {}\n", self.severity, one_line(&self.message));
         if is_specific || self.message.contains(&self.remedy) || self.message.contains("`causeway ") {

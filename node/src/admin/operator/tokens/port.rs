@@ -125,8 +125,14 @@ impl TokenPort {
                 let network = self.parts.registry.networks().all().into_iter().find(|network| network.key == key);
                 let network =
                     network.ok_or_else(|| Status::not_found(format!("the fleet no longer has the network {key}")))?.name();
+                let networks = self.parts.handle::<NetworksService>()?;
+                if networks.network_for_names(&network).is_err() {
+                    return Err(Status::failed_precondition(format!(
+                        "the token's network, {network}, admits no client: `causeway status` on the fleet shows how to move the link"
+                    )));
+                }
                 let list = NameList { network: network.clone(), ..list };
-                let unanswered = self.parts.handle::<NetworksService>()?.push_names(&caller, list).await?.unanswered;
+                let unanswered = networks.push_names(&caller, list).await?.unanswered;
                 Ok(Answer { network, unanswered, ..Answer::default() })
             }
         }

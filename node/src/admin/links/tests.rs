@@ -1,0 +1,214 @@
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use causeway_proto::checks::Code;
+use causeway_proto::derpmap::{DerpMap, Node, Region};
+use causeway_proto::id::RegionId;
+use causeway_proto::network::NetworkId;
+use causeway_rpc::wire::peer::LinkRecords;
+use causeway_rpc::wire::tokens::{ControlServer, Delivery, MapReport};
+use proptest::prelude::*;
+
+use super::link::Network;
+use super::records::{Reception, Records};
+use super::report::{MAP_LEN_MAX, PROBLEM_LEN_MAX, PROBLEMS_MAX, Report};
+use super::{Link, leads_to};
+
+const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+const REGION: RegionId = RegionId(901);
+
+fn entry(host: &str) -> Node {
+    Node { name: host.to_owned(), region_id: REGION, host_name: host.to_owned(), ..Node::default() }
+}
+
+/// The fleet's map has the host `new`.
+fn map(host: &str) -> DerpMap {
+    let region = Region { region_id: REGION, region_code: "fra".to_owned(), nodes: vec![entry(host)], ..Region::default() };
+    DerpMap { regions: [(REGION, region)].into(), ..DerpMap::default() }
+}
+
+fn report(written: &str, served: &str) -> MapReport {
+    MapReport {
+        interval_ms: 30_000,
+        written: map(written).to_json().into(),
+        served: map(served).to_json().into(),
+        delivery: if written == served { Delivery::Current } else { Delivery::Behind }.into(),
+        ..MapReport::default()
+    }
+}
+
+impl Records {
+    fn with(report: &MapReport) -> Self {
+        let mut records = Self::default();
+        records.poll(Some(report));
+        records
+    }
+
+    fn poll(&mut self, report: Option<&MapReport>) {
+        self.record_request("t", ADDRESS, report.map(Report::sanitised), 0);
+    }
+
+    fn keep_polling(&mut self, polls: usize, report: Option<&MapReport>) {
+        for _ in 0..polls {
+            self.wait(30, Reception::Full);
+            self.poll(report);
+        }
+    }
+
+    fn wait(&mut self, seconds: u64, reception: Reception) {
+        self.advance(Duration::from_secs(seconds), reception, &map("new"));
+    }
+
+    fn link(&self) -> Option<Link> {
+        let network = Network { id: NetworkId::of("lab"), key: "lab".to_owned(), name: "lab".to_owned() };
+        Link::new("t".to_owned(), network, self.by_token["t"].clone(), &map("new"))
+    }
+
+    #[track_caller]
+    fn expect(&self, state: &str, served: &str, codes: &[Code]) {
+        let link = self.link().unwrap();
+        let summary = link.summary(&[]);
+        let found: Vec<Code> = link.findings().iter().map(|finding| finding.code).collect();
+        assert_eq!((&*summary.state, &*summary.served, &*found), (state, served, codes));
+    }
+}
+
+#[test]
+fn an_entry_leads_to_a_node_unless_what_clients_dial_or_verify_has_changed() {
+    let current = Node { ipv4: "192.0.2.1".to_owned(), ..entry("a") };
+    assert!(leads_to(&Node { derp_port: 443, stun_port: -1, ..entry("A") }, &current) && leads_to(&current, &current));
+    for held in [
+        entry("b"),
+        Node { derp_port: 8443, ..entry("a") },
+        Node { cert_name: "sha256-raw:00".to_owned(), ..entry("a") },
+        Node { ipv4: "192.0.2.2".to_owned(), ..entry("a") },
+        Node { stun_only: true, ..entry("a") },
+    ] {
+        assert!(!leads_to(&held, &current), "{held:?}");
+    }
+}
+
+#[test]
+fn silence_counts_only_while_the_fleet_would_notice_a_request() {
+    for reception in [Reception::Down, Reception::Partial] {
+        let mut records = Records::with(&report("new", "new"));
+        records.wait(3_600, reception);
+        records.wait(100, Reception::Full);
+        records.expect("unknown", "unknown", &[]);
+        records.wait(20, Reception::Full);
+        records.expect("dead", "unknown", &[Code::MapLinkDead]);
+        records.poll(Some(&report("new", "new")));
+        records.expect("alive", "current", &[]);
+    }
+}
+
+#[test]
+fn neither_dry_runs_nor_a_single_run_leave_a_dead_link() {
+    let mut records = Records::default();
+    for _ in 0..5 {
+        records.keep_polling(3, None);
+        records.wait(200, Reception::Full);
+        assert!(records.link().is_none());
+    }
+    for (host, served, codes) in [("new", "unknown", &[][..]), ("old", "behind", &[Code::MapBehind])] {
+        records.poll(Some(&MapReport { interval_ms: 0, ..report(host, "old") }));
+        records.wait(200, Reception::Full);
+        records.expect("finished", served, codes);
+    }
+}
+
+#[test]
+fn only_steady_polls_without_a_report_mean_an_older_link() {
+    let mut rolled_back = Records::with(&report("new", "new"));
+    rolled_back.keep_polling(2, None);
+    rolled_back.expect("alive", "current", &[]);
+    for mut records in [rolled_back, Records::default()] {
+        records.keep_polling(5, None);
+        records.expect("alive", "unknown", &[]);
+        records.wait(200, Reception::Full);
+        records.expect("dead", "unknown", &[Code::MapLinkDead]);
+    }
+}
+
+#[test]
+fn a_delay_is_reported_once_it_needs_the_operator() {
+    Records::with(&report("new", "old")).expect("alive", "behind", &[Code::MapBehind]);
+    for sent in [report("old", "old"), MapReport { server: ControlServer::ManagedHeadscale.into(), ..report("new", "old") }] {
+        let mut records = Records::with(&sent);
+        records.keep_polling(4, Some(&sent));
+        records.expect("alive", "updating", &[]);
+        assert!(records.link().unwrap().summary(&[entry("new")]).no_working_entry);
+        records.keep_polling(2, Some(&sent));
+        records.expect("alive", "behind", &[Code::MapBehind]);
+        records.poll(Some(&MapReport { problems: vec!["why".to_owned()], ..sent }));
+        records.expect("alive", "behind", &[Code::MapLinkProblem]);
+    }
+}
+
+#[test]
+fn only_a_link_from_the_same_address_replaces_a_silent_one() {
+    let mut old = Records::with(&report("old", "old"));
+    let mut new = Records::with(&report("new", "new"));
+    old.wait(20, Reception::Full);
+    assert!(!new.link().unwrap().replaces(&old.link().unwrap()));
+    old.wait(200, Reception::Full);
+    assert!(new.link().unwrap().replaces(&old.link().unwrap()));
+    new.record_request("t", [192, 0, 2, 1].into(), None, 0);
+    assert!(!new.link().unwrap().replaces(&old.link().unwrap()));
+}
+
+#[test]
+fn a_request_at_a_node_that_lacks_the_report_does_not_erase_it() {
+    let mut first = Records::with(&report("new", "new"));
+    let mut second = Records::default();
+    second.record_request("t", ADDRESS, None, u64::MAX / 2);
+    first.merge(&second.update_for(&first.outline()));
+    first.expect("alive", "current", &[]);
+    first.wait(200, Reception::Full);
+    first.expect("dead", "unknown", &[Code::MapLinkDead]);
+}
+
+#[test]
+fn a_control_server_can_be_behind_with_an_unknown_map() {
+    let records = Records::with(&MapReport { served: Vec::new().into(), ..report("new", "old") });
+    records.expect("alive", "behind", &[Code::MapBehind]);
+    assert!(records.link().unwrap().served.is_none());
+}
+
+#[test]
+fn an_oversized_map_is_unknown() {
+    let padded = [map("new").to_json(), vec![b' '; MAP_LEN_MAX]].concat();
+    Records::with(&MapReport { served: padded.into(), ..report("new", "new") }).expect("alive", "unknown", &[]);
+}
+
+proptest! {
+    #[test]
+    fn the_latest_report_wins_whatever_the_clocks_say(requests in prop::collection::vec((0..2usize, 0..1u64 << 60, "[ab]"), 1..20)) {
+        let mut nodes = [Records::default(), Records::default()];
+        let mut stale = LinkRecords::default();
+        for (at, now_us, host) in requests {
+            nodes[at].record_request("t", ADDRESS, Some(Report::sanitised(&report(&host, &host))), now_us);
+            let update = nodes[at].update_for(&nodes[1 - at].outline());
+            nodes[1 - at].merge(&update);
+            nodes[1 - at].merge(&stale);
+            stale = update;
+            prop_assert_eq!(&*nodes[1 - at].link().unwrap().served.unwrap(), &map(&host));
+        }
+    }
+
+    #[test]
+    fn any_report_is_bounded_and_passes_between_nodes_unchanged(
+        written: Vec<u8>,
+        served: Vec<u8>,
+        delivery in -1..4,
+        problems in prop::collection::vec("(?s).{0,600}", 0..12),
+    ) {
+        let sent = MapReport { written: written.into(), served: served.into(), delivery, problems, ..MapReport::default() };
+        let kept = Report::sanitised(&sent).message;
+        prop_assert!(kept.problems.len() <= PROBLEMS_MAX);
+        prop_assert!(kept.problems.iter().all(|text| text.len() <= PROBLEM_LEN_MAX && !text.contains(char::is_control)));
+        prop_assert_eq!(&Report::sanitised(&kept).message, &kept);
+    }
+}
