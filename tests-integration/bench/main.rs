@@ -1,14 +1,15 @@
 //! What `make bench` runs: measures whole processes and prints medians. Nothing here is a test, and nothing is judged.
 //!
-//! `bench [forward] [flood] [latency] [presence] [scale] [console] [joined] [tunnel] [storm] [upkeep] [quicpipe] [names] [policy] [parsers] [distance] [files] [--derper FILE] [--haproxy FILE] [--croc FILE] [--rounds N] [--case NAME] [--relay NAME]... [--clients N]`;
-//! without names, everything but `scale` and `console`, which need many cores, and `distance` and `files`, which need root. With `--derper`, `--haproxy` or `--croc`, the program stands beside ours in the same run, in turns A-B-B-A.
-//! `--case` chooses one line of `forward`, `scale`, `distance`, `files`, `storm`, `upkeep` or `quicpipe`, `--clients` how many come in a storm, are on a node that is drained, or
-//! are registered, named or listed, `--relay` which ones `distance` measures.
+//! `bench [forward] [flood] [latency] [presence] [scale] [console] [joined] [tunnel] [storm] [upkeep] [quicpipe] [names] [policy] [parsers] [distance] [failover] [files] [--derper FILE] [--haproxy FILE] [--croc FILE] [--rounds N] [--case NAME] [--relay NAME]... [--clients N]`;
+//! without names, everything but `scale` and `console`, which need many cores, and `distance`, `failover` and `files`, which need root. With `--derper`, `--haproxy` or `--croc`, the program stands beside ours in the same run, in turns A-B-B-A.
+//! `--case` chooses one line of `forward`, `scale`, `distance`, `failover`, `files`, `storm`, `upkeep` or `quicpipe`, `--clients` how many come in a storm, are on a node that is drained, or
+//! are registered, named or listed, `--relay` which ones `distance` or `failover` measures.
 
 #![expect(clippy::print_stdout, reason = "printing figures is its purpose")]
 
 mod console;
 mod distance;
+mod failover;
 mod files;
 mod flood;
 mod flow;
@@ -45,9 +46,9 @@ struct Plan {
     clients: Option<usize>,
 }
 
-const NAMES: [&str; 16] = [
+const NAMES: [&str; 17] = [
     "forward", "flood", "latency", "presence", "joined", "tunnel", "storm", "upkeep", "quicpipe", "names", "policy", "parsers",
-    "scale", "console", "distance", "files",
+    "scale", "console", "distance", "failover", "files",
 ];
 
 impl Plan {
@@ -114,6 +115,9 @@ async fn main() -> anyhow::Result<()> {
             // It runs each host by itself, and blocks.
             "distance" => tokio::task::block_in_place(|| {
                 distance::run(plan.derper.as_deref(), plan.rounds, plan.case.as_deref(), &plan.relays)
+            })?,
+            "failover" => tokio::task::block_in_place(|| {
+                failover::run(plan.derper.as_deref(), plan.rounds, plan.case.as_deref(), &plan.relays)
             })?,
             "files" => tokio::task::block_in_place(|| files::run(plan.croc.as_deref(), plan.rounds, plan.case.as_deref()))?,
             "latency" => latency::run(plan.derper.as_deref(), plan.rounds).await?,

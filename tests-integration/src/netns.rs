@@ -129,7 +129,11 @@ pub struct Host {
 }
 
 impl Host {
-    fn new() -> anyhow::Result<Self> {
+    /// A host with only its loopback device.
+    ///
+    /// # Errors
+    /// As [`Network::new`].
+    pub fn new() -> anyhow::Result<Self> {
         let mut command = Command::new("unshare");
         command.args(["--net", "sh", "-c", "echo; exec cat"]);
         let holder = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();

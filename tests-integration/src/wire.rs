@@ -28,20 +28,9 @@ impl Wire {
     /// # Errors
     /// A C compiler or the right to make networks is missing.
     pub fn lay(self, network: &mut Network, at_hub: &str, at_host: &str) -> anyhow::Result<(Host, Talking)> {
-        let dir = tempfile::tempdir()?;
-        let (source, program) = (dir.path().join("wire.c"), dir.path().join("wire"));
-        std::fs::write(&source, include_str!("wire.c"))?;
-        let compiled = Command::new("cc").args(["-O2", "-o"]).args([&program, &source]).status().context("run cc")?;
-        ensure!(compiled.success(), "the wire does not compile");
         let mut laid = None;
         let host = network.client_by(|hub, cable, host| {
-            let mut wire = Command::new(program);
-            wire.args([&hub.namespace(), cable, &host.namespace(), UPLINK]);
-            wire.args(
-                [self.round_trip_ms * 500, self.mbit[0], self.mbit[1], BUFFER_BYTES, self.loss_ppm]
-                    .map(|number| number.to_string()),
-            );
-            laid = Some((Talking::start(wire, "up")?, cable.to_owned()));
+            laid = Some((self.connect((hub, cable), (host, UPLINK))?, cable.to_owned()));
             Ok(())
         })?;
         let (wire, cable) = laid.context("laid")?;
@@ -50,5 +39,23 @@ impl Wire {
         network.hub().ip(&format!("route replace 10.90.{number}.0/24 dev {cable} congctl {at_hub}"))?;
         host.ip(&format!("route replace 10.90.0.0/24 dev {UPLINK} congctl {at_host}"))?;
         Ok((host, wire))
+    }
+
+    /// Connects two hosts until the result is dropped. Each gets a device of the given name, which is down and has no address.
+    ///
+    /// # Errors
+    /// As [`Self::lay`].
+    pub fn connect(self, (hub, hub_device): (&Host, &str), (host, host_device): (&Host, &str)) -> anyhow::Result<Talking> {
+        let dir = tempfile::tempdir()?;
+        let (source, program) = (dir.path().join("wire.c"), dir.path().join("wire"));
+        std::fs::write(&source, include_str!("wire.c"))?;
+        let compiled = Command::new("cc").args(["-O2", "-o"]).args([&program, &source]).status().context("run cc")?;
+        ensure!(compiled.success(), "the wire does not compile");
+        let mut wire = Command::new(program);
+        wire.args([&hub.namespace(), hub_device, &host.namespace(), host_device]);
+        wire.args(
+            [self.round_trip_ms * 500, self.mbit[0], self.mbit[1], BUFFER_BYTES, self.loss_ppm].map(|number| number.to_string()),
+        );
+        Talking::start(wire, "up")
     }
 }

@@ -1,0 +1,136 @@
+//! Servers with their own /etc, /var, /run and processes, on which commands run with their default paths.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Context as _;
+use causeway_test_support::fixture;
+use causeway_tests_integration::cluster::{DEADLINE, wait_for};
+use causeway_tests_integration::netns::Host;
+use causeway_tests_integration::programs::{Programs, output_of};
+use causeway_tests_integration::talking::Talking;
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+
+use super::headscale;
+use super::network::{CITIES, HEADSCALE};
+
+/// The system's only root, and a certificate and key from it for every server.
+pub(super) const ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
+pub(super) const CERTIFICATE: &str = "/etc/ssl/server.crt";
+pub(super) const KEY: &str = "/etc/ssl/server.key";
+
+/// Runs as process 1, in the machine's directory, with the programs as arguments.
+const BOOT: &str = r#"
+    mkdir -p bin var/lib var/log
+    ln -sfn /run var/run
+    for program; do
+        touch "bin/${program##*/}"
+        mount --bind -o ro "$program" "bin/${program##*/}"
+    done
+    mount -t tmpfs -o mode=755 none /run
+    mount --rbind bin /usr/local/bin
+    mount --bind etc /etc
+    mount --bind var /var
+    echo up
+    read -r never
+"#;
+
+/// What every machine has.
+pub(super) struct Image {
+    programs: Vec<PathBuf>,
+    files: Vec<(&'static str, String)>,
+    pub(super) headscale_config: String,
+}
+
+impl Image {
+    pub(super) fn new(derper: Option<&Path>) -> anyhow::Result<Self> {
+        fixture("tailscaled").and(fixture("tailscale")).context("needs Go")?;
+        let headscale = fixture("headscale").context("needs Go")?;
+        let headscale_config = headscale::stock_config(&headscale)?;
+        let ours = Programs::get()?;
+        let mut programs = vec![ours.causeway(), ours.causewayd(), headscale];
+        programs.extend(derper.map(Path::to_owned));
+
+        let mut authority = CertificateParams::default();
+        authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        authority.distinguished_name.push(DnType::CommonName, "Benchmark CA");
+        let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate()?)?;
+        let mut names = vec![HEADSCALE.to_string(), headscale::PUBLIC_MAP_HOST.to_owned()];
+        names.extend(CITIES.map(|city| city.server().to_string()));
+        let key = KeyPair::generate()?;
+        let files = vec![
+            (ROOTS, authority.pem()),
+            (CERTIFICATE, CertificateParams::new(names)?.signed_by(&key, &authority)?.pem()),
+            (KEY, key.serialize_pem()),
+            ("/etc/hosts", format!("127.0.0.1 localhost {}\n", headscale::PUBLIC_MAP_HOST)),
+            ("/etc/passwd", "root:x:0:0::/var/lib:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n".to_owned()),
+            ("/etc/group", "root:x:0:\nnogroup:x:65534:\n".to_owned()),
+        ];
+        Ok(Self { programs: programs.iter().map(std::path::absolute).collect::<Result<_, _>>()?, files, headscale_config })
+    }
+}
+
+/// Dropping it kills its processes, and keeps its files.
+pub(super) struct Machine {
+    holder: Talking,
+    dir: PathBuf,
+}
+
+impl Machine {
+    pub(super) fn boot(image: &Image, host: &Host, dir: PathBuf) -> anyhow::Result<Self> {
+        let is_new = !dir.exists();
+        fs::create_dir_all(dir.join("etc"))?;
+        let mut command = host.command("unshare");
+        // Unlike dash, bash reaps orphans while it reads.
+        command
+            .args(["--pid", "--kill-child", "--mount-proc", "bash", "-ec", BOOT, "boot"])
+            .args(&image.programs)
+            .current_dir(&dir);
+        let machine = Self { holder: Talking::start(command, "up")?, dir };
+        if is_new {
+            image.files.iter().try_for_each(|(path, text)| machine.write(path, text))?;
+        }
+        Ok(machine)
+    }
+
+    /// Where one of its files below /etc or /var is for this process.
+    pub(super) fn path(&self, path: &str) -> PathBuf {
+        self.dir.join(path.trim_start_matches('/'))
+    }
+
+    pub(super) fn write(&self, path: &str, text: &str) -> anyhow::Result<()> {
+        let file = self.path(path);
+        fs::create_dir_all(file.parent().context("a file needs a directory")?)?;
+        Ok(fs::write(file, text)?)
+    }
+
+    /// Runs a shell command, and returns its output.
+    pub(super) fn run(&self, script: &str) -> anyhow::Result<String> {
+        let holder = self.holder.pid();
+        let mut command = Command::new("nsenter");
+        command.args([format!("--target={holder}"), format!("--pid=/proc/{holder}/ns/pid_for_children")]);
+        command.args(["--net", "--mount", "sh", "-ec", script]);
+        output_of(command.env_clear().env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"))
+    }
+
+    /// Starts a shell command in the background, with its output in the log called `name`.
+    pub(super) fn start(&self, name: &str, script: &str) -> anyhow::Result<()> {
+        File::options().create(true).append(true).open(self.path(&log(name)))?;
+        self.run(&format!("({script}) >>{} 2>&1 &", log(name))).map(drop)
+    }
+
+    /// Waits until the log called `name` contains `expected`, and returns it.
+    pub(super) async fn until_logged(&self, name: &str, expected: &str) -> anyhow::Result<String> {
+        let file = self.path(&log(name));
+        wait_for(&format!("{expected:?} in {}", file.display()), 2 * DEADLINE, async || {
+            let text = fs::read_to_string(&file)?;
+            Ok(text.contains(expected).then_some(text))
+        })
+        .await
+    }
+}
+
+fn log(name: &str) -> String {
+    format!("/var/log/{name}.log")
+}
