@@ -3,6 +3,7 @@ package main
 var (
 	single = layout{1, 1, selfSigned}
 	pair   = layout{2, 2, selfSigned}
+	twins  = layout{2, 1, selfSigned}
 	trio   = layout{3, 3, selfSigned}
 )
 
@@ -27,6 +28,14 @@ var knownCases = []schedule{
 	{name: "remove-isolated-last-node", layout: pair, suffers: true, stages: []stage{{do("reject-port", 0)}, {do("isolate", 1)}, {do("leave", 1), do("evict", 1)}}},
 	{name: "bad-rollout", layout: trio, reaches: badRelease, stages: []stage{{do("bad-rollout", 0)}, {do("rollback", 0)}}},
 	{name: "rollback-with-private-ca", layout: layout{3, 3, privateCA}, stages: []stage{{do("rollout", 0)}, {do("rollback", 0)}}},
+
+	{name: "old-map-leave", layout: twins, oldMap: &oldMap{lists: []int{1}, leaves: true}, stages: []stage{{do("leave", 1), do("evict", 1)}, {do("reload-map", 0)}, {do("leave", 1)}}},
+	{name: "old-map-hidden-leave", layout: twins, oldMap: &oldMap{lists: []int{1}, hidden: true, leaves: true}, stages: []stage{{do("leave", 1)}, {do("reload-map", 0)}, {do("leave", 1)}}},
+	{name: "old-map-dead-link", layout: pair, oldMap: &oldMap{lists: []int{1}}, stages: []stage{{do("kill-link", 0), do("restart", 0, 1)}, {do("leave", 1)}}},
+	{name: "old-map-broken-substitute", layout: layout{3, 1, selfSigned}, oldMap: &oldMap{lists: []int{1, 2}}, stages: []stage{{do("reject-port", 1)}, {do("leave", 2)}}},
+	{name: "old-map-budget", layout: twins, oldMap: &oldMap{lists: []int{1}}, stages: []stage{{do("spend-budget", 1)}, {}}},
+	{name: "old-map-hidden-budget", layout: twins, oldMap: &oldMap{lists: []int{1}, hidden: true}, stages: []stage{{do("kill-link", 0), do("spend-budget", 1)}, {}}},
+	{name: "old-map-rollout", layout: trio, oldMap: &oldMap{lists: []int{1}}, stages: []stage{{do("rollout", 0)}}},
 
 	{name: "policy-changes", layout: trio, stages: []stage{{do("apply-policy", 0), do("lockout-policy", 0)}, {do("stop", 2)}, {do("apply-policy", 0)}}},
 	{name: "policy-without-quorum", layout: trio, stages: []stage{{do("apply-policy", 0)}, {do("kill", 0, 1), do("full-disk", 2), do("restart", 2)}}},

@@ -72,6 +72,19 @@ var commands = []*command{
 		}
 		return ok
 	}},
+	{name: "reload-map", scriptedOnly: true, run: func(r *round, _ *node) bool {
+		r.control.load(r.nodes)
+		return true
+	}},
+	// The node then moves its clients by itself, if it believes that they can go elsewhere.
+	{name: "spend-budget", scriptedOnly: true, run: func(r *round, n *node) bool {
+		r.restart(n, func() { n.env = append(n.env, "CAUSEWAYD_LIMITS_EGRESS_BYTES_PER_MONTH=1000") })
+		return true
+	}},
+	{name: "kill-link", scriptedOnly: true, run: func(r *round, _ *node) bool {
+		check(r.control.link.Kill())
+		return true
+	}},
 	{name: "repair", scriptedOnly: true, run: func(r *round, n *node) bool {
 		r.lift(func(f *injected) bool { return f.node == n && f.repair != nil })
 		return true

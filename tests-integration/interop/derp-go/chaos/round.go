@@ -31,7 +31,8 @@ type round struct {
 	schedule
 	site    *site
 	clients *clients
-	nodes   []*node // in the order of a step's targets
+	control *controlServer // nil without a link
+	nodes   []*node        // in the order of a step's targets
 
 	active           []*injected
 	reached          []*fault
@@ -65,6 +66,10 @@ func runRound(s schedule) bool {
 	}
 	ctx, stopClients := context.WithCancel(context.Background())
 	defer stopClients()
+	if s.oldMap != nil {
+		r.runWithOldMap(ctx)
+		return !violated.Load()
+	}
 	r.clients.start(ctx, r.nodes)
 	if r.baseline(); violated.Load() {
 		return false

@@ -31,6 +31,8 @@ type schedule struct {
 	reaches *fault
 	// The round fails unless some service is down for sufferingTime.
 	suffers bool
+	// If set, the fleet is linked, and its clients hold this map.
+	oldMap *oldMap
 	// `make slow-test` runs it.
 	inSample bool
 	random   bool
@@ -65,6 +67,9 @@ func (s step) String() string {
 
 func (s schedule) String() string {
 	text := fmt.Sprintf("%s: nodes %d, regions %d, %s", s.name, s.size, s.regions, s.tls)
+	if s.oldMap != nil {
+		text += fmt.Sprintf(", old map %+v", *s.oldMap)
+	}
 	for _, stage := range s.stages {
 		text += "; " + strings.TrimSuffix(fmt.Sprint(stage)[1:], "]")
 	}

@@ -18,6 +18,7 @@ const (
 	remedies     assertion = "4 (remedies)"
 	survival     assertion = "5 (survival)"
 	integrity    assertion = "6 (integrity)"
+	stranding    assertion = "7 (old maps)"
 	growth       assertion = "of the soak's bounds"
 	// The round did not test what its schedule says.
 	coverage assertion = "of the schedule"
