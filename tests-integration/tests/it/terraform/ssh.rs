@@ -174,10 +174,13 @@ async fn follow_the_page(site: Site) -> anyhow::Result<()> {
     fleet.is_clean()
 }
 
-/// The second plan is empty, clients talk across regions, and the mesh key is where it belongs and nowhere else.
+/// The second plan is empty, clients talk across regions, the link token works, and the mesh key is where it belongs and nowhere else.
 async fn check_applied(fleet: &Fleet, printed: &str) -> anyhow::Result<()> {
     fleet.root.plan_is_empty(&[])?;
     packet_across(&fleet.root.derp_map()?, &Trust::system()?, RegionId(901), RegionId(903)).await?;
+    let token = printed.split_whitespace().find(|word| word.starts_with("cwl1:")).context("the page creates no link token")?;
+    let map = fleet.root.shell(&format!("causeway link '{token}' --dir link --dry-run"))?;
+    ensure!(fleet.machines.keys().all(|node| map.contains(node)), "the link's map lacks a node: {map}");
     let key_file = fleet.root.path().join("mesh.key");
     let mesh_key = std::fs::read_to_string(&key_file)?.trim().to_owned();
     assert_eq!(fleet.root.files_holding(&mesh_key)?, [key_file]);
