@@ -64,8 +64,6 @@ pub(crate) struct BrokenLink {
     pub(crate) has_other_address: bool,
     /// Its region has another open relay. Their clients need the mesh to reach each other.
     pub(crate) shares_region: bool,
-    /// It is this node, and no running member can dial it. To them it is [`Reach::Undialable`].
-    pub(crate) is_total: bool,
 }
 
 /// Everything that is known about one node.
@@ -156,7 +154,7 @@ pub(crate) fn judge(evidence: &Evidence) -> Verdict {
         Reach::Down => true,
         // Clients dial the home region of their peers, so a region's only node serves them without the mesh.
         Reach::Undialable => !probed.is_verified || evidence.link.as_ref().is_none_or(|link| link.shares_region),
-        Reach::Indirect | Reach::Direct => evidence.link.as_ref().is_some_and(|link| link.is_total && link.shares_region),
+        Reach::Indirect | Reach::Direct => false,
     };
     let has_moved = evidence.link.as_ref().is_some_and(|link| link.has_other_address) && probed.service < Service::Usable;
 

@@ -72,14 +72,13 @@ impl Fleet {
             }
             let is_neighbour =
                 |other: &NodeEntry| other.id() != node && other.region_id() == entry.region_id() && is_open(&other);
-            let may_dial_it = |other: &NodeEntry| {
-                let is_running_peer = other.id() != node && other.admitted && self.reach(other.id()) > Reach::Down;
-                is_running_peer && link_failures.iter().all(|(peer, _)| *peer != other.id())
-            };
+            let shares_region = nodes.iter().any(is_neighbour);
+            // This node takes its peers' view of itself, unless that could take its whole region out of the map.
+            let is_undialable = node == self.own.id() && shares_region && link.is_some() && !self.is_dialled_by_any(&nodes);
             Evidence {
                 node,
                 name: name.clone(),
-                reach,
+                reach: if is_undialable { Reach::Undialable } else { reach },
                 is_leased,
                 is_alone: nodes.len() == 1,
                 is_stun_only: !is_relay(&entry.record),
@@ -92,8 +91,7 @@ impl Fleet {
                 link: link.map(|fault| BrokenLink {
                     finding: finding(fault),
                     has_other_address: other_address.is_some(),
-                    shares_region: nodes.iter().any(is_neighbour),
-                    is_total: node == self.own.id() && !nodes.iter().any(may_dial_it),
+                    shares_region,
                 }),
                 faults,
                 refusals: report.faults.clone(),
@@ -108,6 +106,17 @@ impl Fleet {
     pub(crate) fn epoch_of(&self, node: NodeId) -> u64 {
         let reported = self.report_of(node).map_or(0, |known| known.epoch);
         self.incarnations.epoch_of(node).max(self.view.cursor(node).epoch).0.max(reported)
+    }
+
+    /// Whether clients log in at `target` although `prober` cannot.
+    pub(crate) fn is_contradicted(&self, prober: NodeId, target: NodeId) -> bool {
+        self.report_of(target).is_some_and(|known| known.condition.contradicted_probers.contains(&prober.0))
+    }
+
+    /// Whether a running member can dial this node. One without reports is assumed to.
+    fn is_dialled_by_any(&self, nodes: &NodeSet) -> bool {
+        let mut running = nodes.others().filter(|peer| peer.admitted && self.reach(peer.id()) > Reach::Down);
+        running.any(|peer| self.report_of(peer.id()).is_none_or(|known| known.reaches(self.own.id())))
     }
 
     fn only_lags(&self, node: NodeId) -> bool {
@@ -170,8 +179,11 @@ impl Fleet {
             }
         }
         for (target, testimony) in &mut all {
-            for seen in testimony.probes.iter_mut().filter(|seen| !self.are_linked(seen.by, *target)) {
-                seen.ignore_lost_packet();
+            for seen in &mut testimony.probes {
+                seen.is_contradicted = self.is_contradicted(seen.by, *target);
+                if !self.are_linked(seen.by, *target) {
+                    seen.ignore_lost_packet();
+                }
             }
         }
         all

@@ -112,6 +112,7 @@ impl Fleet {
             presented_key: self.peers.fingerprint(),
             probes,
             own_probe,
+            contradicted_probers: self.update_failing_probers(),
             admission: admission.into(),
             admits: admits.into(),
             findings: Some(self.usability.of(self.own.id()).to_findings()),
@@ -123,6 +124,18 @@ impl Fleet {
         self.usability
             .health
             .send_if_modified(|last| last.replace(Arc::clone(&own)).is_none_or(|last| last.condition != own.condition));
+    }
+
+    /// Returns those that a client's login contradicts.
+    fn update_failing_probers(&self) -> Vec<u64> {
+        let reports = self.reports.all(now());
+        let nodes = self.directory.nodes();
+        let mut probers = self.reports.failing_probers.lock();
+        for report in reports {
+            probers.update(self.own.id(), report.node, &report.condition);
+        }
+        probers.retain(|prober| nodes.get(prober).is_some());
+        probers.contradicted(now())
     }
 
     fn update_routes(&self) {

@@ -267,7 +267,7 @@ impl Fleet {
 }
 
 /// Runtime time, so that paused time holds for it too.
-fn now() -> std::time::Instant {
+pub(crate) fn now() -> std::time::Instant {
     tokio::time::Instant::now().into_std()
 }
 

@@ -1,5 +1,6 @@
 //! What this node knows of the others beyond their watch streams: their health reports, and how its last call to each ended.
 
+mod logins;
 pub(crate) mod routes;
 
 use std::collections::BTreeMap;
@@ -11,6 +12,7 @@ use causeway_rpc::wire::peer::{Admission, Admits, Condition, Probe, Progress, Re
 use parking_lot::Mutex;
 
 use crate::presence::OWNERS_MAX;
+use logins::FailingProbers;
 
 /// A report counts for this long. It crosses the longest route in at most four seconds.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(6);
@@ -96,6 +98,7 @@ pub(crate) struct Reports {
     pub(crate) streamed: Mutex<BTreeMap<NodeId, (Instant, i64)>>,
     /// This node's latest probes, for its next report.
     pub(crate) own_probes: Mutex<Vec<Probe>>,
+    pub(crate) failing_probers: Mutex<FailingProbers>,
     /// The nodes to which this node's packet link is down, each with the last error.
     pub(crate) dead_links: Mutex<BTreeMap<NodeId, String>>,
     pub(crate) admission: Mutex<Admission>,

@@ -11,6 +11,7 @@ use causeway_rpc::wire::peer::{Admission, Admits, Probe};
 use super::Status;
 use crate::derpmap::build::published_entry;
 use crate::discovery::NodeEntry;
+use crate::fleet::now;
 use crate::raft::map_state::region_id;
 use crate::reports::Contact;
 use crate::verdict::{Reach, is_closed};
@@ -71,6 +72,23 @@ impl Status {
     /// Replaces this node's probes in its health reports.
     pub fn set_probes(&self, probes: Vec<Probe>) {
         *self.fleet.reports.own_probes.lock() = probes;
+    }
+
+    /// Whether some prober cannot log in at this node, so that [`Self::record_login`] matters.
+    #[must_use]
+    pub fn has_failing_prober(&self) -> bool {
+        !self.fleet.reports.failing_probers.lock().is_empty()
+    }
+
+    /// Records that a real client has logged in from outside.
+    pub fn record_login(&self) {
+        self.fleet.reports.failing_probers.lock().record_login(now());
+    }
+
+    /// Whether clients log in at `target` although this node's probes cannot.
+    #[must_use]
+    pub fn is_contradicted_at(&self, target: NodeId) -> bool {
+        self.fleet.is_contradicted(self.own(), target)
     }
 
     /// Sets the state of this node's worst admission source.

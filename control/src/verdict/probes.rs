@@ -21,6 +21,8 @@ pub(crate) struct Observation {
     pub(super) is_current: bool,
     pub(super) passed: BTreeSet<Proof>,
     pub(super) failed: Vec<FailedCheck>,
+    /// The prober cannot log in, but a real client has done so since, and recently.
+    pub(crate) is_contradicted: bool,
 }
 
 impl Observation {
@@ -38,12 +40,12 @@ impl Observation {
                 failed.push(FailedCheck { code: probe.code.clone(), detail: probe.detail.clone(), ..FailedCheck::default() });
             }
         }
-        Some(Self { by, by_name: by_name.to_owned(), is_current, passed, failed })
+        Some(Self { by, by_name: by_name.to_owned(), is_current, passed, failed, is_contradicted: false })
     }
 
     /// What a prober last found before it went down. Its death must not acquit its targets.
     pub(crate) fn of_lost_prober(by: NodeId, by_name: &str, failed: Vec<FailedCheck>) -> Self {
-        Self { by, by_name: by_name.to_owned(), is_current: false, passed: BTreeSet::new(), failed }
+        Self { by, by_name: by_name.to_owned(), is_current: false, passed: BTreeSet::new(), failed, is_contradicted: false }
     }
 
     /// For a probe whose packet had to cross a broken mesh link. Its loss says nothing about the target's listener.
@@ -61,7 +63,7 @@ pub(super) struct Probed {
     pub(super) proofs: BTreeSet<Proof>,
     pub(super) findings: Vec<Finding>,
     pub(super) service: Service,
-    /// Some prober has used the current process as a client would.
+    /// Some prober has used the current process as a client would, or a client has just done what a prober could not.
     pub(super) is_verified: bool,
     /// The node used to accept probes, and its current process has not been probed.
     pub(super) is_pending: bool,
@@ -80,7 +82,8 @@ pub(super) fn judge(evidence: &Evidence) -> Probed {
     } else {
         // A probe logs in despite an unknown CA. Only a client can show that clients trust it.
         let is_trusted = |seen: &Observation| seen.failed.iter().all(|check| check.proof() != Proof::TrustedCa);
-        outside().any(|seen| seen.is_usable() && is_trusted(seen) && seen.passed.contains(&Proof::Login))
+        outside()
+            .any(|seen| seen.is_contradicted || (seen.is_usable() && is_trusted(seen) && seen.passed.contains(&Proof::Login)))
     };
 
     // Each essential check needs the one before it, so they are judged as one.
@@ -109,13 +112,21 @@ pub(super) fn judge(evidence: &Evidence) -> Probed {
     Probed { proofs, findings, service, is_verified, is_pending }
 }
 
+/// The prober that reports these failures, if there is only one. A node that has never reached itself is no second.
+fn sole_witness<'a>(evidence: &Evidence, failures: &Failures<'a>) -> Option<&'a Observation> {
+    let mut witnesses = failures.iter().filter(|(seen, check)| seen.by != evidence.node || check.passed_before);
+    let (first, _) = witnesses.next()?;
+    witnesses.all(|(seen, _)| seen.by == first.by).then_some(*first)
+}
+
 /// How much the failures of one check matter. `None` if they only show that those probers cannot verify the node.
 fn severity(evidence: &Evidence, proof: Proof, failures: &Failures<'_>, passes_at_another: bool) -> Option<Severity> {
     if passes_at_another && failures.iter().all(|(seen, _)| !seen.is_current) {
         return None;
     }
     if failures.iter().any(|(_, check)| check.passed_before) {
-        return Some(if passes_at_another { Severity::Warning } else { Severity::Failure });
+        let is_outweighed = sole_witness(evidence, failures).is_some_and(|seen| seen.is_contradicted);
+        return Some(if passes_at_another || is_outweighed { Severity::Warning } else { Severity::Failure });
     }
     let of_peers = || failures.iter().filter(|(seen, _)| seen.by != evidence.node);
     // Behind a NAT without hairpinning, a node never reaches its own address.
@@ -146,21 +157,20 @@ fn finding(evidence: &Evidence, severity: Severity, failures: &Failures<'_>, is_
         (true, false) => "cannot be verified from",
         (true, true) => "has one check that has never passed from",
     };
-    let mut message = format!(
-        "node `{}` {} {}: {} ({}); {}{}",
-        evidence.name,
-        outcome,
-        Vec::from_iter(probers).join(", "),
-        code.entry().cause,
-        check.detail,
-        if never_passed { "if clients have the same problem, " } else { "" },
-        code.entry().remedy
-    );
-    if let [(only, _)] = failures[..]
-        && only.by != evidence.node
-        && matches!(code, Code::PortUnreachable | Code::PortRefused)
-    {
-        message += &format!(". No other node sees this, so also check the outgoing firewall of `{}`", only.by_name);
-    }
+    let remedy = code.entry().remedy;
+    let advice = match sole_witness(evidence, failures) {
+        Some(seen) if seen.is_contradicted => format!(
+            "new clients do log in, so check the outgoing firewall and DNS of `{0}`, and the path from \
+             there (run `causeway doctor` on `{0}`)",
+            seen.by_name
+        ),
+        _ if never_passed => format!("if clients have the same problem, {remedy}"),
+        Some(seen) if seen.by != evidence.node && check.proof() == Proof::Port => {
+            format!("{remedy}. No other node sees this, so also check the outgoing firewall of `{}`", seen.by_name)
+        }
+        _ => remedy.to_owned(),
+    };
+    let probers = Vec::from_iter(probers).join(", ");
+    let message = format!("node `{}` {outcome} {probers}: {} ({}); {advice}", evidence.name, code.entry().cause, check.detail);
     Some(Finding { severity, ..code.of_node(evidence.node, message) })
 }

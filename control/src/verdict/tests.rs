@@ -19,7 +19,14 @@ enum Passed {
 }
 
 fn passes(by: u64) -> Observation {
-    Observation { by: NodeId(by), by_name: format!("n{by}"), is_current: true, passed: PROOFS.into(), failed: Vec::new() }
+    Observation {
+        by: NodeId(by),
+        by_name: format!("n{by}"),
+        is_current: true,
+        passed: PROOFS.into(),
+        failed: Vec::new(),
+        is_contradicted: false,
+    }
 }
 
 /// As in the prober, the essential checks after a failed one are not tried.
@@ -161,8 +168,22 @@ fn a_port_that_only_one_prober_misses_may_be_that_probers_fault() {
     assert!(!names_prober(&probes));
 }
 
+#[test]
+fn new_logins_outweigh_one_prober_but_not_two() {
+    let closed = |by| fails(by, Proof::Port, Passed::Here);
+    let contradicted = |by| Observation { is_contradicted: true, ..closed(by) };
+    let old_clients = Evidence { has_clients: true, ..probed([closed(1), passes(TARGET)]) };
+    assert_eq!(outcome(&old_clients), (Failing, Service::Doubtful, 1));
+    for own in [passes(TARGET), fails(TARGET, Proof::Port, Passed::Never)] {
+        assert_eq!(outcome(&probed([contradicted(1), own])), (Verified, Service::Usable, 1));
+    }
+    for second in [closed(TARGET), contradicted(2)] {
+        assert_eq!(outcome(&probed([contradicted(1), second])), (Failing, Service::Broken, 1));
+    }
+}
+
 fn broken_link() -> BrokenLink {
-    BrokenLink { finding: failure(Code::LinkDown), has_other_address: false, shares_region: false, is_total: false }
+    BrokenLink { finding: failure(Code::LinkDown), has_other_address: false, shares_region: false }
 }
 
 #[test]
@@ -172,8 +193,7 @@ fn a_broken_link_fails_the_node_only_if_clients_lose_it_too() {
         assert_eq!(cut(reach, broken_link(), passes(1)), (Verified, Service::Usable, 1));
     }
     let in_region = BrokenLink { shares_region: true, ..broken_link() };
-    let own_view = BrokenLink { is_total: true, ..in_region.clone() };
-    assert_eq!(cut(Reach::Direct, own_view, passes(1)), (Failing, Service::Withdrawn, 1));
+    assert_eq!(cut(Reach::Direct, in_region.clone(), passes(1)), (Verified, Service::Usable, 1));
     assert_eq!(cut(Reach::Undialable, in_region, passes(1)), (Failing, Service::Withdrawn, 1));
     let moved = BrokenLink { has_other_address: true, ..broken_link() };
     assert_eq!(cut(Reach::Direct, moved, fails(1, Proof::Port, Passed::Here)), (Failing, Service::Doubtful, 1));

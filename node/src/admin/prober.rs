@@ -54,6 +54,9 @@ impl Probes {
         let (Some(prober), Some(record)) = (&self.0, &other.node) else { return false };
         let all = prober.status.probe_targets();
         let Some(target) = all.iter().find(|target| target.node.0 == record.node_id && target.is_open) else { return false };
+        if prober.status.is_contradicted_at(target.node) {
+            return false;
+        }
         let own_has = |wanted| own.proofs().any(|proof| proof == wanted);
         let needs_proof = other.verdict() != Verdict::Verified && own_has(Proof::Tls);
         if !needs_proof && !prober.baseline.borrow().of(target.node, &target.entry).contains(&Proof::Tls) {

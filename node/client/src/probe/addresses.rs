@@ -35,6 +35,12 @@ pub async fn udp_socket_to(server: SocketAddr) -> Option<UdpSocket> {
     socket.connect(server).await.ok().map(|()| socket)
 }
 
+/// Whether `address` is one of this machine's. Sends nothing.
+#[must_use]
+pub fn is_own_address(address: IpAddr) -> bool {
+    address.is_loopback() || std::net::UdpSocket::bind((address, 0)).is_ok()
+}
+
 /// Tries every address that this machine has a route to.
 pub async fn check_port(addresses: &[IpAddr], port: u16) -> Check {
     let attempt = async |ip: &IpAddr| {

@@ -207,6 +207,12 @@ impl DerpServer {
         {
             return Err(AcceptError::NetworkChanged);
         }
+        if let Some(logins) = &self.outside_logins
+            && !is_derper
+            && !login.info.is_prober
+        {
+            logins.record(applicant.source);
+        }
         let info = if is_derper { ServerInfo::current() } else { self.parts.registry.limits().rates.server_info() };
         Ok((answer_login(pending, &info, &mut stream.io).await?, Some(registration)))
     }

@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 
 use super::balancers::Balancers;
 use super::frontend::{Frontend, FrontendParts};
+use super::outside_logins::OutsideLogins;
 use super::{DerpParts, DerpServer, KEEP_ALIVE, KEEP_ALIVE_PROXIED};
 use crate::base::config::Cidr;
 use crate::base::lifecycle::descriptors::Descriptor;
@@ -109,7 +110,8 @@ impl Door for DerpDoor {
             cancel: node.tasks.cancel.clone(),
             keep_alive: if is_proxied { KEEP_ALIVE_PROXIED } else { KEEP_ALIVE },
         };
-        let server = DerpServer::with(parts, node.handles.get(), is_proxied);
+        let outside_logins = OutsideLogins::new(node.status.clone(), &node.advertise);
+        let server = DerpServer::with(parts, node.handles.get(), Some(outside_logins), is_proxied);
         node.exporter.add(|registry| server.metrics().register(registry));
         let gate = ConnectionGate::new(settings.connections);
         node.health.add(Cause::Full, full(Arc::clone(&gate), node.health.last_resort()));

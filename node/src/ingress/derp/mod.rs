@@ -8,6 +8,7 @@ mod connection;
 mod door;
 pub(crate) mod frontend;
 mod metrics;
+mod outside_logins;
 mod probe_session;
 pub(crate) mod prober_keys;
 mod replay;
@@ -23,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use door::{DerpDoor, DerpSettings};
 pub use metrics::DerpMetrics;
+use outside_logins::OutsideLogins;
 use prober_keys::ProberKeys;
 pub use upgraded::{Opening, UpgradedStream};
 
@@ -75,6 +77,7 @@ pub struct DerpServer {
     parts: DerpParts,
     /// `None`: no login is a prober's.
     probers: Option<ProberKeys>,
+    outside_logins: Option<OutsideLogins>,
     is_proxied: bool,
     replays: ReplayCache,
     mesh_tries: MeshTries,
@@ -85,13 +88,14 @@ impl DerpServer {
     /// A door that is open.
     #[must_use]
     pub fn new(parts: DerpParts) -> Arc<Self> {
-        Self::with(parts, None, false)
+        Self::with(parts, None, None, false)
     }
 
-    fn with(parts: DerpParts, probers: Option<ProberKeys>, is_proxied: bool) -> Arc<Self> {
+    fn with(parts: DerpParts, probers: Option<ProberKeys>, outside_logins: Option<OutsideLogins>, is_proxied: bool) -> Arc<Self> {
         Arc::new(Self {
             parts,
             probers,
+            outside_logins,
             is_proxied,
             replays: ReplayCache::default(),
             mesh_tries: MeshTries::default(),

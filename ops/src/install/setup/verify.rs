@@ -1,7 +1,6 @@
 //! Checks a node that was just set up: by the fleet's verdict, and by dialling its published entry.
 
 use std::fmt;
-use std::net::UdpSocket;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -122,5 +121,5 @@ async fn attempt(operator: &mut Operator, doctor: &Doctor) -> Result<Result<Rela
 }
 
 async fn is_this_machine(entry: &Node) -> bool {
-    probe::resolve(entry).await.1.into_iter().any(|address| UdpSocket::bind((address, 0)).is_ok())
+    probe::resolve(entry).await.1.into_iter().any(probe::is_own_address)
 }

@@ -53,6 +53,10 @@ fn is_consequence(finding: &Finding, all: &[Finding]) -> bool {
     match Code::named(&finding.code) {
         Some(Code::NodeFull) => is_warning && has(all, &finding.node, Code::EgressBudgetSpent),
         Some(Code::CertificateUntrusted) => is_warning && has(all, &finding.node, Code::CertificateDoubtful),
+        // Nothing answers at that address.
+        Some(Code::StunUnanswered) => all.iter().any(|other| {
+            other.code == Code::PortUnreachable.entry().name && other.node == finding.node && other.severity == finding.severity
+        }),
         // Only a lag behind a broken link is a warning.
         Some(Code::RaftFault) => is_warning,
         Some(Code::NodeNotSynced) => has(all, "", Code::FleetSplit),
@@ -73,8 +77,6 @@ fn have_one_cause(one: &Finding, other: &Finding) -> bool {
     match (Code::named(&one.code), Code::named(&other.code)) {
         // Both ends report a broken link.
         (Some(Code::LinkDown), Some(Code::LinkDown)) => true,
-        // Nothing answers at that address.
-        (Some(Code::PortUnreachable), Some(Code::StunUnanswered)) => one.node == other.node,
         _ => one.code == other.code && report(one).is_some() && report(one) == report(other),
     }
 }
@@ -146,6 +148,7 @@ mod tests {
         let stun = |node| finding(Code::StunUnanswered, node, "no STUN");
         let causes = of(&[finding(Code::PortUnreachable, "a", "no DERP"), stun("a"), stun("b")]);
         assert_eq!(causes.iter().map(|cause| cause.nodes.join(" ")).collect::<Vec<_>>(), ["a", "b"]);
+        assert_eq!(causes[0].message, "no DERP");
     }
 
     #[test]

@@ -7,7 +7,7 @@ use super::*;
 async fn lost(sender_backlog_ms: u32) -> u64 {
     let mut node = TestNode::start_as(Arc::new(Open), ClientLimits::default()).await;
     node.server.parts.registry.set_sender_backlog_ms(sender_backlog_ms);
-    node.server = DerpServer::with(node.server.parts.clone(), None, true);
+    node.server = DerpServer::with(node.server.parts.clone(), None, None, true);
     let login = async || {
         let info = ClientInfo { can_ack_pings: true, ..ClientInfo::current() };
         node.login_over(Box::new(node.dial_in_memory(None)), NodePrivate::generate(), info).await.expect("logged in")

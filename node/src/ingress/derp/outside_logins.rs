@@ -1,0 +1,53 @@
+//! Reports the logins which show that clients elsewhere can reach this node. They outweigh a single prober (`health.md`).
+
+use std::net::IpAddr;
+
+use causeway_client::is_private;
+use causeway_client::probe::is_own_address;
+use causeway_control::Status;
+
+use crate::server::listener::advertise::Advertise;
+
+#[derive(Debug)]
+pub(super) struct OutsideLogins {
+    status: Status,
+    advertised: Vec<IpAddr>,
+}
+
+impl OutsideLogins {
+    pub(super) fn new(status: Status, advertise: &Advertise) -> Self {
+        let hosts = [&advertise.host_name, &advertise.ipv4, &advertise.ipv6];
+        Self { status, advertised: hosts.into_iter().filter_map(|host| host.parse().ok()).collect() }
+    }
+
+    /// For the login of an admitted client that is not a prober.
+    pub(super) fn record(&self, source: IpAddr) {
+        if self.status.has_failing_prober() && is_outside(source, &self.advertised) {
+            self.status.record_login();
+        }
+    }
+}
+
+fn is_outside(source: IpAddr, advertised: &[IpAddr]) -> bool {
+    // The containers and LAN neighbours of a public node bypass its firewalls.
+    let is_neighbour = is_private(source) && !advertised.iter().copied().any(is_private);
+    !is_neighbour && !advertised.contains(&source) && !is_own_address(source)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_that_bypasses_the_firewalls_is_not_outside() {
+        for (source, advertised, expected) in [
+            ([198, 51, 100, 77], [203, 0, 113, 1], true),
+            ([203, 0, 113, 1], [203, 0, 113, 1], false),
+            ([10, 213, 7, 2], [203, 0, 113, 1], false),
+            ([10, 213, 7, 2], [10, 213, 7, 1], true),
+            ([127, 0, 0, 1], [10, 213, 7, 1], false),
+        ] {
+            assert_eq!(is_outside(source.into(), &[advertised.into()]), expected, "{source:?} at {advertised:?}");
+        }
+    }
+}
