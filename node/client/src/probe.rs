@@ -3,6 +3,8 @@
 
 mod addresses;
 mod check;
+#[cfg(feature = "dns")]
+pub mod dns;
 mod https;
 mod stun;
 mod visitor;

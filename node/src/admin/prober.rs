@@ -1,5 +1,6 @@
 //! Checks this node and others as a client would. The results are evidence for each node's verdict (`prober.md`).
 
+mod addresses;
 mod baseline;
 pub(crate) mod config;
 mod metrics;
@@ -94,6 +95,9 @@ pub(crate) fn start(settings: Option<&ProberSettings>, data_dir: &Path, control:
     node.handles.register(keys.clone());
     node.exporter.add(|registry| metrics.register(registry));
     let Some(settings) = settings else { return Probes(None) };
+    if settings.checks_addresses {
+        addresses::start(settings.interval, node);
+    }
 
     let mut client = ClientBuilder::new(NodePrivate::generate()).preferred(false).prober(true);
     if let Some(trust) = &settings.trust {

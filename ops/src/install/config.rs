@@ -85,8 +85,7 @@ impl Config {
     }
 
     pub(crate) fn advertise_address(&mut self, address: IpAddr) {
-        let family = if address.is_ipv4() { key::ADVERTISE_IPV4 } else { key::ADVERTISE_IPV6 };
-        self.set(family, address.to_string());
+        self.set(key::advertised(address), address.to_string());
     }
 
     pub(crate) fn set_certificate(&mut self, cert_file: &Path, key_file: &Path) {

@@ -5,7 +5,7 @@ mod account;
 #[cfg(target_os = "linux")]
 mod choices;
 #[cfg(target_os = "linux")]
-mod files;
+pub(crate) mod files;
 #[cfg(target_os = "linux")]
 mod managed;
 #[cfg(target_os = "linux")]

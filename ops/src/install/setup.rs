@@ -1,11 +1,14 @@
 //! Sets up the node on this machine, for `causeway init` and `causeway join`.
 
+mod addresses;
 mod check;
+mod hairpin;
 pub(crate) mod init;
 pub(crate) mod installation;
 pub(crate) mod join;
 pub(crate) mod options;
 mod ports;
+mod region_id;
 mod regions;
 mod snapshot;
 mod verify;

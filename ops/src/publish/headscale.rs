@@ -67,7 +67,8 @@ mod tests {
         assert_eq!(yaml.split_once('\n').map(|(_, rest)| rest), Some(expected));
         let findings = lint_yaml(yaml.as_bytes());
         assert!(is_yaml(yaml.as_bytes()));
-        // Two nodes in a region, which Headscale shuffles.
-        assert!(findings.len() == 1 && findings[0].path == "regions", "{findings:?}");
+        // Two nodes in a region, which Headscale shuffles, and the second has no address.
+        let paths: Vec<&str> = findings.iter().map(|finding| finding.path.as_str()).collect();
+        assert_eq!(paths, ["regions[901].nodes[1]", "regions"]);
     }
 }

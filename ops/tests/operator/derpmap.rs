@@ -42,7 +42,7 @@ async fn derp_map_settings_are_printed_as_they_are_applied() {
 async fn maps_are_checked_from_files_and_standard_input_without_any_node() {
     let dir = tempfile::tempdir().expect("dir");
     let file = dir.path().join("map.json");
-    let good = r#"{"omitDefaultRegions":true,"Regions":{"901":{"RegionID":901,"RegionCode":"a","RegionName":"A","Nodes":[{"Name":"a","RegionID":901,"HostName":"a.example"}]}}}"#;
+    let good = r#"{"omitDefaultRegions":true,"Regions":{"901":{"RegionID":901,"RegionCode":"a","RegionName":"A","Nodes":[{"Name":"a","RegionID":901,"HostName":"a.example","IPv4":"192.0.2.1"}]}}}"#;
     let path = file.to_str().expect("text");
     std::fs::write(&file, good).expect("written");
     let checked = causeway(&["derpmap", "check", path]).await;

@@ -31,7 +31,7 @@ pub fn derp_ports<'a>(nodes: impl IntoIterator<Item = &'a v1::NodeRecord>) -> Ve
 fn name_and_address(relay: &v1::RelayEndpoint) -> Vec<Place> {
     let port = u16::try_from(relay.derp_port).ok().filter(|port| *port != 0).unwrap_or(DERP_PORT_DEFAULT);
     let address = [&relay.ipv4, &relay.ipv6].into_iter().find_map(|address| address.parse::<IpAddr>().ok());
-    let is_local = address.is_some_and(|address| address.is_loopback() || relay.host_name.ends_with(".test"));
+    let is_local = address.is_some_and(|address| address.is_loopback());
     let hosts = [(!is_local).then(|| relay.host_name.clone()), address.map(|address| address.to_string())];
     hosts.iter().flatten().filter_map(|host| Place::new(Stack::Relay, host, port).ok()).collect()
 }

@@ -241,4 +241,10 @@ catalogue! {
     MapLinkProblem, "map_link_problem", Warning,
         "a network's `causeway link` cannot publish a part of the map",
         "take the step that `causeway status` names";
+    AddressesMissing, "addresses_missing", Warning,
+        "the DERP map has only a node's name, so a client whose DNS runs through the tailnet cannot reconnect",
+        "set `advertise.ipv4` and `advertise.ipv6`; with dynamic DNS, set `prober.check_addresses = false`";
+    AddressOutdated, "address_outdated", Warning,
+        "a node's name resolves to another address than the one that clients dial",
+        "correct `[advertise]` or the DNS record; if they differ on purpose, set `prober.check_addresses = false`";
 }

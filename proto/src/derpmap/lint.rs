@@ -328,7 +328,15 @@ fn check_addresses(node: &Node, path: &str, findings: &mut Findings) {
     }
     if families.iter().all(|(_, _, state)| state.is_none()) {
         findings.error(path, "has neither IPv4 nor IPv6", "set an address, or leave both empty to use DNS");
+    } else if needs_dns(node) {
+        let problem = "has no address: a client whose DNS runs through the tailnet cannot reconnect";
+        findings.note(path, problem, "set `IPv4` and `IPv6`, unless the name's addresses change");
     }
+}
+
+fn needs_dns(node: &Node) -> bool {
+    let has_address = [&node.host_name, &node.ipv4, &node.ipv6].iter().any(|address| address.parse::<IpAddr>().is_ok());
+    !has_address && !node.stun_only && is_host_name(&node.host_name) && !is_loopback_only(node)
 }
 
 /// `None`: the family is left out; `Some(None)`: by DNS.

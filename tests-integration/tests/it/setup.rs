@@ -1,5 +1,6 @@
 //! `init`, `join`, `link`, `status`, `--ssh` and `upgrade`, with shipped defaults. `ops/package/tests/journey` adds systemd and Headscale.
 
+mod addresses;
 mod blocked_prober;
 mod link_reports;
 mod moved;

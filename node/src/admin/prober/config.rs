@@ -15,6 +15,9 @@ section! {
         interval_seconds: u64 = 30, range: 1..=3_600;
         /// PEM file with the root certificates that verify other nodes' DERP ports. Empty: the system's.
         ca_file: String;
+        /// Warn if [advertise] lacks the addresses that its host name has in DNS, or has others. Turn this
+        /// off with dynamic DNS (docs/operations/addresses.md).
+        check_addresses: bool = true;
     }
 }
 
@@ -23,6 +26,7 @@ pub struct ProberSettings {
     pub(super) interval: Duration,
     /// `None`: the system's roots.
     pub(super) trust: Option<Trust>,
+    pub(super) checks_addresses: bool,
 }
 
 impl Section for ProberSection {
@@ -33,7 +37,7 @@ impl Section for ProberSection {
         self.enabled.then(|| {
             let trust = optional_path(&self.ca_file).map(|file| check.files.trust(Some(&file)));
             let trust = trust.and_then(|trust| trust.map_err(|why| check.wrong("prober.ca_file", why)).ok());
-            ProberSettings { interval: Duration::from_secs(self.interval_seconds), trust }
+            ProberSettings { interval: Duration::from_secs(self.interval_seconds), trust, checks_addresses: self.check_addresses }
         })
     }
 }

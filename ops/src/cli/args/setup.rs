@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use causeway_proto::derpmap::is_host_name;
+use causeway_proto::derpmap::{REGION_ID_MAX, is_host_name};
 use causeway_proto::network::DEFAULT_NETWORK;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
@@ -65,12 +65,19 @@ pub(crate) struct NodeArgs {
     /// HOST or this machine's name; for `init`, otherwise home].
     #[arg(long, value_name = "CODE", value_parser = parse_region)]
     pub(crate) region: Option<String>,
+    /// The region's ID in the DERP map; 900 to 999 are for self-hosted relays [default: a free one from 901].
+    #[arg(long, value_name = "ID", value_parser = number::<u64>(1..=REGION_ID_MAX))]
+    pub(crate) region_id: Option<u64>,
     /// The node's name [default: the region's code and a number].
     #[arg(long)]
     pub(crate) name: Option<String>,
     /// The TCP port that clients dial [default: 443, or 8443 if that is taken].
     #[arg(long, value_name = "PORT", value_parser = number::<u16>(1..=u16::MAX))]
     pub(crate) port: Option<u16>,
+    /// Publish only the name HOST, because its addresses change. A client whose DNS runs through the tailnet then cannot
+    /// reconnect.
+    #[arg(long)]
+    pub(crate) dynamic_dns: bool,
     /// Run behind this reverse proxy, which has the certificate, and print the block for its configuration.
     #[arg(long, value_enum, group = "certificate")]
     pub(crate) proxy: Option<Proxy>,

@@ -71,6 +71,12 @@ fn origin(args: &InitArgs) -> String {
     if let Some(region) = &args.node.region {
         line += &format!(" --region {}", quote::shell(region));
     }
+    if let Some(id) = args.node.region_id {
+        line += &format!(" --region-id {id}");
+    }
+    if args.node.dynamic_dns {
+        line += " --dynamic-dns";
+    }
     if let Some(name) = &args.node.name {
         line += &format!(" --name {}", quote::shell(name));
     }

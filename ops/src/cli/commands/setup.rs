@@ -19,8 +19,10 @@ pub(super) fn options(host: &str, args: &NodeArgs) -> Options {
     };
     Options {
         host: host.to_owned(),
+        has_dynamic_dns: args.dynamic_dns,
         port: args.port,
         region: args.region.clone(),
+        region_id: args.region_id,
         name: args.name.clone(),
         certificate,
         set: args.set.clone(),

@@ -1,7 +1,7 @@
 //! The configuration keys that installers read or write, with their types. `node/config.example.toml` explains them.
 
 use std::marker::PhantomData;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use toml_edit::Value;
@@ -51,6 +51,7 @@ pub(crate) const MESH_LISTEN: Key<SocketAddr> = Key::new("mesh.listen");
 pub(crate) const METRICS_LISTEN: Key<SocketAddr> = Key::new("metrics.listen");
 pub(crate) const OPERATOR_LISTEN: Key<SocketAddr> = Key::new("operator.listen");
 pub(crate) const OPERATOR_SOCKET: Key<PathBuf> = Key::new("operator.socket");
+pub(crate) const PROBER_CHECK_ADDRESSES: Key<bool> = Key::new("prober.check_addresses");
 pub(crate) const RAFT_PROFILE: Key<String> = Key::new("raft.profile");
 pub(crate) const RAFT_VOTER_ELIGIBLE: Key<bool> = Key::new("raft.voter_eligible");
 pub(crate) const REGION_CODE: Key<String> = Key::new("region.code");
@@ -70,6 +71,11 @@ pub(crate) const TLS_ACME_PROFILE: Key<String> = Key::new("tls.acme.profile");
 pub(crate) const TLS_CERT_FILE: Key<PathBuf> = Key::new("tls.cert_file");
 pub(crate) const TLS_KEY_FILE: Key<PathBuf> = Key::new("tls.key_file");
 pub(crate) const TLS_SELF_SIGNED: Key<bool> = Key::new("tls.self_signed");
+
+/// The key that advertises an address of this family.
+pub(crate) const fn advertised(address: IpAddr) -> Key<String> {
+    if address.is_ipv4() { ADVERTISE_IPV4 } else { ADVERTISE_IPV6 }
+}
 
 /// A key whose value is a `T`.
 pub(crate) struct Key<T> {

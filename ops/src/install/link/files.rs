@@ -8,6 +8,8 @@ use anyhow::Context;
 
 use crate::base::files::make_private_dir;
 
+pub(crate) const MAP_DIR: &str = "/var/lib/causeway-link";
+
 pub(super) struct Dirs {
     settings: PathBuf,
     /// Belongs to the unprivileged account.
@@ -20,11 +22,7 @@ impl Dirs {
         let dir = dir.map(std::path::absolute).transpose().context("--dir")?;
         let or = |default: &str| dir.clone().unwrap_or_else(|| default.into());
         // Not below /etc/causeway, which a node on this machine can read.
-        Ok(Self {
-            settings: or("/etc/causeway-link"),
-            maps: or("/var/lib/causeway-link"),
-            manager: or("/var/lib/causeway-manager"),
-        })
+        Ok(Self { settings: or("/etc/causeway-link"), maps: or(MAP_DIR), manager: or("/var/lib/causeway-manager") })
     }
 
     pub(super) fn links(&self) -> Vec<Files> {

@@ -11,9 +11,9 @@ use url::Url;
 use super::check::apply_overrides;
 use super::installation::Installation;
 use super::options::{Options, require_policy, set_host};
-use super::regions;
 use super::snapshot::Snapshot;
 use super::verify::{Relay, await_fleet, verify};
+use super::{addresses, hairpin, region_id, regions};
 use crate::base::failure::Failure;
 use crate::base::web;
 use crate::client::api::Operator;
@@ -23,8 +23,6 @@ use crate::operate::policy::Document;
 use crate::operate::policy::plan::apply_first;
 use crate::operate::tokens::{self, JOIN_TTL, JOIN_USES};
 
-/// 900 is the usual ID of a hand-written region, which may stay in use beside this fleet.
-const REGION_ID: u64 = 901;
 /// The contents of the file `secret`, embedded in a policy.
 const EMBEDDED_SECRET: Key<String> = Key::new("files.secret");
 
@@ -61,7 +59,7 @@ impl Request {
         let mut config = self.node.new_config()?;
         config.set(key::NAME, name.clone().unwrap_or_else(|| format!("{}-1", code.replace('_', "-"))));
         config.explain(key::STANDALONE, true, "forms the fleet; others can join it");
-        config.set_region(&regions::region(REGION_ID, &code));
+        config.set_region(&regions::region(region_id::choose(self.node.region_id)?, &code));
         set_host(&mut config, host);
         require_policy(&mut config, true);
         apply_overrides(&mut config, set)?;
@@ -70,6 +68,8 @@ impl Request {
                 "{host} has no address: create its DNS record first, or give the server's IP address"
             )));
         }
+        let leads_here = async |address, config: &Config| hairpin::leads_here(address, &self.node, config).await;
+        addresses::publish(&mut config, &self.node, leads_here).await?;
         Ok(config)
     }
 

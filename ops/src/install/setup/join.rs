@@ -1,9 +1,10 @@
 //! Adds this machine to a fleet with a join token.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, anyhow};
+use causeway_client::is_private;
 use causeway_proto::time::unix_us;
 use causeway_rpc::wire::tokens::{Join, Offer, Use, request};
 use futures::future::try_join_all;
@@ -14,9 +15,9 @@ use tokio_util::sync::CancellationToken;
 use super::check::apply_overrides;
 use super::installation::Installation;
 use super::options::{Certificate, Options, PublicPorts, require_policy, set_host};
-use super::regions;
 use super::snapshot::Snapshot;
 use super::verify::{self, Relay, await_fleet};
+use super::{addresses, hairpin, regions};
 use crate::base::failure::Failure;
 use crate::base::output::note;
 use crate::client::token::TokenClient;
@@ -64,6 +65,9 @@ impl<'a> Candidate<'a> {
                 node.region_code().ok_or_else(|| Failure::Usage("--region is missing: give a code such as nyc".to_owned()))?;
             node.new_config()?
         };
+        if let Some(id) = node.region_id {
+            wanted.region_id = id;
+        }
         apply_overrides(&mut config, &node.set)?;
         Ok(Some(Self { request, config, wanted, next_steps: Vec::new() }))
     }
@@ -73,9 +77,12 @@ impl<'a> Candidate<'a> {
         let is_proxied = self.request.node.certificate == Certificate::Proxy;
         let offer = check_from_fleet(&self.request.fleet, &self.wanted, &self.config, is_proxied).await?;
         try_join_all(offer.seeds.iter().map(|seed| check_seed(seed))).await?;
+        check_region_id(self.request.node.region_id, &offer)?;
         self.wanted.host = offer.place.clone().unwrap_or_default().host;
         if installation.existing.is_none() {
             set_host(&mut self.config, &self.wanted.host);
+            let leads_here = async |address, config: &Config| leads_here(self.request, &self.wanted, address, config).await;
+            addresses::publish(&mut self.config, &self.request.node, leads_here).await?;
         }
         let text = self.render(&offer, installation)?;
         if !offer.has_policy {
@@ -91,6 +98,7 @@ impl<'a> Candidate<'a> {
         let join = async {
             let redeem = ask(&self.request.fleet, Join { wanted: Some(self.wanted.clone()), redeem: true, ..Join::default() });
             let offer = stop.run_until_cancelled(redeem).await.context("interrupted")??;
+            check_region_id(self.request.node.region_id, &offer)?;
             let text = self.render(&offer, installation)?;
             let plan = installation.plan_new_member(&text, &offer.mesh_keys);
             // An interruption from here on could remove a node that the fleet has just admitted.
@@ -165,25 +173,47 @@ fn check_options(node: &Options, installation: &Installation, config: &Config) -
     let sets_listener = node.port.is_some() || node.certificate != Certificate::Automatic;
     let changes_host = !node.host.is_empty() && config.get(key::ADVERTISE_HOST_NAME).as_ref() != Some(&node.host);
     let changes_name = node.name.is_some() && config.get(key::NAME) != node.name;
-    if sets_listener || changes_host || changes_name {
+    if sets_listener || node.has_dynamic_dns || changes_host || changes_name {
         return Err(Failure::Usage(format!(
-            "the installed node keeps its name, address and certificate, so pass only --region or --set. To start over, {}",
+            "the installed node keeps its name, address and certificate, so pass only --region, --region-id or --set. To start over, {}",
             installation.removal()
         )));
     }
     Ok(())
 }
 
+fn check_region_id(wanted: Option<u64>, offer: &Offer) -> Result<(), Failure> {
+    let Use { region_id, region_code, .. } = offer.place.clone().unwrap_or_default();
+    match wanted {
+        Some(id) if id != region_id => Err(Failure::Usage(format!(
+            "--region-id {id}: the fleet uses it for another region, or has {region_code} under another ID; omit it to get {region_id}"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// The fleet sees this machine from outside its NAT, but may lack an address family.
+async fn leads_here(request: &Request, wanted: &Use, address: IpAddr, config: &Config) -> bool {
+    if !is_private(address) && hairpin::leads_here(address, &request.node, config).await {
+        return true;
+    }
+    // An earlier attempt may have reserved the node's name for its host name.
+    let wanted = Use { host: address.to_string(), node: String::new(), ..wanted.clone() };
+    let is_proxied = request.node.certificate == Certificate::Proxy;
+    !unmapped_ports(config).is_empty() && check_from_fleet(&request.fleet, &wanted, config, is_proxied).await.is_ok()
+}
+
+/// The TCP ports that others dial as they are bound. A port mapping is checked once the node runs.
+fn unmapped_ports(config: &Config) -> Vec<u16> {
+    let PublicPorts { derp, mesh, .. } = PublicPorts::of(config);
+    let ports = [(mesh, key::ADVERTISE_MESH.name), (derp, key::ADVERTISE_DERP_PORT.name)];
+    ports.into_iter().filter(|(port, mapping)| *port != 0 && !config.contains(mapping)).map(|(port, _)| port).collect()
+}
+
 /// Has the fleet check the token and the clock, and dial this machine.
 async fn check_from_fleet(fleet: &TokenClient, wanted: &Use, config: &Config, is_proxied: bool) -> Result<Offer, Failure> {
-    let PublicPorts { derp, mesh, .. } = PublicPorts::of(config);
-    let mut own = Vec::new();
-    for (port, mapping) in [(mesh, key::ADVERTISE_MESH.name), (derp, key::ADVERTISE_DERP_PORT.name)] {
-        // A port mapping is checked once the node runs.
-        if port != 0 && !config.contains(mapping) {
-            own.push(port);
-        }
-    }
+    let derp = PublicPorts::of(config).derp;
+    let own = unmapped_ports(config);
     let mut listeners = Vec::new();
     for port in &own {
         let addresses: [SocketAddr; 2] = [(Ipv6Addr::UNSPECIFIED, *port).into(), (Ipv4Addr::UNSPECIFIED, *port).into()];

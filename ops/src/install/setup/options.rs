@@ -26,8 +26,11 @@ const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 pub(crate) struct Options {
     /// What clients dial. Empty: the address that the fleet sees.
     pub(crate) host: String,
+    /// The addresses of `host` change, so they are not published.
+    pub(crate) has_dynamic_dns: bool,
     pub(crate) port: Option<u16>,
     pub(crate) region: Option<String>,
+    pub(crate) region_id: Option<u64>,
     pub(crate) name: Option<String>,
     pub(crate) certificate: Certificate,
     /// `KEY=VALUE` each. These override everything else.

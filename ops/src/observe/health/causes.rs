@@ -31,6 +31,8 @@ impl Cause {
                     | Code::NodeUnreachable
                     | Code::LinkDown
                     | Code::AdmissionUnavailable
+                    | Code::AddressesMissing
+                    | Code::AddressOutdated
                     | Code::MapBehind
                     | Code::MapLinkProblem
             )

@@ -122,6 +122,7 @@ fn each_fault_is_found_where_it_is() {
         (|m| node(m, "Name", json!("901a")), Error, "Regions[901].Nodes[0].Name", "also the name of Regions[900].Nodes[0]"),
         (|m| node(m, "RegionID", json!(null)), Error, "Regions[900].Nodes[0].RegionID", "measurements are lost"),
         (|m| node(m, "RegionID", json!(901)), Error, "Regions[900].Nodes[0].RegionID", "is 901"),
+        (|m| node(m, "IPv4", json!("")), Note, "Regions[900].Nodes[0]", "has no address"),
         (|m| node(m, "HostName", json!("")), Error, "Regions[900].Nodes[0].HostName", "is missing"),
         (|m| node(m, "HostName", json!("https://r.example")), Error, "Regions[900].Nodes[0].HostName", "not a DNS name"),
         (|m| node(m, "HostName", json!("r.example:443")), Error, "Regions[900].Nodes[0].HostName", "not a DNS name"),

@@ -7,7 +7,7 @@ use super::*;
 /// Defines `beside COMMAND`, which sees `./etc` as `/etc`.
 const BESIDE: &str = "#!/bin/sh\nexec unshare --mount sh -c 'mount --bind etc /etc && exec \"$@\"' sh \"$@\"\n";
 
-fn machine(network: &mut Network) -> anyhow::Result<(Shell, Ipv4Addr)> {
+pub(super) fn machine(network: &mut Network) -> anyhow::Result<(Shell, Ipv4Addr)> {
     let (shell, ip) = Shell::on(network)?;
     write_program(&shell.dir.path().join("beside"), BESIDE)?;
     fs::create_dir(shell.dir.path().join("etc"))?;
@@ -34,6 +34,24 @@ async fn init_writes_every_port_and_avoids_those_of_a_stopped_headscale() -> any
         "listen_addr: :443\nmetrics_listen_addr: :19090\nderp: {server: {enabled: true, stun_listen_addr: 0.0.0.0:3478}}";
     shell.run(&format!("mkdir etc/headscale; echo '{headscale}' >etc/headscale/config.yaml"), 0, "").await?;
     assert_eq!(ports("").await?, "[::]:8443 [::]:3479 [::]:7443 127.0.0.1:19091");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn init_avoids_the_region_ids_of_headscales_other_maps() -> anyhow::Result<()> {
+    if !netns::is_available() {
+        return Ok(());
+    }
+    let network = &mut Network::new(1)?;
+    let (shell, ip) = machine(network)?;
+    shell.run("mkdir etc/headscale; echo 'derp: {paths: [/etc/derp.yaml]}' >etc/headscale/config.yaml", 0, "").await?;
+    let map = "regions: {901: {regionid: 901, nodes: [{name: a, regionid: 901, hostname: old.test}]}}";
+    fs::write(shell.dir.path().join("etc/derp.yaml"), map)?;
+    for (options, printed) in
+        [("", "id = 902"), ("--region-id 950", "id = 950"), ("--region-id 901", "901 is in use in /etc/derp")]
+    {
+        shell.run(&format!("beside causeway init {ip} --open --dir node --dry-run {options}"), 0, printed).await?;
+    }
     Ok(())
 }
 

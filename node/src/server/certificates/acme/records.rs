@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use hickory_resolver::TokioResolver;
-use hickory_resolver::config::{LookupIpStrategy, ResolveHosts};
+use causeway_client::probe::dns;
 use tokio::time::Instant;
 
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
@@ -43,14 +42,13 @@ impl Records {
 
 /// The addresses by the index of their domain; `None` unless all domains resolve.
 async fn look_up(domains: &[String]) -> Option<BTreeSet<(usize, IpAddr)>> {
-    let mut builder = TokioResolver::builder_tokio().ok()?;
-    let options = builder.options_mut();
-    // Cloud images map their own name to loopback in /etc/hosts, which the CA does not see.
-    (options.use_hosts_file, options.ip_strategy) = (ResolveHosts::Never, LookupIpStrategy::Ipv4AndIpv6);
-    let resolver = builder.build().ok()?;
     let mut found = BTreeSet::new();
     for (index, domain) in domains.iter().enumerate().filter(|(_, domain)| domain.parse::<IpAddr>().is_err()) {
-        found.extend(resolver.lookup_ip(format!("{domain}.")).await.ok()?.iter().map(|address| (index, address)));
+        let addresses = dns::records(domain).await;
+        if addresses.is_empty() {
+            return None;
+        }
+        found.extend(addresses.into_iter().map(|address| (index, address)));
     }
     Some(found)
 }

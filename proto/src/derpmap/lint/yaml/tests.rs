@@ -20,7 +20,7 @@ fn a_clean_file_has_no_findings() {
     assert_eq!(found(CLEAN), []);
     assert_eq!(
         found(
-            "{regions: {900: {regionid: 900, regioncode: 5, regionname: f, nodes: [{name: a, regionid: 0x384, hostname: a.example}]}}}"
+            "{regions: {900: {regionid: 900, regioncode: 5, regionname: f, nodes: [{name: a, regionid: 0x384, hostname: a.example, ipv4: 192.0.2.1}]}}}"
         ),
         []
     );

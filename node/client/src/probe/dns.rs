@@ -1,0 +1,72 @@
+//! Resolves a server's own name as clients on other machines would.
+
+use std::net::IpAddr;
+
+use hickory_resolver::config::{LookupIpStrategy, ResolveHosts};
+use hickory_resolver::net::runtime::TokioRuntimeProvider;
+use hickory_resolver::{ResolverBuilder, TokioResolver};
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+use super::STEP_TIMEOUT;
+use super::addresses::within_time;
+use crate::dial::is_private;
+
+/// The addresses of `name` that are fit for a DERP map, in ascending order. /etc/hosts counts only if DNS has no answer.
+pub async fn publishable_addresses(name: &str) -> Vec<IpAddr> {
+    let mut addresses = records(name).await;
+    if addresses.is_empty()
+        && let Ok(found) = within_time(lookup_host((name, 0))).await
+    {
+        addresses.extend(found.map(|address| address.ip()));
+    }
+    addresses.retain(|address| is_publishable(*address));
+    addresses.sort_unstable();
+    addresses.dedup();
+    addresses
+}
+
+/// The A and AAAA records of `name`, or none if the lookup fails. Ignores /etc/hosts, where many servers map their name to loopback.
+pub async fn records(name: &str) -> Vec<IpAddr> {
+    let found = query(TokioResolver::builder_tokio().ok(), name).await.unwrap_or_default();
+    if found.iter().copied().any(is_private) {
+        return query(upstream_resolver(), name).await.unwrap_or(found);
+    }
+    found
+}
+
+/// The servers behind systemd-resolved, which itself answers from /etc/hosts and for the machine's name.
+#[cfg(target_os = "linux")]
+fn upstream_resolver() -> Option<ResolverBuilder<TokioRuntimeProvider>> {
+    let text = causeway_secret_file::input::read_string("/run/systemd/resolve/resolv.conf").ok()?;
+    let (config, _) = hickory_resolver::system_conf::parse_resolv_conf(text).ok()?;
+    Some(TokioResolver::builder_with_config(config, TokioRuntimeProvider::default()))
+}
+
+#[cfg(not(target_os = "linux"))]
+const fn upstream_resolver() -> Option<ResolverBuilder<TokioRuntimeProvider>> {
+    None
+}
+
+async fn query(resolver: Option<ResolverBuilder<TokioRuntimeProvider>>, name: &str) -> Option<Vec<IpAddr>> {
+    let mut builder = resolver?;
+    builder.options_mut().use_hosts_file = ResolveHosts::Never;
+    builder.options_mut().ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
+    let resolver = builder.build().ok()?;
+    let answer = timeout(STEP_TIMEOUT, resolver.lookup_ip(format!("{}.", name.trim_end_matches('.')))).await.ok()?.ok()?;
+    Some(answer.iter().collect())
+}
+
+/// False for an address that works only on this machine, on its link, or inside a tailnet.
+#[must_use]
+pub const fn is_publishable(address: IpAddr) -> bool {
+    let is_local = match address {
+        // Transparent proxies answer DNS queries with stand-ins from 198.18.0.0/15.
+        IpAddr::V4(ip) => ip.is_link_local() || matches!(ip.octets(), [100, 64..=127, ..] | [198, 18 | 19, ..]),
+        // DNS64 synthesises addresses in 64:ff9b::/32.
+        IpAddr::V6(ip) => {
+            ip.is_unicast_link_local() || matches!(ip.segments(), [0, ..] | [0xfd7a, 0x115c, 0xa1e0, ..] | [0x64, 0xff9b, ..])
+        }
+    };
+    !(is_local || address.is_loopback() || address.is_unspecified() || address.is_multicast())
+}
