@@ -40,7 +40,9 @@ fn free_region_id(preferred: u64, taken: &[Use], avoided: &[u64]) -> Result<u64,
     if preferred != 0 && is_free(preferred) {
         return Ok(preferred);
     }
-    let best = REGION_IDS.filter(|id| is_free(*id)).min_by_key(|id| avoided.contains(id));
+    // The first region may have skipped the IDs of a map that no link has reported yet.
+    let lowest = taken.iter().map(|other| other.region_id).min().unwrap_or_default();
+    let best = REGION_IDS.filter(|id| is_free(*id)).min_by_key(|id| (avoided.contains(id), *id < lowest));
     best.ok_or_else(|| AdminError::Refused("the fleet has no free region ID: join one of its regions".to_owned()))
 }
 
@@ -86,6 +88,7 @@ mod tests {
     fn the_ids_of_other_maps_come_last() {
         assert_eq!(free_region_id(0, &[], &[901, 902, 904]), Ok(903));
         assert_eq!(free_region_id(0, &[], &REGION_IDS.collect::<Vec<_>>()), Ok(901));
+        assert_eq!(free_region_id(0, &[place("fra-1", "fra", 902)], &[]), Ok(903));
         assert_eq!(free_region_id(950, &[], &[950]), Ok(950));
     }
 }
