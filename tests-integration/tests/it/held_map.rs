@@ -28,10 +28,14 @@ struct Fleet {
 
 impl Fleet {
     async fn start() -> anyhow::Result<Self> {
-        let cluster = Cluster::start(1, 2, &[]).await?;
+        Self::linking("default", &[]).await
+    }
+
+    async fn linking(network: &str, sets: &[&str]) -> anyhow::Result<Self> {
+        let cluster = Cluster::start(1, 2, sets).await?;
         cluster.causeway_json("a-1", &["cluster", "voters", "a-2"]).await?;
         cluster.wait_healthy("a-2", DEADLINE).await?;
-        let created = cluster.causeway_json("a-2", &["token", "link"]).await?;
+        let created = cluster.causeway_json("a-2", &["token", "link", "--network", network]).await?;
         let ticket = Ticket::parse(Kind::Link, created["token"].as_str().context("no token")?)?;
         cluster.wait_agreed().await?;
         let trust = Trust::ca_file(&cluster.ready().ca_file)?;
@@ -87,7 +91,8 @@ impl Fleet {
     }
 
     async fn set_limit(&self, setting: &str) -> anyhow::Result<()> {
-        self.cluster.reconfigure("a-1", &[setting])?;
+        let file = self.cluster.node_dir("a-1").join("node.toml");
+        std::fs::write(&file, format!("{}\n[limits]\n{setting}\n", std::fs::read_to_string(&file)?))?;
         self.cluster.causeway_json("a-1", &["node", "reload"]).await.map(drop)
     }
 
@@ -117,6 +122,26 @@ async fn the_only_node_in_the_served_map_is_removed_only_by_force() -> anyhow::R
     }
     fleet.run("node leave a-1 --force", 0, "has left").await?;
     disconnected(&mut client).await?;
+    fleet.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_link_decides_only_for_its_own_network() -> anyhow::Result<()> {
+    let lists = tempfile::tempdir()?;
+    let [linked, other] = [NodePrivate::generate(), NodePrivate::generate()];
+    let network = |name: &str, key: &NodePrivate| {
+        let file = lists.path().join(name);
+        std::fs::write(&file, key.public().to_text())?;
+        anyhow::Ok(format!("{{ name = '{name}', allow_file = '{}' }}", file.display()))
+    };
+    let networks = format!("admission.networks=[{}, {}]", network("linked", &linked)?, network("other", &other)?);
+    let fleet = Fleet::linking("linked", &[&networks]).await?;
+    fleet.report(ControlServer::Headscale, &fleet.map, Some(&fleet.old_map)).await?;
+    let linked = TestClient::connect_as(&fleet.cluster, "a-1", linked).await?;
+    let _other = TestClient::connect_as(&fleet.cluster, "a-1", other).await?;
+    fleet.run("node leave a-1", 1, "clients of network linked").await?;
+    linked.close().await;
+    wait_for("the removal", DEADLINE, async || Ok(fleet.run("node leave a-1", 0, "has left").await.ok())).await?;
     fleet.finish().await
 }
 
@@ -156,7 +181,7 @@ async fn a_spent_node_keeps_its_clients_until_one_logs_in_elsewhere() -> anyhow:
     let fleet = Fleet::start().await?;
     fleet.report(ControlServer::Headscale, &fleet.map, None).await?;
     let mut client = fleet.client().await?;
-    fleet.set_limit("limits.egress_bytes_per_month=1").await?;
+    fleet.set_limit("egress_bytes_per_month = 1").await?;
     wait_for("the throttle", DEADLINE, async || {
         client.ping().await?;
         Ok(client.health().last().cloned())
@@ -173,7 +198,7 @@ async fn a_spent_node_keeps_its_clients_until_one_logs_in_elsewhere() -> anyhow:
 async fn a_full_node_that_is_the_only_known_one_uses_every_slot() -> anyhow::Result<()> {
     let fleet = Fleet::start().await?;
     fleet.report(ControlServer::Headscale, &fleet.map, Some(&fleet.old_map)).await?;
-    fleet.set_limit("limits.connections=40").await?;
+    fleet.set_limit("connections = 40").await?;
     let mut clients = Vec::new();
     for _ in 0..40 {
         clients.push(fleet.client().await?);
