@@ -13,6 +13,7 @@ use causeway_tests_integration::client::TestClient;
 use causeway_tests_integration::cluster::{Cluster, wait_for};
 use causeway_tests_integration::logs::Expected;
 use prost::Message;
+use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -198,14 +199,16 @@ async fn a_spent_node_keeps_its_clients_until_one_logs_in_elsewhere() -> anyhow:
 async fn a_full_node_that_is_the_only_known_one_uses_every_slot() -> anyhow::Result<()> {
     let fleet = Fleet::start().await?;
     fleet.report(ControlServer::Headscale, &fleet.map, Some(&fleet.old_map)).await?;
-    fleet.set_limit("connections = 40").await?;
     let mut clients = Vec::new();
     for _ in 0..40 {
         clients.push(fleet.client().await?);
     }
-    wait_for("the withdrawal", DEADLINE, async || Ok(fleet.run("cluster status", 0, "node_full").await.ok())).await?;
+    fleet.set_limit("connections = 40").await?;
+    // The last slots are reserved for other addresses, so a login from this one would fail.
+    let dial = async || TcpStream::connect(&fleet.cluster.node("a-1").listeners.derp).await;
+    wait_for("the withdrawal", DEADLINE, async || Ok(dial().await.err())).await?;
     clients.remove(0).close().await;
-    fleet.client().await?;
+    wait_for("the listener", DEADLINE, async || Ok(dial().await.ok())).await?;
     fleet.finish().await
 }
 
