@@ -50,7 +50,13 @@ fn parse(json: &[u8]) -> Option<Arc<DerpMap>> {
     if json.len() > MAP_LEN_MAX {
         return None;
     }
-    let map = DerpMap::from_json(json).ok()?;
+    let mut map = DerpMap::from_json(json).ok()?;
+    // Headscale's debug page does not show the code of a region that the link no longer writes.
+    for (id, region) in &mut map.regions {
+        if region.region_code.is_empty() {
+            region.region_code = id.to_string();
+        }
+    }
     map.validate().ok()?;
     Some(Arc::new(map))
 }

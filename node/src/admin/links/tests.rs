@@ -178,6 +178,13 @@ fn a_control_server_can_be_behind_with_an_unknown_map() {
 }
 
 #[test]
+fn a_served_region_needs_no_code() {
+    let mut served = map("old");
+    served.regions.get_mut(&REGION).unwrap().region_code.clear();
+    assert!(Report::sanitised(&MapReport { served: served.to_json().into(), ..report("new", "old") }).served.is_some());
+}
+
+#[test]
 fn an_oversized_map_is_unknown() {
     let padded = [map("new").to_json(), vec![b' '; MAP_LEN_MAX]].concat();
     Records::with(&MapReport { served: padded.into(), ..report("new", "new") }).expect("alive", "unknown", &[]);
