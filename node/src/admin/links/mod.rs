@@ -140,7 +140,9 @@ impl Links {
 
     /// What makes the clients of each linked network get a changed map.
     pub(crate) fn next_steps(&self) -> Vec<String> {
-        self.all().iter().map(|link| format!("network `{}`: {}", link.network.name, link.next_step())).collect()
+        let steps: BTreeSet<String> =
+            self.all().iter().map(|link| format!("network `{}`: {}", link.network.name, link.next_step())).collect();
+        steps.into_iter().collect()
     }
 
     /// The entries by which clients can connect now.
