@@ -56,7 +56,7 @@ fn is_consequence(finding: &Finding, all: &[Finding]) -> bool {
         Some(Code::NodeFull) => is_warning && has(all, &finding.node, Code::EgressBudgetSpent),
         Some(Code::CertificateUntrusted) => is_warning && has(all, &finding.node, Code::CertificateDoubtful),
         // Nothing answers at that address.
-        Some(Code::StunUnanswered) => all.iter().any(|other| {
+        Some(Code::StunUnanswered | Code::AddressUnreachable) => all.iter().any(|other| {
             other.code == Code::PortUnreachable.entry().name && other.node == finding.node && other.severity == finding.severity
         }),
         // Only a lag behind a broken link is a warning.
@@ -148,7 +148,8 @@ mod tests {
     #[test]
     fn a_silent_address_is_one_cause() {
         let stun = |node| finding(Code::StunUnanswered, node, "no STUN");
-        let causes = of(&[finding(Code::PortUnreachable, "a", "no DERP"), stun("a"), stun("b")]);
+        let unrouted = finding(Code::AddressUnreachable, "a", "no route");
+        let causes = of(&[finding(Code::PortUnreachable, "a", "no DERP"), unrouted, stun("a"), stun("b")]);
         assert_eq!(causes.iter().map(|cause| cause.nodes.join(" ")).collect::<Vec<_>>(), ["a", "b"]);
         assert_eq!(causes[0].message, "no DERP");
     }
