@@ -111,7 +111,7 @@ impl Machine {
         let mut command = Command::new("nsenter");
         command.args([format!("--target={holder}"), format!("--pid=/proc/{holder}/ns/pid_for_children")]);
         command.args(["--net", "--mount", "sh", "-ec", script]);
-        output_of(command.env_clear().env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"))
+        output_of(command.env_clear().env("TMPDIR", "/run").env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"))
     }
 
     /// Starts a shell command in the background, with its output in the log called `name`.

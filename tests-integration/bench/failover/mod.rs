@@ -16,12 +16,12 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use crate::statistics::median;
-use cases::{CASES, Case, Figure};
+use cases::{CASES, Case, DEFAULT_CASES, Figure};
 use machine::Image;
 use relays::Relay;
 
-/// Between the starts of two runs, because setting up a site takes the most CPU.
-const START_INTERVAL: Duration = Duration::from_secs(9);
+/// Between the starts of two runs. A site takes about a tenth of a core, for up to four minutes.
+const START_INTERVAL: Duration = Duration::from_secs(18);
 
 struct Run<'a> {
     case: &'a Case,
@@ -29,10 +29,13 @@ struct Run<'a> {
     figures: Vec<Figure>,
 }
 
-/// Measures the case called `only`, or all; with the `chosen` relays, or all.
+/// Measures the case called `only`, or the default ones; with the `chosen` relays, or all.
 #[expect(clippy::disallowed_methods, reason = "it paces the starts, outside the runtime")]
 pub(crate) fn run(derper: Option<&Path>, rounds: usize, only: Option<&str>, chosen: &[String]) -> anyhow::Result<()> {
-    let cases: Vec<&Case> = CASES.iter().filter(|case| only.is_none_or(|only| case.name == only)).collect();
+    let cases: Vec<&Case> = match only {
+        Some(name) => CASES.iter().filter(|case| case.name == name).collect(),
+        None => CASES[..DEFAULT_CASES].iter().collect(),
+    };
     ensure!(!cases.is_empty(), "invalid --case: expected one of {:?}", CASES.map(|case| case.name));
     let mut relays = vec![Relay::Causeway];
     if derper.is_some() {
