@@ -77,7 +77,7 @@ func faketimeLibrary() string {
 	return ""
 }
 
-// configure sets only what has no usable default.
+// configure sets only what has no usable default. The map has no addresses, as with dynamic DNS, so that DNS faults reach clients.
 func (n *node) configure(r *round) {
 	config := fmt.Sprintf(`name = %q
 data_dir = %q
@@ -85,6 +85,7 @@ region = { id = %d, code = "r%[3]d" }
 advertise = { host_name = %q, mesh = "%s:7443" }
 admission = { sources = ["verify_url"], verify_url = "http://%v:%d/verify", verify_url_plain = true }
 metrics.listen = "0.0.0.0:9090"
+prober.check_addresses = false
 `, n.name, n.dataDir(), n.region, n.hostName(), n.meshName(), ipv4(siteHost), admissionPort)
 	if r.size == 1 {
 		config += "standalone = true\n"
