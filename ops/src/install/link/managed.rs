@@ -1,6 +1,8 @@
 //! `link --manage` and `link --unmanage`: a link together with Headscale's manager.
 
+use std::io::Write;
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Context, anyhow};
 use tokio_util::sync::CancellationToken;
@@ -17,19 +19,25 @@ use crate::publish::headscale::local::{is_public_map, is_same_file};
 use crate::publish::headscale::manager::Manager;
 use crate::publish::headscale::manager::settings::{self, Settings};
 use crate::publish::headscale::manager::switch::{Edit, remove_files};
-use crate::publish::sync::{CONFIG_VARIABLE, MANAGER_VARIABLE, METRICS_VARIABLE};
+use crate::publish::sync::{CONFIG_VARIABLE, FAILOVER_VARIABLE, MANAGER_VARIABLE, METRICS_VARIABLE};
 
 const DROP_QUESTION: &str = "Remove Tailscale's public relays from Headscale's map? Clients then use only your relays. \
     Failover between your regions needs this.";
 
 pub(super) async fn run_manager(settings_file: &Path) -> Result<(), Failure> {
-    Manager::open(Settings::read(settings_file)?)?.run(&interrupted()?).await;
+    let stop = interrupted()?;
+    let settings = Settings::read(settings_file)?;
+    note(&format!("delivering {} to the Headscale of {}", settings.link_file.display(), settings.config.display()));
+    Manager::open(settings)?.run(&stop).await;
     Ok(())
 }
 
 /// Also handles a rerun without `--manage`, which edits nothing.
 pub(super) async fn set_up(mut link: Link, args: &LinkArgs, output: &mut Output<'_>) -> Result<(), Failure> {
     let mut settings = choose_settings(&link, args).await?;
+    if let Some(token) = args.token.as_deref().filter(|token| *token != "-" && link.units.is_none()) {
+        return Err(exec(&mut without_token(token, args, &settings)?));
+    }
     let edit = if args.manage { Some(Edit::managing(&mut settings).await?) } else { None };
     if let Some(edit) = &edit {
         edit.show();
@@ -124,6 +132,18 @@ async fn choose_settings(link: &Link, args: &LinkArgs) -> Result<Settings, Failu
     Ok(settings)
 }
 
+/// This command with the token on standard input. In the foreground it keeps running, and every user can see its arguments.
+fn without_token(token: &str, args: &LinkArgs, settings: &Settings) -> anyhow::Result<Command> {
+    let (reader, mut writer) = std::io::pipe()?;
+    writer.write_all(token.trim().as_bytes())?;
+    let mut command = Command::new(std::env::current_exe().context("failed to find this executable")?);
+    command.args(std::env::args_os().skip(1).map(|word| if word == token { "-".into() } else { word })).stdin(reader);
+    if args.manage && args.public_relays.is_none() && settings.drops_public_relays {
+        command.arg("--public-relays=drop");
+    }
+    Ok(command)
+}
+
 async fn use_account(link: &mut Link, args: &LinkArgs) -> anyhow::Result<()> {
     if args.dir.is_none() {
         let account = Account::find_or_create().await?;
@@ -158,13 +178,16 @@ pub(super) async fn unmanage(mut link: Link, args: &LinkArgs, output: &mut Outpu
         return Ok(());
     }
 
-    link.publisher.unset(MANAGER_VARIABLE);
     use_account(&mut link, args).await?;
+    // This one is still managed, or it would take the manager's copy for another map.
+    let mut plain = link.publisher.clone();
+    plain.set(FAILOVER_VARIABLE, false);
+    link.publisher.unset(MANAGER_VARIABLE);
     // From here on, a signal must not leave the change half done.
     interrupted()?;
     let change = async {
         if let Some(edit) = &edit {
-            Manager::open(settings.clone())?.release(edit, link.publisher.run_once()).await?;
+            Manager::open(settings.clone())?.release(edit, plain.run_once()).await?;
         }
         link.publisher.write(&link.files.variables)?;
         Ok(remove_files(&settings, &link.files.manager_settings)?)

@@ -15,6 +15,7 @@ use crate::base::files::write_atomically;
 
 const OPTIONS_VARIABLE: &str = "OPTIONS";
 
+#[derive(Clone)]
 pub(super) struct Publisher {
     pub(super) is_tailscale: bool,
     /// Headscale's URL.

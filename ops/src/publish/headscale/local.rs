@@ -93,7 +93,8 @@ impl Config {
     /// Where this machine has a file that the configuration names. A container mounts its directory as /etc/headscale.
     pub(crate) fn locate(&self, path: &Path) -> PathBuf {
         let beside = atomic_file::parent(&self.file).join(path.strip_prefix(CONFIG_DIR).unwrap_or(path));
-        if beside.exists() { beside } else { Path::new(WORKING_DIR).join(path) }
+        let literal = Path::new(WORKING_DIR).join(path);
+        if literal.exists() && !beside.exists() { literal } else { beside }
     }
 
     fn map_files(&self) -> impl Iterator<Item = PathBuf> {

@@ -200,6 +200,7 @@ impl Manager {
                 return Ok(());
             }
             self.check_edits(&config, run).await?;
+            self.server.check_restartable().await?;
             self.limit.record(reason, Instant::now());
             if let Err(error) = self.deliver(&config, &wanted, reason).await {
                 let has_survived = self.server.run(&config).await == Some(run);

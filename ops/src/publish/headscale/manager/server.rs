@@ -80,11 +80,11 @@ impl Server {
         Some(page.split("\n\n").find(|part| part.starts_with("Policy:")).unwrap_or_default().to_owned())
     }
 
-    /// Fails if there is no way to restart Headscale.
+    /// Fails if there is no way to restart Headscale, or if systemd is stopping it.
     pub(super) async fn check_restartable(&self) -> anyhow::Result<()> {
         ensure!(
             self.settings.restart_command.is_some() || self.unit_state().await.as_deref() == Some("running"),
-            "systemd does not run Headscale as headscale.service: pass --restart-command, such as 'docker restart headscale'"
+            "headscale.service is not running: start it, or pass --restart-command, such as 'docker restart headscale'"
         );
         Ok(())
     }
