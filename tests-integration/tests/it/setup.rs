@@ -3,6 +3,7 @@
 mod addresses;
 mod blocked_prober;
 mod link_reports;
+mod managed;
 mod moved;
 mod neighbours;
 mod stored;

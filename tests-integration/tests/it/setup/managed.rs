@@ -1,0 +1,257 @@
+//! `link --manage` and the manager, with a real Headscale that starts from its example configuration.
+
+use axum::http::StatusCode;
+use causeway_test_support::fixture;
+use serde_json::{Value, json};
+
+use super::*;
+
+const MANAGE: &str = "--manage --restart-command ./restart";
+const STATUS: &str = "cat default.status.json";
+const DEBUG_PAGE: &str = "curl -sf -H 'Accept: application/json' 127.0.0.1:9090/debug/derp";
+/// Answers for Tailscale's URL.
+const PROXY: &str = "127.0.0.1:3128";
+const STOP: &str = "flock -n running true || kill $(cat pid); flock running true";
+/// The file `hook` changes how Headscale starts.
+const START: &str = "echo >>starts; . ./hook
+    exec 9>running; flock 9; headscale -c config.yaml serve >>headscale.log 2>&1 & echo $! >pid; exec 9>&-
+    until curl -sf 127.0.0.1:8080/health >/dev/null; do flock -n running true && exit 1; sleep 0.1; done";
+
+/// A server with Headscale and a fleet of one.
+struct Server {
+    shell: Shell,
+    /// What `init` has printed.
+    tokens: String,
+    _node: Child,
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        drop(std::process::Command::new("sh").args(["-c", STOP]).current_dir(self.shell.dir.path()).status());
+    }
+}
+
+fn with_server(test: impl AsyncFnOnce(&Server, &Shell) -> anyhow::Result<()> + Send) -> anyhow::Result<()> {
+    let Some(program) = fixture("headscale") else { return Ok(()) };
+    if !netns::is_available() {
+        return Ok(());
+    }
+    let causeway = Programs::get()?.causeway();
+    Network::new(1)?.hub().run_within(4 * DEADLINE, async move || {
+        let shell = Shell::on_loopback()?;
+        let dir = shell.dir.path().to_owned();
+        let config = fs::read_to_string(program.with_extension("yaml"))?
+            .replace("/var/lib/headscale", &dir.to_string_lossy())
+            .replace("/var/run/headscale", &dir.to_string_lossy())
+            .replace("disable_check_updates: false", "disable_check_updates: true")
+            .replace("https://controlplane", "http://controlplane");
+        fs::write(dir.join("config.yaml"), config)?;
+        for (name, program) in [("headscale", &program), ("causeway", &causeway)] {
+            write_program(&dir.join(name), &format!("#!/bin/sh\nHTTP_PROXY=http://{PROXY} exec {program:?} \"$@\""))?;
+        }
+        write_program(&dir.join("restart"), &format!("#!/bin/sh\n{STOP}\n{START}"))?;
+        let node = json!({ "Name": "1a", "RegionID": 1, "HostName": "public.invalid" });
+        fs::write(dir.join("public"), json!({ "Regions": { "1": { "RegionID": 1, "Nodes": [node] } } }).to_string())?;
+        let public = async move || fs::read_to_string(dir.join("public")).map_err(|_| StatusCode::BAD_GATEWAY);
+        let proxy = axum::serve(tokio::net::TcpListener::bind(PROXY).await?, axum::Router::new().fallback(public));
+
+        let fra = Shell::on_loopback()?;
+        let (node, tokens) = fra.start(&format!("causeway init {} --open", node_options("fra", 17450)), "foreground").await?;
+        let server = Server { shell, tokens, _node: node };
+        let steps = async {
+            server
+                .shell
+                .run("touch hook; chown 7:8 config.yaml; chmod 640 config.yaml; cp config.yaml stock; ./restart", 0, "")
+                .await?;
+            test(&server, &server.shell).await
+        };
+        let outcome = tokio::select! {
+            outcome = steps => outcome,
+            ended = proxy => Err(anyhow::anyhow!("the proxy has ended: {ended:?}")),
+        };
+        outcome.context(server.shell.run("tail log headscale.log || true", 0, "").await?)
+    })
+}
+
+fn node_options(region: &str, first_port: u16) -> String {
+    format!("{} --region {region}", loopback_options(first_port))
+}
+
+impl Server {
+    fn link(&self, options: &str) -> anyhow::Result<String> {
+        Ok(format!("causeway link {} --dir . --no-names --headscale-config config.yaml {options}", word(&self.tokens, "cwl1:")?))
+    }
+
+    /// Leaves only the manager running, so that the test can write the link's file.
+    async fn manage(&self, public_relays: &str) -> anyhow::Result<Child> {
+        let link = self.link(&format!("{MANAGE} --public-relays {public_relays}"))?;
+        let (linked, _) = self.shell.start(&link, "Headscale serves").await?;
+        self.shell.run(&format!("grep cwl1: /proc/{}/cmdline", linked.id().context("it has exited")?), 1, "").await?;
+        self.shell.stop(linked).await?;
+        self.manager().await
+    }
+
+    async fn manager(&self) -> anyhow::Result<Child> {
+        Ok(self.shell.start("causeway link --run-manager default.manager.json", "delivering").await?.0)
+    }
+
+    /// Writes one region, with an entry for each letter.
+    fn publish(&self, id: u64, letters: &str) -> anyhow::Result<()> {
+        let nodes: Vec<_> =
+            letters.chars().map(|name| json!({ "name": name, "regionid": id, "hostname": format!("{name}.invalid") })).collect();
+        let dir = self.shell.dir.path();
+        fs::write(
+            dir.join("new"),
+            format!("regions:\n  {id}: {}", json!({ "regionid": id, "regioncode": "a", "nodes": nodes })),
+        )?;
+        Ok(fs::rename(dir.join("new"), dir.join("default.yaml"))?)
+    }
+
+    /// Waits until the names of a region's entries have these initials, and the manager has seen that.
+    async fn serves(&self, id: &str, initials: &str) -> anyhow::Result<()> {
+        let matches = |nodes: &Value, key: &str| {
+            nodes.as_array().into_iter().flatten().filter_map(|node| node[key].as_str()?.chars().next()).eq(initials.chars())
+        };
+        let is_served = async || {
+            let page: Value = serde_json::from_str(&self.shell.until(DEBUG_PAGE, 0, "").await?)?;
+            let status: Value = serde_json::from_str(&self.shell.run(STATUS, 0, "").await?)?;
+            let is_known = matches(&status["served"]["Regions"][id]["Nodes"], "Name");
+            Ok((is_known && matches(&page["regions"][id]["nodes"], "name")).then_some(()))
+        };
+        wait_for(initials, DEADLINE, is_served).await
+    }
+
+    /// Counts Headscale's starts since the last call.
+    async fn starts(&self) -> anyhow::Result<usize> {
+        Ok(self.shell.run("cat starts; : >starts", 0, "").await?.len())
+    }
+}
+
+#[test]
+fn an_existing_link_switches_to_failover_and_back() -> anyhow::Result<()> {
+    with_server(async |server, hs| {
+        let nyc = Shell::on_loopback()?;
+        let join = format!("causeway join {} {}", word(&server.tokens, "cwj1:")?, node_options("nyc", 17460));
+        let _second = nyc.start(&join, VERIFIED).await?;
+        hs.start(&server.link("")?, "Tailscale's public relays").await?.0.kill().await?;
+        let link = "causeway link --dir .";
+        hs.run(&format!("{link} {MANAGE} --public-relays drop --dry-run; cmp stock config.yaml"), 0, "+  urls: []").await?;
+        ensure!(server.starts().await? == 1);
+
+        hs.stop(hs.start(&format!("{link} {MANAGE}"), "no failover between regions").await?.0).await?;
+        hs.run(DEBUG_PAGE, 0, "public.invalid").await?;
+        let (linked, _) = hs.start(&format!("{link} --manage --public-relays drop"), "Failover is on").await?;
+        server.serves("901", "fn").await?;
+        server.serves("902", "nf").await?;
+        hs.run("cmp stock config.yaml.before-causeway; stat -c %u:%g:%a config.yaml", 0, "7:8:640").await?;
+        hs.run(&server.link(MANAGE)?.replace("--dir .", "--dir other"), 1, "another `causeway link` manages").await?;
+        hs.stop(linked).await?;
+        server.starts().await?;
+        hs.stop(hs.start(link, "Failover is on").await?.0).await?;
+        ensure!(server.starts().await? == 0);
+
+        hs.run(&format!("{link} --unmanage; cmp stock config.yaml"), 0, "no longer get the fleet's regions").await?;
+        hs.run("ls | grep -E 'json|causeway-derp|before' || grep @ default.yaml", 1, "").await?;
+        hs.run(DEBUG_PAGE, 0, "public.invalid").await.map(drop)
+    })
+}
+
+#[test]
+fn a_failed_installation_leaves_everything_as_it_was() -> anyhow::Result<()> {
+    with_server(async |server, hs| {
+        for (fault, cause, starts, repair) in [
+            ("touch config.yaml", "edited after Headscale started", 0, "./restart"),
+            (STOP, "is not running", 0, "./restart"),
+            ("mv public gone", "remove it from `derp.urls`", 0, "mv gone public"),
+            ("chmod -x restart", "command failed", 0, "chmod +x restart"),
+            ("echo 'cmp stock config.yaml || exit 1' >hook", "command failed", 2, DEBUG_PAGE),
+            ("echo export HEADSCALE_DERP_PATHS=/dev/null >hook", "does not serve", 2, DEBUG_PAGE),
+        ] {
+            server.starts().await?;
+            hs.run(&format!("{fault}; {}", server.link(MANAGE)?), 1, cause).await?;
+            ensure!(server.starts().await? == starts, "{fault}");
+            hs.run(&format!("{repair}; cmp stock config.yaml; ! ls | grep -E 'default|causeway-derp|before'"), 0, "").await?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn the_order_is_learned_kept_and_given_up() -> anyhow::Result<()> {
+    with_server(async |server, hs| {
+        let manager = server.manage("drop").await?;
+        server.publish(901, "abcdefghij")?;
+        server.serves("901", "abcdefghij").await?;
+        hs.stop(manager).await?;
+        let _manager = server.manager().await?;
+        server.starts().await?;
+        server.publish(901, "bcdefghija")?;
+        server.serves("901", "bcdefghija").await?;
+        ensure!(server.starts().await? == 1);
+
+        hs.run("echo 'export HEADSCALE_DNS_BASE_DOMAIN=d$$.test' >hook; ./restart", 0, "").await?;
+        hs.until(STATUS, 0, "unpredictably").await?;
+        ensure!(server.starts().await? == 3);
+        hs.run(": >hook; sed -i 's/base_domain: .*/base_domain: other.test/' config.yaml; ./restart", 0, "").await?;
+        hs.until(STATUS, 0, r#""order_problem":null"#).await?;
+        server.serves("901", "bcdefghija").await?;
+
+        hs.run("sed -i s/^metrics_listen/#metrics_listen/ config.yaml; ./restart", 0, "").await?;
+        hs.until(STATUS, 0, r#""served":null,"order_problem":"the served order cannot be verified"#).await?;
+        server.publish(901, "a")?;
+        hs.until("tail -n 1 log", 0, "for a new map").await?;
+        hs.run("sed -i s/^#metrics_listen/metrics_listen/ config.yaml; ./restart", 0, "").await?;
+        server.serves("901", "a").await?;
+        hs.run(STATUS, 0, r#""order_problem":null"#).await.map(drop)
+    })
+}
+
+#[test]
+fn the_manager_waits_for_the_operator_and_restores_the_last_good_map() -> anyhow::Result<()> {
+    with_server(async |server, hs| {
+        server.publish(900, "o")?;
+        let edit = r#"s|^  paths: .*|  paths: [other.yaml]|; s|^  path: ""|  path: acl|"#;
+        hs.run(&format!("mv default.yaml other.yaml; echo {{}} >acl; sed -i '{edit}' config.yaml; ./restart"), 0, "").await?;
+        let mut manager = server.manage("keep").await?;
+        for (letter, fault, cause, starts, repair) in [
+            ("a", "echo 'mine: 1' >>config.yaml", "config.yaml was edited", 0, "./restart"),
+            ("b", "cp other.yaml old; echo [ >other.yaml", "other.yaml was edited", 0, "cp old other.yaml"),
+            ("c", r#"echo '{"hosts": {"a": "100.64.0.1"}}' >acl"#, "acl was edited", 0, "kill -HUP $(cat pid)"),
+            ("d", "mv public gone", "remove it from `derp.urls`", 0, "mv gone public"),
+            ("e", STOP, "is not running", 0, "./restart"),
+            ("f", r#"echo 'grep \"f\" causeway-derp.yaml && exit 1' >hook"#, "last good map", 2, ": >hook; ./restart"),
+        ] {
+            hs.stop(manager).await?;
+            server.starts().await?;
+            hs.run(fault, 0, "").await?;
+            server.publish(901, letter)?;
+            manager = server.manager().await?;
+            hs.until(STATUS, 0, cause).await?;
+            ensure!(server.starts().await? == starts, "{fault}");
+            hs.run(repair, 0, "").await?;
+            server.serves("901", letter).await?;
+        }
+
+        server.starts().await?;
+        for (id, letters, cause) in [
+            (900, "a", "ID 900 is already in use"),
+            (1, "a", "ID 1 is already in use"),
+            (901, "aa", "unique"),
+            (901, "", "no relay"),
+        ] {
+            server.publish(id, letters)?;
+            hs.until(STATUS, 0, cause).await?;
+        }
+        for (create, cause) in
+            [("ln old", "single name"), ("ln -s old", "os error 40"), ("mkfifo", "regular"), ("truncate -s 1G", "too large")]
+        {
+            hs.run(&format!("{create} new; mv new default.yaml"), 0, "").await?;
+            hs.until(STATUS, 0, cause).await?;
+        }
+        ensure!(server.starts().await? == 0);
+        hs.stop(manager).await?;
+        hs.run("rm default.yaml; causeway link --dir . --unmanage; grep mine: config.yaml", 0, r#"+  paths: ["other.yaml"]"#)
+            .await
+            .map(drop)
+    })
+}
