@@ -161,6 +161,7 @@ fn a_failed_installation_leaves_everything_as_it_was() -> anyhow::Result<()> {
     with_server(async |server, hs| {
         for (fault, cause, starts, repair) in [
             ("touch config.yaml", "edited after Headscale started", 0, "./restart"),
+            ("sed -i s,//127.0.0.1:8080,//hs.invalid:8080, config.yaml", "use an https", 0, "cp stock config.yaml; ./restart"),
             (STOP, "is not running", 0, "./restart"),
             ("mv public gone", "remove it from `derp.urls`", 0, "mv gone public"),
             ("chmod -x restart", "command failed", 0, "chmod +x restart"),

@@ -8,6 +8,7 @@ use causeway_proto::derpmap::DerpMap;
 use causeway_proto::limits::DERP_MAP_LEN_MAX;
 use reqwest::Url;
 use reqwest::header::LOCATION;
+use url::Host;
 
 use super::settings::Settings;
 use crate::base::web;
@@ -35,6 +36,23 @@ pub(super) async fn check(config: &Config, settings: &Settings) -> anyhow::Resul
         fetch(url).await.context("wait for `oidc.issuer`, or set `oidc.only_start_if_oidc_is_available: false`")?;
     }
     remote_regions(config).await
+}
+
+/// Within two minutes of its last attempt, a client dials only port 443, unless the URL has a private address and a port.
+/// Without TLS, it may therefore never return after a restart.
+pub(super) fn check_clients_return(config: &Config) -> anyhow::Result<()> {
+    let Some(Ok(url)) = config.text("server_url").map(Url::parse) else { return Ok(()) };
+    let is_private = match url.host() {
+        Some(Host::Ipv4(ip)) => ip.is_private() || ip.is_loopback(),
+        Some(Host::Ipv6(ip)) => ip.is_unique_local() || ip.is_loopback(),
+        name => name == Some(Host::Domain("localhost")),
+    };
+    ensure!(
+        url.scheme() == "https" || is_private && url.port().is_some(),
+        "clients may not reconnect to {url} after a restart: use an https `server_url` in {}, or omit --manage",
+        config.file.display()
+    );
+    Ok(())
 }
 
 pub(super) async fn remote_regions(config: &Config) -> anyhow::Result<Vec<OtherRegion>> {

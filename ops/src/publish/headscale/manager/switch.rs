@@ -12,7 +12,7 @@ use super::limit::Reason;
 use super::server::{self, Run, Server};
 use super::settings::Settings;
 use super::snapshot::{self, Snapshot};
-use super::{Manager, link_file, write_map};
+use super::{Manager, link_file, prerequisites, write_map};
 use crate::base::failure::Failure;
 use crate::base::files::{remove_file, write_atomically};
 use crate::base::output::note;
@@ -31,6 +31,7 @@ impl Edit {
     /// Also records in `settings` how to undo it.
     pub(crate) async fn managing(settings: &mut Settings) -> anyhow::Result<Self> {
         let (old_text, old) = read(&settings.config)?;
+        prerequisites::check_clients_return(&old)?;
         settings.is_in_container = Server::new(settings).is_in_container(&old).await;
         let (derp, undo) = Derp::managed(&old, settings);
         settings.undo = undo;
