@@ -38,7 +38,7 @@ pub(super) async fn check(config: &Config, settings: &Settings) -> anyhow::Resul
     remote_regions(config).await
 }
 
-/// Within two minutes of its last attempt, a client dials only port 443, unless the URL has a private address and a port.
+/// Within two minutes of its last attempt, a client dials only port 443, unless the URL has a private address.
 /// Without TLS, it may therefore never return after a restart.
 pub(super) fn check_clients_return(config: &Config) -> anyhow::Result<()> {
     let Some(Ok(url)) = config.text("server_url").map(Url::parse) else { return Ok(()) };
@@ -48,7 +48,7 @@ pub(super) fn check_clients_return(config: &Config) -> anyhow::Result<()> {
         name => name == Some(Host::Domain("localhost")),
     };
     ensure!(
-        url.scheme() == "https" || is_private && url.port().is_some(),
+        url.scheme() == "https" || is_private,
         "clients may not reconnect to {url} after a restart: use an https `server_url` in {}, or omit --manage",
         config.file.display()
     );
