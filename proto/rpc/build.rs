@@ -112,5 +112,9 @@ fn expose_connections(generated: &Path) -> Result<()> {
 }
 
 fn patch(generated: &Path, from: &str, to: &str) -> Result<()> {
-    Ok(fs::write(generated, fs::read_to_string(generated)?.replace(from, to))?)
+    let code = fs::read_to_string(generated)?;
+    if !code.contains(from) {
+        return Err(format!("{} lacks `{from}`: adapt build.rs to this version of tonic", generated.display()).into());
+    }
+    Ok(fs::write(generated, code.replace(from, to))?)
 }
