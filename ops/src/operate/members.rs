@@ -44,7 +44,7 @@ impl Evictable<'_> {
         match self {
             Self::All => true,
             Self::Listed(roster) => roster.0.contains(&node),
-            Self::Removed(names) => Roster::of_removed(cluster, names).0.contains(&node),
+            Self::Removed(names) => super::roster::was_removed(node, cluster, names),
         }
     }
 }

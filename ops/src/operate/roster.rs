@@ -73,14 +73,13 @@ impl Roster {
     pub(crate) fn to_json(&self) -> String {
         serde_json::json!(Stored { version: VERSION, nodes: self.0.iter().map(NodeId::to_string).collect() }).to_string()
     }
+}
 
-    /// For a fleet without a roster: the members that were `removed`, or have announced that they leave for good.
-    pub(super) fn of_removed(cluster: &v1::ClusterStatus, removed: &[String]) -> Self {
-        let is_leaving = |id| cluster.leases.iter().any(|lease| lease.node_id == id && lease.reason().is_permanent());
-        let members = cluster.nodes.iter().filter_map(|summary| summary.node.as_ref());
-        let gone = members.filter(|record| removed.contains(&record.name) || is_leaving(record.node_id));
-        Self(gone.map(|record| NodeId(record.node_id)).collect())
-    }
+/// For a fleet without a roster: whether a member is among the `removed`, or has announced that it leaves permanently.
+pub(super) fn was_removed(node: NodeId, cluster: &v1::ClusterStatus, removed: &[String]) -> bool {
+    let is_leaving = cluster.leases.iter().any(|lease| lease.node_id == node.0 && lease.reason().is_permanent());
+    let mut members = cluster.nodes.iter().filter_map(|summary| summary.node.as_ref());
+    members.any(|record| record.node_id == node.0 && (is_leaving || removed.contains(&record.name)))
 }
 
 #[cfg(test)]
@@ -110,7 +109,8 @@ mod tests {
             leases: leases.map(|(node_id, reason)| v1::Lease { node_id, ..reason.into() }).into(),
             ..Default::default()
         };
-        assert_eq!(Roster::of_removed(&cluster, &removals.names()).0, [1, 2, 5].map(NodeId).into());
+        let removed: Vec<u64> = (0..10).filter(|id| was_removed(NodeId(*id), &cluster, &removals.names())).collect();
+        assert_eq!(removed, [1, 2, 5]);
         removals.clear().expect("removed");
         assert!(removals.names().is_empty());
     }
