@@ -22,8 +22,9 @@ const HTTPS_PERIOD: Duration = Duration::from_secs(4);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reply {
     Answered,
-    /// The probe failed at once, so clients move on by themselves.
+    /// Clients move on by themselves, or the probe could not be made.
     Refused,
+    /// This includes an error from the node's reverse proxy: a client tries no other entry once a port has accepted it.
     None,
 }
 
@@ -69,9 +70,11 @@ impl Target {
         let (client, server) = probe::without_verification(&client, &self.server);
         match probe::get(&client, &server, "/derp/probe", &server.name).await {
             Ok((..500, _)) => Reply::Answered,
-            // A router may report a dead host, but that does not close the connections of clients.
-            Err(MapError::Connect { source, .. }) if probe::classify(&source, &server) == Code::PortUnreachable => Reply::None,
-            _ => Reply::Refused,
+            Err(MapError::Connect { source, .. }) => match probe::classify(&source, &server) {
+                Code::PortRefused | Code::DnsNoAddress | Code::HttpsProxyFailed => Reply::Refused,
+                _ => Reply::None,
+            },
+            _ => Reply::None,
         }
     }
 }

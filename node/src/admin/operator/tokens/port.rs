@@ -150,7 +150,7 @@ impl TokenPort {
             if settings.mode() != DerpMapMode::Plain {
                 answer.regions_with_mode.extend(node.region.map(|region| region.id));
             }
-            if summary.heard && !failing.contains(&NodeId(node.node_id)) {
+            if summary.heard && !summary.unusable && !failing.contains(&NodeId(node.node_id)) {
                 answer.heard.push(node.name);
             }
         }
