@@ -12,7 +12,7 @@ use crate::base::failure::Failure;
 use crate::base::output::{News, note, one_line};
 use crate::client::api::Operator;
 
-/// A link polls every 30 s, and its manager restarts Headscale about once a minute.
+/// A link polls every 30 s, and its manager may wait 15 s before it restarts Headscale.
 pub(super) const LINK_WAIT: Duration = Duration::from_secs(100);
 
 /// How long `leave` waits.

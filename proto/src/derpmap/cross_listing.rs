@@ -6,7 +6,7 @@ use super::Node;
 use crate::id::RegionId;
 
 /// The most substitutes in a region. A client gives up after 10 s, which is six silent nodes.
-const SUBSTITUTES_MAX: usize = 32;
+pub const SUBSTITUTES_MAX: usize = 32;
 
 /// The name of the entry that stands for all nodes of a balanced region.
 #[must_use]

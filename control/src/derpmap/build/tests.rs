@@ -96,7 +96,12 @@ fn cross_listing_is_bounded_and_skips_nodes_that_only_answer_stun() {
     let nodes: Vec<(&str, u64)> = names.iter().map(String::as_str).zip(1..).collect();
     let mut many = fleet(&nodes);
     set(&mut many, of_mode(CrossListed));
-    assert!(map(&many).regions.values().all(|region| region.nodes.len() == 1 + SUBSTITUTES_MAX));
+    assert!(
+        map(&many)
+            .regions
+            .values()
+            .all(|region| region.nodes.len() == 1 + causeway_proto::derpmap::cross_listing::SUBSTITUTES_MAX)
+    );
     let mut stun_only = sample_record("a1", 1);
     stun_only.relay.as_mut().expect("relay").stun_only = true;
     let mut fleet = fleet(&[("a1", 1), ("a2", 1), ("b1", 2)]);

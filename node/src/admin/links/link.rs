@@ -13,7 +13,7 @@ use super::entries::relays;
 use super::leads_to;
 use super::records::Record;
 
-/// How long a change may take after the link's next poll. The manager restarts Headscale at most once a minute.
+/// How long a change may take after the link's next poll. That covers the manager's limit on restarts.
 const DELIVERY_TIME: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone)]

@@ -5,7 +5,6 @@ use std::path::Path;
 use anyhow::{Context, anyhow};
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::tunnel::ticket::{Kind, Ticket};
-use causeway_rpc::wire::tokens::{GetMap, request};
 
 use super::LinkArgs;
 use super::files::{Dirs, Files};
@@ -165,7 +164,7 @@ async fn find_link(fleet: &TokenClient, dirs: &Dirs, args: &LinkArgs) -> Result<
     if let Some(published) = known.as_ref().and_then(|files| link_file::read(&files.map).ok()) {
         fleet.learn(&published);
     }
-    let answer = match (fleet.call(|| request::Kind::GetMap(GetMap::default())).await, known) {
+    let answer = match (fleet.get_map(None).await, known) {
         (Err(failure), Some(files)) if args.unmanage || matches!(failure, Failure::Unreachable(_)) => return Ok((files, None)),
         (answer, _) => answer?,
     };

@@ -2,19 +2,9 @@
 
 use std::path::Path;
 
-use serde::{Deserialize, Serialize};
-
-use super::settings::Settings;
+use super::settings::{Settings, Undo};
 use crate::publish::headscale::config_text::with_setting;
 use crate::publish::headscale::local::{Config, is_public_map, is_same_file};
-
-/// What the edit has taken away.
-#[derive(Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Undo {
-    pub(super) urls: Vec<String>,
-    paths: Vec<String>,
-    auto_update: bool,
-}
 
 #[derive(Clone)]
 pub(super) struct Derp {

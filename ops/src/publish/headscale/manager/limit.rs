@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use causeway_proto::derpmap::cross_listing::is_substitute;
 use causeway_proto::derpmap::{DerpMap, Node};
 
 /// Between ordinary changes.
@@ -26,7 +27,7 @@ impl Reason {
     pub(super) fn of_change(old: &DerpMap, new: &DerpMap) -> Self {
         let old = entries(old);
         let new = entries(new);
-        let is_fallback = old.iter().filter(|node| !node.name.contains('@')).eq(&new);
+        let is_fallback = old.iter().filter(|node| !is_substitute(node)).eq(&new);
         if old == new || is_fallback { Self::Urgent } else { Self::Change }
     }
 }

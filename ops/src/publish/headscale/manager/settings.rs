@@ -7,7 +7,6 @@ use anyhow::{Context, ensure};
 use causeway_secret_file::input;
 use serde::{Deserialize, Serialize};
 
-use super::config_edit::Undo;
 use crate::publish::headscale::local::CONFIG_DIR;
 
 pub(crate) const VERSION: u32 = 1;
@@ -28,6 +27,14 @@ pub(crate) struct Settings {
     pub(crate) status_file: PathBuf,
     pub(crate) state_file: PathBuf,
     pub(crate) undo: Undo,
+}
+
+/// What the edit of Headscale's configuration has taken away.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Undo {
+    pub(super) urls: Vec<String>,
+    pub(super) paths: Vec<String>,
+    pub(super) auto_update: bool,
 }
 
 impl Settings {

@@ -16,6 +16,7 @@ use super::{Manager, link_file, prerequisites, write_map};
 use crate::base::failure::Failure;
 use crate::base::files::{remove_file, write_atomically};
 use crate::base::output::note;
+use crate::publish::failover;
 use crate::publish::headscale::local::Config;
 use crate::publish::headscale::manager_status::ManagerStatus;
 
@@ -182,13 +183,8 @@ impl Manager {
 
     /// For when the fleet does not answer. Headscale would shuffle these entries to the front.
     fn remove_failover_entries(&self) -> anyhow::Result<()> {
-        let mut map = link_file::read(&self.settings.link_file).unwrap_or_else(|_| self.state.delivered.clone());
-        for region in map.regions.values_mut() {
-            if region.nodes.iter().any(|node| !node.name.contains('@')) {
-                region.nodes.retain(|node| !node.name.contains('@'));
-            }
-        }
-        write_map(&self.settings.link_file, &map)
+        let map = link_file::read(&self.settings.link_file).unwrap_or_else(|_| self.state.delivered.clone());
+        write_map(&self.settings.link_file, &failover::remove_substitutes(&failover::recover(map)))
     }
 
     async fn roll_back(&mut self, edit: &Edit, run: Run, snapshots: &[Snapshot], failure: Failure) -> Failure {
