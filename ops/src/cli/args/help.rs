@@ -82,7 +82,7 @@ pub(super) fn exit_codes(path: &str) -> &'static [(u8, &'static str)] {
             (4, "Authentication failed: the machine has another nonce, name or mesh key"),
         ],
         "status" => &[
-            (0, "Clients can connect, and nothing has failed"),
+            (0, "A relay accepts clients, and nothing has failed; a link's findings are only warnings"),
             (1, "Something has failed, or no node accepts clients"),
             (4, "The connected node is unreachable"),
         ],

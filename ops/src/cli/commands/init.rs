@@ -107,6 +107,8 @@ fn next_steps(started: &Started, args: &InitArgs, config: &Config) -> String {
     let join = quote_token(join);
     let place = if args.tailscale { "a machine that may edit the tailnet policy" } else { "the Headscale server" };
     let flag = if args.tailscale { " --tailscale" } else { "" };
+    let manage =
+        if args.tailscale { "" } else { "\nWith --manage, it also configures and restarts Headscale, which failover needs.\n" };
     let admits = if args.open { "It admits everybody." } else { "It refuses strangers." };
     let acme = if config.get(key::TLS_ACME_CHALLENGE).as_deref() == Some("http-01") { "80/tcp, " } else { "" };
     let PublicPorts { derp, stun, mesh } = PublicPorts::of(config);
@@ -117,7 +119,7 @@ fn next_steps(started: &Started, args: &InitArgs, config: &Config) -> String {
 Next, publish it from {place}:
 
     causeway link {link}{flag}
-
+{manage}
 To add a region, run this on another server (valid for an hour and {JOIN_USES} uses; keep it secret):
 
     causeway join {join} --region CODE"

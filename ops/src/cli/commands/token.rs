@@ -32,7 +32,7 @@ pub(super) async fn run(command: TokenCommand, settings: &Settings, output: &mut
         }
         TokenCommand::Link { network } => (
             create_link(operator, &network).await?,
-            "on the Headscale server, run `causeway link TOKEN`; for Tailscale, add --tailscale",
+            "on the Headscale server, run `causeway link TOKEN --manage`; for Tailscale, pass --tailscale instead",
         ),
         TokenCommand::Ls => {
             let list = operator.tokens().await?;
