@@ -57,7 +57,7 @@ pub(crate) struct LinkArgs {
     /// List the other regions' nodes in each region; the default for a new link, unless the fleet has map settings.
     #[arg(long)]
     pub(crate) failover: bool,
-    /// Publish the fleet's map as it is.
+    /// List only the entries of the fleet's own map.
     #[arg(long, conflicts_with = "failover")]
     pub(crate) no_failover: bool,
     /// Update the tailnet policy file instead; needs the variables of `derpmap sync --tailscale`.

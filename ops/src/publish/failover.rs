@@ -11,7 +11,10 @@ use causeway_proto::derpmap::{DerpMap, Node, Region};
 use causeway_proto::id::RegionId;
 
 use super::feed::Fetched;
+use super::suffix::{add_suffix, without_suffixes};
 use super::verify::server;
+
+const SILENT: &str = "silent";
 
 /// A retired region has only substitutes, and does not count.
 pub(super) fn is_cross_listed(region: &Region) -> bool {
@@ -46,15 +49,27 @@ pub(super) fn remove_substitutes(fetched: &Fetched) -> DerpMap {
     map
 }
 
-/// This applies to every region, because clients may be connected to a substitute.
+/// This applies to every region, because clients may be connected to a substitute. The entries are also renamed: otherwise a
+/// region in which they are last already would not change, and its clients would not reconnect.
 pub(super) fn move_last(map: &mut DerpMap, silent: &[Endpoint]) {
+    let is_silent = |node: &Node| server(node).is_some_and(|server| silent.contains(&server));
     for region in map.regions.values_mut() {
-        region.nodes.sort_by_key(|node| server(node).is_some_and(|server| silent.contains(&server)));
+        region.nodes.sort_by_key(is_silent);
+        for node in region.nodes.iter_mut().filter(|node| is_silent(node)) {
+            add_suffix(node, SILENT);
+        }
     }
 }
 
+/// The nodes that [`move_last`] has moved.
+#[cfg(any(target_os = "linux", test))]
+pub(super) fn silent_in(map: &DerpMap) -> Vec<Endpoint> {
+    super::verify::nodes(map).filter(|node| node.name.ends_with(&format!("~{SILENT}"))).filter_map(server).collect()
+}
+
 /// Stands in for the fleet's map if the link starts while the fleet has no quorum. It has exactly the entries of `written`.
-pub(super) fn recover(mut written: DerpMap) -> Fetched {
+pub(super) fn recover(written: &DerpMap) -> Fetched {
+    let mut written = without_suffixes(written);
     let mut fixed_regions = Vec::new();
     for (id, region) in &mut written.regions {
         if !is_cross_listed(region) {
@@ -86,7 +101,7 @@ mod tests {
         ] {
             let failover = add_substitutes(&fetched(fleet));
             assert_eq!((entries(&failover).as_str(), failover.validate()), (expected, Ok(())));
-            assert_eq!(entries(&remove_substitutes(&recover(failover))), fleet);
+            assert_eq!(entries(&remove_substitutes(&recover(&failover))), fleet);
         }
     }
 
@@ -102,11 +117,11 @@ mod tests {
         let mut failover = add_substitutes(&fetched("a | b | c"));
         let silent = Vec::from_iter(server(&failover.regions[&RegionId(901)].nodes[0]));
         move_last(&mut failover, &silent);
-        assert_eq!(entries(&failover), "b@901 c@901 a | b c@902 a@902 | c b@903 a@903");
+        assert_eq!(entries(&failover), "b@901 c@901 a~silent | b c@902 a@902~silent | c b@903 a@903~silent");
 
-        let mut recovered = add_substitutes(&recover(failover.clone()));
+        let mut recovered = add_substitutes(&recover(&failover));
         assert_eq!(entries(&recovered), "a b@901 c@901 | b c@902 a@902 | c b@903 a@903");
-        move_last(&mut recovered, &silent);
+        move_last(&mut recovered, &silent_in(&failover));
         assert_eq!(recovered, failover);
     }
 }

@@ -8,7 +8,7 @@ pub(crate) mod local;
 pub(crate) mod manager;
 pub(crate) mod manager_status;
 pub(super) mod unmanaged;
-pub(super) mod versions;
+mod versions;
 
 use serde_json::Value;
 

@@ -12,6 +12,7 @@ mod roots;
 pub(crate) mod settings;
 mod silence;
 mod source;
+mod suffix;
 pub(crate) mod sync;
 pub(crate) mod tailscale;
 #[cfg(test)]

@@ -10,7 +10,7 @@ use super::control_server::{ControlServer, Order};
 use super::destination::{Destination, Published, Written};
 use super::failover::{add_substitutes, is_cross_listed, move_last, remove_substitutes};
 use super::feed::Fetched;
-use super::headscale::versions::without_digests;
+use super::suffix::without_suffixes;
 use crate::base::failure::Failure;
 
 /// How often a tailnet policy is read while the map does not change. Its API has rate limits.
@@ -53,7 +53,7 @@ impl<'a> Publisher<'a> {
     }
 
     pub(super) fn written(&self) -> DerpMap {
-        without_digests(&self.written.map)
+        without_suffixes(&self.written.map)
     }
 
     /// Whether silent nodes should be detected, because a new order can reach clients within seconds.
@@ -96,9 +96,7 @@ impl<'a> Publisher<'a> {
             (true, false) => remove_substitutes(fetched),
         };
         let mut plan = Plan { map, held_back: fetched.held_back.clone(), warnings: Vec::new() };
-        if self.is_order_kept() {
-            move_last(&mut plan.map, silent);
-        }
+        move_last(&mut plan.map, silent);
         for other in self.server.other_regions().iter().filter(|other| other.conflicts_with(&fetched.map)) {
             let id = other.region.region_id;
             // Clients may depend on a region that is published already. A manager would refuse the whole map.
@@ -140,7 +138,7 @@ impl<'a> Publisher<'a> {
             report.written = self.written().to_json().into();
             report.set_delivery(delivery);
             if let Some(served) = served {
-                report.served = served.to_json().into();
+                report.served = without_suffixes(&served).to_json().into();
             }
         }
         report

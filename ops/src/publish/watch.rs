@@ -94,7 +94,7 @@ impl Link {
                 Err(failure) => {
                     failures.tell(retrying(&failure));
                     if is_first && reorders && !known.regions.is_empty() {
-                        self.fetched.send_replace(Some(failover::recover(known.clone())));
+                        self.fetched.send_replace(Some(failover::recover(&known)));
                     }
                 }
             }

@@ -8,9 +8,8 @@ use causeway_rpc::wire::tokens::Delivery;
 use sha2::{Digest, Sha256};
 
 use super::debug_page::visible;
+use crate::publish::suffix::{add_suffix, without_suffix};
 use crate::publish::verify::nodes;
-
-const SEPARATOR: char = '~';
 
 /// The entries that this process has seen in the file, for as long as Headscale may serve them.
 #[derive(Default)]
@@ -37,7 +36,7 @@ impl Versions {
                 let mut known = entries_beside(shown, file).iter().chain(&self.0);
                 if let Some(entry) = known.find(|known| known.name == shown.name && visible(known) == *shown) {
                     let empty = || Region { nodes: Vec::new(), ..file.regions.get(id).unwrap_or(region).clone() };
-                    served.regions.entry(*id).or_insert_with(empty).nodes.push(without_digest(entry));
+                    served.regions.entry(*id).or_insert_with(empty).nodes.push(without_suffix(entry));
                 } else if nodes(file).any(|ours| ours.host_name == shown.host_name && ours.derp_port() == shown.derp_port()) {
                     is_complete = false;
                 }
@@ -46,7 +45,7 @@ impl Versions {
         // Headscale shuffles each region.
         let is_current = served.regions.keys().eq(file.regions.keys())
             && nodes(file).all(|entry| {
-                entries_beside(entry, &served).contains(&without_digest(entry))
+                entries_beside(entry, &served).contains(&without_suffix(entry))
                     && entries_beside(entry, page).len() == entries_beside(entry, file).len()
             });
         if is_current { (Delivery::Current, Some(served)) } else { (Delivery::Behind, is_complete.then_some(served)) }
@@ -58,27 +57,13 @@ pub(super) fn add_digests(map: &mut DerpMap, file: &DerpMap, page: Option<&DerpM
     for entry in map.regions.values_mut().flat_map(|region| &mut region.nodes) {
         let written = entries_beside(entry, file);
         let shown = page.map_or(&[][..], |page| entries_beside(entry, page));
-        if let Some(same) = written.iter().find(|old| without_digest(old) == *entry) {
+        if let Some(same) = written.iter().find(|old| without_suffix(old) == *entry) {
             entry.name.clone_from(&same.name);
-        } else if written.iter().chain(shown).any(|old| visible(&without_digest(old)) == visible(entry)) {
+        } else if written.iter().chain(shown).any(|old| visible(&without_suffix(old)) == visible(entry)) {
             let digest = Sha256::digest(serde_json::json!(entry).to_string());
-            entry.name = format!("{}{SEPARATOR}{}", entry.name, data_encoding::HEXLOWER.encode(&digest[..4]));
+            add_suffix(entry, &data_encoding::HEXLOWER.encode(&digest[..4]));
         }
     }
-}
-
-/// The map with the fleet's own names.
-pub(crate) fn without_digests(map: &DerpMap) -> DerpMap {
-    let mut map = map.clone();
-    for entry in map.regions.values_mut().flat_map(|region| &mut region.nodes) {
-        *entry = without_digest(entry);
-    }
-    map
-}
-
-fn without_digest(entry: &Node) -> Node {
-    let name = entry.name.rsplit_once(SEPARATOR).map_or(entry.name.as_str(), |(name, _)| name);
-    Node { name: name.to_owned(), ..entry.clone() }
 }
 
 /// The entries that `map` has in the region of `entry`.

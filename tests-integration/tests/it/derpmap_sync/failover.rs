@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::TcpListener;
 use tokio::process::{Child, Command};
+use tokio::task::JoinSet;
 
 use super::{Tailnet, outcome, serve_one};
 
@@ -20,6 +21,7 @@ struct Site {
     token: String,
     api: String,
     tailnet: Arc<Mutex<Tailnet>>,
+    server: JoinSet<()>,
 }
 
 impl Site {
@@ -29,8 +31,14 @@ impl Site {
         let token = printed.split([' ', '\n', '"']).find(|word| word.starts_with("cwl1:")).context(printed.clone())?.to_owned();
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let tailnet = Arc::new(Mutex::new(Tailnet { policy: policy.to_owned(), ..Tailnet::default() }));
-        let site = Self { cluster, token, api: format!("http://{}", listener.local_addr()?), tailnet: Arc::clone(&tailnet) };
-        tokio::spawn(async move {
+        let mut site = Self {
+            cluster,
+            token,
+            api: format!("http://{}", listener.local_addr()?),
+            tailnet: Arc::clone(&tailnet),
+            server: JoinSet::new(),
+        };
+        site.server.spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 drop(serve_one(stream, &tailnet).await);
             }
@@ -91,7 +99,7 @@ async fn a_silent_node_moves_last_without_a_quorum() -> anyhow::Result<()> {
     site.until("a-1 b-1@901 c-1@901 | b-1 c-1@902 a-1@902 | c-1 a-1@903 b-1@903").await?;
     let faults = async {
         signal("a-1", Signal::STOP)?;
-        site.until("b-1@901 c-1@901 a-1 | b-1 c-1@902 a-1@902 | c-1 b-1@903 a-1@903").await?;
+        site.until("b-1@901 c-1@901 a-1~silent | b-1 c-1@902 a-1@902~silent | c-1 b-1@903 a-1@903~silent").await?;
 
         // The next process never hears from the fleet.
         drop(link);
@@ -101,7 +109,8 @@ async fn a_silent_node_moves_last_without_a_quorum() -> anyhow::Result<()> {
         };
         wait_for("the loss of the quorum", 2 * DEADLINE, is_lost).await?;
         let _link = site.link()?;
-        site.until("c-1@901 a-1 b-1@901 | c-1@902 b-1 a-1@902 | c-1 b-1@903 a-1@903").await
+        site.until("c-1@901 a-1~silent b-1@901~silent | c-1@902 b-1~silent a-1@902~silent | c-1 b-1@903~silent a-1@903~silent")
+            .await
     };
     let moved = faults.await;
     signal("a-1", Signal::CONT)?;

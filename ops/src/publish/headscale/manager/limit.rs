@@ -7,6 +7,10 @@ use anyhow::ensure;
 use causeway_proto::derpmap::cross_listing::is_substitute;
 use causeway_proto::derpmap::{DerpMap, Node};
 
+use crate::publish::failover::silent_in;
+use crate::publish::suffix::without_suffix;
+use crate::publish::verify::nodes;
+
 /// Between ordinary changes.
 const SPACING: Duration = Duration::from_secs(15);
 const CHANGE_BURST: u32 = 8;
@@ -25,16 +29,21 @@ pub(super) enum Reason {
 
 impl Reason {
     pub(super) fn of_change(old: &DerpMap, new: &DerpMap) -> Self {
-        let old = entries(old);
-        let new = entries(new);
-        let is_fallback = old.iter().filter(|node| !is_substitute(node)).eq(&new);
-        if old == new || is_fallback { Self::Urgent } else { Self::Change }
+        let known_silent = silent_in(old);
+        let is_failover = silent_in(new).iter().any(|node| !known_silent.contains(node));
+        let is_fallback = entries(old).into_iter().filter(|node| !is_substitute(node)).eq(entries(new));
+        if is_failover || is_fallback || have_same_entries(old, new) { Self::Urgent } else { Self::Change }
     }
 }
 
-fn entries(map: &DerpMap) -> Vec<&Node> {
-    let mut entries: Vec<_> = map.regions.values().flat_map(|region| &region.nodes).collect();
-    entries.sort_by_key(|node| &node.name);
+/// Ignores the order, and which entries are silent.
+pub(super) fn have_same_entries(one: &DerpMap, other: &DerpMap) -> bool {
+    entries(one) == entries(other)
+}
+
+fn entries(map: &DerpMap) -> Vec<Node> {
+    let mut entries: Vec<_> = nodes(map).map(without_suffix).collect();
+    entries.sort_by(|a, b| a.name.cmp(&b.name));
     entries
 }
 

@@ -184,7 +184,7 @@ impl Manager {
     /// For when the fleet does not answer. Headscale would shuffle these entries to the front.
     fn remove_failover_entries(&self) -> anyhow::Result<()> {
         let map = link_file::read(&self.settings.link_file).unwrap_or_else(|_| self.state.delivered.clone());
-        write_map(&self.settings.link_file, &failover::remove_substitutes(&failover::recover(map)))
+        write_map(&self.settings.link_file, &failover::remove_substitutes(&failover::recover(&map)))
     }
 
     async fn roll_back(&mut self, edit: &Edit, run: Run, snapshots: &[Snapshot], failure: Failure) -> Failure {
