@@ -7,6 +7,7 @@ mod edits;
 mod limit;
 pub(crate) mod link_file;
 mod order;
+mod postponed;
 mod prerequisites;
 mod server;
 pub(crate) mod settings;
@@ -18,7 +19,7 @@ use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, anyhow, ensure};
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::text::{abridged, one_line};
 use causeway_secret_file::atomic_file::{self, Mode};
@@ -30,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 use self::edits::Edits;
 use self::limit::{Limit, Reason};
 use self::order::Order;
+use self::postponed::Postponed;
 use self::server::{Run, Server};
 use self::settings::Settings;
 use self::shuffle::Shuffle;
@@ -70,13 +72,6 @@ struct State {
     edits: Edits,
 }
 
-/// A map whose delivery has failed.
-struct Postponed {
-    map: DerpMap,
-    until: Instant,
-    why: String,
-}
-
 pub(crate) struct Manager {
     settings: Settings,
     server: Server,
@@ -85,7 +80,7 @@ pub(crate) struct Manager {
     limit: Limit,
     /// The regions of `derp.urls`, once they have been asked for.
     remote_regions: Option<Vec<OtherRegion>>,
-    postponed: Option<Postponed>,
+    postponed: Postponed,
     last_seen: Instant,
     rescues: u32,
     next_rescue: Instant,
@@ -116,7 +111,7 @@ impl Manager {
             status: ManagerStatus { version: manager_status::VERSION, ..status },
             limit: Limit::new(now),
             remote_regions: None,
-            postponed: None,
+            postponed: Postponed::default(),
             last_seen: now,
             rescues: 0,
             next_rescue: now,
@@ -186,14 +181,12 @@ impl Manager {
                 self.check_served()?;
                 return conflict.map_or(Ok(()), |conflict| Err(anyhow!(conflict)));
             };
-            if let Some(postponed) = self.postponed.as_ref().filter(|it| it.map == wanted && Instant::now() < it.until) {
-                bail!("{}", postponed.why);
-            }
+            let next = self.postponed.choose(&wanted, &self.state.delivered)?;
             if !self.limit.allows(reason, Instant::now())? {
                 return Ok(());
             }
             if let Err(error) = self.check_prerequisites(&config).await {
-                return Err(self.postpone(wanted, RETRY_UNMET, &error));
+                return Err(self.postponed.add(next, RETRY_UNMET, &error));
             }
             // That check can take seconds, and can reveal a conflict.
             if self.wanted()?.0 != wanted || self.server.run(&config).await != Some(run) {
@@ -202,13 +195,13 @@ impl Manager {
             self.check_edits(&config, run).await?;
             self.server.check_restartable().await?;
             self.limit.record(reason, Instant::now());
-            if let Err(error) = self.deliver(&config, &wanted, reason).await {
+            if let Err(error) = self.deliver(&config, &next, reason).await {
                 let has_survived = self.server.run(&config).await == Some(run);
                 if let Err(error) = self.restore(&config, run).await {
                     note(&format!("the last good map failed too: {error:#}"));
                 }
                 let error = anyhow!("{error:#}. It keeps the last good map: see its log, and run `causeway link --manage`");
-                return Err(self.postpone(wanted, if has_survived { RETRY_IGNORED } else { RETRY_FATAL }, &error));
+                return Err(self.postponed.add(next, if has_survived { RETRY_IGNORED } else { RETRY_FATAL }, &error));
             }
         }
     }
@@ -225,7 +218,7 @@ impl Manager {
         if self.state.run.replace(run) != Some(run) && !was_restarting {
             // The operator may have fixed something.
             self.state.order.forgive();
-            self.postponed = None;
+            self.postponed = Postponed::default();
             self.remote_regions = None;
         }
         self.state.order.note_page(page.as_ref().err(), Instant::now());
@@ -335,12 +328,6 @@ impl Manager {
         }
         ensure!(self.status.problem.is_none() && self.last_seen.elapsed() < ABSENCE_GRACE, server::absence(config));
         Ok(())
-    }
-
-    fn postpone(&mut self, map: DerpMap, delay: Duration, error: &anyhow::Error) -> anyhow::Error {
-        let why = format!("{error:#}");
-        self.postponed = Some(Postponed { map, until: Instant::now() + delay, why: why.clone() });
-        anyhow!(why)
     }
 
     fn write_copy(&self, map: &DerpMap) -> anyhow::Result<()> {
