@@ -10,6 +10,7 @@ use causeway_secret_file::atomic_file::{self, Mode};
 use serde::Serialize;
 use similar::TextDiff;
 
+use super::failover::is_retired;
 use super::headscale::{HEADER, for_headscale};
 use super::tailscale::api::Api;
 use super::tailscale::policy::{conflicts, lost_values, other_ids, regions_of, with_regions};
@@ -110,8 +111,9 @@ impl Tailnet<'_> {
             let conflicts = conflicts(&policy.text, self.fleet, map);
             if self.skips_conflicts && conflicts.len() < map.regions.len() {
                 for (id, why) in conflicts {
-                    written.map.regions.remove(&id);
-                    written.conflicts.push(format!("tailnet policy: {why}"));
+                    if written.map.regions.remove(&id).is_some_and(|region| !is_retired(&region)) {
+                        written.conflicts.push(format!("tailnet policy: {why}"));
+                    }
                 }
             }
             let new = with_regions(&policy.text, self.fleet, &written.map)

@@ -16,9 +16,13 @@ use super::verify::server;
 
 const SILENT: &str = "silent";
 
-/// A retired region has only substitutes, and does not count.
+/// The fleet keeps such a region in its map for a while, with the nodes of others.
+pub(super) fn is_retired(region: &Region) -> bool {
+    region.nodes.iter().all(is_substitute)
+}
+
 pub(super) fn is_cross_listed(region: &Region) -> bool {
-    region.nodes.iter().any(is_substitute) && !region.nodes.iter().all(is_substitute)
+    region.nodes.iter().any(is_substitute) && !is_retired(region)
 }
 
 pub(super) fn add_substitutes(fetched: &Fetched) -> DerpMap {

@@ -8,7 +8,7 @@ use causeway_rpc::wire::tokens::MapReport;
 
 use super::control_server::{ControlServer, Order};
 use super::destination::{Destination, Published, Written};
-use super::failover::{add_substitutes, is_cross_listed, move_last, remove_substitutes};
+use super::failover::{add_substitutes, is_cross_listed, is_retired, move_last, remove_substitutes};
 use super::feed::Fetched;
 use super::suffix::without_suffixes;
 use crate::base::failure::Failure;
@@ -99,8 +99,11 @@ impl<'a> Publisher<'a> {
         move_last(&mut plan.map, silent);
         for other in self.server.other_regions().iter().filter(|other| other.conflicts_with(&fetched.map)) {
             let id = other.region.region_id;
-            // Clients may depend on a region that is published already. A manager would refuse the whole map.
-            if matches!(self.server, ControlServer::Unmanaged(_)) && self.written.map.regions.contains_key(&id) {
+            if is_retired(&fetched.map.regions[&id]) {
+                // It may have been renumbered to end this conflict.
+                plan.map.regions.remove(&id);
+            } else if matches!(self.server, ControlServer::Unmanaged(_)) && self.written.map.regions.contains_key(&id) {
+                // Clients may depend on a region that is published already. A manager leaves it out in any case.
                 plan.warnings.push(format!("clients get only one of two regions, because {}", other.conflict()));
             } else if let Some(region) = plan.map.regions.remove(&id) {
                 plan.held_back.push(format!("the region {} is held back, because {}", region.region_code, other.conflict()));

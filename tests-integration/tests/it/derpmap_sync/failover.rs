@@ -136,5 +136,12 @@ async fn a_region_of_headscales_other_file_is_not_replaced() -> anyhow::Result<(
     };
     assert_eq!(publish_beside(902).await?, (Some(1), true, false));
     assert_eq!(publish_beside(901).await?, (Some(0), true, true), "clients may depend on a published region");
-    Ok(())
+
+    // After the remedy, the fleet keeps 901 as a retired region.
+    crate::prober::restart_with(&site.cluster, "a-1", "region.id=905").await?;
+    let is_resolved = async || {
+        let (code, printed) = outcome(&site.sync().args(["--headscale", &map, "--headscale-config", &config]).output().await?);
+        Ok((code == Some(0) && printed.contains("regions 902, 905") && !printed.contains("in use")).then_some(()))
+    };
+    wait_for("the new ID", DEADLINE, is_resolved).await
 }
