@@ -65,6 +65,10 @@ impl Answer {
 
     pub(super) fn remedy(&self) -> String {
         match &self.link {
+            Some(link) if self.is_link_dependent => format!(
+                "their link has not written another node yet, so keep this one in service (`causeway node undrain`), and {}",
+                link.next_step()
+            ),
             Some(link) if self.has_candidate => link.next_step(),
             _ => "add or repair a node (see `causeway status`)".to_owned(),
         }

@@ -11,6 +11,7 @@ use crate::publish::sync::FAILOVER_VARIABLE;
 const TAILSCALE: &str = "`tailscale netcheck` now lists the fleet's regions.\n\
     Tailscale does not support custom relays for features across tailnets, such as shared machines.";
 const PUBLIC_RELAYS: &str = "Clients may prefer Tailscale's public relays, as long as `derp.urls` lists them.";
+const NO_TLS: &str = "Without an https `server_url`, clients can take 10 s longer to get a new map, also in a failover.";
 const UNMANAGED: &str =
     "Failover between regions needs `causeway link --manage`, which also edits and restarts Headscale for you.";
 const NOT_CHOSEN: &str = "The map follows the fleet's map settings. `causeway link --failover` adds failover between regions.";
@@ -26,6 +27,9 @@ pub(super) fn print(link: &Link, keeper: &str, manager: Option<&ManagerStatus>, 
         None
     } else if let Some(status) = manager {
         lines.push(served(status));
+        if headscale.text("server_url").is_some_and(|url| url.starts_with("http://")) {
+            lines.push(NO_TLS.to_owned());
+        }
         lines.extend(status.problem.as_ref().map(|problem| format!("Warning: {problem}.")));
         status.order_problem.as_ref().map(|problem| format!("There is no failover between regions, because {problem}."))
     } else {
