@@ -9,10 +9,12 @@ use causeway_proto::checks::{Code, Finding};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::admin::links::Links;
 use crate::base::lifecycle::clock::wall_clock;
 use crate::base::lifecycle::health::{Cause, Health};
 use crate::server::certificates::{CertificateStatus, ServerCertificate};
 use crate::server::listener::gate::Gate;
+use crate::server::protocol::context::NodeContext;
 
 /// How often conditions are looked at: dates pass without anybody telling.
 const LOOK_PERIOD: Duration = Duration::from_millis(500);
@@ -99,8 +101,6 @@ pub(super) fn add_mesh_key(health: &Health, status: &Status) {
 
 /// Makes what is wrong with the certificate count by what it means for clients.
 pub(super) fn add_certificate(health: &Health, certificate: &Arc<ServerCertificate>) {
-    let told_by_clients = Arc::clone(certificate);
-    health.add_check(Code::CertificateDoubtful, move || told_by_clients.warnings());
     for cause in [Cause::Certificate, Cause::UnseenCertificate] {
         let (certificate, standing) = (Arc::clone(certificate), certificate.standing());
         health.add(cause, move || {
@@ -109,4 +109,15 @@ pub(super) fn add_certificate(health: &Health, certificate: &Arc<ServerCertifica
             if is_cause { why } else { Vec::new() }
         });
     }
+}
+
+/// Warns if clients reject the certificate, unless they are known to have its pin. Their requests for bootstrap DNS ignore
+/// pins, and they make some whenever Headscale restarts.
+pub(super) fn add_rejections(node: &NodeContext, links: Links) {
+    let certificate = Arc::clone(&node.certificate);
+    let name = node.site.node_name.clone();
+    node.health.add_check(Code::CertificateDoubtful, move || {
+        let warnings = certificate.warnings();
+        if warnings.is_empty() || links.all_serve_pin_of(&name) { Vec::new() } else { warnings }
+    });
 }

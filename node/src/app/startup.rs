@@ -149,6 +149,7 @@ impl Startup<'_> {
 
         let doors = Arc::new(listeners.doors.open(&mut context)?);
         TokenPort::mount(operator_parts, core.control.mesh_keys.clone(), self.runtimes.control().clone())?;
+        aside::add_rejections(&context, links.clone());
         let takeover = Takeover {
             admission: Arc::clone(&core.policy.admission),
             admin: core.control.admin.clone(),

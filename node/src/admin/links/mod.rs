@@ -150,6 +150,18 @@ impl Links {
         entries::in_service(cluster, findings, &self.fleet_map())
     }
 
+    /// Whether there are links, and the map of each has the pin of this node's certificate or no entry for its port.
+    pub(crate) fn all_serve_pin_of(&self, node: &str) -> bool {
+        let fleet_map = self.fleet_map();
+        let Some(own) = entries::relays(&fleet_map).find(|entry| entry.name == node) else { return false };
+        let is_wrong = |held: &Node| {
+            held.host_name == own.host_name && held.derp_port() == own.derp_port() && held.cert_name != own.cert_name
+        };
+        let is_right = |link: &Link| link.served.as_ref().is_some_and(|served| !entries::relays(served).any(is_wrong));
+        let links = self.all();
+        own.cert_name.starts_with("sha256-raw:") && !links.is_empty() && links.iter().all(is_right)
+    }
+
     fn fleet_map(&self) -> Arc<DerpMap> {
         self.fleet_map.borrow().clone().unwrap_or_default()
     }
