@@ -406,7 +406,7 @@ mod tests {
             }
         }
         // Headscale's.
-        fields.extend(["derp.paths", "derp.urls"].map(str::to_owned));
+        fields.extend(["derp.auto_update_enabled", "derp.paths", "derp.urls"].map(str::to_owned));
         let sections: Vec<&str> = fields.iter().filter_map(|field| Some(field.rsplit_once('.')?.0)).collect();
         let docs = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operations");
         let pages = std::fs::read_dir(docs).expect("pages").map(|page| page.expect("a page").path());

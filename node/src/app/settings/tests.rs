@@ -56,7 +56,8 @@ fn the_example_file_says_what_is_declared() {
 fn remedies_name_only_keys_that_exist() {
     let example = example("", &FileConfig::DECLARATION);
     let quoted = Code::ALL.iter().flat_map(|code| code.entry().remedy.split('`').skip(1).step_by(2));
-    let keys: Vec<_> = quoted.filter_map(|text| text.split_once('.')).filter(|(_, key)| *key != "md").collect();
+    let keys: Vec<_> =
+        quoted.filter_map(|text| text.split(" = ").next()?.split_once('.')).filter(|(_, key)| *key != "md").collect();
     assert!(keys.contains(&("prober", "ca_file")), "{keys:?}");
     for (table, key) in keys {
         let section = example.split("\n[").find(|section| section.starts_with(&format!("{table}]"))).unwrap_or_default();

@@ -94,7 +94,7 @@ fn a_file_that_only_removes_regions_is_fine() {
 
 #[test]
 fn anchors_and_merges_are_followed() {
-    let text = "x: &n\n  regionid: 900\n  hostname: a.example\nregions:\n  900:\n    regionid: 900\n    regioncode: f\n    regionname: f\n    nodes:\n      - {<<: *n, name: a}\n";
+    let text = "x: &n\n  regionid: 900\n  hostname: a.example\n  ipv4: 192.0.2.1\nregions:\n  900:\n    regionid: 900\n    regioncode: f\n    regionname: f\n    nodes:\n      - {<<: *n, name: a}\n";
     let findings = found(text);
     assert!(findings.len() == 1 && findings[0].path == "x" && findings[0].level == Warning, "{findings:?}");
 }
