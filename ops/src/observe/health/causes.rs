@@ -57,7 +57,9 @@ fn is_consequence(finding: &Finding, all: &[Finding]) -> bool {
         Some(Code::CertificateUntrusted) => is_warning && has(all, &finding.node, Code::CertificateDoubtful),
         // Nothing answers at that address.
         Some(Code::StunUnanswered | Code::AddressUnreachable) => all.iter().any(|other| {
-            other.code == Code::PortUnreachable.entry().name && other.node == finding.node && other.severity == finding.severity
+            other.code == Code::PortUnreachable.entry().name
+                && other.node == finding.node
+                && (is_warning || other.severity == finding.severity)
         }),
         // Only a lag behind a broken link is a warning.
         Some(Code::RaftFault) => is_warning,
