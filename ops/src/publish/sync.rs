@@ -150,6 +150,12 @@ fn publisher<'a>(args: &'a SyncArgs, is_link: bool, settings: &Settings) -> Resu
         let tailnet = Tailnet { api, fleet: &args.fleet, skips_conflicts: is_link && args.watch };
         return Ok(Publisher::new(Destination::Tailscale(tailnet), ControlServer::Tailscale, args.failover));
     };
+    // `link` has checked it as root. Its service must start without access to the file, and during an edit.
+    if let Some(config) = &args.headscale_config
+        && !is_link
+    {
+        headscale::local::Config::load(config).map_err(|error| Failure::Usage(format!("--headscale-config: {error:#}")))?;
+    }
     let server = match &args.manager_status {
         Some(status_file) => ControlServer::managed(status_file),
         None => {

@@ -36,7 +36,7 @@ const NODE: &str = "name = 'a'\nstandalone = true\ndata_dir = 'data'\ntls.self_s
     region = { id = 901, code = 'a' }\n";
 
 /// Options that are made for such input, that name a socket or a directory, or that wait until their file is valid.
-const EXEMPT: [&str; 10] = [
+const EXEMPT: [&str; 11] = [
     "causeway --socket",
     "causeway send FILE",
     "causeway send MORE",
@@ -45,6 +45,7 @@ const EXEMPT: [&str; 10] = [
     "causeway dev sweep --remove",
     "causeway machine here forward PATH",
     "causeway container --follow-policy",
+    "causeway derpmap sync --manager-status",
     // These need machines first. They share their readers and writers with `causeway local`.
     "causeway machine mesh-key --file",
     "causeway machine status --file",
@@ -65,6 +66,7 @@ const COMPANIONS: &[(&str, &str)] = &[
     ("receive --tls-ca", "@code"),
     ("receive --token-file", "@code"),
     ("sync --names-ca", "--headscale map.yaml --names https://127.0.0.1:1"),
+    ("sync --headscale-config", "--headscale map.yaml"),
     ("sync --from", "--headscale map.yaml"),
     ("sync --tls-ca", "--headscale map.yaml"),
     ("send --tls-ca", "--relay 127.0.0.1"),

@@ -37,6 +37,9 @@ pub(super) struct Link {
 impl Link {
     /// Changes nothing.
     pub(super) async fn choose(args: &LinkArgs) -> Result<Self, Failure> {
+        if let Some(file) = &args.headscale_config {
+            Config::load(file).context("--headscale-config")?;
+        }
         let typed = args.token.as_deref().map(|token| TokenClient::new(Kind::Link, token)).transpose()?;
         if args.dir.is_none() && !args.dry_run && !rustix::process::geteuid().is_root() {
             return Err(Failure::Usage("installing the service needs root: use sudo, or try it out with --dir".to_owned()));
@@ -130,7 +133,6 @@ fn set_variables(publisher: &mut Publisher, args: &LinkArgs) -> anyhow::Result<(
         publisher.set(&name, value);
     }
     if let Some(file) = &args.headscale_config {
-        Config::load(file).context("--headscale-config")?;
         publisher.set(CONFIG_VARIABLE, std::path::absolute(file)?.display());
     }
     if let Some(url) = &args.headscale_metrics {
