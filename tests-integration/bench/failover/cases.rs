@@ -39,18 +39,16 @@ enum Event {
     NewRegion,
 }
 
-/// The first [`DEFAULT_CASES`] run unless one is named.
 pub(super) const CASES: [Case; 8] = [
     Case { name: "killed", regions: 3, sender: NYC, event: Event::Kill },
+    Case { name: "killed, far", regions: 3, sender: SIN, event: Event::Kill },
+    Case { name: "silent", regions: 3, sender: NYC, event: Event::PowerCut },
     Case { name: "silent, far", regions: 3, sender: SIN, event: Event::PowerCut },
     Case { name: "silent, two nodes", regions: 2, sender: NYC, event: Event::PowerCut },
     Case { name: "new region", regions: 2, sender: NYC, event: Event::NewRegion },
     Case { name: "one region", regions: 3, sender: NYC, event: Event::Firewall },
-    Case { name: "killed, far", regions: 3, sender: SIN, event: Event::Kill },
-    Case { name: "silent", regions: 3, sender: NYC, event: Event::PowerCut },
     Case { name: "one region, far", regions: 3, sender: SIN, event: Event::Firewall },
 ];
-pub(super) const DEFAULT_CASES: usize = 5;
 
 pub(super) struct Figure {
     pub(super) name: &'static str,

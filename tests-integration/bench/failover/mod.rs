@@ -16,7 +16,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use crate::statistics::median;
-use cases::{CASES, Case, DEFAULT_CASES, Figure};
+use cases::{CASES, Case, Figure};
 use machine::Image;
 use relays::Relay;
 
@@ -29,13 +29,10 @@ struct Run<'a> {
     figures: Vec<Figure>,
 }
 
-/// Measures the case called `only`, or the default ones; with the `chosen` relays, or all.
+/// Measures the case called `only`, or all; with the `chosen` relays, or all.
 #[expect(clippy::disallowed_methods, reason = "it paces the starts, outside the runtime")]
 pub(crate) fn run(derper: Option<&Path>, rounds: usize, only: Option<&str>, chosen: &[String]) -> anyhow::Result<()> {
-    let cases: Vec<&Case> = match only {
-        Some(name) => CASES.iter().filter(|case| case.name == name).collect(),
-        None => CASES[..DEFAULT_CASES].iter().collect(),
-    };
+    let cases: Vec<&Case> = CASES.iter().filter(|case| only.is_none_or(|name| case.name == name)).collect();
     ensure!(!cases.is_empty(), "invalid --case: expected one of {:?}", CASES.map(|case| case.name));
     let mut relays = vec![Relay::Causeway];
     if derper.is_some() {
