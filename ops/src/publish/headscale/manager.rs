@@ -272,7 +272,7 @@ impl Manager {
     }
 
     async fn check_edits(&mut self, config: &Config, run: Run) -> anyhow::Result<()> {
-        let policy = if edits::policy_file(config).is_some() { self.server.policy(config).await } else { None };
+        let policy = if edits::policy_file(config, &self.settings).is_some() { self.server.policy(config).await } else { None };
         self.state.edits.check(config, &self.settings, run, policy.as_deref())
     }
 

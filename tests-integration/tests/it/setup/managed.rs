@@ -211,14 +211,21 @@ fn the_order_is_learned_kept_and_given_up() -> anyhow::Result<()> {
 fn the_manager_waits_for_the_operator_and_restores_the_last_good_map() -> anyhow::Result<()> {
     with_server(async |server, hs| {
         server.publish(900, "o")?;
-        let edit = r#"s|^  paths: .*|  paths: [other.yaml]|; s|^  path: ""|  path: acl|"#;
-        hs.run(&format!("mv default.yaml other.yaml; echo {{}} >acl; sed -i '{edit}' config.yaml; ./restart"), 0, "").await?;
+        let edit = r#"s|^  paths: .*|  paths: [other.yaml]|; s|^  path: ""|  path: acl|; s|^  extra_records: .*|  extra_records_path: records|"#;
+        hs.run(
+            &format!("mv default.yaml other.yaml; echo {{}} >acl; touch records; sed -i '{edit}' config.yaml; ./restart"),
+            0,
+            "",
+        )
+        .await?;
         let mut manager = server.manage("keep").await?;
         for (letter, fault, cause, starts, repair) in [
             ("a", "echo 'mine: 1' >>config.yaml", "config.yaml was edited", 0, "./restart"),
             ("b", "cp other.yaml old; echo [ >other.yaml", "other.yaml was edited", 0, "cp old other.yaml"),
             ("c", r#"echo '{"hosts": {"a": "100.64.0.1"}}' >acl"#, "acl was edited", 0, "kill -HUP $(cat pid)"),
             ("d", "mv public gone", "remove it from `derp.urls`", 0, "mv gone public"),
+            ("r", r#"echo '[{"name": 1}]' >records"#, "`name` is not a string", 0, "echo [] >records; ./restart"),
+            ("k", "cp noise_private.key key; echo x >noise_private.key", "key was edited", 0, "cp key noise_private.key"),
             ("e", STOP, "is not running", 0, "./restart"),
             ("f", r#"echo 'grep \"f\" causeway-derp.yaml && exit 1' >hook"#, "last good map", 2, ": >hook; ./restart"),
         ] {

@@ -1,10 +1,11 @@
 //! Detects edits that the running Headscale has not loaded, and that a restart would activate.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use causeway_secret_file::{atomic_file, input};
+use causeway_secret_file::input;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -12,6 +13,9 @@ use super::server::Run;
 use super::settings::Settings;
 use crate::base::text::WITH_POLICY_LEN_MAX;
 use crate::publish::headscale::local::Config;
+
+pub(super) const TLS_FILES: [&str; 2] = ["tls_cert_path", "tls_key_path"];
+const SECRET_FILES: [&str; 3] = ["noise.private_key_path", "derp.server.private_key_path", "oidc.client_secret_path"];
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Edits {
@@ -29,17 +33,25 @@ struct Loaded {
 impl Edits {
     /// Fails if an edit is pending.
     pub(super) fn check(&mut self, config: &Config, settings: &Settings, run: Run, policy: Option<&str>) -> anyhow::Result<()> {
-        let mut outcome = self.check_file(&config.file, run, digest);
-        let is_visible = |file: &PathBuf| !settings.is_in_container || file.starts_with(atomic_file::parent(&config.file));
-        if let Some(file) = policy_file(config).filter(is_visible) {
+        let mut outcome = self.check_file(&config.file, run, digest(&read(&config.file)?));
+        if let Some(file) = policy_file(config, settings) {
+            let digest = policy_digest(&read(&file)?);
             if policy.is_some_and(|policy| self.note_policy(policy, run)) {
-                self.loaded.insert(file.clone(), Loaded { run, digest: policy_digest(&read(&file)?) });
+                self.loaded.insert(file.clone(), Loaded { run, digest: digest.clone() });
             }
-            outcome = outcome.and(self.check_file(&file, run, policy_digest));
+            outcome = outcome.and(self.check_file(&file, run, digest));
         }
-        for file in config.other_map_files(&settings.copy()) {
+        let secrets = SECRET_FILES.into_iter().filter_map(|key| settings.file_of(config, key));
+        for file in config.other_map_files(&settings.copy()).into_iter().chain(secrets) {
             if file != settings.link_file && file.exists() {
-                outcome = outcome.and(self.check_file(&file, run, digest));
+                outcome = outcome.and(self.check_file(&file, run, digest(&read(&file)?)));
+            }
+        }
+        // A renewal is no edit, unless Headscale may no longer be allowed to read the file.
+        for file in TLS_FILES.into_iter().filter_map(|key| settings.file_of(config, key)) {
+            if let Ok(metadata) = file.metadata() {
+                let access = format!("{}:{} {:o}", metadata.uid(), metadata.gid(), metadata.mode());
+                outcome = outcome.and(self.check_file(&file, run, access));
             }
         }
         outcome
@@ -53,8 +65,7 @@ impl Edits {
         is_reloaded
     }
 
-    fn check_file(&mut self, file: &Path, run: Run, digest: fn(&[u8]) -> String) -> anyhow::Result<()> {
-        let digest = digest(&read(file)?);
+    fn check_file(&mut self, file: &Path, run: Run, digest: String) -> anyhow::Result<()> {
         let is_loaded = match self.loaded.get(file) {
             Some(loaded) if loaded.digest == digest => true,
             Some(loaded) if loaded.run == run => false,
@@ -70,11 +81,11 @@ impl Edits {
     }
 }
 
-pub(super) fn policy_file(config: &Config) -> Option<PathBuf> {
+pub(super) fn policy_file(config: &Config, settings: &Settings) -> Option<PathBuf> {
     if config.text("policy.mode").is_some_and(|mode| mode != "file") {
         return None;
     }
-    Some(config.locate(Path::new(config.text("policy.path")?)))
+    settings.file_of(config, "policy.path")
 }
 
 fn read(file: &Path) -> anyhow::Result<Vec<u8>> {

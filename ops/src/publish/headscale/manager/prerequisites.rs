@@ -6,12 +6,17 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use causeway_proto::derpmap::DerpMap;
 use causeway_proto::limits::DERP_MAP_LEN_MAX;
+use causeway_secret_file::input;
 use reqwest::Url;
 use reqwest::header::LOCATION;
+use rustls::crypto::aws_lc_rs;
+use rustls::sign::CertifiedKey;
+use serde_json::{Map, Value};
 use url::Host;
 
+use super::edits::TLS_FILES;
 use super::settings::Settings;
-use crate::base::web;
+use crate::base::{text, web};
 use crate::publish::headscale::local::{Config, is_public_map, read_map};
 use crate::publish::other_regions::OtherRegion;
 
@@ -24,10 +29,12 @@ pub(super) async fn check(config: &Config, settings: &Settings) -> anyhow::Resul
     for file in config.other_map_files(&settings.copy()) {
         read_map(&file).with_context(|| format!("fix {}, or remove it from `derp.paths`", file.display()))?;
     }
-    for key in ["tls_cert_path", "tls_key_path", "dns.extra_records_path"] {
-        if let Some(file) = config.text(key) {
-            ensure!(settings.is_in_container || config.locate(Path::new(file)).exists(), "restore {file}, or change `{key}`");
-        }
+    // These files change without an operator, so they are validated instead of counting as pending edits.
+    if let [Some(chain), Some(key)] = TLS_FILES.map(|key| settings.file_of(config, key)) {
+        check_certificate(&chain, &key).with_context(|| format!("fix {} and {}", chain.display(), key.display()))?;
+    }
+    if let Some(file) = settings.file_of(config, "dns.extra_records_path") {
+        check_records(&file).with_context(|| format!("fix {}", file.display()))?;
     }
     if let Some(issuer) = config.text("oidc.issuer")
         && config.flag("oidc.only_start_if_oidc_is_available") != Some(false)
@@ -36,6 +43,29 @@ pub(super) async fn check(config: &Config, settings: &Settings) -> anyhow::Resul
         fetch(url).await.context("wait for `oidc.issuer`, or set `oidc.only_start_if_oidc_is_available: false`")?;
     }
     remote_regions(config).await
+}
+
+fn check_certificate(chain: &Path, key: &Path) -> anyhow::Result<()> {
+    let chain = text::read_pem(chain, "certificate")?;
+    let key = text::read_pem(key, "private key")?.into_iter().next().context("there is no private key")?;
+    // Go accepts some keys and certificates that rustls does not support.
+    let pair = CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider());
+    ensure!(!matches!(pair, Err(rustls::Error::InconsistentKeys(_))), "the key is not the certificate's");
+    Ok(())
+}
+
+fn check_records(file: &Path) -> anyhow::Result<()> {
+    let json = input::read(file, text::WITH_POLICY_LEN_MAX)?;
+    if json.is_empty() {
+        return Ok(());
+    }
+    let records: Option<Vec<Map<String, Value>>> =
+        serde_json::from_slice(&json).ok().context("expected a JSON array of DNS records")?;
+    for (field, value) in records.iter().flatten().flatten() {
+        let is_read = ["name", "type", "value"].iter().any(|known| field.eq_ignore_ascii_case(known));
+        ensure!(!is_read || value.is_string() || value.is_null(), "a record's `{field}` is not a string");
+    }
+    Ok(())
 }
 
 /// Within two minutes of its last attempt, a client dials only port 443, unless the URL has a private address.
@@ -86,4 +116,23 @@ async fn fetch(mut url: Url) -> anyhow::Result<Vec<u8>> {
         }
     }
     bail!("it redirects too often")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_half_renewed_certificate_is_refused() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let [chain, key] = ["chain", "key"].map(|name| dir.path().join(name));
+        let [old, new] = ["old", "new"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).expect("a pair"));
+        std::fs::write(&chain, new.cert.pem()).expect("written");
+        for (text, is_valid) in
+            [(old.signing_key.serialize_pem(), false), (String::new(), false), (new.signing_key.serialize_pem(), true)]
+        {
+            std::fs::write(&key, text).expect("written");
+            assert_eq!(check_certificate(&chain, &key).is_ok(), is_valid);
+        }
+    }
 }

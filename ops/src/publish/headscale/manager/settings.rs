@@ -4,10 +4,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use causeway_secret_file::input;
+use causeway_secret_file::{atomic_file, input};
 use serde::{Deserialize, Serialize};
 
-use crate::publish::headscale::local::CONFIG_DIR;
+use crate::publish::headscale::local::{CONFIG_DIR, Config};
 
 pub(crate) const VERSION: u32 = 1;
 const COPY_NAME: &str = "causeway-derp.yaml";
@@ -61,6 +61,12 @@ impl Settings {
     /// How `derp.paths` names the copy.
     pub(super) fn listed_copy(&self) -> PathBuf {
         if self.is_in_container { Path::new(CONFIG_DIR).join(COPY_NAME) } else { self.copy() }
+    }
+
+    /// The file that the setting `key` names, unless a container hides it.
+    pub(super) fn file_of(&self, config: &Config, key: &str) -> Option<PathBuf> {
+        let file = config.locate(Path::new(config.text(key)?));
+        (!self.is_in_container || file.starts_with(atomic_file::parent(&config.file))).then_some(file)
     }
 
     pub(crate) fn backup(&self) -> PathBuf {
