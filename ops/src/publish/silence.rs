@@ -25,7 +25,7 @@ const PROBE_PERIOD: Duration = Duration::from_secs(1);
 /// A node is silent after this many probes in a row without a reply.
 const MISSES_MIN: u32 = 2;
 /// The fleet is asked in every round until a node has missed this many probes, and then once per [`ASK_PERIOD`].
-const MISSES_RECENT: u32 = 5;
+const MISSES_RECENT: u32 = 15;
 const ASK_PERIOD: Duration = Duration::from_secs(30);
 /// How long a silent node must answer before it gets its place back.
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
@@ -34,12 +34,14 @@ const RECOVERY_TIME: Duration = Duration::from_secs(60);
 #[derive(Default)]
 struct History {
     misses: u32,
+    refuses: bool,
     healthy_since: Option<Instant>,
     is_silent: bool,
 }
 
 impl History {
     fn record(&mut self, reply: Reply, is_heard: bool, others_answer: bool, now: Instant) {
+        self.refuses = reply == Reply::Refused;
         // If no node answers, the link itself may be offline, and no order would help.
         self.misses = if reply == Reply::None && others_answer { self.misses.saturating_add(1) } else { 0 };
         if reply == Reply::Answered || (self.misses >= MISSES_MIN && is_heard) {
@@ -49,6 +51,16 @@ impl History {
         } else {
             self.healthy_since = None;
             self.is_silent |= self.misses >= MISSES_MIN;
+        }
+    }
+}
+
+/// Ends the wait of recovering nodes if clients have no other. A second outage of a node that still counts as silent would not
+/// change the map.
+fn restore_if_needed(histories: Vec<&mut History>) {
+    if histories.iter().all(|history| history.is_silent || history.refuses) {
+        for history in histories.into_iter().filter(|history| history.healthy_since.is_some()) {
+            history.is_silent = false;
         }
     }
 }
@@ -78,18 +90,20 @@ pub(super) async fn keep_probing(
         let (replies, ()) = tokio::join!(join_all(probed.iter_mut().map(|(target, _)| target.probe())), ask);
 
         for ((target, history), reply) in probed.iter_mut().zip(&replies) {
-            let name = &target.entry.name;
-            let was_silent = history.is_silent;
-            history.record(*reply, heard.contains(name), replies.contains(&Reply::Answered), Instant::now());
-            if history.is_silent != was_silent {
-                note(&format!("{name} {}", if was_silent { "has answered for a minute" } else { "is silent" }));
-            }
+            history.record(*reply, heard.contains(&target.entry.name), replies.contains(&Reply::Answered), Instant::now());
         }
+        restore_if_needed(probed.iter_mut().map(|(_, history)| history).collect());
         let is_undecided =
             silent.borrow().is_none() && probed.iter().any(|(_, history)| (1..MISSES_MIN).contains(&history.misses));
-        let found =
+        let found: Option<Vec<Endpoint>> =
             Some(probed.iter().filter(|(_, history)| history.is_silent).map(|(target, _)| target.server.clone()).collect());
         if !is_undecided && *silent.borrow() != found {
+            let names: Vec<&str> = found.iter().flatten().map(|server| server.name.as_str()).collect();
+            if !names.is_empty() {
+                note(&format!("these nodes are silent: {}", names.join(", ")));
+            } else if silent.borrow().is_some() {
+                note("no node is silent any more");
+            }
             silent.send_replace(found);
         }
         sleep_until(started + PROBE_PERIOD).await;
@@ -115,6 +129,20 @@ async fn heard_by(fleet: Option<&TokenClient>) -> Option<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_recovering_node_returns_at_once_if_no_other_serves() {
+        for (reply, stays_silent) in [(Reply::Answered, true), (Reply::Refused, false), (Reply::None, false)] {
+            let mut recovering = History { is_silent: true, ..History::default() };
+            let mut other = History::default();
+            for _ in 0..MISSES_MIN {
+                recovering.record(Reply::Answered, false, true, Instant::now());
+                other.record(reply, false, true, Instant::now());
+            }
+            restore_if_needed(vec![&mut recovering, &mut other]);
+            assert_eq!((recovering.is_silent, other.is_silent), (stays_silent, reply == Reply::None));
+        }
+    }
 
     /// Probes are 20 s apart: `a`nswered, `r`efused, `n`o reply, none but `h`eard by the fleet, or none from any node (`o`).
     #[test]

@@ -1,4 +1,4 @@
-//! Probes one node: with STUN, which costs about 100 bytes, and with HTTPS if that gets no answer.
+//! Probes one node: with STUN, which costs about 100 bytes, and with HTTPS from time to time or if that gets no answer.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -18,6 +18,8 @@ const STUN_TIMEOUT: Duration = Duration::from_millis(700);
 pub(super) const HTTPS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Between HTTPS probes of a node that answers only those. A handshake costs several kilobytes.
 const HTTPS_PERIOD: Duration = Duration::from_secs(4);
+/// STUN stands in for HTTPS for this long. A firewall may drop only TCP.
+const HTTPS_PERIOD_WITH_STUN: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reply {
@@ -33,26 +35,36 @@ pub(super) struct Target {
     pub(super) server: Endpoint,
     /// Empty if the name must be resolved again.
     addresses: Vec<IpAddr>,
+    /// `None` unless the latest HTTPS probe was answered.
     https_answered_at: Option<Instant>,
+    has_stun: bool,
 }
 
 impl Target {
     /// `None` unless the entry is a relay.
     pub(super) fn new(entry: &Node) -> Option<Self> {
-        Some(Self { entry: entry.clone(), server: server(entry)?, addresses: Vec::new(), https_answered_at: None })
+        Some(Self {
+            entry: entry.clone(),
+            server: server(entry)?,
+            addresses: Vec::new(),
+            https_answered_at: None,
+            has_stun: false,
+        })
     }
 
     pub(super) async fn probe(&mut self) -> Reply {
-        if self.https_answered_at.is_some_and(|at| at.elapsed() < HTTPS_PERIOD)
-            || timeout(STUN_TIMEOUT, self.answers_stun()).await == Ok(true)
+        if let Some(at) = self.https_answered_at
+            && at.elapsed() < HTTPS_PERIOD_WITH_STUN
         {
-            return Reply::Answered;
+            let had_stun = self.has_stun;
+            self.has_stun = timeout(STUN_TIMEOUT, self.answers_stun()).await == Ok(true);
+            if self.has_stun || (!had_stun && at.elapsed() < HTTPS_PERIOD) {
+                return Reply::Answered;
+            }
         }
         self.addresses.clear();
         let reply = timeout(HTTPS_TIMEOUT, self.probe_https()).await.unwrap_or(Reply::None);
-        if reply == Reply::Answered {
-            self.https_answered_at = Some(Instant::now());
-        }
+        self.https_answered_at = (reply == Reply::Answered).then(Instant::now);
         reply
     }
 
