@@ -95,12 +95,12 @@ impl Takeover {
         self.clients.networks().all().into_iter().map(|network| self.answer(network, own, &candidates)).collect()
     }
 
-    /// The answers for all other nodes. A fleet without links has no risks, so its nodes are not asked.
+    /// The answers for all other nodes, which are probed now. A fleet without links has no risks, so its nodes are not asked.
     async fn substitutes_anywhere(&self) -> Vec<Answer> {
         if !self.is_linked() {
             return Vec::new();
         }
-        self.substitutes(&self.all_others()).await
+        self.substitutes(&self.passing_probe(self.all_others()).await).await
     }
 
     /// The first network that would be at risk if this node refused clients in favour of `others`. Networks without connected

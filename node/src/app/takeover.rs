@@ -191,12 +191,25 @@ impl Takeover {
         )))
     }
 
+    /// Those of `nodes` whose listeners work now.
+    pub(super) async fn passing_probe(&self, nodes: Vec<NodeId>) -> Vec<NodeId> {
+        let summaries = self.status.node_summaries();
+        let failing = self.status.failing_listeners();
+        let fail = join_all(nodes.iter().map(|node| self.fails_now(*node, &summaries, &failing))).await;
+        nodes.into_iter().zip(fail).filter(|(_, fails)| !fails).map(|(node, _)| node).collect()
+    }
+
+    async fn fails_now(&self, node: NodeId, summaries: &[v1::NodeSummary], failing_listeners: &[NodeId]) -> bool {
+        let own = self.status.own();
+        // A fault of this node may make its probes fail.
+        failing_listeners.contains(&node)
+            || (!failing_listeners.contains(&own)
+                && self.probes.fails_now(&summary_of(node, summaries), &summary_of(own, summaries)).await)
+    }
+
     /// Asks and probes `node` now, because its verdict may be half a minute old.
     async fn offer(&self, node: NodeId, moving: &Moving, summaries: &[v1::NodeSummary], failing_listeners: &[NodeId]) -> Offer {
-        let [other, own] = [node, self.status.own()].map(|id| {
-            let is_it = |summary: &&v1::NodeSummary| summary.node.as_ref().is_some_and(|record| record.node_id == id.0);
-            summaries.iter().find(is_it).cloned().unwrap_or_default()
-        });
+        let other = summary_of(node, summaries);
         let ask = async {
             if !other.heard && !other.unusable {
                 return v1::DrainStatus { room: u64::MAX, ..Default::default() };
@@ -205,12 +218,7 @@ impl Takeover {
             let call = v1::DrainCall { check_admission: true, clients, ..Default::default() };
             ask_other(&self.peers, node, call).await.unwrap_or_default()
         };
-        let probe = async {
-            // A fault of this node may make its probes fail.
-            failing_listeners.contains(&node)
-                || (!failing_listeners.contains(&self.status.own()) && self.probes.fails_now(&other, &own).await)
-        };
-        let (answer, is_listener_failing) = tokio::join!(ask, probe);
+        let (answer, is_listener_failing) = tokio::join!(ask, self.fails_now(node, summaries, failing_listeners));
         let name = other.node.as_ref().map(|record| record.name.clone()).unwrap_or_default();
         if answer.stage() != v1::DrainStage::Serving {
             // A node that has just been drained fails the probe before its report arrives.
@@ -227,6 +235,11 @@ impl Takeover {
         refused.extend(answer.closed_networks.iter().copied().map(NetworkId).filter(|network| !closed.contains(network)));
         Offer { name, room: answer.room, is_listener_failing, is_admission_failing: answer.admission_failed, refused }
     }
+}
+
+fn summary_of(node: NodeId, summaries: &[v1::NodeSummary]) -> v1::NodeSummary {
+    let is_it = |summary: &&v1::NodeSummary| summary.node.as_ref().is_some_and(|record| record.node_id == node.0);
+    summaries.iter().find(is_it).cloned().unwrap_or_default()
 }
 
 fn total_room(offers: &[&Offer]) -> u64 {

@@ -277,8 +277,8 @@ async fn forward(peers: &PeerChannels, node: NodeId, name: &str, call: v1::Drain
     let deadline = match call.wish {
         Some(_) => CHANGE_DEADLINE,
         None if call.check_admission => QUERY_DEADLINE + ADMISSION_DEADLINE,
-        // That node queries the others in turn.
-        None if matches!(action_of(&call), Some(Action::ListDependents(_))) => 2 * QUERY_DEADLINE,
+        // That node probes and queries the others.
+        None if matches!(action_of(&call), Some(Action::ListDependents(_))) => CHANGE_DEADLINE,
         None => QUERY_DEADLINE,
     };
     let mut other = MaintenanceClient::new(channel);
