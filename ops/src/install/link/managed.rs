@@ -202,7 +202,11 @@ pub(super) async fn unmanage(mut link: Link, args: &LinkArgs, output: &mut Outpu
             units::start(&units.link).await?;
             summary::keeper(&link, false)
         }
-        None => "Run `causeway link` to keep the map current.".to_owned(),
+        None => {
+            // This tells the fleet what Headscale serves now. It prints its own errors, and the change is made either way.
+            drop(link.publisher.run_once().await);
+            "Run `causeway link` to keep the map current.".to_owned()
+        }
     };
     Ok(summary::print(&link, &format!("Headscale is no longer managed. {keeper}"), None, output)?)
 }
