@@ -1,16 +1,10 @@
 //! Headscale with the example configuration of its release.
 
-use std::path::Path;
-use std::process::Command;
-
 use anyhow::{Context as _, ensure};
-use causeway_tests_integration::programs::output_of;
 
-use super::machine::{CERTIFICATE, KEY, Machine};
+use super::machine::{CERTIFICATE, KEY, Machine, PUBLIC_MAP_HOST};
 use super::network::HEADSCALE;
 
-/// Headscale does not start without the map of this host. A stand-in on the machine's loopback serves it.
-pub(super) const PUBLIC_MAP_HOST: &str = "controlplane.tailscale.com";
 const PUBLIC_MAP: &str = r#"{"Regions": {"1": {"RegionID": 1, "RegionCode": "public", "Nodes": [
     {"Name": "1a", "RegionID": 1, "HostName": "127.0.0.1", "IPv4": "127.0.0.1", "IPv6": "none", "DERPPort": 1}]}}}"#;
 
@@ -31,14 +25,9 @@ pub(super) fn url() -> String {
     format!("https://{HEADSCALE}")
 }
 
-/// The example in the source of the fixture `program`, with an address and a certificate.
-pub(super) fn stock_config(program: &Path) -> anyhow::Result<String> {
-    let program = program.canonicalize()?;
-    let module = program.parent().and_then(Path::file_name).context("the fixture's directory names no release")?;
-    let cache = output_of(Command::new("go").args(["env", "GOMODCACHE"]))?;
-    let file = Path::new(cache.trim()).join("github.com/juanfont").join(module).join("config-example.yaml");
-    let example = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
-    let config = set(&example, "server_url:", "http://127.0.0.1:8080", &url())?;
+/// The example configuration, with an address and a certificate.
+pub(super) fn stock_config(example: &str) -> anyhow::Result<String> {
+    let config = set(example, "server_url:", "http://127.0.0.1:8080", &url())?;
     let config = set(&config, "listen_addr:", "127.0.0.1:8080", &format!("{HEADSCALE}:443"))?;
     let config = set(&config, "tls_cert_path:", "\"\"", CERTIFICATE)?;
     set(&config, "tls_key_path:", "\"\"", KEY)

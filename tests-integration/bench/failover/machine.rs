@@ -12,13 +12,15 @@ use causeway_tests_integration::programs::{Programs, output_of};
 use causeway_tests_integration::talking::Talking;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
-use super::headscale;
 use super::network::{CITIES, HEADSCALE};
 
 /// The system's only root, and a certificate and key from it for every server.
 pub(super) const ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 pub(super) const CERTIFICATE: &str = "/etc/ssl/server.crt";
 pub(super) const KEY: &str = "/etc/ssl/server.key";
+
+/// Headscale does not start without the map of this host. A stand-in on the machine's loopback serves it.
+pub(super) const PUBLIC_MAP_HOST: &str = "controlplane.tailscale.com";
 
 /// Runs as process 1, in the machine's directory, with the programs as arguments.
 const BOOT: &str = r#"
@@ -47,7 +49,7 @@ impl Image {
     pub(super) fn new(derper: Option<&Path>) -> anyhow::Result<Self> {
         fixture("tailscaled").and(fixture("tailscale")).context("needs Go")?;
         let headscale = fixture("headscale").context("needs Go")?;
-        let headscale_config = headscale::stock_config(&headscale)?;
+        let headscale_config = fs::read_to_string(headscale.with_extension("yaml"))?;
         let ours = Programs::get()?;
         let mut programs = vec![ours.causeway(), ours.causewayd(), headscale];
         programs.extend(derper.map(Path::to_owned));
@@ -56,14 +58,14 @@ impl Image {
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         authority.distinguished_name.push(DnType::CommonName, "Benchmark CA");
         let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate()?)?;
-        let mut names = vec![HEADSCALE.to_string(), headscale::PUBLIC_MAP_HOST.to_owned()];
+        let mut names = vec![HEADSCALE.to_string(), PUBLIC_MAP_HOST.to_owned()];
         names.extend(CITIES.map(|city| city.server().to_string()));
         let key = KeyPair::generate()?;
         let files = vec![
             (ROOTS, authority.pem()),
             (CERTIFICATE, CertificateParams::new(names)?.signed_by(&key, &authority)?.pem()),
             (KEY, key.serialize_pem()),
-            ("/etc/hosts", format!("127.0.0.1 localhost {}\n", headscale::PUBLIC_MAP_HOST)),
+            ("/etc/hosts", format!("127.0.0.1 localhost {}\n", PUBLIC_MAP_HOST)),
             ("/etc/passwd", "root:x:0:0::/var/lib:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n".to_owned()),
             ("/etc/group", "root:x:0:\nnogroup:x:65534:\n".to_owned()),
         ];

@@ -34,7 +34,7 @@ impl<'a> Site<'a> {
     ) -> anyhow::Result<Self> {
         let network = Network::new([FRA, sender]).context("failed to create the network, which needs root")?;
         let control = Machine::boot(image, network.host(HEADSCALE), dir.join("headscale"))?;
-        let mut config = image.headscale_config.clone();
+        let mut config = headscale::stock_config(&image.headscale_config)?;
         if relay == Relay::Derper {
             control.write(DERPER_MAP_FILE, &derper_map(cities))?;
             config = headscale::with_own_map(&config, DERPER_MAP_FILE)?;
