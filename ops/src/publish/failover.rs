@@ -33,11 +33,14 @@ pub(super) fn add_substitutes(fetched: &Fetched) -> DerpMap {
         }
     }
     // A substitute may be drained, so a region needs two.
-    let per_region = if own.len() == 2 { 2 } else { 1 };
+    let per_region = if own.len() <= 2 { 2 } else { 1 };
     let mut map = fetched.map.clone();
     for (id, region) in &mut map.regions {
-        if !fetched.fixed_regions.contains(id) && !region.nodes.iter().any(is_substitute) {
-            region.nodes.extend(substitutes(*id, &own, per_region));
+        if !fetched.fixed_regions.contains(id) && !is_cross_listed(region) {
+            let mut missing = substitutes(*id, &own, per_region);
+            // A retired region has some already.
+            missing.retain(|node| region.nodes.iter().all(|listed| listed.name != node.name));
+            region.nodes.extend(missing);
         }
     }
     map
@@ -101,12 +104,19 @@ mod tests {
             ("a", "a"),
             ("a | b | c", "a b@901 c@901 | b c@902 a@902 | c a@903 b@903"),
             ("a | b c d", "a b@901 c@901 | b c d a@902"),
-            ("a | a@902 | balanced@903", "a balanced@903@901 | a@902 | balanced@903 a@903"),
+            ("a | balanced@902", "a balanced@902@901 | balanced@902 a@902"),
         ] {
             let failover = add_substitutes(&fetched(fleet));
             assert_eq!((entries(&failover).as_str(), failover.validate()), (expected, Ok(())));
             assert_eq!(entries(&remove_substitutes(&recover(&failover))), fleet);
         }
+    }
+
+    #[test]
+    fn a_retired_region_keeps_two_substitutes() {
+        let failover = add_substitutes(&fetched("a b | a@902"));
+        assert_eq!(entries(&failover), "a b | a@902 b@902");
+        assert_eq!(remove_substitutes(&recover(&failover)), failover);
     }
 
     #[test]
