@@ -197,10 +197,10 @@ impl Manager {
             self.limit.record(reason, Instant::now());
             if let Err(error) = self.deliver(&config, &next, reason).await {
                 let has_survived = self.server.run(&config).await == Some(run);
-                if let Err(error) = self.restore(&config, run).await {
-                    note(&format!("the last good map failed too: {error:#}"));
-                }
-                let error = anyhow!("{error:#}. It keeps the last good map: see its log, and run `causeway link --manage`");
+                let error = match self.restore(&config, run).await {
+                    Ok(()) => anyhow!("{error:#}. It keeps the last good map: see its log, and run `causeway link --manage`"),
+                    Err(again) => anyhow!("Headscale is down, even with its previous map ({again:#}): see its log, and start it"),
+                };
                 return Err(self.postponed.add(next, if has_survived { RETRY_IGNORED } else { RETRY_FATAL }, &error));
             }
         }
