@@ -439,9 +439,20 @@ fn decode(encoded: &[u8]) -> Result<Record> {
 }
 
 fn open_checked(file: &Path) -> std::result::Result<Database, redb::Error> {
+    if file.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+        create_atomically(file)?;
+    }
     touch(file)?;
     // Without the check, redb may panic on a damaged page.
     Ok(Database::builder().set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true).create(file)?)
+}
+
+/// redb writes its magic number last, so a crash would leave a file that looks damaged.
+fn create_atomically(file: &Path) -> std::result::Result<(), redb::Error> {
+    let partial = file.with_added_extension("new");
+    OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
+    drop(Database::builder().create(&partial)?);
+    Ok(std::fs::rename(partial, file)?)
 }
 
 fn is_damage(error: &redb::Error) -> bool {

@@ -186,6 +186,15 @@ fn a_damaged_database_is_moved_aside_and_reported() {
 }
 
 #[test]
+fn a_crash_while_the_database_is_created_is_no_loss() {
+    let dir = tempfile::tempdir().unwrap();
+    let partial = dir.path().join("usage.redb.new");
+    fs::write(&partial, [0; 4096]).unwrap();
+    assert!(!Store::open(&dir.path().join(store::FILE), 0).unwrap().follows_loss().unwrap());
+    assert!(!partial.exists());
+}
+
+#[test]
 fn retention_is_bounded_by_age_and_by_size() {
     let dir = tempfile::tempdir().unwrap();
     synthetic::write_usage(dir.path(), &[key(1), key(2)], 10, 1).unwrap();
