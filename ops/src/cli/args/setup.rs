@@ -99,6 +99,9 @@ pub(crate) struct NodeArgs {
     /// Time for the relay to pass its checks.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "2m")]
     pub(crate) wait: Duration,
+    /// Change or replace an existing node without asking.
+    #[arg(long)]
+    pub(crate) yes: bool,
     /// Print the configuration without changing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,

@@ -26,6 +26,7 @@ pub(super) fn options(host: &str, args: &NodeArgs) -> Options {
         name: args.name.clone(),
         certificate,
         set: args.set.clone(),
+        is_confirmed: args.yes,
     }
 }
 

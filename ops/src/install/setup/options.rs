@@ -35,6 +35,8 @@ pub(crate) struct Options {
     pub(crate) certificate: Certificate,
     /// `KEY=VALUE` each. These override everything else.
     pub(crate) set: Vec<String>,
+    /// An existing node may be changed or replaced without a question.
+    pub(crate) is_confirmed: bool,
 }
 
 #[derive(PartialEq, Eq)]
