@@ -165,6 +165,13 @@ impl Status {
         failing.map(|(node, _)| node).collect()
     }
 
+    /// Those of [`Self::failing_listeners`] on which several probers agree.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn broken_listeners(&self) -> Vec<NodeId> {
+        self.fleet.verdicts().filter(|(_, verdict)| verdict.listener == Service::Broken).map(|(node, _)| node).collect()
+    }
+
     /// Whether the fleet has several relays, and all that run refuse clients for this reason.
     #[doc(hidden)]
     #[must_use]

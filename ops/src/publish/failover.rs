@@ -10,7 +10,7 @@ use causeway_proto::derpmap::cross_listing::{is_substitute, substitutes};
 use causeway_proto::derpmap::{DerpMap, Node, Region};
 use causeway_proto::id::RegionId;
 
-use super::feed::Fetched;
+use super::source::Fetched;
 use super::suffix::{add_suffix, without_suffixes};
 use super::verify::server;
 

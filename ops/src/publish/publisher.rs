@@ -9,7 +9,7 @@ use causeway_rpc::wire::tokens::MapReport;
 use super::control_server::{ControlServer, Order};
 use super::destination::{Destination, Published, Written};
 use super::failover::{add_substitutes, is_cross_listed, is_retired, move_last, remove_substitutes};
-use super::feed::Fetched;
+use super::source::Fetched;
 use super::suffix::without_suffixes;
 use crate::base::failure::Failure;
 

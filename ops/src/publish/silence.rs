@@ -1,7 +1,7 @@
 //! Detects the nodes that have gone silent, as after a power cut.
 //!
-//! The link probes them itself, so this works without a quorum. A fleet that still hears from a node overrules the probes,
-//! because the fault is then on the link's own path.
+//! The link probes them itself, so this works without a quorum. The fleet overrules the probes if it knows that a node works or
+//! is broken, because the link's own path may differ from that of the clients.
 
 mod probe;
 
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::probe::{HTTPS_TIMEOUT, Reply, Target};
-use super::feed::Fetched;
+use super::source::Fetched;
 use super::verify::nodes;
 use crate::base::output::note;
 use crate::client::token::TokenClient;
@@ -77,7 +77,9 @@ pub(super) async fn keep_probing(
     let mut asked_at = Instant::now();
     loop {
         let started = Instant::now();
+        let mut broken = Vec::new();
         if let Some(fetched) = &*fetched.borrow() {
+            broken.clone_from(&fetched.broken);
             follow(&mut probed, &fetched.map);
         }
         let latest_misses = probed.iter().map(|(_, history)| history.misses).filter(|misses| *misses > 0).min();
@@ -87,7 +89,11 @@ pub(super) async fn keep_probing(
                 asked_at = started;
             }
         };
-        let (replies, ()) = tokio::join!(join_all(probed.iter_mut().map(|(target, _)| target.probe())), ask);
+        let probe = async |target: &mut Target| match target.probe().await {
+            Reply::Answered if broken.contains(&target.entry.name) => Reply::None,
+            reply => reply,
+        };
+        let (replies, ()) = tokio::join!(join_all(probed.iter_mut().map(|(target, _)| probe(target))), ask);
 
         for ((target, history), reply) in probed.iter_mut().zip(&replies) {
             history.record(*reply, heard.contains(&target.entry.name), replies.contains(&Reply::Answered), Instant::now());

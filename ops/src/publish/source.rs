@@ -37,6 +37,17 @@ enum Source {
     },
 }
 
+#[derive(Debug, Clone, Default)]
+pub(super) struct Fetched {
+    pub(super) map: DerpMap,
+    /// The regions whose entries a failover map leaves as they are.
+    pub(super) fixed_regions: Vec<RegionId>,
+    /// The names of the nodes that fail the fleet's probes.
+    pub(super) broken: Vec<String>,
+    pub(super) held_back: Vec<String>,
+    pub(super) warnings: Vec<String>,
+}
+
 /// The sources that the operator named, and the nodes of the last map.
 pub(super) struct Sources<'a> {
     settings: &'a Settings,
@@ -73,18 +84,17 @@ impl<'a> Sources<'a> {
         Ok(Self { settings, token, roots, known: named.clone(), named, fallback: News::default() })
     }
 
-    /// Returns the map, and the regions whose mode the operator has chosen. Only a link learns those, and delivers `report`.
-    pub(super) async fn fetch(
-        &mut self,
-        published: &DerpMap,
-        report: Option<MapReport>,
-    ) -> Result<(DerpMap, Vec<RegionId>), Failure> {
-        let Some(token) = self.token else { return Ok((self.fetch_from_any(published).await?, Vec::new())) };
+    /// Only a link learns more than the map, and delivers `report`.
+    pub(super) async fn fetch(&mut self, published: &DerpMap, report: Option<MapReport>) -> Result<Fetched, Failure> {
+        let Some(token) = self.token else {
+            return Ok(Fetched { map: self.fetch_from_any(published).await?, ..Fetched::default() });
+        };
         token.learn(published);
         let answer = token.get_map(report).await?;
         let map = parse(&answer.map).context("the fleet")?;
         token.learn(&map);
-        Ok((map, answer.regions_with_mode.into_iter().map(RegionId).collect()))
+        let fixed_regions = answer.regions_with_mode.into_iter().map(RegionId).collect();
+        Ok(Fetched { map, fixed_regions, broken: answer.broken, ..Fetched::default() })
     }
 
     /// Asks the known sources, and then the nodes of the `published` map. Those do not become known, because the operator may have

@@ -12,8 +12,9 @@ use causeway_rpc::wire::tokens::MapReport;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::feed::{Feed, Fetched};
+use super::feed::Feed;
 use super::publisher::{Plan, Publisher};
+use super::source::Fetched;
 use super::{failover, silence};
 use crate::base::failure::Failure;
 use crate::base::output::{News, Output, note};
@@ -78,6 +79,16 @@ pub(super) async fn run(
 }
 
 impl Link {
+    /// While the fleet does not answer, only the link's own probes count.
+    fn forget_verdicts(&self) {
+        self.fetched.send_if_modified(|fetched| {
+            if let Some(fetched) = fetched {
+                fetched.broken.clear();
+            }
+            false
+        });
+    }
+
     async fn keep_fetching(&self, mut feed: Feed<'_>, mut known: DerpMap, has_token: bool, reorders: bool) -> Failure {
         let mut reports = self.report.subscribe();
         let mut failures = News::default();
@@ -93,6 +104,7 @@ impl Link {
                 Err(usage @ Failure::Usage(_)) if is_first => return usage,
                 Err(failure) => {
                     failures.tell(retrying(&failure));
+                    self.forget_verdicts();
                     if is_first && reorders && !known.regions.is_empty() {
                         self.fetched.send_replace(Some(failover::recover(&known)));
                     }

@@ -144,13 +144,16 @@ impl TokenPort {
         let settings = self.parts.admin.map_settings();
         answer.regions_with_mode.extend(settings.regions.iter().filter(|region| region.mode.is_some()).map(|region| region.id));
         let failing = self.parts.status.failing_listeners();
+        let broken = self.parts.status.broken_listeners();
         for summary in self.parts.status.node_summaries() {
             let Some(node) = summary.node else { continue };
             // `plain` is also the mode of settings that name none.
             if settings.mode() != DerpMapMode::Plain {
                 answer.regions_with_mode.extend(node.region.map(|region| region.id));
             }
-            if summary.heard && !summary.unusable && !failing.contains(&NodeId(node.node_id)) {
+            if broken.contains(&NodeId(node.node_id)) {
+                answer.broken.push(node.name);
+            } else if summary.heard && !summary.unusable && !failing.contains(&NodeId(node.node_id)) {
                 answer.heard.push(node.name);
             }
         }
