@@ -97,6 +97,19 @@ impl Link {
         &self.record.report.message.other_region_ids
     }
 
+    /// Like [`Self::next_step`], for a region that may be new.
+    pub(super) fn next_step_for(&self, region_id: u64) -> String {
+        let is_written = self.written.as_ref().is_some_and(|map| map.regions.keys().any(|id| id.0 == region_id));
+        if is_written || !self.other_region_ids().contains(&region_id) {
+            return self.next_step();
+        }
+        format!(
+            "another map has region {region_id}, and the link does not replace its servers: remove the region there, or set a free \
+             `id` under `[region]` in causewayd.toml and restart the node; then {}",
+            self.next_step()
+        )
+    }
+
     /// What makes this network's clients get the fleet's current map, as an imperative clause.
     pub(crate) fn next_step(&self) -> String {
         let service = self.service();

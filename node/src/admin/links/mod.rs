@@ -138,10 +138,10 @@ impl Links {
         ids.into_iter().collect()
     }
 
-    /// What makes the clients of each linked network get a changed map.
-    pub(crate) fn next_steps(&self) -> Vec<String> {
+    /// What makes the clients of each linked network get a changed region.
+    pub(crate) fn next_steps(&self, region_id: u64) -> Vec<String> {
         let steps: BTreeSet<String> =
-            self.all().iter().map(|link| format!("network `{}`: {}", link.network.name, link.next_step())).collect();
+            self.all().iter().map(|link| format!("network `{}`: {}", link.network.name, link.next_step_for(region_id))).collect();
         steps.into_iter().collect()
     }
 

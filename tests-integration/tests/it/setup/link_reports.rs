@@ -1,9 +1,12 @@
 //! What the fleet makes of a link's reports. The tests send them as a link would.
 
+use std::time::SystemTime;
+
 use anyhow::ensure;
 use causeway_client::{Endpoint, token};
+use causeway_proto::time::unix_us;
 use causeway_proto::tunnel::ticket::{Kind, Ticket};
-use causeway_rpc::wire::tokens::{Answer, Delivery, GetMap, MapReport, Request, request};
+use causeway_rpc::wire::tokens::{Answer, Delivery, GetMap, Join, MapReport, Request, Use, request};
 use causeway_test_support::own_loopback;
 use prost::Message;
 
@@ -13,9 +16,13 @@ const NODE: &str = "causewayd --config node/causewayd.toml";
 const STATUS: &str = "causeway status | tr -s ' '";
 
 async fn get_map(link_token: &str, port: u16, report: Option<&MapReport>) -> anyhow::Result<Answer> {
+    ask(&Ticket::parse(Kind::Link, link_token)?, port, request::Kind::GetMap(GetMap { report: report.cloned() })).await
+}
+
+async fn ask(ticket: &Ticket, port: u16, request: request::Kind) -> anyhow::Result<Answer> {
     let endpoint = Endpoint::at((own_loopback(), port).into(), "relay.test");
-    let mut session = token::connect(&endpoint, Ticket::parse(Kind::Link, link_token)?.secret()).await?;
-    session.send(&Request { kind: Some(request::Kind::GetMap(GetMap { report: report.cloned() })) }.encode_to_vec()).await?;
+    let mut session = token::connect(&endpoint, ticket.secret()).await?;
+    session.send(&Request { kind: Some(request) }.encode_to_vec()).await?;
     Ok(Answer::decode(&session.receive().await?[..])?)
 }
 
@@ -44,6 +51,10 @@ async fn every_node_knows_which_map_is_served_and_names_the_next_step() -> anyho
     ensure!(!fra.run("echo '# defaults' | causeway derpmap apply --dry-run -", 0, "").await?.contains("--no-failover"));
 
     let join = format!("causeway join {} {} --region nyc", word(&printed, "cwj1:")?, loopback_options(NYC));
+    let wanted = Use { region_code: "nyc".to_owned(), region_id: 902, ..Use::default() };
+    let in_conflict = Join { wanted: Some(wanted), clock_us: unix_us(SystemTime::now()), ..Join::default() };
+    let answer = ask(&Ticket::parse(Kind::Join, &word(&printed, "cwj1:")?)?, FRA, request::Kind::Join(in_conflict)).await?;
+    ensure!(answer.offer.unwrap_or_default().next_steps.concat().contains("another map has region 902"), answer.error);
     let (second, printed) = nyc.start(&join, "network `default`: restart Headscale").await?;
     ensure!(printed.contains(VERIFIED), "{printed}");
     nyc.until("causeway derpmap | grep nyc-1", 0, "903").await?;

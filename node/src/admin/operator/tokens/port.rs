@@ -185,10 +185,10 @@ impl TokenPort {
             region: running().filter_map(|node| node.region.clone()).find(|region| region.id == place.region_id),
             seeds: running().map(|node| node.mesh_addr.clone()).collect(),
             fleet_id: fleet.fleet_id.clone(),
+            next_steps: links.next_steps(place.region_id),
             place: Some(place),
             has_policy,
             mesh_keys,
-            next_steps: links.next_steps(),
         })
     }
 }
