@@ -107,7 +107,7 @@ impl Drainer {
         };
         let (room, risks) = tokio::join!(room, self.takeover.risks());
         let mut warnings = room?;
-        warnings.extend(risks.iter().map(Answer::problem));
+        warnings.extend(risks.iter().map(|risk| risk.warning(drain.reason().is_permanent())));
         if !drain.without_lease {
             let reason = if drain.why.is_empty() { Reason::Maintenance("drained") } else { drain.reason() };
             self.admin.signed(drain.signed.clone()).take_lease_for(reason).await?;

@@ -59,16 +59,30 @@ impl Answer {
 
     /// Describes the risk, with the remedy.
     pub(super) fn problem(&self) -> String {
+        self.describe(&self.remedy())
+    }
+
+    /// The same for a node that is drained regardless. Its link then reaches no node.
+    pub(super) fn warning(&self, is_leaving: bool) -> String {
+        if !self.is_link_dependent {
+            self.problem()
+        } else if is_leaving {
+            self.describe("their link knows no other either, so run `causeway link` with a new token from `causeway token link`")
+        } else {
+            format!("{}. To end the drain, run `causeway node undrain`", self.problem())
+        }
+    }
+
+    fn describe(&self, remedy: &str) -> String {
         let verb = if self.held == Held::No { "know" } else { "may know" };
-        format!("clients of network {} {verb} no other relay that works: {}", self.network.name(), self.remedy())
+        format!("clients of network {} {verb} no other relay that works: {remedy}", self.network.name())
     }
 
     pub(super) fn remedy(&self) -> String {
         match &self.link {
-            Some(link) if self.is_link_dependent => format!(
-                "their link has not written another node yet, so keep this one in service (`causeway node undrain`), and {}",
-                link.next_step()
-            ),
+            Some(link) if self.is_link_dependent => {
+                format!("their link has not written another node yet, so keep this one in service, and {}", link.next_step())
+            }
             Some(link) if self.has_candidate => link.next_step(),
             _ => "add or repair a node (see `causeway status`)".to_owned(),
         }
