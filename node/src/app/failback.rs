@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use causeway_control::status::ProbeTarget;
 use causeway_proto::checks::Code;
 use causeway_proto::derpmap::Node;
+use causeway_proto::derpmap::cross_listing::SUFFIX_SEPARATOR;
 use causeway_proto::id::NodeId;
 use causeway_proto::network::NetworkId;
 
@@ -131,7 +132,7 @@ async fn networks_that_may_return(takeover: &Takeover, target: &ProbeTarget, fir
 
 /// A published name may end in `@REGION`, `~DIGEST` or both.
 fn is_name_of(published: &str, name: &str) -> bool {
-    published.strip_prefix(name).is_some_and(|suffix| suffix.is_empty() || suffix.starts_with(['@', '~']))
+    published.strip_prefix(name).is_some_and(|suffix| suffix.is_empty() || suffix.starts_with(['@', SUFFIX_SEPARATOR]))
 }
 
 #[cfg(test)]

@@ -71,7 +71,7 @@ pub(super) fn move_last(map: &mut DerpMap, silent: &[Endpoint]) {
 /// The nodes that [`move_last`] has moved.
 #[cfg(any(target_os = "linux", test))]
 pub(super) fn silent_in(map: &DerpMap) -> Vec<Endpoint> {
-    super::verify::nodes(map).filter(|node| node.name.ends_with(&format!("~{SILENT}"))).filter_map(server).collect()
+    super::verify::nodes(map).filter(|node| super::suffix::has_suffix(node, SILENT)).filter_map(server).collect()
 }
 
 /// Stands in for the fleet's map if the link starts while the fleet has no quorum. It has exactly the entries of `written`.

@@ -8,6 +8,9 @@ use crate::id::RegionId;
 /// The most substitutes in a region. A client gives up after 10 s, which is six silent nodes.
 pub const SUBSTITUTES_MAX: usize = 32;
 
+/// A link may append this and a suffix to an entry's name.
+pub const SUFFIX_SEPARATOR: char = '~';
+
 /// The name of the entry that stands for all nodes of a balanced region.
 #[must_use]
 pub fn balancer_name(region: RegionId) -> String {
