@@ -88,6 +88,12 @@ fn install_test_of_one_server_that_also_runs_headscale() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "takes minutes: make install-test"]
+fn install_test_of_the_everyday_changes() -> anyhow::Result<()> {
+    suite("package/tests/journey-changes", &[])
+}
+
+#[test]
 fn a_derper_service_needs_only_a_new_image() -> anyhow::Result<()> {
     suite("package/tests/docker", &["derper"])
 }
