@@ -47,7 +47,7 @@ pub(crate) struct Global {
     /// Output format [default: table].
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT")]
     pub(crate) output: Option<Format>,
-    /// Connect to the node on this server, with your own ssh; needs root or passwordless sudo there.
+    /// Connect to the node on this server, with your own ssh; needs access to its socket, or passwordless sudo.
     #[arg(long, global = true, value_name = "[USER@]HOST", conflicts_with = "endpoint")]
     pub(crate) ssh: Option<String>,
     /// Operator socket of a node on this machine [env: CAUSEWAY_SOCKET] [default: /var/lib/causeway/operator.sock].

@@ -167,6 +167,8 @@ pub(crate) enum HereCommand {
     Remove,
     /// Keep the node running on a machine without systemd.
     Supervise,
+    /// Join the operator socket to standard input and output, for --ssh.
+    Connect,
     /// Give the user of sudo access to the operator socket, until standard input closes.
     Forward {
         /// Socket to create.

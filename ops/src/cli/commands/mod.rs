@@ -49,7 +49,7 @@ use super::args::{self, AnyNodeCommand, Cli, Command, DerpmapCommand, InspectCom
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::client::connection::Settings;
-use crate::install::machine::ssh::Ssh;
+use crate::install::machine::ssh::{Ssh, sharing_logins};
 use crate::install::upgrade;
 use crate::observe::top;
 use crate::operate::{enrol, rollout};
@@ -63,10 +63,12 @@ pub async fn invoke(Invocation(Cli { global, command }): Invocation, out: &mut d
     let settings = Settings::resolve(&global, &|name| std::env::var_os(name))?;
     let output = &mut Output::new(settings.format, out);
     match (command, &global.ssh) {
-        (Command::Upgrade(args), Some(destination)) => upgrade::run(args, destination, &settings, output).await,
+        (Command::Upgrade(args), Some(destination)) => {
+            sharing_logins(Box::pin(upgrade::run(args, destination, &settings, output))).await
+        }
         (command, Some(destination)) => {
             let run = async |settings| Box::pin(run(command, settings, output)).await;
-            Ssh::as_user(destination)?.connected(global.socket.as_deref(), &settings, run).await
+            sharing_logins(async { Ssh::as_user(destination)?.connected(global.socket.as_deref(), &settings, run).await }).await
         }
         (command, None) => run(command, settings, output).await,
     }

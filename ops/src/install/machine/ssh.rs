@@ -1,8 +1,14 @@
 //! Reaches a machine through the `ssh` program, which has the operator's agent, keys and jump hosts.
 
+mod bridge;
+mod login;
+mod output;
+
 use std::fs::File;
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -12,6 +18,11 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 
+use self::bridge::Bridge;
+#[cfg(target_os = "linux")]
+pub(crate) use self::bridge::connect_stdio;
+use self::login::Login;
+pub(crate) use self::login::sharing_logins;
 use super::spec::{HostKey, Machine, Settled, Wanted};
 use super::voucher::Voucher;
 use crate::base::failure::Failure;
@@ -24,8 +35,9 @@ use crate::operate::release::Release;
 const NO_WAY: i32 = 255;
 /// What a shell ends with when it does not find a program.
 const NO_PROGRAM: i32 = 127;
-/// How long a machine may take to answer.
-const CONNECT_SECONDS: u32 = 10;
+const NO_CLIENT: &str = "failed to run ssh: check that the OpenSSH client is installed";
+/// These override what the user has configured for interactive sessions.
+const OPTIONS: [&str; 7] = ["-T", "-o", "RemoteCommand=none", "-o", "ConnectTimeout=10", "-o", "ServerAliveInterval=15"];
 
 /// Runs its arguments as root. The inner shell keeps the exit code of a missing program, which sudo would turn into 1.
 /// After that code, a second call shows whether sudo itself has failed, and exits with [`NO_SUDO`].
@@ -34,19 +46,30 @@ const AS_ROOT: &str = concat!(
     r#"root "$@"; code=$?; [ $code -ne 1 ] || root true 2>/dev/null || code=125; exit $code"#
 );
 const NO_SUDO: i32 = 125;
-const RECONNECT_PAUSE: Duration = Duration::from_secs(2);
+/// `ufw limit ssh` rejects the sixth connection in 30 s.
+const RECONNECT_PAUSE: Duration = Duration::from_secs(7);
 const FIRST_BOOT: &str = include_str!("first-boot.sh");
 
-/// Leaves room for the directory and the socket within the 104 bytes of a socket's path.
-const TEMP_DIR_LEN_MAX: usize = 70;
+/// Leaves room for the directory, the socket and ssh's temporary suffix within the 104 bytes of a socket's path.
+const TEMP_DIR_LEN_MAX: usize = 60;
 
 /// A directory for the socket and the host key. It is in `/tmp` if `preferred` is too long, or if ssh would split or expand it.
 fn private_dir(preferred: &Path) -> anyhow::Result<TempDir> {
     let is_plain = |c: char| c.is_alphanumeric() || "/._-+".contains(c);
     let suits = |path: &str| path.starts_with('/') && path.len() <= TEMP_DIR_LEN_MAX && path.chars().all(is_plain);
     let parent = if cfg!(windows) || preferred.to_str().is_some_and(suits) { preferred } else { Path::new("/tmp") };
-    let create = |parent| tempfile::Builder::new().prefix("causeway").tempdir_in(parent);
+    let mut builder = tempfile::Builder::new();
+    builder.prefix("causeway");
+    #[cfg(unix)]
+    builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
+    let create = |parent| builder.tempdir_in(parent);
     create(parent).or_else(|_| create(preferred)).context("failed to create a temporary directory: check TMPDIR")
+}
+
+fn ssh_command() -> Command {
+    let mut command = Command::new("ssh");
+    command.args(OPTIONS).kill_on_drop(true).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
 }
 
 /// What a command on a machine reads.
@@ -67,6 +90,8 @@ pub struct Ssh<'a> {
     /// The destination for `ssh`.
     host: &'a str,
     dir: TempDir,
+    /// Used only without `machine`. The wrapper keeps the auto traits of this released type.
+    login: AssertUnwindSafe<Arc<Login>>,
     is_known: bool,
 }
 
@@ -126,24 +151,30 @@ impl<'a> Ssh<'a> {
         if let Some(key) = key {
             std::fs::write(dir.path().join("known_hosts"), format!("{} {}\n", machine.name, key.trim()))?;
         }
-        Ok(Self { machine: Some(machine), name: &machine.name, host: &machine.ssh.host, dir, is_known: key.is_some() })
+        let login = AssertUnwindSafe(Login::to(&machine.ssh.host));
+        Ok(Self { machine: Some(machine), name: &machine.name, host: &machine.ssh.host, dir, login, is_known: key.is_some() })
     }
 
-    /// Connects as `ssh DESTINATION` would.
+    /// Connects as `ssh DESTINATION` would. Within [`sharing_logins`], all values for one destination share a login.
     pub(crate) fn as_user(destination: &'a str) -> anyhow::Result<Self> {
         let dir = private_dir(&std::env::temp_dir())?;
-        Ok(Self { machine: None, name: destination, host: destination, dir, is_known: true })
+        Ok(Self {
+            machine: None,
+            name: destination,
+            host: destination,
+            dir,
+            login: AssertUnwindSafe(Login::to(destination)),
+            is_known: true,
+        })
     }
 
     fn is_root(&self) -> bool {
         self.machine.map_or_else(|| self.host.starts_with("root@"), |machine| machine.ssh.user == "root")
     }
 
-    /// `ssh` with what concerns the machine; what it runs there comes last.
+    /// `ssh` with the options for a connection of its own. The destination and the remote command come last.
     fn command(&self) -> Command {
-        let mut command = Command::new("ssh");
-        command.args(["-T", "-o", &format!("ConnectTimeout={CONNECT_SECONDS}"), "-o", "ServerAliveInterval=15"]);
-        command.kill_on_drop(true).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut command = ssh_command();
         let Some(Machine { ssh: access, .. }) = self.machine else { return command };
         for (option, value) in [
             ("BatchMode", "yes".to_owned()),
@@ -169,7 +200,7 @@ impl<'a> Ssh<'a> {
     /// The command line that runs `arguments` as root, for the remote shell.
     fn as_root(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let wrapper: &[&str] = if self.is_root() { &[] } else { &["sh", "-c", AS_ROOT, "sh"] };
-        shlex::try_join(wrapper.iter().chain(arguments).copied()).map_err(|error| anyhow!("{arguments:?}: {error}"))
+        output::marked(&[wrapper, arguments].concat())
     }
 
     /// Whether the user that logs in is not root.
@@ -199,15 +230,14 @@ impl<'a> Ssh<'a> {
 
     /// Runs a command there, and returns what it prints; `None` if there is no such program.
     async fn run(&self, arguments: &[&str], input: Input<'_>) -> Result<Option<String>, Failure> {
-        let mut command = self.command();
+        let mut command = if self.machine.is_some() { self.command() } else { self.login.session().await? };
         command.args(["--", self.host, &self.as_root(arguments)?]);
         let (stdin, text) = match input {
             Input::Nothing => (Stdio::piped(), None),
             Input::Text(text) => (Stdio::piped(), Some(text)),
             Input::File(file) => (file.into(), None),
         };
-        let mut running =
-            command.stdin(stdin).spawn().context("failed to run ssh: check that the OpenSSH client is installed")?;
+        let mut running = command.stdin(stdin).spawn().context(NO_CLIENT)?;
         let mut open = running.stdin.take();
         let write = text.and_then(|text| Some((open.take()?, text)));
         let writing = async {
@@ -219,9 +249,13 @@ impl<'a> Ssh<'a> {
         let (ended, ()) = tokio::join!(running.wait_with_output(), writing);
         let ended = ended.context("ssh")?;
         let (name, host) = (self.name, self.host);
-        let said = String::from_utf8_lossy(&ended.stderr).trim().replace('\r', "");
+        let said = output::errors(&ended.stderr);
+        let printed = output::after_marker(&ended.stdout);
         match ended.status.code() {
-            Some(0) => Ok(Some(String::from_utf8_lossy(&ended.stdout).into_owned())),
+            Some(code) if code != NO_WAY && printed.is_none() => {
+                Err(anyhow!(output::not_started(name, &ended.stdout, &ended.stderr)).into())
+            }
+            Some(0) => Ok(printed),
             Some(NO_PROGRAM) => Ok(None),
             Some(NO_WAY) => Err(Failure::Unreachable(format!("{name}: SSH connection to {host} failed: {said}"))),
             Some(NO_SUDO) => Err(Failure::Failed(anyhow!("{name}: {said}: the user needs passwordless sudo"))),
@@ -313,12 +347,15 @@ impl<'a> Ssh<'a> {
         settings: &Settings,
         work: impl AsyncFnOnce(Settings) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let mut ssh = Some(self.forward(socket).await?);
         let settings = Settings { target: Ok(Target::Socket(self.local_socket())), ..settings.clone() };
+        if let Some(_bridge) = Bridge::open(Arc::clone(&self.login), &self.local_socket(), socket).await? {
+            return work(settings).await;
+        }
+        let mut ssh = Some(self.forward(socket).await?);
         if let Err(Failure::Unreachable(_)) = async { Ok(settings.open().await?.cluster_status().await?) }.await {
             let socket = socket.unwrap_or(Path::new(DEFAULT_SOCKET)).display();
             return Err(Failure::Unreachable(format!(
-                "{}: no node answers at {socket}: check `systemctl status causeway`, and that sshd allows forwarding",
+                "{}: no node answers at {socket}: check `systemctl status causeway`, and that the server has Perl or allows forwarding",
                 self.name
             )));
         }
@@ -340,6 +377,7 @@ impl<'a> Ssh<'a> {
         self.dir.path().join("operator.sock")
     }
 
+    /// Has sshd forward the socket: for `causeway machine`, and for a server that cannot run the bridge.
     async fn forward(&self, remote: Option<&Path>) -> Result<Child, Failure> {
         let socket = self.local_socket();
         remove_file(&socket)?;
@@ -348,17 +386,17 @@ impl<'a> Ssh<'a> {
         let (remote_socket, remote_command) = if remote.is_none() && self.needs_sudo().await? {
             (forwarded.as_str(), self.as_root(&["/usr/bin/causeway", "machine", "here", "forward", &forwarded])?)
         } else {
-            (remote.and_then(Path::to_str).unwrap_or(DEFAULT_SOCKET), "echo && exec cat".to_owned())
+            (remote.and_then(Path::to_str).unwrap_or(DEFAULT_SOCKET), output::marked(&["sh", "-c", "echo && exec cat"])?)
         };
         let mut command = self.command();
         command.args(["-o", "ExitOnForwardFailure=yes", "-L", &format!("{}:{remote_socket}", socket.display())]);
         // It ends with its standard input, so also if this program is killed.
         command.args(["--", self.host, &remote_command]).stdin(Stdio::piped());
-        let mut ssh = command.spawn().context("failed to run ssh")?;
+        let mut ssh = command.spawn().context(NO_CLIENT)?;
         // Both commands print a line once the remote socket exists. ssh binds the local one before it runs them.
-        if ssh.stdout.as_mut().context("ssh has no output")?.read_u8().await.is_err() {
-            let said = ssh.wait_with_output().await.context("ssh")?.stderr;
-            let said = String::from_utf8_lossy(&said).trim().replace('\r', "");
+        let stdout = ssh.stdout.as_mut().context("ssh has no output")?;
+        if output::skip_greeting(stdout).await.is_err() || stdout.read_u8().await.is_err() {
+            let said = output::errors(&ssh.wait_with_output().await.context("ssh")?.stderr);
             return Err(Failure::Unreachable(format!("{}: SSH connection failed: {said}", self.name)));
         }
         Ok(ssh)

@@ -15,10 +15,11 @@ use crate::base::signals::stop_requested;
 use crate::base::stdio::standard_input;
 use crate::base::text;
 use crate::cli::args::HereCommand;
-use crate::client::connection::{DEFAULT_SOCKET, Settings};
+use crate::client::connection::{DEFAULT_SOCKET, Settings, Target};
 use crate::install::host::service;
 use crate::install::machine::here;
 use crate::install::machine::spec::{Settled, Wanted};
+use crate::install::machine::ssh::connect_stdio;
 use crate::operate::leave;
 
 /// What a machine is told is no longer.
@@ -49,6 +50,10 @@ pub(super) async fn run(command: HereCommand, settings: &Settings, output: &mut 
         }
         HereCommand::Remove => here::remove().await,
         HereCommand::Supervise => service::supervise().await,
+        HereCommand::Connect => match &settings.target {
+            Ok(Target::Socket(socket)) => connect_stdio(socket).await,
+            _ => connect_stdio(Path::new(DEFAULT_SOCKET)).await,
+        },
         HereCommand::Forward { path } => forward_operator(&path, output).await,
     }
 }

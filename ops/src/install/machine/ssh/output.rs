@@ -1,0 +1,65 @@
+//! Separates the output of a remote command from whatever the login shell prints first.
+
+use anyhow::anyhow;
+use causeway_proto::text::{abridged, one_line};
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+/// Ends the last line that is not the command's own.
+pub(super) const MARKER: &str = "causeway-output-follows";
+const GREETING_LEN_MAX: usize = 1 << 20;
+
+/// The line for the remote shell. It prints the marker on both outputs, and then runs `arguments`.
+pub(super) fn marked(arguments: &[&str]) -> anyhow::Result<String> {
+    let script = format!(r#"echo {MARKER}; echo {MARKER} >&2; exec "$@""#);
+    shlex::try_join([&["sh", "-c", &script, "sh"], arguments].concat()).map_err(|error| anyhow!("{arguments:?}: {error}"))
+}
+
+/// What the command has printed. `None` if it has not started.
+pub(super) fn after_marker(output: &[u8]) -> Option<String> {
+    String::from_utf8_lossy(output).split_once(&format!("{MARKER}\n")).map(|(_, own)| own.to_owned())
+}
+
+/// The command's error messages, or those of ssh if it has not started.
+pub(super) fn errors(stderr: &[u8]) -> String {
+    after_marker(stderr).unwrap_or_else(|| String::from_utf8_lossy(stderr).into_owned()).trim().replace('\r', "")
+}
+
+/// Describes a session in which the server ran something else, such as a forced command.
+pub(super) fn not_started(name: &str, stdout: &[u8], stderr: &[u8]) -> String {
+    let answer = format!("{} {}", String::from_utf8_lossy(stdout).trim(), errors(stderr));
+    format!("{name}: the server did not run the command, which needs a shell: {}", abridged(&one_line(answer.trim())))
+}
+
+/// Reads up to the end of the marker's line. The error is what came instead.
+pub(super) async fn skip_greeting(stdout: &mut (impl AsyncRead + Unpin)) -> Result<(), Vec<u8>> {
+    let line = format!("{MARKER}\n");
+    let mut greeting = Vec::new();
+    while !greeting.ends_with(line.as_bytes()) {
+        match stdout.read_u8().await {
+            Ok(byte) if greeting.len() < GREETING_LEN_MAX => greeting.push(byte),
+            _ => return Err(greeting),
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn only_the_greeting_is_skipped(greeting: Vec<u8>, text: String) {
+            let own = format!("{text}{MARKER}\n");
+            let all = [&greeting[..], MARKER.as_bytes(), b"\n", own.as_bytes()].concat();
+            let mut rest = &all[..];
+            prop_assert_eq!(skip_greeting(&mut rest).now_or_never(), Some(Ok(())));
+            prop_assert_eq!(rest, own.as_bytes());
+            prop_assert_eq!(after_marker(&all), Some(own));
+            prop_assert_eq!(after_marker(&greeting), None);
+        }
+    }
+}
