@@ -6,6 +6,8 @@ mod check;
 #[cfg(feature = "dns")]
 pub mod dns;
 mod https;
+#[doc(hidden)]
+pub mod reverse_proxy;
 mod stun;
 mod visitor;
 

@@ -1,6 +1,7 @@
 //! Sets up the node on this machine, for `causeway init` and `causeway join`.
 
 mod addresses;
+mod advice;
 mod check;
 mod hairpin;
 pub(crate) mod init;
@@ -8,6 +9,7 @@ pub(crate) mod installation;
 pub(crate) mod join;
 pub(crate) mod options;
 mod ports;
+pub(crate) mod proxy;
 mod region_id;
 mod regions;
 mod snapshot;

@@ -6,6 +6,8 @@ mod link_reports;
 mod managed;
 mod moved;
 mod neighbours;
+mod recipes;
+mod ssh;
 mod stored;
 
 use std::fs;
@@ -265,7 +267,7 @@ fn a_laptop_checks_and_upgrades_two_nodes_over_its_own_ssh() -> anyhow::Result<(
     Site::run(5 * DEADLINE, async |mut site| {
         let (fra, nyc, laptop) = (site.boot()?, site.boot()?, Shell { host: None, dir: tempfile::tempdir()? });
         let at = |name: &str| laptop.dir.path().join(name);
-        let options = "StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nLogLevel ERROR";
+        let options = "StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nLogLevel ERROR\nPermitLocalCommand yes\nLocalCommand echo >>logins";
         let (key, bin) = (site.key_file(), programs.dir().display());
         fs::write(at("config"), format!("{options}\nIdentityFile {}\nHost second\nHostName {}\n", key.display(), nyc.address))?;
         write_program(&at("ssh"), "#!/bin/sh\nexec /usr/bin/ssh -F config \"$@\"\n")?;
@@ -290,7 +292,9 @@ fn a_laptop_checks_and_upgrades_two_nodes_over_its_own_ssh() -> anyhow::Result<(
         laptop.run("causeway --ssh root@second init 192.0.2.1 --open", 2, "acts on this machine").await?;
         let upgrade = "causeway upgrade --ssh root@second --watch 1s new.tar";
         laptop.run(&format!("{upgrade} --host fra-1=second"), 4, "has another node").await?;
+        fs::write(at("logins"), "")?;
         laptop.run(upgrade, 0, "nyc-1, fra-1 now run").await?;
+        assert_eq!(fs::read_to_string(at("logins"))?.lines().count(), 2, "one login per server");
         laptop.run(upgrade, 0, "every node already runs").await?;
         laptop.until("causeway status --ssh root@second", 0, "2 of 2 relays").await.map(drop)
     })

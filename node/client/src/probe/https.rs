@@ -29,7 +29,7 @@ const SKEW_MAX: Duration = Duration::from_secs(10);
 /// A certificate is overdue once it has less than this left, and less than a sixth of its life. ACME renews with a third left.
 const VALIDITY_LEFT_MIN: Duration = Duration::from_secs(14 * 24 * 3600);
 
-struct Certificate {
+pub(super) struct Certificate {
     issuer: String,
     valid: Range<SystemTime>,
 }
@@ -148,7 +148,7 @@ fn check_validity(certificate: Option<Certificate>, endpoint: &Endpoint) -> Chec
     }
 }
 
-async fn open(
+pub(super) async fn open(
     client: &ClientBuilder,
     endpoint: &Endpoint,
 ) -> Result<(TlsStream<impl AsyncRead + AsyncWrite + Unpin + use<>>, Option<Certificate>), ConnectError> {
@@ -172,7 +172,7 @@ async fn request_probe(stream: impl AsyncRead + AsyncWrite + Unpin, endpoint: &E
     exchange(stream, request.as_bytes()).await
 }
 
-async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &[u8]) -> io::Result<ResponseHead> {
+pub(super) async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &[u8]) -> io::Result<ResponseHead> {
     Ok(within_time(http::exchange(&mut stream, request)).await?.0)
 }
 

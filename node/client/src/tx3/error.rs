@@ -122,7 +122,10 @@ pub enum ConnectError {
     #[error(transparent)]
     Transport(#[from] crate::ConnectError),
     /// The DERP port declined the WebSocket upgrade.
-    #[error("{addr} serves no tunnels ({source}): its operator must run `causeway tunnel enable`, or set `tx3.on_derp_port`")]
+    #[error(
+        "{addr} serves no tunnels ({source}): its operator must run `causeway tunnel enable`, or set `tx3.on_derp_port`, \
+         and any reverse proxy must pass /tx3"
+    )]
     NotServed {
         /// The remote address of the TCP connection.
         addr: SocketAddr,

@@ -10,6 +10,7 @@ pub mod debug;
 pub mod derp_map;
 pub mod http2;
 pub(crate) mod metrics_port;
+mod proxy_check;
 pub mod reply;
 pub(crate) mod request;
 pub mod response;

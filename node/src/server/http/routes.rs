@@ -11,7 +11,7 @@ use super::debug::is_loopback;
 use super::reply::{Reply, guarded, page, redirect};
 use super::request::path_of;
 use super::response::{HTML, Response, TEXT};
-use super::{Port, Site, Visitor};
+use super::{Port, Site, Visitor, proxy_check};
 use crate::base::telemetry::exporter;
 use crate::server::certificates::challenges::CHALLENGE_PATH;
 use crate::server::debug::VARZ_CONTENT_TYPE;
@@ -31,6 +31,9 @@ pub fn route(port: Port, site: &Site, head: &RequestHead, visitor: &Visitor) -> 
     };
     if path.starts_with("/debug/") {
         return site.debug.page(port, head, &path, visitor, &site.host_name);
+    }
+    if let Some(response) = proxy_check::answer(port, site, head, visitor) {
+        return Reply::Respond("probe", response);
     }
     let (name, response) = match port {
         Port::Metrics => metrics_port(site, head, &path),
@@ -230,7 +233,7 @@ fn to_https(site: &Site, head: &RequestHead, path: &str) -> Response {
     redirect(302, head, format!("https://{host}{port}{path}{query}"))
 }
 
-fn without_port(host: &str) -> &str {
+pub(super) fn without_port(host: &str) -> &str {
     match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) => name,
         _ => host,

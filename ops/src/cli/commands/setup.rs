@@ -6,9 +6,7 @@ use crate::base::quote;
 use crate::cli::args::{NodeArgs, Proxy};
 use crate::install::config::{Config, key};
 use crate::install::setup::options::{Certificate, Options};
-
-/// The paths that a reverse proxy must pass. Headscale can keep the others of the same name.
-const PATHS: &str = "^/(derp|derpmap|generate_204|readyz|tx3|turbo)(/|$)";
+use crate::install::setup::proxy::PATH_PATTERN;
 
 pub(super) fn options(host: &str, args: &NodeArgs) -> Options {
     let certificate = match (args.cert_file.clone(), args.key_file.clone()) {
@@ -42,16 +40,18 @@ pub(super) fn print_proxy_block(proxy: Option<Proxy>, host: &str, config: &Confi
     match proxy {
         None => {}
         Some(Proxy::Caddy) => note(&format!(
-            "add this to the site block for {host}, and reload Caddy:
+            "add this at the top of the site block for {host}, and reload Caddy:
 
-    @causeway path_regexp {PATHS}
-    reverse_proxy @causeway {upstream}
+    @causeway path_regexp {PATH_PATTERN}
+    handle @causeway {{
+        reverse_proxy {upstream}
+    }}
 "
         )),
         Some(Proxy::Nginx) => note(&format!(
             "add this to the HTTPS server block for {host}, and reload nginx:
 
-    location ~ {PATHS} {{
+    location ~ {PATH_PATTERN} {{
         proxy_pass http://{upstream};
         proxy_http_version 1.1;
         proxy_set_header Host $host;
@@ -59,6 +59,9 @@ pub(super) fn print_proxy_block(proxy: Option<Proxy>, host: &str, config: &Confi
         proxy_set_header Connection $http_connection;
         proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;
     }}
+
+Each client takes two of nginx's connections, and its other sites fail when those run out. In nginx.conf, set
+`worker_connections 16384;` in the events block, and `worker_rlimit_nofile 32768;` above that block.
 "
         )),
     }

@@ -13,7 +13,7 @@ use super::installation::Installation;
 use super::options::{Options, require_policy, set_host};
 use super::snapshot::Snapshot;
 use super::verify::{Relay, await_fleet, verify};
-use super::{addresses, hairpin, region_id, regions};
+use super::{addresses, advice, hairpin, region_id, regions};
 use crate::base::failure::Failure;
 use crate::base::web;
 use crate::client::api::Operator;
@@ -98,7 +98,9 @@ impl Request {
             let relay = verify(operator, false, self.wait).await?;
             return Ok(Started { relay, link_token: None, join_token: None });
         }
-        apply_first(operator, self.admission.policy()?).await?;
+        if let Err(failure) = apply_first(operator, self.admission.policy()?).await {
+            return Err(self.admission.explain(failure).await);
+        }
         let relay = verify(operator, self.admission != Admission::Everybody, self.wait).await?;
         let link = tokens::create_link(operator, DEFAULT_NETWORK).await?;
         let ttl = humantime::parse_duration(JOIN_TTL).map_err(anyhow::Error::new)?;
@@ -108,6 +110,16 @@ impl Request {
 }
 
 impl Admission {
+    /// Names the URL of a source that has failed its test.
+    async fn explain(&self, failure: Failure) -> Failure {
+        if let (Self::Headscale { url, allows_http }, Failure::Failed(_)) = (self, &failure)
+            && let Ok(url) = verify_url(url, *allows_http)
+        {
+            return advice::with_verify_url(failure, &url).await;
+        }
+        failure
+    }
+
     fn policy(&self) -> Result<Document, Failure> {
         let mut policy = Config::default();
         match self {

@@ -225,6 +225,12 @@ async fn check_from_fleet(fleet: &TokenClient, wanted: &Use, config: &Config, is
     for (port, listener) in listeners {
         if timeout(DIAL_TIMEOUT, listener.accept()).await.is_err() {
             let host = offer.place.unwrap_or_default().host;
+            if wanted.host.is_empty() {
+                return Err(Failure::Usage(format!(
+                    "the fleet sees this server at {host}, but port {port} there leads to another server, as behind a NAT or a reverse \
+                     proxy that sends no X-Forwarded-For: give this server's name or address after the token"
+                )));
+            }
             return Err(Failure::Usage(format!(
                 "port {port} of {host} leads to another server: HOST must be this server's name or address"
             )));

@@ -132,6 +132,7 @@ impl Options {
                 config.explain(key::TLS_ACME_CHALLENGE, "tls-alpn-01", "Let's Encrypt validates on port 443");
             }
             Certificate::Automatic if is_name && ports.claim(Tcp, 80) => {
+                note("Let's Encrypt validates on port 80, also for renewals: open 80/tcp in any firewall");
                 config.set(key::DERP_PLAIN_HTTP_LISTEN, (ANY, 80));
                 config.explain(key::TLS_ACME_CHALLENGE, "http-01", "Let's Encrypt validates on port 80");
             }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
 
+use super::advice;
 use super::installation::Installation;
 use crate::base::failure::Failure;
 use crate::base::files::{make_private_dir, remove_dir, remove_file};
@@ -65,11 +66,12 @@ impl Snapshot {
             Some(Err(failure)) => failure,
             None => anyhow!("interrupted").into(),
         };
+        let retries = advice::on_acme_retries(&installation.file);
         let outcome = match self.restore(installation).await {
             Ok(()) => "This machine is as it was, so you can run the command again.".to_owned(),
             Err(error) => format!("Undoing the changes failed too: {error:#}"),
         };
-        Err(Failure::Other { code: failure.code(), text: format!("{failure}\n{outcome}") })
+        Err(Failure::Other { code: failure.code(), text: format!("{failure}\n{outcome}{retries}") })
     }
 
     async fn restore(&self, installation: &mut Installation) -> anyhow::Result<()> {

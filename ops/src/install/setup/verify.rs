@@ -11,6 +11,7 @@ use causeway_rpc::wire::v1::{GetDerpMapRequest, Proof, Verdict};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
+use super::proxy;
 use crate::base::failure::Failure;
 use crate::base::output::{News, note};
 use crate::client::api::Operator;
@@ -84,6 +85,12 @@ async fn attempt(operator: &mut Operator, doctor: &Doctor) -> Result<Result<Rela
     let mut nodes =
         fleet.nodes.iter().filter(|summary| summary.heard).filter_map(|summary| Some((summary.node.clone()?, summary)));
     let (own, summary) = nodes.find(|(node, _)| node.name == health.view_of).context("the node does not list itself")?;
+    let proxy_faults = proxy::faults(&doctor.client, &own.relay.clone().unwrap_or_default()).await;
+    if let Some(faults) = &proxy_faults
+        && faults.are_fatal
+    {
+        return Ok(Err(faults.text.clone()));
+    }
     if let Some(finding) = findings().find(|finding| finding.severity != "warning") {
         return Ok(Err(finding.message.clone()));
     }
@@ -109,6 +116,9 @@ async fn attempt(operator: &mut Operator, doctor: &Doctor) -> Result<Result<Rela
         return Ok(Err(findings().next().map_or("no probe has passed yet", |finding| &finding.message).to_owned()));
     }
     findings().for_each(|finding| note(&format!("warning: {}", finding.message)));
+    if let Some(faults) = proxy_faults {
+        note(&format!("warning: {}", faults.text));
+    }
     let (region, relay) = (own.region.unwrap_or_default(), own.relay.unwrap_or_default());
     Ok(Ok(Relay {
         node: own.name,

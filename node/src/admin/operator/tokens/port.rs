@@ -115,7 +115,7 @@ impl TokenPort {
             (Some(Kind::Join(join)), "") => {
                 let mut wanted = Use { attempt: rand::random(), ..join.wanted.clone().unwrap_or_default() };
                 if wanted.host.is_empty() {
-                    wanted.host = address.to_string();
+                    wanted.host = self.host_of(client)?;
                 }
                 Ok(Answer { offer: Some(self.offer(&join, wanted, secret, &caller).await?), ..Answer::default() })
             }
@@ -136,6 +136,18 @@ impl TokenPort {
                 Ok(Answer { network, unanswered, ..Answer::default() })
             }
         }
+    }
+
+    /// The address of a joining server that has given none.
+    fn host_of(&self, client: SocketAddr) -> Result<String, Status> {
+        let address = client.ip().to_canonical();
+        if self.parts.site.trusts(&client) {
+            return Err(Status::failed_precondition(format!(
+                "the fleet sees only the address of its reverse proxy, {address}: make that proxy send X-Forwarded-For, or give this \
+                 server's name or address after the token"
+            )));
+        }
+        Ok(address.to_string())
     }
 
     fn map_for(&self, network: &str) -> Result<Answer, Status> {

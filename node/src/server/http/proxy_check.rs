@@ -1,0 +1,26 @@
+//! Reports what a reverse proxy has failed to pass, for `init` and `join` (`http.md` section 1).
+
+use causeway_client::probe::reverse_proxy::{CHECK_HEADER, HOST, MISSING_HEADER};
+use causeway_proto::derp::upgrade::RequestHead;
+
+use super::response::Response;
+use super::routes::without_port;
+use super::{Port, Site, Visitor};
+
+/// `None` unless the request is such a check, from a trusted proxy. The response repeats nothing that the proxy has added.
+pub(super) fn answer(port: Port, site: &Site, head: &RequestHead, visitor: &Visitor) -> Option<Response> {
+    let host = head.header(CHECK_HEADER)?;
+    if port != Port::Plain || !site.trusts(&visitor.connection) {
+        return None;
+    }
+    let parts = [
+        ("HTTP/1.1", head.minor_version > 0),
+        (HOST, head.header("Host").is_some_and(|passed| without_port(passed).eq_ignore_ascii_case(without_port(host)))),
+        ("Upgrade", head.lists("Upgrade", "websocket")),
+        ("Connection", head.lists("Connection", "upgrade")),
+        ("X-Forwarded-For", visitor.is_forwarded()),
+    ];
+    let missing: Vec<&str> = parts.into_iter().filter(|(_, has_arrived)| !has_arrived).map(|(name, _)| name).collect();
+    let response = Response::empty(204).with("Cache-Control", "no-store").with(CHECK_HEADER, "1");
+    Some(if missing.is_empty() { response } else { response.with(MISSING_HEADER, missing.join(", ")) })
+}

@@ -1,0 +1,91 @@
+//! Tests that a reverse proxy passes every path and header of the block that `--proxy` prints.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+
+use causeway_client::probe::reverse_proxy::{self, HOST, Outcome};
+use causeway_client::{ClientBuilder, Endpoint};
+use causeway_proto::derp::upgrade::DERP_PATH;
+use causeway_proto::enrolment::TOKEN_PATH;
+use causeway_proto::text::{abridged, one_line};
+use causeway_proto::tunnel::TX3_PATH;
+use causeway_proto::turbo::dialect::WEBSOCKET_PATH;
+use causeway_rpc::wire::v1::RelayEndpoint;
+use futures::future::join_all;
+
+/// Matches [`PATHS`]. Headscale can keep all others of the same host.
+pub(crate) const PATH_PATTERN: &str = "^/(derp|derpmap|generate_204|readyz|tx3|turbo)(/|$)";
+
+/// Each path, and what uses it.
+const PATHS: [(&str, &str); 9] = [
+    (DERP_PATH, "clients"),
+    (TOKEN_PATH, "join and link"),
+    (TX3_PATH, "tunnels"),
+    (WEBSOCKET_PATH, "tunnels"),
+    ("/derp/probe", "latency checks"),
+    ("/derp/latency-check", "latency checks"),
+    ("/derpmap", "the DERP map"),
+    ("/generate_204", "captive portal checks"),
+    ("/readyz", "health checks"),
+];
+/// An operator may withhold the others on purpose.
+const REQUIRED: [&str; 2] = [DERP_PATH, TOKEN_PATH];
+/// The headers matter only for these.
+const UPGRADED: [&str; 4] = [DERP_PATH, TOKEN_PATH, TX3_PATH, WEBSOCKET_PATH];
+
+pub(super) struct Faults {
+    pub(super) text: String,
+    /// They affect clients, `join` or `link`.
+    pub(super) are_fatal: bool,
+}
+
+/// `None` also if `/derp` does not lead through a proxy to a node that knows this test. The other checks cover that path.
+pub(super) async fn faults(client: &ClientBuilder, relay: &RelayEndpoint) -> Option<Faults> {
+    let endpoint = find_proxy(client, relay).await?;
+    let outcomes = join_all(PATHS.map(|(path, _)| reverse_proxy::check(client, &endpoint, path))).await;
+    let mut paths_by_fault: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut are_fatal = false;
+    for ((path, purpose), outcome) in PATHS.into_iter().zip(outcomes) {
+        let (fault, breaks_path) = match outcome {
+            Outcome::Missing(parts) if UPGRADED.contains(&path) => {
+                (format!("does not send {} for", abridged(&one_line(&parts))), parts != HOST)
+            }
+            Outcome::Complete | Outcome::Missing(_) => continue,
+            Outcome::Other(status) => (format!("answers with HTTP status {status} instead of passing"), true),
+            Outcome::NoResponse => ("does not answer for".to_owned(), true),
+        };
+        are_fatal |= breaks_path && REQUIRED.contains(&path);
+        paths_by_fault.entry(fault).or_default().push(format!("{path} ({purpose})"));
+    }
+    if paths_by_fault.is_empty() {
+        return None;
+    }
+    let faults: Vec<String> = paths_by_fault.iter().map(|(fault, paths)| format!("{fault} {}", paths.join(", "))).collect();
+    let text = format!(
+        "the reverse proxy {}. Give it the whole block of --proxy (behind-a-proxy.md), and reload it",
+        faults.join("; it ")
+    );
+    Some(Faults { text, are_fatal })
+}
+
+/// Dials as clients do. Behind a NAT that may fail, so loopback comes next.
+async fn find_proxy(client: &ClientBuilder, relay: &RelayEndpoint) -> Option<Endpoint> {
+    // The map pins only the node's own certificate.
+    if !relay.cert_name.is_empty() {
+        return None;
+    }
+    let port = u16::try_from(relay.derp_port).ok()?;
+    let at = |address: IpAddr| Endpoint::at((address, port).into(), &relay.host_name);
+    let public = match relay.ipv4.parse().or_else(|_| relay.ipv6.parse()) {
+        Ok(address) => at(address),
+        Err(_) => Endpoint::new(&format!("{}:{port}", relay.host_name)).ok()?,
+    };
+    for endpoint in [public, at(Ipv4Addr::LOCALHOST.into())] {
+        match reverse_proxy::check(client, &endpoint, DERP_PATH).await {
+            Outcome::Complete | Outcome::Missing(_) => return Some(endpoint),
+            Outcome::Other(_) => return None,
+            Outcome::NoResponse => {}
+        }
+    }
+    None
+}
