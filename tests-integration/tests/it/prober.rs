@@ -25,7 +25,7 @@ async fn total(cluster: &Cluster, metric: &str, labels: &[(&str, &str)]) -> anyh
 }
 
 /// Waits until every node has had a packet back from each node, twice.
-async fn wait_two_rounds(cluster: &Cluster) -> anyhow::Result<()> {
+pub(crate) async fn wait_two_rounds(cluster: &Cluster) -> anyhow::Result<()> {
     let round_trips = async |node| {
         anyhow::Ok(cluster.metrics(node).await?.sum("causeway_probe_round_trip_seconds_count", &[]).unwrap_or_default())
     };
@@ -81,8 +81,9 @@ async fn balance_c_to_a(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.causeway_json("a-1", &["derpmap", "apply", &file.to_string_lossy()]).await.map(drop)
 }
 
-/// Forwards TLS connections to `node` until the client sends a large data record, like a path with a too small MTU. Logins are smaller.
-async fn forward_without_packets(listener: TcpListener, node: SocketAddrV4) {
+/// Forwards TLS connections to `node` until the client sends a large data record while `is_lossy`, like a path with a too small MTU.
+/// Logins are smaller.
+pub(crate) async fn forward_without_packets(listener: TcpListener, node: SocketAddrV4, is_lossy: impl Fn() -> bool) {
     const APPLICATION_DATA: u8 = 23;
     let forward = async |mut client: TcpStream| -> std::io::Result<()> {
         let mut node = TcpStream::connect(node).await?;
@@ -92,7 +93,7 @@ async fn forward_without_packets(listener: TcpListener, node: SocketAddrV4) {
                 let mut record = vec![0; 5];
                 from_client.read_exact(&mut record).await?;
                 let len = usize::from(u16::from_be_bytes([record[3], record[4]]));
-                if record[0] == APPLICATION_DATA && len > 1_000 {
+                if record[0] == APPLICATION_DATA && len > 1_000 && is_lossy() {
                     return copy(&mut from_client, &mut sink()).await;
                 }
                 record.resize(5 + len, 0);
@@ -154,7 +155,7 @@ async fn probes_pass_closed_admission_uncounted_and_find_a_wrong_port_and_lost_p
     });
     let loss = tokio::select! {
         loss = loss => loss?,
-        () = forward_without_packets(listener, derp) => anyhow::bail!("the proxy has stopped"),
+        () = forward_without_packets(listener, derp, || true) => anyhow::bail!("the proxy has stopped"),
     };
     ensure!(loss.message.contains("from the target to the prober"), "{loss:?}");
     restart_with(&cluster, "c-1", &format!("advertise.derp_port={}", derp.port())).await?;

@@ -1,6 +1,8 @@
 //! The failover map of a link to Tailscale, and regions whose IDs other maps use.
 
+use std::cell::Cell;
 use std::fs;
+use std::net::SocketAddrV4;
 use std::process::Stdio;
 use std::sync::Arc;
 
@@ -15,6 +17,7 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
 use super::{Tailnet, outcome, serve_one};
+use crate::prober::{forward_without_packets, restart_with, wait_two_rounds};
 
 struct Site {
     cluster: Cluster,
@@ -26,7 +29,10 @@ struct Site {
 
 impl Site {
     async fn new(regions: u32, policy: &str) -> anyhow::Result<Self> {
-        let cluster = Cluster::start(regions, 1, &[]).await?;
+        Self::of(Cluster::start(regions, 1, &[]).await?, policy).await
+    }
+
+    async fn of(cluster: Cluster, policy: &str) -> anyhow::Result<Self> {
         let (_, printed) = outcome(&cluster.causeway("a-1", &["token", "link"]).await?);
         let token = printed.split([' ', '\n', '"']).find(|word| word.starts_with("cwl1:")).context(printed.clone())?.to_owned();
         let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -121,6 +127,27 @@ async fn a_silent_node_moves_last_without_a_quorum() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_fails_the_fleets_probes_moves_last_although_it_answers_the_link() -> anyhow::Result<()> {
+    let site = Site::of(Cluster::start(3, 1, &["prober.interval_seconds=1"]).await?, "{}").await?;
+    let derp: SocketAddrV4 = site.cluster.node("c-1").listeners.derp.parse()?;
+    let listener = TcpListener::bind((*derp.ip(), 0)).await?;
+    let port = listener.local_addr()?.port();
+    let is_lossy = Cell::new(false);
+    let scenario = async {
+        restart_with(&site.cluster, "c-1", &format!("advertise.derp_port={port}")).await?;
+        wait_two_rounds(&site.cluster).await?;
+        let _link = site.link()?;
+        site.until("a-1 b-1@901 c-1@901 | b-1 c-1@902 a-1@902 | c-1 a-1@903 b-1@903").await?;
+        is_lossy.set(true);
+        site.until("a-1 b-1@901 c-1@901~silent | b-1 a-1@902 c-1@902~silent | a-1@903 b-1@903 c-1~silent").await
+    };
+    tokio::select! {
+        done = scenario => done,
+        () = forward_without_packets(listener, derp, || is_lossy.get()) => anyhow::bail!("the proxy has stopped"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_region_of_headscales_other_file_is_not_replaced() -> anyhow::Result<()> {
     let site = Site::new(2, "").await?;
     let [config, other, map] =
@@ -138,7 +165,7 @@ async fn a_region_of_headscales_other_file_is_not_replaced() -> anyhow::Result<(
     assert_eq!(publish_beside(901).await?, (Some(0), true, true), "clients may depend on a published region");
 
     // After the remedy, the fleet keeps 901 as a retired region.
-    crate::prober::restart_with(&site.cluster, "a-1", "region.id=905").await?;
+    restart_with(&site.cluster, "a-1", "region.id=905").await?;
     let is_resolved = async || {
         let (code, printed) = outcome(&site.sync().args(["--headscale", &map, "--headscale-config", &config]).output().await?);
         Ok((code == Some(0) && printed.contains("regions 902, 905") && !printed.contains("in use")).then_some(()))
